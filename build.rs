@@ -1,5 +1,5 @@
-//! A static program begins with its own first instructions: they block every signal, then go on to `_start`. Under a
-//! dynamic loader they would come too late; see `src/keeper/first.rs`.
+//! A static program begins with its own first instructions: they block every signal, then go on to
+//! `_start`. Under a dynamic loader they would come too late; see `src/keeper/first.rs`.
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");

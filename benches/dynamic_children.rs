@@ -1,5 +1,6 @@
-//! Checks that memory and descriptors stay flat while an embedded tree runs many short children, each with an
-//! ID of its own. Run with `cargo bench --bench dynamic_children [-- COUNT [tasks|services]]`.
+//! Checks that memory and descriptors stay flat while an embedded tree runs many short children,
+//! each with an ID of its own. Run with
+//! `cargo bench --bench dynamic_children [-- COUNT [tasks|services]]`.
 
 use std::error::Error;
 use std::fs;
@@ -8,7 +9,8 @@ use woodward::embed::{AnyChild, Builder, Control, Restart, Service, Strategy, Su
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// The number of children that fill the bounded buffer of recent events, before the first sample is taken.
+/// The number of children that fill the bounded buffer of recent events, before the first sample is
+/// taken.
 const WARM_UP: usize = 15_000;
 const MAX_GROWTH_KIB: u64 = 1024;
 /// The pipes of the latest children may still be open when a sample is taken.
@@ -26,7 +28,9 @@ async fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1).filter(|argument| argument != "--bench");
     let count = arguments.next().map_or(Ok(100_000), |count| count.parse())?;
     if count <= WARM_UP {
-        return Err(format!("cannot measure: the count must exceed the warm-up of {WARM_UP}").into());
+        return Err(
+            format!("cannot measure: the count must exceed the warm-up of {WARM_UP}").into()
+        );
     }
 
     match arguments.next().as_deref() {
@@ -37,10 +41,14 @@ async fn main() -> Result<()> {
 }
 
 async fn measure(kind: &str, count: usize) -> Result<()> {
-    let pool = Supervisor::new("pool").strategy(Strategy::SimpleOneForOne).child(child(kind, "job", false));
-    let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "100000"])).child(pool);
+    let pool = Supervisor::new("pool")
+        .strategy(Strategy::SimpleOneForOne)
+        .child(child(kind, "job", false));
+    let tree =
+        Supervisor::new("site").child(Service::new("mount", ["sleep", "100000"])).child(pool);
     let running = Builder::new(tree).start().await?;
-    let mount = running.status().row("site/mount").and_then(|row| row.pid).ok_or("the mount has no PID")?;
+    let mount =
+        running.status().row("site/mount").and_then(|row| row.pid).ok_or("the mount has no PID")?;
     let processes = [std::process::id().into(), status_field(mount.try_into()?, "PPid:")?];
 
     let mut samples = Vec::new();
@@ -55,22 +63,28 @@ async fn measure(kind: &str, count: usize) -> Result<()> {
     running.stop().await?;
 
     let [first, .., last] = &samples[..] else { return Err("there are too few samples".into()) };
-    if last.kib > first.kib + MAX_GROWTH_KIB || last.descriptors > first.descriptors + MAX_EXTRA_DESCRIPTORS {
+    if last.kib > first.kib + MAX_GROWTH_KIB
+        || last.descriptors > first.descriptors + MAX_EXTRA_DESCRIPTORS
+    {
         return Err(format!("finished {kind} leak memory or descriptors").into());
     }
     Ok(())
 }
 
-/// Runs one child. In turn, it is an instance, completes, fails, or is stopped and removed with its supervisor.
+/// Runs one child. In turn, it is an instance, completes, fails, or is stopped and removed with its
+/// supervisor.
 async fn run_child(control: &Control, kind: &str, number: usize) -> Result<()> {
     let id = format!("observation-{number:07}");
     match number % 4 {
         0 => control.spawn_instance("site/pool", &[]).await?.wait().await?,
         1 => control.spawn_child("site", child(kind, &id, false)).await?.wait().await?,
-        2 => assert!(control.spawn_child("site", child(kind, &id, true)).await?.wait().await.is_err()),
+        2 => assert!(
+            control.spawn_child("site", child(kind, &id, true)).await?.wait().await.is_err()
+        ),
         _ => {
-            let group =
-                control.spawn_child("site", Supervisor::new(id).child(child(kind, "job", false))).await?;
+            let group = control
+                .spawn_child("site", Supervisor::new(id).child(child(kind, "job", false)))
+                .await?;
             control.stop_child(group.path()).await?;
             control.remove_child(group.path()).await?;
         }
@@ -80,7 +94,9 @@ async fn run_child(control: &Control, kind: &str, number: usize) -> Result<()> {
 
 fn child(kind: &str, id: &str, fails: bool) -> AnyChild {
     if kind == "services" {
-        return Service::new(id, [if fails { "false" } else { "echo" }]).restart(Restart::Temporary).into();
+        return Service::new(id, [if fails { "false" } else { "echo" }])
+            .restart(Restart::Temporary)
+            .into();
     }
 
     let task = Task::new(id, move |task| async move {

@@ -1,11 +1,15 @@
-//! Measures how many lines per second are captured from one child into a file, with one `write(2)` per line.
-//! The baseline ("floor") is a thread that copies the same pipe to the same file directly.
+//! Measures how many lines per second are captured from one child into a file, with one `write(2)`
+//! per line. The baseline ("floor") is a thread that copies the same pipe to the same file
+//! directly.
 //!
 //! ```text
 //! cargo bench --bench log_capture [-- LINES [BYTES [DIRECTORY]]]
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "the bench starts its writer and looks at the clock itself")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the bench starts its writer and looks at the clock itself"
+)]
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -77,7 +81,8 @@ fn measure_baseline(file: &Path, lines: u64, bytes: usize) {
 
 fn measure_woodward(dir: &Path, lines: u64, bytes: usize) {
     let file = dir.join("ours.log");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let places = Places { journal: dir.join("none"), ..Places::new(dir.join("run"), None) };
         let record = Record::open(places, None).expect("a record");
@@ -115,7 +120,8 @@ fn print(who: &str, lines: u64, took: Duration, cpu: Duration, file: &Path, drop
 
 /// Returns the CPU time used by all threads of this process.
 fn cpu() -> Duration {
-    let usage = nix::sys::resource::getrusage(nix::sys::resource::UsageWho::RUSAGE_SELF).expect("usage");
+    let usage =
+        nix::sys::resource::getrusage(nix::sys::resource::UsageWho::RUSAGE_SELF).expect("usage");
     let (user, system) = (usage.user_time(), usage.system_time());
     let micros = |time: nix::sys::time::TimeVal| time.tv_sec() * 1_000_000 + time.tv_usec();
     Duration::from_micros((micros(user) + micros(system)).cast_unsigned())

@@ -1,5 +1,5 @@
-//! Measures how long it takes to render a tree of 1000 services as units, from the plan to the text of every
-//! file. For comparison, it also measures writing that text to files in tmpfs.
+//! Measures how long it takes to render a tree of 1000 services as units, from the plan to the text
+//! of every file. For comparison, it also measures writing that text to files in tmpfs.
 //!
 //! ```text
 //! cargo bench --bench render
@@ -16,15 +16,18 @@ use woodward::units::{self, Mode, Options, Release, Rendering, Scope};
 const ROUNDS: usize = 11;
 
 fn main() {
-    for (name, tree) in
-        [("flat, one_for_one", flat(1000)), ("ten groups of a hundred, by dependencies", cgroups(10, 100))]
-    {
+    for (name, tree) in [
+        ("flat, one_for_one", flat(1000)),
+        ("ten groups of a hundred, by dependencies", cgroups(10, 100)),
+    ] {
         let plan = load_plan(&tree);
         for mode in [Mode::Native, Mode::Supervised] {
             let options = options(mode);
             let (time, rendering) = median(|| {
-                let rendering = units::generate(&plan, &options).expect("a tree of services can be rendered");
-                let files = rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string()));
+                let rendering =
+                    units::generate(&plan, &options).expect("a tree of services can be rendered");
+                let files =
+                    rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string()));
                 let files: Vec<(String, String)> = files.collect();
                 (rendering, files)
             });
@@ -79,11 +82,15 @@ fn flat(n: usize) -> String {
 fn cgroups(groups: usize, each: usize) -> String {
     let mut text = "id = \"t\"\n".to_owned();
     for group in 0..groups {
-        write!(text, "[[child]]\nid = \"g{group}\"\nstrategy = \"rest_for_one\"\norder = \"dependencies\"\n")
-            .expect("a string takes everything");
+        write!(
+            text,
+            "[[child]]\nid = \"g{group}\"\nstrategy = \"rest_for_one\"\norder = \"dependencies\"\n"
+        )
+        .expect("a string takes everything");
         for n in 0..each {
             let after = if n == 0 { String::new() } else { format!("after = [\"w{}\"]", n - 1) };
-            write!(text, "[[child.child]]\n{}", service(n, &after)).expect("a string takes everything");
+            write!(text, "[[child.child]]\n{}", service(n, &after))
+                .expect("a string takes everything");
         }
     }
     text

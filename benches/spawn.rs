@@ -1,5 +1,5 @@
-//! Measures the cost of starting a process while the keeper holds many descriptors. The cost must not depend
-//! on their number.
+//! Measures the cost of starting a process while the keeper holds many descriptors. The cost must
+//! not depend on their number.
 //!
 //! The keeper runs as a thread here, so it shares this program's descriptors. Run with
 //! `cargo bench --bench spawn`.
@@ -17,7 +17,8 @@ const STARTS: u64 = 300;
 const ROUNDS: u64 = 5;
 
 fn main() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let dir = tempfile::tempdir().expect("a directory");
         let os = Os::connect(os::library().expect("a keeper"), dir.path()).await.expect("connected");

@@ -1,5 +1,5 @@
-//! Compares the cost of starting a service with and without the sandbox stage. It runs the built program on a
-//! sequence of one-shots that do nothing. Run with `cargo bench --bench stage`.
+//! Compares the cost of starting a service with and without the sandbox stage. It runs the built
+//! program on a sequence of one-shots that do nothing. Run with `cargo bench --bench stage`.
 #![allow(clippy::disallowed_methods, reason = "a bench starts the program and reads the clock")]
 
 use std::path::Path;
@@ -64,7 +64,13 @@ fn run(starts: u32, keys: &str) -> Duration {
 
 fn daemon(dir: &Path, file: &Path) -> std::process::Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_woodward"));
-    command.arg("run").arg(file).arg("--socket").arg(dir.join("sock")).arg("--state").arg(dir.join("state"));
+    command
+        .arg("run")
+        .arg(file)
+        .arg("--socket")
+        .arg(dir.join("sock"))
+        .arg("--state")
+        .arg(dir.join("state"));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.spawn().expect("the program can be started")
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use woodward::embed::details::{InitialStart, JobError};
-use woodward::embed::{Backoff, Builder, Control, Job, Outcome, Service, Shutdown, State, Supervisor, check};
+use woodward::embed::{
+    Backoff, Builder, Control, Job, Outcome, Service, Shutdown, State, Supervisor, check,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SOCKET: &str = "camera.sock";
@@ -25,14 +27,17 @@ async fn run() -> Outcome {
     let driver = Service::new("driver", ["examples/camerad.py", SOCKET])
         .ready(ping(), 30 * SECOND)
         .health(ping().every(SECOND).timeout(SECOND).misses(3))
-        // A driver that keeps failing is parked and tried again, and the rest of the tree keeps running.
+        // A driver that keeps failing is parked and tried again, and the rest of the tree keeps
+        // running.
         .backoff(Backoff::default())
         .limit(3, 60 * SECOND)
         .retry_after(10 * SECOND);
 
-    // Children stop in reverse order, so an exposure ends before its driver does. Add unrelated devices last.
+    // Children stop in reverse order, so an exposure ends before its driver does. Add unrelated
+    // devices last.
     let tree = Supervisor::new("site")
-        // Without this, a camera that is off at the start would end the tree. Set it on every supervisor.
+        // Without this, a camera that is off at the start would end the tree. Set it on every
+        // supervisor.
         .initial_start(InitialStart::Retry)
         .child(driver)
         .child(Supervisor::new("exposures"));
@@ -48,7 +53,9 @@ pub async fn observe(control: &Control) -> Outcome {
     while let Some(status) = statuses.changed().await {
         match status.row("site/driver").map(|driver| (driver.state, &driver.next)) {
             Some((State::Up, _)) => {}
-            Some((State::Parked, None)) | None => Err("the driver is down and will not be retried")?,
+            Some((State::Parked, None)) | None => {
+                Err("the driver is down and will not be retried")?
+            }
             _ => continue,
         }
         // A stop waits for the job until its `shutdown` timeout, so the job also saves the frame.
@@ -61,7 +68,9 @@ pub async fn observe(control: &Control) -> Outcome {
             Ok(())
         });
         let exposure = exposure.with(|task| task.shutdown(Shutdown::Time(30 * SECOND)));
-        if let Err(error) = control.run_job("exposures", exposure).await.or_else(JobError::into_value) {
+        if let Err(error) =
+            control.run_job("exposures", exposure).await.or_else(JobError::into_value)
+        {
             let _ = writeln!(stderr(), "skipping an exposure: {error}");
             tokio::time::sleep(SECOND).await;
         }

@@ -14,9 +14,10 @@
 //!     └── M31, …       one job for each observation
 //! ```
 //!
-//! The hardware is simulated, and two things disturb the night. The mount's driver crashes during the slew to
-//! M42, which is then repeated. A restart of the camera is requested during the long exposure of M42, and waits
-//! for its end. Press Ctrl-C at any time to see the shutter close and the mount park.
+//! The hardware is simulated, and two things disturb the night. The mount's driver crashes during
+//! the slew to M42, which is then repeated. A restart of the camera is requested during the long
+//! exposure of M42, and waits for its end. Press Ctrl-C at any time to see the shutter close and
+//! the mount park.
 
 use std::io::{self, BufRead, Write};
 use std::os::unix::net::UnixListener;
@@ -29,8 +30,8 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use woodward::embed::{
-    ActorError, ActorHandle, Builder, Context, Control, Job, Outcome, Probe, Service, Shutdown, Strategy,
-    Supervisor, Task, check,
+    ActorError, ActorHandle, Builder, Context, Control, Job, Outcome, Probe, Service, Shutdown,
+    Strategy, Supervisor, Task, check,
 };
 
 const TICK: Duration = Duration::from_millis(100);
@@ -51,20 +52,25 @@ const TARGETS: [Target; 3] = [
     Target { name: "M57", exposure: TICK },
 ];
 
-/// The handles follow the restarts of their actors. They have no names, so tests can run side by side.
+/// The handles follow the restarts of their actors. They have no names, so tests can run side by
+/// side.
 #[derive(Clone, Default)]
 struct Devices {
     mount: ActorHandle<MountMessage>,
     camera: ActorHandle<CameraMessage>,
 }
 
-/// Runs the controller. With `driver SOCKET` it is the mount's driver, and with `park SOCKET` its stop command.
+/// Runs the controller. With `driver SOCKET` it is the mount's driver, and with `park SOCKET` its
+/// stop command.
 pub fn main() -> Outcome {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match &arguments[..] {
         [mode, socket] if mode == "driver" => Ok(simulate_driver(Path::new(socket))?),
         [mode, socket] if mode == "park" => park(Path::new(socket)),
-        _ => tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run_controller()),
+        _ => tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(run_controller()),
     }
 }
 
@@ -147,14 +153,22 @@ fn observation(target: Target, devices: Devices) -> Job<u32> {
 async fn observe(target: Target, Devices { mount, camera }: Devices) -> Result<u32, ActorError> {
     // A slew is safe to repeat. The handle waits for the restarted actor.
     loop {
-        match mount.call(|reply| MountMessage::Slew(target.name, reply), LONGEST_SLEW + TIMEOUT).await {
-            Err(ActorError::NoReply) => println!("the slew to {} failed, trying again", target.name),
+        match mount
+            .call(|reply| MountMessage::Slew(target.name, reply), LONGEST_SLEW + TIMEOUT)
+            .await
+        {
+            Err(ActorError::NoReply) => {
+                println!("the slew to {} failed, trying again", target.name)
+            }
             result => break result?,
         }
     }
 
     loop {
-        match camera.call(|reply| CameraMessage::Expose(target, reply), target.exposure + TIMEOUT).await {
+        match camera
+            .call(|reply| CameraMessage::Expose(target, reply), target.exposure + TIMEOUT)
+            .await
+        {
             Ok(Some(frame)) => return Ok(frame),
             // The camera is being restarted.
             Ok(None) | Err(ActorError::NoReply) => tokio::time::sleep(TICK).await,
@@ -187,7 +201,9 @@ fn camera(handle: &ActorHandle<CameraMessage>) -> Supervisor {
         let camera = handle.clone();
         move || {
             let camera = camera.clone();
-            async move { camera.call(|reply| CameraMessage::SetDraining(is_draining, reply), TIMEOUT).await }
+            async move {
+                camera.call(|reply| CameraMessage::SetDraining(is_draining, reply), TIMEOUT).await
+            }
         }
     };
 
@@ -202,7 +218,8 @@ fn device(id: &str) -> Supervisor {
     Supervisor::new(id).strategy(Strategy::OneForAll).intensity(5, 20 * TIMEOUT)
 }
 
-/// The camera's actor. No handler waits for an exposure, because the health checks would queue behind it.
+/// The camera's actor. No handler waits for an exposure, because the health checks would queue
+/// behind it.
 struct Camera;
 
 struct CameraState {
@@ -213,7 +230,8 @@ struct CameraState {
 }
 
 enum CameraMessage {
-    /// Takes an exposure. The reply is the number of the frame, or `None` if no exposure may begin now.
+    /// Takes an exposure. The reply is the number of the frame, or `None` if no exposure may begin
+    /// now.
     Expose(Target, RpcReplyPort<Option<u32>>),
     /// The thread has read out this frame.
     Exposed(u32),
@@ -267,7 +285,8 @@ impl Actor for Camera {
     }
 }
 
-/// Owns the sensor. The loop waits in short steps, so it notices a stop, and its watchdog detects a hung call.
+/// Owns the sensor. The loop waits in short steps, so it notices a stop, and its watchdog detects a
+/// hung call.
 fn run_sensor(
     task: &Context,
     targets: &mpsc::Receiver<Target>,

@@ -1,9 +1,10 @@
-//! The entry points of the fuzz targets in `tests/fuzz`. They exist only in unit tests and under cargo-fuzz.
+//! The entry points of the fuzz targets in `tests/fuzz`. They exist only in unit tests and under
+//! cargo-fuzz.
 //!
-//! Each takes arbitrary bytes and panics if a parser breaks one of its properties. The input stays in memory:
-//! it must never select a file to read or write, a command to run or an address to connect to. The checks
-//! that need private items are in the `fuzz` module of the parser's own module. The keeper's crate has its
-//! own entry points.
+//! Each takes arbitrary bytes and panics if a parser breaks one of its properties. The input stays
+//! in memory: it must never select a file to read or write, a command to run or an address to
+//! connect to. The checks that need private items are in the `fuzz` module of the parser's own
+//! module. The keeper's crate has its own entry points.
 
 use woodward_keeper::wire::{MESSAGE, Message, Records};
 
@@ -46,13 +47,14 @@ pub fn applied_copy(data: &[u8]) {
     runtime::recovery::applied::fuzz::applied_copy(data);
 }
 
-/// Reads the first line as the stored revisions, and the rest as changes, failures and restarts of the
-/// daemon.
+/// Reads the first line as the stored revisions, and the rest as changes, failures and restarts of
+/// the daemon.
 pub fn revisions(data: &[u8]) {
     runtime::changes::fuzz(data);
 }
 
-/// Divides the input into files. A line `## NAME` begins a file, and any text before that is the file `first`.
+/// Divides the input into files. A line `## NAME` begins a file, and any text before that is the
+/// file `first`.
 fn split_files(first: &str, data: &[u8]) -> Vec<(String, Vec<u8>)> {
     let mut files = vec![(first.to_owned(), Vec::new())];
     for line in data.split_inclusive(|byte| *byte == b'\n') {
@@ -72,7 +74,9 @@ pub fn unit_file(data: &[u8]) {
     let directory = search_path.directory("/etc/systemd/system");
     for (name, text) in split_files("a.service", data) {
         match name.split_once(" -> ") {
-            Some((name, target)) => search_path.put(directory, name, Entry::Link(target.to_owned())),
+            Some((name, target)) => {
+                search_path.put(directory, name, Entry::Link(target.to_owned()))
+            }
             None => search_path.put(directory, name, Entry::Text(text.into())),
         }
     }
@@ -85,7 +89,8 @@ pub fn unit_file(data: &[u8]) {
 
     // The import would load the file of a time zone.
     let mut assignments = graph.units.iter().flat_map(|unit| &unit.loaded.assignments);
-    if assignments.any(|line| line.key == "OnCalendar" && schedule::fuzz::names_a_zone(&line.value)) {
+    if assignments.any(|line| line.key == "OnCalendar" && schedule::fuzz::names_a_zone(&line.value))
+    {
         return;
     }
     if let Some(imported) = read::import::import(&graph, None) {
@@ -97,12 +102,15 @@ pub fn unit_file(data: &[u8]) {
 pub fn calendar(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (expression, after) = text.split_once('\n').unwrap_or((&text, ""));
-    for rendered in schedule::fuzz::calendar(expression, after.trim().parse().unwrap_or(1_800_000_000)) {
+    for rendered in
+        schedule::fuzz::calendar(expression, after.trim().parse().unwrap_or(1_800_000_000))
+    {
         assert!(read::values::is_calendar(&rendered), "`units lint` rejects {rendered}");
     }
 }
 
-/// Parses the input as fstab and as the kernel's mount table. Mount points must survive a round trip.
+/// Parses the input as fstab and as the kernel's mount table. Mount points must survive a round
+/// trip.
 pub fn mount_table(data: &[u8]) {
     let listed = fstab::parse(data).into_iter().map(|point| point.path);
     for path in listed.chain(mounts::parse(data).into_iter().map(|mount| mount.point)) {
@@ -133,7 +141,8 @@ pub fn http_reply(data: &[u8]) {
     runtime::probes::readiness::fuzz::http_reply(data);
 }
 
-/// Decodes a message as requests to the keeper and as its reports. Each record must survive a round trip.
+/// Decodes a message as requests to the keeper and as its reports. Each record must survive a round
+/// trip.
 pub fn keeper_wire(data: &[u8]) {
     let data = &data[..data.len().min(MESSAGE)];
     let (Ok(mut orders), Ok(mut reports)) = (Records::of(data), Records::of(data)) else { return };
@@ -187,7 +196,8 @@ pub fn older_row(data: &[u8]) {
     record::state::fuzz::comment(&text);
 }
 
-/// Reads a line of output from the journal's JSON and from a daemon's log, and removes its control sequences.
+/// Reads a line of output from the journal's JSON and from a daemon's log, and removes its control
+/// sequences.
 pub fn log_record(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     record::log_search::fuzz::journal_record(data);
@@ -222,17 +232,21 @@ pub fn acs_database(data: &[u8]) {
     import::fuzz::acs_database(split_files("Managers/Manager/Manager.xml", data));
 }
 
-/// Splits a command by the rules of tree files, supervisord and Compose. Then writes its arguments for a
-/// shell and into a unit, and reads them back.
+/// Splits a command by the rules of tree files, supervisord and Compose. Then writes its arguments
+/// for a shell and into a unit, and reads them back.
 pub fn command(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     match command_line::split(&text) {
-        Ok(arguments) => assert!(arguments.into_iter().all(|argument| text.get(argument.range).is_some())),
+        Ok(arguments) => {
+            assert!(arguments.into_iter().all(|argument| text.get(argument.range).is_some()))
+        }
         Err(error) => assert!(text.get(error.range).is_some()),
     }
 
-    let split_for_compose = |text: &str| import::compose::words::split(text).map(|(words, _)| words);
-    for words in [command_line::split_plain(&text), split_for_compose(&text)].into_iter().flatten() {
+    let split_for_compose =
+        |text: &str| import::compose::words::split(text).map(|(words, _)| words);
+    for words in [command_line::split_plain(&text), split_for_compose(&text)].into_iter().flatten()
+    {
         let quoted = values::shell_quote(&words);
         assert_eq!(command_line::split_plain(&quoted).as_ref(), Some(&words));
         assert_eq!(split_for_compose(&quoted).as_ref(), Some(&words));
@@ -295,8 +309,10 @@ mod tests {
     #[test]
     fn every_fuzz_target_accepts_its_seeds() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz");
-        let is_ours = |target: &Path| fs::read_to_string(target).unwrap().contains("woodward::fuzz::");
-        let targets = fs::read_dir(root.join("targets")).unwrap().map(|entry| entry.unwrap().path());
+        let is_ours =
+            |target: &Path| fs::read_to_string(target).unwrap().contains("woodward::fuzz::");
+        let targets =
+            fs::read_dir(root.join("targets")).unwrap().map(|entry| entry.unwrap().path());
         assert_eq!(targets.filter(|target| is_ours(target)).count(), TARGETS.len());
         let mut failed = Vec::new();
         for (name, target) in TARGETS {

@@ -1,8 +1,9 @@
-//! woodward is a process supervisor for Linux that applies Erlang/OTP supervision trees to ordinary services.
+//! woodward is a process supervisor for Linux that applies Erlang/OTP supervision trees to ordinary
+//! services.
 //!
-//! This crate is both the `woodward` program and a library. The library's API is the [`embed`] module, which
-//! runs a supervision tree inside your own program. Its children can be operating system processes
-//! ([`embed::Service`]) and async tasks or ractor actors ([`embed::Task`]).
+//! This crate is both the `woodward` program and a library. The library's API is the [`embed`]
+//! module, which runs a supervision tree inside your own program. Its children can be operating
+//! system processes ([`embed::Service`]) and async tasks or ractor actors ([`embed::Task`]).
 //!
 //! ```
 //! use std::process::ExitCode;
@@ -29,14 +30,16 @@
 //!
 //!     let running = Builder::new(tree).handle_signals().start().await?;
 //! #   running.shut_down();
-//!     // Run until SIGTERM or Ctrl-C. This fails if the tree gives up or a child does not stop cleanly.
+//!     // Run until SIGTERM or Ctrl-C. This fails if the tree gives up or a child does not stop
+//!     // cleanly.
 //!     Ok(running.finish().await?)
 //! }
 //! ```
 //!
 //! # Features
 //!
-//! All features are on by default. A program that only embeds a tree can set `default-features = false`.
+//! All features are on by default. A program that only embeds a tree can set
+//! `default-features = false`.
 //!
 //! | Feature | Adds |
 //! |---|---|
@@ -49,11 +52,11 @@
 //!
 //! # Other modules
 //!
-//! The remaining modules are internals of the program and are hidden from this documentation. Items that were
-//! public in a release keep compiling, but new code should use only [`embed`].
+//! The remaining modules are internals of the program and are hidden from this documentation. Items
+//! that were public in a release keep compiling, but new code should use only [`embed`].
 
-// `println!` and `eprintln!` panic when the write fails, for example on a full disk. A keeper or a gate must
-// survive that.
+// `println!` and `eprintln!` panic when the write fails, for example on a full disk. A keeper or a
+// gate must survive that.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 // The hidden modules are read with `--document-private-items`, where such links work.
 #![allow(rustdoc::private_intra_doc_links)]

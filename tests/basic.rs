@@ -1,5 +1,5 @@
-//! The black-box tests that `cargo test` and `make quick-test` run. They need no root, and only sh and Python.
-//! `main.rs` has them too, together with all the others.
+//! The black-box tests that `cargo test` and `make quick-test` run. They need no root, and only sh
+//! and Python. `main.rs` has them too, together with all the others.
 #![allow(clippy::disallowed_methods, reason = "tests start the program and wait for it")]
 
 #[allow(dead_code, reason = "the tests in main.rs use the other fixtures")]

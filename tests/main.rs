@@ -1,4 +1,5 @@
-//! The black-box tests, as one program with a module per subject. `tests/README.md` lists what each subject needs.
+//! The black-box tests, as one program with a module per subject. `tests/README.md` lists what each
+//! subject needs.
 #![allow(clippy::disallowed_methods, reason = "tests start the program and wait for it")]
 
 mod cli;

@@ -1,12 +1,12 @@
-//! Checks rules about the source text that the compiler and clippy cannot check. Each test is named after the
-//! invariant in tests/INVARIANTS.md that it guards.
+//! Checks rules about the source text that the compiler and clippy cannot check. Each test is named
+//! after the invariant in tests/INVARIANTS.md that it guards.
 
 use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of `src/`. Each may use only those before it. A submodule that is listed has its own place in the order.
-/// `commit`, `engine`, `keeper` and `capi` are crates of their own.
+/// The modules of `src/`. Each may use only those before it. A submodule that is listed has its own
+/// place in the order. `commit`, `engine`, `keeper` and `capi` are crates of their own.
 const MODULES: &[&str] = &[
     "commit",
     "util::version",
@@ -72,22 +72,54 @@ impl Source {
 
     /// Returns the lines without their comments, numbered from 1.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.text.lines().enumerate().map(|(n, line)| (n + 1, line.split("//").next().unwrap_or_default()))
+        self.text
+            .lines()
+            .enumerate()
+            .map(|(n, line)| (n + 1, line.split("//").next().unwrap_or_default()))
+    }
+
+    /// Like [`Source::code`], but each import, attribute and chain of calls is on its first line,
+    /// however it is wrapped.
+    fn unwrapped_code(&self) -> Vec<(usize, String)> {
+        let mut lines: Vec<(usize, String)> = Vec::new();
+        for (n, line) in self.code() {
+            match lines.last_mut() {
+                Some((_, last)) if is_unfinished(last) || line.trim_start().starts_with('.') => {
+                    last.push_str(line.trim());
+                }
+                _ => lines.push((n, line.to_owned())),
+            }
+        }
+        lines
     }
 
     /// Returns the path below `src`.
     fn name(&self) -> &str {
-        self.path.strip_prefix(root().join("src")).ok().and_then(Path::to_str).expect("it is a file of src")
+        self.path
+            .strip_prefix(root().join("src"))
+            .ok()
+            .and_then(Path::to_str)
+            .expect("it is a file of src")
     }
 
-    /// Like [`Source::code`], but without tests and fuzz targets, and without the files and folders in `except`.
+    /// Like [`Source::code`], but without tests and fuzz targets, and without the files and folders
+    /// in `except`.
     fn product_code(&self, except: &[&str]) -> impl Iterator<Item = (usize, &str)> {
         let name = self.name();
-        let is_test = ["tests", "fuzz", "benches/", "examples/"].iter().any(|part| name.contains(part));
+        let is_test =
+            ["tests", "fuzz", "benches/", "examples/"].iter().any(|part| name.contains(part));
         let is_checked = !is_test && !except.iter().any(|start| name.starts_with(start));
 
         self.code().take_while(move |(_, line)| is_checked && *line != "mod tests {")
     }
+}
+
+/// Returns whether `line` begins an import or an attribute that continues on the next line.
+fn is_unfinished(line: &str) -> bool {
+    let line = line.trim();
+    let is_import = line.starts_with("use ") || line.starts_with("pub") && line.contains(" use ");
+    let is_attribute = line.starts_with("#[") || line.starts_with("#![");
+    is_import && !line.ends_with(';') || is_attribute && !line.contains(']')
 }
 
 fn root() -> &'static Path {
@@ -151,8 +183,9 @@ fn the_engine_has_no_clock_and_no_unsafe() {
     let lib = fs::read_to_string(root().join("src/engine/lib.rs")).expect("the engine is there");
     assert!(lib.contains("#![forbid(unsafe_code)]"));
     check(|s| {
-        let aside =
-            |c: std::path::Component| ["tests", "examples", "benches"].iter().any(|d| c.as_os_str() == *d);
+        let aside = |c: std::path::Component| {
+            ["tests", "examples", "benches"].iter().any(|d| c.as_os_str() == *d)
+        };
         if s.module() != Some("engine") || s.path.components().any(aside) {
             return Vec::new();
         }
@@ -168,7 +201,13 @@ fn the_engine_has_no_clock_and_no_unsafe() {
         ];
         s.code()
             .filter_map(|(n, line)| {
-                Some((n, format!("the engine must not use {}", outside.iter().find(|o| line.contains(**o))?)))
+                Some((
+                    n,
+                    format!(
+                        "the engine must not use {}",
+                        outside.iter().find(|o| line.contains(**o))?
+                    ),
+                ))
             })
             .collect()
     });
@@ -178,7 +217,8 @@ fn the_engine_has_no_clock_and_no_unsafe() {
 fn only_child_path_splits_the_path_of_a_child() {
     check(|s| {
         // The other crates cannot use the type.
-        if matches!(s.module(), Some("engine" | "keeper")) || s.path.ends_with("plan/child_path.rs") {
+        if matches!(s.module(), Some("engine" | "keeper")) || s.path.ends_with("plan/child_path.rs")
+        {
             return Vec::new();
         }
         let splits = [
@@ -214,7 +254,9 @@ fn every_unsafe_block_has_a_safety_comment() {
     check(|s| {
         let lines: Vec<&str> = s.text.lines().collect();
         let explained = |n: usize| {
-            lines[n.saturating_sub(6)..=n].iter().any(|l| l.contains("SAFETY:") || l.contains("# Safety"))
+            lines[n.saturating_sub(6)..=n]
+                .iter()
+                .any(|l| l.contains("SAFETY:") || l.contains("# Safety"))
         };
         s.code()
             .filter(|(n, line)| {
@@ -229,13 +271,16 @@ fn every_unsafe_block_has_a_safety_comment() {
 fn a_module_uses_only_the_modules_before_it() {
     check(|s| {
         // In the other crates, `crate` does not mean woodward. Their manifests are checked instead.
-        let Some(own) = s.module().filter(|module| !matches!(*module, "engine" | "keeper" | "capi")) else {
+        let Some(own) =
+            s.module().filter(|module| !matches!(*module, "engine" | "keeper" | "capi"))
+        else {
             return Vec::new();
         };
         let position = |module: &str| MODULES.iter().position(|listed| *listed == module);
-        s.code()
+        s.unwrapped_code()
+            .into_iter()
             .flat_map(|(n, line)| {
-                used_paths(line)
+                used_paths(&line)
                     .into_iter()
                     .filter_map(|path| module_of(&path))
                     .filter(move |used| position(used) > position(own))
@@ -243,6 +288,14 @@ fn a_module_uses_only_the_modules_before_it() {
             })
             .collect()
     });
+}
+
+#[test]
+fn the_rule_for_modules_sees_a_wrapped_import() {
+    let text = "use crate::{\n    cli,\n    plan::Plan,\n};\nfn f() {}\n".to_owned();
+    let lines = Source { path: PathBuf::new(), text }.unwrapped_code();
+    let used: Vec<_> = used_paths(&lines[0].1).iter().filter_map(|path| module_of(path)).collect();
+    assert_eq!((used, lines.len()), (vec!["cli", "plan"], 2));
 }
 
 /// Returns what follows each `crate::` in `line`, once for each name in braces.
@@ -259,7 +312,8 @@ fn used_paths(line: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the innermost entry of [`MODULES`] that `path` starts with. `lib.rs` also exports some of them by their last name.
+/// Returns the innermost entry of [`MODULES`] that `path` starts with. `lib.rs` also exports some
+/// of them by their last name.
 fn module_of(path: &str) -> Option<&'static str> {
     let starts_with = |module: &str| {
         path.strip_prefix(module)
@@ -273,16 +327,16 @@ fn module_of(path: &str) -> Option<&'static str> {
 
 #[test]
 fn the_sources_have_no_todo_or_debug_markers() {
-    let marks = ["TODO", "FIXME", "XXX", "todo!(", "unimplemented!(", "dbg!(", "allow(dead_code"];
+    let marks = ["TODO", "FIXME", "XXX", "todo!(", "unimplemented!(", "dbg!("];
     check(|s| {
+        let marked = s.text.lines().enumerate().filter_map(|(n, line)| {
+            Some((n + 1, format!("{} is left", marks.iter().find(|m| line.contains(**m))?)))
+        });
         // Code that only the full build uses is not dead.
-        let lines =
-            s.text.lines().enumerate().filter(|(_, line)| !line.contains("cfg_attr(not(feature = \"full\")"));
-        lines
-            .filter_map(|(n, line)| {
-                Some((n + 1, format!("{} is left", marks.iter().find(|m| line.contains(**m))?)))
-            })
-            .collect()
+        let dead = s.unwrapped_code().into_iter().filter(|(_, line)| {
+            line.contains("allow(dead_code") && !line.contains("cfg_attr(not(feature = \"full\")")
+        });
+        marked.chain(dead.map(|(n, _)| (n, "allow(dead_code is left".into()))).collect()
     });
 }
 
@@ -315,7 +369,8 @@ fn has_call(line: &str, call: &str) -> bool {
 
 #[test]
 fn only_listed_files_open_paths_directly() {
-    let list = fs::read_to_string(root().join("tests/lint/direct-paths.txt")).expect("the list is there");
+    let list =
+        fs::read_to_string(root().join("tests/lint/direct-paths.txt")).expect("the list is there");
     let allowed: Vec<PathBuf> = list
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -324,23 +379,30 @@ fn only_listed_files_open_paths_directly() {
 
     check(|s| {
         let below = s.path.strip_prefix(root().join("src")).expect("only files of src are read");
-        let is_test =
-            below.with_extension("").iter().any(|part| ["tests", "fuzz"].iter().any(|it| part == *it));
+        let is_test = below
+            .with_extension("")
+            .iter()
+            .any(|part| ["tests", "fuzz"].iter().any(|it| part == *it));
         if is_test || allowed.iter().any(|allowed| s.path.starts_with(allowed)) {
             return Vec::new();
         }
 
-        let is_system =
-            |line: &str| ["\"/proc/", "\"/sys/", "\"/dev/", "\"/etc/"].iter().any(|it| line.contains(it));
-        s.code()
-            .take_while(|(_, line)| *line != "mod tests {")
-            .filter(|(_, line)| DIRECT_CALLS.iter().any(|call| has_call(line, call)) && !is_system(line))
+        let is_system = |line: &str| {
+            ["\"/proc/", "\"/sys/", "\"/dev/", "\"/etc/"].iter().any(|it| line.contains(it))
+        };
+        s.unwrapped_code()
+            .into_iter()
+            .take_while(|(_, line)| line != "mod tests {")
+            .filter(|(_, line)| {
+                DIRECT_CALLS.iter().any(|call| has_call(line, call)) && !is_system(line)
+            })
             .map(|(n, _)| (n, "use `safe_path`, or see tests/lint/direct-paths.txt".into()))
             .collect()
     });
 }
 
-/// Returns the name that precedes each occurrence of `call` in `line`. It is empty if an expression does.
+/// Returns the name that precedes each occurrence of `call` in `line`. It is empty if an expression
+/// does.
 fn receivers<'a>(line: &'a str, call: &'a str) -> impl Iterator<Item = &'a str> {
     let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(call).filter_map(move |(at, _)| line[..at].rsplit(|c| !is_in_name(c)).next())
@@ -366,7 +428,8 @@ fn only_the_codec_knows_the_fields_of_events() {
         let reads = |line: &str| {
             let line = &line.replace(".clone()", "");
             let mut calls =
-                [".word(", ".flag(", ".number(\"", ".with(\"", ".fields.get(", ".fields.insert("].into_iter();
+                [".word(", ".flag(", ".number(\"", ".with(\"", ".fields.get(", ".fields.insert("]
+                    .into_iter();
             calls.any(|call| receivers(line, call).any(|receiver| !others.contains(&receiver)))
         };
 
@@ -374,12 +437,15 @@ fn only_the_codec_knows_the_fields_of_events() {
         let mut is_route = false;
         let lines = s.product_code(&except).filter(|(_, line)| {
             if !line.trim_start().starts_with('.') {
-                is_route = ["routes::", "route.", "let route ="].iter().any(|it| line.contains(it));
+                is_route = false;
             }
+            is_route |= ["routes::", "route.", "let route ="].iter().any(|it| line.contains(it));
             has_events && !is_route && reads(line)
         });
         lines
-            .map(|(n, _)| (n, "a field is used by name; declare it in record/events/typed.rs".into()))
+            .map(|(n, _)| {
+                (n, "a field is used by name; declare it in record/events/typed.rs".into())
+            })
             .collect()
     });
 }
@@ -390,9 +456,12 @@ fn only_the_engine_interprets_the_numbers_of_a_restart() {
         let takes_apart =
             |line: &str| line.contains("What::Restart {") && !line.contains("What::Restart { .. }");
 
-        let lines = s.product_code(&["engine/", "record/events/"]).filter(|(_, line)| takes_apart(line));
+        let lines =
+            s.product_code(&["engine/", "record/events/"]).filter(|(_, line)| takes_apart(line));
         lines
-            .map(|(n, _)| (n, "use What::restart_reason instead of the count and the period".into()))
+            .map(|(n, _)| {
+                (n, "use What::restart_reason instead of the count and the period".into())
+            })
             .collect()
     });
 }
@@ -434,15 +503,19 @@ fn no_code_reads_our_own_messages() {
 
     check(|s| {
         let reads = |line: &str| {
-            ["contains", "starts_with", "ends_with", "strip_prefix", "strip_suffix"].iter().any(|method| {
-                let call = format!(".{method}(\"");
-                receivers(line, &call).any(|receiver| messages.contains(&receiver))
-                    || openings.iter().any(|opening| line.contains(&format!("{call}{opening}")))
-            })
+            ["contains", "starts_with", "ends_with", "strip_prefix", "strip_suffix"].iter().any(
+                |method| {
+                    let call = format!(".{method}(\"");
+                    receivers(line, &call).any(|receiver| messages.contains(&receiver))
+                        || openings.iter().any(|opening| line.contains(&format!("{call}{opening}")))
+                },
+            )
         };
 
         let lines = s.product_code(&except).filter(|(_, line)| reads(line));
-        lines.map(|(n, _)| (n, "a message is read; give the caller a type to match on".into())).collect()
+        lines
+            .map(|(n, _)| (n, "a message is read; give the caller a type to match on".into()))
+            .collect()
     });
 }
 
@@ -453,7 +526,9 @@ fn sorts_and_tasks_use_the_shared_copies() {
     let calls = [".sort(", ".sort_by", ".sort_unstable", "tokio::spawn(", "tokio::task::spawn"];
 
     check(|s| {
-        let lines = s.product_code(&except).filter(|(_, line)| calls.iter().any(|call| line.contains(call)));
+        let lines = s
+            .product_code(&except)
+            .filter(|(_, line)| calls.iter().any(|call| line.contains(call)));
         lines.map(|(n, _)| (n, "use util::sort or util::task".into())).collect()
     });
 }
@@ -469,7 +544,8 @@ fn no_build_profile_aborts_on_panic() {
 
 #[test]
 fn invariants_name_tests_that_exist() {
-    let invariants = fs::read_to_string(root().join("tests/INVARIANTS.md")).expect("the page is there");
+    let invariants =
+        fs::read_to_string(root().join("tests/INVARIANTS.md")).expect("the page is there");
     let mut all: String = sources().iter().map(|s| s.text.as_str()).collect();
     let mut directories = vec![root().join("tests")];
     while let Some(directory) = directories.pop() {
@@ -491,8 +567,9 @@ fn invariants_name_tests_that_exist() {
     assert!(named.len() > 10, "the invariants name only {} tests", named.len());
     let functions: HashSet<&str> =
         all.split("fn ").filter_map(|rest| Some(rest.split_once('(')?.0)).collect();
-    let exists =
-        |test: &str| functions.contains(test) || root().join("tests/beds/vm/checks").join(test).exists();
+    let exists = |test: &str| {
+        functions.contains(test) || root().join("tests/beds/vm/checks").join(test).exists()
+    };
     let missing: Vec<&str> = named.into_iter().filter(|test| !exists(test)).collect();
     assert_eq!(missing, [] as [&str; 0], "the page names tests that do not exist");
 }

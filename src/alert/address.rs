@@ -15,16 +15,17 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// Parses a URL that has one of the `schemes`. An error never quotes the URL, which may contain a
-    /// password.
+    /// Parses a URL that has one of the `schemes`. An error never quotes the URL, which may contain
+    /// a password.
     pub(super) fn parse(text: &str, schemes: [&str; 2]) -> Result<Address, String> {
         let [plain, secure] = schemes;
         let scheme = text.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
         if !scheme.is_some_and(|scheme| schemes.contains(&scheme.as_str())) {
             return Err(format!("it must start with {plain}:// or {secure}://"));
         }
-        let url = Url::parse(text)
-            .map_err(|error| format!("{error}; write /, ? and # in a password as %2F, %3F and %23"))?;
+        let url = Url::parse(text).map_err(|error| {
+            format!("{error}; write /, ? and # in a password as %2F, %3F and %23")
+        })?;
         let host = url.host_str().filter(|host| !host.is_empty()).ok_or("it has no host")?;
         let host = host.trim_matches(['[', ']']).to_owned();
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();

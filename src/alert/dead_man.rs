@@ -1,5 +1,5 @@
-//! The dead man's switch: calls a URL at an interval, so that a service such as Healthchecks or Uptime Kuma
-//! raises an alarm when woodward or its host has died.
+//! The dead man's switch: calls a URL at an interval, so that a service such as Healthchecks or
+//! Uptime Kuma raises an alarm when woodward or its host has died.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,17 +23,17 @@ pub(crate) struct DeadMan {
 }
 
 impl DeadMan {
-    /// Parses the setting `dead_man_url`. It shares the proxy with the webhook, but not the headers or the
-    /// secret.
+    /// Parses the setting `dead_man_url`. It shares the proxy with the webhook, but not the headers
+    /// or the secret.
     pub(crate) fn new(url: &str, proxy: &str) -> Result<DeadMan, String> {
         let settings = Settings { webhook_proxy: proxy.to_owned(), ..Settings::default() };
-        let webhook =
-            Webhook::new(url, &settings).map_err(|why| format!("cannot use dead_man_url: {why}"))?;
+        let webhook = Webhook::new(url, &settings)
+            .map_err(|why| format!("cannot use dead_man_url: {why}"))?;
         Ok(DeadMan { transport: Transport::DeadMan(Arc::new(webhook)), health: Health::default() })
     }
 
-    /// Calls the URL until the task is dropped. It must run on the dispatcher's thread, so that it hangs with
-    /// it.
+    /// Calls the URL until the task is dropped. It must run on the dispatcher's thread, so that it
+    /// hangs with it.
     pub(crate) async fn run(self, every: Duration) {
         let every = every.max(MIN_INTERVAL);
         loop {

@@ -37,7 +37,9 @@ impl Deliveries {
 
         while self.forget_finished() > 0 {
             if Instant::now() >= deadline {
-                tracing::warn!("sendmail is still delivering an alert; it may stay in the mail queue");
+                tracing::warn!(
+                    "sendmail is still delivering an alert; it may stay in the mail queue"
+                );
                 return;
             }
             sleep(POLL_INTERVAL).await;

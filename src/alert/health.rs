@@ -29,7 +29,9 @@ impl ChannelStatus {
             "settings" => error.clone(),
             "dead_man_url" => format!("cannot call dead_man_url: {error}"),
             name => {
-                format!("alerts cannot be delivered through {name}: {error}; to retry: woodward test-alert")
+                format!(
+                    "alerts cannot be delivered through {name}: {error}; to retry: woodward test-alert"
+                )
             }
         })
     }

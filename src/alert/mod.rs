@@ -1,9 +1,11 @@
-//! Sends alerts to operators: by email (`sendmail -t` or SMTP), by webhook and through a site's own command.
+//! Sends alerts to operators: by email (`sendmail -t` or SMTP), by webhook and through a site's own
+//! command.
 //!
-//! * [`monitor`] keeps the list of open problems, and notifies each channel of them until it has accepted the
-//!   news.
+//! * [`monitor`] keeps the list of open problems, and notifies each channel of them until it has
+//!   accepted the news.
 //! * `notification` is a message.
-//! * `transport` makes one attempt, and `health` keeps its result. `smtp` and `webhook` use the network.
+//! * `transport` makes one attempt, and `health` keeps its result. `smtp` and `webhook` use the
+//!   network.
 //! * `deliveries` follows the processes that sendmail leaves running.
 //! * `dead_man` calls a URL for as long as the daemon lives.
 
@@ -90,7 +92,8 @@ pub(crate) struct TestResult {
     pub answer: String,
 }
 
-/// The control server's access to alerts: it sends test alerts, and reports which channels are failing.
+/// The control server's access to alerts: it sends test alerts, and reports which channels are
+/// failing.
 #[derive(Clone, Debug, Default)]
 pub struct Tester {
     node: String,
@@ -137,7 +140,8 @@ impl Tester {
         results
     }
 
-    /// Returns the state of each channel. The invalid settings together count as one failing channel.
+    /// Returns the state of each channel. The invalid settings together count as one failing
+    /// channel.
     pub(crate) fn channels(&self) -> Vec<ChannelStatus> {
         let invalid = (!self.invalid.is_empty()).then(|| ChannelStatus {
             channel: "settings".to_owned(),
@@ -145,7 +149,8 @@ impl Tester {
             error: Some(self.invalid.join("; ")),
             lost: 0,
         });
-        let channels = self.transports.iter().map(|(transport, health)| health.status(transport.name()));
+        let channels =
+            self.transports.iter().map(|(transport, health)| health.status(transport.name()));
         invalid.into_iter().chain(channels).collect()
     }
 }
@@ -156,7 +161,8 @@ impl Settings {
         let url = self.smtp.as_ref().filter(|_| !self.to.is_empty())?;
         #[cfg(feature = "smtp")]
         let why =
-            smtp::Server::new(url, &Settings { to: rejoin_addresses(&self.to), ..self.clone() }).err()?;
+            smtp::Server::new(url, &Settings { to: rejoin_addresses(&self.to), ..self.clone() })
+                .err()?;
         #[cfg(not(feature = "smtp"))]
         let why = format!(
             "this build can only send mail through sendmail, so it cannot reach {}",
@@ -167,7 +173,9 @@ impl Settings {
 
     /// Returns why the webhook cannot be used, if so.
     pub(crate) fn webhook_error(&self) -> Option<String> {
-        Webhook::new(self.webhook.as_ref()?, self).err().map(|why| format!("cannot use webhook: {why}"))
+        Webhook::new(self.webhook.as_ref()?, self)
+            .err()
+            .map(|why| format!("cannot use webhook: {why}"))
     }
 
     /// Returns why `alert_command` cannot be used, if so.
@@ -187,7 +195,8 @@ impl Alerter {
         Alerter::new(settings, Some(os))
     }
 
-    /// Like [`Alerter::start`]. Without a keeper, this process runs sendmail and `alert_command` itself.
+    /// Like [`Alerter::start`]. Without a keeper, this process runs sendmail and `alert_command`
+    /// itself.
     pub(crate) fn new(settings: Settings, os: Option<Os>) -> Result<Alerter, String> {
         if let Some(why) = settings.mail_error().or_else(|| settings.webhook_error()) {
             return Err(why);
@@ -210,13 +219,15 @@ impl Alerter {
             transports.push(Transport::Command(os, command));
         }
 
-        let channels =
-            transports.into_iter().map(|transport| Channel { transport, health: Health::default() });
+        let channels = transports
+            .into_iter()
+            .map(|transport| Channel { transport, health: Health::default() });
         Ok(Alerter { settings: me, channels: Arc::new(channels.collect()), deliveries })
     }
 
-    /// Checks in the background that each channel has the files it needs, and calls `report` for each that
-    /// does not. The channel stays in use, because the file may be there by the time of the first alert.
+    /// Checks in the background that each channel has the files it needs, and calls `report` for
+    /// each that does not. The channel stays in use, because the file may be there by the time
+    /// of the first alert.
     pub(crate) fn check_files(&self, report: impl Fn(String) + Send + 'static) {
         let transports = self.transports();
         spawn_blocking(move || {
@@ -230,11 +241,14 @@ impl Alerter {
     }
 
     fn transports(&self) -> Vec<(Transport, Health)> {
-        self.channels.iter().map(|channel| (channel.transport.clone(), channel.health.clone())).collect()
+        self.channels
+            .iter()
+            .map(|channel| (channel.transport.clone(), channel.health.clone()))
+            .collect()
     }
 
-    /// Returns a tester for these channels and the dead man's switch, which also reports the `invalid`
-    /// settings.
+    /// Returns a tester for these channels and the dead man's switch, which also reports the
+    /// `invalid` settings.
     pub(crate) fn tester(
         &self,
         dead_man: Option<&DeadMan>,
@@ -259,11 +273,15 @@ impl Alerter {
 
     /// Returns the number of messages that could not be delivered so far, summed over all channels.
     pub fn lost(&self) -> u64 {
-        self.channels.iter().map(|channel| channel.health.status(channel.transport.name()).lost).sum()
+        self.channels
+            .iter()
+            .map(|channel| channel.health.status(channel.transport.name()).lost)
+            .sum()
     }
 }
 
-/// Rejoins addresses that were split at a comma inside a quoted name, such as `"Doe, Ana" <ana@site>`.
+/// Rejoins addresses that were split at a comma inside a quoted name, such as
+/// `"Doe, Ana" <ana@site>`.
 fn rejoin_addresses(parts: &[String]) -> Vec<String> {
     let mut whole: Vec<String> = Vec::new();
     for part in parts {

@@ -23,8 +23,8 @@ pub(crate) enum Course {
     Over,
 }
 
-/// One problem, for a receiver such as Alertmanager that keeps a state for each. Its kind, path and severity
-/// identify it on its node.
+/// One problem, for a receiver such as Alertmanager that keeps a state for each. Its kind, path and
+/// severity identify it on its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Alert {
     pub kind: String,
@@ -96,8 +96,10 @@ impl Notification {
 
     /// Returns the email with its headers, as `sendmail -t` expects it.
     pub(crate) fn to_email(&self, to: &[String], from: Option<&str>) -> String {
-        let mut text =
-            format!("To: {}\n", to.iter().map(|to| encode_address(to)).collect::<Vec<_>>().join(", "));
+        let mut text = format!(
+            "To: {}\n",
+            to.iter().map(|to| encode_address(to)).collect::<Vec<_>>().join(", ")
+        );
         if let Some(from) = from {
             text += &format!("From: {}\n", encode_address(from));
         }
@@ -118,7 +120,11 @@ impl Notification {
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         for (name, value) in &self.rows {
-            text += &format!("{:<6}{}\n", format!("{name}:"), inert(value.trim()).replace('\n', "\n      "));
+            text += &format!(
+                "{:<6}{}\n",
+                format!("{name}:"),
+                inert(value.trim()).replace('\n', "\n      ")
+            );
         }
         if self.lost > 0 {
             text += &format!("\n{} earlier messages could not be delivered.\n", self.lost);
@@ -188,7 +194,8 @@ fn encode_header(text: &str) -> String {
             _ => words.push(letter),
         }
     }
-    let words: Vec<String> = words.iter().map(|word| format!("{}{word}{}", MARKS.0, MARKS.1)).collect();
+    let words: Vec<String> =
+        words.iter().map(|word| format!("{}{word}{}", MARKS.0, MARKS.1)).collect();
     words.join("\n ")
 }
 
@@ -202,8 +209,10 @@ fn encode_body(text: &str) -> String {
         let mut column = 0;
         for (at, byte) in line.bytes().enumerate() {
             // A relay may remove the spaces at the end of a line.
-            let is_literal = byte.is_ascii_graphic() && byte != b'=' || byte == b' ' && at + 1 < line.len();
-            let piece = if is_literal { char::from(byte).to_string() } else { format!("={byte:02X}") };
+            let is_literal =
+                byte.is_ascii_graphic() && byte != b'=' || byte == b' ' && at + 1 < line.len();
+            let piece =
+                if is_literal { char::from(byte).to_string() } else { format!("={byte:02X}") };
             if column + piece.len() > MAX_PAYLOAD {
                 encoded += "=\n";
                 column = 0;
@@ -228,7 +237,10 @@ mod tests {
         };
 
         assert!(mail("t=21").ends_with("7bit\n\nLog:  t=21\n"));
-        assert!(mail("t=21 °C \nok").ends_with("quoted-printable\n\nLog:  t=3D21 =C2=B0C=20\n      ok\n"));
+        assert!(
+            mail("t=21 °C \nok")
+                .ends_with("quoted-printable\n\nLog:  t=3D21 =C2=B0C=20\n      ok\n")
+        );
 
         let long = mail(&"x".repeat(1000));
         assert!(long.lines().all(|line| line.len() <= 76), "{long}");

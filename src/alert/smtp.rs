@@ -32,8 +32,8 @@ pub(super) struct Server {
 #[derive(Clone)]
 enum Password {
     Given(String),
-    /// The first line of this file. It is read for each delivery, so the password can change while the daemon
-    /// runs.
+    /// The first line of this file. It is read for each delivery, so the password can change while
+    /// the daemon runs.
     File(PathBuf),
 }
 
@@ -45,14 +45,16 @@ enum Encryption {
     Required,
     /// Uses STARTTLS if the server offers it.
     Opportunistic,
-    /// Uses STARTTLS if the server offers it, and accepts any certificate. Mail servers talk to each other
-    /// this way, and many have a self-signed certificate. It is never used with a login.
+    /// Uses STARTTLS if the server offers it, and accepts any certificate. Mail servers talk to
+    /// each other this way, and many have a self-signed certificate. It is never used with a
+    /// login.
     Unverified,
     Off,
 }
 
 impl Server {
-    /// Parses the setting `smtp`, and checks that the addresses in `settings` are fit for a mail server.
+    /// Parses the setting `smtp`, and checks that the addresses in `settings` are fit for a mail
+    /// server.
     pub(super) fn new(url: &str, settings: &Settings) -> Result<Server, String> {
         let address = Address::parse(url, ["smtp", "smtps"])?;
 
@@ -68,14 +70,18 @@ impl Server {
                     password = Some(Password::File((&*value).into()))
                 }
                 "password_file" => return Err("password_file is not an absolute path".to_owned()),
-                _ => return Err("it has an unknown option; the options are tls and password_file".to_owned()),
+                _ => {
+                    return Err("it has an unknown option; the options are tls and password_file"
+                        .to_owned());
+                }
             }
         }
 
         let login = match (address.user.clone(), password) {
             (None, Some(_)) => {
                 return Err(
-                    "it has a password but no user; add one, as in smtp://USER:PASSWORD@HOST".to_owned()
+                    "it has a password but no user; add one, as in smtp://USER:PASSWORD@HOST"
+                        .to_owned(),
                 );
             }
             (user, password) => user.zip(password),
@@ -93,13 +99,21 @@ impl Server {
         };
 
         for mailbox in settings.to.iter().chain(&settings.from) {
-            bare_address(mailbox)
-                .map_err(|why| format!("{why}: a mail server needs addresses of the form NAME@HOST"))?;
+            bare_address(mailbox).map_err(|why| {
+                format!("{why}: a mail server needs addresses of the form NAME@HOST")
+            })?;
         }
 
-        let hello = Some(address.url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty());
+        let hello =
+            Some(address.url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty());
         let hello = hello.unwrap_or_else(|| default_hello(&settings.node));
-        Ok(Server { port: address.url.port().unwrap_or(port), host: address.host, hello, encryption, login })
+        Ok(Server {
+            port: address.url.port().unwrap_or(port),
+            host: address.host,
+            hello,
+            encryption,
+            login,
+        })
     }
 
     /// Reads the password and the system's CA certificates, so it may block.
@@ -117,8 +131,9 @@ impl Server {
             Encryption::Opportunistic | Encryption::Unverified => Tls::Opportunistic(parameters()?),
             Encryption::Off => Tls::None,
         };
-        let mut builder =
-            AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&self.host).port(self.port).tls(tls);
+        let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&self.host)
+            .port(self.port)
+            .tls(tls);
         builder = builder.hello_name(ClientId::Domain(self.hello.clone()));
         if let Some((user, password)) = &self.login {
             builder = builder.credentials(Credentials::new(user.clone(), password.read()?));
@@ -171,33 +186,35 @@ impl Password {
     }
 }
 
-/// Parses the address in a mailbox such as `Operators <ops@site>`. The display name belongs only in the
-/// header.
+/// Parses the address in a mailbox such as `Operators <ops@site>`. The display name belongs only in
+/// the header.
 fn bare_address(text: &str) -> Result<lettre::Address, String> {
     let bare = text.rsplit_once('<').map_or(text, |(_, rest)| rest);
     bare.trim().trim_end_matches('>').parse().map_err(|error| format!("{text}: {error}"))
 }
 
-/// Returns the default sender, `woodward@NODE`. The node name is turned into a valid host name, because
-/// servers reject mail from an invalid one.
+/// Returns the default sender, `woodward@NODE`. The node name is turned into a valid host name,
+/// because servers reject mail from an invalid one.
 fn default_sender(node: &str) -> String {
     let host: String =
         node.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
-    let labels = host.split('.').map(|label| label.trim_matches('-')).filter(|label| !label.is_empty());
+    let labels =
+        host.split('.').map(|label| label.trim_matches('-')).filter(|label| !label.is_empty());
     let address = format!("woodward@{}", labels.collect::<Vec<_>>().join("."));
     if bare_address(&address).is_ok() { address } else { "woodward@localhost".to_owned() }
 }
 
-/// Returns the name for `EHLO`. Relays refuse a loopback address there, and strict ones also a name without a
-/// domain.
+/// Returns the name for `EHLO`. Relays refuse a loopback address there, and strict ones also a name
+/// without a domain.
 fn default_hello(node: &str) -> String {
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let is_better = !node.contains('.') && host.contains('.') && !host.starts_with("localhost");
     default_sender(if is_better { &host } else { node }).replacen("woodward@", "", 1)
 }
 
-/// Sends the email to all recipients that are not in `reached`. If the server rejects it, each recipient is
-/// tried separately, so that an unknown address or a full mailbox does not affect the others.
+/// Sends the email to all recipients that are not in `reached`. If the server rejects it, each
+/// recipient is tried separately, so that an unknown address or a full mailbox does not affect the
+/// others.
 pub(super) async fn send(
     server: &Server,
     me: &Settings,
@@ -205,17 +222,19 @@ pub(super) async fn send(
     reached: &mut Vec<String>,
 ) -> Result<Receipt, DeliveryError> {
     let from = me.from.clone().unwrap_or_else(|| default_sender(&me.node));
-    let to: Result<Vec<lettre::Address>, String> = me.to.iter().map(|to| bare_address(to)).collect();
+    let to: Result<Vec<lettre::Address>, String> =
+        me.to.iter().map(|to| bare_address(to)).collect();
     let mut to = to.map_err(DeliveryError::Refused)?;
     to.retain(|to| !reached.iter().any(|known| **known == *to.to_string()));
     let sender = bare_address(&from).map_err(DeliveryError::Refused)?;
 
-    // `sendmail` adds these headers, but a mail server need not, and later relays may reject mail without
-    // them.
+    // `sendmail` adds these headers, but a mail server need not, and later relays may reject mail
+    // without them.
     let head = date_and_id_headers(clock::wall(), &me.node, sender.domain());
     let text = (head + &notification.to_email(&me.to, Some(&from))).replace('\n', "\r\n");
     let envelope = |to: Vec<lettre::Address>| {
-        Envelope::new(Some(sender.clone()), to).map_err(|error| DeliveryError::Refused(error.to_string()))
+        Envelope::new(Some(sender.clone()), to)
+            .map_err(|error| DeliveryError::Refused(error.to_string()))
     };
 
     let copy = server.clone();
@@ -266,7 +285,8 @@ pub(super) async fn send(
 fn date_and_id_headers(at: u64, node: &str, domain: &str) -> String {
     let time = jiff::Timestamp::from_millisecond(at.cast_signed()).unwrap_or_default();
     let date = time.strftime("%d %b %Y %H:%M:%S +0000");
-    let node: String = node.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let node: String =
+        node.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     format!("Date: {date}\nMessage-ID: <{at}.{}.{node}@{domain}>\n", std::process::id())
 }
 
@@ -321,9 +341,12 @@ mod tests {
 
     #[test]
     fn errors_do_not_quote_the_password() {
-        for url in
-            ["mail.test:25", "smtp://ops:hu/sh@mail.test", "smtp://ops:1?hush@mail.test", "smtp://:hush@m"]
-        {
+        for url in [
+            "mail.test:25",
+            "smtp://ops:hu/sh@mail.test",
+            "smtp://ops:1?hush@mail.test",
+            "smtp://:hush@m",
+        ] {
             let why = server(url).map(drop).expect_err(url);
             assert!(!why.contains("hu"), "{why}");
         }

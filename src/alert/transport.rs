@@ -76,10 +76,14 @@ impl Transport {
             _ => Ok(()),
         };
         match self {
-            Transport::Sendmail(_, me, _) => exists(&me.sendmail, "; install a mail program or set smtp"),
+            Transport::Sendmail(_, me, _) => {
+                exists(&me.sendmail, "; install a mail program or set smtp")
+            }
             #[cfg(feature = "smtp")]
             Transport::Smtp(server, _) => server.transport().map(drop),
-            Transport::Webhook(webhook) | Transport::DeadMan(webhook) => webhook.read_files().map(drop),
+            Transport::Webhook(webhook) | Transport::DeadMan(webhook) => {
+                webhook.read_files().map(drop)
+            }
             Transport::Command(_, command) => exists(command, ""),
         }
     }
@@ -141,7 +145,8 @@ impl Transport {
 async fn in_time(
     attempt: impl Future<Output = Result<Receipt, DeliveryError>>,
 ) -> Result<Receipt, DeliveryError> {
-    let late = |_| DeliveryError::Unreachable(format!("timed out after {}s", DELIVERY_TIMEOUT.as_secs()));
+    let late =
+        |_| DeliveryError::Unreachable(format!("timed out after {}s", DELIVERY_TIMEOUT.as_secs()));
     timeout(DELIVERY_TIMEOUT, attempt).await.map_err(late)?
 }
 
@@ -164,7 +169,8 @@ async fn run_sendmail(
 ) -> Result<command::Completed, String> {
     let (ended, leftovers) = match os {
         Some(os) => {
-            command::run_sparing(os, &unique_name(), arguments, email.as_bytes(), DELIVERY_TIMEOUT).await?
+            command::run_sparing(os, &unique_name(), arguments, email.as_bytes(), DELIVERY_TIMEOUT)
+                .await?
         }
         None => {
             let before = ChildrenBefore::of_this_process();
@@ -189,10 +195,19 @@ async fn run_alert_command(
 
     match os {
         Some(os) => {
-            command::run_with(os, &unique_name(), arguments, input.as_bytes(), variables, DELIVERY_TIMEOUT)
-                .await
+            command::run_with(
+                os,
+                &unique_name(),
+                arguments,
+                input.as_bytes(),
+                variables,
+                DELIVERY_TIMEOUT,
+            )
+            .await
         }
-        None => run_without_keeper(arguments, input, variables).await.map_err(|error| error.to_string()),
+        None => {
+            run_without_keeper(arguments, input, variables).await.map_err(|error| error.to_string())
+        }
     }
 }
 
@@ -227,8 +242,8 @@ async fn run_without_keeper(
     Ok(command::Completed { status: status.unwrap_or(ExitStatus::Unknown), output: String::new() })
 }
 
-/// Returns the environment variables of `alert_command`. Their names do not start with `WOODWARD_`, because a
-/// script may call woodward, which would take them for settings.
+/// Returns the environment variables of `alert_command`. Their names do not start with `WOODWARD_`,
+/// because a script may call woodward, which would take them for settings.
 fn variables(notification: &Notification) -> Vec<(&'static str, String)> {
     let field = |name: &str| notification.fields[name].as_str().map(one_line);
     vec![

@@ -1,7 +1,8 @@
-//! Calls the functions of the C program in plain pthreads, and keeps track of those that have not returned.
+//! Calls the functions of the C program in plain pthreads, and keeps track of those that have not
+//! returned.
 //!
-//! A Rust thread would not do: its stack is smaller than the pthread default, and it aborts the process if
-//! the function calls `pthread_exit` or is cancelled.
+//! A Rust thread would not do: its stack is smaller than the pthread default, and it aborts the
+//! process if the function calls `pthread_exit` or is cancelled.
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
@@ -19,9 +20,11 @@ use super::from_c_string;
 const CANCELLED: isize = -1;
 
 thread_local! {
-    /// Where `woodward_check_fail` stores its message. It is null in threads that this module did not create.
+    /// Where `woodward_check_fail` stores its message. It is null in threads that this module did
+    /// not create.
     static MESSAGE: Cell<*mut Option<String>> = const { Cell::new(null_mut()) };
-    /// The call that this thread is running, or null. It has no destructor, so it can be read during `exit`.
+    /// The call that this thread is running, or null. It has no destructor, so it can be read
+    /// during `exit`.
     static CURRENT: Cell<*const Call> = const { Cell::new(std::ptr::null()) };
 }
 
@@ -71,13 +74,15 @@ impl Calls {
         self.running.borrow().contains(function)
     }
 
-    /// Waits for all functions but `except`, until none has returned for `timeout`. Returns those that remain.
+    /// Waits for all functions but `except`, until none has returned for `timeout`. Returns those
+    /// that remain.
     pub async fn wait(&self, except: Option<&Function>, timeout: Duration) -> Vec<Function> {
         let mut changes = self.running.subscribe();
         loop {
             let mut running = changes.borrow_and_update().clone();
             running.retain(|function| Some(function) != except);
-            if running.is_empty() || tokio::time::timeout(timeout, changes.changed()).await.is_err() {
+            if running.is_empty() || tokio::time::timeout(timeout, changes.changed()).await.is_err()
+            {
                 return running;
             }
         }
@@ -122,7 +127,8 @@ struct Frame<'a, F> {
 
 type Start = unsafe extern "C-unwind" fn(*mut c_void) -> *mut c_void;
 
-/// The start routine of the thread. `pthread_exit` unwinds through it, so it must own nothing to drop.
+/// The start routine of the thread. `pthread_exit` unwinds through it, so it must own nothing to
+/// drop.
 unsafe extern "C-unwind" fn start<F: Fn() -> c_int>(frame: *mut c_void) -> *mut c_void {
     let frame = frame.cast::<Frame<'_, F>>();
     // SAFETY: `in_thread` does not access the frame until it has joined this thread.
@@ -139,10 +145,11 @@ unsafe extern "C-unwind" fn start<F: Fn() -> c_int>(frame: *mut c_void) -> *mut 
     null_mut()
 }
 
-/// Calls `function` in a new thread with the default attributes, and waits until that thread has exited.
-/// Fails with the cause unless the function returns 0. The function must only call into C.
+/// Calls `function` in a new thread with the default attributes, and waits until that thread has
+/// exited. Fails with the cause unless the function returns 0. The function must only call into C.
 ///
-/// `call` is `None` if the program itself waits for the function. The thread then inherits its signal mask.
+/// `call` is `None` if the program itself waits for the function. The thread then inherits its
+/// signal mask.
 pub fn in_thread<F: Fn() -> c_int + Copy>(call: Option<&Call>, function: F) -> Result<(), String> {
     if let Some(Call { calls, .. }) = call {
         if calls.is_closed.load(Ordering::SeqCst) {
@@ -154,14 +161,20 @@ pub fn in_thread<F: Fn() -> c_int + Copy>(call: Option<&Call>, function: F) -> R
 
     let mut frame = Frame { call, function, returned: None, message: None };
     let mut value = null_mut();
-    // SAFETY: the two function types differ only in whether they may unwind, which pthreads allow. The frame
-    // outlives the thread, because the thread is joined.
+    // SAFETY: the two function types differ only in whether they may unwind, which pthreads allow.
+    // The frame outlives the thread, because the thread is joined.
     unsafe {
-        let start = std::mem::transmute::<Start, extern "C" fn(*mut c_void) -> *mut c_void>(start::<F>);
+        let start =
+            std::mem::transmute::<Start, extern "C" fn(*mut c_void) -> *mut c_void>(start::<F>);
         let mut thread = std::mem::zeroed();
         match libc::pthread_create(&mut thread, std::ptr::null(), start, (&raw mut frame).cast()) {
             0 => {}
-            errno => return Err(format!("cannot start a thread: {}", io::Error::from_raw_os_error(errno))),
+            errno => {
+                return Err(format!(
+                    "cannot start a thread: {}",
+                    io::Error::from_raw_os_error(errno)
+                ));
+            }
         }
         libc::pthread_join(thread, &mut value);
     }

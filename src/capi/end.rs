@@ -23,7 +23,12 @@ pub enum End {
 
 /// Returns the event in which the tree of this program ended, if it has.
 fn final_event(host: &Host, control: &Control) -> Option<Arc<Event>> {
-    let last = control.raw_handle().record().facts("").into_iter().rfind(|event| event.kind == "tree_ended");
+    let last = control
+        .raw_handle()
+        .record()
+        .facts("")
+        .into_iter()
+        .rfind(|event| event.kind == "tree_ended");
     last.filter(|event| event.seq > host.listeners.last_old_event())
 }
 
@@ -50,12 +55,14 @@ fn explain(host: &Host, control: &Control) -> (End, String) {
             };
             (end, format!("{}: {}", event.path, event.outcome()))
         }
-        // A root that is parked or was stopped like a child has no final event, because it can start again.
+        // A root that is parked or was stopped like a child has no final event, because it can
+        // start again.
         (None, Some(root)) if root.state == State::Parked => (End::GaveUp, why(&root.path)),
         (None, Some(root)) if root.state == State::Stopped => (End::Stopped, why(&root.path)),
-        (None, _) => {
-            (End::Lost, "the tree is no longer supervised: its keeper or its thread has died".to_owned())
-        }
+        (None, _) => (
+            End::Lost,
+            "the tree is no longer supervised: its keeper or its thread has died".to_owned(),
+        ),
     }
 }
 
@@ -68,7 +75,12 @@ fn explain_with_failed_stops(host: &Host, control: &Control) -> (End, String) {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn woodward_host_wait(of: *mut Host, seconds: f64, message: *mut c_char, size: usize) -> End {
+extern "C" fn woodward_host_wait(
+    of: *mut Host,
+    seconds: f64,
+    message: *mut c_char,
+    size: usize,
+) -> End {
     let ended = usable_host(of).and_then(|host| {
         host.clone().with_control(move |control| async move {
             match within(seconds, control.over()).await {
@@ -85,9 +97,13 @@ extern "C" fn woodward_host_wait(of: *mut Host, seconds: f64, message: *mut c_ch
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_exit_status(of: *mut Host) -> c_int {
     let Ok(host) = usable_host(of) else { return -1 };
-    let event = with_control(of, |control| async move { final_event(&host, &control) }).ok().flatten();
-    let Some(event) = event.filter(|event| event.word("how") == Some("essential")) else { return -1 };
-    let status = event.number("exit_code").or(event.number("exit_signal").map(|signal| 128 + signal));
+    let event =
+        with_control(of, |control| async move { final_event(&host, &control) }).ok().flatten();
+    let Some(event) = event.filter(|event| event.word("how") == Some("essential")) else {
+        return -1;
+    };
+    let status =
+        event.number("exit_code").or(event.number("exit_signal").map(|signal| 128 + signal));
     status.map_or((event.word("exit") != Some("normal")).into(), |status| status as c_int)
 }
 

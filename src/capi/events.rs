@@ -44,8 +44,8 @@ impl Listeners {
         self.last_old_event.load(Ordering::Relaxed)
     }
 
-    /// Starts the delivery, beginning with the events that the tree has recorded so far. `since` is the start
-    /// of the tree, in milliseconds since 1970.
+    /// Starts the delivery, beginning with the events that the tree has recorded so far. `since` is
+    /// the start of the tree, in milliseconds since 1970.
     pub fn start(&self, control: &Control, since: u64, calls: &Arc<Calls>) {
         let record = control.raw_handle().record().clone();
         let mut events = record.follow_facts();
@@ -118,8 +118,8 @@ fn deliver(call: Option<&Call>, event: &Event, text: &str, listener: Listener, D
     let event = &raw const event;
     // A listener has no result, and its failure must not affect the next event.
     let _ = call::in_thread(call, move || {
-        // SAFETY: the program registered this function and its data, and both stay valid until the host is
-        // freed. The event and its strings outlive the call.
+        // SAFETY: the program registered this function and its data, and both stay valid until the
+        // host is freed. The event and its strings outlive the call.
         unsafe { listener(event, data) };
         0
     });
@@ -141,8 +141,8 @@ extern "C" fn woodward_host_past_events(
     size: usize,
 ) -> c_int {
     let done = usable_host(of).and_then(|host| {
-        let events =
-            host.with_control(|control| async move { control.raw_handle().record().history().await });
+        let events = host
+            .with_control(|control| async move { control.raw_handle().record().history().await });
         let mut texts = EventTexts::default();
         for event in events.map_err(|why| format!("cannot read the events: {why}"))? {
             deliver(None, &event, &texts.describe(&event), listener, Data(data));

@@ -1,7 +1,8 @@
-//! Stops a tree with the Rust library's `finish`, and then waits for the functions of the C program.
+//! Stops a tree with the Rust library's `finish`, and then waits for the functions of the C
+//! program.
 //!
-//! A function that calls `exit` gets here through a static destructor or an `atexit` handler. It cannot
-//! return before the wait does, so the caller itself is never waited for.
+//! A function that calls `exit` gets here through a static destructor or an `atexit` handler. It
+//! cannot return before the wait does, so the caller itself is never waited for.
 
 use std::collections::HashSet;
 use std::ffi::{c_char, c_int};
@@ -18,13 +19,15 @@ use woodward::embed::{Control, State};
 use super::call::{self, Function};
 use super::{Host, to_return_code, usable_host, write_error};
 
-/// How long `finish` waits for a function once the tree has stopped, and how long `free` waits silently.
+/// How long `finish` waits for a function once the tree has stopped, and how long `free` waits
+/// silently.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `WOODWARD_STILL_RUNNING` in C.
 const STILL_RUNNING: c_int = -2;
 
-/// Stops the tree and stores its result. Returns the failed stops, unless an earlier call has done so.
+/// Stops the tree and stores its result. Returns the failed stops, unless an earlier call has done
+/// so.
 async fn stop_tree(host: &Host) -> Vec<FailedStop> {
     let mut tree = host.tree.lock().await;
     let mut failed_stops = Vec::new();
@@ -50,7 +53,8 @@ async fn finish(host: Arc<Host>, caller: Option<Function>) -> (Result<(), String
 }
 
 async fn free(host: Arc<Host>, caller: Option<Function>) {
-    // Other threads keep their view of the tree until it has stopped, or `main` could exit before a cleanup.
+    // Other threads keep their view of the tree until it has stopped, or `main` could exit before a
+    // cleanup.
     let control = host.control().await;
     let mut named = HashSet::new();
     let mut name = |functions: Vec<Function>| {
@@ -118,7 +122,7 @@ extern "C" fn woodward_host_free(of: *mut Host) {
     // A host that was never started has nothing to wait for.
     let _ = host.run(|host| free(host, caller));
 
-    // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that is freed
-    // only once.
+    // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that
+    // is freed only once.
     drop(unsafe { Arc::from_raw(of) });
 }

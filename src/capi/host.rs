@@ -27,7 +27,8 @@ pub struct Host {
     executor: OnceLock<Executor>,
     pub(crate) calls: Arc<Calls>,
     pub(crate) listeners: Listeners,
-    /// The process that created the host. A forked child has a copy of the host, but none of its threads.
+    /// The process that created the host. A forked child has a copy of the host, but none of its
+    /// threads.
     pub(crate) pid: u32,
 }
 
@@ -71,7 +72,10 @@ impl Host {
     pub(crate) fn new(builder: Builder) -> Host {
         Host {
             builder: Mutex::new(Some(builder)),
-            tree: tokio::sync::Mutex::new(Tree { running: None, result: Err(NOT_RUNNING.to_owned()) }),
+            tree: tokio::sync::Mutex::new(Tree {
+                running: None,
+                result: Err(NOT_RUNNING.to_owned()),
+            }),
             control_state: watch::Sender::new(ControlState::Pending),
             executor: OnceLock::new(),
             calls: Arc::default(),
@@ -86,10 +90,13 @@ impl Host {
     }
 
     pub(crate) fn start(self: Arc<Host>) -> Result<(), String> {
-        let builder = lock(&self.builder).take().ok_or("cannot start the tree: it was already started")?;
+        let builder =
+            lock(&self.builder).take().ok_or("cannot start the tree: it was already started")?;
         self.calls.use_signal_mask_of_this_thread();
-        // The thread is created only now, so that the tree inherits the caller's CPU affinity and capabilities.
-        let executor = Executor::start().map_err(|error| format!("cannot start a thread: {error}"))?;
+        // The thread is created only now, so that the tree inherits the caller's CPU affinity and
+        // capabilities.
+        let executor =
+            Executor::start().map_err(|error| format!("cannot start a thread: {error}"))?;
         self.executor.get_or_init(|| executor);
 
         let since = woodward::os::clock::wall();
@@ -112,8 +119,12 @@ impl Host {
         })?
     }
 
-    /// Runs a future on the host's thread, and waits for its result. Fails if the host was never started.
-    pub(crate) fn run<F>(self: &Arc<Host>, work: impl FnOnce(Arc<Host>) -> F) -> Result<F::Output, String>
+    /// Runs a future on the host's thread, and waits for its result. Fails if the host was never
+    /// started.
+    pub(crate) fn run<F>(
+        self: &Arc<Host>,
+        work: impl FnOnce(Arc<Host>) -> F,
+    ) -> Result<F::Output, String>
     where
         F: Future<Output: Send> + Send + 'static,
     {
@@ -157,7 +168,8 @@ impl Host {
     }
 }
 
-/// Returns `None` if a future takes longer than `seconds`. A negative or infinite value means no timeout.
+/// Returns `None` if a future takes longer than `seconds`. A negative or infinite value means no
+/// timeout.
 pub async fn within<T>(seconds: f64, future: impl Future<Output = T>) -> Option<T> {
     match Duration::try_from_secs_f64(seconds) {
         Ok(time) => tokio::time::timeout(time, future).await.ok(),

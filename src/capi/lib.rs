@@ -1,8 +1,10 @@
-//! libwoodward exposes [`woodward::embed`] to programs in C and C++. Its API is documented in `woodward.h`.
+//! libwoodward exposes [`woodward::embed`] to programs in C and C++. Its API is documented in
+//! `woodward.h`.
 //!
-//! The rules for hung threads and for the end of a tree are those of the Rust library. This crate adds only
-//! what C needs: plain pthreads, blocking calls, and a wait for the functions whose data the program may free.
-//! `unsafe` is used only for those threads, and for the pointers and callbacks that the C program passes in.
+//! The rules for hung threads and for the end of a tree are those of the Rust library. This crate
+//! adds only what C needs: plain pthreads, blocking calls, and a wait for the functions whose data
+//! the program may free. `unsafe` is used only for those threads, and for the pointers and
+//! callbacks that the C program passes in.
 
 mod call;
 mod end;
@@ -22,8 +24,9 @@ use woodward::embed::{Builder, Control, Refused, State};
 pub use host::Host;
 use host::within;
 
-/// A marker and room for a path. The script `install` finds the marker in the static library and writes the
-/// installed path of `woodward-keeper` after it, because a static library cannot locate its own directory.
+/// A marker and room for a path. The script `install` finds the marker in the static library and
+/// writes the installed path of `woodward-keeper` after it, because a static library cannot locate
+/// its own directory.
 static INSTALLED_KEEPER: [u8; 4096 + MARKER_LENGTH] = {
     let mut bytes = [0; 4096 + MARKER_LENGTH];
     let marker: &[u8; MARKER_LENGTH] = b"WOODWARD_INSTALLED_KEEPER=";
@@ -33,8 +36,8 @@ static INSTALLED_KEEPER: [u8; 4096 + MARKER_LENGTH] = {
 const MARKER_LENGTH: usize = 26;
 
 fn installed_keeper() -> Option<PathBuf> {
-    // SAFETY: the pointer comes from a static. The read is volatile because the compiler does not know that
-    // the bytes are changed after compilation.
+    // SAFETY: the pointer comes from a static. The read is volatile because the compiler does not
+    // know that the bytes are changed after compilation.
     let bytes = unsafe { std::ptr::read_volatile(&raw const INSTALLED_KEEPER) };
     let path = CStr::from_bytes_until_nul(&bytes[MARKER_LENGTH..]).ok()?;
     (!path.is_empty()).then(|| OsStr::from_bytes(path.to_bytes()).into())
@@ -56,15 +59,21 @@ fn read(file: &Path, variables: *const *const c_char) -> Result<Builder, String>
         entries.push(from_c_string(entry));
     }
     let pairs = entries.iter().map(|entry| {
-        entry.split_once('=').ok_or_else(|| format!("cannot set the variable {entry:?}: expected NAME=VALUE"))
+        entry
+            .split_once('=')
+            .ok_or_else(|| format!("cannot set the variable {entry:?}: expected NAME=VALUE"))
     });
-    Builder::read_with(file, &pairs.collect::<Result<Vec<_>, _>>()?).map_err(|error| error.to_string())
+    Builder::read_with(file, &pairs.collect::<Result<Vec<_>, _>>()?)
+        .map_err(|error| error.to_string())
 }
 
 /// Parses a tree from a string, by way of a temporary file.
 fn parse(text: &str, variables: *const *const c_char) -> Result<Builder, String> {
-    let mut file =
-        tempfile::Builder::new().prefix("tree").suffix(".toml").tempfile().map_err(|e| e.to_string())?;
+    let mut file = tempfile::Builder::new()
+        .prefix("tree")
+        .suffix(".toml")
+        .tempfile()
+        .map_err(|e| e.to_string())?;
     file.write_all(text.as_bytes()).map_err(|error| error.to_string())?;
     read(file.path(), variables)
 }
@@ -89,21 +98,25 @@ fn from_c_path<'a>(name: *const c_char) -> &'a Path {
     Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(name) }.to_bytes()))
 }
 
-/// Dereferences a host pointer. Fails for NULL and in a forked child, where any wait would last forever.
+/// Dereferences a host pointer. Fails for NULL and in a forked child, where any wait would last
+/// forever.
 ///
-/// The reference is counted, because another thread may call `exit` and free a global host during a wait.
+/// The reference is counted, because another thread may call `exit` and free a global host during a
+/// wait.
 fn usable_host(host: *const Host) -> Result<Arc<Host>, String> {
     if host.is_null() {
         return Err("the host is NULL".to_owned());
     }
-    // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that has not
-    // been freed.
+    // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that
+    // has not been freed.
     let host = unsafe {
         Arc::increment_strong_count(host);
         Arc::from_raw(host)
     };
     if host.pid != std::process::id() {
-        return Err("cannot use the host in a forked child: it belongs to the parent process".to_owned());
+        return Err(
+            "cannot use the host in a forked child: it belongs to the parent process".to_owned()
+        );
     }
     Ok(host)
 }
@@ -165,7 +178,11 @@ fn to_return_code(result: Result<(), String>, error: *mut c_char, size: usize) -
 }
 
 /// Returns a pointer to a new host. On failure, writes the message to `error` and returns NULL.
-fn into_host_pointer(builder: Result<Builder, String>, error: *mut c_char, size: usize) -> *mut Host {
+fn into_host_pointer(
+    builder: Result<Builder, String>,
+    error: *mut c_char,
+    size: usize,
+) -> *mut Host {
     woodward::os::declare_c_host(installed_keeper());
     match builder {
         Ok(builder) => Arc::into_raw(Arc::new(Host::new(builder))).cast_mut(),
@@ -177,7 +194,11 @@ fn into_host_pointer(builder: Result<Builder, String>, error: *mut c_char, size:
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn woodward_host_read(name: *const c_char, error: *mut c_char, size: usize) -> *mut Host {
+extern "C" fn woodward_host_read(
+    name: *const c_char,
+    error: *mut c_char,
+    size: usize,
+) -> *mut Host {
     woodward_host_read_with(name, std::ptr::null(), error, size)
 }
 
@@ -192,7 +213,11 @@ extern "C" fn woodward_host_read_with(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn woodward_host_parse(tree: *const c_char, error: *mut c_char, size: usize) -> *mut Host {
+extern "C" fn woodward_host_parse(
+    tree: *const c_char,
+    error: *mut c_char,
+    size: usize,
+) -> *mut Host {
     woodward_host_parse_with(tree, std::ptr::null(), error, size)
 }
 
@@ -251,14 +276,18 @@ extern "C" fn woodward_host_ready(of: *mut Host, seconds: f64) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_ended(of: *mut Host, seconds: f64) -> c_int {
     let ended =
-        with_control(of, move |control| async move { within(seconds, control.over()).await.is_some() });
+        with_control(
+            of,
+            move |control| async move { within(seconds, control.over()).await.is_some() },
+        );
     ended.unwrap_or(true).into()
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_state(of: *mut Host, path: *const c_char) -> *const c_char {
     let path = from_c_string(path).into_owned();
-    let state = with_control(of, |control| async move { control.status().row(&path).map(|row| row.state) });
+    let state =
+        with_control(of, |control| async move { control.status().row(&path).map(|row| row.state) });
     let word = match state.ok().flatten() {
         None => c"",
         Some(State::Waiting) => c"waiting",
@@ -291,7 +320,8 @@ extern "C" fn woodward_host_stop_child(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = run_command(of, path, |control, path| async move { control.stop_child(&path).await });
+    let done =
+        run_command(of, path, |control, path| async move { control.stop_child(&path).await });
     to_return_code(done, error, size)
 }
 
@@ -302,6 +332,11 @@ extern "C" fn woodward_host_start_child(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = run_command(of, path, |control, path| async move { control.start_child_again(&path).await });
+    let done =
+        run_command(
+            of,
+            path,
+            |control, path| async move { control.start_child_again(&path).await },
+        );
     to_return_code(done, error, size)
 }

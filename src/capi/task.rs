@@ -23,8 +23,8 @@ type Body = unsafe extern "C-unwind" fn(*mut Task, *mut c_void) -> c_int;
 #[derive(Clone, Copy)]
 pub struct Data(pub *mut c_void);
 
-// SAFETY: the pointer is never dereferenced here. The header states that callbacks run in another thread, one
-// call at a time.
+// SAFETY: the pointer is never dereferenced here. The header states that callbacks run in another
+// thread, one call at a time.
 unsafe impl Send for Data {}
 // SAFETY: as for `Send`.
 unsafe impl Sync for Data {}
@@ -38,9 +38,17 @@ pub struct Task {
     failure: Option<String>,
 }
 
-/// Runs one generation of a task. [`Context::blocking`] gives it the rules of a Rust thread that hangs.
-async fn run(context: Context, body: Body, data: Data, calls: Arc<Calls>, turn: Arc<Mutex<()>>) -> Outcome {
-    // The instances of a template share one function, and the header promises that its calls never overlap.
+/// Runs one generation of a task. [`Context::blocking`] gives it the rules of a Rust thread that
+/// hangs.
+async fn run(
+    context: Context,
+    body: Body,
+    data: Data,
+    calls: Arc<Calls>,
+    turn: Arc<Mutex<()>>,
+) -> Outcome {
+    // The instances of a template share one function, and the header promises that its calls never
+    // overlap.
     if turn.try_lock().is_err() {
         context.status("waiting for another instance to return");
     }
@@ -60,8 +68,8 @@ async fn run(context: Context, body: Body, data: Data, calls: Arc<Calls>, turn: 
         let _turn = turn;
         let Data(data) = { data };
         let own = &raw mut task;
-        // SAFETY: the program registered this function and its data, and both stay valid until the host is
-        // freed. The task outlives the call.
+        // SAFETY: the program registered this function and its data, and both stay valid until the
+        // host is freed. The task outlives the call.
         let outcome = call::in_thread(Some(&call), move || unsafe { body(own, data) });
         outcome.map_err(|why| task.failure.take().unwrap_or(why))
     }));
@@ -76,8 +84,14 @@ async fn run(context: Context, body: Body, data: Data, calls: Arc<Calls>, turn: 
     Ok(outcome?)
 }
 
-/// Runs a check. It fails while its previous call is still running, because it need not be thread-safe.
-async fn check(function: Function, probe: Probe, data: Data, calls: Arc<Calls>) -> Result<(), String> {
+/// Runs a check. It fails while its previous call is still running, because it need not be
+/// thread-safe.
+async fn check(
+    function: Function,
+    probe: Probe,
+    data: Data,
+    calls: Arc<Calls>,
+) -> Result<(), String> {
     if calls.is_running(&function) {
         return Err("the previous call has not returned".to_owned());
     }
@@ -85,8 +99,8 @@ async fn check(function: Function, probe: Probe, data: Data, calls: Arc<Calls>) 
     let call = calls.begin(function);
     let answer = tokio::task::spawn_blocking(move || {
         let Data(data) = { data };
-        // SAFETY: the program registered this function and its data, and both stay valid until the host is
-        // freed.
+        // SAFETY: the program registered this function and its data, and both stay valid until the
+        // host is freed.
         call::in_thread(Some(&call), move || unsafe { probe(data) })
     });
     answer.await.map_err(|error| error.to_string())?
@@ -95,7 +109,12 @@ async fn check(function: Function, probe: Probe, data: Data, calls: Arc<Calls>) 
 // ---- C interface ----
 
 #[unsafe(no_mangle)]
-extern "C" fn woodward_host_task(of: *mut Host, child: *const c_char, body: Body, data: *mut c_void) {
+extern "C" fn woodward_host_task(
+    of: *mut Host,
+    child: *const c_char,
+    body: Body,
+    data: *mut c_void,
+) {
     let Ok(host) = usable_host(of) else { return };
     let data = Data(data);
     let calls = host.calls.clone();
@@ -106,7 +125,12 @@ extern "C" fn woodward_host_task(of: *mut Host, child: *const c_char, body: Body
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn woodward_host_check(of: *mut Host, name: *const c_char, probe: Probe, data: *mut c_void) {
+extern "C" fn woodward_host_check(
+    of: *mut Host,
+    name: *const c_char,
+    probe: Probe,
+    data: *mut c_void,
+) {
     let Ok(host) = usable_host(of) else { return };
     let data = Data(data);
     let calls = host.calls.clone();
@@ -119,8 +143,8 @@ extern "C" fn woodward_host_check(of: *mut Host, name: *const c_char, probe: Pro
 
 /// Dereferences a task pointer.
 fn task<'a>(task: *const Task) -> &'a Task {
-    // SAFETY: the header requires the pointer that was passed to the task function, while that function is
-    // running.
+    // SAFETY: the header requires the pointer that was passed to the task function, while that
+    // function is running.
     unsafe { &*task }
 }
 

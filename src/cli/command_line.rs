@@ -33,12 +33,18 @@ pub struct CommandLine {
 }
 
 fn usage_error(what: String) -> Failure {
-    Failure::usage(format!("cannot read the command line: {what}")).hint("woodward --help shows the usage")
+    Failure::usage(format!("cannot read the command line: {what}"))
+        .hint("woodward --help shows the usage")
 }
 
 impl CommandLine {
-    /// Parses `args`. The options in `valued` take a value, either as the next argument or after `=`.
-    pub fn parse(mut args: Arguments, valued: &[&str], flags: &[&str]) -> Result<CommandLine, Failure> {
+    /// Parses `args`. The options in `valued` take a value, either as the next argument or after
+    /// `=`.
+    pub fn parse(
+        mut args: Arguments,
+        valued: &[&str],
+        flags: &[&str],
+    ) -> Result<CommandLine, Failure> {
         let mut line = CommandLine::default();
         while let Some(arg) = args.pop_front() {
             let text = arg.to_string_lossy().into_owned();
@@ -63,7 +69,8 @@ impl CommandLine {
             };
 
             let alias = ALIASES.iter().find(|(alias, _)| *alias == option);
-            let name = alias.map_or_else(|| option.strip_prefix("--").unwrap_or(option), |(_, name)| *name);
+            let name = alias
+                .map_or_else(|| option.strip_prefix("--").unwrap_or(option), |(_, name)| *name);
             let error = |what: &str| usage_error(format!("{option}: {what}"));
             let value = match (valued.contains(&name), flags.contains(&name), value) {
                 (true, _, Some(value)) => value.to_owned(),
@@ -100,10 +107,16 @@ impl CommandLine {
     }
 
     /// Returns all values of an option, each converted by `parse`.
-    pub fn all<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, Failure> {
+    pub fn all<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Vec<T>, Failure> {
         let values = self.options.iter().filter(|(option, _)| option == name);
         values
-            .map(|(_, value)| parse(value).map_err(|why| usage_error(format!("--{name} {value}: {why}"))))
+            .map(|(_, value)| {
+                parse(value).map_err(|why| usage_error(format!("--{name} {value}: {why}")))
+            })
             .collect()
     }
 
@@ -128,6 +141,10 @@ impl CommandLine {
 
     /// Returns the operands, including those after `--`, as paths of children.
     pub fn paths(&self) -> Vec<String> {
-        self.operands.iter().chain(&self.command).map(|path| path.to_string_lossy().into_owned()).collect()
+        self.operands
+            .iter()
+            .chain(&self.command)
+            .map(|path| path.to_string_lossy().into_owned())
+            .collect()
     }
 }

@@ -1,9 +1,9 @@
-//! The command line. Each command has its own file in the folder of its subject, with an `Args` type and a
-//! `run` function that returns the exit code.
+//! The command line. Each command has its own file in the folder of its subject, with an `Args`
+//! type and a `run` function that returns the exit code.
 //!
-//! All commands use [`report`] for exit codes and errors. An error reads `cannot …: …`, with an optional
-//! `hint: …` on the next line. Commands that talk to a daemon use [`crate::control::client`], and format its
-//! responses with pure functions.
+//! All commands use [`report`] for exit codes and errors. An error reads `cannot …: …`, with an
+//! optional `hint: …` on the next line. Commands that talk to a daemon use
+//! [`crate::control::client`], and format its responses with pure functions.
 
 #![allow(
     rustdoc::broken_intra_doc_links,
@@ -45,8 +45,8 @@ struct Cli {
     command: CliCommand,
 }
 
-// `defer` builds the options and help of a command only when that command is used. Building them all would
-// take longer than the commands that systemd units run at every service start.
+// `defer` builds the options and help of a command only when that command is used. Building them
+// all would take longer than the commands that systemd units run at every service start.
 #[derive(Subcommand)]
 #[command(defer = true)]
 enum CliCommand {
@@ -155,7 +155,10 @@ pub fn main() -> ExitCode {
         Ok((cli, hosts::Next::RunHere(gateway))) => (cli, gateway),
         Err(error) => {
             let whole = command().try_get_matches_from(&words);
-            return report_parse_error(&whole.err().unwrap_or(error), words.get(1..).unwrap_or_default());
+            return report_parse_error(
+                &whole.err().unwrap_or(error),
+                words.get(1..).unwrap_or_default(),
+            );
         }
     };
 
@@ -225,8 +228,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Inserts the `generator` command if the program was started under the generator's file name, which is how
-/// systemd runs it.
+/// Inserts the `generator` command if the program was started under the generator's file name,
+/// which is how systemd runs it.
 fn with_generator_command(args: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
     let mut args = args.peekable();
     let name = args.peek().map(Path::new).and_then(Path::file_name);
@@ -234,8 +237,8 @@ fn with_generator_command(args: impl Iterator<Item = OsString>) -> impl Iterator
     args.next().into_iter().chain(verb).chain(args)
 }
 
-/// Moves a `--socket` or `-H` that precedes the command to just after it, where the command's own option
-/// reads it.
+/// Moves a `--socket` or `-H` that precedes the command to just after it, where the command's own
+/// option reads it.
 fn move_socket(mut words: Vec<OsString>) -> Vec<OsString> {
     let length = match words.get(1).map(|word| word.as_encoded_bytes()) {
         Some(b"--socket" | b"-H" | b"--host") => 2,
@@ -265,21 +268,25 @@ fn parser() -> clap::Command {
     Cli::command().mut_subcommands(hosts::add_options)
 }
 
-/// Like [`parser`]. If `name` is a command, only that command is complete, because adding `-H` to all others
-/// takes longer than parsing.
+/// Like [`parser`]. If `name` is a command, only that command is complete, because adding `-H` to
+/// all others takes longer than parsing.
 fn parser_for(name: Option<&OsString>) -> clap::Command {
     let is_named = |command: &clap::Command| name.is_some_and(|name| name == command.get_name());
     let all = Cli::command();
     if !all.get_subcommands().any(is_named) {
         return parser();
     }
-    all.mut_subcommands(|command| if is_named(&command) { hosts::add_options(command) } else { command })
+    all.mut_subcommands(
+        |command| if is_named(&command) { hosts::add_options(command) } else { command },
+    )
 }
 
-/// Returns the command line with all subcommands and options built, but without the additions of [`help`].
+/// Returns the command line with all subcommands and options built, but without the additions of
+/// [`help`].
 fn definition() -> clap::Command {
     // `move_socket` implements this option; it is declared for the help and the completions.
-    let socket = Arg::new("socket").long("socket").value_name("PATH").value_hint(ValueHint::FilePath);
+    let socket =
+        Arg::new("socket").long("socket").value_name("PATH").value_hint(ValueHint::FilePath);
     let mut command = parser().arg(socket.help("The daemon's socket; may also follow the command"));
     command.build();
     command
@@ -290,7 +297,8 @@ fn command() -> clap::Command {
     docs::help::apply(definition())
 }
 
-/// Prints the help, the version or a usage error. `words` are the arguments without the program's name.
+/// Prints the help, the version or a usage error. `words` are the arguments without the program's
+/// name.
 fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
     report::use_json(words.iter().take_while(|word| *word != "--").any(|word| word == "--json"));
     let above = || leading_commands(words.iter().cloned());
@@ -335,7 +343,8 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
         kind => {
             let text = error.render().to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);
-            let what: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
+            let what: Vec<&str> =
+                text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
 
             let above = above();
             let hint = match kind {
@@ -349,32 +358,42 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
                 _ => None,
             };
             let hint = hint.unwrap_or_else(|| format!("woodward {above}--help shows the usage"));
-            Failure::usage(format!("cannot read the command line: {}", what.join(" "))).hint(hint).report()
+            Failure::usage(format!("cannot read the command line: {}", what.join(" ")))
+                .hint(hint)
+                .report()
         }
     }
 }
 
-/// Answers `woodward help` for words that name no command of `program`. `ready tcp` stands for `ready.tcp`.
-fn explain_key(topic: &[OsString], program: &clap::Command, commands: &[&str]) -> Result<Code, Failure> {
+/// Answers `woodward help` for words that name no command of `program`. `ready tcp` stands for
+/// `ready.tcp`.
+fn explain_key(
+    topic: &[OsString],
+    program: &clap::Command,
+    commands: &[&str],
+) -> Result<Code, Failure> {
     let words: Vec<_> = topic.iter().map(|word| word.to_string_lossy()).collect();
     let name = words.join(".");
-    if let Some(page) = docs::keys::explain(&name).or_else(|| docs::keys::define(&words.join(" "))) {
+    if let Some(page) = docs::keys::explain(&name).or_else(|| docs::keys::define(&words.join(" ")))
+    {
         report::print(&page);
         return Ok(Code::Done);
     }
 
     match topic.first().and_then(|first| program.find_subcommand(first)) {
         Some(command) if command.has_subcommands() => {
-            let hint =
-                format!("woodward {}--help lists the commands", leading_commands(topic.iter().cloned()));
+            let hint = format!(
+                "woodward {}--help lists the commands",
+                leading_commands(topic.iter().cloned())
+            );
             Err(Failure::usage(format!("unknown command {:?}", words.join(" "))).hint(hint))
         }
         _ => Err(docs::keys::unknown(&name, commands)),
     }
 }
 
-/// Returns the command and subcommand names at the start of `words`, each followed by a space. The remaining
-/// arguments need not be UTF-8.
+/// Returns the command and subcommand names at the start of `words`, each followed by a space. The
+/// remaining arguments need not be UTF-8.
 fn leading_commands(words: impl Iterator<Item = OsString>) -> String {
     let program = definition();
     let mut at = &program;
@@ -412,7 +431,8 @@ mod tests {
             }
         }
         let lines = pages.iter().flat_map(|page| page.lines());
-        let wide: Vec<&str> = lines.filter(|line| line.chars().count() > crate::ui::style::WIDTH).collect();
+        let wide: Vec<&str> =
+            lines.filter(|line| line.chars().count() > crate::ui::style::WIDTH).collect();
         assert!(wide.is_empty(), "too wide:\n{}", wide.join("\n"));
     }
 
@@ -436,7 +456,9 @@ mod tests {
         };
         check("w --socket s stop web", "w stop --socket s web");
         check("w --socket=s cluster move shop", "w cluster move --socket=s shop");
-        for unchanged in ["w", "w --socket", "w --socket s", "w --socket s frob", "w --socket s help stop"] {
+        for unchanged in
+            ["w", "w --socket", "w --socket s", "w --socket s frob", "w --socket s help stop"]
+        {
             check(unchanged, unchanged);
         }
     }

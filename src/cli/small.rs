@@ -1,6 +1,6 @@
-//! The command line of the small build (`--no-default-features`), which has only what a container's init
-//! needs. It parses arguments without clap, and then runs the same code as the full build. Other commands are
-//! refused by name.
+//! The command line of the small build (`--no-default-features`), which has only what a container's
+//! init needs. It parses arguments without clap, and then runs the same code as the full build.
+//! Other commands are refused by name.
 
 mod command_line;
 mod control {
@@ -153,15 +153,23 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 fn trees(line: &mut CommandLine) -> Result<Trees, Failure> {
     let files = std::mem::take(&mut line.operands).into_iter().map(PathBuf::from).collect();
-    Ok(Trees { files, vars: line.all("var", variable)?, at: line.text("at"), init: line.has("init") })
+    Ok(Trees {
+        files,
+        vars: line.all("var", variable)?,
+        at: line.text("at"),
+        init: line.has("init"),
+    })
 }
 
 fn parse_run(args: Arguments) -> Result<running::run::Args, Failure> {
     const TREE_OPTIONS: [&str; 5] = ["socket", "state", "var", "at", "set"];
     const COMMAND_OPTIONS: [&str; 5] = ["signals", "rewrite", "success", "grace", "parent-death"];
 
-    let mut line =
-        CommandLine::parse(args, &[&TREE_OPTIONS[..], &COMMAND_OPTIONS].concat(), &["init", "verbose"])?;
+    let mut line = CommandLine::parse(
+        args,
+        &[&TREE_OPTIONS[..], &COMMAND_OPTIONS].concat(),
+        &["init", "verbose"],
+    )?;
 
     Ok(running::run::Args {
         trees: trees(&mut line)?,
@@ -183,8 +191,11 @@ fn parse_run(args: Arguments) -> Result<running::run::Args, Failure> {
 }
 
 fn parse_daemon(args: Arguments) -> Result<daemon::Args, Failure> {
-    let mut line =
-        CommandLine::parse(args, &["socket", "run", "history", "var", "at", "set"], &["notified", "init"])?;
+    let mut line = CommandLine::parse(
+        args,
+        &["socket", "run", "history", "var", "at", "set"],
+        &["notified", "init"],
+    )?;
     line.operands = std::mem::take(&mut line.command);
     Ok(daemon::Args {
         trees: trees(&mut line)?,
@@ -205,9 +216,11 @@ fn check(args: Arguments) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Parses the arguments of a command that talks to a daemon. They may include `--socket` and `--json`.
+/// Parses the arguments of a command that talks to a daemon. They may include `--socket` and
+/// `--json`.
 fn parse_client(args: Arguments, valued: &[&str], flags: &[&str]) -> Result<CommandLine, Failure> {
-    let line = CommandLine::parse(args, &[valued, &["socket"]].concat(), &[flags, &["json"]].concat())?;
+    let line =
+        CommandLine::parse(args, &[valued, &["socket"]].concat(), &[flags, &["json"]].concat())?;
     report::use_json(line.has("json"));
     Ok(line)
 }
@@ -256,14 +269,20 @@ fn parse_why(args: Arguments) -> Result<inspect::why::Args, Failure> {
 fn parse_logs(args: Arguments) -> Result<inspect::logs::Args, Failure> {
     let line = parse_client(args, &["lines", "since", "until", "grep", "state"], &["follow"])?;
     if line.has("grep") {
-        let failure = Failure::usage("cannot use --grep: the small build has no regular expressions");
+        let failure =
+            Failure::usage("cannot use --grep: the small build has no regular expressions");
         return Err(failure.hint("pipe the output through grep"));
     }
     Ok(inspect::logs::Args {
         paths: line.paths(),
         follow: line.has("follow"),
-        lines: line.last("lines", |text| text.parse().map_err(|_| "expected a number".to_owned()))?,
-        filter: filter::Options { since: line.text("since"), until: line.text("until"), grep: None },
+        lines: line
+            .last("lines", |text| text.parse().map_err(|_| "expected a number".to_owned()))?,
+        filter: filter::Options {
+            since: line.text("since"),
+            until: line.text("until"),
+            grep: None,
+        },
         json: line.has("json"),
         state: line.path("state"),
         target: target(&line),
@@ -271,7 +290,8 @@ fn parse_logs(args: Arguments) -> Result<inspect::logs::Args, Failure> {
 }
 
 fn parse_events(args: Arguments) -> Result<inspect::events::Args, Failure> {
-    let inspect::logs::Args { paths, follow, lines, filter, json, state, target } = parse_logs(args)?;
+    let inspect::logs::Args { paths, follow, lines, filter, json, state, target } =
+        parse_logs(args)?;
     Ok(inspect::events::Args { paths, follow, lines, filter, json, state, target })
 }
 
@@ -342,13 +362,15 @@ fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
 
 /// Returns the only operand, which is the path of a service.
 fn only_path(line: &CommandLine, usage: &str) -> Result<String, Failure> {
-    let [path] = <[String; 1]>::try_from(line.paths())
-        .map_err(|_| Failure::usage("cannot read the command line: expected one PATH").hint(usage))?;
+    let [path] = <[String; 1]>::try_from(line.paths()).map_err(|_| {
+        Failure::usage("cannot read the command line: expected one PATH").hint(usage)
+    })?;
     Ok(path)
 }
 
 fn parse_attach(args: Arguments) -> Result<control::attach::Args, Failure> {
-    let line = CommandLine::parse(args, &["socket", "send", "timeout"], &["read-only", "control-keys"])?;
+    let line =
+        CommandLine::parse(args, &["socket", "send", "timeout"], &["read-only", "control-keys"])?;
     line.refuse_both("read-only", "send")?;
     line.refuse_both("read-only", "control-keys")?;
     Ok(control::attach::Args {
@@ -366,7 +388,9 @@ fn parse_exec(args: Arguments) -> Result<control::exec::Args, Failure> {
     let mut line = CommandLine::parse(args, &["socket", "timeout"], &["no-tty"])?;
     let command = std::mem::take(&mut line.command);
     if command.is_empty() {
-        return Err(Failure::usage("cannot read the command line: expected a command after --").hint(USAGE));
+        return Err(
+            Failure::usage("cannot read the command line: expected a command after --").hint(USAGE)
+        );
     }
     Ok(control::exec::Args {
         path: only_path(&line, USAGE)?,
@@ -377,7 +401,8 @@ fn parse_exec(args: Arguments) -> Result<control::exec::Args, Failure> {
     })
 }
 
-/// Runs a command that acts on children. `valued` and `flags` are the options that only this command has.
+/// Runs a command that acts on children. `valued` and `flags` are the options that only this
+/// command has.
 fn control(
     command: &'static str,
     args: Arguments,

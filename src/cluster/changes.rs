@@ -49,7 +49,8 @@ impl Review for Changes {
         for plan in proposed {
             let Some(new) = &plan.failover else { continue };
             self.check_nodes(&new.group)?;
-            let splits = self.site.map(|site| new.splits(failover::guarded(plan), site)).unwrap_or_default();
+            let splits =
+                self.site.map(|site| new.splits(failover::guarded(plan), site)).unwrap_or_default();
             if let Some(split) = splits.first() {
                 let why = format!("{} is strict, and {split}", plan.tree.id);
                 return Err(refusal(
@@ -74,7 +75,8 @@ impl Review for Changes {
             if old == new {
                 return Vec::new();
             }
-            // Two heartbeats are enough. If more than the lease time (`hold`) passes, etcd is not responding.
+            // Two heartbeats are enough. If more than the lease time (`hold`) passes, etcd is not
+            // responding.
             let limit = old.timing.hold.min(old.timing.beat * 3 + Duration::from_secs(10));
             let in_effect = async {
                 while !self.is_in_effect(old, new) {
@@ -119,7 +121,8 @@ impl Changes {
             return Err(refusal(why, "run `woodward cluster pause off` first"));
         }
         // A watchdog device counts whole seconds.
-        let margin = |timing: Timing| timing.wait.saturating_sub(timing.hold).as_millis().div_ceil(1000);
+        let margin =
+            |timing: Timing| timing.wait.saturating_sub(timing.hold).as_millis().div_ceil(1000);
         if self.lease.feeds_watchdog() && margin(new) < margin(**self.timing.load()) {
             let why = "the new `timing` needs a shorter watchdog timeout, and the watchdog device is in use";
             return Err(refusal(why, "run `woodward cluster drain` for this node first"));
@@ -132,9 +135,10 @@ impl Changes {
         let view = self.view.load();
         let member = view.register.member(&view.me);
         let is_listed = |failover: &Failover| failover.group.nodes.contains(&view.me);
-        let has_timing =
-            **self.timing.load() == new.timing && member.is_some_and(|own| own.timing == new.timing);
-        let has_list = member.is_some_and(|own| own.groups.contains(&new.group.name) == is_listed(new));
+        let has_timing = **self.timing.load() == new.timing
+            && member.is_some_and(|own| own.timing == new.timing);
+        let has_list =
+            member.is_some_and(|own| own.groups.contains(&new.group.name) == is_listed(new));
         view.groups.contains(&new.group)
             && (old.timing == new.timing || has_timing)
             && (is_listed(old) == is_listed(new) || has_list)
@@ -142,8 +146,8 @@ impl Changes {
     }
 }
 
-/// Returns a note if `with` or `apart` gained an entry, because these rules do not move groups that are
-/// already running.
+/// Returns a note if `with` or `apart` gained an entry, because these rules do not move groups that
+/// are already running.
 fn placement_note(old: &Group, new: &Group) -> Option<String> {
     let gains = |old: &[Name], new: &[Name]| new.iter().any(|other| !old.contains(other));
     (gains(&old.with, &new.with) || gains(&old.apart, &new.apart)).then(|| {

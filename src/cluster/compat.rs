@@ -1,11 +1,11 @@
-//! Keeps a name of version 0.1, and completes the texts that nodes before version 0.5 store. The wording here
-//! is that of those releases, and never changes.
+//! Keeps a name of version 0.1, and completes the texts that nodes before version 0.5 store. The
+//! wording here is that of those releases, and never changes.
 
 /// The name of this module in version 0.1.
 pub use super::messages as words;
 
-/// Returns the whole clause for a stopped group. For a group that has finished, earlier releases store only
-/// the part after "stopped".
+/// Returns the whole clause for a stopped group. For a group that has finished, earlier releases
+/// store only the part after "stopped".
 pub(super) fn stop_clause(words: &str) -> String {
     match words {
         "" => "stopped".to_owned(),

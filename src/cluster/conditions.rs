@@ -1,5 +1,5 @@
-//! Publishes the condition of each group that runs here, and the verdict on its start, as a note in the
-//! cluster state. No decision depends on the note. An idle cluster causes no extra writes.
+//! Publishes the condition of each group that runs here, and the verdict on its start, as a note in
+//! the cluster state. No decision depends on the note. An idle cluster causes no extra writes.
 
 use std::time::Duration;
 
@@ -38,14 +38,21 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
             }
 
             let key = Key::State(group.clone());
-            let Some((revision, Value::State(state))) = view.register.entries.get(&key) else { continue };
-            if owner.node.as_ref() != Some(&view.me) || state.epoch != epoch || state.phase != Phase::Active {
+            let Some((revision, Value::State(state))) = view.register.entries.get(&key) else {
+                continue;
+            };
+            if owner.node.as_ref() != Some(&view.me)
+                || state.epoch != epoch
+                || state.phase != Phase::Active
+            {
                 continue;
             }
 
             let verdict = conditions.get_or_insert_with(|| dispatcher.conditions()).at(group);
             let trouble = verdict
-                .filter(|verdict| !matches!(verdict.condition, Condition::Healthy | Condition::Starting))
+                .filter(|verdict| {
+                    !matches!(verdict.condition, Condition::Healthy | Condition::Starting)
+                })
                 // The root cause is not published, so it must not make the verdicts differ.
                 .map(|verdict| RowCondition { root: None, ..verdict.clone() });
             if cluster.trouble(group) == trouble && cluster.start(group) == start {
@@ -57,8 +64,8 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
                 note[START] = serde_json::json!(start);
             }
 
-            // The requirements keep this write from undoing a newer state. If it fails, the next poll tries
-            // again.
+            // The requirements keep this write from undoing a newer state. If it fails, the next
+            // poll tries again.
             let transaction = Transaction {
                 conditions: vec![
                     Requires::At(Key::Owner(group.clone()), epoch.0),
@@ -72,7 +79,8 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
 }
 
 impl Handle {
-    /// Returns the verdict for a group whose address clients cannot reach, because its node has no link.
+    /// Returns the verdict for a group whose address clients cannot reach, because its node has no
+    /// link.
     pub(crate) fn link_trouble(&self, group: &str) -> Option<RowCondition> {
         let view = self.view();
         let group = Name::from(group);

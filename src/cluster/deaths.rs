@@ -1,7 +1,7 @@
 //! Decides when a silent node is reported as dead.
 //!
-//! A node without etcd sees no heartbeats at all, and an owner in failsafe mode sends none. Such a silence is
-//! reported only if it outlasts the outage or leads to a takeover.
+//! A node without etcd sees no heartbeats at all, and an owner in failsafe mode sends none. Such a
+//! silence is reported only if it outlasts the outage or leads to a takeover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use woodward_engine::Time;
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Fact, Name};
 
-/// The events that are withheld, by node, each with the last time at which an outage explained the silence.
+/// The events that are withheld, by node, each with the last time at which an outage explained the
+/// silence.
 #[derive(Default)]
 pub(super) struct Deaths(BTreeMap<Name, (Fact, Time)>);
 
@@ -28,7 +29,8 @@ impl Deaths {
                 Vec::new()
             }
             Fact::NodeBack { node } if self.0.remove(node).is_some() => Vec::new(),
-            Fact::Given { from: Some(node), why: Why::Dead { .. }, .. } | Fact::Fenced { node, .. } => {
+            Fact::Given { from: Some(node), why: Why::Dead { .. }, .. }
+            | Fact::Fenced { node, .. } => {
                 let death = self.0.remove(node).map(|(death, _)| death);
                 death.into_iter().chain([fact]).collect()
             }
@@ -77,7 +79,9 @@ mod tests {
         assert!(deaths.filter(dead("c"), Time(0), |_| true).is_empty());
         assert!(deaths.take_due(Time(60_000), wait, |_| true).is_empty());
 
-        assert!(deaths.filter(Fact::NodeBack { node: "b".into() }, Time(61_000), |_| false).is_empty());
+        assert!(
+            deaths.filter(Fact::NodeBack { node: "b".into() }, Time(61_000), |_| false).is_empty()
+        );
         assert_eq!(deaths.take_due(Time(63_000), wait, |_| false), [dead("c")]);
     }
 }

@@ -1,4 +1,5 @@
-//! Prepares a planned handover: waits for the group's busy services, and runs its `before_move` commands.
+//! Prepares a planned handover: waits for the group's busy services, and runs its `before_move`
+//! commands.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 use crate::runtime::{Handle, Who, command};
 
-/// Marks a request with `--now`. It is part of the reason, which every release stores and shows unchanged.
+/// Marks a request with `--now`. It is part of the reason, which every release stores and shows
+/// unchanged.
 const NOW: &str = "without waiting for busy services";
 
 /// Marks an operator's request as one that does not wait for busy services.
@@ -25,13 +27,16 @@ pub(super) fn stopped_groups(view: &View) -> BTreeSet<String> {
     let stopped = view.groups.iter().map(|group| &group.name).filter(|name| {
         let owner = view.register.owner(name);
         view.register.wish(name).is_some_and(|request| request.is_stop())
-            || owner.is_some_and(|(_, owner)| owner.node.is_none() && matches!(owner.why, Why::Stopped(_)))
+            || owner.is_some_and(|(_, owner)| {
+                owner.node.is_none() && matches!(owner.why, Why::Stopped(_))
+            })
     });
     stopped.map(|name| name.to_string()).collect()
 }
 
-/// Prepares the handover of a group. It fails if `wanted` is closed while a service is busy. `stop` is an
-/// operator's request to stop the group, and `on_cancel` is called if an operator cancels the wait.
+/// Prepares the handover of a group. It fails if `wanted` is closed while a service is busy. `stop`
+/// is an operator's request to stop the group, and `on_cancel` is called if an operator cancels the
+/// wait.
 pub(super) async fn prepare(
     (dispatcher, os): (Handle, Os),
     group: String,
@@ -42,12 +47,14 @@ pub(super) async fn prepare(
     on_cancel: impl Fn(),
 ) -> Result<(), String> {
     let (who, now) = match &why {
-        Why::Moved(Order { by, text }) | Why::Drained(Order { by, text }) => {
-            (Who { by: by.clone(), text: text.clone() }, text.as_ref().is_some_and(|text| text.contains(NOW)))
-        }
-        Why::Stopped(text) => {
-            (stop.map_or_else(Who::default, |Order { by, text }| Who { by, text }), text.contains(NOW))
-        }
+        Why::Moved(Order { by, text }) | Why::Drained(Order { by, text }) => (
+            Who { by: by.clone(), text: text.clone() },
+            text.as_ref().is_some_and(|text| text.contains(NOW)),
+        ),
+        Why::Stopped(text) => (
+            stop.map_or_else(Who::default, |Order { by, text }| Who { by, text }),
+            text.contains(NOW),
+        ),
         _ => (Who::default(), false),
     };
 

@@ -1,4 +1,5 @@
-//! Finds the UUIDs by which `engine/cluster/disks.rs` tells the local disks of two nodes from a shared disk.
+//! Finds the UUIDs by which `engine/cluster/disks.rs` tells the local disks of two nodes from a
+//! shared disk.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -24,7 +25,8 @@ pub(super) struct Target {
     pub(super) line: MountPoint,
     /// The device, image or tag, if there is exactly one.
     pub(super) source: Option<PathBuf>,
-    /// The device on the mount point of a standby, if the line does not name it and nothing else is mounted.
+    /// The device on the mount point of a standby, if the line does not name it and nothing else
+    /// is mounted.
     pub(super) unnamed: Option<PathBuf>,
     /// The group's epoch, if a standby has a mount, so that a start depends on a current UUID.
     pub(super) needed_for: Option<Epoch>,
@@ -39,12 +41,14 @@ pub(super) struct Uuids {
 }
 
 impl Uuids {
-    /// Returns an entry for each `noauto` line of this host, and the readings. The former are there from the moment
-    /// that the node joins, so that placement does not depend on which node reads its device first.
+    /// Returns an entry for each `noauto` line of this host, and the readings. The former are there
+    /// from the moment that the node joins, so that placement does not depend on which node
+    /// reads its device first.
     pub(super) fn entries(&self) -> Vec<(Name, Name)> {
         let mut entries = Vec::new();
         for line in fstab::mount_points().iter().filter(|line| line.is_noauto) {
-            // The other nodes have to compare their disks with the file system that is really there.
+            // The other nodes have to compare their disks with the file system that is really
+            // there.
             let is_foreign = self.foreign.iter().any(|(_, point)| *point == line.path);
             let uuid = if is_foreign { "" } else { line.uuid().unwrap_or_default() };
             let point = &line.path.components().as_path().to_string_lossy();
@@ -67,7 +71,8 @@ struct Reading {
 }
 
 impl Reading {
-    /// Returns the UUID of the mounted device, if that is known to differ from the one that `line` names.
+    /// Returns the UUID of the mounted device, if that is known to differ from the one that `line`
+    /// names.
     async fn foreign_uuid(&mut self, os: &Os, line: &MountPoint, mounted: &Path) -> Option<String> {
         let named = match line.uuid() {
             Some(uuid) => uuid.to_owned(),
@@ -88,9 +93,11 @@ impl Reading {
         // The name is unique because an earlier call may still be stuck.
         let name = format!("+blkid-{}", CALLS.fetch_add(1, Ordering::Relaxed));
         let program = Program::plain(&name, arguments);
-        let completed = command::run_program(os, program, Vec::new(), descriptors, TIMEOUT).await.ok()?;
+        let completed =
+            command::run_program(os, program, Vec::new(), descriptors, TIMEOUT).await.ok()?;
 
-        block_devices::uuid_in(&completed.output).filter(|_| completed.status == ExitStatus::Code(0))
+        block_devices::uuid_in(&completed.output)
+            .filter(|_| completed.status == ExitStatus::Code(0))
     }
 }
 
@@ -99,8 +106,8 @@ impl Reading {
 pub(super) struct Readings(BTreeMap<(Name, PathBuf), Reading>);
 
 impl Readings {
-    /// Reads a device once, and then only when needed, so that an ordinary takeover never waits for it. Returns
-    /// whether [`Target::unnamed`] has another file system than fstab names.
+    /// Reads a device once, and then only when needed, so that an ordinary takeover never waits for
+    /// it. Returns whether [`Target::unnamed`] has another file system than fstab names.
     pub(super) async fn update(&mut self, os: &Os, target: &Target) -> bool {
         let reading = self.0.entry((target.group.clone(), target.line.path.clone())).or_default();
         let foreign = match &target.unnamed {
@@ -125,8 +132,11 @@ impl Readings {
     pub(super) fn uuids(&self) -> Uuids {
         let mut uuids = Uuids::default();
         for ((group, path), reading) in &self.0 {
-            let (point, uuid) = (&path.to_string_lossy(), reading.uuid.as_deref().unwrap_or_default());
-            uuids.probed.push(Check::ProbedUuid { group, point, epoch: reading.epoch, uuid }.entry());
+            let (point, uuid) =
+                (&path.to_string_lossy(), reading.uuid.as_deref().unwrap_or_default());
+            uuids
+                .probed
+                .push(Check::ProbedUuid { group, point, epoch: reading.epoch, uuid }.entry());
             if reading.is_foreign {
                 uuids.foreign.push((group.clone(), path.clone()));
             }

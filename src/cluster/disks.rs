@@ -1,7 +1,8 @@
-//! Finds out whether this host has mounted a disk of a failover group, for `engine/cluster/disks.rs`.
+//! Finds out whether this host has mounted a disk of a failover group, for
+//! `engine/cluster/disks.rs`.
 //!
-//! A start on another node waits for the result. This is therefore apart from the other checks of the host, which
-//! can wait for a file server or the name service.
+//! A start on another node waits for the result. This is therefore apart from the other checks of
+//! the host, which can wait for a file server or the name service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -54,12 +55,14 @@ struct Superblock {
 
 impl Superblock {
     fn of(mount: &Mount) -> Superblock {
-        let id = block_devices::resolve(&mount.source).and_then(|device| block_devices::superblock(&device));
+        let id = block_devices::resolve(&mount.source)
+            .and_then(|device| block_devices::superblock(&device));
         Superblock { id, is_writable: mount.has_writable_superblock() }
     }
 
     fn own_mount(self, point: &str) -> OwnMount {
-        let identity = format!("{} {}", clock::boot().unwrap_or_default(), self.id.unwrap_or_default());
+        let identity =
+            format!("{} {}", clock::boot().unwrap_or_default(), self.id.unwrap_or_default());
         OwnMount::new(point.into(), identity.into(), self.is_writable)
     }
 }
@@ -82,7 +85,8 @@ pub(super) async fn watch(
     loop {
         // The view is taken first, so that the mounts are newer than its epochs.
         let (dispatcher, view) = (dispatcher.clone(), view.load_full());
-        let checked = spawn_blocking(move || (check_groups(&dispatcher, &view, &mut claimed), claimed));
+        let checked =
+            spawn_blocking(move || (check_groups(&dispatcher, &view, &mut claimed), claimed));
         let ((groups, targets), still_claimed) = checked.await.unwrap_or_default();
         claimed = still_claimed;
         for target in targets {
@@ -97,7 +101,9 @@ pub(super) async fn watch(
 
         let mounts_changed = async {
             let Some(table) = &table else { return pending().await };
-            let Ok(mut ready) = table.ready(Interest::PRIORITY).await else { return pending().await };
+            let Ok(mut ready) = table.ready(Interest::PRIORITY).await else {
+                return pending().await;
+            };
             ready.clear_ready();
         };
         sleep(MIN_INTERVAL).await;
@@ -119,7 +125,8 @@ fn check_groups(
 
     for group in &view.groups {
         let name = &group.name;
-        let disks = dispatcher.plan_of(name).map(|plan| exclusive_disks(&plan.workers)).unwrap_or_default();
+        let disks =
+            dispatcher.plan_of(name).map(|plan| exclusive_disks(&plan.workers)).unwrap_or_default();
         if disks.is_empty() {
             reports.push(GroupReport { group: name.clone(), report: None, mounts: Vec::new() });
             continue;
@@ -128,17 +135,22 @@ fn check_groups(
         let assignment = view.register.owner(name);
         let epoch = assignment.map(|(epoch, _)| epoch).unwrap_or_default();
         let is_owner = assignment.is_some_and(|(_, owner)| owner.node.as_ref() == Some(&view.me));
-        let may_be_running = is_owner || view.register.state(name).is_some_and(|state| state.epoch == epoch);
+        let may_be_running =
+            is_owner || view.register.state(name).is_some_and(|state| state.epoch == epoch);
         // Even the mount of a local disk needs current UUIDs, which prove that it is one.
-        let has_mount = |node: &Name| Published::of(&view.register, node).mounts(name).next().is_some();
-        let is_mounted_elsewhere = group.nodes.iter().any(|node| *node != view.me && has_mount(node));
+        let has_mount =
+            |node: &Name| Published::of(&view.register, node).mounts(name).next().is_some();
+        let is_mounted_elsewhere =
+            group.nodes.iter().any(|node| *node != view.me && has_mount(node));
 
         let (mut places, mut own_mounts) = (Vec::new(), Vec::new());
         for disk in disks {
             let claimed = claimed.entry(disk.path.clone()).or_default();
             claimed.retain(|device, (medium, _)| block_devices::medium(device) == *medium);
-            let found = find_mount(&disk, &table, claimed).or_else(|| find_detached(claimed, may_be_running));
-            let needed_for = (is_mounted_elsewhere || found.is_some() && !is_owner).then_some(epoch);
+            let found = find_mount(&disk, &table, claimed)
+                .or_else(|| find_detached(claimed, may_be_running));
+            let needed_for =
+                (is_mounted_elsewhere || found.is_some() && !is_owner).then_some(epoch);
 
             if let Some((place, superblock)) = found {
                 let point = disk.path.display().to_string();
@@ -160,7 +172,8 @@ fn check_groups(
     (reports, targets)
 }
 
-/// Returns where to read the UUID of a disk. If several devices are in use for it, any of them may be shared.
+/// Returns where to read the UUID of a disk. If several devices are in use for it, any of them may
+/// be shared.
 fn source_of(disk: &MountPoint, table: &[Mount], claimed: &Claimed) -> Option<PathBuf> {
     let mut devices: BTreeSet<PathBuf> = claimed.keys().cloned().collect();
     devices.extend(block_devices::of_line(disk, table));
@@ -172,25 +185,34 @@ fn source_of(disk: &MountPoint, table: &[Mount], claimed: &Claimed) -> Option<Pa
     }
 }
 
-/// Returns a device on the mount point that fstab does not name, unless another device is in use for the disk too.
+/// Returns a device on the mount point that fstab does not name, unless another device is in use
+/// for the disk too.
 fn only_unnamed_device(disk: &MountPoint, table: &[Mount], claimed: &Claimed) -> Option<PathBuf> {
     let unnamed = block_devices::unnamed_on(disk, table)?;
     let devices = block_devices::of_line(disk, table);
     let mounted = table.iter().filter_map(|mount| block_devices::resolve(&mount.source));
 
-    let mut in_use = mounted.filter(|device| devices.contains(device)).chain(claimed.keys().cloned());
+    let mut in_use =
+        mounted.filter(|device| devices.contains(device)).chain(claimed.keys().cloned());
     in_use.all(|device| device == unnamed).then_some(unnamed)
 }
 
-/// Describes a mount of a disk, on its own mount point or on any other, and adds its device to `claimed`.
-fn find_mount(disk: &MountPoint, table: &[Mount], claimed: &mut Claimed) -> Option<(String, Superblock)> {
+/// Describes a mount of a disk, on its own mount point or on any other, and adds its device to
+/// `claimed`.
+fn find_mount(
+    disk: &MountPoint,
+    table: &[Mount],
+    claimed: &mut Claimed,
+) -> Option<(String, Superblock)> {
     let mut devices = block_devices::of_line(disk, table);
     if block_devices::serves_another_line(disk, &devices, table) {
         devices.clear();
     }
-    let device_of = |mount: &Mount| block_devices::resolve(&mount.source).filter(|it| devices.contains(it));
+    let device_of =
+        |mount: &Mount| block_devices::resolve(&mount.source).filter(|it| devices.contains(it));
 
-    let mount = mounts::at(table, &disk.path).or_else(|| table.iter().find(|it| device_of(it).is_some()))?;
+    let mount = mounts::at(table, &disk.path)
+        .or_else(|| table.iter().find(|it| device_of(it).is_some()))?;
     if mounts::is_for_several_hosts(&mount.file_system) {
         return None;
     }
@@ -206,7 +228,8 @@ fn find_mount(disk: &MountPoint, table: &[Mount], claimed: &mut Claimed) -> Opti
     Some((mount.point.display().to_string(), superblock))
 }
 
-/// Describes a claimed device that is still in use although it has no mount point, as after `umount -l`.
+/// Describes a claimed device that is still in use although it has no mount point, as after
+/// `umount -l`.
 fn find_detached(claimed: &mut Claimed, may_be_running: bool) -> Option<(String, Superblock)> {
     // This test claims the device for a moment, which must not disturb a mount by the group.
     if !may_be_running {
@@ -214,7 +237,8 @@ fn find_detached(claimed: &mut Claimed, may_be_running: bool) -> Option<(String,
     }
 
     let (device, (_, superblock)) = claimed.iter().find(|(device, (_, superblock))| {
-        !may_be_running || superblock.id.is_some_and(|id| block_devices::superblock(device) == Some(id))
+        !may_be_running
+            || superblock.id.is_some_and(|id| block_devices::superblock(device) == Some(id))
     })?;
     Some((format!("{} (without a mount point)", device.display()), *superblock))
 }

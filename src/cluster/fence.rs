@@ -1,14 +1,14 @@
-//! Power fencing (STONITH) with standard fence agents: commands that read `name=value` lines and switch a
-//! node off.
+//! Power fencing (STONITH) with standard fence agents: commands that read `name=value` lines and
+//! switch a node off.
 //!
 //! * A tree's agents are tried in turn until one succeeds.
 //! * Agents of the same *level* must all succeed, as for a machine with two power supplies.
-//! * An agent has succeeded when `action=off` exited with 0 and `action=status`, if the agent supports it,
-//!   reports that the node is off (exit code 2).
-//! * A failed agent is tried again next time, so that a power controller that was only restarting needs no
-//!   operator.
-//! * The contents of the options file, such as passwords, never appear in arguments, the environment or the
-//!   event log.
+//! * An agent has succeeded when `action=off` exited with 0 and `action=status`, if the agent
+//!   supports it, reports that the node is off (exit code 2).
+//! * A failed agent is tried again next time, so that a power controller that was only restarting
+//!   needs no operator.
+//! * The contents of the options file, such as passwords, never appear in arguments, the
+//!   environment or the event log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,16 +28,19 @@ use crate::util::secrets;
 const OFF: ExitStatus = ExitStatus::Code(2);
 /// The interval between two status queries while waiting for the power to go off.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Fence agents have secret options with names of their own, such as `snmp_priv_passwd`, `hexadecimal_kg` or
-/// `community`. An option also counts as secret if its name contains one of these strings.
+/// Fence agents have secret options with names of their own, such as `snmp_priv_passwd`,
+/// `hexadecimal_kg` or `community`. An option also counts as secret if its name contains one of
+/// these strings.
 const AGENT_SECRETS: [&str; 7] = ["pass", "secret", "token", "key", "auth", "community", "_kg"];
 
-/// Powers off `node` with the first level of `agents` that succeeds. The error says why each level failed.
+/// Powers off `node` with the first level of `agents` that succeeds. The error says why each level
+/// failed.
 pub async fn fence(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
     power_off(os, node, agents).await.map(drop)
 }
 
-/// Like [`fence`], but returns the agents that succeeded and must switch the node on again (`reboot`).
+/// Like [`fence`], but returns the agents that succeeded and must switch the node on again
+/// (`reboot`).
 pub(super) async fn power_off(os: &Os, node: &str, agents: &[Agent]) -> Result<Vec<Agent>, String> {
     let mut failures = Vec::new();
     for level in levels(node, agents) {
@@ -64,15 +67,21 @@ pub(super) async fn power_off(os: &Os, node: &str, agents: &[Agent]) -> Result<V
 pub(super) async fn switch_on(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
     for agent in agents {
         let ended = run_action(os, node, agent, "on", agent.within).await;
-        let done =
-            ended.and_then(|(ended, text)| if ended == ExitStatus::Code(0) { Ok(()) } else { Err(text) });
+        let done = ended.and_then(
+            |(ended, text)| if ended == ExitStatus::Code(0) { Ok(()) } else { Err(text) },
+        );
         done.map_err(|why| format!("{}: {why}", name(agent)))?;
     }
     Ok(())
 }
 
 /// Queries one agent for whether `node` has power. This switches nothing.
-pub(super) async fn is_on(os: &Os, node: &str, agent: &Agent, within: Duration) -> Result<bool, String> {
+pub(super) async fn is_on(
+    os: &Os,
+    node: &str,
+    agent: &Agent,
+    within: Duration,
+) -> Result<bool, String> {
     match run_action(os, node, agent, "status", within.min(agent.within)).await? {
         (ExitStatus::Code(0), _) => Ok(true),
         (status, _) if status == OFF => Ok(false),
@@ -80,7 +89,8 @@ pub(super) async fn is_on(os: &Os, node: &str, agent: &Agent, within: Duration) 
     }
 }
 
-/// Runs one action of an agent. Returns its exit status and a description of the result with secrets masked.
+/// Runs one action of an agent. Returns its exit status and a description of the result with
+/// secrets masked.
 async fn run_action(
     os: &Os,
     node: &str,
@@ -92,13 +102,14 @@ async fn run_action(
     static CALLS: AtomicU64 = AtomicU64::new(0);
     // The name is unique because another agent may be fencing the same node at this moment.
     let name = format!("+fence-{node}-{}", CALLS.fetch_add(1, Ordering::Relaxed));
-    let ended = command::run(os, &name, &agent.command, options.to_input(action).as_bytes(), within).await;
+    let ended =
+        command::run(os, &name, &agent.command, options.to_input(action).as_bytes(), within).await;
     let ended = ended.map_err(|why| options.mask_secrets(&format!("action={action}: {why}")))?;
     Ok((ended.status, options.mask_secrets(&format!("action={action}: {}", ended.describe()))))
 }
 
-/// Returns the agents that can fence `node`, grouped in the order in which they are tried: the numbered
-/// levels first, then each agent without a level on its own.
+/// Returns the agents that can fence `node`, grouped in the order in which they are tried: the
+/// numbered levels first, then each agent without a level on its own.
 pub(super) fn levels<'a>(node: &str, agents: &'a [Agent]) -> Vec<Vec<&'a Agent>> {
     let mut levels: BTreeMap<(Option<u8>, usize), Vec<&Agent>> = BTreeMap::new();
     for (at, agent) in agents.iter().enumerate().filter(|(_, agent)| agent.fences(node)) {
@@ -108,7 +119,8 @@ pub(super) fn levels<'a>(node: &str, agents: &'a [Agent]) -> Vec<Vec<&'a Agent>>
         };
         levels.entry(place).or_default().push(agent);
     }
-    let (alone, together): (Vec<_>, Vec<_>) = levels.into_iter().partition(|((level, _), _)| level.is_none());
+    let (alone, together): (Vec<_>, Vec<_>) =
+        levels.into_iter().partition(|((level, _), _)| level.is_none());
     together.into_iter().chain(alone).map(|(_, agents)| agents).collect()
 }
 
@@ -125,7 +137,9 @@ async fn switch_off_and_verify(os: &Os, node: &str, agent: &Agent) -> Result<(),
     let asked = async |action: &str| {
         let left = until.saturating_duration_since(Instant::now());
         let name = format!("+fence-{node}");
-        let asked = command::run(os, &name, &agent.command, options.to_input(action).as_bytes(), left).await;
+        let asked =
+            command::run(os, &name, &agent.command, options.to_input(action).as_bytes(), left)
+                .await;
         asked.map_err(|why| options.mask_secrets(&format!("action={action}: {why}")))
     };
     let describe = |action: &str, ended: &Completed| {
@@ -142,8 +156,8 @@ async fn switch_off_and_verify(os: &Os, node: &str, agent: &Agent) -> Result<(),
     loop {
         match asked("status").await {
             Ok(ended) if ended.status == OFF => return Ok(()),
-            // The power is still on: either the agent does not wait for the switch, or it switches another
-            // machine.
+            // The power is still on: either the agent does not wait for the switch, or it switches
+            // another machine.
             Ok(ended) if ended.status == ExitStatus::Code(0) => {
                 if Instant::now() + RETRY_DELAY >= until {
                     return Err(on.to_owned());
@@ -169,15 +183,17 @@ async fn switch_off_and_verify(os: &Os, node: &str, agent: &Agent) -> Result<(),
 struct Options(Vec<(String, String)>);
 
 impl Options {
-    /// Reads the options file on a separate thread, so that a hung disk cannot block this node's heartbeats.
+    /// Reads the options file on a separate thread, so that a hung disk cannot block this node's
+    /// heartbeats.
     ///
-    /// It does not use tokio's blocking pool, which other work needs too and which panics if no thread can be
-    /// created. Here that is an error, and fencing is retried.
+    /// It does not use tokio's blocking pool, which other work needs too and which panics if no
+    /// thread can be created. Here that is an error, and fencing is retried.
     async fn read(file: Option<&Path>, node: &str, within: Duration) -> Result<Options, String> {
         let Some(file) = file else { return Ok(Options::parse("", node)) };
         let cannot = |why: String| format!("cannot read its options in {}: {why}", file.display());
         let path = file.to_owned();
-        let read = |path: &Path| String::from_utf8(safe_path::read(path)?).map_err(std::io::Error::other);
+        let read =
+            |path: &Path| String::from_utf8(safe_path::read(path)?).map_err(std::io::Error::other);
         let (sender, receiver) = oneshot::channel();
         let reads = std::thread::Builder::new().spawn(move || drop(sender.send(read(&path))));
         reads.map_err(|error| cannot(error.to_string()))?;
@@ -186,7 +202,8 @@ impl Options {
         Ok(Options::parse(&text.map_err(|error| cannot(error.to_string()))?, node))
     }
 
-    /// Parses `name=value` lines, skipping comments and anything else. The file cannot set the action.
+    /// Parses `name=value` lines, skipping comments and anything else. The file cannot set the
+    /// action.
     fn parse(text: &str, node: &str) -> Options {
         let mut options: Vec<(String, String)> = text
             .lines()
@@ -222,7 +239,8 @@ impl Options {
             secrets::names_a_secret(name)
                 || AGENT_SECRETS.iter().any(|part| name.to_lowercase().contains(part))
         };
-        let known = self.0.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| value.clone());
+        let known =
+            self.0.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| value.clone());
         secrets::hide(&known.collect::<Vec<_>>(), words)
     }
 }
@@ -233,14 +251,16 @@ mod tests {
 
     #[test]
     fn options_name_the_node_and_never_the_action() {
-        let text =
-            "# of the rack\nip = 10.0.0.9\npasswd=s3cret\nplug={node}-ipmi\naction=reboot\nnonsense\n=x\n";
+        let text = "# of the rack\nip = 10.0.0.9\npasswd=s3cret\nplug={node}-ipmi\naction=reboot\nnonsense\n=x\n";
         let options = Options::parse(text, "h2");
         assert_eq!(
             options.to_input("off"),
             "action=off\nip=10.0.0.9\npasswd=s3cret\nplug=h2-ipmi\nnodename=h2\n"
         );
-        assert_eq!(Options::parse("", "h2").to_input("status"), "action=status\nplug=h2\nnodename=h2\n");
+        assert_eq!(
+            Options::parse("", "h2").to_input("status"),
+            "action=status\nplug=h2\nnodename=h2\n"
+        );
         assert_eq!(
             Options::parse("nodename={node}.site", "h2").to_input("off"),
             "action=off\nnodename=h2.site\nplug=h2\n"

@@ -59,8 +59,8 @@ impl Handle {
         self.view.load_full()
     }
 
-    /// Brings the view up to date for the nodes and groups that this node does not watch. If etcd does not
-    /// respond in time, the view keeps the age of their last known heartbeats.
+    /// Brings the view up to date for the nodes and groups that this node does not watch. If etcd
+    /// does not respond in time, the view keeps the age of their last known heartbeats.
     pub(crate) async fn refresh(&self) {
         let (done, wait) = oneshot::channel();
         if self.refreshes.send(done).is_ok() {
@@ -100,7 +100,8 @@ impl Handle {
         self.agent_checks.check_node(node).await
     }
 
-    /// Sends a request and waits for the response. An error is a clause that can follow `cannot ...: `.
+    /// Sends a request and waits for the response. An error is a clause that can follow
+    /// `cannot ...: `.
     ///
     /// The response to [`Request::Leave`] comes when this node has left.
     pub async fn request(&self, request: Request) -> Result<(), String> {

@@ -38,7 +38,8 @@ impl JobClaims {
 
     /// Returns the last claim and its revision. A value that cannot be decoded counts as no claim.
     async fn read(&self, path: &str) -> Result<(Option<Claim>, u64), String> {
-        let (value, revision) = self.etcd.read_job(path).await.map_err(|error| self.explain(path, &error))?;
+        let (value, revision) =
+            self.etcd.read_job(path).await.map_err(|error| self.explain(path, &error))?;
         Ok((serde_json::from_slice(&value).ok(), revision))
     }
 

@@ -1,8 +1,8 @@
 //! Runs `after_stop` hooks after the lease has expired.
 //!
-//! The keeper starts no process of a group without a lease, so these hooks run in a cgroup of their own.
-//! Another node may already run the group. The hooks therefore get the old fencing token and, if the group
-//! uses the gate, cannot reach other hosts.
+//! The keeper starts no process of a group without a lease, so these hooks run in a cgroup of their
+//! own. Another node may already run the group. The hooks therefore get the old fencing token and,
+//! if the group uses the gate, cannot reach other hosts.
 
 use woodward_engine::cluster::Name;
 
@@ -43,13 +43,15 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
             let attempt = async {
                 let worker = worker.ok_or("not run: the service is no longer in the tree file")?;
                 let gate = confine(means, directory.as_ref().filter(|_| has_gate))?;
-                let (mut program, additions) = hooks.late_program(&format!("{name}/hook"), worker, hook);
+                let (mut program, additions) =
+                    hooks.late_program(&format!("{name}/hook"), worker, hook);
                 program.working_directory = directory_after_stop(hook, worker);
                 let unmounted = unmounted_by(hook, worker);
                 let _closed = means.dispatcher.record().close_logs_below(&unmounted).await;
 
                 let timeout = deadline.since(clock::now());
-                let ended = command::run_program(&means.os, program, additions, Vec::new(), timeout).await;
+                let ended =
+                    command::run_program(&means.os, program, additions, Vec::new(), timeout).await;
                 if let Err(error) = gate.dismiss() {
                     tracing::info!(%group, %error, "cannot remove a hook's rules from the nftables gate");
                 }
@@ -59,7 +61,9 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
 
             let result = attempt.await;
             let declared = worker.map_or(&[][..], |worker| &worker.after_stop).iter().enumerate();
-            let own = declared.filter(|(_, hook)| !is_internal_hook(hook)).nth_back(hooks.commands.len() - 1);
+            let own = declared
+                .filter(|(_, hook)| !is_internal_hook(hook))
+                .nth_back(hooks.commands.len() - 1);
             let index = own.map_or(0, |(at, _)| at);
 
             if let Err(why) = result {

@@ -1,8 +1,9 @@
-//! Checks the fence agents before they are needed, periodically and on request. A management card with an
-//! unplugged cable, or an agent that controls the wrong outlet, must be discovered before a node dies.
+//! Checks the fence agents before they are needed, periodically and on request. A management card
+//! with an unplugged cable, or an agent that controls the wrong outlet, must be discovered before a
+//! node dies.
 //!
-//! A check runs `action=status`, which switches nothing. An agent works if it reports that a node that sends
-//! heartbeats has power.
+//! A check runs `action=status`, which switches nothing. An agent works if it reports that a node
+//! that sends heartbeats has power.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +48,9 @@ pub struct Look {
 
 /// Returns whether all agents of at least one level work. `looks` are about one node.
 pub(crate) fn can_fence(looks: &[Look]) -> bool {
-    let good =
-        |level: usize| looks.iter().filter(|look| look.level == level).all(|look| look.fault.is_none());
+    let good = |level: usize| {
+        looks.iter().filter(|look| look.level == level).all(|look| look.fault.is_none())
+    };
     looks.iter().any(|look| good(look.level))
 }
 
@@ -72,13 +74,15 @@ struct Round {
 }
 
 impl Round {
-    /// Brings the next round forward for an agent that has been failing `since` that time. The delay grows, so that
-    /// a short outage is soon over, and a device is not sent a wrong password every few seconds for days.
+    /// Brings the next round forward for an agent that has been failing `since` that time. The
+    /// delay grows, so that a short outage is soon over, and a device is not sent a wrong
+    /// password every few seconds for days.
     fn retry(&mut self, now: Time, since: Time) {
         self.next = self.next.min(now + (now.since(since) / 4).min(MAX_RETRY_DELAY));
     }
 
-    /// Returns whether another round is due, because its time has come or because a node or an agent is new.
+    /// Returns whether another round is due, because its time has come or because a node or an
+    /// agent is new.
     fn is_due(&self, now: Time, nodes: &[Name], agents: &[Agent]) -> bool {
         now >= self.next
             || nodes.iter().any(|node| !self.nodes.contains(node))
@@ -97,8 +101,8 @@ impl AgentChecks {
         AgentChecks { os, dispatcher, record, me, view, last: Arc::default() }
     }
 
-    /// Returns the latest results for live nodes. A dead node is left out: the fencing itself reports on it,
-    /// and it may have died during the check.
+    /// Returns the latest results for live nodes. A dead node is left out: the fencing itself
+    /// reports on it, and it may have died during the check.
     pub(super) fn latest_results(&self) -> Vec<Look> {
         let alive = self.live_peers();
         let looks = self.last.load();
@@ -138,7 +142,8 @@ impl AgentChecks {
         let plans = self.dispatcher.plan_headers();
         let view = self.view.load();
         let listed = failovers(&plans).filter(|failover| !failover.agents.is_empty());
-        let mut nodes: Vec<Name> = listed.flat_map(|failover| failover.group.nodes.iter().cloned()).collect();
+        let mut nodes: Vec<Name> =
+            listed.flat_map(|failover| failover.group.nodes.iter().cloned()).collect();
         nodes.stable_sort();
         nodes.dedup();
         let beats = |node: &Name| {
@@ -152,7 +157,10 @@ impl AgentChecks {
     pub(super) async fn check_node(&self, node: &str) -> Vec<Look> {
         let agents = self.agents();
         let view = self.view.load_full();
-        let beats = view.seen.iter().any(|(of, sight)| **of == *node && matches!(sight, Sight::Fresh { .. }));
+        let beats = view
+            .seen
+            .iter()
+            .any(|(of, sight)| **of == *node && matches!(sight, Sight::Fresh { .. }));
         let beats = beats || *self.me == *node;
 
         let mut asked = Vec::new();
@@ -201,8 +209,8 @@ impl AgentChecks {
     }
 }
 
-/// Returns a sentence for each result that differs from `before`. Agents with the same name, as for two power
-/// supplies, are matched by position.
+/// Returns a sentence for each result that differs from `before`. Agents with the same name, as for
+/// two power supplies, are matched by position.
 fn describe_changes(before: &[Look], looks: &[Look]) -> Vec<String> {
     let alike = |one: &Look, other: &Look| (&one.node, &one.agent) == (&other.node, &other.agent);
     let mut texts = Vec::new();
@@ -211,11 +219,15 @@ fn describe_changes(before: &[Look], looks: &[Look]) -> Vec<String> {
         let known = before.iter().filter(|known| alike(known, look)).nth(nth);
         match (&look.fault, known.and_then(|known| known.fault.as_ref())) {
             (Some(fault), before) if Some(fault) != before => {
-                texts.push(format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node));
+                texts.push(format!(
+                    "fence agent {} failed its check for {}: {fault}",
+                    look.agent, look.node
+                ));
             }
-            (None, Some(_)) => {
-                texts.push(format!("fence agent {} passed its check for {} again", look.agent, look.node))
-            }
+            (None, Some(_)) => texts.push(format!(
+                "fence agent {} passed its check for {} again",
+                look.agent, look.node
+            )),
             _ => {}
         }
     }
@@ -241,7 +253,10 @@ mod tests {
             ["fence agent fence_apc failed its check for h2: no route"]
         );
         assert!(describe_changes(&ill, &ill).is_empty());
-        assert_eq!(describe_changes(&ill, &well), ["fence agent fence_apc passed its check for h2 again"]);
+        assert_eq!(
+            describe_changes(&ill, &well),
+            ["fence agent fence_apc passed its check for h2 again"]
+        );
     }
 
     #[test]

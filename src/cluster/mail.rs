@@ -1,4 +1,5 @@
-//! Passes the problems of the cluster to the monitor in [`crate::alert`], which lists and announces them.
+//! Passes the problems of the cluster to the monitor in [`crate::alert`], which lists and announces
+//! them.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -75,7 +76,12 @@ impl Mail {
     }
 
     /// Compares what should run with this node's latest view.
-    pub(super) fn review(&self, view: Arc<View>, failsafe: Arc<Vec<(Name, Status)>>, etcd: EtcdState) {
+    pub(super) fn review(
+        &self,
+        view: Arc<View>,
+        failsafe: Arc<Vec<(Name, Status)>>,
+        etcd: EtcdState,
+    ) {
         self.update(|problems| {
             problems.set_view(view, failsafe);
             problems.assess(etcd);

@@ -1,7 +1,9 @@
 //! What this node has seen in etcd, kept in the state directory. It serves five purposes:
 //!
-//! * A restore of etcd is noticed even if every node has lost power, so that fencing tokens never go back.
-//! * The operators' orders that are newer than the backup are written again when the restore is confirmed.
+//! * A restore of etcd is noticed even if every node has lost power, so that fencing tokens never
+//!   go back.
+//! * The operators' orders that are newer than the backup are written again when the restore is
+//!   confirmed.
 //! * Deploys are ordered without trusting the clocks of the nodes.
 //! * A standby knows whether its release of a group has run here, or has failed.
 //! * A stale mount stays known as such when woodward is restarted.
@@ -33,7 +35,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of deploys of a group whose order is kept, for a rollback to them.
 const KEPT_DEPLOYS: usize = 20;
 
-/// An operator's stop, drain, maintenance mode, saved stop or saved variable, as it is stored in etcd.
+/// An operator's stop, drain, maintenance mode, saved stop or saved variable, as it is stored in
+/// etcd.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Order {
     key: String,
@@ -50,12 +53,15 @@ struct Contents {
     /// The offset that confirmed restores have added to the revisions.
     offset: u64,
     revision: u64,
-    /// The revision of this node's heartbeat. It shows a restore that has raised etcd's own revision.
+    /// The revision of this node's heartbeat. It shows a restore that has raised etcd's own
+    /// revision.
     beat: u64,
-    /// The revisions of the groups' owners, which are the fencing tokens, and of this node's membership.
+    /// The revisions of the groups' owners, which are the fencing tokens, and of this node's
+    /// membership.
     keys: BTreeMap<String, u64>,
     orders: Vec<Order>,
-    /// For each group, the time of each deploy by this node's clock, and the time that is published for it.
+    /// For each group, the time of each deploy by this node's clock, and the time that is
+    /// published for it.
     deploys: BTreeMap<String, Vec<(u64, u64)>>,
     runs: BTreeMap<String, Run>,
     mounts: Vec<StoredMount>,
@@ -81,7 +87,8 @@ struct Run {
     /// When it was last seen running, in milliseconds since 1970.
     at: Option<u64>,
     has_given_up: bool,
-    /// The revision of the last record that the group gave up here, which may be about an earlier release.
+    /// The revision of the last record that the group gave up here, which may be about an earlier
+    /// release.
     avoid: u64,
 }
 
@@ -92,8 +99,8 @@ pub(super) struct Aftermath {
     pub lost: Vec<String>,
 }
 
-/// The stored memory of this node. A disk must not delay a heartbeat, so a daemon that continues a lease
-/// reads a copy in the run state.
+/// The stored memory of this node. A disk must not delay a heartbeat, so a daemon that continues a
+/// lease reads a copy in the run state.
 pub(super) struct Memory {
     durable: Durable,
     file: Option<PathBuf>,
@@ -102,8 +109,8 @@ pub(super) struct Memory {
     etcd: Option<Etcd>,
     me: Name,
     contents: Contents,
-    /// The revision at which the last change was noticed. A later heartbeat must be stored, because only it
-    /// shows that a backup lacks a new key.
+    /// The revision at which the last change was noticed. A later heartbeat must be stored,
+    /// because only it shows that a backup lacks a new key.
     changed_at: u64,
     opened: Time,
     stored: Time,
@@ -113,7 +120,8 @@ impl Memory {
     pub(super) fn open(context: &RunnerContext, etcd: Option<Etcd>, has_lease: bool) -> Memory {
         let RunnerContext { dispatcher, node, run, .. } = context;
         let durable = dispatcher.durable().clone();
-        let file = dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-memory.json")));
+        let file =
+            dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-memory.json")));
         let copy = run.join("cluster-memory.json");
 
         let contents: Option<Contents> = match file.as_ref().filter(|_| !has_lease) {
@@ -121,19 +129,33 @@ impl Memory {
             None => durable.read_copy(&Data::ClusterMemory, &copy),
         };
         let prefix = etcd.as_ref().map(|etcd| etcd.prefix().first().to_owned()).unwrap_or_default();
-        let contents =
-            contents.filter(|it| it.prefix == prefix).unwrap_or(Contents { prefix, ..Contents::default() });
+        let contents = contents
+            .filter(|it| it.prefix == prefix)
+            .unwrap_or(Contents { prefix, ..Contents::default() });
 
         let now = clock::lasting();
         let changed_at = contents.revision;
-        Memory { durable, file, copy, etcd, me: node.clone(), contents, changed_at, opened: now, stored: now }
+        Memory {
+            durable,
+            file,
+            copy,
+            etcd,
+            me: node.clone(),
+            contents,
+            changed_at,
+            opened: now,
+            stored: now,
+        }
     }
 
     /// Makes the engine distrust an etcd that is older than this memory.
     pub(super) fn remind(&self, cluster: &mut Cluster) {
         let Some(etcd) = &self.etcd else { return };
-        let keys =
-            self.contents.keys.iter().filter_map(|(key, at)| Some((*at, etcd.prefix().read_key(key)?)));
+        let keys = self
+            .contents
+            .keys
+            .iter()
+            .filter_map(|(key, at)| Some((*at, etcd.prefix().read_key(key)?)));
         let beat = (self.contents.beat, Key::Beat(self.me.clone()));
 
         cluster.remember(self.contents.revision, keys.chain([beat]).collect());
@@ -146,9 +168,9 @@ impl Memory {
             history.identity = stored.identity.as_str().into();
             history.is_writable = stored.is_writable;
             history.last_run = stored.last_run.map(Epoch);
-            history
-                .beside
-                .extend(stored.beside.iter().map(|(node, is_same)| (node.as_str().into(), *is_same)));
+            history.beside.extend(
+                stored.beside.iter().map(|(node, is_same)| (node.as_str().into(), *is_same)),
+            );
 
             cluster.resume_mount_history(
                 &stored.group.as_str().into(),
@@ -166,7 +188,11 @@ impl Memory {
             identity: history.identity.to_string(),
             is_writable: history.is_writable,
             last_run: history.last_run.map(|epoch| epoch.0),
-            beside: history.beside.iter().map(|(node, is_same)| (node.to_string(), *is_same)).collect(),
+            beside: history
+                .beside
+                .iter()
+                .map(|(node, is_same)| (node.to_string(), *is_same))
+                .collect(),
         });
 
         let mounts: Vec<StoredMount> = mounts.collect();
@@ -178,12 +204,13 @@ impl Memory {
 
     /// Has the confirmation of a restore write the remembered orders.
     pub(super) fn carry_orders_over(&self) {
-        let entries = self.contents.orders.iter().map(|order| (order.key.clone(), order.value.clone()));
+        let entries =
+            self.contents.orders.iter().map(|order| (order.key.clone(), order.value.clone()));
         self.etcd.iter().for_each(|etcd| etcd.carry_over(entries.clone().collect()));
     }
 
-    /// Follows the cluster state. If etcd has been restored since the last call, returns what became of the
-    /// orders.
+    /// Follows the cluster state. If etcd has been restored since the last call, returns what
+    /// became of the orders.
     pub(super) fn update(&mut self, register: &Register) -> Option<Aftermath> {
         // The engine has no cluster state while it distrusts etcd.
         let etcd = self.etcd.as_ref().filter(|_| register.revision > 0)?;
@@ -194,9 +221,11 @@ impl Memory {
             return None;
         }
 
-        let is_kept = |key: &Key| matches!(key, Key::Owner(_)) || *key == Key::Epoch(self.me.clone());
+        let is_kept =
+            |key: &Key| matches!(key, Key::Owner(_)) || *key == Key::Epoch(self.me.clone());
         let entries = register.entries.iter().filter(|(key, _)| is_kept(key));
-        let keys: BTreeMap<String, u64> = entries.map(|(key, (at, _))| (prefix.key(key), *at)).collect_map();
+        let keys: BTreeMap<String, u64> =
+            entries.map(|(key, (at, _))| (prefix.key(key), *at)).collect_map();
         let orders = orders(prefix, register, etcd.known_decisions());
         let beat = register.revision_of(&Key::Beat(self.me.clone()));
 
@@ -204,22 +233,25 @@ impl Memory {
         let was_restored = old.revision > 0 && (offset != old.offset || beat < old.beat);
         let aftermath = was_restored.then(|| aftermath(&old.orders, &orders));
         let has_changed = was_restored || keys != old.keys || orders != old.orders;
-        let is_beat_due = old.beat <= self.changed_at || clock::lasting() >= self.stored + REFRESH_INTERVAL;
+        let is_beat_due =
+            old.beat <= self.changed_at || clock::lasting() >= self.stored + REFRESH_INTERVAL;
 
         if has_changed {
             self.changed_at = register.revision;
         }
         if has_changed || is_beat_due && beat > old.beat {
             let old = std::mem::take(&mut self.contents);
-            self.contents = Contents { offset, revision: register.revision, beat, keys, orders, ..old };
+            self.contents =
+                Contents { offset, revision: register.revision, beat, keys, orders, ..old };
             self.store();
         }
 
         aftermath
     }
 
-    /// Returns the time to publish for the deploy of `group` that was requested `at` this time. A deploy that
-    /// this daemon has made comes after all that the cluster knows, whatever the clocks say.
+    /// Returns the time to publish for the deploy of `group` that was requested `at` this time. A
+    /// deploy that this daemon has made comes after all that the cluster knows, whatever the
+    /// clocks say.
     pub(super) fn order_deploy(&mut self, group: &str, at: u64, register: &Register) -> u64 {
         let known = self.contents.deploys.get(group).map_or(&[][..], Vec::as_slice);
         if let Some((_, published)) = known.iter().find(|(time, _)| *time == at) {
@@ -231,7 +263,10 @@ impl Memory {
             return at;
         }
 
-        let last = known.iter().map(|(_, published)| *published).fold(register.last_deploy(group), u64::max);
+        let last = known
+            .iter()
+            .map(|(_, published)| *published)
+            .fold(register.last_deploy(group), u64::max);
         let published = at.max(last.saturating_add(1));
         let deploys = self.contents.deploys.entry(group.to_owned()).or_default();
         deploys.push((at, published));
@@ -242,7 +277,12 @@ impl Memory {
     }
 
     /// Follows the release of a group on this node, and returns what to publish about it.
-    pub(super) fn track(&mut self, group: &Name, deployment: Deployment, view: &View) -> TrackRecord {
+    pub(super) fn track(
+        &mut self,
+        group: &Name,
+        deployment: Deployment,
+        view: &View,
+    ) -> TrackRecord {
         let Deployment { identity, is_under_way, has_failed } = deployment;
         let run = self.contents.runs.entry(group.to_string()).or_default();
         let before = (run.at.is_some(), run.has_given_up);
@@ -260,8 +300,11 @@ impl Memory {
         // Each change rewrites the membership record, so the owner publishes no time.
         let is_owner = node_of(view, group) == Some(&self.me);
         let has_failed = has_failed || run.has_given_up;
-        let record =
-            TrackRecord { is_deploying: is_under_way, has_failed, ran: run.at.filter(|_| !is_owner) };
+        let record = TrackRecord {
+            is_deploying: is_under_way,
+            has_failed,
+            ran: run.at.filter(|_| !is_owner),
+        };
 
         if (run.at.is_some(), run.has_given_up) != before {
             self.store();
@@ -280,32 +323,42 @@ impl Memory {
     }
 }
 
-/// Returns the orders in the cluster state and among the `saved` keys. A pause is left out, because it ends
-/// by itself.
+/// Returns the orders in the cluster state and among the `saved` keys. A pause is left out, because
+/// it ends by itself.
 fn orders(prefix: &Prefix, register: &Register, saved: BTreeMap<String, String>) -> Vec<Order> {
     let of_state = register.entries.iter().filter_map(|(key, (_, value))| {
         let (key, value, description) = match (key, value) {
-            (Key::Owner(group), Value::Owner(Owner { node: None, why: why @ Why::Stopped(_), .. })) => {
-                (key.clone(), value.clone(), format!("the stop of {group} ({})", messages::why(why)))
-            }
+            (
+                Key::Owner(group),
+                Value::Owner(Owner { node: None, why: why @ Why::Stopped(_), .. }),
+            ) => (
+                key.clone(),
+                value.clone(),
+                format!("the stop of {group} ({})", messages::why(why)),
+            ),
             (Key::Move(group), Value::Move(request)) if request.is_stop() => (
                 key.clone(),
                 value.clone(),
                 format!("the stop of {group} by {}", messages::person(&request.order)),
             ),
-            (Key::Drained(node), Value::Order(order)) => {
-                (key.clone(), value.clone(), format!("the drain of {node} by {}", messages::person(order)))
-            }
-            (Key::Maintenance, Value::Order(order)) => {
-                (key.clone(), value.clone(), format!("maintenance mode by {}", messages::person(order)))
-            }
+            (Key::Drained(node), Value::Order(order)) => (
+                key.clone(),
+                value.clone(),
+                format!("the drain of {node} by {}", messages::person(order)),
+            ),
+            (Key::Maintenance, Value::Order(order)) => (
+                key.clone(),
+                value.clone(),
+                format!("maintenance mode by {}", messages::person(order)),
+            ),
             _ => return None,
         };
         Some(Order { key: prefix.key(&key), value: codec::value(&value), description })
     });
 
     let of_saved = saved.into_iter().filter_map(|(key, value)| {
-        let (group, rest) = key.strip_prefix(prefix.first())?.strip_prefix("saved/")?.split_once('/')?;
+        let (group, rest) =
+            key.strip_prefix(prefix.first())?.strip_prefix("saved/")?.split_once('/')?;
         let description = match rest.split_once('/')? {
             ("stop", path) => format!("the saved stop of {path}"),
             (_, name) => format!("the saved variable {name} of {group}"),

@@ -1,7 +1,7 @@
 //! The texts and fields of cluster events.
 //!
-//! An event about a group has the group's name as its path, and an event about a node has an empty path.
-//! `woodward cluster why` and `audit` read the fields; the text is for people.
+//! An event about a group has the group's name as its path, and an event about a node has an empty
+//! path. `woodward cluster why` and `audit` read the fields; the text is for people.
 
 use std::time::Duration;
 
@@ -135,8 +135,8 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
     }
 }
 
-/// Returns the log entries for an event on `node`. `at` is in milliseconds since 1970. The end of a lease is
-/// also logged once for each group that it killed.
+/// Returns the log entries for an event on `node`. `at` is in milliseconds since 1970. The end of a
+/// lease is also logged once for each group that it killed.
 pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
     let (kind, text) = fact(event);
     let line = |path: &str, event: Event<'_>, text: &str| {
@@ -146,7 +146,8 @@ pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> 
 
     let (path, typed): (&str, Event<'_>) = match event {
         Fact::TermOver { term, groups, why } => {
-            let killed = format!("killed on this node because the lease ended (term {}): {why}", term.0);
+            let killed =
+                format!("killed on this node because the lease ended (term {}): {why}", term.0);
             let over = |why| Event::TermOver { term: Some(term.0), why };
             let groups = groups.iter().map(|group| line(group, over(Some(why.as_str())), &killed));
             return std::iter::once(line("", over(None), &text)).chain(groups).collect();
@@ -159,7 +160,9 @@ pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> 
         Fact::StoreOlder { revision, seen } => {
             ("", Event::StoreOlder { revision: Some(*revision), seen: Some(*seen) })
         }
-        Fact::NodeDead { node, silent } => ("", Event::NodeDead { about: Some(node), silent: Some(*silent) }),
+        Fact::NodeDead { node, silent } => {
+            ("", Event::NodeDead { about: Some(node), silent: Some(*silent) })
+        }
         Fact::NodeBack { node } => ("", Event::NodeBack { about: Some(node) }),
         Fact::Fenced { node, result } => {
             ("", Event::NodeFenced { about: Some(node), done: Some(result.is_ok()) })

@@ -1,5 +1,5 @@
-//! This node's part in a failover cluster. It carries out the decisions of [`woodward_engine::cluster`] and
-//! reports the results back.
+//! This node's part in a failover cluster. It carries out the decisions of
+//! [`woodward_engine::cluster`] and reports the results back.
 //!
 //! ```text
 //! store ◄── transactions, reads ── TASK ── begin, arm, end ──► keeper's lease
@@ -11,12 +11,12 @@
 //! ```
 //!
 //! Nothing here decides where a group runs. The [`task`] is one loop around the engine's `Cluster`:
-//! everything that happens becomes an input event, and the resulting effects are carried out at once. Slow
-//! work runs as a future whose result is another input event. A [`runner`] starts and stops one group, step
-//! by step.
+//! everything that happens becomes an input event, and the resulting effects are carried out at
+//! once. Slow work runs as a future whose result is another input event. A [`runner`] starts and
+//! stops one group, step by step.
 //!
-//! All of this runs on the daemon's single thread. A panic terminates the daemon. The keeper then starts a
-//! new daemon, which resumes from the [`saved`] state if the lease is still valid.
+//! All of this runs on the daemon's single thread. A panic terminates the daemon. The keeper then
+//! starts a new daemon, which resumes from the [`saved`] state if the lease is still valid.
 //!
 //! * [`handle`]: the interface for the rest of the daemon.
 //! * [`network`]: virtual IP addresses and the gate.
@@ -106,14 +106,19 @@ const LEFTOVERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The reason why this node cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// Without cgroups, the processes that must be killed when the lease expires cannot be identified.
-    #[error("cannot run {group}: [failover] needs cgroups to kill the group, and they are not available")]
+    /// Without cgroups, the processes that must be killed when the lease expires cannot be
+    /// identified.
+    #[error(
+        "cannot run {group}: [failover] needs cgroups to kill the group, and they are not available"
+    )]
     NoControlGroups {
         /// The name of the group.
         group: Name,
     },
     /// Processes from an earlier run did not exit after being killed.
-    #[error("cannot run {group}: processes {left:?} from an earlier run were killed but have not exited")]
+    #[error(
+        "cannot run {group}: processes {left:?} from an earlier run were killed but have not exited"
+    )]
     Undead {
         /// The name of the group.
         group: Name,
@@ -163,15 +168,21 @@ pub struct Prepared {
     news: UnboundedReceiver<News>,
 }
 
-/// Takes over from an earlier daemon. Groups whose lease is still valid keep running, and all processes of
-/// the other groups are killed before this returns.
+/// Takes over from an earlier daemon. Groups whose lease is still valid keep running, and all
+/// processes of the other groups are killed before this returns.
 ///
 /// `run` is the directory of the run state. At least one of `plans` must be a failover group.
-pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result<Prepared, Problem> {
+pub async fn prepare(
+    os: &Os,
+    run: &Path,
+    node: &Name,
+    plans: &[Plan],
+) -> Result<Prepared, Problem> {
     let lease = os.lease();
     let found = lease.found();
     let file = SavedFile::new(run.join("cluster.json"));
-    let saved = file.read(os.keeper()).and_then(|saved| saved::with_valid_lease(saved, found.as_ref()));
+    let saved =
+        file.read(os.keeper()).and_then(|saved| saved::with_valid_lease(saved, found.as_ref()));
 
     let after = found.map(|found| found.term).unwrap_or_default();
     if saved.is_none() && after != Term::default() {
@@ -180,8 +191,11 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
     }
     let after = after.max(file.last_term_since_boot());
 
-    let held: HashMap<Name, &Held> =
-        saved.iter().flat_map(|saved| &saved.groups).map(|held| (held.group.clone(), held)).collect();
+    let held: HashMap<Name, &Held> = saved
+        .iter()
+        .flat_map(|saved| &saved.groups)
+        .map(|held| (held.group.clone(), held))
+        .collect();
     let mut directories = Vec::new();
     let mut going_on = Vec::new();
     for failover in failovers(plans) {
@@ -264,8 +278,8 @@ impl Prepared {
         self.groups.clone()
     }
 
-    /// Sets the fingerprint of the settings that must be the same on all nodes. The cluster status reports
-    /// nodes whose fingerprint differs.
+    /// Sets the fingerprint of the settings that must be the same on all nodes. The cluster status
+    /// reports nodes whose fingerprint differs.
     pub fn with_settings(self, version: &str) -> Prepared {
         Prepared { settings: version.into(), ..self }
     }
@@ -285,8 +299,8 @@ impl Prepared {
         Prepared { etcd: Some(etcd), ..self }
     }
 
-    /// Starts the cluster task, which joins the cluster. The task runs until this node has left cleanly
-    /// ([`woodward_engine::cluster::Request::Leave`]) or it panics.
+    /// Starts the cluster task, which joins the cluster. The task runs until this node has left
+    /// cleanly ([`woodward_engine::cluster::Request::Leave`]) or it panics.
     pub fn start(
         self,
         dispatcher: crate::runtime::Handle,
@@ -304,7 +318,13 @@ impl Prepared {
 
         let (refreshes, wanted) = unbounded_channel();
         let (task, view) = task::Task::new(self, dispatcher, record, store, mail);
-        let looks = looks::AgentChecks::new(os, checks_dispatcher, checks_record, node.clone(), view.clone());
+        let looks = looks::AgentChecks::new(
+            os,
+            checks_dispatcher,
+            checks_record,
+            node.clone(),
+            view.clone(),
+        );
         let failsafe = task.failsafe_statuses();
 
         let handle = Handle {
@@ -339,13 +359,14 @@ fn fence_agents<'f>(failovers: impl Iterator<Item = &'f Failover>) -> Vec<Agent>
     agents
 }
 
-/// Builds the engine's configuration for this node. All its groups have the same timing profile, which
-/// [`crate::plan::together`] checks.
+/// Builds the engine's configuration for this node. All its groups have the same timing profile,
+/// which [`crate::plan::together`] checks.
 fn config<P: Borrow<Plan>>(node: &Name, plans: &[P], after: Term, settings: &Name) -> Config {
     let timing = failovers(plans).next().map_or(Timing::NORMAL, |failover| failover.timing);
     let groups = failovers(plans).map(|failover| failover.group.clone()).collect();
     let of_trees = plans.iter().map(Borrow::borrow).filter(|plan| plan.failover.is_some());
-    let of_trees = of_trees.map(|plan| (plan.tree.id.as_ref().into(), format!("{:x}", plan.version).into()));
+    let of_trees =
+        of_trees.map(|plan| (plan.tree.id.as_ref().into(), format!("{:x}", plan.version).into()));
     let mut versions: Vec<(Name, Name)> = of_trees.collect();
     if !settings.is_empty() {
         versions.push((Name::default(), settings.clone()));

@@ -18,9 +18,9 @@ use crate::plan::failover::{Address, Failover};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
-/// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If the
-/// virtual address came first, the host's would become a secondary address, which the kernel deletes when the
-/// virtual one expires.
+/// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If
+/// the virtual address came first, the host's would become a secondary address, which the kernel
+/// deletes when the virtual one expires.
 const HOST_ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The network state of all groups on this node. Cheap to clone.
@@ -64,8 +64,8 @@ struct AddressState {
 }
 
 impl Network {
-    /// Sets up the network state. If `fresh`, no group of an earlier daemon continues, so that daemon's
-    /// addresses and gate are removed.
+    /// Sets up the network state. If `fresh`, no group of an earlier daemon continues, so that
+    /// daemon's addresses and gate are removed.
     pub(super) fn open(
         run: &Path,
         lease: Lease,
@@ -73,10 +73,12 @@ impl Network {
         groups: &[&Failover],
         fresh: bool,
     ) -> Result<Network, NetError> {
-        let root = any.and_then(|any| any.directory().parent()).unwrap_or(Path::new("/")).to_owned();
+        let root =
+            any.and_then(|any| any.directory().parent()).unwrap_or(Path::new("/")).to_owned();
         let run = run.to_owned();
         let deadline = AtomicU64::new(0);
-        let network = Network(Arc::new(Shared { run, root, lease, deadline, groups: Mutex::default() }));
+        let network =
+            Network(Arc::new(Shared { run, root, lease, deadline, groups: Mutex::default() }));
         let gate = groups.iter().any(|group| group.gate);
         let addresses: Vec<_> = groups.iter().flat_map(|group| group.addresses.clone()).collect();
         if fresh && (gate || !addresses.is_empty()) {
@@ -96,8 +98,8 @@ impl Network {
         self.0.deadline.store(deadline.0, Ordering::Relaxed);
     }
 
-    /// Removes all addresses because the lease has expired. They are never restored for these runs, not even
-    /// in a later term.
+    /// Removes all addresses because the lease has expired. They are never restored for these runs,
+    /// not even in a later term.
     pub(super) fn expire(&self) {
         for (name, group) in self.lock().iter_mut() {
             group.term = None;
@@ -122,22 +124,26 @@ impl Network {
         Ok(renewals)
     }
 
-    /// Checks that a group could start here now: its devices exist and are up, and its addresses are free.
+    /// Checks that a group could start here now: its devices exist and are up, and its addresses
+    /// are free.
     pub(super) fn check(&self, directory: &TreeGroup, failover: &Failover) -> Result<(), NetError> {
         self.presence(directory, failover)?.check()
     }
 
-    /// Checks that a change of addresses or gate can be carried out. There is nothing to check for a group
-    /// that runs elsewhere.
+    /// Checks that a change of addresses or gate can be carried out. There is nothing to check for
+    /// a group that runs elsewhere.
     pub(super) fn check_change(&self, failover: &Failover) -> Result<(), NetError> {
         let groups = self.lock();
         let Some(group) = groups.get(&failover.group.name) else { return Ok(()) };
         if failover.gate && !groups.values().any(|group| group.presence.has_gate()) {
-            // An empty gate filters nothing, and only raising it shows whether the kernel supports it.
+            // An empty gate filters nothing, and only raising it shows whether the kernel supports
+            // it.
             self.with_gate(&groups, || self.presence(&group.directory, failover)?.dismiss())?;
         }
-        for new in failover.addresses.iter().filter(|new| !group.presence.addresses().contains(new)) {
-            let is_ours = |group: &Group| group.presence.addresses().iter().any(|old| old.ip == new.ip);
+        for new in failover.addresses.iter().filter(|new| !group.presence.addresses().contains(new))
+        {
+            let is_ours =
+                |group: &Group| group.presence.addresses().iter().any(|old| old.ip == new.ip);
             match address::check(new) {
                 // The address only moves to another device.
                 Err(NetError::Taken { .. }) if groups.values().any(is_ours) => {}
@@ -147,14 +153,16 @@ impl Network {
         Ok(())
     }
 
-    /// Returns whether [`Network::update`] has seen this configuration, or the group does not run here.
+    /// Returns whether [`Network::update`] has seen this configuration, or the group does not run
+    /// here.
     pub(super) fn is_up_to_date(&self, failover: &Failover) -> bool {
         self.lock()
             .get(&failover.group.name)
             .is_none_or(|group| group.term.is_none() || group.matches(failover))
     }
 
-    /// Takes over a group that an earlier daemon left running. `shown` says whether its addresses are up.
+    /// Takes over a group that an earlier daemon left running. `shown` says whether its addresses
+    /// are up.
     pub(super) fn adopt_group(
         &self,
         name: &Name,
@@ -165,28 +173,39 @@ impl Network {
     ) {
         match self.presence(directory, failover) {
             Ok(presence) => {
-                self.lock()
-                    .insert(name.clone(), Group { addresses_up, ..Group::new(presence, directory, term) });
+                self.lock().insert(
+                    name.clone(),
+                    Group { addresses_up, ..Group::new(presence, directory, term) },
+                );
             }
-            Err(error) => tracing::warn!(group = %name, %error, "cannot take over a group's network state"),
+            Err(error) => {
+                tracing::warn!(group = %name, %error, "cannot take over a group's network state")
+            }
         }
     }
 
-    /// Makes the addresses and the gate of the running groups match their configuration. Returns events to
-    /// record.
-    pub(super) fn update<'f>(&self, failovers: impl Iterator<Item = &'f Failover>) -> Vec<(Name, String)> {
+    /// Makes the addresses and the gate of the running groups match their configuration. Returns
+    /// events to record.
+    pub(super) fn update<'f>(
+        &self,
+        failovers: impl Iterator<Item = &'f Failover>,
+    ) -> Vec<(Name, String)> {
         let mut groups = self.lock();
         let mut events = Vec::new();
         for failover in failovers {
             let name = &failover.group.name;
-            let Some(group) = groups.get_mut(name).filter(|group| group.term.is_some()) else { continue };
+            let Some(group) = groups.get_mut(name).filter(|group| group.term.is_some()) else {
+                continue;
+            };
             if let Err(error) = self.replace(group, failover) {
                 events.push((name.clone(), error.to_string()));
             }
         }
         // This covers every group, because an address may have moved from one to another.
         for (name, group) in groups.iter().filter(|(_, group)| group.term.is_some()) {
-            if let Err(error) = self.with_gate(&groups, || group.presence.admit_open(self.lease_left())) {
+            if let Err(error) =
+                self.with_gate(&groups, || group.presence.admit_open(self.lease_left()))
+            {
                 events.push((name.clone(), error.to_string()));
             }
         }
@@ -199,7 +218,8 @@ impl Network {
         if group.matches(failover) {
             return Ok(());
         }
-        let old = std::mem::replace(&mut group.presence, self.presence(&group.directory, failover)?);
+        let old =
+            std::mem::replace(&mut group.presence, self.presence(&group.directory, failover)?);
         let watch = |new: &Address| {
             let known = old.addresses().iter().position(|old| old == new);
             known.map_or_else(
@@ -209,15 +229,18 @@ impl Network {
         };
         group.address_states = addresses.iter().map(watch).collect();
         group.bound = None;
-        old.addresses().iter().filter(|old| !addresses.contains(old)).try_for_each(address::remove)?;
+        old.addresses()
+            .iter()
+            .filter(|old| !addresses.contains(old))
+            .try_for_each(address::remove)?;
         old.dismiss_except(&group.presence)
     }
 
-    /// Restores missing addresses and keeps the host's own addresses in front of the virtual ones. Returns
-    /// events to record.
+    /// Restores missing addresses and keeps the host's own addresses in front of the virtual ones.
+    /// Returns events to record.
     ///
-    /// Call it before each renewal, because the keeper's renewal would recreate a deleted address whatever
-    /// the state of its device.
+    /// Call it before each renewal, because the keeper's renewal would recreate a deleted address
+    /// whatever the state of its device.
     pub(super) fn restore(&self) -> Vec<(Name, String)> {
         self.restore_all(&mut self.lock())
     }
@@ -238,12 +261,16 @@ impl Network {
                         announce |= was_missing;
                         watch.problem = None;
                         if !std::mem::take(&mut watch.is_new) && was_missing {
-                            events
-                                .push((name.clone(), format!("{address} was missing and has been restored")));
+                            events.push((
+                                name.clone(),
+                                format!("{address} was missing and has been restored"),
+                            ));
                         }
                     }
                     Err(problem) if watch.problem.as_ref() == Some(&problem) => {}
-                    Err(problem) => events.push((name.clone(), watch.problem.insert(problem).clone())),
+                    Err(problem) => {
+                        events.push((name.clone(), watch.problem.insert(problem).clone()))
+                    }
                 }
             }
 
@@ -318,7 +345,9 @@ impl Network {
             group.bound = Some(renewals);
         }
         spawn(group.presence.clone().announce());
-        self.restore_all(&mut groups).iter().for_each(|(group, text)| tracing::warn!(%group, "{text}"));
+        self.restore_all(&mut groups)
+            .iter()
+            .for_each(|(group, text)| tracing::warn!(%group, "{text}"));
         Ok(())
     }
 
@@ -343,8 +372,8 @@ impl Network {
         }
     }
 
-    /// Puts a cgroup behind the closed gate, so that it reaches only this host until the returned presence is
-    /// dismissed.
+    /// Puts a cgroup behind the closed gate, so that it reaches only this host until the returned
+    /// presence is dismissed.
     pub(super) fn confine(&self, directory: &TreeGroup) -> Result<Presence, NetError> {
         let presence = self.net()?.presence(directory.directory(), &[], true)?;
         self.with_gate(&self.lock(), || presence.admit())?;
@@ -373,7 +402,10 @@ impl Network {
     fn create_gate(&self, groups: &Groups) -> Result<(), NetError> {
         let (live, expired): (Vec<&Group>, Vec<&Group>) =
             groups.values().partition(|group| group.term.is_some());
-        self.net()?.mend(&live.iter().map(|group| &group.presence).collect::<Vec<_>>(), self.lease_left())?;
+        self.net()?.mend(
+            &live.iter().map(|group| &group.presence).collect::<Vec<_>>(),
+            self.lease_left(),
+        )?;
         expired.iter().try_for_each(|group| group.presence.admit())
     }
 

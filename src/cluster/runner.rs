@@ -7,15 +7,15 @@
 //! Idle ◄─ report Down ◄─ unbind ◄─ no process left ◄─ tree stopped ◄─ remove addresses
 //! ```
 //!
-//! When the lease ends there is no orderly stop, because the keeper has already killed the processes and
-//! removed the addresses. The tree is only told not to restart anything, and no `Down` is reported. A start
-//! that arrives in the meantime waits until no process is left.
+//! When the lease ends there is no orderly stop, because the keeper has already killed the
+//! processes and removed the addresses. The tree is only told not to restart anything, and no
+//! `Down` is reported. A start that arrives in the meantime waits until no process is left.
 //!
-//! The `after_stop` hooks of services that were killed this way run once no process is left, before the group
-//! can start here again.
+//! The `after_stop` hooks of services that were killed this way run once no process is left, before
+//! the group can start here again.
 //!
-//! Network interfaces may come up later than woodward, so a start waits for them for a while. If an interface
-//! appears after that, the group may run here again, as after `woodward cluster forgive`.
+//! Network interfaces may come up later than woodward, so a start waits for them for a while. If an
+//! interface appears after that, the group may run here again, as after `woodward cluster forgive`.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -126,8 +126,8 @@ struct TreeOutcome {
 }
 
 impl GroupRunner {
-    /// Returns the runner's future and the channel for its messages. `running` is the epoch of a group that
-    /// an earlier daemon left running.
+    /// Returns the runner's future and the channel for its messages. `running` is the epoch of a
+    /// group that an earlier daemon left running.
     pub(super) fn launch(
         group: &Name,
         context: RunnerContext,
@@ -135,8 +135,13 @@ impl GroupRunner {
     ) -> (impl Future<Output = ()> + Send + use<>, UnboundedSender<RunnerMessage>) {
         context.unfinished.locked().insert(group.clone());
         let (tell, messages) = unbounded_channel();
-        let life =
-            GroupRunner { group: group.clone(), context, messages, pending_start: None, link_watcher: None };
+        let life = GroupRunner {
+            group: group.clone(),
+            context,
+            messages,
+            pending_start: None,
+            link_watcher: None,
+        };
         (life.run(running), tell)
     }
 
@@ -156,7 +161,11 @@ impl GroupRunner {
                         self.report_down(epoch, Down::Asked);
                         continue;
                     }
-                    Some(RunnerMessage::Keep { .. } | RunnerMessage::LeaseEnded | RunnerMessage::Tree(_)) => {
+                    Some(
+                        RunnerMessage::Keep { .. }
+                        | RunnerMessage::LeaseEnded
+                        | RunnerMessage::Tree(_),
+                    ) => {
                         continue;
                     }
                     None => return,
@@ -171,7 +180,8 @@ impl GroupRunner {
             Ok(Some(token)) => {
                 self.context.unfinished.locked().insert(self.group.clone());
                 self.context.dispatcher.activate(&self.group, token);
-                self.supervise(Activation { epoch, activated: epoch.0, step: Step::Starting }).await;
+                self.supervise(Activation { epoch, activated: epoch.0, step: Step::Starting })
+                    .await;
             }
             // The start was canceled.
             Ok(None) => self.tear_down(epoch).await,
@@ -182,25 +192,31 @@ impl GroupRunner {
         }
     }
 
-    /// Does everything that must precede the first process: writes the token, creates the cgroup, sets up the
-    /// gate and binds the group to the lease. Returns `None` if the start was canceled.
+    /// Does everything that must precede the first process: writes the token, creates the cgroup,
+    /// sets up the gate and binds the group to the lease. Returns `None` if the start was
+    /// canceled.
     async fn prepare(&mut self, epoch: Epoch, term: Term) -> Result<Option<Token>, String> {
         // Only the owner saves stops and variables, so it has them already, and etcd may be away.
         let is_restart = self.context.restarts.locked().remove(&(self.group.clone(), epoch));
         if !is_restart {
-            // The token must be on the disk before a service uses it. The writer reports a disk that fails,
-            // which must not keep the group down.
-            let _ =
-                timeout(SYNC_TIMEOUT, self.context.dispatcher.durable().synced(Data::ClusterMemory)).await;
+            // The token must be on the disk before a service uses it. The writer reports a disk
+            // that fails, which must not keep the group down.
+            let _ = timeout(
+                SYNC_TIMEOUT,
+                self.context.dispatcher.durable().synced(Data::ClusterMemory),
+            )
+            .await;
         }
         if !is_restart && !self.load_saved().await? {
             return Ok(None);
         }
 
         let file = token::place(&self.context.run, &self.group);
-        token::write(&file, epoch.0)
-            .map_err(|error| format!("cannot write the fencing token to {}: {error}", file.display()))?;
-        let directory = self.context.os.tree_group(&self.group).ok_or("cgroups are not available")?;
+        token::write(&file, epoch.0).map_err(|error| {
+            format!("cannot write the fencing token to {}: {error}", file.display())
+        })?;
+        let directory =
+            self.context.os.tree_group(&self.group).ok_or("cgroups are not available")?;
         directory.make().map_err(|error| format!("cannot create its cgroup: {error}"))?;
 
         let end = Instant::now() + LINK_TIMEOUT;
@@ -208,8 +224,9 @@ impl GroupRunner {
             // An apply may change the addresses while this waits.
             let plans = self.context.dispatcher.plan_headers();
             let failover = plans.iter().find(|plan| *plan.tree.id == *self.group);
-            let failover =
-                failover.and_then(|plan| plan.failover.as_ref()).ok_or("it is not in any tree file")?;
+            let failover = failover
+                .and_then(|plan| plan.failover.as_ref())
+                .ok_or("it is not in any tree file")?;
             match self.context.network.add_group(&self.group, term, &directory, failover) {
                 Ok(renewals) => break renewals,
                 Err(error) if !error.may_pass() => return Err(error.to_string()),
@@ -235,9 +252,11 @@ impl GroupRunner {
         };
 
         // Only an operator can fix this, so the message includes the hint.
-        self.context.lease.bind(&self.group, term, &renewals).map_err(|error| match error.hint() {
-            Some(hint) => format!("{error}; {hint}"),
-            None => error.to_string(),
+        self.context.lease.bind(&self.group, term, &renewals).map_err(|error| {
+            match error.hint() {
+                Some(hint) => format!("{error}; {hint}"),
+                None => error.to_string(),
+            }
         })?;
         Ok(Some(Token { epoch: epoch.0, file }))
     }
@@ -286,14 +305,15 @@ impl GroupRunner {
                 }
             }
         });
-        // Starts are retried for as long as a link is down. Keep only the newest watcher, which has the
-        // current plan.
+        // Starts are retried for as long as a link is down. Keep only the newest watcher, which has
+        // the current plan.
         if let Some(before) = self.link_watcher.replace(waits) {
             before.abort();
         }
     }
 
-    /// Follows an activated tree until it has ended and no process is left, then reports that it is down.
+    /// Follows an activated tree until it has ended and no process is left, then reports that it is
+    /// down.
     async fn supervise(&mut self, tree: Activation) {
         let epoch = tree.epoch;
         let Some(TreeOutcome { step, how }) = self.wait_for_end(tree).await else { return };
@@ -308,7 +328,8 @@ impl GroupRunner {
     async fn wait_for_end(&mut self, mut tree: Activation) -> Option<TreeOutcome> {
         // The reason why the addresses could not be added, if any.
         let mut refused = None;
-        // Resolves when the dependents on other hosts have stopped. They may need the addresses until then.
+        // Resolves when the dependents on other hosts have stopped. They may need the addresses
+        // until then.
         let mut dependents: Option<oneshot::Receiver<()>> = None;
 
         loop {
@@ -349,12 +370,19 @@ impl GroupRunner {
                         match self.context.network.add_addresses(&self.group) {
                             Ok(()) => {
                                 tree.step = Step::Up;
-                                self.report(Event::Up { group: self.group.clone(), epoch: tree.epoch });
+                                self.report(Event::Up {
+                                    group: self.group.clone(),
+                                    epoch: tree.epoch,
+                                });
                             }
                             Err(why) => {
                                 tree.step = Step::Stopping;
                                 refused = Some(why);
-                                self.context.dispatcher.deactivate(&self.group, tree.activated, false);
+                                self.context.dispatcher.deactivate(
+                                    &self.group,
+                                    tree.activated,
+                                    false,
+                                );
                             }
                         }
                     }
@@ -369,7 +397,9 @@ impl GroupRunner {
                         let how = match how {
                             TreeEnd::Stopped if by.is_some() => Down::Stopped,
                             TreeEnd::Stopped => refused.map_or(Down::Asked, Down::GaveUp),
-                            TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot => Down::GaveUp(words),
+                            TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot => {
+                                Down::GaveUp(words)
+                            }
                             TreeEnd::Essential(_) | TreeEnd::Shutdown => Down::Done,
                         };
                         return Some(TreeOutcome { step: tree.step, how });
@@ -385,7 +415,8 @@ impl GroupRunner {
         self.context.dispatcher.deactivate(&self.group, tree.activated, false);
     }
 
-    /// Runs the `after_stop` hooks that an expired lease has prevented. No process of the group may be left.
+    /// Runs the `after_stop` hooks that an expired lease has prevented. No process of the group may
+    /// be left.
     async fn run_late_hooks(&mut self) {
         let means = self.context.clone();
         let group = self.group.clone();
@@ -419,15 +450,16 @@ impl GroupRunner {
         tree.epoch = epoch;
         let file = token::place(&self.context.run, &self.group);
         let token = Token { epoch: epoch.0, file };
-        // Running services have the old token in their environment, so only the file can be updated.
+        // Running services have the old token in their environment, so only the file can be
+        // updated.
         if let Err(error) = token::write(&token.file, epoch.0) {
             tracing::warn!(group = %self.group, %error, "cannot write the fencing token");
         }
         self.context.dispatcher.give_token(&self.group, token);
     }
 
-    /// Kills the remaining processes, waits until they have exited, and releases the group from the network
-    /// and the lease.
+    /// Kills the remaining processes, waits until they have exited, and releases the group from the
+    /// network and the lease.
     async fn tear_down(&self, epoch: Epoch) {
         let Some(directory) = self.context.os.tree_group(&self.group) else { return };
         if !directory.is_empty() {

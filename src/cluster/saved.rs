@@ -1,8 +1,8 @@
-//! The state that this node's next daemon needs to take over the running groups: `cluster.json` in the run
-//! state.
+//! The state that this node's next daemon needs to take over the running groups: `cluster.json` in
+//! the run state.
 //!
-//! The file is valid only under the keeper for which it was written, and only while that keeper holds a
-//! deadline for the same term. The deadline is not in the file, because the keeper has it.
+//! The file is valid only under the keeper for which it was written, and only while that keeper
+//! holds a deadline for the same term. The deadline is not in the file, because the keeper has it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -71,8 +71,8 @@ impl SavedFile {
         SavedFile { path, written: None, failsafe: FailsafeJson::default() }
     }
 
-    /// Reads the state that an earlier daemon wrote under this keeper. The caller must get the deadline from
-    /// the keeper.
+    /// Reads the state that an earlier daemon wrote under this keeper. The caller must get the
+    /// deadline from the keeper.
     pub(super) fn read(&self, keeper: i32) -> Option<Saved> {
         let SavedJson { keeper: writer, term, revision, seen, groups, .. } = self.load()?;
         (writer == process_identity(keeper)).then(|| Saved {
@@ -99,26 +99,35 @@ impl SavedFile {
             saved.standbys.insert(group.into(), standbys.collect());
         }
         (saved.is_changing, saved.is_extended) = (json.changing, json.extended);
-        saved.retained =
-            json.retained.into_iter().map(|(group, epoch)| (group.into(), Epoch(epoch))).collect_map();
+        saved.retained = json
+            .retained
+            .into_iter()
+            .map(|(group, epoch)| (group.into(), Epoch(epoch)))
+            .collect_map();
         saved
     }
 
     /// Sets the state of failsafe mode that the next write includes.
     pub(super) fn set_failsafe(&mut self, saved: failsafe::Saved) {
         let text = |(node, address): &(Name, Name)| (node.to_string(), address.to_string());
-        let standbys =
-            saved.standbys.iter().map(|(group, all)| (group.to_string(), all.iter().map(text).collect()));
+        let standbys = saved
+            .standbys
+            .iter()
+            .map(|(group, all)| (group.to_string(), all.iter().map(text).collect()));
         self.failsafe = FailsafeJson {
             standbys: standbys.collect_map(),
             changing: saved.is_changing,
             extended: saved.is_extended,
-            retained: saved.retained.iter().map(|(group, epoch)| (group.to_string(), epoch.0)).collect_map(),
+            retained: saved
+                .retained
+                .iter()
+                .map(|(group, epoch)| (group.to_string(), epoch.0))
+                .collect_map(),
         };
     }
 
-    /// Returns the term of this host's last keeper since boot. That keeper's processes are killed before
-    /// anything starts.
+    /// Returns the term of this host's last keeper since boot. That keeper's processes are killed
+    /// before anything starts.
     pub(super) fn last_term_since_boot(&self) -> Term {
         let words = self.load().filter(|words| !words.boot.is_empty() && words.boot == boot());
         words.map(|words| Term(words.term)).unwrap_or_default()
@@ -129,7 +138,13 @@ impl SavedFile {
     }
 
     /// Writes the state if it has changed.
-    pub(super) fn write(&mut self, durable: &Durable, keeper: i32, saved: Option<Saved>, timing: Timing) {
+    pub(super) fn write(
+        &mut self,
+        durable: &Durable,
+        keeper: i32,
+        saved: Option<Saved>,
+        timing: Timing,
+    ) {
         let words = saved.map(|saved| SavedJson {
             keeper: process_identity(keeper),
             boot: boot(),
@@ -160,11 +175,12 @@ fn encode_held(held: Held) -> HeldGroupJson {
 }
 
 fn decode_held(words: HeldGroupJson) -> Held {
-    let why = |text: String| match Prefix::of("x").read(b"/woodward/x/group/x/owner", text.as_bytes()) {
-        Ok((_, Value::Owner(owner))) => owner.why,
-        // The group was being stopped, so any reason will do.
-        _ => Why::Left,
-    };
+    let why =
+        |text: String| match Prefix::of("x").read(b"/woodward/x/group/x/owner", text.as_bytes()) {
+            Ok((_, Value::Owner(owner))) => owner.why,
+            // The group was being stopped, so any reason will do.
+            _ => Why::Left,
+        };
     Held {
         group: words.group.into(),
         epoch: Epoch(words.epoch),
@@ -180,9 +196,9 @@ pub(super) fn with_valid_lease(saved: Saved, found: Option<&lease::Held>) -> Opt
     Some(Saved { deadline, ..saved })
 }
 
-/// Returns a timing that is safe to resume with when the earlier daemon did not record its own. That daemon
-/// may have accepted `wanted` without using it, but its `hold` was at least the time that is `left` of the
-/// lease.
+/// Returns a timing that is safe to resume with when the earlier daemon did not record its own.
+/// That daemon may have accepted `wanted` without using it, but its `hold` was at least the time
+/// that is `left` of the lease.
 pub(super) fn cautious_timing(wanted: Timing, left: Duration) -> Timing {
     if left >= wanted.hold {
         return wanted;
@@ -210,7 +226,13 @@ mod tests {
         let bed = Fixture::new();
         let keeper = i32::try_from(std::process::id()).expect("a process id");
         let mut file = SavedFile::new(bed.path("cluster.json"));
-        let of = |groups| Saved { term: Term(3), revision: 5, deadline: Time::default(), seen: 7, groups };
+        let of = |groups| Saved {
+            term: Term(3),
+            revision: 5,
+            deadline: Time::default(),
+            seen: 7,
+            groups,
+        };
         let held = Held { group: "acs".into(), epoch: Epoch(7), up: true, stopping: None };
         let (before, after) = (of(vec![held]), of(Vec::new()));
         file.write(&bed.durable, keeper, Some(before.clone()), Timing::CALM);

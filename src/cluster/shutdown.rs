@@ -13,13 +13,15 @@ use crate::plan::{Plan, outline};
 use crate::runtime::durable::{Data, Durable};
 use crate::util::sort::CollectMap;
 
-/// The longest stop that a lease covers. If the host dies during its shutdown, the takeover waits that long.
+/// The longest stop that a lease covers. If the host dies during its shutdown, the takeover waits
+/// that long.
 const MAX_STOP_TIME: Duration = Duration::from_secs(15 * 60);
 
 /// Returns the longest time that each failover group may take to stop.
 pub(super) fn stop_times(plans: &[Arc<Plan>]) -> BTreeMap<Name, Duration> {
-    let time =
-        |plan: &Plan| outline::longest_stop(plan).map_or(MAX_STOP_TIME, |time| time.min(MAX_STOP_TIME));
+    let time = |plan: &Plan| {
+        outline::longest_stop(plan).map_or(MAX_STOP_TIME, |time| time.min(MAX_STOP_TIME))
+    };
 
     plans
         .iter()
@@ -27,14 +29,16 @@ pub(super) fn stop_times(plans: &[Arc<Plan>]) -> BTreeMap<Name, Duration> {
         .collect_map()
 }
 
-/// The contents of an [`EndedTermFile`]. The writer takes anything but a JSON object for a damaged file.
+/// The contents of an [`EndedTermFile`]. The writer takes anything but a JSON object for a damaged
+/// file.
 #[derive(Serialize, Deserialize)]
 struct Contents {
     term: u64,
     since: u64,
 }
 
-/// The file in the state directory that identifies a long lease which this node has given up without etcd.
+/// The file in the state directory that identifies a long lease which this node has given up
+/// without etcd.
 pub(super) struct EndedTermFile {
     durable: Durable,
     file: Option<PathBuf>,
@@ -42,15 +46,23 @@ pub(super) struct EndedTermFile {
 }
 
 impl EndedTermFile {
-    /// A daemon that `has_lease` does not read the file, because a disk must not delay its heartbeat.
+    /// A daemon that `has_lease` does not read the file, because a disk must not delay its
+    /// heartbeat.
     pub(super) fn open(context: &RunnerContext, has_lease: bool) -> EndedTermFile {
         let RunnerContext { dispatcher, node, .. } = context;
         let durable = dispatcher.durable().clone();
-        let file = dispatcher.durable_directory().map(|it| it.join(format!("{node}.ended-lease.json")));
+        let file =
+            dispatcher.durable_directory().map(|it| it.join(format!("{node}.ended-lease.json")));
 
-        let stored =
-            file.as_ref().filter(|_| !has_lease).and_then(|file| durable.read(&Data::EndedLease, file));
-        EndedTermFile { durable, file, ended: stored.map(|Contents { term, since }| (Term(term), since)) }
+        let stored = file
+            .as_ref()
+            .filter(|_| !has_lease)
+            .and_then(|file| durable.read(&Data::EndedLease, file));
+        EndedTermFile {
+            durable,
+            file,
+            ended: stored.map(|Contents { term, since }| (Term(term), since)),
+        }
     }
 
     pub(super) fn set(&mut self, ended: Option<(Term, u64)>) {

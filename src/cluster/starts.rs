@@ -1,5 +1,5 @@
-//! The verdict on the start of each group that runs here. [`super::conditions`] publishes it, so that a move,
-//! a drain or a start can wait for it on any node.
+//! The verdict on the start of each group that runs here. [`super::conditions`] publishes it, so
+//! that a move, a drain or a start can wait for it on any node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -11,8 +11,9 @@ use woodward_engine::cluster::Name;
 
 use crate::util::sync::Locked;
 
-/// A node that has published no verdict this long after a start runs an earlier release, or has started the
-/// group by itself. Only the group's condition is known then, which takes two seconds to appear.
+/// A node that has published no verdict this long after a start runs an earlier release, or has
+/// started the group by itself. Only the group's condition is known then, which takes two seconds
+/// to appear.
 pub(crate) const VERDICT_DELAY: Duration = Duration::from_secs(5);
 
 /// The verdict on the services that a group has started under one epoch.

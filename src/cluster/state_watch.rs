@@ -1,5 +1,5 @@
-//! Follows the cluster state after it has been read. In a large cluster only some nodes are watched, and
-//! further reads supply the rest.
+//! Follows the cluster state after it has been read. In a large cluster only some nodes are
+//! watched, and further reads supply the rest.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -14,8 +14,9 @@ use woodward_engine::cluster::{Cluster, Event, Name};
 use crate::cluster::store::{Later, Snapshot, Store, StoreError, Watched};
 use crate::os::clock;
 
-/// How long a partial watch is used before the state is read and the watch opened again. A stream that is
-/// normally silent cannot be told from one that has stalled, and new nodes appear only in reads.
+/// How long a partial watch is used before the state is read and the watch opened again. A stream
+/// that is normally silent cannot be told from one that has stalled, and new nodes appear only in
+/// reads.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The watch of the cluster state, and the reads that complete a partial one.
@@ -51,8 +52,8 @@ impl StateWatch {
         }
     }
 
-    /// Ends the watch. A read in progress is dropped too: the engine would take its older revision for a sign
-    /// that the store has lost data.
+    /// Ends the watch. A read in progress is dropped too: the engine would take its older revision
+    /// for a sign that the store has lost data.
     pub(super) fn close(&mut self) {
         *self = StateWatch::new(self.store.clone());
     }

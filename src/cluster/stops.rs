@@ -1,4 +1,5 @@
-//! Keeps the stops that etcd does not have yet in the state directory, so that they survive a reboot.
+//! Keeps the stops that etcd does not have yet in the state directory, so that they survive a
+//! reboot.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,8 +13,8 @@ use crate::util::sort::CollectMap;
 
 type Stops = BTreeMap<Name, Epoch>;
 
-/// The file of the stops. A disk must not delay a heartbeat, so a daemon that continues a lease reads a copy
-/// in the run state.
+/// The file of the stops. A disk must not delay a heartbeat, so a daemon that continues a lease
+/// reads a copy in the run state.
 pub(super) struct StopsFile {
     durable: Durable,
     stops: Stops,
@@ -24,9 +25,15 @@ pub(super) struct StopsFile {
 impl StopsFile {
     pub(super) fn open(context: &RunnerContext, has_lease: bool) -> StopsFile {
         let RunnerContext { dispatcher, node, run, .. } = context;
-        let file = dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-stops.json")));
+        let file =
+            dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-stops.json")));
 
-        StopsFile::load(dispatcher.durable().clone(), file, run.join("cluster-stops.json"), has_lease)
+        StopsFile::load(
+            dispatcher.durable().clone(),
+            file,
+            run.join("cluster-stops.json"),
+            has_lease,
+        )
     }
 
     fn load(durable: Durable, file: Option<PathBuf>, copy: PathBuf, has_lease: bool) -> StopsFile {
@@ -66,7 +73,11 @@ impl StopsFile {
 
         self.durable.copy(Data::ClusterStops, self.copy.clone(), Some(json.clone()));
         if let Some(file) = &self.file {
-            self.durable.put(Data::ClusterStops, file.clone(), (!epochs.is_empty()).then_some(json).into());
+            self.durable.put(
+                Data::ClusterStops,
+                file.clone(),
+                (!epochs.is_empty()).then_some(json).into(),
+            );
         }
     }
 }
@@ -81,7 +92,12 @@ mod tests {
         let bed = Fixture::new();
         let copy = bed.path("copy.json");
         let load = |has_lease| {
-            StopsFile::load(bed.durable.clone(), Some(bed.path("durable.json")), copy.clone(), has_lease)
+            StopsFile::load(
+                bed.durable.clone(),
+                Some(bed.path("durable.json")),
+                copy.clone(),
+                has_lease,
+            )
         };
         let stops = Stops::from([(Name::from("core"), Epoch(7))]);
 

@@ -27,12 +27,14 @@ async fn harness() -> Harness {
 }
 
 impl Harness {
-    /// Writes a shell script and returns its path. In the script, `$dir` is the harness's directory.
+    /// Writes a shell script and returns its path. In the script, `$dir` is the harness's
+    /// directory.
     fn program(&self, name: &str, text: &str) -> String {
         let file = self.dir.path().join(name);
         let text = format!("#!/bin/sh\ndir={}\n{text}\n", self.dir.path().display());
         std::fs::write(&file, text).expect("a program can be written");
-        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).expect("it can be made executable");
+        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o755))
+            .expect("it can be made executable");
         // A file cannot be executed while any process has it open for writing.
         crate::os::tests::wait_for_pending_execs();
         file.display().to_string()
@@ -68,7 +70,9 @@ impl Harness {
             }
             self.read(name)
         };
-        timeout(crate::wait::timeout(), tried).await.unwrap_or_else(|_| panic!("{name} was never written"))
+        timeout(crate::wait::timeout(), tried)
+            .await
+            .unwrap_or_else(|_| panic!("{name} was never written"))
     }
 }
 
@@ -98,7 +102,8 @@ async fn agents_are_tried_in_turn_and_failed_ones_are_retried() {
         "broken",
         "[ -e $dir/mended ] && exec $dir/switch; cat >/dev/null; echo x >>$dir/tries; echo 'no route' >&2; exit 1",
     );
-    let other = Agent { nodes: vec!["h9".into()], ..bed.agent("other", "touch $dir/other.asked; exit 0") };
+    let other =
+        Agent { nodes: vec!["h9".into()], ..bed.agent("other", "touch $dir/other.asked; exit 0") };
     let alone = [broken.clone(), other.clone()];
     for tries in 1..=2 {
         assert_eq!(
@@ -112,7 +117,10 @@ async fn agents_are_tried_in_turn_and_failed_ones_are_retried() {
     std::fs::write(bed.dir.path().join("mended"), "").expect("the fault is fixed");
     assert_eq!(fence(&bed.os, "h2", &alone).await, Ok(()));
     assert!(!bed.dir.path().join("other.asked").exists(), "an agent of another node was asked");
-    assert_eq!(fence(&bed.os, "h2", &[]).await, Err("no fence agent is configured for h2".to_owned()));
+    assert_eq!(
+        fence(&bed.os, "h2", &[]).await,
+        Err("no fence agent is configured for h2".to_owned())
+    );
 }
 
 #[tokio::test]
@@ -123,17 +131,24 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
 
     let hangs = Agent {
         within: Duration::from_millis(300),
-        ..bed.agent("hangs", "echo $$ >$dir/hangs.pid; sleep 1000 & echo $! >>$dir/hangs.pid; sleep 1000")
+        ..bed.agent(
+            "hangs",
+            "echo $$ >$dir/hangs.pid; sleep 1000 & echo $! >>$dir/hangs.pid; sleep 1000",
+        )
     };
-    let lies = Agent { within: Duration::from_secs(2), ..bed.agent("lies", "cat >/dev/null; exit 0") };
-    let tells = Agent { options_file: Some(options), ..bed.agent("tells", "echo $(cat) >&2; exit 3") };
-    let gone = Agent { command: vec!["/nowhere/fence_it".to_owned()], ..bed.agent("unused", "exit 0") };
+    let lies =
+        Agent { within: Duration::from_secs(2), ..bed.agent("lies", "cat >/dev/null; exit 0") };
+    let tells =
+        Agent { options_file: Some(options), ..bed.agent("tells", "echo $(cat) >&2; exit 3") };
+    let gone =
+        Agent { command: vec!["/nowhere/fence_it".to_owned()], ..bed.agent("unused", "exit 0") };
     let agents = [hangs, lies, tells, gone];
 
     let mut why = String::new();
     for _ in 0..20 {
         why = fence(&bed.os, "h2", &agents).await.expect_err("none has done it");
-        // On a busy machine the last status query may time out, and the hung agent may not have started yet.
+        // On a busy machine the last status query may time out, and the hung agent may not have
+        // started yet.
         if !why.contains("lies: action=") && bed.read("hangs.pid").lines().count() == 2 {
             break;
         }
@@ -141,12 +156,15 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
 
     assert!(why.contains("hangs: action=off: it did not finish in time"), "{why}");
     assert!(
-        why.contains("lies: the agent reported that it switched the node off, but the power is still on"),
+        why.contains(
+            "lies: the agent reported that it switched the node off, but the power is still on"
+        ),
         "{why}"
     );
     assert!(
-        why.contains("tells: action=off: exit 3: action=off passwd=(not shown) plug=h2 nodename=h2")
-            && !why.contains("s3cret"),
+        why.contains(
+            "tells: action=off: exit 3: action=off passwd=(not shown) plug=h2 nodename=h2"
+        ) && !why.contains("s3cret"),
         "{why}"
     );
     assert!(why.contains("fence_it: action=off: exit 127"), "{why}");
@@ -185,7 +203,8 @@ async fn all_agents_of_a_level_must_succeed_before_power_is_restored() {
     let done = "left off\nleft status\nright off\nright status\nleft on\nright on\n";
     assert_eq!(bed.read("done"), done);
     std::fs::write(bed.dir.path().join("right.broken"), "").expect("it breaks");
-    let again = super::fence::power_off(&bed.os, "h2", &agents).await.expect("the next level does it");
+    let again =
+        super::fence::power_off(&bed.os, "h2", &agents).await.expect("the next level does it");
     assert_eq!(again.len(), 1);
     std::fs::write(bed.dir.path().join("spare.broken"), "").expect("it breaks");
     let why = fence(&bed.os, "h2", &agents).await.expect_err("one supply is not enough");
@@ -195,14 +214,25 @@ async fn all_agents_of_a_level_must_succeed_before_power_is_restored() {
 #[tokio::test]
 async fn an_agent_that_floods_its_output_does_not_block() {
     let bed = harness().await;
-    let flood =
-        bed.agent("flood", "cat >/dev/null; head -c 1000000 /dev/zero | tr '\\0' x; echo; echo bad; exit 1");
-    assert_eq!(fence(&bed.os, "h2", &[flood]).await, Err("flood: action=off: exit 1: bad".to_owned()));
+    let flood = bed.agent(
+        "flood",
+        "cat >/dev/null; head -c 1000000 /dev/zero | tr '\\0' x; echo; echo bad; exit 1",
+    );
+    assert_eq!(
+        fence(&bed.os, "h2", &[flood]).await,
+        Err("flood: action=off: exit 1: bad".to_owned())
+    );
 }
 
 fn moved() -> Fact {
     let why = Why::GaveUp("3 restarts in 5s".to_owned());
-    Fact::Given { group: "acs".into(), epoch: Epoch(7), from: Some("h1".into()), to: Some("h2".into()), why }
+    Fact::Given {
+        group: "acs".into(),
+        epoch: Epoch(7),
+        from: Some("h1".into()),
+        to: Some("h2".into()),
+        why,
+    }
 }
 
 fn settings() -> Settings {
@@ -212,8 +242,10 @@ fn settings() -> Settings {
 #[tokio::test]
 async fn a_move_is_mailed_and_posted() {
     let bed = harness().await;
-    let sendmail =
-        bed.program("sendmail", "echo \"$@\" >$dir/args; cat >$dir/mail.new; mv $dir/mail.new $dir/mail");
+    let sendmail = bed.program(
+        "sendmail",
+        "echo \"$@\" >$dir/args; cat >$dir/mail.new; mv $dir/mail.new $dir/mail",
+    );
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let hook = format!("http://{}/moves?room=ops", listener.local_addr().expect("an address"));
     let mail = Mail::start(
@@ -230,11 +262,9 @@ async fn a_move_is_mailed_and_posted() {
 
     mail.tell(&moved());
     let text = bed.wait_for_file("mail").await;
-    assert!(
-        text.starts_with(
-            "To: ops@site\nFrom: woodward@h2\nSubject: [woodward site] acs moves from h1 to h2\n"
-        )
-    );
+    assert!(text.starts_with(
+        "To: ops@site\nFrom: woodward@h2\nSubject: [woodward site] acs moves from h1 to h2\n"
+    ));
     assert!(text.contains("\nWhy:  it gave up: 3 restarts in 5s\n"), "{text}");
     assert_eq!(bed.read("args"), "-t -i\n");
 
@@ -243,7 +273,9 @@ async fn a_move_is_mailed_and_posted() {
         .expect("a request arrives")
         .expect("accepted");
     let mut posted = String::new();
-    while !posted.contains("\"why\":\"it gave up: 3 restarts in 5s\"") || !posted.trim_end().ends_with('}') {
+    while !posted.contains("\"why\":\"it gave up: 3 restarts in 5s\"")
+        || !posted.trim_end().ends_with('}')
+    {
         let mut piece = [0; 4096];
         let read = timeout(crate::wait::timeout(), stream.read(&mut piece))
             .await
@@ -316,5 +348,8 @@ async fn a_hung_options_file_times_out_without_blocking() {
 async fn an_invalid_webhook_url_is_refused() {
     let bed = harness().await;
     let settings = Settings { webhook: Some("ftp://x".to_owned()), ..settings() };
-    assert!(Mail::start(settings, bed.os.clone()).is_err_and(|why| why.starts_with("cannot use webhook: ")));
+    assert!(
+        Mail::start(settings, bed.os.clone())
+            .is_err_and(|why| why.starts_with("cannot use webhook: "))
+    );
 }

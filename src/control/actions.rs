@@ -1,4 +1,5 @@
-//! `GET /v1/actions`: decides which commands apply to each child, and which command undoes each of them.
+//! `GET /v1/actions`: decides which commands apply to each child, and which command undoes each of
+//! them.
 //!
 //! The web console and `top` offer what this module returns, and have no rules of their own.
 
@@ -47,10 +48,12 @@ pub(super) async fn list<H: DaemonApi>(
     params.finish()?;
     let top = resolve_one_or_all(&server.daemon, asked)?;
     let heads = server.daemon.heads();
-    let plans: Vec<_> = heads.iter().filter_map(|head| server.daemon.plan_of(head.name())).collect();
+    let plans: Vec<_> =
+        heads.iter().filter_map(|head| server.daemon.plan_of(head.name())).collect();
     let mut planned = HashMap::new();
     for worker in plans.iter().flat_map(|plan| &plan.workers) {
-        let own = Planned { can_reload: worker.reload.is_some(), is_job: worker.schedule.is_some() };
+        let own =
+            Planned { can_reload: worker.reload.is_some(), is_job: worker.schedule.is_some() };
         planned.insert(worker.path.as_str(), own);
     }
     let children = server.daemon.states_around("");
@@ -58,8 +61,8 @@ pub(super) async fn list<H: DaemonApi>(
     Ok(json(StatusCode::OK, &offers(&rows, &planned, &top)))
 }
 
-/// Asks the daemon at `socket` for the offers at and below the full path `top`, which may be empty. For a
-/// daemon without this endpoint, the same rules are applied to its status.
+/// Asks the daemon at `socket` for the offers at and below the full path `top`, which may be empty.
+/// For a daemon without this endpoint, the same rules are applied to its status.
 #[cfg(any(feature = "web", feature = "top"))]
 pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Offer>, Problem> {
     use super::client::{MISSING, ask, encode};
@@ -83,7 +86,8 @@ fn is_running(row: &ChildState) -> bool {
 
 /// Returns the offers at and below `top`. `rows` must have whole trees.
 fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> Vec<Offer> {
-    let by_path: HashMap<&str, &ChildState> = rows.iter().map(|row| (row.path.as_str(), *row)).collect();
+    let by_path: HashMap<&str, &ChildState> =
+        rows.iter().map(|row| (row.path.as_str(), *row)).collect();
     let plan_of = |row: &ChildState| {
         // An instance has the plan of its template.
         let known = planned.get(ChildPath::new(&row.path).planned());
@@ -91,8 +95,9 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
         known.copied().unwrap_or(assumed)
     };
 
-    let can_reload =
-        |row: &ChildState| row.kind != Kind::Supervisor && row.state == State::Up && plan_of(row).can_reload;
+    let can_reload = |row: &ChildState| {
+        row.kind != Kind::Supervisor && row.state == State::Up && plan_of(row).can_reload
+    };
     let has_dependencies = |row: &ChildState| {
         let sibling = |id: &String| by_path.get(format!("{}/{id}", parent(&row.path)?).as_str());
         row.after.iter().filter_map(sibling).all(|needed| needed.is_as_planned() && !needed.manual)
@@ -116,7 +121,8 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
             .map(str::to_owned)
             .collect()
     };
-    let above_down = above(&|row| matches!(row.state, State::Stopped | State::Parked) && !row.manual);
+    let above_down =
+        above(&|row| matches!(row.state, State::Stopped | State::Parked) && !row.manual);
     let above_reloadable = above(&can_reload);
     let above_altered = above(&|row| {
         let is_unaffected = row.manual || plan_of(row).is_job && row.state == State::Done;
@@ -135,7 +141,8 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
             is_supervisor && (row.held.is_some() || supervisors.any(|above| above.held.is_some()));
         let is_idle_job = is_job && row.state == State::Done;
         let is_down = matches!(row.state, State::Stopped | State::Parked | State::Done);
-        let is_stopped = row.state == State::Stopped && !(row.has_given_up() && parent(path).is_some());
+        let is_stopped =
+            row.state == State::Stopped && !(row.has_given_up() && parent(path).is_some());
         let must_keep_running = is_frozen && is_running(row);
         let can_restart = !is_stopped && !is_idle_job && !must_keep_running;
 
@@ -156,8 +163,10 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
         ];
 
         // A daemon exits with its last tree, so a stopped root cannot be started from here.
-        let undoes_stop =
-            comes_back(row) && parent(path).is_some() && !is_frozen && !above_altered.contains(path);
+        let undoes_stop = comes_back(row)
+            && parent(path).is_some()
+            && !is_frozen
+            && !above_altered.contains(path);
         let inverses = [("stop", "start", undoes_stop), ("hold", "release", row.held.is_none())];
         let exact = inverses.into_iter().filter(|(_, _, is_exact)| *is_exact);
 
@@ -168,7 +177,9 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
                 .filter(|(_, applies)| *applies)
                 .map(|(name, _)| (*name).to_owned())
                 .collect(),
-            undo: exact.map(|(action, inverse, _)| (action.to_owned(), inverse.to_owned())).collect_map(),
+            undo: exact
+                .map(|(action, inverse, _)| (action.to_owned(), inverse.to_owned()))
+                .collect_map(),
             job: is_job,
         }
     };

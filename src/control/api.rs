@@ -1,5 +1,5 @@
-//! The released interface between the server and a daemon. The runtime's [`Handle`] implements it, and so may
-//! other programs. It no longer grows: the handlers use `Backend`, which contains it.
+//! The released interface between the server and a daemon. The runtime's [`Handle`] implements it,
+//! and so may other programs. It no longer grows: the handlers use `Backend`, which contains it.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -57,7 +57,8 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     fn caught_up(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
-    /// Returns the plans of the running trees, without their services and without anything below their roots.
+    /// Returns the plans of the running trees, without their services and without anything below
+    /// their roots.
     fn heads(&self) -> Vec<Arc<Plan>>;
     /// Returns the complete plan of the tree that contains `path`.
     fn plan_of(&self, path: &str) -> Option<Arc<Plan>>;
@@ -73,8 +74,8 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     fn history(&self) -> impl Future<Output = Vec<FactLine>> + Send;
     /// Subscribes to future events.
     fn follow_facts(&self) -> Receiver<Arc<FactLine>>;
-    /// Completes when [`DaemonApi::lines`] includes everything that these children have written so far. An
-    /// empty list means all children.
+    /// Completes when [`DaemonApi::lines`] includes everything that these children have written so
+    /// far. An empty list means all children.
     fn read_out(&self, paths: &[String]) -> impl Future<Output = ()> + Send;
     /// Returns the last `n` lines of output of these children and everything below them.
     fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>>;
@@ -85,13 +86,13 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     }
     /// Subscribes to future lines of output.
     fn follow_lines(&self) -> Receiver<Arc<Line>>;
-    /// Returns how many lines of this child's output have been dropped so far. The view only has the count as
-    /// of the child's last change.
+    /// Returns how many lines of this child's output have been dropped so far. The view only has
+    /// the count as of the child's last change.
     fn dropped(&self, path: &str) -> u64;
     /// Returns the memory usage of a generation of `path`, whose main process is `pid`.
     fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory>;
-    /// Returns a child's resource usage and counters. This reads from the kernel and may block, so it must
-    /// not be called on the runtime's thread.
+    /// Returns a child's resource usage and counters. This reads from the kernel and may block, so
+    /// it must not be called on the runtime's thread.
     #[cfg(feature = "full")]
     fn usage(&self, row: &Row) -> ChildUsage {
         ChildUsage::of(row)
@@ -110,13 +111,17 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     /// Returns the processes of every generation, if chaos testing is enabled.
     fn processes(&self) -> Result<Option<Vec<Members>>, FaultError>;
     /// Sends a command to the engine and waits for its reply.
-    fn request(&self, path: &str, verb: Verb, who: Who)
-    -> impl Future<Output = Result<Reply, Closed>> + Send;
-    /// Stops all services in order, then exits woodward including the keeper. Without `who`, only the keeper
-    /// is notified. A daemon embedded in another program ignores this.
+    fn request(
+        &self,
+        path: &str,
+        verb: Verb,
+        who: Who,
+    ) -> impl Future<Output = Result<Reply, Closed>> + Send;
+    /// Stops all services in order, then exits woodward including the keeper. Without `who`, only
+    /// the keeper is notified. A daemon embedded in another program ignores this.
     fn end(&self, _who: Option<Who>) {}
-    /// Applies a tree file or, without `file`, rereads the files of all trees. With `dry`, only reports what
-    /// would change.
+    /// Applies a tree file or, without `file`, rereads the files of all trees. With `dry`, only
+    /// reports what would change.
     fn apply(
         &self,
         file: Option<PathBuf>,
@@ -157,8 +162,8 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Reload>, Refused>> + Send {
         std::future::ready(Err(Refused::Closed))
     }
-    /// Returns the limits of a child that were overridden by `woodward set`, each with its value in the tree
-    /// file.
+    /// Returns the limits of a child that were overridden by `woodward set`, each with its value in
+    /// the tree file.
     fn set_values(&self, _path: &str) -> Vec<(String, Option<String>)> {
         Vec::new()
     }
@@ -258,10 +263,20 @@ impl DaemonApi for Handle {
     fn usage(&self, row: &Row) -> ChildUsage {
         let used = row.pid.map(|pid| self.usage(&row.path, row.generation, pid));
         let counts = self.record().counts(&row.path);
-        ChildUsage { used, restarts: counts.restarts, ready_ms: counts.ready_ms, ..ChildUsage::of(row) }
+        ChildUsage {
+            used,
+            restarts: counts.restarts,
+            ready_ms: counts.ready_ms,
+            ..ChildUsage::of(row)
+        }
     }
 
-    async fn act(&self, path: &str, action: ServiceAction, who: Who) -> Result<(), ServiceActionError> {
+    async fn act(
+        &self,
+        path: &str,
+        action: ServiceAction,
+        who: Who,
+    ) -> Result<(), ServiceActionError> {
         self.act(path, action, who).await
     }
 
@@ -316,7 +331,9 @@ impl DaemonApi for Handle {
     async fn roll_back(&self, trees: Vec<String>, who: Who) -> Result<Vec<Reload>, Refused> {
         if !self.revisions().can_undo(&trees) {
             let trees = trees.join(", ");
-            return Err(Refused::Broken(format!("cannot undo: the last change was not applied to {trees}")));
+            return Err(Refused::Broken(format!(
+                "cannot undo: the last change was not applied to {trees}"
+            )));
         }
         self.change(Wanted::Before, false, who).await
     }

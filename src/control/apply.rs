@@ -1,5 +1,5 @@
-//! `POST /v1/apply` and `POST /v1/set`. They parse a request and submit it; [`super::revisions`] has the
-//! response.
+//! `POST /v1/apply` and `POST /v1/set`. They parse a request and submit it; [`super::revisions`]
+//! has the response.
 
 use std::path::PathBuf;
 
@@ -22,8 +22,8 @@ fn usage(why: &str) -> Problem {
     Problem::with_code(Code::Usage, format!("cannot apply: {why}"))
 }
 
-/// `POST /v1/apply`, with the parameters `file`, `var.NAME`, `save`, `unset.NAME`, `undo`, `tree`, `remove`,
-/// `rollback`, `rollout`, `timeout`, `dry_run`, `expect`, `now` and `no_wait`.
+/// `POST /v1/apply`, with the parameters `file`, `var.NAME`, `save`, `unset.NAME`, `undo`, `tree`,
+/// `remove`, `rollback`, `rollout`, `timeout`, `dry_run`, `expect`, `now` and `no_wait`.
 pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -37,7 +37,8 @@ pub(super) async fn apply<H: DaemonApi>(
     let rollback = params.flag("rollback")?;
     let save = params.flag("save")?;
     let undo = params.flag("undo")?;
-    let unset: Vec<String> = params.take_prefixed("unset").into_iter().map(|(name, _)| name).collect();
+    let unset: Vec<String> =
+        params.take_prefixed("unset").into_iter().map(|(name, _)| name).collect();
     let tree = params.take("tree");
     let remove = params.take("remove");
     let rollout = take_rollout(&mut params)?;
@@ -54,21 +55,25 @@ pub(super) async fn apply<H: DaemonApi>(
         (false, _) if tree.is_some() => return Err(usage("`tree` needs `undo`")),
         (false, None) if save && !vars.is_empty() && unset.is_empty() => {
             let runtime = daemon.handle()?;
-            if let Err(failure) = runtime.check_saving_variables(file.as_deref(), &vars, &terms.who).await {
+            if let Err(failure) =
+                runtime.check_saving_variables(file.as_deref(), &vars, &terms.who).await
+            {
                 if !terms.dry {
                     runtime.changes().note_refused_apply(file).await;
                 }
                 return Err(problem(failure));
             }
             terms.save.clone_from(&vars);
-            terms.saving = vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
+            terms.saving =
+                vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
             Operation::Wanted(Wanted::File(file, vars))
         }
         (false, None) if !unset.is_empty() && vars.is_empty() && !save && !rollback => {
             // The saved values must be removed even if the client disconnects.
             let runtime = daemon.handle()?;
             let own = terms.clone();
-            let unsetting = spawn(async move { runtime.unset_variables(file.as_deref(), &unset, own).await });
+            let unsetting =
+                spawn(async move { runtime.unset_variables(file.as_deref(), &unset, own).await });
             let following = unsetting.await.unwrap_or(Err(Refused::Closed)).map_err(refused)?;
             return respond(daemon, following, terms, wait).await;
         }
@@ -118,11 +123,15 @@ fn check_removal<H: DaemonApi>(daemon: &Backend<H>, tree: &str) -> Result<(), Pr
     match plans.iter().find(|plan| *plan.tree.id == *tree) {
         None => {
             let ids: Vec<&str> = plans.iter().map(|plan| &*plan.tree.id).collect();
-            refuse("this daemon has no such tree", format!("name one of its trees: {}", ids.join(", ")))
+            refuse(
+                "this daemon has no such tree",
+                format!("name one of its trees: {}", ids.join(", ")),
+            )
         }
-        Some(_) if plans.len() == 1 => {
-            refuse("it is the daemon's only tree", format!("stop the daemon with woodward shutdown {tree}"))
-        }
+        Some(_) if plans.len() == 1 => refuse(
+            "it is the daemon's only tree",
+            format!("stop the daemon with woodward shutdown {tree}"),
+        ),
         Some(plan) if plan.failover.is_some() || plan.pacemaker.is_some() => {
             refuse("it has [failover]", "restart woodward without this tree's file".to_owned())
         }
@@ -138,6 +147,7 @@ async fn submit<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     // The variables of a client that does not wait are saved by its response.
     let save = if wait { terms.save.clone() } else { Vec::new() };
-    let following = daemon.submit(operation, Terms { save, ..terms.clone() }).await.map_err(refused)?;
+    let following =
+        daemon.submit(operation, Terms { save, ..terms.clone() }).await.map_err(refused)?;
     respond(daemon, following, terms, wait).await
 }

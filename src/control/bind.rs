@@ -1,6 +1,6 @@
-//! Binds the control socket. Only one daemon can listen on it, and a stale socket file is replaced. The mode
-//! is 0600, or 0660 if a group has access. A socket file that is removed while the daemon runs is created
-//! again.
+//! Binds the control socket. Only one daemon can listen on it, and a stale socket file is replaced.
+//! The mode is 0600, or 0660 if a group has access. A socket file that is removed while the daemon
+//! runs is created again.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -44,12 +44,12 @@ pub enum BindError {
     },
 }
 
-/// How often binding is tried. It can race with a daemon that is removing its socket on exit, or that is just
-/// starting.
+/// How often binding is tried. It can race with a daemon that is removing its socket on exit, or
+/// that is just starting.
 const MAX_ATTEMPTS: usize = 10;
 
-/// Listens on `socket`, with access for its owner and the members of `group`. A stale socket file is removed
-/// first.
+/// Listens on `socket`, with access for its owner and the members of `group`. A stale socket file
+/// is removed first.
 pub fn bind(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindError> {
     let raced = |error: &BindError| {
         let BindError::Io { source, .. } = error else { return false };
@@ -65,7 +65,8 @@ pub fn bind(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindError
     last
 }
 
-/// Listens on the socket of a `supervisord.conf`, with the owner and the mode that the file specifies.
+/// Listens on the socket of a `supervisord.conf`, with the owner and the mode that the file
+/// specifies.
 pub(crate) fn bind_for_supervisorctl(
     socket: &supervisord::Socket,
 ) -> Result<tokio::net::UnixListener, BindError> {
@@ -75,17 +76,18 @@ pub(crate) fn bind_for_supervisorctl(
         .map_err(|source| BindError::Io { socket: socket.file.clone(), source })
 }
 
-/// Checks whether a daemon could listen on `socket`. Nothing is bound or removed, because the daemon of a
-/// competing `woodward run` may be binding it at this moment.
+/// Checks whether a daemon could listen on `socket`. Nothing is bound or removed, because the
+/// daemon of a competing `woodward run` may be binding it at this moment.
 pub(crate) fn check_available(socket: &Path) -> Result<(), BindError> {
     is_stale(socket)?;
     let io = |source| BindError::Io { socket: socket.to_owned(), source };
     SocketAddr::from_pathname(socket).map_err(io)?;
-    access(&directory(socket), AccessFlags::W_OK | AccessFlags::X_OK).map_err(|error| io(error.into()))
+    access(&directory(socket), AccessFlags::W_OK | AccessFlags::X_OK)
+        .map_err(|error| io(error.into()))
 }
 
-/// Returns whether the path is a socket left behind by a daemon that has exited or has been killed. Fails if a
-/// daemon is listening on it.
+/// Returns whether the path is a socket left behind by a daemon that has exited or has been killed.
+/// Fails if a daemon is listening on it.
 fn is_stale(socket: &Path) -> Result<bool, BindError> {
     let io = |source| BindError::Io { socket: socket.to_owned(), source };
     match fs::symlink_metadata(socket) {
@@ -113,7 +115,9 @@ fn bind_once(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindErro
     if is_stale(socket)? {
         safe_path::locate(socket).and_then(|stale| stale.remove()).map_err(io)?;
     }
-    safe_path::locate(socket).and_then(|place| place.directory().require_changeable()).map_err(io)?;
+    safe_path::locate(socket)
+        .and_then(|place| place.directory().require_changeable())
+        .map_err(io)?;
     let listener = UnixListener::bind(socket).map_err(io)?;
     set_access(socket, None, group.map(Gid::as_raw), 0o600).map_err(io)?;
     if group.is_some() {
@@ -130,7 +134,8 @@ fn set_access(socket: &Path, uid: Option<u32>, gid: Option<u32>, mode: u32) -> i
 /// The pause after a failed `accept`, which usually means that there is no free descriptor.
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts connections, and binds a new socket whenever its file is removed. Dropping it removes the file.
+/// Accepts connections, and binds a new socket whenever its file is removed. Dropping it removes
+/// the file.
 pub(super) struct Listener {
     listener: tokio::net::UnixListener,
     file: Option<SocketFileGuard>,
@@ -173,15 +178,19 @@ impl Listener {
 
     fn bind_again(&mut self) -> Option<()> {
         let old = self.file.as_ref()?.socket.clone();
-        let socket =
-            if self.supervisorctl.is_some() { old.clone() } else { places::replacement_socket(&old) };
+        let socket = if self.supervisorctl.is_some() {
+            old.clone()
+        } else {
+            places::replacement_socket(&old)
+        };
         self.listener = match &self.supervisorctl {
             Some(socket) => bind_for_supervisorctl(socket).ok()?,
             None => tokio::net::UnixListener::from_std(bind(&socket, self.group).ok()?).ok()?,
         };
-        // The new file can have the inode and the change time of the old one, so the old guard must not
-        // remove it.
-        let mut previous = std::mem::replace(&mut self.file, SocketFileGuard::for_listener(&self.listener));
+        // The new file can have the inode and the change time of the old one, so the old guard must
+        // not remove it.
+        let mut previous =
+            std::mem::replace(&mut self.file, SocketFileGuard::for_listener(&self.listener));
         previous.iter_mut().for_each(|guard| guard.socket.clear());
         if let Some(run) = self.run.as_ref().filter(|_| socket != old) {
             places::link_socket(run, Some(&socket));
@@ -271,7 +280,9 @@ mod tests {
         let path = dir.path().join("a.sock");
         let _listener = bind(&path, None).unwrap();
         match bind(&path, None) {
-            Err(BindError::Running { pid, .. }) => assert_eq!(pid, std::process::id().cast_signed()),
+            Err(BindError::Running { pid, .. }) => {
+                assert_eq!(pid, std::process::id().cast_signed())
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -289,7 +300,10 @@ mod tests {
         let stale = file_id(&path);
         check_available(&path).unwrap();
         assert_eq!(file_id(&path), stale);
-        assert!(matches!(check_available(&dir.path().join("no/such.sock")), Err(BindError::Io { .. })));
+        assert!(matches!(
+            check_available(&dir.path().join("no/such.sock")),
+            Err(BindError::Io { .. })
+        ));
     }
 
     #[test]

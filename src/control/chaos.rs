@@ -22,7 +22,8 @@ pub(super) async fn processes<H: DaemonApi>(
     Ok(json(StatusCode::OK, &server.daemon.processes().map_err(refused)?))
 }
 
-/// `POST /v1/chaos?path=&fault=&time=&pick=&seed=&n=`: injects one fault. `time` is in milliseconds.
+/// `POST /v1/chaos?path=&fault=&time=&pick=&seed=&n=`: injects one fault. `time` is in
+/// milliseconds.
 pub(super) async fn inject<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -35,8 +36,9 @@ pub(super) async fn inject<H: DaemonApi>(
     let pick = number("pick")?.unwrap_or(0);
     let origin = (number("seed")?.unwrap_or(0), number("n")?.unwrap_or(0));
     params.finish()?;
-    let kind = kind
-        .ok_or_else(|| Problem::with_code(Code::Usage, "invalid request: `fault=` is missing").hint(names))?;
+    let kind = kind.ok_or_else(|| {
+        Problem::with_code(Code::Usage, "invalid request: `fault=` is missing").hint(names)
+    })?;
     let path = resolve_one(&server.daemon, &asked)?;
     let fault = Fault { path, kind, time: Duration::from_millis(time), pick, origin };
     Ok(json(StatusCode::OK, &server.daemon.inject(&fault).map_err(refused)?))
@@ -44,10 +46,11 @@ pub(super) async fn inject<H: DaemonApi>(
 
 fn refused(error: FaultError) -> Problem {
     match error {
-        FaultError::NotAllowed => {
-            Problem::with_code(Code::NotPermitted, error.to_string()).hint("woodward run --set chaos=on FILE")
+        FaultError::NotAllowed => Problem::with_code(Code::NotPermitted, error.to_string())
+            .hint("woodward run --set chaos=on FILE"),
+        FaultError::NotUp(..) | FaultError::Busy(..) => {
+            Problem::with_code(Code::TryAgain, error.to_string())
         }
-        FaultError::NotUp(..) | FaultError::Busy(..) => Problem::with_code(Code::TryAgain, error.to_string()),
         FaultError::Failed(..) => Problem::with_code(Code::Failed, error.to_string()),
     }
 }

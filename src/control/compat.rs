@@ -1,5 +1,6 @@
-//! Keeps the names of version 0.1, and recovers types from what daemons since that version send only as text.
-//! No other code reads the text of a response. The wording here is that of the releases, and never changes.
+//! Keeps the names of version 0.1, and recovers types from what daemons since that version send
+//! only as text. No other code reads the text of a response. The wording here is that of the
+//! releases, and never changes.
 
 #[cfg(feature = "full")]
 use serde::{Deserialize, Deserializer};
@@ -13,12 +14,14 @@ use super::message::Problem;
 pub use super::DaemonApi as House;
 pub use super::ServerConfig as Door;
 
-/// Returns whether a daemon has refused the parameter `name`, which it does before it changes anything.
+/// Returns whether a daemon has refused the parameter `name`, which it does before it changes
+/// anything.
 pub(crate) fn refuses_parameter(problem: &Problem, name: &str) -> bool {
     problem.error.contains(&format!("unknown `{name}=`"))
 }
 
-/// Returns whether a daemon has refused a cluster command, or a parameter of one, that is newer than itself.
+/// Returns whether a daemon has refused a cluster command, or a parameter of one, that is newer
+/// than itself.
 #[cfg(feature = "full")]
 pub(crate) fn lacks_cluster_command(problem: &Problem) -> bool {
     let phrases = ["unknown cluster command", "no such verb of a cluster", "unknown `"];
@@ -29,7 +32,9 @@ pub(crate) fn lacks_cluster_command(problem: &Problem) -> bool {
 #[cfg(feature = "full")]
 pub(super) fn groups<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<Part>, D::Error> {
     let mut groups = Vec::<Part>::deserialize(json)?;
-    for part in groups.iter_mut().filter(|part| part.node.is_none() && part.why.starts_with("stopped")) {
+    for part in
+        groups.iter_mut().filter(|part| part.node.is_none() && part.why.starts_with("stopped"))
+    {
         part.phase = Some("stopped".to_owned());
     }
     Ok(groups)
@@ -53,7 +58,9 @@ impl Hint<'_> {
     pub(crate) fn read(text: &str) -> Hint<'_> {
         match text.split(' ').collect::<Vec<_>>()[..] {
             ref words if words.contains(&"-H") => Hint::WithHost,
-            ["woodward", name, ref arguments @ ..] => Hint::Command { name, arguments: arguments.len() },
+            ["woodward", name, ref arguments @ ..] => {
+                Hint::Command { name, arguments: arguments.len() }
+            }
             _ => Hint::Advice,
         }
     }
@@ -68,7 +75,8 @@ mod tests {
 
     #[test]
     fn the_stopped_group_of_an_earlier_release_gets_its_phase() {
-        let part = |why: &str| json!({"group": "g", "epoch": 2, "since": 1, "why": why, "candidates": []});
+        let part =
+            |why: &str| json!({"group": "g", "epoch": 2, "since": 1, "why": why, "candidates": []});
         let read = groups(json!([part("stopped by ana"), part("it gave up")])).unwrap();
 
         assert_eq!(read.iter().map(is_stopped).collect::<Vec<_>>(), [true, false]);

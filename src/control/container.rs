@@ -1,8 +1,9 @@
-//! Tells processes in this container from those that only share a directory with it. The containers of a
-//! Kubernetes pod share `/dev/shm`, and may share volumes.
+//! Tells processes in this container from those that only share a directory with it. The containers
+//! of a Kubernetes pod share `/dev/shm`, and may share volumes.
 //!
-//! Another container has its own PID namespace, so its processes have no PID here. If the pod shares that
-//! namespace too (`shareProcessNamespace`), the other container still has its own root directory.
+//! Another container has its own PID namespace, so its processes have no PID here. If the pod
+//! shares that namespace too (`shareProcessNamespace`), the other container still has its own root
+//! directory.
 
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::MetadataExt;
@@ -13,7 +14,9 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
 /// Returns whether a daemon in another container is listening on this socket.
 pub(super) fn is_foreign_socket(socket: &Path) -> bool {
-    let peer = UnixStream::connect(socket).ok().and_then(|stream| getsockopt(&stream, PeerCredentials).ok());
+    let peer = UnixStream::connect(socket)
+        .ok()
+        .and_then(|stream| getsockopt(&stream, PeerCredentials).ok());
     peer.is_some_and(|peer| !is_in_this_container(peer.pid()))
 }
 
@@ -24,12 +27,14 @@ pub(super) fn is_foreign_run_state(run: &Path) -> bool {
         return false;
     }
     // The kernel lists only the locks of processes in this PID namespace.
-    let (Ok(locks), Ok(meta)) = (fs::read_to_string("/proc/locks"), file.metadata()) else { return false };
+    let (Ok(locks), Ok(meta)) = (fs::read_to_string("/proc/locks"), file.metadata()) else {
+        return false;
+    };
     !lock_holders(&locks, meta.ino()).any(is_in_this_container)
 }
 
-/// Returns whether the keeper of this run state is known to be alive. Testing the lock itself could make a
-/// keeper that is just starting take it for another keeper's.
+/// Returns whether the keeper of this run state is known to be alive. Testing the lock itself could
+/// make a keeper that is just starting take it for another keeper's.
 pub(super) fn has_keeper(run: &Path) -> bool {
     let file = run.join("keeper.pid");
     let (Ok(pid), Ok(meta)) = (fs::read_to_string(&file), file.metadata()) else { return false };
@@ -38,7 +43,8 @@ pub(super) fn has_keeper(run: &Path) -> bool {
     lock_holders(&locks, meta.ino()).any(|holder| holder.to_string() == pid.trim())
 }
 
-/// Returns the user that PID 1 runs as, unless that is root. It is another user only in a container.
+/// Returns the user that PID 1 runs as, unless that is root. It is another user only in a
+/// container.
 pub(super) fn init_user() -> Option<u32> {
     let status = fs::read("/proc/1/status").ok()?;
     let status = String::from_utf8_lossy(&status);
@@ -58,7 +64,8 @@ fn lock_holders(locks: &str, inode: u64) -> impl Iterator<Item = i32> {
     })
 }
 
-/// Returns whether the process is in this container. A PID of 0 means that it is outside this PID namespace.
+/// Returns whether the process is in this container. A PID of 0 means that it is outside this PID
+/// namespace.
 fn is_in_this_container(pid: i32) -> bool {
     let root = |path: &str| fs::metadata(path).ok().map(|root| (root.dev(), root.ino()));
     // A process whose root directory cannot be inspected counts as local.

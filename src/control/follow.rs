@@ -1,8 +1,9 @@
 //! Serves events and output lines: the stored ones as a JSON array, or a live stream of JSON lines.
 //!
-//! Each follower has its own task, which reads the record's broadcast channel and sends whole batches. It
-//! buffers only a few batches. If the follower does not read, only its own task waits, until the broadcast
-//! overtakes it. The missed items are then counted in its stream ([`Dropped`]) and in the daemon's total.
+//! Each follower has its own task, which reads the record's broadcast channel and sends whole
+//! batches. It buffers only a few batches. If the follower does not read, only its own task waits,
+//! until the broadcast overtakes it. The missed items are then counted in its stream ([`Dropped`])
+//! and in the daemon's total.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -37,7 +38,8 @@ use crate::util::task::{spawn, spawn_blocking};
 /// The size in bytes at which a batch is sent.
 const BATCH_SIZE: usize = 64 * 1024;
 
-/// How long a query waits for the disk of the history. Clients consider a daemon hung after ten seconds.
+/// How long a query waits for the disk of the history. Clients consider a daemon hung after ten
+/// seconds.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The response header that gives the reason why events may be missing.
@@ -49,16 +51,18 @@ pub(super) async fn events<H: DaemonApi>(
     mut params: Params,
 ) -> Result<Response, Problem> {
     let asked = params.take("path");
-    let since = params.parsed("since", "milliseconds since 1970", |text| text.parse::<u64>().ok())?;
+    let since =
+        params.parsed("since", "milliseconds since 1970", |text| text.parse::<u64>().ok())?;
     let n = params.parsed("n", "a number", |text| text.parse::<usize>().ok())?;
     let follow = params.flag("follow")?;
     params.finish()?;
     let top = asked.map_or(Ok(String::new()), |asked| resolve_recorded(&server.daemon, &asked))?;
     let record = &server.daemon;
-    // Subscribe before reading the stored events, so that none is missed. Duplicates are recognized by `seq`.
+    // Subscribe before reading the stored events, so that none is missed. Duplicates are recognized
+    // by `seq`.
     let receiver = record.follow_facts();
-    // Without `follow`, times are not corrected for changes of the clock. A client that merges these events
-    // with the history identifies them by their times, and corrects those itself.
+    // Without `follow`, times are not corrected for changes of the clock. A client that merges
+    // these events with the history identifies them by their times, and corrects those itself.
     let mut facts = if follow { record.steady_facts(&top) } else { record.facts(&top) };
     let n = n.unwrap_or(usize::MAX);
     facts.retain(|fact| since.is_none_or(|since| fact.at >= since));
@@ -67,7 +71,9 @@ pub(super) async fn events<H: DaemonApi>(
     let last = facts.last().map(|fact| fact.seq);
 
     let completed = match (since, server.daemon.handle()) {
-        (Some(since), Ok(runtime)) => merge_with_history(&facts, runtime.record(), &top, since, n).await,
+        (Some(since), Ok(runtime)) => {
+            merge_with_history(&facts, runtime.record(), &top, since, n).await
+        }
         _ => Ok(Batch::of(&facts)),
     };
     let (lines, error) = match completed {
@@ -76,23 +82,26 @@ pub(super) async fn events<H: DaemonApi>(
     };
 
     let mut response = if follow {
-        let wanted =
-            move |fact: &FactLine| is_within(&fact.path, &top) && last.is_none_or(|last| fact.seq > last);
+        let wanted = move |fact: &FactLine| {
+            is_within(&fact.path, &top) && last.is_none_or(|last| fact.seq > last)
+        };
         stream(lines, receiver, wanted, server.dropped)
     } else {
         lines.into_array()
     };
     // An error response would withhold the recent and the new events just when a disk fails.
     if let Some(error) = error
-        && let Ok(reason) = HeaderValue::try_from(format!("cannot read the history: {}", error.kind()))
+        && let Ok(reason) =
+            HeaderValue::try_from(format!("cannot read the history: {}", error.kind()))
     {
         response.headers_mut().insert(INCOMPLETE, reason);
     }
     Ok(response)
 }
 
-/// Returns `facts` with the events about `top` from `since` on that were evicted or belong to an earlier run.
-/// It keeps the last `n` events, and reads the history only if some of those can be missing.
+/// Returns `facts` with the events about `top` from `since` on that were evicted or belong to an
+/// earlier run. It keeps the last `n` events, and reads the history only if some of those can be
+/// missing.
 async fn merge_with_history(
     facts: &[Arc<FactLine>],
     record: &Record,
@@ -108,8 +117,10 @@ async fn merge_with_history(
         return Ok(Batch::of(facts));
     }
 
-    // The times in `facts` may have been corrected, whereas the history has them as they were recorded.
-    let in_memory: HashSet<(u64, u64)> = record.facts(top).iter().map(|fact| (fact.at, fact.seq)).collect();
+    // The times in `facts` may have been corrected, whereas the history has them as they were
+    // recorded.
+    let in_memory: HashSet<(u64, u64)> =
+        record.facts(top).iter().map(|fact| (fact.at, fact.seq)).collect();
     let (mut facts, top) = (facts.to_vec(), top.to_owned());
     let reading = spawn_blocking(move || -> io::Result<Batch> {
         let mut lines = NewestFirst { reversed: Batch::default(), room: n };
@@ -117,7 +128,9 @@ async fn merge_with_history(
         history_tail::visit_back_to(&directory, &top, since, &mut |stored| {
             let key = (stored.at, stored.seq);
             if key < (complete_at, complete_seq) && !in_memory.contains(&key) {
-                while let Some(newer) = facts.pop_if(|it| it.seq >= complete_seq || (it.at, it.seq) > key) {
+                while let Some(newer) =
+                    facts.pop_if(|it| it.seq >= complete_seq || (it.at, it.seq) > key)
+                {
                     lines.push(&newer);
                 }
                 lines.push(stored);
@@ -128,11 +141,13 @@ async fn merge_with_history(
         facts.iter().rev().for_each(|fact| lines.push(fact));
         Ok(lines.into_batch())
     });
-    let joined = tokio::time::timeout(HISTORY_TIMEOUT, reading).await.map_err(|_| hang::timed_out())?;
+    let joined =
+        tokio::time::timeout(HISTORY_TIMEOUT, reading).await.map_err(|_| hang::timed_out())?;
     joined.map_err(io::Error::other)?
 }
 
-/// Builds a batch from its last event to its first. Decoded events would take several times as much memory.
+/// Builds a batch from its last event to its first. Decoded events would take several times as much
+/// memory.
 struct NewestFirst {
     /// The bytes of the batch in reverse order.
     reversed: Batch,
@@ -195,11 +210,16 @@ pub(super) async fn logs<H: DaemonApi>(
     Ok(stream(Batch::of(&lines), receiver, wanted, server.dropped))
 }
 
-/// Returns a response of JSON strings: the last `length` bytes of a log file and, if it `follows`, everything
-/// that is added.
-async fn stream_file(file: Option<StoredFile>, length: u64, follows: bool) -> Result<Response, Problem> {
-    let no_file =
-        || Problem::with_code(Code::Usage, "cannot read the log: the output does not go to one file");
+/// Returns a response of JSON strings: the last `length` bytes of a log file and, if it `follows`,
+/// everything that is added.
+async fn stream_file(
+    file: Option<StoredFile>,
+    length: u64,
+    follows: bool,
+) -> Result<Response, Problem> {
+    let no_file = || {
+        Problem::with_code(Code::Usage, "cannot read the log: the output does not go to one file")
+    };
     let opened = Cursor::open(file.ok_or_else(no_file)?.name, length).await;
     let (mut bytes, mut cursor) = opened.map_err(|error| match error.kind() {
         NOT_A_FILE => no_file(),
@@ -239,16 +259,19 @@ fn full_paths<H: DaemonApi>(daemon: &Backend<H>, asked: &str) -> Result<Vec<Stri
     Ok(if tops.is_empty() { vec![String::new()] } else { tops })
 }
 
-/// Returns whether `line` is new to a follower that was last shown the line `last` of the same child.
+/// Returns whether `line` is new to a follower that was last shown the line `last` of the same
+/// child.
 pub(crate) fn comes_after(line: &Line, last: &Line) -> bool {
     // A line that was incomplete when it was shown is sent again once it is complete.
     let has_ended = line.seq == last.seq && line.text.len() > last.text.len();
     // Line numbers restart when an apply redirects the output, but generations always increase.
-    line.generation > last.generation || line.seq > last.seq || has_ended && line.text.starts_with(&last.text)
+    line.generation > last.generation
+        || line.seq > last.seq
+        || has_ended && line.text.starts_with(&last.text)
 }
 
-/// Returns a response of JSON lines: the items in `first`, followed by the received items that `wanted`
-/// accepts.
+/// Returns a response of JSON lines: the items in `first`, followed by the received items that
+/// `wanted` accepts.
 fn stream<T: Serialize + Send + Sync + 'static>(
     mut first: Batch,
     receiver: broadcast::Receiver<Arc<T>>,
@@ -257,7 +280,8 @@ fn stream<T: Serialize + Send + Sync + 'static>(
 ) -> Response {
     let (sender, body) = json_lines_response();
     spawn(async move {
-        // Send the first batch even if it is empty, so that the follower knows that it is connected.
+        // Send the first batch even if it is empty, so that the follower knows that it is
+        // connected.
         if sender.send(first.take()).await.is_ok() {
             forward_batches(receiver, wanted, &sender, &dropped).await;
         }
@@ -368,10 +392,14 @@ mod tests {
         let last = line(3, 500, "waits for the store ...");
         let after = |generation, seq, text| comes_after(&line(generation, seq, text), &last);
         assert!(
-            after(3, 501, "up") && after(3, 500, "waits for the store ... done") && after(4, 1, "begins")
+            after(3, 501, "up")
+                && after(3, 500, "waits for the store ... done")
+                && after(4, 1, "begins")
         );
         assert!(
-            !after(3, 500, "waits for the store ...") && !after(3, 499, "begins") && !after(2, 400, "up")
+            !after(3, 500, "waits for the store ...")
+                && !after(3, 499, "begins")
+                && !after(2, 400, "up")
         );
     }
 }

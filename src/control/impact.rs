@@ -1,4 +1,5 @@
-//! `GET /v1/impact`: reports which services a stop, a restart or a crash of a child would interrupt.
+//! `GET /v1/impact`: reports which services a stop, a restart or a crash of a child would
+//! interrupt.
 
 use std::collections::HashSet;
 
@@ -70,7 +71,8 @@ pub(crate) struct RestartImpact {
     pub with_only: Vec<String>,
     /// The running services that are stopped and started again.
     pub restarts: Vec<String>,
-    /// The running services that are stopped and stay down, because they are temporary or lack a dependency.
+    /// The running services that are stopped and stay down, because they are temporary or lack a
+    /// dependency.
     pub stops: Vec<String>,
     /// The other running services that the same `each` has declared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -102,7 +104,8 @@ pub(super) async fn impact<H: DaemonApi>(
     };
 
     let workers = plan.iter().flat_map(|plan| &plan.workers);
-    let drainable = workers.filter(|worker| worker.busy.as_ref().is_some_and(|busy| busy.drain.is_some()));
+    let drainable =
+        workers.filter(|worker| worker.busy.as_ref().is_some_and(|busy| busy.drain.is_some()));
     let drainable: HashSet<&str> = drainable.map(|worker| &*worker.path).collect();
     let stops = match &after_stop {
         Some(forecast) => services(forecast, Change::Stops),
@@ -114,7 +117,8 @@ pub(super) async fn impact<H: DaemonApi>(
     let runtime = server.daemon.handle().ok();
     let runtime = runtime.as_ref();
     let work = work_at_risk(runtime, Operation::Stop { save: false }, &path, &children).await;
-    let stop = StopImpact { work, stays_drained, stops, stays_up: stop.stays_up, siblings: stop.stops };
+    let stop =
+        StopImpact { work, stays_drained, stops, stays_up: stop.stays_up, siblings: stop.stops };
     let (restarts, stops) = match &after_restart {
         Some(forecast) if restart.refusal.is_none() => {
             (services(forecast, Change::Restarts), services(forecast, Change::Stops))
@@ -131,10 +135,12 @@ pub(super) async fn impact<H: DaemonApi>(
         siblings,
         with_only: server.daemon.returning_siblings(&path, true).await,
         work: work_at_risk(runtime, Operation::Restart { only: false }, &path, &children).await,
-        work_with_only: work_at_risk(runtime, Operation::Restart { only: true }, &path, &children).await,
+        work_with_only: work_at_risk(runtime, Operation::Restart { only: true }, &path, &children)
+            .await,
     };
     let crash = after_crash.map(|forecast| CrashImpact {
-        restarts: [services(&forecast, Change::Restarts), services(&forecast, Change::Starts)].concat(),
+        restarts: [services(&forecast, Change::Restarts), services(&forecast, Change::Starts)]
+            .concat(),
         stops: services(&forecast, Change::Stops),
     });
     Ok(json(StatusCode::OK, &Impact { path, stop, restart, crash }))
@@ -150,7 +156,10 @@ async fn work_at_risk(
     let Some(runtime) = runtime else { return WorkAtRisk::default() };
     let WaitPreview { stops, awaited } = runtime.preview_wait(operation, path).await;
 
-    WorkAtRisk { awaited, ..WorkAtRisk::find(children, &stops.iter().map(String::as_str).collect(), true) }
+    WorkAtRisk {
+        awaited,
+        ..WorkAtRisk::find(children, &stops.iter().map(String::as_str).collect(), true)
+    }
 }
 
 /// Plays a stop, a restart and a crash.
@@ -164,9 +173,13 @@ fn services(forecast: &Forecast, change: Change) -> Vec<String> {
 }
 
 /// Returns the running services at or below any of `tops`.
-fn running_below<'a>(children: &[ChildState], tops: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+fn running_below<'a>(
+    children: &[ChildState],
+    tops: impl IntoIterator<Item = &'a String>,
+) -> Vec<String> {
     let tops: HashSet<&str> = tops.into_iter().map(String::as_str).collect();
-    let is_below = |path: &str| ChildPath::new(path).with_ancestors().any(|path| tops.contains(path));
+    let is_below =
+        |path: &str| ChildPath::new(path).with_ancestors().any(|path| tops.contains(path));
     let running = children.iter().filter(|row| {
         let is_idle_job = row.schedule().is_some() && row.pid.is_none();
         row.kind != Kind::Supervisor

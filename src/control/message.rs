@@ -1,5 +1,5 @@
-//! The JSON messages between the daemon and its clients. Keys may be added, but are never renamed and are
-//! always present.
+//! The JSON messages between the daemon and its clients. Keys may be added, but are never renamed
+//! and are always present.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,8 @@ pub struct Problem {
     pub code: u8,
     /// All matching paths, if the PATH argument was ambiguous.
     pub paths: Vec<String>,
-    /// Why the connection to another host has failed, if that is the problem. `error` then names that host.
+    /// Why the connection to another host has failed, if that is the problem. `error` then names
+    /// that host.
     #[doc(hidden)]
     #[serde(skip)]
     pub connection: Option<Box<str>>,
@@ -33,13 +34,18 @@ impl Problem {
         Problem { error: error.into(), hint: None, code, paths: Vec::new(), connection: None }
     }
 
-    /// Creates the problem of a connection to another host. `what` is a phrase such as `cannot reach gas01`.
+    /// Creates the problem of a connection to another host. `what` is a phrase such as
+    /// `cannot reach gas01`.
     #[cfg(feature = "full")]
     pub(crate) fn of_connection(code: Code, what: &str, why: &str) -> Problem {
-        Problem { connection: Some(why.into()), ..Problem::with_code(code, format!("{what}: {why}")) }
+        Problem {
+            connection: Some(why.into()),
+            ..Problem::with_code(code, format!("{what}: {why}"))
+        }
     }
 
-    /// Creates a problem without a hint. [`Problem::new`] is the released form, which takes the number.
+    /// Creates a problem without a hint. [`Problem::new`] is the released form, which takes the
+    /// number.
     pub(crate) fn with_code(code: Code, error: impl Into<String>) -> Problem {
         Problem::new(code.number(), error)
     }
@@ -53,7 +59,8 @@ impl Problem {
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Failure {
         let known = [Code::Usage, Code::NoDaemon, Code::TryAgain, Code::NotPermitted, Code::Config];
-        let code = known.into_iter().find(|code| code.number() == problem.code).unwrap_or(Code::Failed);
+        let code =
+            known.into_iter().find(|code| code.number() == problem.code).unwrap_or(Code::Failed);
         Failure { code, message: problem.error, hint: problem.hint }
     }
 }
@@ -63,16 +70,16 @@ impl From<Problem> for Failure {
 pub struct Daemon {
     /// The version of woodward.
     pub woodward: String,
-    /// The commit that woodward was built from, if it is known. It ends in `-dirty` if the sources were
-    /// modified.
+    /// The commit that woodward was built from, if it is known. It ends in `-dirty` if the sources
+    /// were modified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
     /// The PID of the daemon.
     pub pid: u32,
     /// The short host name.
     pub host: String,
-    /// The daemon's start time, in RFC 3339 format in UTC with milliseconds. Native units have no daemon, so
-    /// the server that answers for them leaves it empty.
+    /// The daemon's start time, in RFC 3339 format in UTC with milliseconds. Native units have no
+    /// daemon, so the server that answers for them leaves it empty.
     pub started: String,
     /// The IDs of its trees. For a subtree that runs on its own, this is its path.
     pub trees: Vec<String>,
@@ -111,7 +118,8 @@ pub struct Up {
 pub struct Shown {
     /// The full path.
     pub path: String,
-    /// The child's row and all rows below it. Empty if the child is in the plan but does not currently exist.
+    /// The child's row and all rows below it. Empty if the child is in the plan but does not
+    /// currently exist.
     pub rows: Vec<Row>,
     /// The description from the tree file.
     pub description: Option<String>,
@@ -120,8 +128,8 @@ pub struct Shown {
     /// The current memory usage, or `None` if it is unknown.
     #[serde(default)]
     pub memory: Option<Memory>,
-    /// The child's keys with a short description of each value, in the order of the tree format. An example
-    /// is `restart` with `permanent, …`.
+    /// The child's keys with a short description of each value, in the order of the tree format.
+    /// An example is `restart` with `permanent, …`.
     pub settings: Vec<(String, String)>,
     /// The last runs, oldest first.
     pub runs: Vec<Run>,
@@ -140,8 +148,8 @@ pub struct Shown {
 pub struct Memory {
     /// The usage in bytes.
     pub bytes: u64,
-    /// Whether this is the usage of the whole cgroup. Otherwise it is the sum of the proportional set sizes
-    /// of the processes.
+    /// Whether this is the usage of the whole cgroup. Otherwise it is the sum of the proportional
+    /// set sizes of the processes.
     pub group: bool,
 }
 
@@ -177,11 +185,13 @@ pub enum Step {
     Fact(FactLine),
     /// The last line, with the result.
     Outcome {
-        /// The path of the child. For a new instance of a template, this is the instance's own path.
+        /// The path of the child. For a new instance of a template, this is the instance's own
+        /// path.
         path: String,
         /// The child's current status row, or `None` if it no longer exists.
         row: Option<Box<Row>>,
-        /// The error, or `None` on success. With `no_wait`, `None` only means that the command was accepted.
+        /// The error, or `None` on success. With `no_wait`, `None` only means that the command was
+        /// accepted.
         problem: Option<Problem>,
         /// The last lines of output, if a start failed.
         lines: Vec<Line>,
@@ -189,8 +199,8 @@ pub enum Step {
 }
 
 impl Step {
-    /// Returns the line that replaces `count` events that the client was too slow for. It is an event,
-    /// because older clients refuse any other kind of line.
+    /// Returns the line that replaces `count` events that the client was too slow for. It is an
+    /// event, because older clients refuse any other kind of line.
     pub(crate) fn skipped(count: u64) -> Step {
         let text = format!("{count} events were skipped here; woodward events shows them");
         Step::Fact(FactLine::new(
@@ -204,7 +214,8 @@ impl Step {
     }
 }
 
-/// The forecast of a dry run, with what its services would wait for. The released [`Forecast`] has no such field.
+/// The forecast of a dry run, with what its services would wait for. The released [`Forecast`] has
+/// no such field.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WithWaits<T> {
     #[serde(flatten)]
@@ -213,7 +224,8 @@ pub(crate) struct WithWaits<T> {
     pub waits: Vec<Waits>,
 }
 
-/// The details of a child, with the IDs in its `optional_after`. The released [`Shown`] has no such field.
+/// The details of a child, with the IDs in its `optional_after`. The released [`Shown`] has no such
+/// field.
 #[derive(Deserialize)]
 pub(crate) struct ShownWithOrder {
     #[serde(flatten)]
@@ -222,12 +234,14 @@ pub(crate) struct ShownWithOrder {
     pub optional_after: Option<Vec<String>>,
 }
 
-/// A line with the paths whose work the command has cut short, or would. The released [`Step`] has no such field.
+/// A line with the paths whose work the command has cut short, or would. The released [`Step`] has
+/// no such field.
 #[derive(Serialize)]
 pub(crate) struct WithCutWork<'a> {
     #[serde(flatten)]
     pub step: &'a Step,
-    /// It is `None` if the command has not waited to find out, and in a preview that would cut nothing.
+    /// It is `None` if the command has not waited to find out, and in a preview that would cut
+    /// nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cut: Option<Vec<String>>,
 }

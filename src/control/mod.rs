@@ -1,17 +1,18 @@
 //! The control API: HTTP and JSON over a Unix socket.
 //!
-//! A daemon listens on one socket ([`bind()`], [`serve`]). A client ([`client`]) finds the sockets of all
-//! daemons that it may talk to. Both sides share the file locations in [`places`], the path resolution in
-//! [`resolve`] and the message types in [`message`].
+//! A daemon listens on one socket ([`bind()`], [`serve`]). A client ([`client`]) finds the sockets
+//! of all daemons that it may talk to. Both sides share the file locations in [`places`], the path
+//! resolution in [`resolve`] and the message types in [`message`].
 //!
-//! Only the daemon's user, root and the group in the `socket_group` setting are admitted, and other users for
-//! the actions of `supervisorctl` (`server/access.rs`, `server/admission.rs`). Queries are
-//! answered from the published view, so only commands that change something wait for the dispatcher. This
-//! module makes no supervision decisions.
+//! Only the daemon's user, root and the group in the `socket_group` setting are admitted, and other
+//! users for the actions of `supervisorctl` (`server/access.rs`, `server/admission.rs`). Queries
+//! are answered from the published view, so only commands that change something wait for the
+//! dispatcher. This module makes no supervision decisions.
 //!
 //! A daemon that was started as `supervisord` also serves that program's XML-RPC interface (`rpc`).
 //!
-//! The table is an overview. `docs/openapi.json` has every parameter, and a test compares it with the server.
+//! The table is an overview. `docs/openapi.json` has every parameter, and a test compares it with
+//! the server.
 //!
 //! | Request | Response |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! Reconstructs the last known state of trees whose daemon is not running, by replaying their histories.
+//! Reconstructs the last known state of trees whose daemon is not running, by replaying their
+//! histories.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -33,7 +34,8 @@ use crate::util::input;
 use crate::util::report::{Code, Failure};
 use crate::util::sort::StableSort;
 
-/// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing or failed.
+/// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing
+/// or failed.
 pub const MAX_TREE_AGE: u64 = 7 * 86_400_000;
 
 /// The last known state of one tree.
@@ -47,13 +49,16 @@ pub struct LastKnown {
     pub rows: Vec<ChildState>,
     /// The time of the daemon's last event, in milliseconds since the Unix epoch.
     pub last_seen: u64,
-    /// Whether its keeper is alive, so that its daemon is being replaced, hangs, or has another socket.
+    /// Whether its keeper is alive, so that its daemon is being replaced, hangs, or has another
+    /// socket.
     has_keeper: bool,
-    /// Whether its run state was found. Without that, its keeper may be alive in another runtime directory.
+    /// Whether its run state was found. Without that, its keeper may be alive in another runtime
+    /// directory.
     pub(crate) has_run_state: bool,
     /// The paths of the daemon's services whose Docker container is running on this host.
     running_containers: Vec<String>,
-    /// Whether Pacemaker started its last run. Only Pacemaker knows whether it should still be on this node.
+    /// Whether Pacemaker started its last run. Only Pacemaker knows whether it should still be on
+    /// this node.
     is_placed_by_pacemaker: bool,
     /// The directory of its history.
     #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no reports"))]
@@ -72,8 +77,8 @@ pub(crate) struct RowBuilder {
 
 /// Returns all trees that have a readable history.
 ///
-/// `elsewhere` means that a socket was given explicitly. The default histories may then belong to another
-/// daemon, so only the history in `state` is used.
+/// `elsewhere` means that a socket was given explicitly. The default histories may then belong to
+/// another daemon, so only the history in `state` is used.
 pub fn known_trees(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
     read_trees(state, elsewhere, read_events)
 }
@@ -98,34 +103,43 @@ fn read_trees(
     one_per_tree(trees)
 }
 
-/// Returns the stored data of daemons and of programs that embed a tree, each with a name for messages. Such
-/// a program chooses its own directory, which may be `state` or be in it.
+/// Returns the stored data of daemons and of programs that embed a tree, each with a name for
+/// messages. Such a program chooses its own directory, which may be `state` or be in it.
 pub(crate) fn histories(host: &Host, state: Option<&Path>) -> Vec<(String, Kept)> {
     let mut found = Vec::from_iter(host.kept(state));
     let Some(state) = state else { return found };
 
     for directory in input::list(state).unwrap_or_default().into_iter().chain([state.to_owned()]) {
         if history::history_file(&directory).is_file() {
-            found.push((directory.display().to_string(), Kept { history: Some(directory), run: None }));
+            found.push((
+                directory.display().to_string(),
+                Kept { history: Some(directory), run: None },
+            ));
         }
     }
     found
 }
 
-/// Combines what several histories know about one tree, which happens after its daemon's first tree has
-/// changed. The latest run gives the rows. An earlier run that still has processes stays separate.
+/// Combines what several histories know about one tree, which happens after its daemon's first tree
+/// has changed. The latest run gives the rows. An earlier run that still has processes stays
+/// separate.
 fn one_per_tree(trees: impl Iterator<Item = LastKnown>) -> Vec<LastKnown> {
     let root = |last: &LastKnown| last.rows.first().map(|row| row.path.clone());
     // Subtrees that ran on their own have the same root, but no service in common.
     let is_same_tree = |one: &LastKnown, other: &LastKnown| {
-        let services: HashSet<&str> =
-            one.rows.iter().filter(|row| row.kind != Kind::Supervisor).map(|row| &*row.path).collect();
+        let services: HashSet<&str> = one
+            .rows
+            .iter()
+            .filter(|row| row.kind != Kind::Supervisor)
+            .map(|row| &*row.path)
+            .collect();
         other.rows.iter().any(|row| services.contains(&*row.path))
     };
 
     let mut all: Vec<LastKnown> = Vec::new();
     for mut tree in trees {
-        let same = all.iter_mut().find(|known| root(known) == root(&tree) && is_same_tree(known, &tree));
+        let same =
+            all.iter_mut().find(|known| root(known) == root(&tree) && is_same_tree(known, &tree));
         let Some(latest) = same else {
             all.push(tree);
             continue;
@@ -148,8 +162,13 @@ fn one_per_tree(trees: impl Iterator<Item = LastKnown>) -> Vec<LastKnown> {
     all
 }
 
-/// Explains how to reach the history, if [`known_trees`] has not looked for one because a socket was given.
-pub(crate) fn with_history_hint(failure: Failure, state: Option<&Path>, elsewhere: bool) -> Failure {
+/// Explains how to reach the history, if [`known_trees`] has not looked for one because a socket
+/// was given.
+pub(crate) fn with_history_hint(
+    failure: Failure,
+    state: Option<&Path>,
+    elsewhere: bool,
+) -> Failure {
     if !elsewhere || state.is_some() || failure.code != Code::NoDaemon {
         return failure;
     }
@@ -159,24 +178,32 @@ pub(crate) fn with_history_hint(failure: Failure, state: Option<&Path>, elsewher
     ))
 }
 
-/// Adds to the hint of a missing daemon what to do about the processes that `known` trees have left running.
+/// Adds to the hint of a missing daemon what to do about the processes that `known` trees have left
+/// running.
 pub(crate) fn with_leftovers_hint(failure: Failure, known: &[LastKnown]) -> Failure {
     let alive = known.iter().filter(|last| LastKnown::count_live_processes(&last.rows) > 0);
-    let trees: Vec<&str> = alive.filter_map(|last| last.rows.first()).map(|root| &*root.path).collect();
+    let trees: Vec<&str> =
+        alive.filter_map(|last| last.rows.first()).map(|root| &*root.path).collect();
     if trees.is_empty() || failure.code != Code::NoDaemon {
         return failure;
     }
     let earlier = failure.hint.as_ref().map(|hint| format!("{hint}. ")).unwrap_or_default();
-    let takeover = if pacemaker::is_running() { "" } else { "woodward run FILE takes them over, and " };
+    let takeover =
+        if pacemaker::is_running() { "" } else { "woodward run FILE takes them over, and " };
     failure.hint(format!(
         "{earlier}Services of {} are still running: if their woodward was killed, {takeover}woodward sweep FILE stops them",
         trees.join(", ")
     ))
 }
 
-/// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read,
-/// and the events before the last run of each tree may be missing.
-pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<LastKnown> {
+/// Returns the trees that ran lately and are not among `running`. Histories of running trees are
+/// not read, and the events before the last run of each tree may be missing.
+pub fn not_running(
+    host: &Host,
+    state: Option<&Path>,
+    elsewhere: bool,
+    running: &[String],
+) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {
         return Vec::new();
     }
@@ -185,7 +212,11 @@ pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: 
 
 /// Like [`not_running`], with all recorded events of each tree.
 #[cfg(all(feature = "full", feature = "web"))]
-pub(crate) fn not_running_in_full(host: &Host, state: Option<&Path>, running: &[String]) -> Vec<LastKnown> {
+pub(crate) fn not_running_in_full(
+    host: &Host,
+    state: Option<&Path>,
+    running: &[String],
+) -> Vec<LastKnown> {
     read_not_running(host, state, running, |kept, _| read_events(kept))
 }
 
@@ -219,8 +250,8 @@ pub fn read_events(kept: &Kept) -> Option<Vec<FactLine>> {
     history::read_with(kept.history.as_deref(), kept.run.as_deref()).ok().map(steady)
 }
 
-/// Like [`read_events`], but goes back only to the first daemon of the last boot in which a tree was started.
-/// If the last event is older than `oldest`, only that event is read.
+/// Like [`read_events`], but goes back only to the first daemon of the last boot in which a tree
+/// was started. If the last event is older than `oldest`, only that event is read.
 fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
     let mut is_last = true;
     let mut has_start = false;
@@ -228,7 +259,9 @@ fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
         has_start |= fact.has_kind(EventKind::Starting) && !fact.path.contains('/');
         std::mem::take(&mut is_last) && fact.at < oldest || has_start && fact.begins_run()
     };
-    history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first).ok().map(steady)
+    history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first)
+        .ok()
+        .map(steady)
 }
 
 /// Returns the error for a known tree whose daemon is not running, although other daemons are.
@@ -237,12 +270,13 @@ pub fn daemon_not_running() -> Failure {
         .hint(pacemaker::hint_or("woodward run FILE"))
 }
 
-/// Returns the error for a path that is in a history but that no daemon has. Either its daemon is not
-/// running, or the path was removed from the running tree.
+/// Returns the error for a path that is in a history but that no daemon has. Either its daemon is
+/// not running, or the path was removed from the running tree.
 pub fn path_not_running(client: &Client, path: &str) -> Failure {
     if is_in_running_tree(client, path) {
         let message = format!("cannot find {path}: it is no longer part of the running tree");
-        return Failure::new(Code::NoDaemon, message).hint("run `woodward status --all` to list all paths");
+        return Failure::new(Code::NoDaemon, message)
+            .hint("run `woodward status --all` to list all paths");
     }
     daemon_not_running()
 }
@@ -264,7 +298,8 @@ pub fn locate<'a>(known: &'a [LastKnown], asked: &str) -> Result<(&'a LastKnown,
             .map(|last| (last, (*path).to_owned()))
             .ok_or_else(|| Failure::usage(format!("cannot find {asked}: no such path"))),
         [] => {
-            let failure = Failure::usage(format!("cannot find {asked}: no such path in the history"));
+            let failure =
+                Failure::usage(format!("cannot find {asked}: no such path in the history"));
             Err(match resolve::nearest(asked, paths()) {
                 Some(path) => failure.hint(format!("did you mean {path}?")),
                 None => failure.hint("woodward status"),
@@ -278,12 +313,13 @@ pub fn locate<'a>(known: &'a [LastKnown], asked: &str) -> Result<(&'a LastKnown,
     }
 }
 
-/// Returns whether `pid` belongs to the service `path`, judging by `WOODWARD_PATH` in its environment. A
-/// process that has overwritten its environment is not recognized.
+/// Returns whether `pid` belongs to the service `path`, judging by `WOODWARD_PATH` in its
+/// environment. A process that has overwritten its environment is not recognized.
 fn belongs_to_service(pid: i32, path: &str) -> bool {
     let wanted = format!("WOODWARD_PATH={path}");
-    std::fs::read(format!("/proc/{pid}/environ"))
-        .is_ok_and(|environ| environ.split(|byte| *byte == 0).any(|entry| entry == wanted.as_bytes()))
+    std::fs::read(format!("/proc/{pid}/environ")).is_ok_and(|environ| {
+        environ.split(|byte| *byte == 0).any(|entry| entry == wanted.as_bytes())
+    })
 }
 
 /// Returns the IDs of the trees that the daemon was last running, in start order.
@@ -305,21 +341,24 @@ fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
         if at == trees.len() {
             trees.push((root, false));
         }
-        trees[at].1 = !starts && (trees[at].1 || fact.path == root && fact.has_kind(EventKind::TreeEnded));
+        trees[at].1 =
+            !starts && (trees[at].1 || fact.path == root && fact.has_kind(EventKind::TreeEnded));
     }
     trees.into_iter().map(|(tree, _)| tree.to_owned()).collect()
 }
 
 impl LastKnown {
-    /// Returns the trees of a daemon. If its events no longer reach back to the start of its run, the rows that
-    /// it has stored supply the children without events.
+    /// Returns the trees of a daemon. If its events no longer reach back to the start of its run,
+    /// the rows that it has stored supply the children without events.
     fn of(all: Vec<FactLine>, kept: &Kept) -> Vec<LastKnown> {
         let history = kept.history.as_deref().filter(|_| !all.iter().any(FactLine::begins_run));
-        let is_current = |stored: &LastRows| all.first().is_some_and(|first| stored.is_current(first.at));
+        let is_current =
+            |stored: &LastRows| all.first().is_some_and(|first| stored.is_current(first.at));
         let stored = history.and_then(last_rows::read).filter(is_current);
 
         let mut trees = LastKnown::split_by_tree(all, kept.run.as_deref(), stored.as_ref());
-        let is_placed_by_pacemaker = kept.history.as_deref().is_some_and(pacemaker::has_started_last_run);
+        let is_placed_by_pacemaker =
+            kept.history.as_deref().is_some_and(pacemaker::has_started_last_run);
         for tree in &mut trees {
             tree.is_placed_by_pacemaker = is_placed_by_pacemaker;
             tree.history.clone_from(&kept.history);
@@ -338,11 +377,16 @@ impl LastKnown {
         timeline::build(&self.all_events, stored.as_ref(), now, false)
     }
 
-    /// Splits a daemon's history by tree. Each tree gets its own events and those about woodward itself. The
-    /// first tree also gets the events of trees from earlier runs.
-    fn split_by_tree(all: Vec<FactLine>, run: Option<&Path>, stored: Option<&LastRows>) -> Vec<LastKnown> {
+    /// Splits a daemon's history by tree. Each tree gets its own events and those about woodward
+    /// itself. The first tree also gets the events of trees from earlier runs.
+    fn split_by_tree(
+        all: Vec<FactLine>,
+        run: Option<&Path>,
+        stored: Option<&LastRows>,
+    ) -> Vec<LastKnown> {
         let mut trees = trees_of_last_run(&all);
-        let roots = stored.iter().flat_map(|it| &it.children).filter(|it| !it.row.path.contains('/'));
+        let roots =
+            stored.iter().flat_map(|it| &it.children).filter(|it| !it.row.path.contains('/'));
         let is_quiet = |tree: &String| !all.iter().any(|fact| format::is_within(&fact.path, tree));
         trees.extend(roots.map(|root| root.row.path.clone()).filter(is_quiet));
 
@@ -371,8 +415,8 @@ impl LastKnown {
         trees.iter().zip(parts).map(last).collect()
     }
 
-    /// Builds the last known state from a tree's events and `stored` rows. `run` is the run state directory,
-    /// where the keeper records the running processes.
+    /// Builds the last known state from a tree's events and `stored` rows. `run` is the run state
+    /// directory, where the keeper records the running processes.
     fn from_events(
         all_events: Vec<FactLine>,
         stored: &[&LastRow],
@@ -381,8 +425,10 @@ impl LastKnown {
     ) -> LastKnown {
         let root = |fact: &FactLine| !fact.path.contains('/');
         // Each run of a tree begins with the start of its root.
-        let last_run_start =
-            all_events.iter().rposition(|fact| root(fact) && fact.has_kind(EventKind::Starting)).unwrap_or(0);
+        let last_run_start = all_events
+            .iter()
+            .rposition(|fact| root(fact) && fact.has_kind(EventKind::Starting))
+            .unwrap_or(0);
         let mut last = LastKnown {
             rows: replay_last_run(&all_events, last_run_start, stored),
             all_events,
@@ -397,7 +443,8 @@ impl LastKnown {
             history: None,
         };
         last.reconcile_with_processes(&run.map(woodward_keeper::noted).unwrap_or_default());
-        // The process of an `apply_first` one-shot has a path of its own, which is not a service of the tree.
+        // The process of an `apply_first` one-shot has a path of its own, which is not a service of
+        // the tree.
         last.rows.retain(|row| row.pid.is_some() || !row.path.ends_with("#apply"));
         if let Some(cause) = last.cause_of_failure() {
             // A tree that could not be read has no children by which to recognize its root.
@@ -410,7 +457,9 @@ impl LastKnown {
     /// Returns the event that ended the last run of the tree, if its daemon recorded one.
     pub fn end_event(&self) -> Option<&FactLine> {
         let root = &self.rows.first()?.path;
-        self.last_run_events().iter().rfind(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == *root)
+        self.last_run_events()
+            .iter()
+            .rfind(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == *root)
     }
 
     /// Returns the last failure or exit of the service that made the tree give up.
@@ -421,13 +470,16 @@ impl LastKnown {
             None => self.rows.iter().any(|row| row.path == path && row.kind != Kind::Supervisor),
         };
 
-        self.last_run_events().iter().rfind(|fact| fact.is_unrequested_end() && is_culprit(&fact.path))
+        self.last_run_events()
+            .iter()
+            .rfind(|fact| fact.is_unrequested_end() && is_culprit(&fact.path))
     }
 
     fn cause_of_failure(&self) -> Option<Cause> {
         let end = self.end_event()?;
         let recorded = condition::tree_failure(end)?;
-        // Earlier releases did not record the cause, so the last failure of a service stands in for it.
+        // Earlier releases did not record the cause, so the last failure of a service stands in for
+        // it.
         let inferred = end.give_up_text().is_none().then(|| self.culprit_event()).flatten();
         Some(inferred.map_or(recorded, |fact| Cause::GaveUp {
             path: Some(fact.path.clone()),
@@ -436,10 +488,11 @@ impl LastKnown {
         }))
     }
 
-    /// Returns whether the tree was invalid at the start of a woodward that is still running. That woodward
-    /// reports the tree itself, until the file is fixed or removed.
+    /// Returns whether the tree was invalid at the start of a woodward that is still running. That
+    /// woodward reports the tree itself, until the file is fixed or removed.
     fn is_invalid_in_running_daemon(&self) -> bool {
-        self.has_keeper && matches!(self.cause_of_failure(), Some(Cause::InvalidConfiguration { .. }))
+        self.has_keeper
+            && matches!(self.cause_of_failure(), Some(Cause::InvalidConfiguration { .. }))
     }
 
     /// Returns whether the tree should be running: it gave up, or its woodward has died.
@@ -450,15 +503,16 @@ impl LastKnown {
             // A failover group has events on a node that has never run it.
             None => {
                 // The history may have no event of a quiet tree left.
-                let is_wanted = |root: &ChildState| root.generation != 0 && root.wanted == Wanted::Running;
+                let is_wanted =
+                    |root: &ChildState| root.generation != 0 && root.wanted == Wanted::Running;
                 let has_run = self.last_run_events().iter().any(|fact| fact.generation != 0);
                 !self.has_keeper && (has_run || self.rows.first().is_some_and(is_wanted))
             }
         }
     }
 
-    /// Returns the rows with their conditions. These are unknown if the daemon disappeared while the tree
-    /// ran.
+    /// Returns the rows with their conditions. These are unknown if the daemon disappeared while
+    /// the tree ran.
     pub fn report(&self) -> Report {
         let mut report = Report::of(self.rows.clone(), self.last_seen);
         if self.end_event().is_some() {
@@ -488,11 +542,15 @@ impl LastKnown {
         let has_rebooted = self.is_of_earlier_boot(boot);
         let is_booting = has_rebooted && u128::from(uptime) < condition::PROBLEM_AFTER.as_millis();
 
-        let is_unsupervised = |kind: &condition::ProblemKind| *kind == condition::ProblemKind::Unsupervised;
+        let is_unsupervised =
+            |kind: &condition::ProblemKind| *kind == condition::ProblemKind::Unsupervised;
         list.problems.retain(|problem| !is_booting || !is_unsupervised(&problem.kind));
         for problem in list.problems.iter_mut().filter(|problem| is_unsupervised(&problem.kind)) {
-            let next_step =
-                if pacemaker::is_running() { "woodward cluster status" } else { "woodward run FILE" };
+            let next_step = if pacemaker::is_running() {
+                "woodward cluster status"
+            } else {
+                "woodward run FILE"
+            };
             next_step.clone_into(&mut problem.next_step);
             if has_rebooted {
                 "It has not been started since the host went down.".clone_into(&mut problem.cause);
@@ -512,8 +570,8 @@ impl LastKnown {
         last_boot.zip(boot).is_some_and(|(last, now)| last != now)
     }
 
-    /// Corrects the rows for the absence of a daemon: a service with a live process is up, and nothing is
-    /// starting, stopping or waiting.
+    /// Corrects the rows for the absence of a daemon: a service with a live process is up, and
+    /// nothing is starting, stopping or waiting.
     fn reconcile_with_processes(&mut self, noted: &[Noted]) {
         // If two processes have the same name, the first one wins.
         let noted: HashMap<&str, i32> =
@@ -546,7 +604,9 @@ impl LastKnown {
             self.rows.iter().filter(|row| row.pid.is_some()).map(|row| row.path.clone()).collect();
         for row in self.rows.iter_mut().filter(|row| row.kind == Kind::Supervisor) {
             row.next = None;
-            if row.state != State::Parked && !up.iter().any(|path| format::is_within(path, &row.path)) {
+            if row.state != State::Parked
+                && !up.iter().any(|path| format::is_within(path, &row.path))
+            {
                 row.state = State::Stopped;
             }
         }
@@ -557,9 +617,12 @@ impl LastKnown {
         rows.iter().filter(|row| row.pid.is_some()).count()
     }
 
-    /// Returns how many of `rows` have no process except for a Docker container that outlived its stop.
+    /// Returns how many of `rows` have no process except for a Docker container that outlived its
+    /// stop.
     pub(crate) fn count_surviving_containers(&self, rows: &[ChildState]) -> usize {
-        rows.iter().filter(|row| row.pid.is_none() && self.running_containers.contains(&row.path)).count()
+        rows.iter()
+            .filter(|row| row.pid.is_none() && self.running_containers.contains(&row.path))
+            .count()
     }
 
     /// Returns the events of the last run, oldest first.
@@ -583,8 +646,9 @@ fn stored_rows<'a>(stored: &'a LastRows, tree: &str, events: &[FactLine]) -> Vec
     stored.children.iter().filter(|child| is_missing(&child.row.path)).collect()
 }
 
-/// Replays the events from `start`, the last start of the root. A restart of the root leaves some children
-/// alone, such as parked services and jobs, so these keep the causes that they had before it.
+/// Replays the events from `start`, the last start of the root. A restart of the root leaves some
+/// children alone, such as parked services and jobs, so these keep the causes that they had before
+/// it.
 fn replay_last_run(facts: &[FactLine], start: usize, stored: &[&LastRow]) -> Vec<ChildState> {
     let (before, last_run) = facts.split_at(start);
     let is_fresh_start = |fact: &FactLine| fact.begins_run() || fact.has_kind(EventKind::TreeEnded);
@@ -592,23 +656,32 @@ fn replay_last_run(facts: &[FactLine], start: usize, stored: &[&LastRow]) -> Vec
 
     let starts = last_run.iter().filter(|fact| fact.has_kind(EventKind::Starting));
     let started: HashSet<&str> = starts.map(|fact| fact.path.as_str()).collect();
-    let earlier = replay_rows(&[], before.iter().filter(|fact| !started.contains(fact.path.as_str())));
+    let earlier =
+        replay_rows(&[], before.iter().filter(|fact| !started.contains(fact.path.as_str())));
     let with_cause = earlier.iter().filter(|row| row.cause.is_some()).map(|row| row.path.as_str());
-    let kept: HashSet<&str> = with_cause.chain(stored.iter().map(|child| child.row.path.as_str())).collect();
+    let kept: HashSet<&str> =
+        with_cause.chain(stored.iter().map(|child| child.row.path.as_str())).collect();
 
-    replay_rows(stored, before.iter().filter(|fact| kept.contains(fact.path.as_str())).chain(last_run))
+    replay_rows(
+        stored,
+        before.iter().filter(|fact| kept.contains(fact.path.as_str())).chain(last_run),
+    )
 }
 
-/// Replays events into status rows, on top of the `stored` ones. Each supervisor precedes its children, and
-/// siblings are in order of first appearance.
-fn replay_rows<'a>(stored: &[&'a LastRow], facts: impl Iterator<Item = &'a FactLine>) -> Vec<ChildState> {
+/// Replays events into status rows, on top of the `stored` ones. Each supervisor precedes its
+/// children, and siblings are in order of first appearance.
+fn replay_rows<'a>(
+    stored: &[&'a LastRow],
+    facts: impl Iterator<Item = &'a FactLine>,
+) -> Vec<ChildState> {
     let mut order: Vec<&str> = stored.iter().map(|child| child.row.path.as_str()).collect();
     let mut tally = Tally::default();
     let mut folded: HashMap<&str, RowBuilder> =
         stored.iter().map(|child| (child.row.path.as_str(), RowBuilder::resume(child))).collect();
 
     let stored = stored.iter().map(|child| (child.row.path.as_str(), None));
-    let events = facts.filter(|fact| !fact.path.is_empty()).map(|fact| (fact.path.as_str(), Some(fact)));
+    let events =
+        facts.filter(|fact| !fact.path.is_empty()).map(|fact| (fact.path.as_str(), Some(fact)));
     for (path, fact) in stored.chain(events) {
         // The history may have been rotated since the last events of the supervisors above.
         for above in ChildPath::new(path).ancestors() {
@@ -638,8 +711,8 @@ fn replay_rows<'a>(stored: &[&'a LastRow], facts: impl Iterator<Item = &'a FactL
     sorted.into_iter().filter_map(|path| Some(folded.remove(path)?.row)).collect()
 }
 
-/// Gives the children that an operator's stop has taken down through their `restart_with` the cause that the
-/// daemon shows. No event records it, because waiting is not a change.
+/// Gives the children that an operator's stop has taken down through their `restart_with` the cause
+/// that the daemon shows. No event records it, because waiting is not a change.
 fn mark_waiting_followers(rows: &mut HashMap<&str, RowBuilder>) {
     let stops = rows.values().filter(|it| matches!(it.row.cause(), Some(Cause::Stopped { .. })));
     let stops: HashSet<u64> = stops.map(|it| it.incident).collect();
@@ -648,7 +721,8 @@ fn mark_waiting_followers(rows: &mut HashMap<&str, RowBuilder>) {
     let mut waiting = Vec::new();
     for (&path, follower) in rows.iter().filter(|(_, it)| stops.contains(&it.incident)) {
         if let Some(Cause::RestartedWith { path: leader }) = follower.row.cause()
-            && let Some(above) = format::parent(path).filter(|&it| format::parent(leader) == Some(it))
+            && let Some(above) =
+                format::parent(path).filter(|&it| format::parent(leader) == Some(it))
             && is_in_state(above, State::Up)
             && is_in_state(path, State::Stopped)
             && is_in_state(leader, State::Stopped)
@@ -671,8 +745,12 @@ impl RowBuilder {
     }
 
     fn resume(stored: &LastRow) -> RowBuilder {
-        let mut builder = RowBuilder { row: ChildState::new(stored.row.clone()), incident: 0, wanted: None };
-        builder.set_standing(CauseAndIntent { cause: stored.cause.clone(), wanted: Some(stored.wanted) });
+        let mut builder =
+            RowBuilder { row: ChildState::new(stored.row.clone()), incident: 0, wanted: None };
+        builder.set_standing(CauseAndIntent {
+            cause: stored.cause.clone(),
+            wanted: Some(stored.wanted),
+        });
         builder.row.wanted = stored.wanted;
         builder
     }
@@ -718,8 +796,12 @@ impl RowBuilder {
         match fact.event() {
             Event::Starting { .. } => return Some((State::Starting, None)),
             Event::Plain(EventKind::Ready) => return Some((State::Up, None)),
-            Event::Plain(EventKind::Done | EventKind::Declined) => return Some((State::Done, None)),
-            Event::Ended { .. } | Event::StartFailed { .. } | Event::Plain(EventKind::StoppedByHand) => {
+            Event::Plain(EventKind::Done | EventKind::Declined) => {
+                return Some((State::Done, None));
+            }
+            Event::Ended { .. }
+            | Event::StartFailed { .. }
+            | Event::Plain(EventKind::StoppedByHand) => {
                 return Some((State::Stopped, None));
             }
             Event::Asked { .. } | Event::Stopping { .. } => return Some((State::Stopping, None)),
@@ -732,7 +814,8 @@ impl RowBuilder {
             Event::Started { pid, .. } => row.pid = pid,
             Event::Held { until } => {
                 let who = fact.operator().unwrap_or_default();
-                row.held = Some(Held { by: who.by, text: who.text, until: until.map(format::rfc3339) });
+                row.held =
+                    Some(Held { by: who.by, text: who.text, until: until.map(format::rfc3339) });
             }
             Event::Plain(EventKind::Released) => row.held = None,
             _ => {}
@@ -772,7 +855,8 @@ mod tests {
         ];
 
         let last = replay(facts);
-        let seen: Vec<_> = last.rows.iter().map(|row| (row.path.as_str(), row.kind, row.state)).collect();
+        let seen: Vec<_> =
+            last.rows.iter().map(|row| (row.path.as_str(), row.kind, row.state)).collect();
         assert_eq!(
             seen,
             [
@@ -783,14 +867,19 @@ mod tests {
             ]
         );
         let reasons: Vec<_> = last.rows.iter().map(|row| row.reason.as_deref()).collect();
-        assert_eq!(reasons, [None, Some("exited while no daemon was running"), None, Some("exit 1")]);
+        assert_eq!(
+            reasons,
+            [None, Some("exited while no daemon was running"), None, Some("exit 1")]
+        );
         assert_eq!(last.rows[3].restarts, 1);
         assert_eq!(last.last_seen, 10_000);
     }
 
     #[test]
     fn a_child_keeps_its_cause_over_a_restart_of_the_root_but_not_over_a_new_run() {
-        let fact = |path: &str, kind: &str, text: &str| FactLine::note(1, 1, path, 1, kind, text.to_owned());
+        let fact = |path: &str, kind: &str, text: &str| {
+            FactLine::note(1, 1, path, 1, kind, text.to_owned())
+        };
         let crash = [
             fact("t", "starting", ""),
             fact("t/a", "starting", ""),
@@ -811,7 +900,10 @@ mod tests {
         let facts = vec![FactLine::note(1, 1, "t/g/c", 7, "ready", String::new())];
         let last = replay(facts);
 
-        assert_eq!(last.rows.iter().map(|row| row.path.as_str()).collect::<Vec<_>>(), ["t", "t/g", "t/g/c"]);
+        assert_eq!(
+            last.rows.iter().map(|row| row.path.as_str()).collect::<Vec<_>>(),
+            ["t", "t/g", "t/g/c"]
+        );
     }
 
     #[test]
@@ -844,8 +936,9 @@ mod tests {
 
     #[test]
     fn a_tree_that_is_not_running_has_no_pending_retries() {
-        let fact =
-            |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, "ended: exit 1".to_owned());
+        let fact = |at, path: &str, kind: &str| {
+            FactLine::note(at, 1, path, 1, kind, "ended: exit 1".to_owned())
+        };
         let facts = vec![
             fact(1, "t", "starting"),
             fact(2, "t/a", "ended"),
@@ -869,8 +962,9 @@ mod tests {
         ]);
         assert_eq!(last.rows[1].reason.as_deref(), Some("went down with the host"));
 
-        let cause =
-            |boot, uptime| last.problems_in_boot(Some(boot), uptime).problems.pop().map(|it| it.cause);
+        let cause = |boot, uptime| {
+            last.problems_in_boot(Some(boot), uptime).problems.pop().map(|it| it.cause)
+        };
 
         assert!(cause("one", 5_000).is_some_and(|cause| cause.contains("has died")));
         assert_eq!(cause("two", 5_000), None);

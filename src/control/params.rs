@@ -11,15 +11,18 @@ pub(super) struct Params {
     pub keeps_waiting: bool,
 }
 
-/// The header with which a client asks that its disconnect should not cancel a wait for busy services. Unlike
-/// a query parameter, it is ignored by earlier daemons.
+/// The header with which a client asks that its disconnect should not cancel a wait for busy
+/// services. Unlike a query parameter, it is ignored by earlier daemons.
 pub(super) const KEEP_WAITING: &str = "woodward-keep-waiting";
 
 #[cfg(feature = "full")]
 impl<S: Send + Sync> axum::extract::FromRequestParts<S> for Params {
     type Rejection = std::convert::Infallible;
 
-    async fn from_request_parts(parts: &mut http::request::Parts, _: &S) -> Result<Params, Self::Rejection> {
+    async fn from_request_parts(
+        parts: &mut http::request::Parts,
+        _: &S,
+    ) -> Result<Params, Self::Rejection> {
         let keeps_waiting = parts.headers.get(KEEP_WAITING).is_some_and(|value| value == "true");
         Ok(Params { keeps_waiting, ..Params::parse(parts.uri.query().unwrap_or_default()) })
     }
@@ -48,12 +51,15 @@ impl Params {
     /// Like [`Params::take`], but fails if the parameter is missing or empty.
     pub(super) fn required(&mut self, name: &str) -> Result<String, Problem> {
         self.take(name).ok_or_else(|| {
-            Problem::with_code(Code::Usage, format!("invalid request: `{name}=` is missing in the query"))
+            Problem::with_code(
+                Code::Usage,
+                format!("invalid request: `{name}=` is missing in the query"),
+            )
         })
     }
 
-    /// Removes the parameter `name` and converts it with `parse`. `wanted` describes a valid value in the
-    /// error message.
+    /// Removes the parameter `name` and converts it with `parse`. `wanted` describes a valid value
+    /// in the error message.
     pub(super) fn parsed<T>(
         &mut self,
         name: &str,
@@ -63,33 +69,41 @@ impl Params {
         let Some(value) = self.take(name) else { return Ok(None) };
         match parse(&value) {
             Some(parsed) => Ok(Some(parsed)),
-            None => {
-                Err(Problem::with_code(Code::Usage, format!("cannot read {name}={value}: expected {wanted}")))
-            }
+            None => Err(Problem::with_code(
+                Code::Usage,
+                format!("cannot read {name}={value}: expected {wanted}"),
+            )),
         }
     }
 
     /// Removes the ID that the client has chosen for its wait for busy services.
     pub(super) fn take_wait_id(&mut self) -> Result<Option<String>, Problem> {
         self.parsed("wait_id", "8 hexadecimal digits", |text| {
-            (text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| text.to_owned())
+            (text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit()))
+                .then(|| text.to_owned())
         })
     }
 
-    /// Removes a comma-separated list, each of whose items must be valid. Unlike in [`Params::parsed`], an
-    /// empty value is an error, so that a precondition is not dropped because a script's variable was empty.
+    /// Removes a comma-separated list, each of whose items must be valid. Unlike in
+    /// [`Params::parsed`], an empty value is an error, so that a precondition is not dropped
+    /// because a script's variable was empty.
     pub(super) fn take_list(
         &mut self,
         name: &str,
         wanted: &str,
         is_valid: fn(&str) -> bool,
     ) -> Result<Vec<String>, Problem> {
-        let Some(at) = self.pairs.iter().position(|(n, _)| n == name) else { return Ok(Vec::new()) };
+        let Some(at) = self.pairs.iter().position(|(n, _)| n == name) else {
+            return Ok(Vec::new());
+        };
         let (_, value) = self.pairs.remove(at);
         if value.split(',').all(is_valid) {
             Ok(value.split(',').map(str::to_owned).collect())
         } else {
-            Err(Problem::with_code(Code::Usage, format!("cannot read {name}={value}: expected {wanted}")))
+            Err(Problem::with_code(
+                Code::Usage,
+                format!("cannot read {name}={value}: expected {wanted}"),
+            ))
         }
     }
 
@@ -121,8 +135,8 @@ impl Params {
         found
     }
 
-    /// Fails if any parameter was not consumed. `by` is exempt, because a client that acts for an operator
-    /// adds it to every request that changes something.
+    /// Fails if any parameter was not consumed. `by` is exempt, because a client that acts for an
+    /// operator adds it to every request that changes something.
     pub(super) fn finish(self) -> Result<(), Problem> {
         match self.pairs.iter().find(|(name, _)| name != "by") {
             None => Ok(()),

@@ -6,23 +6,23 @@
 //! | Run state | `/run/woodward/ID/` | `/tmp/woodward-UID/ID/` |
 //! | History | `/var/lib/woodward/ID/` | `$XDG_STATE_HOME/woodward/ID/`, by default in `~/.local/state` |
 //!
-//! * A user's run state holds the lock that keeps a tree from starting twice, so its place must not depend on
-//!   a login session. `$XDG_RUNTIME_DIR` is unset under `su` and cron, and logind removes it at the last
-//!   logout. The socket then moves to `/tmp/woodward-UID/`, and a link in the run state names its current
-//!   place.
+//! * A user's run state holds the lock that keeps a tree from starting twice, so its place must not
+//!   depend on a login session. `$XDG_RUNTIME_DIR` is unset under `su` and cron, and logind removes
+//!   it at the last logout. The socket then moves to `/tmp/woodward-UID/`, and a link in the run
+//!   state names its current place.
 //! * If the runtime directory is missing or read-only, the socket and the run state go to
-//!   `/tmp/woodward-UID/`, `/dev/shm/woodward-UID/` or `/dev/woodward-UID/`, in that order. The last two are
-//!   for containers with a read-only root. Other users can write next to these directories, so their mode is
-//!   0700 and their owner is checked.
-//! * Containers that share such a directory may run trees with the same ID. The second one is stored as
-//!   `ID~2`, and clients only see the daemons of their own container.
-//! * `--state DIR` puts the run state in `DIR/ID/run` and the history in `DIR/ID/history`. `--socket` sets
-//!   the socket.
-//! * The settings `runtime_directory` and `state_directory` replace the defaults for all trees of a host.
-//!   There is no fallback if such a directory is unusable.
+//!   `/tmp/woodward-UID/`, `/dev/shm/woodward-UID/` or `/dev/woodward-UID/`, in that order. The
+//!   last two are for containers with a read-only root. Other users can write next to these
+//!   directories, so their mode is 0700 and their owner is checked.
+//! * Containers that share such a directory may run trees with the same ID. The second one is
+//!   stored as `ID~2`, and clients only see the daemons of their own container.
+//! * `--state DIR` puts the run state in `DIR/ID/run` and the history in `DIR/ID/history`.
+//!   `--socket` sets the socket.
+//! * The settings `runtime_directory` and `state_directory` replace the defaults for all trees of a
+//!   host. There is no fallback if such a directory is unusable.
 //!
-//! `control/bind.rs` restores a deleted socket, and `daemon/lost_state.rs` rebuilds a deleted table of
-//! processes.
+//! `control/bind.rs` restores a deleted socket, and `daemon/lost_state.rs` rebuilds a deleted table
+//! of processes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -41,8 +41,8 @@ use crate::settings::{self, Settings};
 use crate::util::atomic_file;
 use crate::util::sort::{CollectMap, StableSort};
 
-/// Separates a tree's ID from the number that distinguishes it from the same ID in another container. It
-/// cannot occur in an ID.
+/// Separates a tree's ID from the number that distinguishes it from the same ID in another
+/// container. It cannot occur in an ID.
 const DUPLICATE_SEPARATOR: char = '~';
 /// The maximum number of containers that can share a directory and run trees with the same ID.
 const MAX_CONTAINERS: usize = 64;
@@ -92,11 +92,12 @@ pub struct Host {
     pub uid: u32,
     /// The directories for sockets and run state, most preferred first.
     pub runtime: Vec<PathBuf>,
-    /// Whether the first of these comes from a setting. It is then created world-readable, and its mode is
-    /// never changed.
+    /// Whether the first of these comes from a setting. It is then created world-readable, and its
+    /// mode is never changed.
     pub named: bool,
-    /// The further directories that clients search: possibly the user's session directory, then root's
-    /// directory. For root, these are the directories of the user that a container's init runs as.
+    /// The further directories that clients search: possibly the user's session directory, then
+    /// root's directory. For root, these are the directories of the user that a container's
+    /// init runs as.
     pub others: Vec<PathBuf>,
     /// The directory for histories.
     pub state: Option<PathBuf>,
@@ -106,12 +107,16 @@ impl Host {
     /// Returns, for root, the other users who have a socket in one of their default directories.
     #[cfg(feature = "full")]
     pub(crate) fn other_users(&self) -> std::collections::BTreeSet<u32> {
-        let entries =
-            |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        let searched = ["/run/user"].into_iter().chain(SHARED).filter(|_| self.uid == 0 && !self.named);
+        let entries = |dir: &Path| {
+            fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+        };
+        let searched =
+            ["/run/user"].into_iter().chain(SHARED).filter(|_| self.uid == 0 && !self.named);
         let user_of = |path: PathBuf| {
-            let uid: u32 = path.file_name()?.to_str()?.trim_start_matches("woodward-").parse().ok()?;
-            let directory = if path.starts_with("/run/user") { path.join("woodward") } else { path };
+            let uid: u32 =
+                path.file_name()?.to_str()?.trim_start_matches("woodward-").parse().ok()?;
+            let directory =
+                if path.starts_with("/run/user") { path.join("woodward") } else { path };
             let has_socket =
                 entries(&directory).any(|file| file.extension().is_some_and(|end| end == "sock"));
             (uid != 0 && has_socket && !self.others.contains(&directory)).then_some(uid)
@@ -122,7 +127,9 @@ impl Host {
     /// Determines the directories from this process's user, its environment and the settings.
     pub fn here(settings: &Settings) -> Host {
         let uid = geteuid().as_raw();
-        let from = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let from = |name: &str| {
+            std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+        };
         let (first, state) = if uid == 0 {
             (Some(PathBuf::from(SYSTEM)), Some(PathBuf::from("/var/lib/woodward")))
         } else {
@@ -136,7 +143,8 @@ impl Host {
         if uid == 0 {
             others.extend(container::init_user().into_iter().flat_map(fallback_dirs));
         }
-        let set = |directory: &PathBuf| Some(directory.clone()).filter(|dir| !dir.as_os_str().is_empty());
+        let set =
+            |directory: &PathBuf| Some(directory.clone()).filter(|dir| !dir.as_os_str().is_empty());
         let named = set(&settings.runtime_directory);
         let state = set(&settings.state_directory).or(state);
         match named {
@@ -157,8 +165,8 @@ impl Host {
 
     /// Returns the file locations for the daemon of tree `id`, and creates the directories.
     ///
-    /// Fails if no runtime directory is usable. An unusable history directory is not an error, and on a full
-    /// disk it may not exist yet.
+    /// Fails if no runtime directory is usable. An unusable history directory is not an error, and
+    /// on a full disk it may not exist yet.
     pub fn places(
         &self,
         id: &str,
@@ -173,7 +181,9 @@ impl Host {
         }
 
         let (run, history) = match state {
-            Some(dir) => (self.create_private_dir(&dir.join(id).join("run"))?, dir.join(id).join("history")),
+            Some(dir) => {
+                (self.create_private_dir(&dir.join(id).join("run"))?, dir.join(id).join("history"))
+            }
             None => (self.run_state(id)?, self.state.clone().unwrap_or_default().join(id)),
         };
         let history = (state.is_some() || self.state.is_some()).then_some(history);
@@ -189,11 +199,14 @@ impl Host {
             run,
             history: history.and_then(|dir| match self.create_private_dir(&dir) {
                 Ok(dir) => Some(dir),
-                // The disk may have space again later. The daemon then creates the directory and reports what
-                // was lost.
+                // The disk may have space again later. The daemon then creates the directory and
+                // reports what was lost.
                 Err(error) if is_full(&error.source) => Some(dir),
-                // A directory that cannot be written is still read. The daemon reports what it cannot keep.
-                Err(_) if dir.is_dir() || dir.parent().is_some_and(has_saved_decisions) => Some(dir),
+                // A directory that cannot be written is still read. The daemon reports what it
+                // cannot keep.
+                Err(_) if dir.is_dir() || dir.parent().is_some_and(has_saved_decisions) => {
+                    Some(dir)
+                }
                 Err(_) => None,
             }),
         })
@@ -203,12 +216,13 @@ impl Host {
     fn run_state(&self, id: &str) -> Result<PathBuf, PlacesError> {
         let mut directories = self.own_dirs();
         if self.has_sessions() {
-            // Releases up to 0.2 kept the run state in the session's directory, where their services must
-            // still be found.
+            // Releases up to 0.2 kept the run state in the session's directory, where their
+            // services must still be found.
             let is_used = |run: &PathBuf| {
                 run.parent().is_some_and(|dir| self.owns(dir))
                     && !container::is_foreign_run_state(run)
-                    && (woodward_keeper::served(run).is_some() || !woodward_keeper::noted(run).is_empty())
+                    && (woodward_keeper::served(run).is_some()
+                        || !woodward_keeper::noted(run).is_empty())
             };
             if let Some(run) = directories.iter().map(|dir| dir.join(id)).find(is_used) {
                 return Ok(run);
@@ -224,7 +238,8 @@ impl Host {
         self.uid != 0 && !self.named
     }
 
-    /// Returns the directories that this user's daemons may be using, whichever session started them.
+    /// Returns the directories that this user's daemons may be using, whichever session started
+    /// them.
     fn own_dirs(&self) -> Vec<PathBuf> {
         let mut all = if self.has_sessions() { self.searched() } else { self.runtime.clone() };
         all.retain(|dir| !self.has_sessions() || dir != Path::new(SYSTEM));
@@ -235,8 +250,8 @@ impl Host {
         fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_dir() && meta.uid() == self.uid)
     }
 
-    /// Returns the name for a tree's files in `dir`. This is its ID, with a number appended if another
-    /// container that shares the directory uses the ID.
+    /// Returns the name for a tree's files in `dir`. This is its ID, with a number appended if
+    /// another container that shares the directory uses the ID.
     fn free_name(&self, dir: &Path, id: &str) -> String {
         let taken = |name: &String| {
             container::is_foreign_run_state(&dir.join(name))
@@ -248,8 +263,9 @@ impl Host {
         free.unwrap_or_else(|| id.to_owned())
     }
 
-    /// Returns the sockets that a client queries when none is given: those in its user's directories, then
-    /// root's. Sockets of other containers in world-writable locations are skipped.
+    /// Returns the sockets that a client queries when none is given: those in its user's
+    /// directories, then root's. Sockets of other containers in world-writable locations are
+    /// skipped.
     pub fn sockets(&self) -> Vec<PathBuf> {
         self.sockets_in(&self.searched())
     }
@@ -270,11 +286,12 @@ impl Host {
             } else if is_of_init || self.owns(dir) {
                 let linked = entries(dir).into_iter().filter_map(|run| {
                     let link = run.join(SOCKET_LINK);
-                    // A link matters only if it leads to the directory of a session that this process knows
-                    // nothing of.
+                    // A link matters only if it leads to the directory of a session that this
+                    // process knows nothing of.
                     let socket = fs::read_link(&link).ok()?;
                     let is_known = directories.iter().any(|dir| is_in(&socket, dir));
-                    // Root keeps the name of the link, by which `check_listener` knows whose socket it is.
+                    // Root keeps the name of the link, by which `check_listener` knows whose socket
+                    // it is.
                     (!is_known).then_some(if is_of_init { link } else { socket })
                 });
                 let all = sockets(dir).into_iter().chain(linked);
@@ -288,7 +305,8 @@ impl Host {
     pub(super) fn socket_of_another_user(&self) -> Option<PathBuf> {
         let sessions = entries(Path::new("/run/user")).into_iter().map(|dir| dir.join("woodward"));
         let is_fallback = |dir: &PathBuf| {
-            fs::symlink_metadata(dir).is_ok_and(|meta| fallback_dirs(meta.uid()).any(|own| own == *dir))
+            fs::symlink_metadata(dir)
+                .is_ok_and(|meta| fallback_dirs(meta.uid()).any(|own| own == *dir))
         };
         let shared = SHARED.iter().flat_map(|dir| entries(Path::new(dir))).filter(|dir| {
             dir.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"woodward-"))
@@ -302,7 +320,8 @@ impl Host {
         !self.named && fallback_dirs(self.uid).any(|shared| shared == dir)
     }
 
-    /// Returns the stored data of current and past daemons, keyed by the ID of each daemon's first tree.
+    /// Returns the stored data of current and past daemons, keyed by the ID of each daemon's first
+    /// tree.
     pub fn kept(&self, state: Option<&Path>) -> BTreeMap<String, Kept> {
         let mut found: BTreeMap<String, Kept> = BTreeMap::new();
         let name = |dir: &Path| Some(dir.file_name()?.to_str()?.to_owned());
@@ -338,7 +357,8 @@ impl Host {
         found
     }
 
-    /// Returns this user's run states that have running services, by the name that [`Host::places`] takes.
+    /// Returns this user's run states that have running services, by the name that [`Host::places`]
+    /// takes.
     pub(crate) fn runs_with_services(&self, state: Option<&Path>) -> BTreeMap<String, PathBuf> {
         let mut bases = state.map_or_else(|| self.own_dirs(), |dir| vec![dir.to_owned()]);
         bases.retain(|dir| !self.is_shared_location(dir) || self.owns(dir));
@@ -373,16 +393,17 @@ impl Host {
         }))
     }
 
-    /// Creates `dir` if necessary, and checks that it is usable. Root's directory is world-readable, so that
-    /// other users can be told who owns a daemon.
+    /// Creates `dir` if necessary, and checks that it is usable. Root's directory is
+    /// world-readable, so that other users can be told who owns a daemon.
     fn prepare_runtime_dir(&self, dir: &Path) -> io::Result<()> {
         if self.named || self.is_world_readable(dir) && dir.parent().is_some_and(Path::is_dir) {
             atomic_file::create_public_directory(dir)?;
         } else if !dir.is_dir() {
-            // Create only the last component, because a missing `$XDG_RUNTIME_DIR` is not ours to create.
+            // Create only the last component, because a missing `$XDG_RUNTIME_DIR` is not ours to
+            // create.
             match DirBuilder::new().mode(0o700).create(dir) {
-                // Another woodward created it at the same moment. A fallback directory would not be found
-                // again later.
+                // Another woodward created it at the same moment. A fallback directory would not be
+                // found again later.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
                 made => made?,
             }
@@ -398,26 +419,30 @@ impl Host {
 
     /// Creates a directory and its parents with mode 0700, and checks that it is writable.
     fn create_private_dir(&self, dir: &Path) -> Result<PathBuf, PlacesError> {
-        let made = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .and_then(|()| access(dir, AccessFlags::W_OK | AccessFlags::X_OK).map_err(io::Error::from));
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| {
+            access(dir, AccessFlags::W_OK | AccessFlags::X_OK).map_err(io::Error::from)
+        });
         match made {
             Ok(()) => Ok(dir.to_owned()),
             Err(source) => Err(PlacesError { directory: dir.to_owned(), source }),
         }
     }
 
-    /// Checks the owner and mode of `dir`, and makes it private if it should be. In a world-writable
-    /// location, another user could have created it first.
+    /// Checks the owner and mode of `dir`, and makes it private if it should be. In a
+    /// world-writable location, another user could have created it first.
     fn secure_dir(&self, dir: &Path) -> io::Result<()> {
         let meta = fs::symlink_metadata(dir)?;
         if !meta.is_dir() || meta.uid() != self.uid {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it belongs to another user"));
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "it belongs to another user",
+            ));
         }
         if self.named && meta.permissions().mode() & 0o022 != 0 {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is writable by other users"));
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "it is writable by other users",
+            ));
         }
         if !self.is_world_readable(dir) && meta.permissions().mode() & 0o077 != 0 {
             fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
@@ -428,18 +453,21 @@ impl Host {
 
 /// Returns whether a state directory has stops or variables that were saved with `--save`.
 fn has_saved_decisions(state: &Path) -> bool {
-    entries(state).iter().any(|file| file.to_string_lossy().ends_with(crate::runtime::saved::SUFFIX))
+    entries(state)
+        .iter()
+        .any(|file| file.to_string_lossy().ends_with(crate::runtime::saved::SUFFIX))
 }
 
-/// Returns whether the error means that the disk is out of space or inodes, or that a quota is exceeded.
+/// Returns whether the error means that the disk is out of space or inodes, or that a quota is
+/// exceeded.
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Returns the directories that a client searches in addition to its own.
 ///
-/// `session` is `$XDG_RUNTIME_DIR`. It is unset under `sudo` and cron, and belongs to another user after
-/// `su`. In those cases the user's own session directory is searched too.
+/// `session` is `$XDG_RUNTIME_DIR`. It is unset under `sudo` and cron, and belongs to another user
+/// after `su`. In those cases the user's own session directory is searched too.
 fn extra_search_dirs(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
     let is_own = |dir: &Path| fs::metadata(dir).is_ok_and(|meta| meta.uid() == uid);
     let own = uid != 0 && !session.is_some_and(is_own);
@@ -447,8 +475,8 @@ fn extra_search_dirs(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
     own.into_iter().chain([PathBuf::from(SYSTEM)]).collect()
 }
 
-/// Returns the fallback directories in world-writable locations, for a user without a usable runtime
-/// directory.
+/// Returns the fallback directories in world-writable locations, for a user without a usable
+/// runtime directory.
 fn fallback_dirs(uid: u32) -> impl Iterator<Item = PathBuf> {
     SHARED.into_iter().map(move |dir| PathBuf::from(format!("{dir}/woodward-{uid}")))
 }
@@ -459,8 +487,9 @@ fn is_in(file: &Path, dir: &Path) -> bool {
     file.parent().and_then(id).is_some_and(|parent| Some(parent) == id(dir))
 }
 
-/// Returns where a daemon can listen after `socket` was removed, and creates a default directory if it is
-/// missing. The socket moves only if it was in a default directory that cannot be created again.
+/// Returns where a daemon can listen after `socket` was removed, and creates a default directory if
+/// it is missing. The socket moves only if it was in a default directory that cannot be created
+/// again.
 pub(super) fn replacement_socket(socket: &Path) -> PathBuf {
     let host = Host::here(&Settings::default());
     let own = host.runtime.iter().find(|dir| socket.parent() == Some(dir.as_path()));
@@ -469,38 +498,44 @@ pub(super) fn replacement_socket(socket: &Path) -> PathBuf {
         .unwrap_or_else(|| socket.to_owned())
 }
 
-/// Returns the socket of a new daemon whose command line names `socket`. A socket that has moved stays in its
-/// new place, because clients wait there for the next daemon.
+/// Returns the socket of a new daemon whose command line names `socket`. A socket that has moved
+/// stays in its new place, because clients wait there for the next daemon.
 pub(crate) fn current_socket(socket: &Path, run: &Path) -> PathBuf {
     let host = Host::here(&Settings::default());
-    let is_default = |socket: &Path| host.runtime.iter().any(|dir| socket.parent() == Some(dir.as_path()));
+    let is_default =
+        |socket: &Path| host.runtime.iter().any(|dir| socket.parent() == Some(dir.as_path()));
     let linked = fs::read_link(run.join(SOCKET_LINK)).ok();
-    let moved =
-        linked.filter(|to| is_default(socket) && is_default(to) && to.file_name() == socket.file_name());
+    let moved = linked
+        .filter(|to| is_default(socket) && is_default(to) && to.file_name() == socket.file_name());
     replacement_socket(moved.as_deref().unwrap_or(socket))
 }
 
 /// Makes the link in a run state point to `socket`, or removes it.
 pub(crate) fn link_socket(run: &Path, socket: Option<&Path>) {
     let link = run.join(SOCKET_LINK);
-    // Errors are ignored, because clients do not need the link to find a socket in the usual directories.
+    // Errors are ignored, because clients do not need the link to find a socket in the usual
+    // directories.
     let _ = fs::remove_file(&link);
     let _ = socket.map(|socket| std::os::unix::fs::symlink(socket, &link));
 }
 
 /// Returns the sockets in `dir`, sorted by name.
 pub fn sockets(dir: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> =
-        entries(dir).into_iter().filter(|path| path.extension().is_some_and(|end| end == "sock")).collect();
+    let mut found: Vec<PathBuf> = entries(dir)
+        .into_iter()
+        .filter(|path| path.extension().is_some_and(|end| end == "sock"))
+        .collect();
     found.stable_sort();
     found
 }
 
-/// Fails if root has reached another user's process through a directory of a container's init. The init's user
-/// can replace a socket there with a link at any time, so only the connection shows where it has led.
+/// Fails if root has reached another user's process through a directory of a container's init. The
+/// init's user can replace a socket there with a link at any time, so only the connection shows
+/// where it has led.
 pub(crate) fn check_listener<S: AsFd>(socket: &Path, stream: S) -> io::Result<S> {
     let init = geteuid().is_root().then(container::init_user).flatten();
-    let Some(init) = init.filter(|uid| fallback_dirs(*uid).any(|dir| socket.starts_with(dir))) else {
+    let Some(init) = init.filter(|uid| fallback_dirs(*uid).any(|dir| socket.starts_with(dir)))
+    else {
         return Ok(stream);
     };
     match getsockopt(&stream, PeerCredentials)?.uid() {
@@ -512,7 +547,9 @@ pub(crate) fn check_listener<S: AsFd>(socket: &Path, stream: S) -> io::Result<S>
 }
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
-    fs::read_dir(dir).map(|all| all.flatten().map(|entry| entry.path()).collect()).unwrap_or_default()
+    fs::read_dir(dir)
+        .map(|all| all.flatten().map(|entry| entry.path()).collect())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -609,14 +646,16 @@ mod tests {
     #[test]
     fn a_configured_directory_has_no_fallback() {
         let dir = tempfile::tempdir().unwrap();
-        let mut settings = Settings { runtime_directory: dir.path().join("a/b"), ..Settings::default() };
+        let mut settings =
+            Settings { runtime_directory: dir.path().join("a/b"), ..Settings::default() };
         settings.state_directory = dir.path().join("state");
         let places = Host::here(&settings).places("acs", None, None).unwrap();
         assert_eq!(places.socket, dir.path().join("a/b/acs.sock"));
         assert_eq!(places.history, Some(dir.path().join("state/acs")));
         let mode = |dir: &Path| fs::metadata(dir).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&settings.runtime_directory), mode(&places.run)), (0o755, 0o700));
-        fs::set_permissions(&settings.runtime_directory, fs::Permissions::from_mode(0o777)).unwrap();
+        fs::set_permissions(&settings.runtime_directory, fs::Permissions::from_mode(0o777))
+            .unwrap();
         let error = Host::here(&settings).places("acs", None, None).unwrap_err();
         assert!(error.to_string().contains("it is writable by other users"), "{error}");
     }
@@ -626,7 +665,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
-        let places = host(&[&dir.path().join("run")], Some(&file)).places("acs", None, None).unwrap();
+        let places =
+            host(&[&dir.path().join("run")], Some(&file)).places("acs", None, None).unwrap();
         assert_eq!(places.history, None);
     }
 }

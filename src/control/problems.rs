@@ -1,4 +1,5 @@
-//! `GET /v1/problems`: the list of open problems. `POST /v1/silence` and `POST /v1/unsilence`: its silences.
+//! `GET /v1/problems`: the list of open problems. `POST /v1/silence` and `POST /v1/unsilence`: its
+//! silences.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::util::values::quantities::duration;
 
 const SHORTEST_SILENCE: Duration = Duration::from_secs(1);
 const LONGEST_SILENCE: Duration = Duration::from_secs(30 * 86_400);
-/// The longest reason for a silence, in characters. The list repeats it with each problem that it covers.
+/// The longest reason for a silence, in characters. The list repeats it with each problem that it
+/// covers.
 const LONGEST_REASON: usize = 1000;
 
 pub(super) async fn list<H: DaemonApi>(
@@ -30,7 +32,9 @@ pub(super) async fn list<H: DaemonApi>(
 
     let mut list = current(&server).await?;
     if let Ok(runtime) = server.daemon.handle() {
-        list.add_details(&|top| runtime.states_around(top), &|path| runtime.record().latest_facts(path));
+        list.add_details(&|top| runtime.states_around(top), &|path| {
+            runtime.record().latest_facts(path)
+        });
     }
     Ok(json(StatusCode::OK, &list))
 }
@@ -51,7 +55,8 @@ pub(super) async fn silence<H: DaemonApi>(
         return Err(Problem::with_code(Code::Usage, error).hint("give a duration such as --for 2h"));
     }
     if who.text.as_ref().is_some_and(|text| text.chars().count() > LONGEST_REASON) {
-        let error = format!("cannot silence alerts: the reason is longer than {LONGEST_REASON} characters");
+        let error =
+            format!("cannot silence alerts: the reason is longer than {LONGEST_REASON} characters");
         return Err(Problem::with_code(Code::Usage, error));
     }
 
@@ -73,21 +78,29 @@ pub(super) async fn unsilence<H: DaemonApi>(
     let path = resolve(&server, &list, asked)?;
 
     let has_own = list.silences.iter().any(|silence| is_within(&silence.path, &path));
-    if let Some(wider) = list.silences.iter().find(|silence| !has_own && is_within(&path, &silence.path)) {
+    if let Some(wider) =
+        list.silences.iter().find(|silence| !has_own && is_within(&path, &silence.path))
+    {
         let wider = if wider.path.is_empty() { "--all" } else { &wider.path };
         let error = format!("cannot end the silence of {path}: it is part of a wider silence");
-        return Err(Problem::with_code(Code::Failed, error).hint(format!("woodward silence {wider} --end")));
+        return Err(
+            Problem::with_code(Code::Failed, error).hint(format!("woodward silence {wider} --end"))
+        );
     }
 
     Ok(json(StatusCode::OK, &change(&server, path, None, who).await?))
 }
 
-/// Returns the requested path, or `None` for everything. An empty variable in a script must not select that.
+/// Returns the requested path, or `None` for everything. An empty variable in a script must not
+/// select that.
 fn selection(params: &mut Params) -> Result<Option<String>, Problem> {
     match (params.take("path"), params.flag("all")?) {
         (Some(path), false) => Ok(Some(path)),
         (None, true) => Ok(None),
-        _ => Err(Problem::with_code(Code::Usage, "invalid request: give either `path=` or `all=true`")),
+        _ => Err(Problem::with_code(
+            Code::Usage,
+            "invalid request: give either `path=` or `all=true`",
+        )),
     }
 }
 
@@ -103,11 +116,12 @@ fn resolve<H: DaemonApi>(
     }
 }
 
-/// Returns whether `path` is the full path of a planned tree, supervisor, service or instance. A failover
-/// group has no rows while it runs on another node or on none.
+/// Returns whether `path` is the full path of a planned tree, supervisor, service or instance. A
+/// failover group has no rows while it runs on another node or on none.
 fn is_planned<H: DaemonApi>(server: &ServerState<H>, path: &str) -> bool {
     let template = path.split_once('#').map_or(path, |(template, _)| template);
-    !template.is_empty() && server.daemon.planned_paths().iter().any(|planned| is_within(planned, template))
+    !template.is_empty()
+        && server.daemon.planned_paths().iter().any(|planned| is_within(planned, template))
 }
 
 async fn change<H>(
@@ -134,7 +148,8 @@ async fn current<H>(server: &ServerState<H>) -> Result<ProblemList, Problem> {
     monitor(server)?.list().await.ok_or_else(exiting)
 }
 
-/// Fails like a daemon that does not have the endpoint, so that clients derive the problems from the status.
+/// Fails like a daemon that does not have the endpoint, so that clients derive the problems from
+/// the status.
 fn monitor<H>(server: &ServerState<H>) -> Result<&Monitor, Problem> {
     let error = "cannot use the list of problems: a tree that is embedded in a program has none";
     server.alert_tester.monitor.as_ref().ok_or_else(|| Problem::with_code(Code::Usage, error))

@@ -1,5 +1,5 @@
-//! Presents the services of a `supervisord.conf` as supervisord's processes, for `supervisorctl` and for the
-//! XML-RPC interface.
+//! Presents the services of a `supervisord.conf` as supervisord's processes, for `supervisorctl`
+//! and for the XML-RPC interface.
 
 use std::collections::HashMap;
 
@@ -72,7 +72,11 @@ fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
     let Some(row) = row else { return "EXITED" };
     let has_given_up = matches!(
         row.cause(),
-        Some(Cause::LimitExceeded { .. } | Cause::StartFailed { .. } | Cause::ExitedBeforeReady { .. })
+        Some(
+            Cause::LimitExceeded { .. }
+                | Cause::StartFailed { .. }
+                | Cause::ExitedBeforeReady { .. }
+        )
     );
 
     match row.state {
@@ -86,7 +90,8 @@ fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
         {
             "STOPPED"
         }
-        // A service that is never restarted is also parked after a crash, but then no limit was exceeded.
+        // A service that is never restarted is also parked after a crash, but then no limit was
+        // exceeded.
         State::Parked if row.limit.is_some_and(|limit| limit.used > limit.intensity) => "FATAL",
         // A program that cannot be executed has no exit status.
         State::Parked if row.exit.is_none() || has_given_up => "FATAL",
@@ -118,7 +123,9 @@ pub(crate) fn description(info: &Info<'_>) -> String {
         "STOPPED" if row.generation == 0 => "Not started".to_owned(),
         "STOPPED" | "EXITED" => local_time(from_rfc3339(&row.since).unwrap_or(0)),
         "BACKOFF" | "FATAL" => match row.cause().map(Cause::innermost) {
-            Some(Cause::ExitedBeforeReady { .. }) => "Exited too quickly (process log may have details)",
+            Some(Cause::ExitedBeforeReady { .. }) => {
+                "Exited too quickly (process log may have details)"
+            }
             _ => return with_program_names(row.reason.as_deref().unwrap_or_default()).into_owned(),
         }
         .to_owned(),
@@ -130,12 +137,16 @@ pub(crate) fn has(groups: &[Group], name: &str) -> bool {
     groups.iter().any(|group| group.name == name)
 }
 
-/// Returns the groups that the file has removed, changed and added, in this order, each with the word that
-/// `reread` prints.
-pub(crate) fn differences<'g>(running: &'g [Group], in_file: &'g [Group]) -> Vec<(&'g str, &'static str)> {
+/// Returns the groups that the file has removed, changed and added, in this order, each with the
+/// word that `reread` prints.
+pub(crate) fn differences<'g>(
+    running: &'g [Group],
+    in_file: &'g [Group],
+) -> Vec<(&'g str, &'static str)> {
     let removed = running.iter().filter(|group| !has(in_file, &group.name));
     let different = in_file.iter().filter(|group| !running.contains(group));
-    let (changed, added): (Vec<&Group>, Vec<&Group>) = different.partition(|group| has(running, &group.name));
+    let (changed, added): (Vec<&Group>, Vec<&Group>) =
+        different.partition(|group| has(running, &group.name));
     let lists = [(removed.collect(), "disappeared"), (changed, "changed"), (added, "available")];
     lists
         .into_iter()
@@ -145,12 +156,18 @@ pub(crate) fn differences<'g>(running: &'g [Group], in_file: &'g [Group]) -> Vec
 
 /// Returns the processes of these groups, sorted by group and name.
 pub(crate) fn list(groups: &[Group], rows: Vec<ChildState>) -> Vec<Info<'_>> {
-    let mut rows: HashMap<String, ChildState> = rows.into_iter().map(|row| (row.path.clone(), row)).collect();
+    let mut rows: HashMap<String, ChildState> =
+        rows.into_iter().map(|row| (row.path.clone(), row)).collect();
     let mut all = Vec::new();
     for group in groups {
         for process in &group.processes {
             let row = rows.remove(&process.path);
-            all.push(Info { group: &group.name, process, state: state_of(process, row.as_ref()), row });
+            all.push(Info {
+                group: &group.name,
+                process,
+                state: state_of(process, row.as_ref()),
+                row,
+            });
         }
     }
 

@@ -1,4 +1,5 @@
-//! `/v1/programs`: the groups of a `supervisord.conf` that runs without an import, for `supervisorctl`.
+//! `/v1/programs`: the groups of a `supervisord.conf` that runs without an import, for
+//! `supervisorctl`.
 
 use http::StatusCode;
 
@@ -40,10 +41,14 @@ pub(super) async fn change<H: DaemonApi>(
     let groups = server.daemon.handle()?.program_groups();
     let result = match (action.as_str(), group) {
         ("add", Some(group)) => groups.change(&tree, GroupChange::Add(group), who).await,
-        ("remove", Some(group)) => groups.change(&tree, GroupChange::Remove(Some(group)), who).await,
+        ("remove", Some(group)) => {
+            groups.change(&tree, GroupChange::Remove(Some(group)), who).await
+        }
         // The programs must start again even if the client disconnects while they are stopping.
         ("reload", None) => match groups.reload(tree, who).await {
-            Ok(reload) => spawn(reload).await.map_err(|_| refused(crate::runtime::apply::Refused::Closed))?,
+            Ok(reload) => {
+                spawn(reload).await.map_err(|_| refused(crate::runtime::apply::Refused::Closed))?
+            }
             Err(refusal) => Err(refusal),
         },
         ("shutdown", None) if peer.only_tree().is_some() && groups.has_other_trees(&tree) => {

@@ -1,4 +1,5 @@
-//! Resolves a PATH argument. It is either a full path, or a unique suffix of one in whole components.
+//! Resolves a PATH argument. It is either a full path, or a unique suffix of one in whole
+//! components.
 
 use crate::plan::ChildPath;
 
@@ -19,7 +20,8 @@ pub fn candidates<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> 
 
 /// Returns whether the last components of `path` are `end`.
 pub fn ends_with(path: &str, end: &str) -> bool {
-    path.strip_suffix(end).is_some_and(|front| front.is_empty() || front.ends_with('/')) && !end.is_empty()
+    path.strip_suffix(end).is_some_and(|front| front.is_empty() || front.ends_with('/'))
+        && !end.is_empty()
 }
 
 /// Formats paths for an error message, one per line. Only the first ten are listed.
@@ -33,14 +35,15 @@ pub fn listed<T: AsRef<str>>(paths: &[T]) -> String {
     text
 }
 
-/// Returns our form of a name as systemd or supervisord write it, such as `web.service` or `group:web`.
+/// Returns our form of a name as systemd or supervisord write it, such as `web.service` or
+/// `group:web`.
 pub(crate) fn from_foreign(asked: &str) -> Option<String> {
     let name = [".service", ".target", ":*", ":"].iter().find_map(|end| asked.strip_suffix(end));
     Some(name.unwrap_or(asked).replace(':', "/")).filter(|path| path != asked && !path.is_empty())
 }
 
-/// Returns the path whose last component is most similar to that of `asked`, for a hint. Returns `None` if
-/// none is close.
+/// Returns the path whose last component is most similar to that of `asked`, for a hint. Returns
+/// `None` if none is close.
 pub fn nearest<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let last = |path: &'a str| ChildPath::new(path).id();
     let wanted = ChildPath::new(asked).id();
@@ -55,8 +58,14 @@ pub fn nearest<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Opt
 mod tests {
     use super::*;
 
-    const PATHS: &[&str] =
-        &["acs", "acs/logging", "acs/logging/channel", "acs/logging/logger", "acs/x/logger", "acs/web/acs"];
+    const PATHS: &[&str] = &[
+        "acs",
+        "acs/logging",
+        "acs/logging/channel",
+        "acs/logging/logger",
+        "acs/x/logger",
+        "acs/web/acs",
+    ];
 
     fn check(asked: &str, expected: &[&str]) {
         assert_eq!(candidates(asked, PATHS.iter().copied()), expected, "{asked}");

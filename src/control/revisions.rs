@@ -1,8 +1,8 @@
 //! `GET /v1/revisions` and `POST /v1/rollback`, and the response to every request that changes a
 //! configuration.
 //!
-//! That response is a forecast for each tree, then its events, then its outcome. `runtime::changes` does the
-//! work, which goes on when the client disconnects.
+//! That response is a forecast for each tree, then its events, then its outcome. `runtime::changes`
+//! does the work, which goes on when the client disconnects.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -45,18 +45,24 @@ pub(super) fn refused(refused: Refused) -> Problem {
 }
 
 /// Returns the ID of the tree that `name` names, or of the only tree.
-pub(super) fn resolve_tree(daemon: &Backend<impl DaemonApi>, name: Option<&str>) -> Result<String, Problem> {
+pub(super) fn resolve_tree(
+    daemon: &Backend<impl DaemonApi>,
+    name: Option<&str>,
+) -> Result<String, Problem> {
     let plans = daemon.heads();
     let found = match (name, plans.as_slice()) {
         (None, [only]) => Some(only),
-        (name, all) => all.iter().find(|plan| name == Some(plan.name()) || name == Some(&*plan.tree.id)),
+        (name, all) => {
+            all.iter().find(|plan| name == Some(plan.name()) || name == Some(&*plan.tree.id))
+        }
     };
     found.map(|plan| plan.tree.id.to_string()).ok_or_else(|| {
         let error = name.map_or("cannot tell which tree is meant".to_owned(), |name| {
             format!("cannot find the tree {name}")
         });
         let names: Vec<&str> = plans.iter().map(|plan| plan.name()).collect();
-        Problem::with_code(Code::Usage, error).hint(format!("name one of these trees: {}", names.join(", ")))
+        Problem::with_code(Code::Usage, error)
+            .hint(format!("name one of these trees: {}", names.join(", ")))
     })
 }
 
@@ -86,8 +92,9 @@ pub(super) async fn list<H: DaemonApi>(
         all.extend(runtime.changes().list_revisions(tree, number).await);
     }
     if let (Some(number), [tree], true) = (number, trees.as_slice(), all.is_empty()) {
-        let error =
-            format!("cannot show revision {number} of {tree}: it does not exist, or is no longer kept");
+        let error = format!(
+            "cannot show revision {number} of {tree}: it does not exist, or is no longer kept"
+        );
         return Err(Problem::with_code(Code::Usage, error)
             .hint(format!("list the revisions with woodward revisions {tree}")));
     }
@@ -125,11 +132,13 @@ pub(super) async fn save_variables<H: DaemonApi>(
     params.finish()?;
 
     let tree = resolve_tree(&server.daemon, name.as_deref())?;
-    let names = server.daemon.handle()?.save_running_variables(&tree, &who).await.map_err(problem)?;
+    let names =
+        server.daemon.handle()?.save_running_variables(&tree, &who).await.map_err(problem)?;
     Ok(json(StatusCode::OK, &names))
 }
 
-/// `POST /v1/rollback?tree=&to=&environment=&exact=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
+/// `POST /v1/rollback?tree=&to=&environment=&exact=&rollout=&timeout=&dry_run=&expect=&now=&
+/// no_wait=`.
 pub(super) async fn roll_back<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -138,16 +147,19 @@ pub(super) async fn roll_back<H: DaemonApi>(
     let name = params.take("tree");
     let to = params.parsed("to", "the number of a revision", |text| text.parse().ok())?;
     let rollout = take_rollout(&mut params)?;
-    let keeps_environment = params.parsed("environment", "current or stored", |text| match text {
-        "current" => Some(true),
-        "stored" => Some(false),
-        _ => None,
-    })?;
+    let keeps_environment =
+        params.parsed("environment", "current or stored", |text| match text {
+            "current" => Some(true),
+            "stored" => Some(false),
+            _ => None,
+        })?;
     let is_exact = params.flag("exact")?;
     let (terms, wait) = parse_terms(&peer, params)?;
-    let terms = Terms { rollout, is_exact, keeps_environment: keeps_environment.unwrap_or(false), ..terms };
+    let terms =
+        Terms { rollout, is_exact, keeps_environment: keeps_environment.unwrap_or(false), ..terms };
     let tree = resolve_tree(&server.daemon, name.as_deref())?;
-    let following = server.daemon.handle()?.changes().submit(Operation::Rollback { tree, to }, terms.clone());
+    let following =
+        server.daemon.handle()?.changes().submit(Operation::Rollback { tree, to }, terms.clone());
     respond(server.daemon, following, terms, wait).await
 }
 
@@ -158,14 +170,20 @@ pub(super) fn take_rollout(params: &mut Params) -> Result<Option<String>, Proble
     })
 }
 
-/// Parses the parameters that all changes have. Also returns whether the client waits for the outcome.
+/// Parses the parameters that all changes have. Also returns whether the client waits for the
+/// outcome.
 pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, bool), Problem> {
-    let is_digest =
-        |text: &str| text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_digest = |text: &str| {
+        text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
     let dry = params.flag("dry_run")?;
     let wait = !params.flag("no_wait")?;
     let timeout = params.parsed("timeout", "a duration such as 30s", |text| duration(text).ok())?;
-    let expect = params.take_list("expect", "a digest of 16 hexadecimal digits from a dry run", is_digest)?;
+    let expect = params.take_list(
+        "expect",
+        "a digest of 16 hexadecimal digits from a dry run",
+        is_digest,
+    )?;
     let now = params.flag("now")?;
     let is_attached = wait && !params.keeps_waiting;
     let wait_id = params.take_wait_id()?;
@@ -174,7 +192,8 @@ pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, boo
     Ok((Terms { who, dry, expect, timeout, now, is_attached, wait_id, ..Terms::default() }, wait))
 }
 
-/// Streams the updates of a change. A refusal that comes before any other update is the response itself.
+/// Streams the updates of a change. A refusal that comes before any other update is the response
+/// itself.
 pub(super) async fn respond<H: DaemonApi>(
     daemon: Backend<H>,
     mut following: Following,
@@ -248,7 +267,8 @@ impl<H: DaemonApi> Relay<H> {
                         self.announced = Some(event.path.clone());
                     }
                     // A failed preview would keep the web console from applying the valid trees.
-                    self.left_out.extend(notice.invalid_tree.filter(|_| !terms.dry).map(still_invalid));
+                    self.left_out
+                        .extend(notice.invalid_tree.filter(|_| !terms.dry).map(still_invalid));
                     if event.marks().apply_first && !event.has_kind(EventKind::StartedByApply) {
                         self.one_shot = Some((event.path.clone(), event.generation));
                     }
@@ -300,22 +320,26 @@ impl<H: DaemonApi> Relay<H> {
         for Outcome { tree, revision, failure } in outcomes {
             let row = self.daemon.view().row(&tree).cloned().map(Box::new);
             let lines = self.output.remove(&tree).filter(|_| failure.is_some()).unwrap_or_default();
-            let cut =
-                wait.then(|| self.cut.paths().into_iter().filter(|path| is_within(path, &tree)).collect());
+            let cut = wait.then(|| {
+                self.cut.paths().into_iter().filter(|path| is_within(path, &tree)).collect()
+            });
             let step = Step::Outcome { path: tree, row, problem: failure.map(problem), lines };
             self.send(&Numbered { step: WithCutWork { step: &step, cut }, revision }).await;
         }
     }
 
-    /// Sends a forecast. That of a dry run also says which work the change would wait for or cut short.
+    /// Sends a forecast. That of a dry run also says which work the change would wait for or cut
+    /// short.
     async fn send_forecast(&self, forecast: Forecast, waits: &[Waits], terms: &Terms) {
         let tree = forecast.tree.clone();
-        let waits: Vec<Waits> = waits.iter().filter(|it| is_within(&it.path, &tree)).cloned().collect();
+        let waits: Vec<Waits> =
+            waits.iter().filter(|it| is_within(&it.path, &tree)).cloned().collect();
         if !terms.dry {
             return self.send(&WithWaits { line: Step::Forecast(forecast), waits }).await;
         }
 
-        let stops = forecast.paths.iter().filter(|it| matches!(it.what, What::Restart | What::Stop));
+        let stops =
+            forecast.paths.iter().filter(|it| matches!(it.what, What::Restart | What::Stop));
         // A rolling restart keeps serving the dependents of its pool.
         let at_once = stops.clone().filter(|it| !it.in_turn).map(|it| it.path.clone()).collect();
         let stops = stops.map(|it| it.path.as_str()).collect();
@@ -340,7 +364,10 @@ impl<H: DaemonApi> Relay<H> {
     }
 
     /// Returns the outcomes for a client that does not wait. Its variables are saved at once.
-    #[cfg_attr(not(feature = "full"), allow(unused, reason = "the small build cannot save variables"))]
+    #[cfg_attr(
+        not(feature = "full"),
+        allow(unused, reason = "the small build cannot save variables")
+    )]
     async fn accept(&mut self, revisions: &HashMap<String, u64>, terms: &Terms) -> Vec<Outcome> {
         let accepted = |tree: &String| Outcome {
             tree: tree.clone(),
@@ -368,12 +395,14 @@ impl<H: DaemonApi> Relay<H> {
             .unwrap_or_default();
         if let Some((path, generation)) = self.one_shot.take() {
             ChildPath::new(&path).tree().clone_into(&mut tree);
-            self.output.insert(tree.clone(), self.daemon.last_lines(&path, generation, LAST_LINES).await);
+            self.output
+                .insert(tree.clone(), self.daemon.last_lines(&path, generation, LAST_LINES).await);
         }
         Outcome { tree, revision: None, failure: Some(refusal.failure) }
     }
 
-    /// Forwards the events of the trees until the next update. Returns `None` if the client has disconnected.
+    /// Forwards the events of the trees until the next update. Returns `None` if the client has
+    /// disconnected.
     async fn next(&mut self, following: &mut Following) -> Option<Update> {
         loop {
             let fact = async {
@@ -397,9 +426,11 @@ impl<H: DaemonApi> Relay<H> {
     }
 
     async fn forward_queued_facts(&mut self) {
-        // Only the events that are queued now are forwarded, so that a busy tree cannot delay the outcome.
+        // Only the events that are queued now are forwarded, so that a busy tree cannot delay the
+        // outcome.
         for _ in 0..self.facts.as_ref().map_or(0, broadcast::Receiver::len) {
-            match self.facts.as_mut().filter(|_| !self.is_paused).map(broadcast::Receiver::try_recv) {
+            match self.facts.as_mut().filter(|_| !self.is_paused).map(broadcast::Receiver::try_recv)
+            {
                 Some(Ok(fact)) => self.forward(&fact).await,
                 Some(Err(TryRecvError::Lagged(count))) => self.send(&Step::skipped(count)).await,
                 _ => return,
@@ -411,8 +442,8 @@ impl<H: DaemonApi> Relay<H> {
         // These events are sent to the client of their own change only.
         let is_private = fact.marks().apply_first || fact.part::<Notice<'_>>().notice;
         if !is_private && self.trees.iter().any(|tree| is_within(&fact.path, tree)) {
-            self.is_paused =
-                self.rolls_back && matches!(fact.event(), Event::Revision { state: Some(Stage::Failed), .. });
+            self.is_paused = self.rolls_back
+                && matches!(fact.event(), Event::Revision { state: Some(Stage::Failed), .. });
             self.cut.note(fact);
             self.send(&Step::Fact(fact.clone())).await;
         }

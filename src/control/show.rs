@@ -30,8 +30,8 @@ const MAX_RUNS: usize = 5;
 /// The number of output lines shown.
 const MAX_LINES: usize = 10;
 
-/// `GET /v1/show/PATH?brief=`. A brief response has no rows and no siblings, which take long to collect in a
-/// large tree.
+/// `GET /v1/show/PATH?brief=`. A brief response has no rows and no siblings, which take long to
+/// collect in a large tree.
 pub(super) async fn show<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     Path(asked): Path<String>,
@@ -48,10 +48,12 @@ pub(super) async fn show<H: DaemonApi>(
     let running = own.and_then(|row| Some((row.generation, row.pid?)));
     let daemon = server.daemon.clone();
     let of = path.clone();
-    // Reading the memory usage can block, because the kernel may walk the whole address space or wait for a
-    // change to it.
-    let memory =
-        run_blocking(move || running.and_then(|(generation, pid)| daemon.memory(&of, generation, pid))).await;
+    // Reading the memory usage can block, because the kernel may walk the whole address space or
+    // wait for a change to it.
+    let memory = run_blocking(move || {
+        running.and_then(|(generation, pid)| daemon.memory(&of, generation, pid))
+    })
+    .await;
 
     let plan = server.daemon.plan_excerpt(&path);
     let planned = plan.as_deref().and_then(|plan| ChildPlan::find(plan, &path));
@@ -80,10 +82,13 @@ pub(super) async fn show<H: DaemonApi>(
         let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
         let probe = crate::record::events::fact::probe(&busy.probe);
         let max = crate::record::format::span(busy.max);
-        shown.settings.push(("busy".to_owned(), format!("{}, at most {max}", hide(secrets, &probe))));
+        shown
+            .settings
+            .push(("busy".to_owned(), format!("{}, at most {max}", hide(secrets, &probe))));
         for (key, command) in [("drain", &busy.drain), ("resume", &busy.resume)] {
-            let command =
-                command.as_ref().map(|it| crate::util::secrets::hide_arguments(secrets, it).join(" "));
+            let command = command
+                .as_ref()
+                .map(|it| crate::util::secrets::hide_arguments(secrets, it).join(" "));
             shown.settings.extend(command.map(|command| (key.to_owned(), command)));
         }
     }
@@ -121,7 +126,8 @@ pub(super) async fn show<H: DaemonApi>(
     }
 
     shown.goes_along = server.daemon.returning_siblings(&path, false).await;
-    shown.stays_up = server.daemon.impact(&path, Verb::Stop { with_dependents: false }).await.stays_up;
+    shown.stays_up =
+        server.daemon.impact(&path, Verb::Stop { with_dependents: false }).await.stays_up;
 
     let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), Moment::now());
     let rows: Vec<Status<'_>> = children
@@ -135,14 +141,18 @@ pub(super) async fn show<H: DaemonApi>(
     Ok(json(StatusCode::OK, &response))
 }
 
-/// Replaces the planned command by the one that an outdated process is `running`, and adds what its restart
-/// will change.
+/// Replaces the planned command by the one that an outdated process is `running`, and adds what its
+/// restart will change.
 fn describe_outdated(shown: &mut Shown, running: Option<Vec<String>>) {
     let planned = std::mem::replace(&mut shown.command, running.unwrap_or_default());
-    let text =
-        format!("the process is older than the settings below; to use them: woodward restart {}", shown.path);
+    let text = format!(
+        "the process is older than the settings below; to use them: woodward restart {}",
+        shown.path
+    );
     let mut lines = vec![("pending".to_owned(), text)];
-    lines.extend((planned != shown.command).then(|| ("new command".to_owned(), shell_quote(&planned))));
+    lines.extend(
+        (planned != shown.command).then(|| ("new command".to_owned(), shell_quote(&planned))),
+    );
     shown.settings.splice(..0, lines);
 }
 
@@ -180,8 +190,10 @@ impl<'a> ChildPlan<'a> {
             planned.supervisor = match &child.kind {
                 Kind::Supervisor(supervisor) => Some(supervisor),
                 Kind::Worker(worker) => {
-                    planned.worker = usize::try_from(worker.key.0).ok().and_then(|key| plan.workers.get(key));
-                    planned.description = planned.worker.and_then(|worker| worker.description.as_deref());
+                    planned.worker =
+                        usize::try_from(worker.key.0).ok().and_then(|key| plan.workers.get(key));
+                    planned.description =
+                        planned.worker.and_then(|worker| worker.description.as_deref());
                     None
                 }
             };
@@ -194,11 +206,12 @@ impl<'a> ChildPlan<'a> {
         self.worker.map(|worker| hide_arguments(self.secrets, &worker.command)).unwrap_or_default()
     }
 
-    /// Returns the child's keys with a short description of each value. `set` lists the limits overridden by
-    /// `woodward set`, each with its value in the tree file.
+    /// Returns the child's keys with a short description of each value. `set` lists the limits
+    /// overridden by `woodward set`, each with its value in the tree file.
     fn settings(&self, set: &[(String, Option<String>)]) -> Vec<(String, String)> {
         let mut all = Vec::new();
-        let mut say = |key: &str, text: String| all.push((key.to_owned(), hide(self.secrets, &text)));
+        let mut say =
+            |key: &str, text: String| all.push((key.to_owned(), hide(self.secrets, &text)));
         if let Some(link) = self.worker.and_then(|worker| worker.runbook.as_ref()) {
             say("runbook", link.clone());
         }
@@ -216,11 +229,13 @@ impl<'a> ChildPlan<'a> {
         }
 
         if let Some(child) = self.child {
-            // An external child has no process, so it has no restart type, restart limit or stop timeout to
-            // show.
+            // An external child has no process, so it has no restart type, restart limit or stop
+            // timeout to show.
             let external = self.worker.and_then(|worker| worker.external.as_deref());
             match external {
-                Some(external) => external.condition().into_iter().for_each(|text| say("ready", text)),
+                Some(external) => {
+                    external.condition().into_iter().for_each(|text| say("ready", text))
+                }
                 None => say("restart", restart_type_name(&child.restart)),
             }
 
@@ -237,14 +252,21 @@ impl<'a> ChildPlan<'a> {
                         .map(|time| format!("; counts only runs shorter than {}", span(time)));
                     say("limit", text + &counts.unwrap_or_default());
                 }
-                if let Some((plan, probe)) = self.worker.and_then(|plan| Some((plan, plan.ready.as_ref()?))) {
+                if let Some((plan, probe)) =
+                    self.worker.and_then(|plan| Some((plan, plan.ready.as_ref()?)))
+                {
                     let options = plan.probing().for_ready(probe).describe_options();
                     let within = worker.ready.within.map(|time| format!(", within {}", span(time)));
-                    say("ready", format!("{}{options}{}", fact::probe(probe), within.unwrap_or_default()));
+                    say(
+                        "ready",
+                        format!("{}{options}{}", fact::probe(probe), within.unwrap_or_default()),
+                    );
                 }
             }
 
-            if let Some((plan, health)) = self.worker.and_then(|plan| Some((plan, plan.health.as_ref()?))) {
+            if let Some((plan, health)) =
+                self.worker.and_then(|plan| Some((plan, plan.health.as_ref()?)))
+            {
                 say("checks", describe_health_check(health, plan.probing()));
             }
             if let Some(text) = self.worker.and_then(|plan| plan.probing().describe_action()) {
@@ -327,9 +349,14 @@ fn describe_health_check(health: &Health, options: &ProbeOptions) -> String {
     let what = match &health.check {
         Check::Watchdog(time) => return format!("watchdog {}", span(*time)),
         Check::Probe(probe) => fact::probe(probe) + &options.for_health(probe).describe_options(),
-        Check::Fresh { path, max_age } => format!("{} written within {}", path.display(), span(*max_age)),
+        Check::Fresh { path, max_age } => {
+            format!("{} written within {}", path.display(), span(*max_age))
+        }
     };
-    let retry = options.retry_every.map(|time| format!(" ({} after a miss)", span(time))).unwrap_or_default();
+    let retry = options
+        .retry_every
+        .map(|time| format!(" ({} after a miss)", span(time)))
+        .unwrap_or_default();
     format!("{what} every {}{retry}, {} misses", span(health.every), health.misses)
 }
 
@@ -339,13 +366,20 @@ fn last_runs(facts: &[Arc<FactLine>], path: &str) -> Vec<Run> {
     for fact in facts.iter().filter(|fact| fact.path == path && fact.generation > 0) {
         match fact.event_kind() {
             EventKind::Starting => {
-                runs.push_back(Run { generation: fact.generation, started: fact.at, ended: None, how: None });
+                runs.push_back(Run {
+                    generation: fact.generation,
+                    started: fact.at,
+                    ended: None,
+                    how: None,
+                });
                 if runs.len() > MAX_RUNS {
                     runs.pop_front();
                 }
             }
             EventKind::Ended | EventKind::StartFailed | EventKind::Done | EventKind::Declined => {
-                if let Some(run) = runs.iter_mut().rev().find(|run| run.generation == fact.generation) {
+                if let Some(run) =
+                    runs.iter_mut().rev().find(|run| run.generation == fact.generation)
+                {
                     run.ended = Some(fact.at);
                     run.how = Some(fact.outcome().to_owned());
                 }
@@ -387,7 +421,10 @@ mod tests {
         };
         assert_eq!(planned.command(), ["redis", "--requirepass", "(not shown)"]);
         let ready = planned.settings(&[]).into_iter().find(|(key, _)| key == "ready");
-        assert_eq!(ready.map(|(_, text)| text).as_deref(), Some("exec redis-cli -a (not shown) ping"));
+        assert_eq!(
+            ready.map(|(_, text)| text).as_deref(),
+            Some("exec redis-cli -a (not shown) ping")
+        );
     }
 
     #[test]
@@ -395,8 +432,9 @@ mod tests {
         let fact = |generation: u64, kind: &str, text: &str| {
             Arc::new(FactLine::note(generation * 10, 0, "t/a", generation, kind, text.to_owned()))
         };
-        let mut facts: Vec<_> =
-            (1..=6).flat_map(|n| [fact(n, "starting", ""), fact(n, "ended", "ended: exit 1")]).collect();
+        let mut facts: Vec<_> = (1..=6)
+            .flat_map(|n| [fact(n, "starting", ""), fact(n, "ended", "ended: exit 1")])
+            .collect();
         facts.push(fact(7, "starting", ""));
         let runs = last_runs(&facts, "t/a");
         assert_eq!(runs.iter().map(|run| run.generation).collect::<Vec<_>>(), [3, 4, 5, 6, 7]);

@@ -1,5 +1,5 @@
-//! `POST /v1/shutdown?when_idle=&wait_id=`: stops all services in order, then the daemon. Events are streamed as they
-//! happen, until the daemon exits.
+//! `POST /v1/shutdown?when_idle=&wait_id=`: stops all services in order, then the daemon. Events
+//! are streamed as they happen, until the daemon exits.
 
 use std::sync::Arc;
 
@@ -33,8 +33,10 @@ pub(super) async fn shut_down<H: DaemonApi>(
     params.finish()?;
 
     if server.upgrades.is_none() {
-        let problem =
-            Problem::with_code(Code::Usage, "cannot shut down: woodward is embedded in another program");
+        let problem = Problem::with_code(
+            Code::Usage,
+            "cannot shut down: woodward is embedded in another program",
+        );
         return Err(problem.hint("stop that program, or stop services with woodward stop PATH"));
     }
 
@@ -46,8 +48,10 @@ pub(super) async fn shut_down<H: DaemonApi>(
     }
 
     let runtime = server.daemon.handle()?;
-    let path = runtime.plan_headers().first().map(|plan| plan.tree.id.to_string()).unwrap_or_default();
-    let interruption = Interruption { operation: Operation::Shutdown, path: path.clone(), who: who.clone() };
+    let path =
+        runtime.plan_headers().first().map(|plan| plan.tree.id.to_string()).unwrap_or_default();
+    let interruption =
+        Interruption { operation: Operation::Shutdown, path: path.clone(), who: who.clone() };
     let mut deferral = runtime.defer_with_id(interruption, false, wait_id);
     spawn(async move {
         let begun = match wait_until_idle(&mut deferral, &sender, is_attached).await {
@@ -59,11 +63,13 @@ pub(super) async fn shut_down<H: DaemonApi>(
             Ok(facts) => {
                 stream(facts, &sender).await;
                 drop(sender);
-                // The services must stay drained until the daemon exits, even if the client has left.
+                // The services must stay drained until the daemon exits, even if the client has
+                // left.
                 std::future::pending().await
             }
             Err(problem) => {
-                let outcome = Step::Outcome { path, row: None, problem: Some(problem), lines: Vec::new() };
+                let outcome =
+                    Step::Outcome { path, row: None, problem: Some(problem), lines: Vec::new() };
                 let _ = sender.send(follow::json_line(&outcome)).await;
             }
         }
@@ -71,13 +77,15 @@ pub(super) async fn shut_down<H: DaemonApi>(
     Ok(response)
 }
 
-/// Streams the events of the wait until it is over. If the wait `is_attached`, a disconnect cancels it.
+/// Streams the events of the wait until it is over. If the wait `is_attached`, a disconnect cancels
+/// it.
 async fn wait_until_idle(
     deferral: &mut Deferral,
     sender: &Sender<Bytes>,
     is_attached: bool,
 ) -> Result<(), Problem> {
-    let cancelled = |why: &str| Problem::with_code(Code::Failed, format!("cannot shut down: {why}"));
+    let cancelled =
+        |why: &str| Problem::with_code(Code::Failed, format!("cannot shut down: {why}"));
 
     loop {
         let update = tokio::select! {
@@ -94,7 +102,10 @@ async fn wait_until_idle(
 }
 
 /// Begins the shutdown, and returns its events.
-async fn begin<H: DaemonApi>(server: &ServerState<H>, who: Who) -> Result<Receiver<Arc<FactLine>>, Problem> {
+async fn begin<H: DaemonApi>(
+    server: &ServerState<H>,
+    who: Who,
+) -> Result<Receiver<Arc<FactLine>>, Problem> {
     if let Some(own_unit) = &server.own_unit {
         own_unit.prepare_shutdown().await.map_err(|(unit, why)| {
             let message = format!(

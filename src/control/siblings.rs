@@ -1,4 +1,5 @@
-//! Reads the siblings of a child from its plan. What a request does to them now is known only to the engine.
+//! Reads the siblings of a child from its plan. What a request does to them now is known only to
+//! the engine.
 
 use woodward_engine::Verb;
 use woodward_engine::spec::{Child, Children, Kind, Restart, Supervisor, after, dependents};
@@ -6,8 +7,9 @@ use woodward_engine::spec::{Child, Children, Kind, Restart, Supervisor, after, d
 use crate::plan::Plan;
 use crate::runtime::Impact;
 
-/// Returns the impact of a request as far as the plan shows it. That is all that is known about a daemon of
-/// another program. It is empty for a root, an instance, or a path that is not in the plan.
+/// Returns the impact of a request as far as the plan shows it. That is all that is known about a
+/// daemon of another program. It is empty for a root, an instance, or a path that is not in the
+/// plan.
 pub(super) fn planned_impact(plan: Option<&Plan>, path: &str, verb: &Verb) -> Impact {
     let Some((supervisor, above, at)) = plan.and_then(|plan| locate(plan, path)) else {
         return Impact::default();
@@ -24,9 +26,10 @@ pub(super) fn planned_impact(plan: Option<&Plan>, path: &str, verb: &Verb) -> Im
             let group = supervisor.restart_group(at);
             Impact { starts: paths(&group, false), stops: paths(&group, true), ..Impact::default() }
         }
-        Verb::Stop { .. } => {
-            Impact { stays_up: paths(&dependents(at, &after(children)), false), ..Impact::default() }
-        }
+        Verb::Stop { .. } => Impact {
+            stays_up: paths(&dependents(at, &after(children)), false),
+            ..Impact::default()
+        },
         _ => Impact::default(),
     }
 }
@@ -43,8 +46,9 @@ pub(super) fn replicas(plan: Option<&Plan>, path: &str) -> Vec<String> {
 
     let children = supervisor.list();
     let own = &children[at];
-    let others =
-        children.iter().filter(|child| pool(own) != 0 && pool(child) == pool(own) && child.id != own.id);
+    let others = children
+        .iter()
+        .filter(|child| pool(own) != 0 && pool(child) == pool(own) && child.id != own.id);
     others.map(|child| format!("{above}/{}", child.id)).collect()
 }
 
@@ -80,9 +84,14 @@ mod tests {
     }
 
     fn plan(strategy: Strategy, order: Order) -> Plan {
-        let children = vec![child("a", &[]), child("b", &["a"]), child("c", &[]), child("d", &["b"])];
-        let inner =
-            Supervisor { strategy, order, children: Children::List(children), ..Supervisor::default() };
+        let children =
+            vec![child("a", &[]), child("b", &["a"]), child("c", &[]), child("d", &["b"])];
+        let inner = Supervisor {
+            strategy,
+            order,
+            children: Children::List(children),
+            ..Supervisor::default()
+        };
         let inner = Child { kind: Kind::Supervisor(inner), ..child("in", &[]) };
         let root = Supervisor { children: Children::List(vec![inner]), ..Supervisor::default() };
         let tree = Tree { id: "t".into(), root, shutdown: None, seed: 0 };
@@ -116,8 +125,9 @@ mod tests {
     #[test]
     fn dependents_of_a_stopped_child_keep_running() {
         let plan = plan(Strategy::OneForOne, Order::Dependencies);
-        let stays_up =
-            |path| planned_impact(Some(&plan), path, &Verb::Stop { with_dependents: false }).stays_up;
+        let stays_up = |path| {
+            planned_impact(Some(&plan), path, &Verb::Stop { with_dependents: false }).stays_up
+        };
         assert_eq!(stays_up("t/in/a"), ["t/in/b", "t/in/d"]);
         assert_eq!(stays_up("t/in/d"), [""; 0]);
         assert_eq!(stays_up("t"), [""; 0]);

@@ -1,6 +1,6 @@
-//! The control socket of the small build. It reads HTTP/1 requests without an HTTP server library, one per
-//! connection, and passes them to the same handlers as the full build. [`route`] lists the endpoints. All
-//! other requests are refused with a reason.
+//! The control socket of the small build. It reads HTTP/1 requests without an HTTP server library,
+//! one per connection, and passes them to the same handlers as the full build. [`route`] lists the
+//! endpoints. All other requests are refused with a reason.
 
 use std::io;
 
@@ -60,8 +60,8 @@ impl Request {
 
         let mut params = Params::parse(query);
         let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-        params.keeps_waiting =
-            headers.any(|(name, value)| name.eq_ignore_ascii_case(KEEP_WAITING) && value.trim() == "true");
+        params.keeps_waiting = headers
+            .any(|(name, value)| name.eq_ignore_ascii_case(KEEP_WAITING) && value.trim() == "true");
 
         Request {
             method: method.to_owned(),
@@ -87,36 +87,55 @@ async fn serve_connection(server: ServerState<Handle>, connection: Connection) -
     let Connection { mut stream, peer, tickets: _tickets } = connection;
     let head = timeout(REQUEST_TIMEOUT, read_head(&mut stream)).await??;
     if let Err(exceeded) = SMALL_REQUEST.check(head.len()) {
-        let problem = Problem::with_code(Code::Usage, format!("cannot accept the request: {exceeded}"));
-        return write_response(stream, json(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &problem), false)
-            .await;
+        let problem =
+            Problem::with_code(Code::Usage, format!("cannot accept the request: {exceeded}"));
+        return write_response(
+            stream,
+            json(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &problem),
+            false,
+        )
+        .await;
     }
 
     let request = Request::parse(&String::from_utf8_lossy(&head));
     let accepts_chunks = request.accepts_chunks;
-    let response = match peer.authorize(&request.path, &request.params, request.method != "GET").await {
-        Ok(peer)
-            if request.method == "POST" && matches!(request.path.as_str(), "/v1/attach" | "/v1/exec") =>
-        {
-            let target = (request.path.as_str(), request.params);
-            return match super::stream::routes::upgrade(&server, &peer, target, head, stream).await {
-                Ok(()) => Ok(()),
-                Err((problem, stream)) => write_response(stream, problem_response(&problem), false).await,
-            };
-        }
-        // The handler has its own task, so that a panic produces a response instead of closing the
-        // connection.
-        Ok(peer) => {
-            spawn(route(server, peer, request)).await.unwrap_or_else(|error| Ok(internal_error(&error)))
-        }
-        Err(problem) => Err(problem),
-    };
+    let response =
+        match peer.authorize(&request.path, &request.params, request.method != "GET").await {
+            Ok(peer)
+                if request.method == "POST"
+                    && matches!(request.path.as_str(), "/v1/attach" | "/v1/exec") =>
+            {
+                let target = (request.path.as_str(), request.params);
+                return match super::stream::routes::upgrade(&server, &peer, target, head, stream)
+                    .await
+                {
+                    Ok(()) => Ok(()),
+                    Err((problem, stream)) => {
+                        write_response(stream, problem_response(&problem), false).await
+                    }
+                };
+            }
+            // The handler has its own task, so that a panic produces a response instead of closing
+            // the connection.
+            Ok(peer) => spawn(route(server, peer, request))
+                .await
+                .unwrap_or_else(|error| Ok(internal_error(&error))),
+            Err(problem) => Err(problem),
+        };
 
-    write_response(stream, response.unwrap_or_else(|problem| problem_response(&problem)), accepts_chunks)
-        .await
+    write_response(
+        stream,
+        response.unwrap_or_else(|problem| problem_response(&problem)),
+        accepts_chunks,
+    )
+    .await
 }
 
-async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Result<Response, Problem> {
+async fn route(
+    server: ServerState<Handle>,
+    peer: Peer,
+    request: Request,
+) -> Result<Response, Problem> {
     server.daemon.wait_until_view_is_current().await;
     let Request { method, path, params, .. } = request;
     let state = State(server);
@@ -130,35 +149,59 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
         ("GET", ["", "v1", "status", child]) => {
             queries::status(state, Some(Path((*child).to_owned())), params).await
         }
-        ("GET", ["", "v1", "show", child]) => show::show(state, Path((*child).to_owned()), params).await,
+        ("GET", ["", "v1", "show", child]) => {
+            show::show(state, Path((*child).to_owned()), params).await
+        }
         ("GET", ["", "v1", "find"]) => queries::find(state, params).await,
         ("GET", ["", "v1", "why"]) => queries::why(state, params).await,
-        ("GET", ["", "v1", "refusal"]) => commands::preview::refusal(state, ConnectInfo(peer), params).await,
+        ("GET", ["", "v1", "refusal"]) => {
+            commands::preview::refusal(state, ConnectInfo(peer), params).await
+        }
         ("GET", ["", "v1", "up"]) => super::wait::up(state, params).await,
         ("GET", ["", "v1", "wait"]) => super::wait::wait(state, params).await,
         ("GET", ["", "v1", "waits"]) => waits::list(state, params).await,
-        ("POST", ["", "v1", "waits", "cancel"]) => waits::cancel(state, ConnectInfo(peer), params).await,
-        ("POST", ["", "v1", "waits", "now"]) => waits::go_ahead(state, ConnectInfo(peer), params).await,
-        ("POST", ["", "v1", "waits", "follow"]) => waits::follow(state, ConnectInfo(peer), params).await,
+        ("POST", ["", "v1", "waits", "cancel"]) => {
+            waits::cancel(state, ConnectInfo(peer), params).await
+        }
+        ("POST", ["", "v1", "waits", "now"]) => {
+            waits::go_ahead(state, ConnectInfo(peer), params).await
+        }
+        ("POST", ["", "v1", "waits", "follow"]) => {
+            waits::follow(state, ConnectInfo(peer), params).await
+        }
         ("GET", ["", "v1", "settings"]) => queries::settings(state, params).await,
         ("GET", ["", "v1", "revisions"]) => revisions::list(state, params).await,
         ("GET", ["", "v1", "changed-code"]) => revisions::changed_code(state, params).await,
-        ("POST", ["", "v1", "rollback"]) => revisions::roll_back(state, ConnectInfo(peer), params).await,
+        ("POST", ["", "v1", "rollback"]) => {
+            revisions::roll_back(state, ConnectInfo(peer), params).await
+        }
         ("GET", ["", "v1", "programs"]) => programs::list(state, ConnectInfo(peer), params).await,
-        ("POST", ["", "v1", "programs"]) => programs::change(state, ConnectInfo(peer), params).await,
+        ("POST", ["", "v1", "programs"]) => {
+            programs::change(state, ConnectInfo(peer), params).await
+        }
         ("GET", ["", "v1", "events"]) => follow::events(state, params).await,
         ("GET", ["", "v1", "logs"]) => follow::logs(state, params).await,
         ("GET", ["", "v1", "logs", "stores"]) => follow::log_stores(state, params).await,
         (
             "POST",
-            ["", "v1", command @ ("start" | "stop" | "restart" | "reload" | "hold" | "release" | "signal")],
-        ) => commands::handle_command(state, Path((*command).to_owned()), ConnectInfo(peer), params).await,
+            [
+                "",
+                "v1",
+                command @ ("start" | "stop" | "restart" | "reload" | "hold" | "release" | "signal"),
+            ],
+        ) => {
+            commands::handle_command(state, Path((*command).to_owned()), ConnectInfo(peer), params)
+                .await
+        }
         _ => {
-            let error = format!("cannot handle {method} {path}: this is the small build of woodward");
+            let error =
+                format!("cannot handle {method} {path}: this is the small build of woodward");
             let is_embedded = state.0.upgrades.is_none();
             let hint = match path.as_str() {
                 "/v1/shutdown" if is_embedded => "stop the program that embeds woodward",
-                "/v1/upgrade" if is_embedded => "restart the embedding program with the new library",
+                "/v1/upgrade" if is_embedded => {
+                    "restart the embedding program with the new library"
+                }
                 _ => "run the tree with the full build",
             };
             Err(Problem::with_code(Code::Failed, error).hint(hint))
@@ -166,10 +209,17 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
     }
 }
 
-async fn write_response(mut stream: UnixStream, response: Response, chunked: bool) -> io::Result<()> {
+async fn write_response(
+    mut stream: UnixStream,
+    response: Response,
+    chunked: bool,
+) -> io::Result<()> {
     let (parts, body) = response.into_parts();
-    let content_type =
-        parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let content_type = parts
+        .headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     let framing = match &body {
         Body::Complete(bytes) => format!("content-length: {}\r\n", bytes.len()),
         Body::Stream(_) if chunked => "transfer-encoding: chunked\r\n".to_owned(),
@@ -199,7 +249,8 @@ async fn write_response(mut stream: UnixStream, response: Response, chunked: boo
                 None if chunked => return stream.write_all(b"0\r\n\r\n").await,
                 None => return Ok(()),
             },
-            // Without this, a follower that has left would be noticed only when there is more to send.
+            // Without this, a follower that has left would be noticed only when there is more to
+            // send.
             count = stream.read(&mut ignored) => if count? == 0 {
                 return Ok(());
             },

@@ -1,5 +1,5 @@
-//! Finds the output of services whose daemon is not running. The `started` events name the log files, and
-//! crash events have their last lines.
+//! Finds the output of services whose daemon is not running. The `started` events name the log
+//! files, and crash events have their last lines.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -16,8 +16,8 @@ use crate::record::output::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
 use crate::util::sort::{CollectMap, StableSort};
 
-/// Returns where the output at and below `paths` is stored, and the lines in the history, oldest first. No
-/// paths means everything.
+/// Returns where the output at and below `paths` is stored, and the lines in the history, oldest
+/// first. No paths means everything.
 pub(crate) fn find(
     host: &Host,
     state: Option<&Path>,
@@ -26,8 +26,9 @@ pub(crate) fn find(
 ) -> (Vec<Store>, Vec<Line>) {
     let is_selected = |path: &str| paths.is_empty() || paths.iter().any(|top| is_within(path, top));
     let owner = state.and_then(|state| state.metadata().ok()).map(|state| state.uid());
-    let journal_uid =
-        Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
+    let journal_uid = Path::new(JOURNAL)
+        .exists()
+        .then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
 
     let facts = || known.iter().flat_map(|last| &last.all_events);
     let starts = facts().filter(|fact| fact.started_pid().is_some());
@@ -41,13 +42,16 @@ pub(crate) fn find(
     let selected = last_starts.values().filter(|fact| is_selected(&fact.path));
     let histories = host.kept(state);
     let stores = selected.map(|fact| {
-        let history = histories.get(ChildPath::new(&fact.path).tree()).and_then(|it| it.history.as_ref());
+        let history =
+            histories.get(ChildPath::new(&fact.path).tree()).and_then(|it| it.history.as_ref());
         // The file is from an earlier run if the last one was in the foreground.
         let is_current = |log: &PathBuf| {
-            log.metadata().is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)
+            log.metadata()
+                .is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)
         };
-        let detached_log =
-            history.map(|dir| dir.join(crate::record::destinations::console::LOG)).filter(is_current);
+        let detached_log = history
+            .map(|dir| dir.join(crate::record::destinations::console::LOG))
+            .filter(is_current);
         let file = log_of(fact).map(|(name, stamp)| StoredFile {
             name: name.into(),
             stamp: stamp.to_owned(),
@@ -76,13 +80,15 @@ pub(crate) fn find(
     (stores, lines)
 }
 
-/// Returns where the output is stored of the services that a daemon's `history` names, and that are not among
-/// its `current` ones.
+/// Returns where the output is stored of the services that a daemon's `history` names, and that are
+/// not among its `current` ones.
 pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec<Store> {
     let paths: HashSet<&str> = current.iter().map(|store| store.path.as_str()).collect();
     let trees: HashSet<&str> = paths.iter().map(|path| ChildPath::new(path).tree()).collect();
-    let is_former = |path: &str| !paths.contains(path) && trees.contains(ChildPath::new(path).tree());
-    let starts = history.iter().filter(|fact| fact.started_pid().is_some() && is_former(&fact.path));
+    let is_former =
+        |path: &str| !paths.contains(path) && trees.contains(ChildPath::new(path).tree());
+    let starts =
+        history.iter().filter(|fact| fact.started_pid().is_some() && is_former(&fact.path));
     let last_starts = starts.map(|fact| (&fact.path, fact)).collect_map();
 
     let journal_uid = current.iter().find_map(|store| store.journal_uid);
@@ -90,8 +96,11 @@ pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec
     let mut files: HashSet<&Path> =
         current.iter().filter_map(|it| Some(it.file.as_ref()?.name.as_path())).collect();
 
-    let store_of =
-        |start: &'_ FactLine| Store { path: start.path.clone(), opened: u64::MAX, ..Store::default() };
+    let store_of = |start: &'_ FactLine| Store {
+        path: start.path.clone(),
+        opened: u64::MAX,
+        ..Store::default()
+    };
     let mut stores = Vec::new();
     for start in last_starts.into_values() {
         match log_of(start) {
@@ -106,7 +115,11 @@ pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec
                 };
                 stores.push(Store { file: Some(file), ..store_of(start) });
             }
-            None => stores.push(Store { journal_uid, detached_log: detached_log.clone(), ..store_of(start) }),
+            None => stores.push(Store {
+                journal_uid,
+                detached_log: detached_log.clone(),
+                ..store_of(start)
+            }),
         }
     }
     stores

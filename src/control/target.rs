@@ -45,9 +45,11 @@ impl Target {
 
     /// Returns a client for the selected daemons. Fails if there is none.
     pub fn client(&self) -> Result<Client, Failure> {
-        // The settings only specify where to look for sockets, and reading them takes a large part of a short
-        // command.
-        Ok(self.socket().map_or_else(|| Client::find(None, &host()), |socket| Client::at(&socket))?)
+        // The settings only specify where to look for sockets, and reading them takes a large part
+        // of a short command.
+        Ok(self
+            .socket()
+            .map_or_else(|| Client::find(None, &host()), |socket| Client::at(&socket))?)
     }
 
     /// Returns whether a socket was given, by `--socket` or `WOODWARD_SOCKET`.
@@ -55,8 +57,9 @@ impl Target {
         self.socket().is_some()
     }
 
-    /// Returns whether the default histories may be those of another daemon than the selected one. A session
-    /// keeps `WOODWARD_SOCKET` after its daemon has exited, so that rules them out only while a woodward runs.
+    /// Returns whether the default histories may be those of another daemon than the selected one.
+    /// A session keeps `WOODWARD_SOCKET` after its daemon has exited, so that rules them out
+    /// only while a woodward runs.
     pub(crate) fn is_elsewhere(&self) -> bool {
         let is_any_running = || {
             host()
@@ -78,8 +81,8 @@ impl Target {
     }
 }
 
-/// Returns the directories in which this user's daemons are found. If the settings cannot be read, prints a
-/// warning and uses the defaults.
+/// Returns the directories in which this user's daemons are found. If the settings cannot be read,
+/// prints a warning and uses the defaults.
 pub fn host() -> Host {
     if let Some(places) = redirection() {
         return places;
@@ -96,8 +99,8 @@ pub fn host() -> Host {
     Host::here(&settings)
 }
 
-/// Warns about daemons that do not respond, for a command that covers all daemons. `what` states the
-/// consequence.
+/// Warns about daemons that do not respond, for a command that covers all daemons. `what` states
+/// the consequence.
 pub fn warn_if_silent(client: &Client, what: &str) {
     warn_about_silent(client.silent(), what);
 }
@@ -111,8 +114,8 @@ pub fn warn_about_silent(silent: Option<&Problem>, what: &str) {
     }
 }
 
-/// Queries several daemons and collects their responses. A daemon that has become unreachable only causes a
-/// warning, unless no daemon responds.
+/// Queries several daemons and collects their responses. A daemon that has become unreachable only
+/// causes a warning, unless no daemon responds.
 pub fn query_each<Q, T>(
     questions: impl IntoIterator<Item = Q>,
     what: &str,
@@ -124,7 +127,9 @@ pub fn query_each<Q, T>(
         match ask(question) {
             Ok(answer) => all.push(answer),
             Err(problem)
-                if [Code::NoDaemon, Code::TryAgain].iter().any(|code| code.number() == problem.code) =>
+                if [Code::NoDaemon, Code::TryAgain]
+                    .iter()
+                    .any(|code| code.number() == problem.code) =>
             {
                 away.push(problem);
             }
@@ -140,8 +145,8 @@ pub fn query_each<Q, T>(
     }
 }
 
-/// Returns the error for a response that cannot be parsed. It comes from another version of woodward, or from
-/// another program.
+/// Returns the error for a response that cannot be parsed. It comes from another version of
+/// woodward, or from another program.
 pub fn invalid_response(error: &serde_json::Error) -> Problem {
     Problem::with_code(Code::TryAgain, format!("cannot parse the daemon's response: {error}"))
 }

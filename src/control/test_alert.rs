@@ -1,5 +1,5 @@
-//! `POST /v1/test-alert`: sends a test alert through every channel of this daemon. `GET /v1/alerts`: the
-//! state of those channels.
+//! `POST /v1/test-alert`: sends a test alert through every channel of this daemon.
+//! `GET /v1/alerts`: the state of those channels.
 
 use axum::extract::{ConnectInfo, State};
 use axum::http::StatusCode;

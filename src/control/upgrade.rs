@@ -25,8 +25,8 @@ use crate::util::report::Code;
 pub struct Upgrade {
     /// The new binary.
     pub file: PathBuf,
-    /// Receives `Ok` if the trial run succeeded and the daemon is about to exit, and otherwise the reason for
-    /// refusing.
+    /// Receives `Ok` if the trial run succeeded and the daemon is about to exit, and otherwise the
+    /// reason for refusing.
     pub answer: oneshot::Sender<Result<(), Problem>>,
 }
 

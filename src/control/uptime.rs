@@ -1,5 +1,5 @@
-//! `GET /v1/availability`, `/v1/stretches` and `/v1/strips`: availability figures and timelines. They are
-//! computed from the history, on a separate thread.
+//! `GET /v1/availability`, `/v1/stretches` and `/v1/strips`: availability figures and timelines.
+//! They are computed from the history, on a separate thread.
 
 use std::sync::Arc;
 
@@ -55,10 +55,12 @@ async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
     mut params: Params,
     compute: fn(&Timelines, &Asked<'_>) -> T,
 ) -> Result<Response, Problem> {
-    let since = params.parsed("since", "milliseconds since 1970", |text| text.parse::<u64>().ok())?;
+    let since =
+        params.parsed("since", "milliseconds since 1970", |text| text.parse::<u64>().ok())?;
     params.finish()?;
     let (timelines, now) = read_timelines(daemon, since).await?;
-    let compute = move || compute(&timelines, &Asked { facts: &[], path: &path, since, now, live: true });
+    let compute =
+        move || compute(&timelines, &Asked { facts: &[], path: &path, since, now, live: true });
     Ok(json(StatusCode::OK, &spawn_blocking(compute).await.map_err(cannot_compute)?))
 }
 

@@ -1,4 +1,5 @@
-//! `GET /v1/usage?path=`: the resource usage and counters of each child, for monitoring and alerting.
+//! `GET /v1/usage?path=`: the resource usage and counters of each child, for monitoring and
+//! alerting.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ impl ChildUsage {
     }
 }
 
-/// Handles the request on a separate thread, because a thousand cgroups mean reading thousands of files.
+/// Handles the request on a separate thread, because a thousand cgroups mean reading thousands of
+/// files.
 pub(super) async fn usage<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -55,6 +57,8 @@ pub(super) async fn usage<H: DaemonApi>(
     };
     match spawn_blocking(read).await {
         Ok(found) => Ok(json(StatusCode::OK, &found)),
-        Err(error) => Err(Problem::with_code(Code::Failed, format!("cannot read resource usage: {error}"))),
+        Err(error) => {
+            Err(Problem::with_code(Code::Failed, format!("cannot read resource usage: {error}")))
+        }
     }
 }

@@ -19,7 +19,8 @@ use crate::util::report::Code;
 use crate::util::task::spawn;
 use crate::util::values::quantities::duration;
 
-/// How long a child may be down before waiting is pointless. An operator may be starting it right now.
+/// How long a child may be down before waiting is pointless. An operator may be starting it right
+/// now.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Returns the judge for a client that waits until everything at and below `top` is up.
@@ -48,7 +49,10 @@ pub(super) async fn up<H: DaemonApi>(
     let now = Moment::now();
     let is_missing = |child: &ChildState| {
         // Only a service that has failed needs its `min_uptime`, which takes time to look up.
-        let plan = child.limit.filter(|limit| limit.used > 0).and_then(|_| daemon.plan_excerpt(&child.path));
+        let plan = child
+            .limit
+            .filter(|limit| limit.used > 0)
+            .and_then(|_| daemon.plan_excerpt(&child.path));
         !is_up(child, &Uptimes::new(Proof::Readiness, plan.as_ref().map(|plan| &plan.tree)), now)
     };
 
@@ -86,7 +90,9 @@ pub(super) async fn wait<H: DaemonApi>(
         let (path, problem) = loop {
             let (awaited, mut wake) = match daemon.assess(&mut judge, &top).await {
                 (Verdict::Met, _) => break (top.clone(), None),
-                (Verdict::Failed(unmet), _) => break (unmet.child.path.clone(), Some(problem(&unmet))),
+                (Verdict::Failed(unmet), _) => {
+                    break (unmet.child.path.clone(), Some(problem(&unmet)));
+                }
                 (Verdict::Pending { awaited, .. }, wake) => (awaited, wake),
             };
 

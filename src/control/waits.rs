@@ -73,8 +73,11 @@ pub(super) async fn follow<H: DaemonApi>(
     }
 
     let why = wait.error.as_deref().unwrap_or("this daemon does not have its response");
-    Err(Problem::with_code(Code::TryAgain, format!("cannot get the result of {}: {why}", wait.operation))
-        .hint("check the result with woodward status and woodward revisions"))
+    Err(Problem::with_code(
+        Code::TryAgain,
+        format!("cannot get the result of {}: {why}", wait.operation),
+    )
+    .hint("check the result with woodward status and woodward revisions"))
 }
 
 fn parse(peer: &Peer, mut params: Params) -> Result<(String, Who), Problem> {

@@ -1,5 +1,5 @@
-//! Sets up the daemon's list of problems and its alerts. An alert setting that is wrong is reported, and
-//! never keeps services from starting.
+//! Sets up the daemon's list of problems and its alerts. An alert setting that is wrong is
+//! reported, and never keeps services from starting.
 
 use std::path::Path;
 
@@ -15,8 +15,8 @@ use crate::settings::{Loaded, Settings};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::task::spawn;
 
-/// Turns off each alert channel whose settings are invalid, and returns the reasons. The other channels keep
-/// working.
+/// Turns off each alert channel whose settings are invalid, and returns the reasons. The other
+/// channels keep working.
 pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
     let alerts = alert_settings(settings, "");
     let mut reasons = Vec::new();
@@ -39,7 +39,8 @@ pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
     reasons
 }
 
-/// Sets up the valid channels for a process that is not a daemon, and reports the others on standard error.
+/// Sets up the valid channels for a process that is not a daemon, and reports the others on
+/// standard error.
 pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter> {
     disable_invalid(settings).iter().for_each(print_stderr);
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
@@ -47,8 +48,8 @@ pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter
     Alerter::new(alert_settings(settings, settings.node(&host)), None).map_err(print_stderr).ok()
 }
 
-/// Returns a tester for a host without a daemon. It leaves out the dead man's switch, which only a daemon may
-/// call.
+/// Returns a tester for a host without a daemon. It leaves out the dead man's switch, which only a
+/// daemon may call.
 pub(crate) fn tester_without_daemon(mut loaded: Loaded) -> Result<Tester, String> {
     let mut invalid: Vec<String> = loaded.ignored().cloned().collect();
     let settings = &mut loaded.settings;
@@ -79,8 +80,8 @@ pub(super) struct Alerts {
     dead_man: Option<JoinHandle<()>>,
 }
 
-/// Sets up the channels, or shares those of the cluster. The tester also reports the `invalid` alert
-/// settings, so that a test does not pass without a channel that was meant to be used.
+/// Sets up the channels, or shares those of the cluster. The tester also reports the `invalid`
+/// alert settings, so that a test does not pass without a channel that was meant to be used.
 pub(super) fn prepare(
     settings: &Settings,
     os: &Os,

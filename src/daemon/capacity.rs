@@ -5,15 +5,15 @@ use woodward_keeper::wire::SLOTS;
 
 use crate::plan::{Output, Plan, Probe, WorkerPlan};
 
-/// The most descriptors that the keeper reserves for starts. With a limit below about 4000, it reserves a
-/// fraction of the limit.
+/// The most descriptors that the keeper reserves for starts. With a limit below about 4000, it
+/// reserves a fraction of the limit.
 const RESERVED_FOR_STARTS: u64 = 1152;
-/// The most descriptors held by requests that wait for the keeper, and the number that the keeper uses
-/// itself.
+/// The most descriptors held by requests that wait for the keeper, and the number that the keeper
+/// uses itself.
 const OVERHEAD: (u64, u64) = (128, 32);
 
-/// Returns a warning with a hint if these trees are too large. It first raises the descriptor limit, as a run
-/// would.
+/// Returns a warning with a hint if these trees are too large. It first raises the descriptor
+/// limit, as a run would.
 pub(crate) fn warning(plans: &[Plan]) -> Option<String> {
     // If the limit cannot be raised, the current one is checked.
     let _ = woodward_keeper::raise_descriptors();
@@ -21,8 +21,12 @@ pub(crate) fn warning(plans: &[Plan]) -> Option<String> {
     warning_for_limit(plans.iter().flat_map(|plan| &plan.workers), allowed)
 }
 
-fn warning_for_limit<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed: u64) -> Option<String> {
-    let (services, theirs) = workers.fold((0, 0), |(n, all), worker| (n + 1, all + descriptors(worker)));
+fn warning_for_limit<'w>(
+    workers: impl Iterator<Item = &'w WorkerPlan>,
+    allowed: u64,
+) -> Option<String> {
+    let (services, theirs) =
+        workers.fold((0, 0), |(n, all), worker| (n + 1, all + descriptors(worker)));
     if services > SLOTS as u64 {
         return Some(format!(
             "warning: cannot run {services} services at once: one woodward supports at most {SLOTS} processes\n\
@@ -39,7 +43,8 @@ fn warning_for_limit<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed:
     })
 }
 
-/// Returns how many descriptors a running service needs in the keeper or in the daemon, whichever needs more.
+/// Returns how many descriptors a running service needs in the keeper or in the daemon, whichever
+/// needs more.
 fn descriptors(worker: &WorkerPlan) -> u64 {
     let for_pipe = |output: &Output| match output {
         Output::Null if !matches!(worker.ready, Some(Probe::Log(_))) => 0,
@@ -58,8 +63,10 @@ mod tests {
 
     fn warn(keys: &str, services: usize, allowed: u64) -> Option<String> {
         let file = std::path::Path::new("/t.toml");
-        let files =
-            Files::of(file, &format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1\"\n{keys}"));
+        let files = Files::of(
+            file,
+            &format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1\"\n{keys}"),
+        );
         let (plan, _) = tree::load(file, &Options { files, ..Options::default() }).expect("a tree");
         warning_for_limit(std::iter::repeat_n(&plan.workers[0], services), allowed)
     }
@@ -70,7 +77,10 @@ mod tests {
         assert_eq!(warn("", 6000, 20_000), None);
         assert_eq!(warn("", 100, 1024), None);
         let warning = warn("", 8000, 20_000).expect("three for each");
-        assert!(warning.contains("8000 services") && warning.contains("ulimit -Hn 26000"), "{warning}");
+        assert!(
+            warning.contains("8000 services") && warning.contains("ulimit -Hn 26000"),
+            "{warning}"
+        );
         assert_eq!(warn("", 8000, 26_000), None, "as the hint says");
         assert!(warn("stderr = \"separate\"", 6000, 20_000).is_some());
     }
@@ -78,6 +88,8 @@ mod tests {
     #[test]
     fn a_high_descriptor_limit_does_not_raise_the_process_limit() {
         assert_eq!(warn("", SLOTS, 1 << 20), None);
-        assert!(warn("", SLOTS + 1, 1 << 20).is_some_and(|warning| warning.contains("16384 processes")));
+        assert!(
+            warn("", SLOTS + 1, 1 << 20).is_some_and(|warning| warning.contains("16384 processes"))
+        );
     }
 }

@@ -11,14 +11,16 @@ impl SharedStore for DecisionStore {
     fn list(&self, group: &str) -> Pending<Vec<(String, Vec<u8>)>> {
         let etcd = self.0.clone();
         let group = group.to_owned();
-        Box::pin(async move { etcd.read_decisions(&group).await.map_err(|error| error.to_string()) })
+        Box::pin(
+            async move { etcd.read_decisions(&group).await.map_err(|error| error.to_string()) },
+        )
     }
 
     fn write(&self, group: &str, changes: Vec<(String, Option<String>)>) -> Pending<()> {
         let etcd = self.0.clone();
         let group = group.to_owned();
-        Box::pin(
-            async move { etcd.write_decisions(&group, &changes).await.map_err(|error| error.to_string()) },
-        )
+        Box::pin(async move {
+            etcd.write_decisions(&group, &changes).await.map_err(|error| error.to_string())
+        })
     }
 }

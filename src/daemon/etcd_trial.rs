@@ -1,7 +1,7 @@
 //! The part of an upgrade's trial run that tries the settings and credentials against etcd.
 //!
-//! A running daemon keeps its connections, so it notices neither an expired certificate nor a mistyped
-//! address. Its successor would lose the lease.
+//! A running daemon keeps its connections, so it notices neither an expired certificate nor a
+//! mistyped address. Its successor would lose the lease.
 
 use std::time::Duration;
 
@@ -16,20 +16,23 @@ use crate::plan::{Plan, external};
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
 
-/// The timeouts of the requests are derived from this, so that they fit into the time of a trial run.
+/// The timeouts of the requests are derived from this, so that they fit into the time of a trial
+/// run.
 const BEAT: Duration = Duration::from_millis(1500);
 
-/// Fails if the next daemon could not start with these settings, or would lose an etcd that works now.
+/// Fails if the next daemon could not start with these settings, or would lose an etcd that works
+/// now.
 pub(super) fn check(args: &Args, plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
     let group = plans.iter().find(|plan| plan.failover.is_some());
-    let has_provider = plans.iter().flat_map(|plan| &plan.workers).any(|it| external::provider(it).is_some());
+    let has_provider =
+        plans.iter().flat_map(|plan| &plan.workers).any(|it| external::provider(it).is_some());
     if group.is_none() && !has_provider {
         return Ok(());
     }
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime =
-        runtime.map_err(|error| Failure::new(Code::TryAgain, format!("cannot try etcd: {error}")))?;
+    let runtime = runtime
+        .map_err(|error| Failure::new(Code::TryAgain, format!("cannot try etcd: {error}")))?;
     let result = runtime.block_on(async {
         match group {
             Some(group) => check_member(args, plans, settings, group).await,
@@ -42,7 +45,12 @@ pub(super) fn check(args: &Args, plans: &[Plan], settings: &Settings) -> Result<
     result
 }
 
-async fn check_member(args: &Args, plans: &[Plan], settings: &Settings, group: &Plan) -> Result<(), Failure> {
+async fn check_member(
+    args: &Args,
+    plans: &[Plan],
+    settings: &Settings,
+    group: &Plan,
+) -> Result<(), Failure> {
     let (node, etcd, _) = member::open_cluster(plans, settings, group, BEAT)?;
     let socket = current_socket(&args.socket, &args.run);
     let running = routes::cluster().call(&socket).await.ok();
@@ -74,7 +82,10 @@ async fn check_member(args: &Args, plans: &[Plan], settings: &Settings, group: &
 /// Sends a heartbeat whose condition fails. etcd checks the permission and the quota nevertheless.
 async fn check_write(etcd: &Etcd, node: &Name, snapshot: &Snapshot) -> Result<(), Failure> {
     let transaction = Transaction {
-        conditions: vec![Condition::At(Key::Epoch(node.clone()), snapshot.revision + u64::from(u32::MAX))],
+        conditions: vec![Condition::At(
+            Key::Epoch(node.clone()),
+            snapshot.revision + u64::from(u32::MAX),
+        )],
         writes: vec![Write::Put(Key::Beat(node.clone()), Value::Beat(0))],
     };
     if etcd.commit(transaction, false).await != Answer::Unknown {
@@ -82,7 +93,10 @@ async fn check_write(etcd: &Etcd, node: &Name, snapshot: &Snapshot) -> Result<()
     }
 
     let fault = etcd.members().into_iter().find_map(|member| member.fault);
-    Err(refusal(format!("cannot write to etcd: {}", fault.as_deref().unwrap_or("it does not respond"))))
+    Err(refusal(format!(
+        "cannot write to etcd: {}",
+        fault.as_deref().unwrap_or("it does not respond")
+    )))
 }
 
 /// A daemon without a lease does not report whether it has etcd, so its settings are tried as well.

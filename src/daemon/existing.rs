@@ -9,21 +9,24 @@ use crate::plan::ChildPath;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::StableSort;
 
-/// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That woodward's
-/// services would be mistaken for leftover processes.
+/// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That
+/// woodward's services would be mistaken for leftover processes.
 pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failure> {
     let Some(pid) = os::original_of(state) else { return Ok(()) };
     let at = state.display();
-    let message = format!("cannot {what}: {at} is a copy of the run state of another woodward, pid {pid}");
-    Err(Failure::new(Code::TryAgain, message)
-        .hint(format!("remove the copy with rm -r {at} (it does not contain the history of events)")))
+    let message =
+        format!("cannot {what}: {at} is a copy of the run state of another woodward, pid {pid}");
+    Err(Failure::new(Code::TryAgain, message).hint(format!(
+        "remove the copy with rm -r {at} (it does not contain the history of events)"
+    )))
 }
 
-/// Announces that a command will stop the services of trees other than those in `named`, because they share a
-/// run state.
+/// Announces that a command will stop the services of trees other than those in `named`, because
+/// they share a run state.
 pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
     let running = woodward_keeper::noted(state);
-    let mut others: Vec<&str> = running.iter().map(|process| ChildPath::new(&process.name).tree()).collect();
+    let mut others: Vec<&str> =
+        running.iter().map(|process| ChildPath::new(&process.name).tree()).collect();
     others.retain(|tree| !named.iter().any(|id| ChildPath::new(id).tree() == *tree));
     others.stable_sort();
     others.dedup();
@@ -35,8 +38,8 @@ pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
     }
 }
 
-/// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same program, and
-/// otherwise `daemon` itself.
+/// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same
+/// program, and otherwise `daemon` itself.
 pub(crate) fn keeper_of(daemon: i32) -> i32 {
     let program = |pid: i32| {
         std::fs::read_link(format!("/proc/{pid}/exe")).ok().map(|exe| without_deleted_suffix(&exe))
@@ -70,8 +73,8 @@ pub(crate) fn own_unit() -> Option<String> {
     unit_of_process(std::process::id().cast_signed()).filter(|_| parent == b"systemd\n")
 }
 
-/// Removes the ` (deleted)` suffix from the target of `/proc/PID/exe`. After a package upgrade, the keeper
-/// runs the deleted file while a restarted daemon runs the new one.
+/// Removes the ` (deleted)` suffix from the target of `/proc/PID/exe`. After a package upgrade, the
+/// keeper runs the deleted file while a restarted daemon runs the new one.
 fn without_deleted_suffix(exe: &Path) -> PathBuf {
     let path = exe.as_os_str().as_bytes();
     OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path)).into()
@@ -84,7 +87,8 @@ pub(crate) fn forget_killed_container(places: &crate::control::places::Places, i
 
     let root = |path: &str| std::fs::metadata(path).ok().map(|root| (root.dev(), root.ino()));
     let has_other_root = root("/proc/1/root/").is_some_and(|first| Some(first) != root("/"));
-    // The root of another user's process cannot be inspected. `pause` is the first process of a pod.
+    // The root of another user's process cannot be inspected. `pause` is the first process of a
+    // pod.
     let is_in_pod = std::fs::read("/proc/1/comm").is_ok_and(|name| name == b"pause\n");
 
     if (is_init || has_other_root || is_in_pod)

@@ -1,5 +1,5 @@
-//! Tells the daemon which files of the `trees` directory `woodward run` has left out, because their trees
-//! already run. The daemon still stands for the whole directory.
+//! Tells the daemon which files of the `trees` directory `woodward run` has left out, because their
+//! trees already run. The daemon still stands for the whole directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,5 +23,8 @@ pub(crate) fn save(run: &Path, files: &[PathBuf]) {
 }
 
 pub(super) fn load(run: &Path) -> Vec<PathBuf> {
-    fs::read(run.join(FILE)).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+    fs::read(run.join(FILE))
+        .ok()
+        .and_then(|json| serde_json::from_slice(&json).ok())
+        .unwrap_or_default()
 }

@@ -1,8 +1,8 @@
 //! Finds a woodward or its services again after their run state was deleted.
 //!
-//! A keeper restores its run state within a second. It cannot do that if it is dead, or if the directory
-//! belonged to a login session that has ended. Without the lock and the table of processes, the next
-//! `woodward run` would start every service a second time.
+//! A keeper restores its run state within a second. It cannot do that if it is dead, or if the
+//! directory belonged to a login session that has ended. Without the lock and the table of
+//! processes, the next `woodward run` would start every service a second time.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -31,9 +31,9 @@ const RECORDING_DELAY: u64 = 2000;
 /// A killed keeper remains the parent of its daemon for a moment.
 const DYING: std::time::Duration = std::time::Duration::from_millis(300);
 
-/// Makes sure that the run state knows every service that is still running, so that they are adopted or
-/// swept. Fails if their woodward is still running too. With `in_any_session`, that includes one whose run
-/// state was in a session's directory.
+/// Makes sure that the run state knows every service that is still running, so that they are
+/// adopted or swept. Fails if their woodward is still running too. With `in_any_session`, that
+/// includes one whose run state was in a session's directory.
 pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Result<(), Failure> {
     let has_table = woodward_keeper::look(&places.run).is_ok();
     if has_table && !in_any_session || woodward_keeper::served(&places.run).is_some() {
@@ -47,12 +47,16 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
         let is_in_session = daemon.run.file_name() == places.run.file_name()
             && daemon.run.parent().is_some_and(|dir| dir.ends_with("woodward"))
             && (has_same_history || daemon.run.starts_with("/run/user"));
-        let has_same_state = is_same(Some(&daemon.run), Some(&places.run)) && shares(daemon.pid, "mnt");
+        let has_same_state =
+            is_same(Some(&daemon.run), Some(&places.run)) && shares(daemon.pid, "mnt");
 
-        if (has_same_state || in_any_session && is_in_session) && !os::ends_within(daemon.keeper, DYING) {
+        if (has_same_state || in_any_session && is_in_session)
+            && !os::ends_within(daemon.keeper, DYING)
+        {
             let pid = daemon.keeper;
             let run = daemon.run.display();
-            let message = format!("cannot {what}: another woodward is already running in {run} (pid {pid})");
+            let message =
+                format!("cannot {what}: another woodward is already running in {run} (pid {pid})");
             return Err(Failure::new(Code::TryAgain, message).hint(format!(
                 "if woodward status does not find it, run `kill {pid}`, which stops its services in order"
             )));
@@ -65,8 +69,11 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     }
 
     // The history may be a copy of that of another woodward, whose services must be left alone.
-    let is_abandoned =
-        |pid| !supervised.contains(&pid) && is_in_this_container(pid) && !writes_to_a_running_woodward(pid);
+    let is_abandoned = |pid| {
+        !supervised.contains(&pid)
+            && is_in_this_container(pid)
+            && !writes_to_a_running_woodward(pid)
+    };
     let found = services(&processes, is_abandoned, &places.run, places.history.as_deref());
     if found.is_empty() {
         return Ok(());
@@ -90,12 +97,15 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
 fn session_leaders() -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| getsid(Some(Pid::from_raw(*pid))).is_ok_and(|session| session.as_raw() == *pid))
-        .collect()
+    pids.filter(|pid| {
+        getsid(Some(Pid::from_raw(*pid))).is_ok_and(|session| session.as_raw() == *pid)
+    })
+    .collect()
 }
 
-/// Returns whether a process has the PID namespace and the root directory of this process. Every first start
-/// waits for the search, so this is tested only for a process that already looks like one of woodward's.
+/// Returns whether a process has the PID namespace and the root directory of this process. Every
+/// first start waits for the search, so this is tested only for a process that already looks like
+/// one of woodward's.
 fn is_in_this_container(pid: i32) -> bool {
     shares(pid, "pid") && is_same(Some(&proc(pid, "root/")), Some(Path::new("/")))
 }
@@ -106,7 +116,10 @@ fn proc(pid: i32, file: &str) -> PathBuf {
 
 /// Returns whether a process is in the same namespace of this kind as this process.
 fn shares(pid: i32, namespace: &str) -> bool {
-    is_same(Some(&proc(pid, &format!("ns/{namespace}"))), Some(&Path::new("/proc/self/ns").join(namespace)))
+    is_same(
+        Some(&proc(pid, &format!("ns/{namespace}"))),
+        Some(&Path::new("/proc/self/ns").join(namespace)),
+    )
 }
 
 /// Returns whether two paths lead to the same existing file.
@@ -125,7 +138,8 @@ struct Daemon {
 
 impl Daemon {
     fn read(pid: i32) -> Option<Daemon> {
-        // Reading the command line of a process that is stuck on a file server can block, so few are read.
+        // Reading the command line of a process that is stuck on a file server can block, so few
+        // are read.
         let channel = fs::read_link(proc(pid, &format!("fd/{}", woodward_keeper::CHANNEL))).ok()?;
         let is_candidate = channel.as_os_str().as_bytes().starts_with(b"socket:")
             && fs::metadata(proc(pid, "")).ok()?.uid() == nix::unistd::geteuid().as_raw()
@@ -137,15 +151,16 @@ impl Daemon {
         let keeper = Some(keeper_of(pid)).filter(|keeper| *keeper != pid)?;
         let line = fs::read(proc(pid, "cmdline")).ok()?;
         let words: Vec<&OsStr> = line.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
-        let value =
-            |flag: &str| words.windows(2).find(|pair| pair[0] == flag).map(|pair| PathBuf::from(pair[1]));
+        let value = |flag: &str| {
+            words.windows(2).find(|pair| pair[0] == flag).map(|pair| PathBuf::from(pair[1]))
+        };
         let run = value("--run").filter(|_| words.get(1).is_some_and(|word| *word == "daemon"))?;
         Some(Daemon { pid, keeper, run, history: value("--history") })
     }
 }
 
-/// Returns the main processes that belong to the run state `run`, in start order. A process is recognized by
-/// the log pipe that it writes to, or by the event of its start.
+/// Returns the main processes that belong to the run state `run`, in start order. A process is
+/// recognized by the log pipe that it writes to, or by the event of its start.
 fn services(
     leaders: &[i32],
     is_abandoned: impl Fn(i32) -> bool,
@@ -183,8 +198,11 @@ fn services(
         }
 
         let of_cgroup = os::restore_cgroup_location(run, &path, pid);
-        let generation =
-            recorded.map(|fact| fact.generation).or_else(|| generation_of(pid)).or(of_cgroup).unwrap_or(1);
+        let generation = recorded
+            .map(|fact| fact.generation)
+            .or_else(|| generation_of(pid))
+            .or(of_cgroup)
+            .unwrap_or(1);
         // Hooks and probes write to the same pipe, but are younger than the main process.
         let rank = (recorded.is_some(), generation, Reverse((began, pid)));
         let known = best.entry(path).or_insert(rank);
@@ -203,26 +221,29 @@ fn services(
 fn last_events(history: Option<&Path>) -> HashMap<String, FactLine> {
     let booted = clock::wall().saturating_sub(clock::lasting().0);
     let mut is_first = |fact: &FactLine| fact.at < booted || fact.begins_run();
-    let facts = history_tail::read_back_to(history, None, &mut is_first).unwrap_or_default().into_iter();
+    let facts =
+        history_tail::read_back_to(history, None, &mut is_first).unwrap_or_default().into_iter();
     let matters = |fact: &FactLine| {
         matches!(fact.event_kind(), EventKind::Started | EventKind::Ended | EventKind::StartFailed)
     };
     facts.filter(matters).map(|fact| (fact.path.clone(), fact)).collect()
 }
 
-/// Returns the service whose log pipe, in the directory `pipes`, is the standard output or error of a
-/// process.
+/// Returns the service whose log pipe, in the directory `pipes`, is the standard output or error of
+/// a process.
 fn pipe_owner(pid: i32, pipes: &Path) -> Option<String> {
     ["fd/1", "fd/2"].into_iter().find_map(|fd| {
         let link = fs::read_link(proc(pid, fd)).ok()?;
         let name = link.strip_prefix(pipes).ok()?.to_str()?;
         let name =
-            name.strip_suffix(" (deleted)").or(is_same(Some(&link), Some(&proc(pid, fd))).then_some(name))?;
+            name.strip_suffix(" (deleted)")
+                .or(is_same(Some(&link), Some(&proc(pid, fd))).then_some(name))?;
         Some(name.strip_suffix(".fifo")?.split('+').next()?.to_owned())
     })
 }
 
-/// Returns whether the standard output of a process is a log pipe in a run state that a keeper has locked.
+/// Returns whether the standard output of a process is a log pipe in a run state that a keeper has
+/// locked.
 fn writes_to_a_running_woodward(pid: i32) -> bool {
     let Ok(link) = fs::read_link(proc(pid, "fd/1")) else { return false };
     let mut states = link.ancestors().filter(|dir| dir.ends_with("log")).filter_map(Path::parent);
@@ -230,10 +251,12 @@ fn writes_to_a_running_woodward(pid: i32) -> bool {
         && states.any(|run| woodward_keeper::served(run).is_some())
 }
 
-/// Returns the generation in the environment of a process. A program that sets its title has overwritten it.
+/// Returns the generation in the environment of a process. A program that sets its title has
+/// overwritten it.
 fn generation_of(pid: i32) -> Option<u64> {
     let environment = woodward_keeper::environment(pid);
-    let value =
-        environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(b"WOODWARD_GENERATION="))?;
+    let value = environment
+        .split(|byte| *byte == 0)
+        .find_map(|entry| entry.strip_prefix(b"WOODWARD_GENERATION="))?;
     std::str::from_utf8(value).ok()?.parse().ok()
 }

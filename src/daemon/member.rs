@@ -38,8 +38,8 @@ pub(super) struct Joined {
     task: JoinHandle<()>,
 }
 
-/// Validates the cluster settings and recovers the state that an earlier daemon left. Returns `None` if no
-/// tree has `[failover]`.
+/// Validates the cluster settings and recovers the state that an earlier daemon left. Returns
+/// `None` if no tree has `[failover]`.
 pub(super) async fn prepare(
     plans: &[Plan],
     settings: &Settings,
@@ -52,7 +52,8 @@ pub(super) async fn prepare(
     let wrong = |why: String| Failure::new(Code::Config, format!("cannot run {id}: {why}"));
 
     if let Some(at) = at {
-        let why = format!("it has [failover], so it can only run as a whole and not as the subtree {at}");
+        let why =
+            format!("it has [failover], so it can only run as a whole and not as the subtree {at}");
         return Err(wrong(why).hint(
             "to disable failover for this run, set failover = false in a layer (a drop-in file in NAME.d/)",
         ));
@@ -78,15 +79,16 @@ pub(super) async fn prepare(
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
 }
 
-/// Returns this node's name, its etcd client and its failsafe port, without using the network. Errors are
-/// about the failover group `first`.
+/// Returns this node's name, its etcd client and its failsafe port, without using the network.
+/// Errors are about the failover group `first`.
 pub(super) fn open_cluster(
     plans: &[Plan],
     settings: &Settings,
     first: &Plan,
     beat: std::time::Duration,
 ) -> Result<(Name, Etcd, Option<Port>), Failure> {
-    let wrong = |why: String| Failure::new(Code::Config, format!("cannot run {}: {why}", first.tree.id));
+    let wrong =
+        |why: String| Failure::new(Code::Config, format!("cannot run {}: {why}", first.tree.id));
     if settings.etcd.0.is_empty() {
         let why = "it has [failover], but the `etcd` setting is empty".to_owned();
         return Err(wrong(why).hint(format!(
@@ -105,28 +107,35 @@ pub(super) fn open_cluster(
     let password_file = optional_path(&settings.etcd_password_file);
     let store = Etcd::open_with_password_file(etcd_settings(settings, beat)?, password_file)
         .map_err(|error| wrong(error.to_string()))?;
-    let port = Port::new(&settings.failsafe_address, &settings.failsafe_key_file, &settings.cluster)
-        .map_err(|(why, hint)| wrong(why).hint(hint))?;
+    let port =
+        Port::new(&settings.failsafe_address, &settings.failsafe_key_file, &settings.cluster)
+            .map_err(|(why, hint)| wrong(why).hint(hint))?;
 
     Ok((node, store, port))
 }
 
-/// Creates the etcd client for the service directory, and returns it with this node's name. It shares no
-/// connection with the cluster's client, so it cannot delay a heartbeat.
-pub(super) fn open_directory(settings: &Settings, plans: &[Plan]) -> Result<(Etcd, String), Failure> {
+/// Creates the etcd client for the service directory, and returns it with this node's name. It
+/// shares no connection with the cluster's client, so it cannot delay a heartbeat.
+pub(super) fn open_directory(
+    settings: &Settings,
+    plans: &[Plan],
+) -> Result<(Etcd, String), Failure> {
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let node = node_name(settings, &host, plans);
     if node.is_empty() || node.contains('/') {
         let failure = Failure::new(Code::Config, format!("\"{node}\" is not a valid node name"));
-        return Err(failure.hint(format!("set node = \"h1\" in {}", crate::settings::file_to_edit())));
+        return Err(
+            failure.hint(format!("set node = \"h1\" in {}", crate::settings::file_to_edit()))
+        );
     }
     let password_file = optional_path(&settings.etcd_password_file);
-    let etcd = Etcd::open_with_password_file(etcd_settings(settings, Timing::NORMAL.beat)?, password_file);
+    let etcd =
+        Etcd::open_with_password_file(etcd_settings(settings, Timing::NORMAL.beat)?, password_file);
     Ok((etcd.map_err(|error| Failure::new(Code::Config, error.to_string()))?, node))
 }
 
-/// Returns this node's name: the `node` setting, or else the host name. If the host name and exactly one
-/// entry of `nodes` differ only in case or in having a domain, that entry is used.
+/// Returns this node's name: the `node` setting, or else the host name. If the host name and
+/// exactly one entry of `nodes` differ only in case or in having a domain, that entry is used.
 fn node_name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
     let listed: BTreeSet<&str> = plans
         .iter()
@@ -139,7 +148,8 @@ fn node_name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
     let whole = |name: &str| name.contains('.');
     let first = |name: &str| name.split('.').next().unwrap_or_default().to_lowercase();
     let alike = |name: &&str| {
-        first(name) == first(host) && (!whole(name) || !whole(host) || name.eq_ignore_ascii_case(host))
+        first(name) == first(host)
+            && (!whole(name) || !whole(host) || name.eq_ignore_ascii_case(host))
     };
     let mut meant = listed.into_iter().filter(alike);
     match (meant.next(), meant.next()) {
@@ -152,7 +162,8 @@ fn node_name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
 fn shared_settings_hash(settings: &Settings) -> String {
     let mut members = settings.etcd.0.clone();
     members.stable_sort();
-    let alike = [members.join(" "), settings.etcd_user.clone(), settings.mail_to.clone()].join("\n");
+    let alike =
+        [members.join(" "), settings.etcd_user.clone(), settings.mail_to.clone()].join("\n");
     format!("{:x}", fnv1a(alike.bytes()))
 }
 
@@ -181,7 +192,10 @@ fn optional_path(path: &Path) -> Option<PathBuf> {
 }
 
 /// Returns the settings for the connection to etcd.
-fn etcd_settings(settings: &Settings, beat: std::time::Duration) -> Result<etcd::Settings, Failure> {
+fn etcd_settings(
+    settings: &Settings,
+    beat: std::time::Duration,
+) -> Result<etcd::Settings, Failure> {
     let tls = Files {
         ca: optional_path(&settings.etcd_ca),
         certificate: optional_path(&settings.etcd_certificate),
@@ -214,8 +228,8 @@ fn etcd_user(settings: &Settings) -> Result<Option<etcd::User>, Failure> {
     Ok(Some(etcd::User { name: settings.etcd_user.clone(), password }))
 }
 
-/// Hands the watchdog device to the keeper. The device resets the host if the keeper cannot kill the services
-/// of an expired lease.
+/// Hands the watchdog device to the keeper. The device resets the host if the keeper cannot kill
+/// the services of an expired lease.
 fn enable_watchdog(os: &Os, settings: &Settings, first: &Plan) -> Result<(), Failure> {
     let timing = first.failover.as_ref().map_or(Timing::NORMAL, |failover| failover.timing);
     let timeout = timing.wait.saturating_sub(timing.hold);
@@ -232,20 +246,25 @@ impl Member {
     }
 
     /// Makes the cluster report its problems to `monitor`, and returns the alert channels.
-    pub(super) fn report_to(&self, monitor: crate::alert::monitor::Monitor) -> crate::alert::Alerter {
+    pub(super) fn report_to(
+        &self,
+        monitor: crate::alert::monitor::Monitor,
+    ) -> crate::alert::Alerter {
         self.mail.report_to(monitor)
     }
 
     /// Starts the cluster task.
     pub(super) fn join(self, dispatcher: Handle, record: Record) -> Joined {
-        dispatcher.save_groups_in(Box::new(super::decision_store::DecisionStore(self.store.clone())));
+        dispatcher
+            .save_groups_in(Box::new(super::decision_store::DecisionStore(self.store.clone())));
         let (handle, task) = self.prepared.start(dispatcher, record, self.store, self.mail);
         Joined { handle, task }
     }
 }
 
 impl Joined {
-    /// Hands this node's failover groups to other nodes, and resolves when the node has left the cluster.
+    /// Hands this node's failover groups to other nodes, and resolves when the node has left the
+    /// cluster.
     pub(super) async fn leave(handle: cluster::Handle) {
         // If the cluster task has already exited, there is nothing to leave.
         let _ = handle.request(Request::Leave).await;

@@ -1,12 +1,13 @@
 //! The daemon: the keeper's child process, which does everything except own the service processes.
 //! `woodward run` starts it through the hidden command `woodward daemon`.
 //!
-//! The daemon runs on a single-threaded runtime. It connects to the keeper, reads the trees, opens the
-//! history and the control socket, and starts the dispatcher. It then waits for signals and for all trees to
-//! terminate.
+//! The daemon runs on a single-threaded runtime. It connects to the keeper, reads the trees, opens
+//! the history and the control socket, and starts the dispatcher. It then waits for signals and for
+//! all trees to terminate.
 //!
-//! A failure before the trees are running makes `woodward run` exit with the failure's code. A later failure
-//! must not affect running services, so only the daemon exits and the keeper starts a new one.
+//! A failure before the trees are running makes `woodward run` exit with the failure's code. A
+//! later failure must not affect running services, so only the daemon exits and the keeper starts a
+//! new one.
 
 #[cfg(feature = "full")]
 pub(crate) mod alerts;
@@ -64,14 +65,15 @@ use crate::util::task::spawn;
 use member::{Joined, Member};
 use signals::handle_signals;
 use startup::{
-    InitialTrees, choose_settings, effective_settings, groups_from_external_token, load_initial_trees,
-    socket_group,
+    InitialTrees, choose_settings, effective_settings, groups_from_external_token,
+    load_initial_trees, socket_group,
 };
 use status::{notify_service_manager, trim_memory_after_changes};
 use trees::Trees;
 use trial::Successor;
 
-/// How long a failing daemon may take to flush its events. It is short because the next daemon is waiting.
+/// How long a failing daemon may take to flush its events. It is short because the next daemon is
+/// waiting.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The daemon itself, started by its keeper.
@@ -94,17 +96,18 @@ pub struct Args {
 
 /// Runs the daemon and returns its exit code.
 pub fn run(args: Args) -> ExitCode {
-    // The keeper forwards the signals that are meant for woodward. The daemon blocks its own copies, which
-    // systemd sends to every process of a unit without `KillMode=`. Blocking SIGXFSZ turns the file size
-    // limit (`ulimit -f`) into a write error, like a full disk, instead of killing one daemon after another.
+    // The keeper forwards the signals that are meant for woodward. The daemon blocks its own
+    // copies, which systemd sends to every process of a unit without `KillMode=`. Blocking
+    // SIGXFSZ turns the file size limit (`ulimit -f`) into a write error, like a full disk,
+    // instead of killing one daemon after another.
     let others: SigSet =
         [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGXFSZ].into_iter().collect();
     let _ = others.thread_block();
     os::own_process::runtime::name_after_program();
     drop_in::choose_settings_files(&args);
 
-    // Other users must reach some of the daemon's directories and cgroups. Services get their umask and their
-    // limits from the keeper, so these changes do not affect them.
+    // Other users must reach some of the daemon's directories and cgroups. Services get their umask
+    // and their limits from the keeper, so these changes do not affect them.
     crate::import::supervisord::own::note_inherited(os::own_process::umask::set_own());
 
     // If the limit cannot be raised, the daemon works with the current one.
@@ -127,8 +130,9 @@ async fn daemon(mut args: Args) -> ExitCode {
 
     let connected = match os::channel() {
         Ok(channel) => {
-            // The run directory may have been removed while the previous daemon ran. Without it no daemon
-            // could start, and the services would be unsupervised. `Os::connect` reports any error.
+            // The run directory may have been removed while the previous daemon ran. Without it no
+            // daemon could start, and the services would be unsupervised. `Os::connect`
+            // reports any error.
             let _ = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.run);
             Os::connect(channel, &args.run).await
         }
@@ -149,8 +153,8 @@ async fn daemon(mut args: Args) -> ExitCode {
         Ok(code) => {
             background::flush();
             os.exit(code);
-            // Exit without running destructors. The operator is waiting, and Linux reclaims the memory of
-            // thousands of services faster than they can be dropped.
+            // Exit without running destructors. The operator is waiting, and Linux reclaims the
+            // memory of thousands of services faster than they can be dropped.
             std::process::exit(i32::from(code))
         }
         Err(failure) => {
@@ -189,7 +193,9 @@ async fn supervise(
     }
 
     if let Err(error) = secrets::resume(os) {
-        print_stderr(format_args!("warning: cannot keep rotated secrets masked across daemons: {error}"));
+        print_stderr(format_args!(
+            "warning: cannot keep rotated secrets masked across daemons: {error}"
+        ));
     }
 
     let mut environment_warnings = Vec::new();
@@ -213,7 +219,8 @@ async fn supervise(
 
     #[cfg(feature = "full")]
     let directory = directory::prepare(&plans, &settings, !running && !is_successor)?;
-    let member = member::prepare(&plans, &settings, args.trees.at.as_deref(), os, &args.run).await?;
+    let member =
+        member::prepare(&plans, &settings, args.trees.at.as_deref(), os, &args.run).await?;
     let evict_within = settings.evict_within();
 
     let record = open_record(&args, &settings, os, opened_record, checked.refused)?;
@@ -229,10 +236,16 @@ async fn supervise(
 
     let file = args.run.join("notify");
     let is_confined = !settings.runtime_directory.as_os_str().is_empty();
-    let notify = NotifyServer::open_confined(os, &file, is_confined, report_unauthorized(record.clone()));
+    let notify =
+        NotifyServer::open_confined(os, &file, is_confined, report_unauthorized(record.clone()));
     let notify = notify.map_err(|e| cannot("listen for sd_notify", e))?;
 
-    let faults = Faults::new(settings.chaos == Chaos::On, os.clone(), record.clone(), Some(args.run.clone()));
+    let faults = Faults::new(
+        settings.chaos == Chaos::On,
+        os.clone(),
+        record.clone(),
+        Some(args.run.clone()),
+    );
     let kernel_config = KernelConfig {
         faults,
         os: os.clone(),
@@ -241,13 +254,20 @@ async fn supervise(
         run: Some(args.run.clone()),
         evict_within,
         applied,
-        groups: member.as_ref().map_or_else(|| groups_from_external_token(&plans, &args.run), Member::groups),
+        groups: member
+            .as_ref()
+            .map_or_else(|| groups_from_external_token(&plans, &args.run), Member::groups),
         tasks: Tasks::default(),
     };
 
     #[cfg(feature = "full")]
-    let (channels, alert_tester) =
-        alerts::prepare(&settings, os, &kernel_config.record, member.as_ref(), checked.invalid_alerts)?;
+    let (channels, alert_tester) = alerts::prepare(
+        &settings,
+        os,
+        &kernel_config.record,
+        member.as_ref(),
+        checked.invalid_alerts,
+    )?;
     let (upgrades, upgrade_requests) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
 
@@ -307,13 +327,15 @@ async fn supervise(
     let server = spawn(serve(handle.clone(), listener, server_config));
 
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
-    let signal_handler = handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
+    let signal_handler =
+        handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
     spawn(report_takeover(handle.clone(), os.clone()));
     spawn(trim_memory_after_changes(handle.clone()));
     let notifier = args.notified.then(|| spawn(notify_service_manager(handle.clone(), os.clone())));
 
     let end =
-        wait_for_exit(ended, wait_for_upgrade(upgrade_requests, os), signal_handler, &mut joined).await?;
+        wait_for_exit(ended, wait_for_upgrade(upgrade_requests, os), signal_handler, &mut joined)
+            .await?;
     #[cfg(feature = "full")]
     os.release_readiness();
     if let DaemonExit::Code(_) = end {
@@ -415,7 +437,10 @@ fn open_record(
     opened_record: &OnceCell<Record>,
     refused: Vec<String>,
 ) -> Result<Record, Failure> {
-    let places = Places { settings: settings.clone(), ..Places::new(args.run.clone(), args.history.clone()) };
+    let places = Places {
+        settings: settings.clone(),
+        ..Places::new(args.run.clone(), args.history.clone())
+    };
     let record = Record::open_as(places, Some(os.clone()), drop_in::options(args), args.trees.init);
     let record = record.map_err(|e| cannot("keep records", e))?;
     let _ = opened_record.set(record.clone());
@@ -431,7 +456,11 @@ fn open_record(
 /// Binds the control socket.
 fn listen(args: &Args, group: Option<Gid>) -> Result<UnixListener, Failure> {
     let listener = bind(&args.socket, group).map_err(|e| {
-        let code = if matches!(e, BindError::Running { .. }) { Code::TryAgain } else { Code::NotPermitted };
+        let code = if matches!(e, BindError::Running { .. }) {
+            Code::TryAgain
+        } else {
+            Code::NotPermitted
+        };
         Failure::new(code, e.to_string())
     })?;
     if group.is_some() {
@@ -448,7 +477,8 @@ async fn wait_for_exit(
     joined: &mut Option<Joined>,
 ) -> Result<DaemonExit, Failure> {
     let end = tokio::select! {
-        // If the trees have terminated, their result takes precedence over any other branch that is ready.
+        // If the trees have terminated, their result takes precedence over any other branch that is
+        // ready.
         biased;
         ends = ended => {
             let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot continue: the daemon's main task (the dispatcher) failed"))?;
@@ -488,18 +518,20 @@ async fn finish(end: DaemonExit, handle: &runtime::Handle, os: &Os) -> u8 {
                 os.move_to_legacy_layout();
             }
             os.replace(successor.file);
-            // Exit at once, as if killed. Services keep writing, and output that has been read but not yet
-            // stored must stay unread for the next daemon.
+            // Exit at once, as if killed. Services keep writing, and output that has been read but
+            // not yet stored must stay unread for the next daemon.
             std::process::exit(0)
         }
     }
 }
 
-/// Handles upgrade requests until a binary passes its trial run, and returns that binary. Each client gets a
-/// reply.
+/// Handles upgrade requests until a binary passes its trial run, and returns that binary. Each
+/// client gets a reply.
 async fn wait_for_upgrade(mut requests: UnboundedReceiver<Upgrade>, os: &Os) -> Successor {
     loop {
-        let Some(Upgrade { file, answer }) = requests.recv().await else { std::future::pending().await };
+        let Some(Upgrade { file, answer }) = requests.recv().await else {
+            std::future::pending().await
+        };
         let tried = trial::test_binary(&file, os).await;
         // The upgrade proceeds even if the client has disconnected.
         match tried {
@@ -514,8 +546,8 @@ async fn wait_for_upgrade(mut requests: UnboundedReceiver<Upgrade>, os: &Os) -> 
     }
 }
 
-/// Returns a callback that records ignored sd_notify messages. It records only the 1st, 2nd, 4th, 8th and so
-/// on, so that a flood cannot fill the history.
+/// Returns a callback that records ignored sd_notify messages. It records only the 1st, 2nd, 4th,
+/// 8th and so on, so that a flood cannot fill the history.
 fn report_unauthorized(record: Record) -> impl FnMut(UnauthorizedSender) + Send {
     let mut count = 0u64;
     move |UnauthorizedSender { pid, uid }| {
@@ -530,8 +562,8 @@ fn report_unauthorized(record: Record) -> impl FnMut(UnauthorizedSender) + Send 
     }
 }
 
-/// Returns woodward's exit code: that of the first essential child, otherwise 1 if a tree gave up, otherwise
-/// 0.
+/// Returns woodward's exit code: that of the first essential child, otherwise 1 if a tree gave up,
+/// otherwise 0.
 fn exit_code(ends: &Ends) -> u8 {
     let essential = ends.iter().find_map(|(_, how)| match how {
         TreeEnd::Essential(exit) => Some(*exit),
@@ -542,14 +574,16 @@ fn exit_code(ends: &Ends) -> u8 {
         Some(Exit::Signal(number)) => u8::try_from(128 + number).unwrap_or(1),
         Some(Exit::Reason(reason)) => u8::from(!reason.is_normal()),
         Some(Exit::Unknown) => 1,
-        None => u8::from(
-            ends.iter().any(|(_, how)| matches!(how, TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot)),
-        ),
+        None => {
+            u8::from(ends.iter().any(|(_, how)| {
+                matches!(how, TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot)
+            }))
+        }
     }
 }
 
-/// Resolves if this node's cluster task fails. Services keep running, and the next daemon rejoins the
-/// cluster.
+/// Resolves if this node's cluster task fails. Services keep running, and the next daemon rejoins
+/// the cluster.
 async fn cluster_failed(joined: &mut Option<Joined>) {
     match joined {
         Some(joined) => joined.failed().await,

@@ -1,5 +1,5 @@
-//! Passes the collection of secrets from one daemon to the next. After a rotation, no file has the old value,
-//! but the log of a service still may.
+//! Passes the collection of secrets from one daemon to the next. After a rotation, no file has the
+//! old value, but the log of a service still may.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use crate::util::secrets::collection;
 
 const NAME: &str = "secrets";
 
-/// Continues with the secrets of the previous daemon. They are in anonymous memory that the keeper holds.
+/// Continues with the secrets of the previous daemon. They are in anonymous memory that the keeper
+/// holds.
 pub(super) fn resume(os: &Os) -> io::Result<()> {
     let memory = match os.kept(NAME) {
         Some(memory) => memory,

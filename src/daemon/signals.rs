@@ -1,5 +1,5 @@
-//! Handles the signals that are sent to woodward itself. As an init process (PID 1 or `run --init`), it
-//! receives all signals:
+//! Handles the signals that are sent to woodward itself. As an init process (PID 1 or
+//! `run --init`), it receives all signals:
 //!
 //! | Signal | Effect |
 //! |---|---|
@@ -9,17 +9,17 @@
 //! | SIGTSTP, SIGTTIN, SIGTTOU, SIGCONT, a terminal's SIGWINCH | Ignored, because services have their own sessions and no controlling terminal. |
 //! | any other | Forwarded to the main process of each running essential service. If there is none, it is dropped, which is recorded once. |
 //!
-//! If a forwarded signal kills an essential service or makes it exit successfully, the service is not
-//! restarted and everything else is stopped in order. Container images of nginx (SIGQUIT), httpd (SIGWINCH)
-//! and haproxy (SIGUSR1) are stopped that way.
+//! If a forwarded signal kills an essential service or makes it exit successfully, the service is
+//! not restarted and everything else is stopped in order. Container images of nginx (SIGQUIT),
+//! httpd (SIGWINCH) and haproxy (SIGUSR1) are stopped that way.
 //!
 //! The keeper counts the requests, and reports the second one as SIGKILL.
 //!
-//! When woodward is not an init process, it handles only SIGTERM, SIGINT, SIGPWR and SIGHUP, and forwards
-//! none of them.
+//! When woodward is not an init process, it handles only SIGTERM, SIGINT, SIGPWR and SIGHUP, and
+//! forwards none of them.
 //!
-//! When it was started as `supervisord`, SIGHUP restarts all programs from the file, and SIGUSR2 reopens the
-//! log files. Further stop signals are then ignored.
+//! When it was started as `supervisord`, SIGHUP restarts all programs from the file, and SIGUSR2
+//! reopens the log files. Further stop signals are then ignored.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,8 +44,8 @@ use crate::util::report::print_stderr;
 use crate::util::task::{spawn, spawn_blocking};
 use crate::util::values::list_first;
 
-/// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop signal of
-/// images that run systemd.
+/// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop
+/// signal of images that run systemd.
 const HALT: i32 = 37;
 /// After this much of a shutdown, the daemon prints which services it is waiting for.
 const SLOW_SHUTDOWN_NOTICE: Duration = Duration::from_secs(2);
@@ -55,8 +55,9 @@ fn is_shutdown(signal: i32) -> bool {
     matches!(signal, libc::SIGTERM | libc::SIGINT | libc::SIGPWR | HALT)
 }
 
-/// Forwards a signal to the essential services. Returns `true` if it is a SIGQUIT that no service handles,
-/// which requests a shutdown. That signal is sent back to the keeper, which then counts it.
+/// Forwards a signal to the essential services. Returns `true` if it is a SIGQUIT that no service
+/// handles, which requests a shutdown. That signal is sent back to the keeper, which then counts
+/// it.
 async fn forward(handle: &Handle, os: &Os, signal: i32) -> bool {
     static REPORTED: AtomicBool = AtomicBool::new(false);
     if matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU | libc::SIGCONT) {
@@ -64,13 +65,17 @@ async fn forward(handle: &Handle, os: &Os, signal: i32) -> bool {
     }
     let mut reached = false;
     for path in handle.plans().iter().flat_map(|plan| essential_paths(&plan.tree)) {
-        // Go through the dispatcher, because the view may not yet show a service that has just started.
+        // Go through the dispatcher, because the view may not yet show a service that has just
+        // started.
         reached |= handle.pass_on(&path, signal).await;
     }
-    if !reached && !matches!(signal, libc::SIGHUP | libc::SIGQUIT) && !REPORTED.swap(true, Ordering::Relaxed)
+    if !reached
+        && !matches!(signal, libc::SIGHUP | libc::SIGQUIT)
+        && !REPORTED.swap(true, Ordering::Relaxed)
     {
-        let text =
-            format!("signal {signal} was not forwarded: no `essential` service is running to receive it");
+        let text = format!(
+            "signal {signal} was not forwarded: no `essential` service is running to receive it"
+        );
         handle.record().note("", 0, "signal", text);
         handle.record().keep();
     }
@@ -101,8 +106,9 @@ fn essential_paths(tree: &spec::Tree) -> Vec<String> {
     paths
 }
 
-/// Handles the signals that the keeper forwards. The first stop request makes the node leave its cluster and
-/// starts an orderly shutdown; the second kills everything. Returns when the keeper has exited.
+/// Handles the signals that the keeper forwards. The first stop request makes the node leave its
+/// cluster and starts an orderly shutdown; the second kills everything. Returns when the keeper has
+/// exited.
 pub(super) async fn handle_signals(
     handle: Handle,
     mut signals: UnboundedReceiver<i32>,
@@ -135,7 +141,12 @@ pub(super) async fn handle_signals(
                 if init {
                     forward(&handle, &os, libc::SIGHUP).await;
                 }
-                drop(spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone(), terminal.clone())));
+                drop(spawn(apply_on_sighup(
+                    handle.clone(),
+                    os.clone(),
+                    known.clone(),
+                    terminal.clone(),
+                )));
             }
             Some(signal) if forward(&handle, &os, signal).await => break signal,
             Some(_) => {}
@@ -194,7 +205,8 @@ pub(super) async fn handle_signals(
                 if notice_printed && is_drop_in {
                     handle.record().log_activity(Level::Info, &format!("waiting for {waited_for} to die"));
                 } else if notice_printed {
-                    // woodward's own requests do not count. Beside a command, the init may have sent one.
+                    // woodward's own requests do not count. Beside a command, the init may have
+                    // sent one.
                     let was_signalled = handle.own_stop_signals() == 0 && (!init || os.keeper() == 1);
                     let how = if was_signalled { "the signal again" } else { "SIGTERM twice, a second apart," };
                     print_stderr(format_args!("waiting for {waited_for}; send {how} to kill the services immediately"));
@@ -211,13 +223,18 @@ fn stopping_services(handle: &Handle, only_names: bool) -> String {
     let view = handle.view();
     let rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
     let paths = rows.map(|row| row.path.as_str());
-    let names: Vec<&str> = paths.map(|path| if only_names { format::leaf(path) } else { path }).collect();
+    let names: Vec<&str> =
+        paths.map(|path| if only_names { format::leaf(path) } else { path }).collect();
     list_first(&names, 3)
 }
 
-/// Handles SIGHUP as supervisord does, except that the programs keep running if the file is invalid.
+/// Handles SIGHUP as supervisord does, except that the programs keep running if the file is
+/// invalid.
 async fn reload_on_sighup(handle: Handle, tree: String) {
-    let result = match handle.program_groups().reload(tree, Who { by: "SIGHUP".to_owned(), text: None }).await
+    let result = match handle
+        .program_groups()
+        .reload(tree, Who { by: "SIGHUP".to_owned(), text: None })
+        .await
     {
         Ok(reload) => reload.await,
         Err(refusal) => Err(refusal),
@@ -231,8 +248,8 @@ async fn reload_on_sighup(handle: Handle, tree: String) {
     }
 }
 
-/// Handles SIGHUP: applies every tree again from the file it was last read from, prints the result and
-/// notifies the service manager.
+/// Handles SIGHUP: applies every tree again from the file it was last read from, prints the result
+/// and notifies the service manager.
 async fn apply_on_sighup(
     handle: Handle,
     os: Os,
@@ -243,7 +260,8 @@ async fn apply_on_sighup(
         && terminal.has_hung_up().await
     {
         let text =
-            "the terminal was closed; the trees keep running, and their files are not applied".to_owned();
+            "the terminal was closed; the trees keep running, and their files are not applied"
+                .to_owned();
         handle.record().note("", 0, "signal", text);
         return handle.record().keep();
     }
@@ -253,19 +271,23 @@ async fn apply_on_sighup(
     os.notify(&[Some(NotifyState::Reloading), now.ok()].into_iter().flatten().collect::<Vec<_>>());
 
     let terms = Terms { who: Who { by: "SIGHUP".to_owned(), text: None }, ..Terms::default() };
-    let mut following = handle.changes().submit(Operation::Wanted(Wanted::File(None, Vec::new())), terms);
+    let mut following =
+        handle.changes().submit(Operation::Wanted(Wanted::File(None, Vec::new())), terms);
     let result = match following.switched().await {
         Ok(forecasts) => {
-            forecasts.iter().for_each(|it| print_stderr(format_args!("applied {}: {}", it.tree, it.count())));
+            forecasts
+                .iter()
+                .for_each(|it| print_stderr(format_args!("applied {}: {}", it.tree, it.count())));
             following.finished().await
         }
         Err(refusal) => Err(refusal),
     };
 
     match result {
-        Ok(outcomes) => {
-            outcomes.iter().flat_map(|outcome| &outcome.failure).for_each(|it| print_stderr(&it.message))
-        }
+        Ok(outcomes) => outcomes
+            .iter()
+            .flat_map(|outcome| &outcome.failure)
+            .for_each(|it| print_stderr(&it.message)),
         Err(refusal) => {
             let text = refusal.failure.message;
             print_stderr(&text);
@@ -281,14 +303,16 @@ async fn apply_on_sighup(
     os.notify(&[NotifyState::Ready]);
 }
 
-/// Warns about settings that have changed on disk, because a daemon reads its settings only at startup.
+/// Warns about settings that have changed on disk, because a daemon reads its settings only at
+/// startup.
 fn warn_about_changed_settings(flags: &[Flag], known: &[Setting]) {
     match settings::load(flags) {
         Ok(Loaded { said, .. }) => {
             let is_other = |now: &&Setting| {
                 known.iter().any(|before| before.key == now.key && before.value != now.value)
             };
-            let changed: Vec<&str> = said.iter().filter(is_other).map(|now| now.key.as_str()).collect();
+            let changed: Vec<&str> =
+                said.iter().filter(is_other).map(|now| now.key.as_str()).collect();
             if !changed.is_empty() {
                 let changed = changed.join(", ");
                 print_stderr(format_args!(

@@ -1,5 +1,6 @@
-//! Loads the trees and settings that a daemon starts with. A daemon that follows another one falls back to
-//! saved copies, because running services need supervision even if the files have become invalid.
+//! Loads the trees and settings that a daemon starts with. A daemon that follows another one falls
+//! back to saved copies, because running services need supervision even if the files have become
+//! invalid.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -33,15 +34,19 @@ pub(super) struct InitialTrees {
     pub(super) plans: Vec<Plan>,
     pub(super) warnings: Vec<Diagnostic>,
     pub(super) applied: Applied,
-    /// Whether this daemon continues an earlier daemon's run. That can be so with no service running, as on a
-    /// standby node or during a backoff.
+    /// Whether this daemon continues an earlier daemon's run. That can be so with no service
+    /// running, as on a standby node or during a backoff.
     pub(super) is_successor: bool,
     pub(super) saved: Saved,
 }
 
-/// Checks that the trees and settings can be loaded the way the next daemon of this run would load them.
+/// Checks that the trees and settings can be loaded the way the next daemon of this run would load
+/// them.
 pub(super) fn check_startup(args: &Args) -> Result<(), Failure> {
-    #[cfg_attr(not(feature = "full"), allow(unused_variables, reason = "the small build does not use etcd"))]
+    #[cfg_attr(
+        not(feature = "full"),
+        allow(unused_variables, reason = "the small build does not use etcd")
+    )]
     let (plans, _) = match Applied::kept(&args.run) {
         Some(applied) => load_applied_trees(&applied)?,
         None => trees::plans(&args.trees)?,
@@ -55,17 +60,18 @@ pub(super) fn check_startup(args: &Args) -> Result<(), Failure> {
 }
 
 fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
-    let files = applied.sources().iter().map(|source| (source.file.as_path(), source.vars.as_slice()));
+    let files =
+        applied.sources().iter().map(|source| (source.file.as_path(), source.vars.as_slice()));
     trees::read(files, &applied.options_as_seen())
 }
 
-/// Loads the trees. A daemon that follows another uses the saved copy of the applied files, and so does one
-/// whose command line is that of the services that it finds running. Any other daemon reads the files on
-/// disk.
+/// Loads the trees. A daemon that follows another uses the saved copy of the applied files, and so
+/// does one whose command line is that of the services that it finds running. Any other daemon
+/// reads the files on disk.
 ///
-/// Services that are found running are then compared with the files as in an apply. The files are then read
-/// with the environment and host name that the run started with, so that a different login or systemd
-/// invocation restarts nothing.
+/// Services that are found running are then compared with the files as in an apply. The files are
+/// then read with the environment and host name that the run started with, so that a different
+/// login or systemd invocation restarts nothing.
 pub(super) async fn load_initial_trees(
     args: &Args,
     settings: Option<&Settings>,
@@ -111,11 +117,19 @@ pub(super) async fn load_initial_trees(
         // If saving fails, the next daemon takes over in the same way.
         let _ = applied.keep();
         let saved = Saved::open(args.history.as_deref(), &args.run, earlier.sources());
-        return Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved });
+        return Ok(InitialTrees {
+            plans,
+            warnings: Vec::new(),
+            applied,
+            is_successor: true,
+            saved,
+        });
     }
 
     let mut options = match earlier.as_ref().filter(|_| running) {
-        Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
+        Some(earlier) => {
+            Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() }
+        }
         None => trees::options(&args.trees),
     };
     let taken_over = earlier.as_ref().filter(|_| running).map(Applied::sources).unwrap_or_default();
@@ -127,8 +141,10 @@ pub(super) async fn load_initial_trees(
         invalid = NextStart::of(command.files.clone(), options, &saved)
             .rejected_trees(|plan| check_on_this_host(plan, settings, &saved));
     }
-    let is_valid = |file: &&PathBuf| invalid.iter().all(|tree| tree.installed != trees::absolute(file));
-    let files: Vec<_> = args.trees.files.iter().filter(is_valid).map(|it| head::follow_pointer(it)).collect();
+    let is_valid =
+        |file: &&PathBuf| invalid.iter().all(|tree| tree.installed != trees::absolute(file));
+    let files: Vec<_> =
+        args.trees.files.iter().filter(is_valid).map(|it| head::follow_pointer(it)).collect();
 
     let mut vars: Vec<_> = files.iter().map(|file| variables_of(file, args, &saved)).collect();
     if let Some(earlier) = earlier.as_ref().filter(|_| running) {
@@ -140,7 +156,9 @@ pub(super) async fn load_initial_trees(
         Ok(read) => read,
         Err(mut failure) => {
             let options = Options { vars: args.trees.vars.clone(), ..options };
-            if let Some(hint) = args.trees.files.iter().find_map(|file| saved.repair_hint(file, &options)) {
+            if let Some(hint) =
+                args.trees.files.iter().find_map(|file| saved.repair_hint(file, &options))
+            {
                 failure = failure.hint(hint);
             }
             return fall_back_to_applied(earlier.filter(|_| running), failure, saved);
@@ -173,20 +191,21 @@ pub(super) async fn load_initial_trees(
     };
 
     if let Err(e) = applied.keep() {
-        let message = format!("cannot save the loaded configuration in {}: {e}", args.run.display());
+        let message =
+            format!("cannot save the loaded configuration in {}: {e}", args.run.display());
         if !running {
             return Err(Failure::new(Code::TryAgain, message));
         }
-        // Running services need supervision even if the disk is full. The next daemon will read the tree
-        // files again.
+        // Running services need supervision even if the disk is full. The next daemon will read the
+        // tree files again.
         print_stderr(message);
     }
 
     Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
 }
 
-/// Gives a run that this daemon continues its environment. Prints and returns the warnings about lost or
-/// changed variables.
+/// Gives a run that this daemon continues its environment. Prints and returns the warnings about
+/// lost or changed variables.
 fn resume_environment(applied: &mut Applied, args: &Args, found: &[Found]) -> Vec<String> {
     let unrecovered = applied.resume_environment(&trees::options(&args.trees).environment, found);
     let problems = [
@@ -222,8 +241,9 @@ pub(super) fn record_environment_warnings(record: &Record, warnings: Vec<String>
     }
 }
 
-/// Returns a source that has the tree files that were read with `options`, and that reads the files which their
-/// services name. The services of an `earlier` run keep their digests, so that they need not wait for that.
+/// Returns a source that has the tree files that were read with `options`, and that reads the files
+/// which their services name. The services of an `earlier` run keep their digests, so that they
+/// need not wait for that.
 fn files_to_hash(options: &Options, sources: &[Source], earlier: Option<&Applied>) -> Files {
     let mut seen = options.files.seen();
     for source in sources {
@@ -239,14 +259,17 @@ async fn read_in_background(
     sources: Vec<Source>,
     options: Options,
 ) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
-    let read =
-        move || trees::read(sources.iter().map(|it| (it.file.as_path(), it.vars.as_slice())), &options);
+    let read = move || {
+        trees::read(sources.iter().map(|it| (it.file.as_path(), it.vars.as_slice())), &options)
+    };
     let result = spawn_blocking(read).await;
-    result.unwrap_or_else(|error| Err(Failure::new(Code::Failed, format!("cannot read the trees: {error}"))))
+    result.unwrap_or_else(|error| {
+        Err(Failure::new(Code::Failed, format!("cannot read the trees: {error}")))
+    })
 }
 
-/// Returns whether this run starts the trees of a host. No operator is there to fix an invalid file and try
-/// again, so the other trees must start. A container should rather fail as a whole.
+/// Returns whether this run starts the trees of a host. No operator is there to fix an invalid file
+/// and try again, so the other trees must start. A container should rather fail as a whole.
 fn is_boot(args: &Args, command: &StartCommand) -> bool {
     (command.directory.is_some() || args.notified) && !args.trees.init && args.trees.at.is_none()
 }
@@ -274,8 +297,9 @@ fn start_command(args: &Args, settings: Option<&Settings>) -> StartCommand {
     let left_out = super::left_out::load(&args.run);
     let is_all = |directory: &PathBuf| {
         files.iter().all(|file| file.parent() == Some(directory))
-            && trees::installed_tree_files(directory)
-                .is_ok_and(|installed| installed.iter().filter(|file| !left_out.contains(file)).eq(&files))
+            && trees::installed_tree_files(directory).is_ok_and(|installed| {
+                installed.iter().filter(|file| !left_out.contains(file)).eq(&files)
+            })
     };
     StartCommand { directory: directory.filter(is_all), files, vars: args.trees.vars.clone() }
 }
@@ -302,18 +326,21 @@ fn variables_of(file: &Path, args: &Args, saved: &Saved) -> Vec<(String, String)
     vars
 }
 
-/// Keeps the names of supervisord's `AUTO` log files. New names would restart the programs that are taken over.
+/// Keeps the names of supervisord's `AUTO` log files. New names would restart the programs that are
+/// taken over.
 fn keep_log_suffix(vars: &mut [(String, String)], earlier: &Applied) {
     let mut earlier_vars = earlier.sources().iter().flat_map(|source| &source.vars);
-    let Some((_, suffix)) = earlier_vars.rfind(|(name, _)| name == LOG_SUFFIX_VARIABLE) else { return };
+    let Some((_, suffix)) = earlier_vars.rfind(|(name, _)| name == LOG_SUFFIX_VARIABLE) else {
+        return;
+    };
 
     for (_, value) in vars.iter_mut().filter(|(name, _)| name == LOG_SUFFIX_VARIABLE) {
         value.clone_from(suffix);
     }
 }
 
-/// Falls back to the last applied configuration if the tree files have become invalid, because running
-/// services still need supervision.
+/// Falls back to the last applied configuration if the tree files have become invalid, because
+/// running services still need supervision.
 fn fall_back_to_applied(
     earlier: Option<Applied>,
     failure: Failure,
@@ -325,14 +352,16 @@ fn fall_back_to_applied(
     }) else {
         return Err(failure);
     };
-    print_stderr("the last applied configuration stays in effect; fix the file, then run woodward apply");
+    print_stderr(
+        "the last applied configuration stays in effect; fix the file, then run woodward apply",
+    );
     // If saving fails, the next daemon takes this fallback too.
     let _ = applied.keep();
     Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved })
 }
 
-/// Returns the settings to run with. If those that were `read` are invalid, a daemon that follows another
-/// uses the previous daemon's settings, and also returns a warning.
+/// Returns the settings to run with. If those that were `read` are invalid, a daemon that follows
+/// another uses the previous daemon's settings, and also returns a warning.
 pub(super) fn choose_settings(
     args: &Args,
     read: Result<Loaded, Refused>,
@@ -341,8 +370,9 @@ pub(super) fn choose_settings(
     let kept = args.run.join(SETTINGS_FILE);
     let why = match read {
         Ok(loaded) => {
-            // Save a copy. Without it, an invalid settings file would make every later daemon exit until the
-            // file is fixed. The write is atomic, so a full disk leaves the previous copy intact.
+            // Save a copy. Without it, an invalid settings file would make every later daemon exit
+            // until the file is fixed. The write is atomic, so a full disk leaves the
+            // previous copy intact.
             let _ = serde_json::to_vec(&loaded.said)
                 .map(|json| atomic_file::replace_unsynced(&kept, json, atomic_file::PRIVATE));
             return Ok((loaded, None));
@@ -350,7 +380,9 @@ pub(super) fn choose_settings(
         Err(why) => why,
     };
     match previous_settings(args).filter(|_| follows) {
-        Some(loaded) => Ok((loaded, Some(format!("keeping the previous settings: {}", why.0.join("; "))))),
+        Some(loaded) => {
+            Ok((loaded, Some(format!("keeping the previous settings: {}", why.0.join("; ")))))
+        }
         None => Err(cannot_run_with_settings(why)),
     }
 }
@@ -382,7 +414,8 @@ pub(super) fn socket_group(settings: &Settings) -> Result<Option<Gid>, Failure> 
 
 /// Warns if a private directory keeps the members of `socket_group` from reaching the socket.
 pub(super) fn warn_if_unreachable(socket: &Path) {
-    let is_private = |directory: &&Path| directory.metadata().is_ok_and(|it| it.mode() & 0o011 == 0);
+    let is_private =
+        |directory: &&Path| directory.metadata().is_ok_and(|it| it.mode() & 0o011 == 0);
     if let Some(directory) = socket.ancestors().skip(1).find(is_private) {
         print_stderr(format_args!(
             "warning: `socket_group` has no effect, because only its owner can enter {}\n\
@@ -394,9 +427,13 @@ pub(super) fn warn_if_unreachable(socket: &Path) {
 
 /// Returns the settings in effect, followed by the paths that are derived from them and from flags.
 pub(super) fn effective_settings(args: &Args, mut all: Vec<Setting>) -> Vec<Setting> {
-    let text = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
-    let places =
-        [("socket", Some(&args.socket)), ("run state", Some(&args.run)), ("history", args.history.as_ref())];
+    let text =
+        |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
+    let places = [
+        ("socket", Some(&args.socket)),
+        ("run state", Some(&args.run)),
+        ("history", args.history.as_ref()),
+    ];
     let setting_of = |(key, path): (&str, _)| Setting {
         key: key.to_owned(),
         value: text(path),
@@ -406,8 +443,8 @@ pub(super) fn effective_settings(args: &Args, mut all: Vec<Setting>) -> Vec<Sett
     all
 }
 
-/// Returns the failover state of a daemon that is not in a woodward cluster. An external cluster manager may
-/// have passed it a fencing token.
+/// Returns the failover state of a daemon that is not in a woodward cluster. An external cluster
+/// manager may have passed it a fencing token.
 pub(super) fn groups_from_external_token(plans: &[Plan], run: &Path) -> Groups {
     let Some(epoch) = std::env::var(GIVEN_TOKEN).ok().and_then(|text| text.parse().ok()) else {
         return Groups::default();
@@ -431,7 +468,8 @@ mod tests {
     fn a_successor_daemon_survives_invalid_settings_even_without_running_services() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("t.toml");
-        std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n").expect("a file");
+        std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n")
+            .expect("a file");
         let args = |set: &str| Args {
             trees: Trees { files: vec![file.clone()], vars: Vec::new(), at: None, init: false },
             socket: dir.path().join("socket"),
@@ -456,7 +494,8 @@ mod tests {
         assert_eq!(start("chaos=perhaps"), Ok(true));
         let full = Args { run: dir.path().join("nowhere"), ..args("chaos=on") };
         assert!(load(&full, &[]).is_err());
-        let service = Found { path: "t/a".into(), generation: 1, role: Role::Main, pid: 0, ended: None };
+        let service =
+            Found { path: "t/a".into(), generation: 1, role: Role::Main, pid: 0, ended: None };
         assert!(load(&full, &[service]).is_ok(), "services that were found are looked after");
     }
 }

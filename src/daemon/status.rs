@@ -1,5 +1,5 @@
-//! Reports the daemon's status to the service manager with sd_notify, and trims memory once the trees have
-//! settled.
+//! Reports the daemon's status to the service manager with sd_notify, and trims memory once the
+//! trees have settled.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use sd_notify::NotifyState;
 use crate::os::Os;
 use crate::runtime::Handle;
 
-/// The minimum interval between two status updates to the service manager. Memory trimming polls at the same
-/// interval.
+/// The minimum interval between two status updates to the service manager. Memory trimming polls at
+/// the same interval.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While services start or stop, the daemon sends `EXTEND_TIMEOUT_USEC` at this interval, each time for three
-/// intervals.
+/// While services start or stop, the daemon sends `EXTEND_TIMEOUT_USEC` at this interval, each time
+/// for three intervals.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reports the status to the service manager with sd_notify, and extends its timeout while services are
-/// starting or stopping.
+/// Reports the status to the service manager with sd_notify, and extends its timeout while services
+/// are starting or stopping.
 pub(super) async fn notify_service_manager(handle: Handle, os: Os) {
     let mut last = String::new();
     loop {
@@ -36,7 +36,8 @@ pub(super) async fn notify_service_manager(handle: Handle, os: Os) {
 
         let fact = facts.recv();
         if settled {
-            // A lagged receiver also means that something changed. Only a closed channel ends the loop.
+            // A lagged receiver also means that something changed. Only a closed channel ends the
+            // loop.
             if matches!(fact.await, Err(tokio::sync::broadcast::error::RecvError::Closed)) {
                 return;
             }
@@ -51,8 +52,8 @@ pub(super) async fn notify_service_manager(handle: Handle, os: Os) {
     }
 }
 
-/// Returns unused memory to the OS when all services are up, or after a minute at the latest, and again after
-/// each apply.
+/// Returns unused memory to the OS when all services are up, or after a minute at the latest, and
+/// again after each apply.
 pub(super) async fn trim_memory_after_changes(handle: Handle) {
     for _ in 0..60 {
         tokio::time::sleep(STATUS_INTERVAL).await;

@@ -1,8 +1,8 @@
 //! Tells the hang-up of a terminal from a request to apply the tree files. Both arrive as SIGHUP.
 //!
-//! The sender does not distinguish them, because a shell passes its own hang-up on to its jobs. Linux
-//! detaches all processes from a terminal that is closed, so a SIGHUP is a hang-up if the keeper has lost its
-//! terminal at about the same time.
+//! The sender does not distinguish them, because a shell passes its own hang-up on to its jobs.
+//! Linux detaches all processes from a terminal that is closed, so a SIGHUP is a hang-up if the
+//! keeper has lost its terminal at about the same time.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -28,9 +28,10 @@ pub(super) struct Terminal {
 impl Terminal {
     /// Starts watching the terminal of the keeper. Returns `None` if the keeper has none.
     pub(super) fn watch(keeper: i32) -> Option<Terminal> {
-        let terminal = Stat::of(keeper).has_terminal().then(|| Terminal { keeper, lost: Arc::default() })?;
-        // A background job gets no signal when its terminal is closed, and must not take a later one for a
-        // hang-up.
+        let terminal =
+            Stat::of(keeper).has_terminal().then(|| Terminal { keeper, lost: Arc::default() })?;
+        // A background job gets no signal when its terminal is closed, and must not take a later
+        // one for a hang-up.
         let watched = terminal.clone();
         spawn(async move {
             while watched.lost_at().is_none() {

@@ -1,4 +1,5 @@
-//! Selects the trees to run, and reads and validates them completely before anything is bound or started.
+//! Selects the trees to run, and reads and validates them completely before anything is bound or
+//! started.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -33,8 +34,8 @@ pub(crate) fn variable(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Reads the files, and returns their plans and warnings. All errors are printed, and `Err` carries the exit
-/// code.
+/// Reads the files, and returns their plans and warnings. All errors are printed, and `Err` carries
+/// the exit code.
 pub(crate) fn plans(trees: &Trees) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     let files = trees.files.iter().map(|file| (file.as_path(), trees.vars.as_slice()));
     read(files, &options(trees))
@@ -76,7 +77,8 @@ pub(crate) fn read<'t>(
 
     for (n, plan) in plans.iter().enumerate() {
         if plans[..n].iter().any(|other| other.tree.id == plan.tree.id) {
-            let message = format!("cannot run: two trees are called {}; nothing was started", plan.tree.id);
+            let message =
+                format!("cannot run: two trees are called {}; nothing was started", plan.tree.id);
             return Err(config(message).hint("give each tree its own id"));
         }
     }
@@ -95,10 +97,11 @@ pub(crate) fn read<'t>(
     Ok((plans, all))
 }
 
-/// Refuses a `strict` group on a host that does not offer what it asks for, and reports which failure would
-/// split it.
+/// Refuses a `strict` group on a host that does not offer what it asks for, and reports which
+/// failure would split it.
 pub(crate) fn check_strict_groups(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
-    let splits: Vec<String> = plans.iter().flat_map(|plan| split_brain_risks(plan, settings)).collect();
+    let splits: Vec<String> =
+        plans.iter().flat_map(|plan| split_brain_risks(plan, settings)).collect();
     if splits.is_empty() {
         Ok(())
     } else {
@@ -119,7 +122,9 @@ pub(crate) fn split_brain_risks(plan: &Plan, settings: &Settings) -> Vec<String>
 
 /// Returns the failure of a command that would start services with invalid settings.
 pub(crate) fn cannot_run_with_settings(refused: Refused) -> Failure {
-    settings_failure(&refused, |errors| format!("cannot run: {errors} in the settings; nothing was started"))
+    settings_failure(&refused, |errors| {
+        format!("cannot run: {errors} in the settings; nothing was started")
+    })
 }
 
 /// Returns the failure of a command that only reads invalid settings.
@@ -131,18 +136,19 @@ pub(crate) fn cannot_read_settings(refused: Refused) -> Failure {
 fn settings_failure(refused: &Refused, summary: impl Fn(&str) -> String) -> Failure {
     let errors = pluralize(refused.0.len(), "error");
     let message = format!("{refused}\n{}", summary(&errors));
-    Failure::new(Code::Config, message).hint("fix the settings, then check them with woodward settings")
+    Failure::new(Code::Config, message)
+        .hint("fix the settings, then check them with woodward settings")
 }
 
 pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Returns the path of a tree file with the symbolic links kept through which the shell entered the current
-/// directory.
+/// Returns the path of a tree file with the symbolic links kept through which the shell entered the
+/// current directory.
 ///
-/// After `cd current`, `site.toml` means `current/site.toml`, also when the link later points to another
-/// release.
+/// After `cd current`, `site.toml` means `current/site.toml`, also when the link later points to
+/// another release.
 pub(crate) fn through_links(file: &Path) -> PathBuf {
     match linked_directory() {
         Some(directory) if !has_parent_component(file) => absolute(&directory.join(file)),
@@ -166,7 +172,10 @@ fn has_parent_component(path: &Path) -> bool {
 pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
     let mut workers = plans.iter().flat_map(|plan| &plan.workers);
     let worker = workers.find(|w| {
-        w.working_directory.is_none() && w.external.is_none() && w.unit.is_none() && w.container.is_none()
+        w.working_directory.is_none()
+            && w.external.is_none()
+            && w.unit.is_none()
+            && w.container.is_none()
     })?;
     let link = linked_directory()?;
     let target = std::env::current_dir().ok()?;
@@ -194,7 +203,10 @@ pub(crate) fn outside_pacemaker(plans: &[Plan]) -> Option<String> {
 pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
     let files = match crate::runtime::recovery::boot::tree_files_in(trees) {
         Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
-            return Err(Failure::new(Code::Config, format!("cannot read {}: {error}", trees.display())));
+            return Err(Failure::new(
+                Code::Config,
+                format!("cannot read {}: {error}", trees.display()),
+            ));
         }
         files => files.unwrap_or_default(),
     };
@@ -214,7 +226,8 @@ mod tests {
     fn editor_lock_files_are_not_tree_files() {
         let trees = tempfile::tempdir().expect("a directory");
         std::fs::write(trees.path().join("site.toml"), "").expect("written");
-        std::os::unix::fs::symlink("user@host.4711", trees.path().join(".#site.toml")).expect("a link");
+        std::os::unix::fs::symlink("user@host.4711", trees.path().join(".#site.toml"))
+            .expect("a link");
         let found = installed_tree_files(trees.path()).ok();
         assert_eq!(found, Some(vec![trees.path().join("site.toml")]));
     }

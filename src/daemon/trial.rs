@@ -1,9 +1,9 @@
-//! The trial run that a new binary must pass before an upgrade: the hidden command `woodward trial`, and the
-//! daemon's code that runs it.
+//! The trial run that a new binary must pass before an upgrade: the hidden command
+//! `woodward trial`, and the daemon's code that runs it.
 //!
-//! The trial gets the same arguments as the daemon. It reads the settings, the trees and the keeper's table
-//! as the new daemon and keeper would, and prints its keeper protocol version. It starts nothing and changes
-//! nothing. `etcd_trial.rs` also tries the connection to etcd.
+//! The trial gets the same arguments as the daemon. It reads the settings, the trees and the
+//! keeper's table as the new daemon and keeper would, and prints its keeper protocol version. It
+//! starts nothing and changes nothing. `etcd_trial.rs` also tries the connection to etcd.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read;
@@ -29,11 +29,12 @@ const NAME: &str = "+upgrade";
 /// The start of the last line that a successful trial prints.
 const READY: &str = "woodward can take over:";
 
-/// The line printed before [`READY`]. A binary that omits it is the first release, which uses a different
-/// cgroup layout.
+/// The line printed before [`READY`]. A binary that omits it is the first release, which uses a
+/// different cgroup layout.
 const NEW_CGROUP_LAYOUT: &str = "woodward finds services in groups of their own";
 
-/// Another line before [`READY`]. Releases up to 0.7 omit it, and need the whole environment in the run state.
+/// Another line before [`READY`]. Releases up to 0.7 omit it, and need the whole environment in the
+/// run state.
 const INHERITS_ENVIRONMENT: &str = "woodward inherits the environment of its keeper";
 
 /// A binary that has passed its trial run.
@@ -66,32 +67,38 @@ pub fn run(args: super::Args) -> ExitCode {
     }))
 }
 
-/// Runs the trial of the binary `file`. Returns the open file if it can take over, and the reason otherwise.
+/// Runs the trial of the binary `file`. Returns the open file if it can take over, and the reason
+/// otherwise.
 pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
     let cannot = |why: String| {
         Problem::with_code(Code::Failed, format!("cannot upgrade to {}: {why}", file.display()))
     };
-    // The new keeper could not watch the services, so it would report them as exited and have them killed.
+    // The new keeper could not watch the services, so it would report them as exited and have them
+    // killed.
     if crate::os::lacks_pidfd_open() {
-        let why = "the services cannot be handed over without the system call pidfd_open (Linux 5.3)";
-        return Err(cannot(why.to_owned()).hint("restart woodward instead, which also restarts the services"));
+        let why =
+            "the services cannot be handed over without the system call pidfd_open (Linux 5.3)";
+        return Err(cannot(why.to_owned())
+            .hint("restart woodward instead, which also restarts the services"));
     }
 
     let path = file.to_owned();
     let open = move || {
         // Without this flag, opening a named pipe waits for a writer.
-        let opened = OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(&path)?;
+        let opened =
+            OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(&path)?;
         opened.metadata().map(|metadata| (metadata.is_file(), opened))
     };
-    let opened = tokio::time::timeout(READ_TIMEOUT, hang::in_background("upgrade", &[file], open)).await;
+    let opened =
+        tokio::time::timeout(READ_TIMEOUT, hang::in_background("upgrade", &[file], open)).await;
     let opened = opened.map_err(|_| cannot(hang::timed_out().to_string()))?;
     let (is_file, opened) = opened.map_err(|e| cannot(e.to_string()))?;
     if !is_file {
         return Err(cannot("it is not a regular file".to_owned()).hint("nothing has changed"));
     }
 
-    let (reader, writer) =
-        nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).map_err(|e| cannot(e.to_string()))?;
+    let (reader, writer) = nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)
+        .map_err(|e| cannot(e.to_string()))?;
     // Execute the open file, so that a rename in the meantime cannot substitute another binary.
     let program = format!("/proc/{}/fd/{}", std::process::id(), opened.as_raw_fd());
     let name = (program.clone(), file.display().to_string());
@@ -143,7 +150,11 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
         Ok(Ok(Some(ExitStatus::Code(0)))) if output.lines().any(|line| line == ready) => {
             let is_first_release = !output.lines().any(|line| line == NEW_CGROUP_LAYOUT);
             let needs_stored_environment = !output.lines().any(|line| line == INHERITS_ENVIRONMENT);
-            return Ok(Successor { file: opened.into(), is_first_release, needs_stored_environment });
+            return Ok(Successor {
+                file: opened.into(),
+                is_first_release,
+                needs_stored_environment,
+            });
         }
         Ok(Ok(Some(ExitStatus::Code(0)))) => {
             "it is not a woodward binary that can take over from this one".to_owned()

@@ -27,7 +27,8 @@ pub(super) async fn prepare(
     _: &Path,
 ) -> Result<Option<Member>, Failure> {
     let Some(group) = plans.iter().find(|plan| plan.failover.is_some()) else { return Ok(None) };
-    let message = format!("cannot run {}: the small build does not support [failover]", group.tree.id);
+    let message =
+        format!("cannot run {}: the small build does not support [failover]", group.tree.id);
     Err(Failure::new(Code::Config, message)
         .hint("use the full build, or set failover = false in a layer (a drop-in file in NAME.d/)"))
 }

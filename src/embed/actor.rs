@@ -1,15 +1,17 @@
 //! Runs a ractor actor of the program as a task.
 //!
-//! ractor reports why an actor has exited only to a supervising actor, so each run has a small [`Observer`]
-//! that passes those reports on. The task returns only when the actor and its linked actors are gone, even if
-//! it is killed. The next run therefore finds their names free and the actor's state dropped.
+//! ractor reports why an actor has exited only to a supervising actor, so each run has a small
+//! [`Observer`] that passes those reports on. The task returns only when the actor and its linked
+//! actors are gone, even if it is killed. The next run therefore finds their names free and the
+//! actor's state dropped.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::{
-    Actor, ActorCell, ActorProcessingErr, ActorRef, ActorRuntime, ActorStatus, SpawnErr, SupervisionEvent,
+    Actor, ActorCell, ActorProcessingErr, ActorRef, ActorRuntime, ActorStatus, SpawnErr,
+    SupervisionEvent,
 };
 use tokio::sync::mpsc;
 
@@ -22,16 +24,17 @@ use crate::util::task::spawn;
 /// How long `pre_start` and `post_start` may take by default.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long linked actors may delay the report of an exit that was not requested. The next run still waits
-/// for them.
+/// How long linked actors may delay the report of an exit that was not requested. The next run
+/// still waits for them.
 const LINKED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The exit reasons that ractor gives an actor that was killed, or whose runtime has shut down.
 const KILLED: [&str; 2] = ["killed", "actor_task_cancelled"];
 
 impl Child<Routine> {
-    /// Creates a task that runs a [ractor] actor. `create` is called at each start, and returns the actor and
-    /// the arguments of its `pre_start`. Send it messages through `handle`, which follows the restarts.
+    /// Creates a task that runs a [ractor] actor. `create` is called at each start, and returns the
+    /// actor and the arguments of its `pre_start`. Send it messages through `handle`, which
+    /// follows the restarts.
     ///
     /// | The actor | In the tree |
     /// |---|---|
@@ -43,13 +46,13 @@ impl Child<Routine> {
     /// | is to be stopped | It handles the messages in its mailbox, unless its handle [discards](ActorHandle::discard_mailbox) them, and runs `post_stop`. Later messages to itself are dropped. |
     /// | exceeds its [shutdown timeout](Child::shutdown) | It is killed at its next `.await`, without `post_stop`. The rest of its mailbox is dropped and [counted](super::FailedStop::dropped_messages). |
     ///
-    /// A restart begins only when the previous actor's state has been dropped, its name is free and its
-    /// linked actors have exited, so two actors never hold the same device. If one of them blocks its thread,
-    /// the new start waits for it, and fails after 60 s.
+    /// A restart begins only when the previous actor's state has been dropped, its name is free and
+    /// its linked actors have exited, so two actors never hold the same device. If one of them
+    /// blocks its thread, the new start waits for it, and fails after 60 s.
     ///
     /// For a [watchdog](Child::watchdog), pass a clone of the [`Context`] to the actor and call
-    /// [`Context::alive`] from a handler. For a health check, see [`ActorHandle::check`]. `status` shows the
-    /// actor with the kind `task`.
+    /// [`Context::alive`] from a handler. For a health check, see [`ActorHandle::check`]. `status`
+    /// shows the actor with the kind `task`.
     ///
     /// # Examples
     /// ```

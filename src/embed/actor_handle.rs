@@ -11,21 +11,22 @@ use tokio::sync::{oneshot, watch};
 
 use super::{Context, OwnCheck, check};
 
-/// The runs of the actor by path. An entry without a reference is an actor that is starting or stopping.
+/// The runs of the actor by path. An entry without a reference is an actor that is starting or
+/// stopping.
 type Runs<M> = BTreeMap<Box<str>, Option<ActorRef<M>>>;
 
-/// A typed handle to an actor that is [a child of a tree](super::Task::actor). `M` is the actor's message
-/// type.
+/// A typed handle to an actor that is [a child of a tree](super::Task::actor). `M` is the actor's
+/// message type.
 ///
-/// A ractor [`ActorRef`] is valid for one run of an actor. This handle always refers to the current run, so
-/// it can be stored for the life of the program. It is created before the tree, which lets actors hold
-/// handles to each other. It is cheap to clone.
+/// A ractor [`ActorRef`] is valid for one run of an actor. This handle always refers to the current
+/// run, so it can be stored for the life of the program. It is created before the tree, which lets
+/// actors hold handles to each other. It is cheap to clone.
 ///
-/// Use one handle for one child. An actor finishes its mailbox when it is stopped. Messages that are in the
-/// mailbox when it crashes or stops itself are dropped, and are never sent again.
+/// Use one handle for one child. An actor finishes its mailbox when it is stopped. Messages that
+/// are in the mailbox when it crashes or stops itself are dropped, and are never sent again.
 ///
-/// The examples of the methods use the actor that is shown at [`Task::actor`](super::Task::actor). Methods
-/// with a timeout need a tokio runtime whose timers are enabled.
+/// The examples of the methods use the actor that is shown at [`Task::actor`](super::Task::actor).
+/// Methods with a timeout need a tokio runtime whose timers are enabled.
 pub struct ActorHandle<M> {
     runs: watch::Sender<Runs<M>>,
     /// The name in ractor's registry.
@@ -41,7 +42,8 @@ pub struct ActorHandle<M> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ActorError {
-    /// The actor was not running and did not start within the timeout. It has not received the message.
+    /// The actor was not running and did not start within the timeout. It has not received the
+    /// message.
     #[error("cannot reach the actor: it is not running")]
     NotRunning,
     /// The actor did not reply within the timeout. It may still handle the message.
@@ -58,7 +60,6 @@ impl<M: Message> ActorHandle<M> {
     /// # Examples
     /// ```
     /// use woodward::embed::{ActorHandle, Task};
-    ///
     #[doc = example_actor!()]
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -77,22 +78,21 @@ impl<M: Message> ActorHandle<M> {
         }
     }
 
-    /// Creates a handle for an actor that is registered under `name` in ractor's registry while it runs. An
-    /// instance of a template gets the suffix of its path, as in `camera#2`.
+    /// Creates a handle for an actor that is registered under `name` in ractor's registry while it
+    /// runs. An instance of a template gets the suffix of its path, as in `camera#2`.
     ///
-    /// The actor's start fails if another actor of the program has that name. Use [`ActorHandle::new`] for
-    /// trees that run side by side, as in parallel tests.
+    /// The actor's start fails if another actor of the program has that name. Use
+    /// [`ActorHandle::new`] for trees that run side by side, as in parallel tests.
     ///
     /// # Examples
     /// ```
     /// use woodward::embed::{ActorHandle, Builder, Supervisor, Task};
-    ///
     #[doc = example_actor!()]
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let counter = ActorHandle::named("frames");
-    /// let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter, 0)));
-    /// let running = Builder::new(tree).start().await?;
+    /// let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter,
+    /// 0))); let running = Builder::new(tree).start().await?;
     /// assert!(running.ready().await);
     /// assert!(woodward::embed::ractor::registry::where_is("frames").is_some());
     /// # running.stop().await?;
@@ -102,15 +102,15 @@ impl<M: Message> ActorHandle<M> {
         ActorHandle { name: Some(name.into().into()), ..ActorHandle::new() }
     }
 
-    /// Makes a stop discard the actor's mailbox, so that `post_stop` follows the current message. Use it for
-    /// commands that must not be carried out after a stop. The discarded messages are not counted.
+    /// Makes a stop discard the actor's mailbox, so that `post_stop` follows the current message.
+    /// Use it for commands that must not be carried out after a stop. The discarded messages
+    /// are not counted.
     ///
     /// Call it before the handle is passed to [`Task::actor`](super::Task::actor).
     ///
     /// # Examples
     /// ```
     /// use woodward::embed::{ActorHandle, Task};
-    ///
     #[doc = example_actor!()]
     /// let counter = ActorHandle::new().discard_mailbox();
     /// let child = Task::actor("counter", &counter, |_| (Counter, 0));
@@ -119,8 +119,8 @@ impl<M: Message> ActorHandle<M> {
         ActorHandle { discards_mailbox: true, ..self }
     }
 
-    /// Returns how many messages have been dropped in all runs, because the actor was killed or failed before
-    /// it had finished its mailbox at a stop or restart.
+    /// Returns how many messages have been dropped in all runs, because the actor was killed or
+    /// failed before it had finished its mailbox at a stop or restart.
     ///
     /// # Examples
     /// ```
@@ -137,13 +137,12 @@ impl<M: Message> ActorHandle<M> {
     }
 
     /// Returns a handle to one instance of a template. `path` is the path of the child that
-    /// [`Control::spawn_instance`](super::Control::spawn_instance) returns. The template's own handle refers to
-    /// any instance that is running.
+    /// [`Control::spawn_instance`](super::Control::spawn_instance) returns. The template's own
+    /// handle refers to any instance that is running.
     ///
     /// # Examples
     /// ```
     /// use woodward::embed::{ActorHandle, Builder, Strategy, Supervisor, Task};
-    ///
     #[doc = example_actor!()]
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -160,7 +159,8 @@ impl<M: Message> ActorHandle<M> {
         ActorHandle { instance: Some(path.into()), ..self.clone() }
     }
 
-    /// Returns the actor if it is running, without waiting. The reference is valid until the next restart.
+    /// Returns the actor if it is running, without waiting. The reference is valid until the next
+    /// restart.
     ///
     /// # Examples
     /// ```
@@ -186,7 +186,8 @@ impl<M: Message> ActorHandle<M> {
         }
     }
 
-    /// Waits until the actor is running, and returns it. The reference is valid until the next restart.
+    /// Waits until the actor is running, and returns it. The reference is valid until the next
+    /// restart.
     ///
     /// # Errors
     /// Fails with [`ActorError::NotRunning`] if the actor does not start within `timeout`.
@@ -212,8 +213,8 @@ impl<M: Message> ActorHandle<M> {
     /// Sends a message without waiting.
     ///
     /// # Errors
-    /// Returns the message in [`MessagingErr::SendErr`] if the actor is not running, for example during a
-    /// restart. Use [`ActorHandle::send`] to wait for it instead.
+    /// Returns the message in [`MessagingErr::SendErr`] if the actor is not running, for example
+    /// during a restart. Use [`ActorHandle::send`] to wait for it instead.
     ///
     /// # Examples
     /// ```
@@ -237,8 +238,8 @@ impl<M: Message> ActorHandle<M> {
         }
     }
 
-    /// Puts a message in the actor's mailbox. If the actor is starting or restarting, it waits for that
-    /// first.
+    /// Puts a message in the actor's mailbox. If the actor is starting or restarting, it waits for
+    /// that first.
     ///
     /// # Errors
     /// Fails with [`ActorError::NotRunning`] if the actor does not start within `timeout`.
@@ -257,11 +258,14 @@ impl<M: Message> ActorHandle<M> {
     /// # Ok(()) }
     /// ```
     pub async fn send(&self, message: M, timeout: Duration) -> Result<(), ActorError> {
-        tokio::time::timeout(timeout, self.deliver(message)).await.unwrap_or(Err(ActorError::NotRunning))
+        tokio::time::timeout(timeout, self.deliver(message))
+            .await
+            .unwrap_or(Err(ActorError::NotRunning))
     }
 
-    /// Sends a request and waits for the reply. `request` builds the message from the reply port. If the
-    /// actor is starting or restarting, the request waits for that first. `timeout` covers both waits.
+    /// Sends a request and waits for the reply. `request` builds the message from the reply port.
+    /// If the actor is starting or restarting, the request waits for that first. `timeout`
+    /// covers both waits.
     ///
     /// # Errors
     /// Fails if the actor does not start or reply in time, or if it exits before it replies. Only
@@ -272,7 +276,6 @@ impl<M: Message> ActorHandle<M> {
     /// use std::time::Duration;
     /// use woodward::embed::ActorError;
     /// # use woodward::embed::{ActorHandle, Builder, Supervisor, Task};
-    ///
     #[doc = example_actor!()]
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -281,8 +284,8 @@ impl<M: Message> ActorHandle<M> {
     /// # let running = Builder::new(tree).start().await?;
     /// assert_eq!(counter.call(Count::Get, TIMEOUT).await?, 0);
     /// running.stop().await?;
-    /// assert_eq!(counter.call(Count::Get, Duration::from_millis(1)).await, Err(ActorError::NotRunning));
-    /// # Ok(()) }
+    /// assert_eq!(counter.call(Count::Get, Duration::from_millis(1)).await,
+    /// Err(ActorError::NotRunning)); # Ok(()) }
     /// ```
     pub async fn call<R>(
         &self,
@@ -301,20 +304,20 @@ impl<M: Message> ActorHandle<M> {
         result.unwrap_or(Err(late))
     }
 
-    /// Creates a health or readiness check that sends a request to the actor, and passes if the actor
-    /// replies. It detects an actor that hangs in a handler or has too long a mailbox.
+    /// Creates a health or readiness check that sends a request to the actor, and passes if the
+    /// actor replies. It detects an actor that hangs in a handler or has too long a mailbox.
     ///
-    /// The request queues behind the message that is being handled. Hand long work, such as an exposure, to a
-    /// [thread](super::Task::thread) together with its reply port, as `examples/telescope.rs` does.
+    /// The request queues behind the message that is being handled. Hand long work, such as an
+    /// exposure, to a [thread](super::Task::thread) together with its reply port, as
+    /// `examples/telescope.rs` does.
     ///
-    /// To examine the reply, use [`call`](ActorHandle::call) inside [`check()`]. The instances of a template
-    /// share their checks, so give them a [watchdog](super::Child::watchdog) instead.
+    /// To examine the reply, use [`call`](ActorHandle::call) inside [`check()`]. The instances of a
+    /// template share their checks, so give them a [watchdog](super::Child::watchdog) instead.
     ///
     /// # Examples
     /// ```
     /// use std::time::Duration;
     /// use woodward::embed::{ActorHandle, Task};
-    ///
     #[doc = example_actor!()]
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -366,13 +369,14 @@ impl<M: Message> ActorHandle<M> {
         }
     }
 
-    /// Reserves the entry of a task's path. It waits for an earlier run that was abandoned because it blocks
-    /// its thread.
+    /// Reserves the entry of a task's path. It waits for an earlier run that was abandoned because
+    /// it blocks its thread.
     pub(super) async fn occupy(&self, task: &Context) -> Slot<M> {
         let path = task.path();
         let mut changes = self.runs.subscribe();
-        let insert =
-            |runs: &mut Runs<M>| !runs.contains_key(path) && runs.insert(path.into(), None).is_none();
+        let insert = |runs: &mut Runs<M>| {
+            !runs.contains_key(path) && runs.insert(path.into(), None).is_none()
+        };
         if !self.runs.send_if_modified(insert) {
             task.status("waiting for the previous actor, which blocks its thread");
             while !self.runs.send_if_modified(insert) {
@@ -405,8 +409,8 @@ impl<M> Slot<M> {
         }
     }
 
-    /// Makes senders wait for the next run. The mailbox of a stopping actor stays open until the current
-    /// handler returns.
+    /// Makes senders wait for the next run. The mailbox of a stopping actor stays open until the
+    /// current handler returns.
     pub(super) fn withdraw(&self) {
         self.is_withdrawn.store(true, Ordering::Relaxed);
         self.handle.runs.send_modify(|runs| drop(runs.insert(self.path.clone(), None)));
@@ -440,6 +444,9 @@ impl<M: Message> Default for ActorHandle<M> {
 impl<M> Debug for ActorHandle<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ActorHandle { name, instance, .. } = self;
-        f.debug_struct("ActorHandle").field("name", name).field("instance", instance).finish_non_exhaustive()
+        f.debug_struct("ActorHandle")
+            .field("name", name)
+            .field("instance", instance)
+            .finish_non_exhaustive()
     }
 }

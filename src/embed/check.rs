@@ -28,8 +28,8 @@ pub struct OwnCheck {
     start_after: Duration,
 }
 
-/// A readiness condition for [`Child::ready`](super::Child::ready). It converts from a [`Probe`] or from the
-/// result of [`check()`].
+/// A readiness condition for [`Child::ready`](super::Child::ready). It converts from a [`Probe`] or
+/// from the result of [`check()`].
 #[derive(Clone, Debug)]
 pub struct Condition(pub(super) CheckSpec<Probe>);
 
@@ -45,14 +45,17 @@ pub(super) struct CheckSpec<T> {
     pub(super) closure: Option<CheckFn>,
 }
 
-/// Creates a readiness or health check from an async closure. The check passes if the closure returns `Ok`.
+/// Creates a readiness or health check from an async closure. The check passes if the closure
+/// returns `Ok`.
 ///
-/// The closure runs on the runtime in which [`Builder::start`](super::Builder::start) was called. A panic
-/// counts as a failed check. Keep the error message to one short line, because `woodward status` and
-/// `woodward why` show it. The error is formatted with `{:#}`, which includes the causes of an
-/// `anyhow::Error`. For other error types, use [`error_chain`](super::error_chain) to keep them.
+/// The closure runs on the runtime in which [`Builder::start`](super::Builder::start) was called. A
+/// panic counts as a failed check. Keep the error message to one short line, because
+/// `woodward status` and `woodward why` show it. The error is formatted with `{:#}`, which includes
+/// the causes of an `anyhow::Error`. For other error types, use [`error_chain`](super::error_chain)
+/// to keep them.
 ///
-/// While other code blocks all threads of that runtime, the check has no answer, which is not a failure.
+/// While other code blocks all threads of that runtime, the check has no answer, which is not a
+/// failure.
 ///
 /// As a health check, it runs every 10 s with a timeout of 3 s, and the child is unhealthy after 3
 /// consecutive failures. The methods of [`OwnCheck`] change these defaults.
@@ -95,7 +98,8 @@ where
 }
 
 impl OwnCheck {
-    /// Sets the interval from the start of one health check to the start of the next. The default is 10 s.
+    /// Sets the interval from the start of one health check to the start of the next. The default
+    /// is 10 s.
     ///
     /// # Examples
     /// ```
@@ -125,7 +129,8 @@ impl OwnCheck {
         self
     }
 
-    /// Sets how many consecutive failures make the child unhealthy. The default is 3, and the minimum is 1.
+    /// Sets how many consecutive failures make the child unhealthy. The default is 3, and the
+    /// minimum is 1.
     ///
     /// # Examples
     /// ```
@@ -139,7 +144,8 @@ impl OwnCheck {
         self
     }
 
-    /// Sets a delay between the child becoming ready and its first health check. By default, there is none.
+    /// Sets a delay between the child becoming ready and its first health check. By default, there
+    /// is none.
     ///
     /// # Examples
     /// ```
@@ -188,8 +194,13 @@ impl From<Probe> for Checks {
 impl From<OwnCheck> for Checks {
     fn from(check: OwnCheck) -> Checks {
         let OwnCheck { closure: ask, every, timeout, misses, start_after } = check;
-        let health =
-            Health { check: Check::Probe(closure_probe("health")), every, timeout, misses, start_after };
+        let health = Health {
+            check: Check::Probe(closure_probe("health")),
+            every,
+            timeout,
+            misses,
+            start_after,
+        };
         Checks(CheckSpec { definition: health, closure: Some(ask) })
     }
 }
@@ -199,8 +210,8 @@ fn closure_probe(name: &str) -> Probe {
     Probe::Exec(vec![format!("{CHECK_PREFIX}{name}")])
 }
 
-/// Like [`require_registered`] for a whole tree. A child that starts only on request gets a warning instead,
-/// because a program that never starts it works without its check.
+/// Like [`require_registered`] for a whole tree. A child that starts only on request gets a warning
+/// instead, because a program that never starts it works without its check.
 pub(super) fn require_registered_at_start(
     plan: &Plan,
     is_registered: impl Fn(&str) -> bool,
@@ -234,7 +245,8 @@ fn started_with(supervisor: &Supervisor) -> Vec<usize> {
     found
 }
 
-/// Fails if a child names a check that the program has not registered, and that could therefore never pass.
+/// Fails if a child names a check that the program has not registered, and that could therefore
+/// never pass.
 pub(super) fn require_registered(
     workers: &[WorkerPlan],
     is_registered: impl Fn(&str) -> bool,
@@ -244,8 +256,13 @@ pub(super) fn require_registered(
             let key = format!("{CHECK_PREFIX}{name}");
             // A name with an argument of a template is known only when an instance starts.
             let has_argument = name.contains("${arg.");
-            if !has_argument && !is_registered(&key) && !is_registered(&format!("{}{key}", worker.path)) {
-                let why = format!("it uses {key}, but the program has not registered a check named {name:?}");
+            if !has_argument
+                && !is_registered(&key)
+                && !is_registered(&format!("{}{key}", worker.path))
+            {
+                let why = format!(
+                    "it uses {key}, but the program has not registered a check named {name:?}"
+                );
                 return Err(BuildError { path: worker.path.clone(), why });
             }
         }
@@ -293,8 +310,9 @@ mod tests {
         let file = directory.path().join("t.toml");
 
         for (autostart, refused) in [(true, Some("t/camera")), (false, None)] {
-            let child =
-                format!("id = 'camera'\ncommand = 'sleep 9'\nhealth.exec = '@cold'\nautostart = {autostart}");
+            let child = format!(
+                "id = 'camera'\ncommand = 'sleep 9'\nhealth.exec = '@cold'\nautostart = {autostart}"
+            );
             std::fs::write(&file, format!("id = 't'\n[[child]]\n{child}")).unwrap();
 
             let error = Builder::read(&file).unwrap().prepare().err();

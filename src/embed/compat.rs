@@ -2,8 +2,8 @@
 
 #[doc(hidden)]
 pub use super::details::{
-    ActorError, AnyChild, AutoShutdown, BuildError, Check, Checks, ChildError, ChildHandle, Condition, Event,
-    Events, Exhausted, FailedStop, Health, InitialStart, KillMode, Kind, Lost, Order, Output, OwnCheck,
-    ReadError, Refused, Reply, Resources, Row, Sandbox, StartError, Statuses, Stop, StopFailure, TreeEnd,
-    TreeError, Verb, View, Worker, WorkerPlan, error_chain,
+    ActorError, AnyChild, AutoShutdown, BuildError, Check, Checks, ChildError, ChildHandle,
+    Condition, Event, Events, Exhausted, FailedStop, Health, InitialStart, KillMode, Kind, Lost,
+    Order, Output, OwnCheck, ReadError, Refused, Reply, Resources, Row, Sandbox, StartError,
+    Statuses, Stop, StopFailure, TreeEnd, TreeError, Verb, View, Worker, WorkerPlan, error_chain,
 };

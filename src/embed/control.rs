@@ -21,7 +21,9 @@ use crate::record::events::kinds::EventKind;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
 use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation};
-use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
+use crate::runtime::verdict::{
+    GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict,
+};
 use crate::runtime::{Closed, Handle, Impact};
 use crate::util::task::{Boxed, boxed};
 
@@ -34,11 +36,11 @@ const STOPPING: &str = "the tree is stopping";
 /// [`Running::control`](super::Running::control), or in a task from [`Context::control`].
 ///
 /// It is cheap to clone, and its methods can be called from any thread and any runtime. A child is
-/// addressed by its full path, such as `site/cameras/left`, or by an end of that path that is unique, such as
-/// `left`.
+/// addressed by its full path, such as `site/cameras/left`, or by an end of that path that is
+/// unique, such as `left`.
 ///
-/// Each call is one request. If its future is dropped, the request has either not begun, or is carried out
-/// to its end.
+/// Each call is one request. If its future is dropped, the request has either not begun, or is
+/// carried out to its end.
 ///
 /// # Examples
 /// ```
@@ -114,12 +116,13 @@ impl Context {
 }
 
 impl Control {
-    /// Starts an existing child that is down, for example after [`Control::stop_child`]. Returns when the
-    /// child is ready.
+    /// Starts an existing child that is down, for example after [`Control::stop_child`]. Returns
+    /// when the child is ready.
     ///
     /// # Errors
-    /// Fails if there is no such child, if its start fails, or if the tree is stopping. A failed start counts
-    /// toward no restart limit, and the child stays [parked](State::Parked) until it is started again.
+    /// Fails if there is no such child, if its start fails, or if the tree is stopping. A failed
+    /// start counts toward no restart limit, and the child stays [parked](State::Parked) until
+    /// it is started again.
     ///
     /// # Examples
     /// ```
@@ -138,11 +141,13 @@ impl Control {
         self.command("start", path, Verb::Start).await
     }
 
-    /// Stops a child and keeps it down until [`Control::start_child_again`] is called. Returns when the child
-    /// has stopped completely. [`Control::failed_stops`] shows whether its cleanup has succeeded.
+    /// Stops a child and keeps it down until [`Control::start_child_again`] is called. Returns when
+    /// the child has stopped completely. [`Control::failed_stops`] shows whether its cleanup
+    /// has succeeded.
     ///
     /// # Errors
-    /// Fails if there is no such child, if the tree is stopping, or if a task's thread does not return.
+    /// Fails if there is no such child, if the tree is stopping, or if a task's thread does not
+    /// return.
     ///
     /// # Examples
     /// ```
@@ -163,13 +168,13 @@ impl Control {
         self.stop_completely(path, false).await
     }
 
-    /// Restarts a child, together with the siblings that its crash would restart. This does not count toward
-    /// the restart limit. Returns when the child is ready, and does not wait for the siblings that start
-    /// after it. Use [`Control::ready`] for those.
+    /// Restarts a child, together with the siblings that its crash would restart. This does not
+    /// count toward the restart limit. Returns when the child is ready, and does not wait for
+    /// the siblings that start after it. Use [`Control::ready`] for those.
     ///
     /// # Errors
-    /// Fails if there is no such child, if it is stopped or held, if its start fails, or if the tree is
-    /// stopping. A failed start is handled as in [`Control::start_child_again`].
+    /// Fails if there is no such child, if it is stopped or held, if its start fails, or if the
+    /// tree is stopping. A failed start is handled as in [`Control::start_child_again`].
     ///
     /// # Examples
     /// ```
@@ -243,12 +248,14 @@ impl Control {
     /// Fails if a task at or below `path` was abandoned, and its thread still runs.
     fn require_returned(&self, verb: &'static str, path: String) -> Result<(), Refused> {
         let lingering = self.stops.tasks.lingering();
-        let Some(task) = lingering.iter().find(|task| is_within(task, &path)) else { return Ok(()) };
+        let Some(task) = lingering.iter().find(|task| is_within(task, &path)) else {
+            return Ok(());
+        };
         Err(Refused { verb, why: format!("the thread of {task} has not returned"), path })
     }
 
-    /// Suspends automatic restarts at and below `path`, for example during maintenance. Running children are
-    /// not stopped.
+    /// Suspends automatic restarts at and below `path`, for example during maintenance. Running
+    /// children are not stopped.
     ///
     /// The hold lasts until [`Control::release`] is called or, if given, until `time` has passed.
     ///
@@ -275,7 +282,8 @@ impl Control {
         self.command("hold", path, Verb::Hold { until }).await
     }
 
-    /// Ends a [hold](Control::hold), and starts the children that would have been restarted during it.
+    /// Ends a [hold](Control::hold), and starts the children that would have been restarted during
+    /// it.
     ///
     /// # Errors
     /// Fails if there is no such child or if the tree is stopping.
@@ -300,8 +308,8 @@ impl Control {
     /// Stops a child and removes it from its supervisor.
     ///
     /// # Errors
-    /// Fails if there is no such child, or if `path` is the root of the tree. It also fails if the thread of
-    /// a task does not return, but the child is removed in that case.
+    /// Fails if there is no such child, or if `path` is the root of the tree. It also fails if the
+    /// thread of a task does not return, but the child is removed in that case.
     ///
     /// # Examples
     /// ```
@@ -323,8 +331,10 @@ impl Control {
             let why = "it is the root supervisor; stop the tree instead".to_owned();
             return Err(Refused { verb: "remove", path: path.clone(), why });
         };
-        let protection =
-            self.wait_until_idle("remove", path, Operation::Remove, false).await.inspect_err(note_error)?;
+        let protection = self
+            .wait_until_idle("remove", path, Operation::Remove, false)
+            .await
+            .inspect_err(note_error)?;
 
         let (control, above, id) = (self.clone(), above.to_owned(), id.to_owned());
         let removal = boxed(async move {
@@ -337,14 +347,18 @@ impl Control {
         self.require_returned("remove", path.clone())
     }
 
-    pub(super) async fn terminate_and_delete(&self, supervisor: &str, id: &str) -> Result<(), Refused> {
+    pub(super) async fn terminate_and_delete(
+        &self,
+        supervisor: &str,
+        id: &str,
+    ) -> Result<(), Refused> {
         let mut facts = self.handle.record().follow_facts();
         let reply = self.handle.remove_child(supervisor, id, requester()).await;
         self.reply_to_result("remove", &format!("{supervisor}/{id}"), reply, &mut facts)
     }
 
-    /// Runs a call to its end, even if the returned future is dropped. The call must send its request before
-    /// it first waits, so that the caller's next request cannot overtake it.
+    /// Runs a call to its end, even if the returned future is dropped. The call must send its
+    /// request before it first waits, so that the caller's next request cannot overtake it.
     pub(super) async fn carry_out<T: Send + 'static>(
         &self,
         verb: &'static str,
@@ -361,8 +375,9 @@ impl Control {
         self.runtime.spawn(call).await.unwrap_or_else(stopping)
     }
 
-    /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
-    /// the tree terminates first, or if a child is stopped, or is parked and will not be retried.
+    /// Waits until every child is up or has completed successfully, and returns `true`. Returns
+    /// `false` if the tree terminates first, or if a child is stopped, or is parked and will
+    /// not be retried.
     ///
     /// # Examples
     /// ```
@@ -382,7 +397,8 @@ impl Control {
         let goal = Goal::all_up(&self.root, Uptimes::default(), Retries::Until(u64::MAX));
         let mut judge = Judge::new(goal, Phase::CarriedOut);
 
-        // A tree that is ready answers without yielding, so that a timeout of zero works as a query.
+        // A tree that is ready answers without yielding, so that a timeout of zero works as a
+        // query.
         let is_supervised = self.supervised.has_changed().is_ok();
         let is_ready = judge.assess(self.handle.states().rows(), Moment::now()) == Verdict::Met;
         if is_supervised && is_ready {
@@ -394,8 +410,8 @@ impl Control {
 
     /// Waits until the tree has terminated for any reason, or is no longer supervised.
     ///
-    /// It does not report the outcome. End the program with [`Running::finish`](super::Running::finish), which
-    /// does.
+    /// It does not report the outcome. End the program with
+    /// [`Running::finish`](super::Running::finish), which does.
     ///
     /// # Examples
     /// ```
@@ -456,8 +472,8 @@ impl Control {
         self.handle.view()
     }
 
-    /// Returns a stream of status snapshots. It yields the current status first, and then a new one after
-    /// each change.
+    /// Returns a stream of status snapshots. It yields the current status first, and then a new one
+    /// after each change.
     ///
     /// # Examples
     /// ```
@@ -478,8 +494,8 @@ impl Control {
         Statuses { handle: self.handle.clone(), supervised: self.supervised.clone(), version: None }
     }
 
-    /// Returns a stream of the events from now on, such as starts, exits and restarts. To include those of
-    /// the start, use [`Builder::events`](super::Builder::events).
+    /// Returns a stream of the events from now on, such as starts, exits and restarts. To include
+    /// those of the start, use [`Builder::events`](super::Builder::events).
     ///
     /// # Examples
     /// ```
@@ -500,8 +516,8 @@ impl Control {
         Events::new(self.handle.record().follow_facts(), Some(self.supervised.clone()))
     }
 
-    /// Begins to stop the whole tree in order, without waiting. [`Running::finish`](super::Running::finish)
-    /// then returns.
+    /// Begins to stop the whole tree in order, without waiting.
+    /// [`Running::finish`](super::Running::finish) then returns.
     ///
     /// # Examples
     /// ```
@@ -533,7 +549,9 @@ impl Control {
                 Some(nearest) => format!("there is no such child; did you mean {nearest}?"),
                 None => "there is no such child".to_owned(),
             },
-            [first, second, ..] => format!("it matches both {first} and {second}; use a longer path"),
+            [first, second, ..] => {
+                format!("it matches both {first} and {second}; use a longer path")
+            }
         };
         Err(Refused { verb, path: path.to_owned(), why }).inspect_err(note_error)
     }
@@ -556,7 +574,8 @@ impl Control {
         let Some(operation) = Operation::of(&what) else {
             return self.request(verb, &path, what).await.inspect_err(note_error);
         };
-        let protection = self.wait_until_idle(verb, &path, operation, now).await.inspect_err(note_error)?;
+        let protection =
+            self.wait_until_idle(verb, &path, operation, now).await.inspect_err(note_error)?;
         let impact = match what {
             Verb::Stop { .. } => None,
             _ => Some(self.handle.impact(&path, what.clone()).await),
@@ -576,10 +595,13 @@ impl Control {
         self.carry_out(verb, &path, call).await.inspect_err(note_error)
     }
 
-    /// Adds what follows from a start that has failed because the task's previous thread still runs.
+    /// Adds what follows from a start that has failed because the task's previous thread still
+    /// runs.
     fn explain_parked_task(&self, mut refused: Refused) -> Refused {
         let is_lingering = self.stops.tasks.lingering().iter().any(|task| **task == refused.path);
-        if is_lingering && self.status().row(&refused.path).is_some_and(|row| row.state == State::Parked) {
+        if is_lingering
+            && self.status().row(&refused.path).is_some_and(|row| row.state == State::Parked)
+        {
             refused.why += "; it stays parked until it is started again, so give it a `shutdown` timeout that covers its longest call";
         }
         refused
@@ -598,7 +620,8 @@ impl Control {
         let goal = || Goal::start(path, &before).with(&impact);
 
         // The engine does not reply while the child waits for a dependency that stays down.
-        let judge = Judge::new(Goal { retries: Retries::Until(u64::MAX), ..goal() }, Phase::Requested);
+        let judge =
+            Judge::new(Goal { retries: Retries::Until(u64::MAX), ..goal() }, Phase::Requested);
         tokio::select! {
             biased;
             reply = self.request(verb, path, what) => reply?,
@@ -627,27 +650,30 @@ impl Control {
         self.reply_to_result("stop", path, reply, &mut facts)
     }
 
-    /// Checks a start that the engine has reported. A supervisor has started even if a child of it is parked.
+    /// Checks a start that the engine has reported. A supervisor has started even if a child of it
+    /// is parked.
     pub(super) async fn confirm_start(
         &self,
         verb: &'static str,
         path: &str,
         goal: Goal,
     ) -> Result<(), Refused> {
-        let mut judge = Judge::new(Goal { retries: Retries::WithinLimits, ..goal }, Phase::Requested);
+        let mut judge =
+            Judge::new(Goal { retries: Retries::WithinLimits, ..goal }, Phase::Requested);
         judge.started(path);
 
         match self.verdict(judge, path, Duration::ZERO).await {
             Some(Err(unmet)) => {
                 Err(Refused { verb, path: path.to_owned(), why: self.describe_unmet(&unmet, path) })
             }
-            // If the tree has terminated since, as it does when an essential child completes, the reply
-            // stands.
+            // If the tree has terminated since, as it does when an essential child completes, the
+            // reply stands.
             Some(Ok(())) | None => Ok(()),
         }
     }
 
-    /// Waits for a verdict, beginning after `delay`. Returns `None` if the tree is no longer supervised.
+    /// Waits for a verdict, beginning after `delay`. Returns `None` if the tree is no longer
+    /// supervised.
     pub(super) async fn verdict(
         &self,
         mut judge: Judge,
@@ -681,8 +707,9 @@ impl Control {
         operation: Operation,
         now: bool,
     ) -> Result<Deferral, Refused> {
-        let mut deferral =
-            self.handle.defer(Interruption { operation, path: path.to_owned(), who: requester() }, now);
+        let mut deferral = self
+            .handle
+            .defer(Interruption { operation, path: path.to_owned(), who: requester() }, now);
         deferral.over().await.map_err(|why| {
             let why = match why {
                 Cancellation::Stopping => STOPPING.to_owned(),
@@ -700,8 +727,8 @@ impl Control {
         self.reply_to_result(verb, path, reply, &mut facts)
     }
 
-    /// Converts a reply into a result. The reason for a failed start is taken from the events since the
-    /// request.
+    /// Converts a reply into a result. The reason for a failed start is taken from the events since
+    /// the request.
     pub(super) fn reply_to_result(
         &self,
         verb: &'static str,
@@ -714,15 +741,18 @@ impl Control {
                 let facts = std::iter::from_fn(|| {
                     loop {
                         match facts.try_recv() {
-                            // A lagged receiver still has the newest events, and the failure is among them.
+                            // A lagged receiver still has the newest events, and the failure is
+                            // among them.
                             Err(TryRecvError::Lagged(_)) => {}
                             fact => return fact.ok(),
                         }
                     }
                 });
-                let own =
-                    facts.filter(|fact| is_within(&fact.path, path)).filter_map(|fact| start_failure(&fact));
-                own.last().map_or_else(|| ErrorKind::StartFailed.clause().to_owned(), |(_, why)| why)
+                let own = facts
+                    .filter(|fact| is_within(&fact.path, path))
+                    .filter_map(|fact| start_failure(&fact));
+                own.last()
+                    .map_or_else(|| ErrorKind::StartFailed.clause().to_owned(), |(_, why)| why)
             }
             Ok(Reply::Error(ErrorKind::NotFound)) => "there is no such child".to_owned(),
             Ok(Reply::Error(kind)) => kind.clause().to_owned(),
@@ -738,8 +768,8 @@ fn has_terminated(view: &View) -> bool {
     view.rows().next().is_some_and(|root| matches!(root.state, State::Stopped | State::Parked))
 }
 
-/// Returns the path and the reason if this event reports a child's own failed start, as opposed to a failure
-/// below a supervisor.
+/// Returns the path and the reason if this event reports a child's own failed start, as opposed to
+/// a failure below a supervisor.
 pub(super) fn start_failure(fact: &Event) -> Option<(String, String)> {
     let is_own = fact.has_kind(EventKind::StartFailed) && fact.is_failure();
     is_own.then(|| (fact.path.clone(), with_output(fact.outcome(), &fact.last_lines())))
@@ -749,7 +779,8 @@ pub(super) fn requester() -> Who {
     Who { by: REQUESTER.to_owned(), text: None }
 }
 
-/// How often [`Statuses::next`] repeats the last status. Without a pause, a loop around it would spin.
+/// How often [`Statuses::next`] repeats the last status. Without a pause, a loop around it would
+/// spin.
 const LAST_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stream of status snapshots. See [`Control::statuses`].
@@ -760,8 +791,8 @@ pub struct Statuses {
 }
 
 impl Statuses {
-    /// Returns the current status on the first call. Later calls wait until it has changed and return the
-    /// latest one, so intermediate states can be skipped.
+    /// Returns the current status on the first call. Later calls wait until it has changed and
+    /// return the latest one, so intermediate states can be skipped.
     ///
     /// When the tree is no longer supervised, it returns the last status once a second. Use
     /// [`Statuses::changed`] for a loop that ends with the tree.

@@ -1,8 +1,8 @@
 //! The directory of the run state, and the wait for the services of the program's previous run.
 //!
-//! Each directory names its [`Owner`]. A directory whose owner is gone while its keeper still runs has
-//! services that are being stopped. Only such a directory delays a start, so trees of live programs never
-//! wait for each other. If the keeper is gone too, the next run kills the services.
+//! Each directory names its [`Owner`]. A directory whose owner is gone while its keeper still runs
+//! has services that are being stopped. Only such a directory delays a start, so trees of live
+//! programs never wait for each other. If the keeper is gone too, the next run kills the services.
 
 use std::cell::RefCell;
 use std::ffi::OsString;
@@ -57,7 +57,9 @@ impl Owner {
         let places = options.socket.iter().chain(&options.history).flat_map(std::path::absolute);
         Owner {
             tree: tree.to_owned(),
-            program: std::env::current_exe().ok().and_then(|path| Some(path.file_name()?.to_owned())),
+            program: std::env::current_exe()
+                .ok()
+                .and_then(|path| Some(path.file_name()?.to_owned())),
             places: places.map(PathBuf::into_os_string).collect(),
             pid,
             started: clock::started(pid),
@@ -79,7 +81,8 @@ impl Owner {
         let file = File::open(directory.join(OWNER_FILE)).ok()?;
         let owner: Owner = serde_json::from_reader(io::BufReader::new(&file)).ok()?;
 
-        // A child that the owner has forked keeps its lock, and an owner that calls exec keeps its PID.
+        // A child that the owner has forked keeps its lock, and an owner that calls exec keeps its
+        // PID.
         let has_exited =
             owner.pid_namespace == self.pid_namespace && clock::started(owner.pid) != owner.started;
         (has_exited || file.try_lock_shared().is_ok()).then_some(owner)
@@ -98,7 +101,12 @@ pub(super) struct Directory {
 
 impl Directory {
     fn new(path: PathBuf, is_temporary: bool) -> Directory {
-        Directory { _ageing_lock: run_state::keep_from_ageing(&path), path, is_temporary, owner_lock: None }
+        Directory {
+            _ageing_lock: run_state::keep_from_ageing(&path),
+            path,
+            is_temporary,
+            owner_lock: None,
+        }
     }
 
     pub(super) fn open(wanted: Option<&Path>) -> io::Result<Directory> {
@@ -113,7 +121,8 @@ impl Directory {
 
         loop {
             let count = COUNT.fetch_add(1, Ordering::Relaxed);
-            let path = std::env::temp_dir().join(format!("{TEMPORARY_PREFIX}{}-{count}", std::process::id()));
+            let path = std::env::temp_dir()
+                .join(format!("{TEMPORARY_PREFIX}{}-{count}", std::process::id()));
             match create_private_directory(&path, false) {
                 Ok(()) => return Ok(Directory::new(path, true)),
                 // An earlier process with the same PID left this directory behind.
@@ -123,7 +132,8 @@ impl Directory {
         }
     }
 
-    /// Records the owner. Services that outlive their program have none, because they are taken over.
+    /// Records the owner. Services that outlive their program have none, because they are taken
+    /// over.
     pub(super) fn set_owner(&mut self, owner: Option<&Owner>) -> io::Result<()> {
         let path = self.path.join(OWNER_FILE);
         let Some(owner) = owner else {
@@ -137,8 +147,8 @@ impl Directory {
         fs::rename(draft, path)
     }
 
-    /// Writes the owner again whenever a cleaner that ignores locks has deleted it, and then calls `restore`
-    /// for the other files. Never returns.
+    /// Writes the owner again whenever a cleaner that ignores locks has deleted it, and then calls
+    /// `restore` for the other files. Never returns.
     pub(super) async fn restore_deleted_files(&mut self, owner: &Owner, restore: impl Fn()) {
         let path = self.path.clone();
         let directory = RefCell::new(self);
@@ -147,7 +157,10 @@ impl Directory {
             let mut directory = directory.borrow_mut();
             if directory.owner_lock.is_some() && !directory.path.join(OWNER_FILE).exists() {
                 let _ = directory.set_owner(Some(owner)).inspect_err(|error| {
-                    tracing::warn!("cannot restore the run state in {}: {error}", directory.path.display());
+                    tracing::warn!(
+                        "cannot restore the run state in {}: {error}",
+                        directory.path.display()
+                    );
                 });
             }
             restore();
@@ -156,8 +169,8 @@ impl Directory {
         std::future::pending().await
     }
 
-    /// Releases a directory that the program has chosen once its tree is stopping. The next run then waits for
-    /// that stop instead of being refused.
+    /// Releases a directory that the program has chosen once its tree is stopping. The next run
+    /// then waits for that stop instead of being refused.
     pub(super) fn release_when(&self, mut is_ending: watch::Receiver<bool>) {
         let Some(Ok(lock)) = self.owner_lock.as_ref().map(File::try_clone) else { return };
         if !self.is_temporary {
@@ -172,7 +185,8 @@ impl Directory {
 
     /// Returns whether another tree runs in this directory, and is not stopping.
     pub(super) async fn is_taken(&self, owner: &Owner) -> bool {
-        let has_owner = || self.path.join(OWNER_FILE).exists() && owner.former_owner_of(&self.path).is_none();
+        let has_owner =
+            || self.path.join(OWNER_FILE).exists() && owner.former_owner_of(&self.path).is_none();
         let released = async {
             while has_owner() && woodward_keeper::served(&self.path).is_some() {
                 tokio::time::sleep(LOCK_INTERVAL).await;
@@ -185,9 +199,13 @@ impl Directory {
     pub(super) async fn wait_for_previous_runs(&self, owner: &Owner) -> io::Result<()> {
         let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
         let mut previous: Vec<PathBuf> = entries
-            .filter(|entry| entry.file_name().as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes()))
+            .filter(|entry| {
+                entry.file_name().as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes())
+            })
             .map(|entry| entry.path())
-            .filter(|path| owner.former_owner_of(path).is_some_and(|former| owner.succeeds(&former)))
+            .filter(|path| {
+                owner.former_owner_of(path).is_some_and(|former| owner.succeeds(&former))
+            })
             .collect();
         previous.extend(owner.former_owner_of(&self.path).map(|_| self.path.clone()));
 
@@ -215,18 +233,24 @@ async fn wait_for_keeper(directory: &Path, tree: &str) -> io::Result<()> {
     };
     let limit = last_stop::longest_stop(directory).saturating_add(KEEPER_MARGIN);
     tokio::time::timeout(limit, exit).await.map_err(|_| {
-        let why = format!("services of the previous run have not exited; they are children of pid {keeper}");
+        let why = format!(
+            "services of the previous run have not exited; they are children of pid {keeper}"
+        );
         io::Error::new(io::ErrorKind::TimedOut, why)
     })
 }
 
 async fn kill_orphans(directory: &Path) -> io::Result<()> {
     tokio::time::timeout(KILL_TIMEOUT, os::kill_orphans(directory)).await.map_err(|_| {
-        io::Error::new(io::ErrorKind::TimedOut, "services of the previous run have not exited after SIGKILL")
+        io::Error::new(
+            io::ErrorKind::TimedOut,
+            "services of the previous run have not exited after SIGKILL",
+        )
     })
 }
 
-/// Creates a directory that only its owner can access. Anyone with write access could impersonate a service.
+/// Creates a directory that only its owner can access. Anyone with write access could impersonate a
+/// service.
 fn create_private_directory(path: &Path, recursive: bool) -> io::Result<()> {
     DirBuilder::new().mode(0o700).recursive(recursive).create(path)
 }

@@ -1,7 +1,7 @@
 //! Remembers the trees that this program has dropped, for example by cancelling their start.
 //!
-//! Such a tree stops in the background. A new tree with the same ID waits for that, because its services
-//! would otherwise run twice.
+//! Such a tree stops in the background. A new tree with the same ID waits for that, because its
+//! services would otherwise run twice.
 
 use std::sync::Mutex;
 
@@ -28,7 +28,8 @@ impl Drop for NoteOnDrop {
     }
 }
 
-/// Returns a future that resolves when the trees with this ID that have been dropped so far have stopped.
+/// Returns a future that resolves when the trees with this ID that have been dropped so far have
+/// stopped.
 pub(super) fn stopped(tree: &str) -> impl Future<Output = ()> + Send + use<> {
     let dropped = DROPPED.locked();
     let threads: Vec<_> =

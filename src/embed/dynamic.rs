@@ -25,8 +25,8 @@ use crate::util::task::boxed;
 
 /// A child that [`Control::spawn_child`] or [`Control::spawn_instance`] has started.
 ///
-/// The handle refers to that child even after its ID has been used again. It is cheap to clone, and dropping
-/// it does not affect the child.
+/// The handle refers to that child even after its ID has been used again. It is cheap to clone, and
+/// dropping it does not affect the child.
 #[derive(Clone, Debug)]
 pub struct ChildHandle {
     path: String,
@@ -58,7 +58,8 @@ pub enum ChildError {
     Stopped {
         /// The full path of the child.
         path: String,
-        /// What is known beyond that, such as an error or a panic during the stop, or a kill after the timeout.
+        /// What is known beyond that, such as an error or a panic during the stop, or a kill after
+        /// the timeout.
         why: Option<String>,
         #[doc(hidden)]
         value: JobValue,
@@ -105,11 +106,13 @@ impl ChildHandle {
         &self.path
     }
 
-    /// Waits until the child is down and will not be restarted. Returns `Ok` if it exited normally without
-    /// being asked to. A temporary child or an instance has been removed by then, unless it is parked.
+    /// Waits until the child is down and will not be restarted. Returns `Ok` if it exited normally
+    /// without being asked to. A temporary child or an instance has been removed by then,
+    /// unless it is parked.
     ///
-    /// The wait continues across restarts, so a permanent child has a result only when it is stopped or
-    /// exceeds a restart limit. This method is cancel safe, and every call returns the same result.
+    /// The wait continues across restarts, so a permanent child has a result only when it is
+    /// stopped or exceeds a restart limit. This method is cancel safe, and every call returns
+    /// the same result.
     ///
     /// # Errors
     /// Fails if the child's last run failed or was stopped, or if the tree is no longer supervised.
@@ -142,8 +145,10 @@ impl ChildHandle {
                 let why = with_output(cause, &run.last_lines());
                 Err(ChildError::Failed { path, why, code: exit_code(cause), value })
             }
-            RunResult::Stopped => Err(ChildError::Stopped { path, why: describe_failed_stop(&run), value })
-                .inspect_err(note_error),
+            RunResult::Stopped => {
+                Err(ChildError::Stopped { path, why: describe_failed_stop(&run), value })
+                    .inspect_err(note_error)
+            }
         }
     }
 
@@ -185,26 +190,35 @@ impl Control {
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
-    pub async fn start_child(&self, supervisor: &str, child: impl Into<AnyChild>) -> Result<(), Refused> {
+    pub async fn start_child(
+        &self,
+        supervisor: &str,
+        child: impl Into<AnyChild>,
+    ) -> Result<(), Refused> {
         self.spawn_child(supervisor, child).await.map(drop)
     }
 
-    /// Adds a service, task or supervisor as the last child of the supervisor at the given path, and starts
-    /// it. When the child is ready, it returns a handle with which to wait for the child's result.
+    /// Adds a service, task or supervisor as the last child of the supervisor at the given path,
+    /// and starts it. When the child is ready, it returns a handle with which to wait for the
+    /// child's result.
     ///
-    /// This is the recommended way to add a child. For a function that runs once, use [`Control::run_job`].
+    /// This is the recommended way to add a child. For a function that runs once, use
+    /// [`Control::run_job`].
     ///
-    /// The child is not part of the tree's definition. If the supervisor itself is restarted, it comes back
-    /// with the children of its definition. The ID of a removed child can be used again.
+    /// The child is not part of the tree's definition. If the supervisor itself is restarted, it
+    /// comes back with the children of its definition. The ID of a removed child can be used
+    /// again.
     ///
-    /// A child that replaces one of the definition takes that child's place when the supervisor stops, and in a
-    /// `one_for_all` restart. As in OTP, it is the last child in the status and in a `rest_for_one` restart.
+    /// A child that replaces one of the definition takes that child's place when the supervisor
+    /// stops, and in a `one_for_all` restart. As in OTP, it is the last child in the status and
+    /// in a `rest_for_one` restart.
     ///
     /// # Errors
-    /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
-    /// if a sibling in its [`after`](super::Child::after) stays down, or if its start fails or times out. The
-    /// child is not added in that case, and nothing counts toward a restart limit. A supervisor that starts
-    /// although one of its children is parked or held is an error too, but it stays in the tree.
+    /// Fails if the supervisor is not running or already has a child with this ID, if the child is
+    /// invalid, if a sibling in its [`after`](super::Child::after) stays down, or if its start
+    /// fails or times out. The child is not added in that case, and nothing counts toward a
+    /// restart limit. A supervisor that starts although one of its children is parked or held
+    /// is an error too, but it stays in the tree.
     ///
     /// # Examples
     /// ```
@@ -242,14 +256,18 @@ impl Control {
         let supervisor = &self.resolve("add a child to", supervisor)?;
         let mut branch = child::to_branch(&child, supervisor)
             .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
-        // The branch must be the only owner of the child's functions, which are dropped on their own thread.
+        // The branch must be the only owner of the child's functions, which are dropped on their
+        // own thread.
         drop(child);
         let tasks = &self.stops.tasks;
         branch.isolate_functions(tasks);
 
-        let own_checks: HashSet<&str> = branch.checks.iter().map(|(name, _)| name.as_str()).collect();
-        require_registered(&branch.workers, |name| own_checks.contains(name) || tasks.has_check(name))
-            .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
+        let own_checks: HashSet<&str> =
+            branch.checks.iter().map(|(name, _)| name.as_str()).collect();
+        require_registered(&branch.workers, |name| {
+            own_checks.contains(name) || tasks.has_check(name)
+        })
+        .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
 
         let (id, after) =
             branch.child.as_ref().map(|it| (it.id.clone(), it.after.clone())).unwrap_or_default();
@@ -272,8 +290,8 @@ impl Control {
         added.map_err(|refused| Refused { path, ..refused }).inspect_err(note_error)
     }
 
-    /// Waits until the siblings named in a new child's `after` are ready. Only a supervisor in dependency
-    /// order does that itself.
+    /// Waits until the siblings named in a new child's `after` are ready. Only a supervisor in
+    /// dependency order does that itself.
     async fn await_dependencies(&self, supervisor: &str, after: &[Box<str>]) -> Result<(), String> {
         if after.is_empty() || self.status().row(supervisor).is_none_or(|row| row.order.is_some()) {
             return Ok(());
@@ -296,7 +314,8 @@ impl Control {
         Ok(())
     }
 
-    /// Prefer [`Control::spawn_instance`], which does the same and returns a handle instead of only the path.
+    /// Prefer [`Control::spawn_instance`], which does the same and returns a handle instead of only
+    /// the path.
     ///
     /// # Errors
     /// Fails in the same cases as [`Control::spawn_instance`].
@@ -323,15 +342,16 @@ impl Control {
         Ok(self.spawn_instance(supervisor, arguments).await?.path)
     }
 
-    /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns a handle with which
-    /// to wait for its result. For any other supervisor, use [`Control::spawn_child`].
+    /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns a
+    /// handle with which to wait for its result. For any other supervisor, use
+    /// [`Control::spawn_child`].
     ///
     /// Each of the `arguments` is a name and a value. In a service's command, the value replaces
     /// `${arg.NAME}`. A task reads it with [`Context::argument`](super::Context::argument).
     ///
     /// # Errors
-    /// Fails if the supervisor is not running or has no template, if an argument is missing or unknown, or if
-    /// the start fails.
+    /// Fails if the supervisor is not running or has no template, if an argument is missing or
+    /// unknown, or if the start fails.
     ///
     /// # Examples
     /// ```
@@ -354,11 +374,15 @@ impl Control {
         self.note_call().await;
         let verb = "start an instance of";
         let supervisor = &self.resolve(verb, supervisor)?;
-        let arguments: Vec<(String, String)> =
-            arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let arguments: Vec<(String, String)> = arguments
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
 
         let added = self.add(verb, supervisor, NewChild::Instance(arguments), Role::Device).await;
-        added.map_err(|refused| Refused { path: supervisor.clone(), ..refused }).inspect_err(note_error)
+        added
+            .map_err(|refused| Refused { path: supervisor.clone(), ..refused })
+            .inspect_err(note_error)
     }
 
     async fn add(
@@ -382,7 +406,9 @@ impl Control {
     ) -> Result<ChildHandle, Refused> {
         let facts = self.handle.record().follow_facts();
         let id = match &child {
-            NewChild::Branch(branch) if role != Role::Device => branch.child.as_ref().map(|it| it.id.clone()),
+            NewChild::Branch(branch) if role != Role::Device => {
+                branch.child.as_ref().map(|it| it.id.clone())
+            }
             _ => None,
         };
         let add = || self.handle.add_child(supervisor, child, requester());
@@ -407,7 +433,8 @@ impl Control {
         confirmed.map(|()| handle)
     }
 
-    /// Waits until the new child is ready. If the request was not accepted, the handle has the supervisor's path.
+    /// Waits until the new child is ready. If the request was not accepted, the handle has the
+    /// supervisor's path.
     async fn confirm_addition(
         &self,
         verb: &'static str,
@@ -420,7 +447,8 @@ impl Control {
 
         // The engine does not reply while the child waits for a dependency that stays down.
         let goal = || Goal::start(path, &[]);
-        let judge = Judge::new(Goal { retries: Retries::Until(u64::MAX), ..goal() }, Phase::Requested);
+        let judge =
+            Judge::new(Goal { retries: Retries::Until(u64::MAX), ..goal() }, Phase::Requested);
         let reply = tokio::select! {
             biased;
             reply = reply => match reply {

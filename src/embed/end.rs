@@ -22,21 +22,23 @@ use crate::util::report::print_stderr;
 /// How long the results of jobs may take to be collected and used once the tree has terminated.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the stop may delay a panic. A child without a timeout may be waiting for the work that has panicked.
+/// How long the stop may delay a panic. A child without a timeout may be waiting for the work that
+/// has panicked.
 const PANIC_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The failure of a tree as a whole. See [`FinishError::tree`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TreeError {
-    /// The root supervisor exceeded its restart limit or failed to start, or an essential child failed. It is
-    /// displayed as, for example, `site gave up: site/mount: exit 1, 2 times in 5s`.
+    /// The root supervisor exceeded its restart limit or failed to start, or an essential child
+    /// failed. It is displayed as, for example, `site gave up: site/mount: exit 1, 2 times in 5s`.
     #[error("{tree} gave up: {cause}")]
     #[non_exhaustive]
     GaveUp {
         /// The ID of the root supervisor.
         tree: String,
-        /// The path of the child whose failure escalated, how it failed, and the last output of its process.
+        /// The path of the child whose failure escalated, how it failed, and the last output of
+        /// its process.
         cause: String,
         /// How the tree terminated.
         end: TreeEnd,
@@ -46,8 +48,8 @@ pub enum TreeError {
     Lost(#[from] Lost),
 }
 
-/// The error of [`Running::finish`] and [`Running::finish_after`]. At least one of its fields is set, and it
-/// is displayed with all of them.
+/// The error of [`Running::finish`] and [`Running::finish_after`]. At least one of its fields is
+/// set, and it is displayed with all of them.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct FinishError {
@@ -72,13 +74,14 @@ impl fmt::Display for FinishError {
 
 impl Running {
     /// Waits until the tree terminates, and succeeds only if every child has stopped cleanly. With
-    /// [`Builder::handle_signals`](super::Builder::handle_signals), this is the recommended last line of `main`.
-    /// If `main` has work of its own, pass that to [`Running::finish_after`] instead.
+    /// [`Builder::handle_signals`](super::Builder::handle_signals), this is the recommended last
+    /// line of `main`. If `main` has work of its own, pass that to [`Running::finish_after`]
+    /// instead.
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, if its supervision is lost, or if a child has
-    /// [failed to stop](Control::failed_stops). A stop request that arrives while the tree is giving up does
-    /// not change that result.
+    /// [failed to stop](Control::failed_stops). A stop request that arrives while the tree is
+    /// giving up does not change that result.
     ///
     /// # Examples
     /// ```
@@ -104,23 +107,24 @@ impl Running {
     /// Runs `work`, and then stops the tree in order, even if `work` has failed or panicked.
     ///
     /// If the tree terminates first, `work` is dropped, unless it has received the result of
-    /// [`Control::run_job`] during the stop. It then runs on until it returns or awaits the tree again, for at
-    /// most five seconds. If it fails in that extra time or is cut off, that is only a warning. Whatever must
-    /// not be lost therefore belongs inside the job.
+    /// [`Control::run_job`] during the stop. It then runs on until it returns or awaits the tree
+    /// again, for at most five seconds. If it fails in that extra time or is cut off, that is
+    /// only a warning. Whatever must not be lost therefore belongs inside the job.
     ///
-    /// Put the part of `main` that uses `?` here. An early return from `main` shuts the runtime down, and
-    /// async tasks and actors cannot clean up without it.
+    /// Put the part of `main` that uses `?` here. An early return from `main` shuts the runtime
+    /// down, and async tasks and actors cannot clean up without it.
     ///
     /// # Errors
     /// Fails if `work` fails, and in the cases of [`Running::finish`].
     ///
-    /// A stop of the tree, for example at Ctrl-C, interrupts the calls of `work`. It is not a failure if `work`
-    /// then returns the error of such a call, or an error that has it as a source. These errors are a stopped
-    /// job or child, a [`Refused`](super::Refused) and an [`ActorError`](super::ActorError).
+    /// A stop of the tree, for example at Ctrl-C, interrupts the calls of `work`. It is not a
+    /// failure if `work` then returns the error of such a call, or an error that has it as a
+    /// source. These errors are a stopped job or child, a [`Refused`](super::Refused) and an
+    /// [`ActorError`](super::ActorError).
     ///
     /// # Panics
-    /// Resumes a panic of `work` when the tree has stopped, or after ten minutes. A panic does not stop a tree
-    /// that [outlives the program](super::Builder::outlive).
+    /// Resumes a panic of `work` when the tree has stopped, or after ten minutes. A panic does not
+    /// stop a tree that [outlives the program](super::Builder::outlive).
     ///
     /// # Examples
     /// ```
@@ -132,7 +136,10 @@ impl Running {
     /// assert_eq!(running.finish_after(night).await.unwrap_err().to_string(), "it is raining");
     /// # Ok(()) }
     /// ```
-    pub async fn finish_after(mut self, work: impl Future<Output = Outcome>) -> Result<(), FinishError> {
+    pub async fn finish_after(
+        mut self,
+        work: impl Future<Output = Outcome>,
+    ) -> Result<(), FinishError> {
         let mut work = Work::new(work);
         let outcome = self.run_work(&mut work).await;
         let disposed = work.dispose();
@@ -151,8 +158,12 @@ impl Running {
         resume_unwind(panic.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Runs the work until it ends, or until the tree has terminated and the results of its jobs have been used.
-    async fn run_work<F: Future<Output = Outcome>>(&mut self, work: &mut Work<F>) -> Result<Outcome, Panic> {
+    /// Runs the work until it ends, or until the tree has terminated and the results of its jobs
+    /// have been used.
+    async fn run_work<F: Future<Output = Outcome>>(
+        &mut self,
+        work: &mut Work<F>,
+    ) -> Result<Outcome, Panic> {
         let control = self.control();
         let mut timeout = pin!(sleep(&control, DELIVERY_TIMEOUT));
         let delivered = async {
@@ -177,7 +188,8 @@ impl Running {
             }
         };
 
-        // The work now runs without its tree, which it may not expect, so its failure must not fail the program.
+        // The work now runs without its tree, which it may not expect, so its failure must not fail
+        // the program.
         if work.begin_overtime() {
             let what = tokio::select! {
                 biased;
@@ -208,12 +220,12 @@ impl Running {
         Err(FinishError { tree, work, failed_stops })
     }
 
-    /// Waits until the tree terminates, and cleans up after it. All events have been passed to `tracing` when
-    /// it returns, unless the subscriber blocks for more than two seconds.
+    /// Waits until the tree terminates, and cleans up after it. All events have been passed to
+    /// `tracing` when it returns, unless the subscriber blocks for more than two seconds.
     ///
-    /// It returns `Ok` after [`Control::shut_down`], and after the tree has shut itself down because its
-    /// [significant](super::Child::significant) or essential children are done. Dropping the future drops the
-    /// [`Running`], which begins a shutdown.
+    /// It returns `Ok` after [`Control::shut_down`], and after the tree has shut itself down
+    /// because its [significant](super::Child::significant) or essential children are done.
+    /// Dropping the future drops the [`Running`], which begins a shutdown.
     ///
     /// Prefer [`Running::finish`], which also fails if a child has not stopped cleanly.
     ///
@@ -240,10 +252,11 @@ impl Running {
         judge(&control, self.stop().await?)
     }
 
-    /// Like [`Running::wait`], but also stops the tree in order at SIGTERM or SIGINT, and returns `Ok` then.
+    /// Like [`Running::wait`], but also stops the tree in order at SIGTERM or SIGINT, and returns
+    /// `Ok` then.
     ///
-    /// Prefer [`Running::finish`] with [`Builder::handle_signals`](super::Builder::handle_signals), which also
-    /// covers the start of the tree. This method installs the same signal handlers.
+    /// Prefer [`Running::finish`] with [`Builder::handle_signals`](super::Builder::handle_signals),
+    /// which also covers the start of the tree. This method installs the same signal handlers.
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, or if its supervision is lost.
@@ -268,13 +281,14 @@ impl Running {
     }
 }
 
-/// Sleeps on the supervision thread, because the caller's runtime may have no timers. Returns `false` if that
-/// thread exits first.
+/// Sleeps on the supervision thread, because the caller's runtime may have no timers. Returns
+/// `false` if that thread exits first.
 async fn sleep(control: &Control, time: Duration) -> bool {
     control.runtime.spawn(async move { tokio::time::sleep(time).await }).await.is_ok()
 }
 
-/// Reports a possible loss that no result can carry, even if the program has no `tracing` subscriber.
+/// Reports a possible loss that no result can carry, even if the program has no `tracing`
+/// subscriber.
 pub(super) fn warn(text: impl fmt::Display) {
     if tracing::enabled!(tracing::Level::WARN) {
         tracing::warn!("{text}");
@@ -296,7 +310,9 @@ fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
     };
     let mut text =
         cause.as_ref().and_then(Cause::give_up_text).unwrap_or_else(|| "a child failed".to_owned());
-    if cause.as_ref().is_some_and(|cause| *cause.innermost() == Cause::of_exit(Exit::Reason(Reason::Normal)))
+    if cause
+        .as_ref()
+        .is_some_and(|cause| *cause.innermost() == Cause::of_exit(Exit::Reason(Reason::Normal)))
     {
         text.push_str(
             "; a task that returns `Ok` is restarted, so await `stopped()` in it or change its `restart`",

@@ -28,11 +28,11 @@ pub(super) type Subscribers = broadcast::Sender<Arc<Event>>;
 /// A stream of events, from [`Builder::events`](super::Builder::events) or
 /// [`Control::events`](super::Control::events).
 ///
-/// A stream never delays supervision. If it falls more than 1024 events behind, it skips the oldest ones and
-/// counts them in [`Events::missed`].
+/// A stream never delays supervision. If it falls more than 1024 events behind, it skips the oldest
+/// ones and counts them in [`Events::missed`].
 ///
-/// The text of a failed process's exit ends with the last lines of its output. The text of a supervisor's
-/// report ends with the failure that it is about.
+/// The text of a failed process's exit ends with the last lines of its output. The text of a
+/// supervisor's report ends with the failure that it is about.
 #[derive(Debug)]
 pub struct Events {
     facts: broadcast::Receiver<Arc<Event>>,
@@ -51,8 +51,8 @@ impl Events {
         Events { facts, supervised, last_seq: None, missed: 0, texts: EventTexts::default() }
     }
 
-    /// Waits for the next event. Returns `None` when the tree is no longer supervised and all its events have
-    /// been returned.
+    /// Waits for the next event. Returns `None` when the tree is no longer supervised and all its
+    /// events have been returned.
     ///
     /// This method is cancel safe: no event is lost if it is used in `tokio::select!`.
     ///
@@ -88,7 +88,11 @@ impl Events {
                     let last = self.last_seq.replace(event.seq);
                     self.missed += last.map_or(0, |last| event.seq.saturating_sub(last + 1));
                     // The forwarder has already completed the events that it passes on.
-                    return Some(if self.supervised.is_some() { self.texts.complete(event) } else { event });
+                    return Some(if self.supervised.is_some() {
+                        self.texts.complete(event)
+                    } else {
+                        event
+                    });
                 }
                 Err(RecvError::Lagged(count)) if self.last_seq.is_none() => self.missed += count,
                 Err(RecvError::Lagged(_)) => {}
@@ -118,16 +122,19 @@ impl Events {
     }
 }
 
-/// Adds the cause of a failure to the texts of consecutive events. It is public only for libwoodward.
+/// Adds the cause of a failure to the texts of consecutive events. It is public only for
+/// libwoodward.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct EventTexts {
-    /// The path, generation and text of the last exit or failed check. A supervisor's report follows it.
+    /// The path, generation and text of the last exit or failed check. A supervisor's report
+    /// follows it.
     cause: Option<(String, u64, String)>,
 }
 
 impl EventTexts {
-    /// Returns the text of the next event, with the output that is stored with it or the failure that it reports.
+    /// Returns the text of the next event, with the output that is stored with it or the failure
+    /// that it reports.
     pub fn describe<'a>(&mut self, event: &'a Event) -> Cow<'a, str> {
         if event.is_report()
             && let Some((path, generation, cause)) = &self.cause
@@ -139,10 +146,16 @@ impl EventTexts {
         }
 
         let lines = event.last_lines();
-        if matches!(event.event_kind(), EventKind::Ended | EventKind::StartFailed | EventKind::Sick) {
-            self.cause = Some((event.path.clone(), event.generation, with_output(event.outcome(), &lines)));
+        if matches!(event.event_kind(), EventKind::Ended | EventKind::StartFailed | EventKind::Sick)
+        {
+            self.cause =
+                Some((event.path.clone(), event.generation, with_output(event.outcome(), &lines)));
         }
-        if lines.is_empty() { Cow::Borrowed(&event.text) } else { with_output(&event.text, &lines).into() }
+        if lines.is_empty() {
+            Cow::Borrowed(&event.text)
+        } else {
+            with_output(&event.text, &lines).into()
+        }
     }
 
     fn complete(&mut self, event: Arc<Event>) -> Arc<Event> {
@@ -166,15 +179,16 @@ pub(super) fn subscribe(subscribers: &mut Option<Subscribers>) -> Events {
 
 /// Passes each event to `tracing` and to the streams that were created before the start.
 ///
-/// It has its own thread, because a `tracing` subscriber may block on its output, and the program's runtime
-/// may be blocked by the very task that an event is about.
+/// It has its own thread, because a `tracing` subscriber may block on its output, and the program's
+/// runtime may be blocked by the very task that an event is about.
 pub(super) struct Forwarder {
     events: oneshot::Sender<Events>,
     finished: oneshot::Receiver<()>,
 }
 
 impl Forwarder {
-    /// Starts the thread, which gets the caller's `tracing` subscriber and shares its working directory.
+    /// Starts the thread, which gets the caller's `tracing` subscriber and shares its working
+    /// directory.
     pub(super) fn start(subscribers: Option<Subscribers>) -> io::Result<Forwarder> {
         let dispatch = tracing::dispatcher::get_default(Dispatch::clone);
         let (events, followed) = oneshot::channel();
@@ -192,14 +206,19 @@ impl Forwarder {
     }
 
     /// Begins to pass on the events of a record. The returned channel is closed after the last one.
-    pub(super) fn follow(self, record: &Record, supervised: watch::Receiver<()>) -> oneshot::Receiver<()> {
+    pub(super) fn follow(
+        self,
+        record: &Record,
+        supervised: watch::Receiver<()>,
+    ) -> oneshot::Receiver<()> {
         // This cannot fail, because the thread waits for it.
         let _ = self.events.send(Events::new(record.follow_facts(), Some(supervised)));
         self.finished
     }
 
     async fn run(mut events: Events, subscribers: Option<Subscribers>, dispatch: Dispatch) {
-        // Without a subscriber, the thread follows the global one, which the program may install later.
+        // Without a subscriber, the thread follows the global one, which the program may install
+        // later.
         let has_subscriber = !dispatch.is::<NoSubscriber>();
         let _default = has_subscriber.then(|| tracing::dispatcher::set_default(&dispatch));
         let mut reported = 0;
@@ -220,7 +239,10 @@ impl Forwarder {
 /// Returns whether an event only announces a start or a stop, whose result is a later event.
 fn is_step(event: &Event) -> bool {
     match event.event_kind() {
-        EventKind::DaemonStarted | EventKind::Starting | EventKind::Started | EventKind::Stopping => true,
+        EventKind::DaemonStarted
+        | EventKind::Starting
+        | EventKind::Started
+        | EventKind::Stopping => true,
         // The request to the root shows that a signal has arrived.
         EventKind::Asked => event.path.contains('/'),
         _ => false,

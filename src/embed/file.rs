@@ -36,7 +36,8 @@ impl std::fmt::Display for ReadError {
 }
 
 pub(super) fn read(file: &Path, variables: &[(&str, &str)]) -> Result<Plan, ReadError> {
-    let vars = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let vars =
+        variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let options = Options { vars, init: false, ..Options::of_this_process() };
     let reading = tree::read_embedded(file, &options);
     reading.plan.ok_or(ReadError { diagnostics: reading.diagnostics })
@@ -46,8 +47,8 @@ fn is_named(path: &str, name: &str) -> bool {
     path == name || ChildPath::new(path).id() == name
 }
 
-/// Makes the actors that have no readiness probe ready only when they have started, as they are in a tree
-/// built in code.
+/// Makes the actors that have no readiness probe ready only when they have started, as they are in
+/// a tree built in code.
 pub(super) fn wait_for_actors(
     supervisor: &mut spec::Supervisor,
     plans: &mut [WorkerPlan],
@@ -71,15 +72,16 @@ pub(super) fn wait_for_actors(
     }
 }
 
-/// Assigns each function in `bodies` to the task with that ID or path. Fails unless every task ends up with
-/// exactly one function.
+/// Assigns each function in `bodies` to the task with that ID or path. Fails unless every task ends
+/// up with exactly one function.
 pub(super) fn assign_tasks(
     plan: &Plan,
     bodies: Vec<(String, Body)>,
     tasks: &mut Tasks,
 ) -> Result<(), BuildError> {
     let error = |path: &str, why: String| Err(BuildError { path: path.to_owned(), why });
-    let paths = || plan.workers.iter().filter(|worker| worker.task).map(|worker| worker.path.as_str());
+    let paths =
+        || plan.workers.iter().filter(|worker| worker.task).map(|worker| worker.path.as_str());
 
     for (child, body) in bodies {
         let found: Vec<&str> = paths().filter(|path| is_named(path, &child)).collect();
@@ -113,6 +115,8 @@ pub(super) fn assign_tasks(
     match missing[..] {
         [] => Ok(()),
         [path] => error(path, "it is a task, but the program does not define it".to_owned()),
-        _ => error(&plan.tree.id, format!("the program defines no tasks for {}", missing.join(", "))),
+        _ => {
+            error(&plan.tree.id, format!("the program defines no tasks for {}", missing.join(", ")))
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! Records the definition of each service that outlives the program, so that the next program can tell which
-//! ones have changed.
+//! Records the definition of each service that outlives the program, so that the next program can
+//! tell which ones have changed.
 //!
-//! The file is written before anything is started. Variables inherited from the program's own environment are
-//! left out, so that a different login restarts nothing.
+//! The file is written before anything is started. Variables inherited from the program's own
+//! environment are left out, so that a different login restarts nothing.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -17,19 +17,22 @@ use crate::util::sort::CollectMap;
 
 const FILE: &str = "services.json";
 
-/// The fingerprint of each service, by path. They are written once the changed services have been restarted.
+/// The fingerprint of each service, by path. They are written once the changed services have been
+/// restarted.
 pub(super) struct Fingerprints {
     state: PathBuf,
     services: BTreeMap<String, String>,
 }
 
-/// Finds the services whose definition differs from `plan`. Their old fingerprints stay on disk until
-/// [`Fingerprints::write`], because this program may exit before it has restarted them.
+/// Finds the services whose definition differs from `plan`. Their old fingerprints stay on disk
+/// until [`Fingerprints::write`], because this program may exit before it has restarted them.
 pub(super) fn compare(state: &Path, plan: &Plan) -> io::Result<(Applied, Fingerprints)> {
     let own: HashSet<(String, String)> = crate::os::own_environment().collect();
     let services = plan.workers.iter().filter(|worker| !worker.task);
-    let wanted: BTreeMap<String, String> =
-        services.clone().map(|worker| (worker.path.clone(), fingerprint(worker, &own))).collect_map();
+    let wanted: BTreeMap<String, String> = services
+        .clone()
+        .map(|worker| (worker.path.clone(), fingerprint(worker, &own)))
+        .collect_map();
     let had = std::fs::read(state.join(FILE)).unwrap_or_default();
     let mut had: BTreeMap<String, String> = serde_json::from_slice(&had).unwrap_or_default();
     had.retain(|path, had| wanted.get(path).is_some_and(|wanted| wanted != had));
@@ -51,7 +54,11 @@ impl Fingerprints {
 
 fn write(state: &Path, services: &BTreeMap<String, String>) -> io::Result<()> {
     // Only the owner may read the file, because it contains environment values.
-    atomic_file::replace_unsynced(&state.join(FILE), serde_json::to_vec(services)?, atomic_file::PRIVATE)
+    atomic_file::replace_unsynced(
+        &state.join(FILE),
+        serde_json::to_vec(services)?,
+        atomic_file::PRIVATE,
+    )
 }
 
 /// Returns a text that covers the parts of a service's definition whose change requires a restart.
@@ -70,8 +77,8 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
     } = worker;
     let given: Vec<_> = environment.iter().filter(|variable| !own.contains(*variable)).collect();
 
-    // The text of a released version must stay the same, or an upgrade would restart every service. Newer
-    // fields are appended, and only if they are set.
+    // The text of a released version must stay the same, or an upgrade would restart every service.
+    // Newer fields are appended, and only if they are set.
     let Identity {
         user,
         group,
@@ -90,15 +97,23 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
          nice: {nice:?}, oom_score_adjust: {oom_score_adjust:?}, limits: {limits:?} }}"
     );
 
-    // Released versions had the settings of an external child in its command. It has no provider in an
-    // embedded tree.
+    // Released versions had the settings of an external child in its command. It has no provider in
+    // an embedded tree.
     let command = external.as_ref().map_or(command.clone(), |external| {
-        [OWN, "external", "", ""].into_iter().chain(external.device.as_deref()).map(str::to_owned).collect()
+        [OWN, "external", "", ""]
+            .into_iter()
+            .chain(external.device.as_deref())
+            .map(str::to_owned)
+            .collect()
     });
 
-    let cpus = if cpu_affinity.is_empty() { String::new() } else { format!(" cpus {cpu_affinity:?}") };
-    let scheduling =
-        if *scheduling == Scheduling::default() { String::new() } else { format!(" {scheduling:?}") };
+    let cpus =
+        if cpu_affinity.is_empty() { String::new() } else { format!(" cpus {cpu_affinity:?}") };
+    let scheduling = if *scheduling == Scheduling::default() {
+        String::new()
+    } else {
+        format!(" {scheduling:?}")
+    };
     format!(
         "{command:?} {given:?} {identity} {working_directory:?} {directories:?} {stdin:?} {sandbox:?} {listen:?}{cpus}{scheduling}"
     )
@@ -117,7 +132,8 @@ mod tests {
             private_tmp: false, read_only_paths: [], strict: None } []";
         assert_eq!(fingerprint(&worker, &HashSet::new()), released);
 
-        let external = Some(Box::new(External { device: Some("/dev/a".to_owned()), ..External::default() }));
+        let external =
+            Some(Box::new(External { device: Some("/dev/a".to_owned()), ..External::default() }));
         assert_eq!(
             fingerprint(&WorkerPlan { external, ..worker.clone() }, &HashSet::new()),
             released.replacen("[]", r#"["/proc/self/exe", "external", "", "", "/dev/a"]"#, 1)

@@ -15,8 +15,9 @@ type JobOutcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// A [`Task`] that runs once and returns a value. Run it with [`Control::run_job`].
 ///
-/// Its function is called only once, so it can take ownership of what it uses. Its outcome goes to its caller,
-/// so a job that fails or is killed during a stop does not make [`Running::finish`](super::Running::finish) fail.
+/// Its function is called only once, so it can take ownership of what it uses. Its outcome goes to
+/// its caller, so a job that fails or is killed during a stop does not make
+/// [`Running::finish`](super::Running::finish) fail.
 pub struct Job<T> {
     task: Task,
     /// The value of the function, or the text of its error.
@@ -25,8 +26,8 @@ pub struct Job<T> {
     wrap: fn(T) -> JobValue,
 }
 
-/// The error of [`Control::run_job`]. If the job has returned a value nevertheless, [`JobError::into_value`]
-/// recovers it.
+/// The error of [`Control::run_job`]. If the job has returned a value nevertheless,
+/// [`JobError::into_value`] recovers it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobError {
@@ -39,10 +40,12 @@ pub enum JobError {
 }
 
 impl JobError {
-    /// Returns the value that the job returned while it was being stopped. `T` is the job's type of value.
+    /// Returns the value that the job returned while it was being stopped. `T` is the job's type of
+    /// value.
     ///
     /// # Errors
-    /// Returns the error itself if it has no value of this type, or if a clone of it has taken the value.
+    /// Returns the error itself if it has no value of this type, or if a clone of it has taken the
+    /// value.
     ///
     /// # Examples
     /// ```
@@ -68,7 +71,8 @@ impl JobError {
     }
 }
 
-/// The value in the error of a job. The error's type has no parameter, and its clones share the value.
+/// The value in the error of a job. The error's type has no parameter, and its clones share the
+/// value.
 #[derive(Clone, Debug, Default)]
 pub struct JobValue(Option<Arc<Mutex<Option<AnyValue>>>>);
 
@@ -134,7 +138,8 @@ impl<T: Send + 'static> Job<T> {
         Job { task, returned, wrap: JobValue::new }
     }
 
-    /// Sets options of the job's task, such as its shutdown timeout. Its restart type is always temporary.
+    /// Sets options of the job's task, such as its shutdown timeout. Its restart type is always
+    /// temporary.
     ///
     /// # Examples
     /// ```
@@ -156,13 +161,15 @@ impl<T> fmt::Debug for Job<T> {
 }
 
 impl Control {
-    /// Runs a job as a temporary child of `supervisor`, and returns its value. Its ID is free again by then.
+    /// Runs a job as a temporary child of `supervisor`, and returns its value. Its ID is free again
+    /// by then.
     ///
     /// Dropping the future does not stop the job. Use [`Control::remove_child`] for that.
     ///
     /// # Errors
-    /// Fails in the cases of [`Control::spawn_child`], and if the job returns an error, panics or is stopped.
-    /// If a stopped job returns a value, get it from the error with [`JobError::into_value`].
+    /// Fails in the cases of [`Control::spawn_child`], and if the job returns an error, panics or
+    /// is stopped. If a stopped job returns a value, get it from the error with
+    /// [`JobError::into_value`].
     ///
     /// # Examples
     /// ```
@@ -188,21 +195,29 @@ impl Control {
         let Job { task, mut returned, wrap } = job;
         let call = self.stops.job_calls.subscribe();
 
-        let child = match self.spawn_as(supervisor, task.restart(Restart::Temporary).into(), Role::Job).await
+        let child = match self
+            .spawn_as(supervisor, task.restart(Restart::Temporary).into(), Role::Job)
+            .await
         {
             Ok(child) => child,
             Err(refused) => {
                 // A stop can overtake the start of a job that is already at work.
                 let is_ending = *self.stops.is_ending().borrow();
-                let stopped =
-                    |why, value| ChildError::Stopped { path: refused.path.clone(), why: Some(why), value };
+                let stopped = |why, value| ChildError::Stopped {
+                    path: refused.path.clone(),
+                    why: Some(why),
+                    value,
+                };
                 match returned.try_recv() {
                     Ok(Ok(value)) => return Err(stopped(refused.why.clone(), wrap(value)).into()),
-                    Ok(Err(why)) if is_ending => return Err(stopped(why, JobValue::default()).into()),
+                    Ok(Err(why)) if is_ending => {
+                        return Err(stopped(why, JobValue::default()).into());
+                    }
                     _ => {}
                 }
 
-                // A tree that has ended refuses at once, and a loop around this call must not block its thread.
+                // A tree that has ended refuses at once, and a loop around this call must not block
+                // its thread.
                 drop(call);
                 tokio::task::yield_now().await;
                 return Err(refused.into());
@@ -212,7 +227,9 @@ impl Control {
         let error = match (child.wait().await, returned.try_recv()) {
             (Ok(()), Ok(Ok(value))) => return Ok(value),
             // There is no value only if `Job::with` has returned another task.
-            (Ok(()), _) => ChildError::Lost { path: child.path().to_owned(), value: JobValue::default() },
+            (Ok(()), _) => {
+                ChildError::Lost { path: child.path().to_owned(), value: JobValue::default() }
+            }
             (Err(mut error), Ok(Ok(value))) => {
                 *value_of(&mut error) = wrap(value);
                 error

@@ -1,4 +1,5 @@
-//! Adds the last output of a failed process to errors and events. An embedded tree often has no other log.
+//! Adds the last output of a failed process to errors and events. An embedded tree often has no
+//! other log.
 
 use std::fmt::Display;
 
@@ -19,7 +20,8 @@ pub(super) fn texts(lines: &[Line]) -> Vec<String> {
     texts.filter(|text| !text.is_empty()).collect()
 }
 
-/// Returns a clause such as `; last output: homing | no such device`, or nothing if there are no lines.
+/// Returns a clause such as `; last output: homing | no such device`, or nothing if there are no
+/// lines.
 pub(super) fn describe(texts: &[String]) -> String {
     if texts.is_empty() { String::new() } else { format!("; last output: {}", texts.join(" | ")) }
 }
@@ -27,8 +29,9 @@ pub(super) fn describe(texts: &[String]) -> String {
 impl Control {
     /// Returns the lines that were stored with the last exit of the child at `path`.
     pub(super) fn last_output(&self, path: &str) -> Vec<Line> {
-        let is_exit =
-            |event: &Event| event.has_kind(EventKind::Ended) || event.has_kind(EventKind::StartFailed);
+        let is_exit = |event: &Event| {
+            event.has_kind(EventKind::Ended) || event.has_kind(EventKind::StartFailed)
+        };
         let events = self.handle.record().facts(path);
 
         let exit = events.iter().rfind(|event| event.path == path && is_exit(event));

@@ -1,8 +1,8 @@
 //! Keeps track of the actors that are linked to a supervised actor.
 //!
-//! ractor kills and forgets an actor's linked actors before it reports the exit, and does not wait for them.
-//! [`Tracked`] therefore wraps the program's actor, and notes the linked actors at every point at which it
-//! can exit.
+//! ractor kills and forgets an actor's linked actors before it reports the exit, and does not wait
+//! for them. [`Tracked`] therefore wraps the program's actor, and notes the linked actors at every
+//! point at which it can exit.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -16,15 +16,17 @@ use super::mailbox::Mailbox;
 use crate::os::clock;
 use crate::util::sync::Locked;
 
-/// ractor does not reveal whether a handler has stopped its own actor. It handles that stop before anything
-/// else, so an exit that begins within this time after the handler has returned was caused by it.
+/// ractor does not reveal whether a handler has stopped its own actor. It handles that stop before
+/// anything else, so an exit that begins within this time after the handler has returned was caused
+/// by it.
 const STOP_DELAY: Duration = Duration::from_secs(1);
 
 /// What is known about the linked actors of one run.
 #[derive(Default)]
 pub(super) struct Links {
     actors: Mutex<HashMap<ActorId, ActorCell>>,
-    /// The failure of a linked actor and the time when it was handled, if nothing has been handled since.
+    /// The failure of a linked actor and the time when it was handled, if nothing has been handled
+    /// since.
     failure: Mutex<Option<(String, Time)>>,
 }
 
@@ -72,15 +74,19 @@ struct NoteOnDrop<'a>(&'a Links, Option<ActorCell>);
 impl Drop for NoteOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(actor) = &self.1 {
-            // The actor has not exited yet, so an actor that is missing now has exited or was unlinked on
-            // purpose.
+            // The actor has not exited yet, so an actor that is missing now has exited or was
+            // unlinked on purpose.
             *self.0.actors.locked() = linked_to(actor);
         }
     }
 }
 
 /// The program's actor, whose methods run as a part of its task.
-pub(super) struct Tracked<A: Actor>(pub(super) A, pub(super) Arc<Links>, pub(super) Arc<Mailbox<A::Msg>>);
+pub(super) struct Tracked<A: Actor>(
+    pub(super) A,
+    pub(super) Arc<Links>,
+    pub(super) Arc<Mailbox<A::Msg>>,
+);
 
 #[ractor::actor(message = A::Msg, state = A::State, arguments = A::Arguments)]
 impl<A: Actor> Tracked<A> {

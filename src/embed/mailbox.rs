@@ -1,11 +1,13 @@
 //! Lets a stopping actor finish its mailbox, and counts the messages that it does not get to.
 //!
-//! ractor's `drain` marks the end of the mailbox, but differs from a gen_server that traps exits in two ways:
+//! ractor's `drain` marks the end of the mailbox, but differs from a gen_server that traps exits in
+//! two ways:
 //!
-//! * It refuses further messages, so a handler that sends to its own actor would fail. The mailbox is therefore
-//!   closed only between two handlers, and the later handlers get a [`Substitute`] as their own reference.
-//! * A kill or an error drops the remaining messages uncounted. The actor therefore goes on to the end of its
-//!   mailbox, without calling the program's handlers any more.
+//! * It refuses further messages, so a handler that sends to its own actor would fail. The mailbox
+//!   is therefore closed only between two handlers, and the later handlers get a [`Substitute`] as
+//!   their own reference.
+//! * A kill or an error drops the remaining messages uncounted. The actor therefore goes on to the
+//!   end of its mailbox, without calling the program's handlers any more.
 
 use std::marker::PhantomData;
 use std::sync::Mutex;
@@ -47,8 +49,13 @@ impl<M: Message> State<M> {
 
 impl<M: Message> Mailbox<M> {
     pub(super) fn new(task: Context, is_discarded: bool) -> Mailbox<M> {
-        let state =
-            State { is_handling: false, is_closing: false, substitute: None, failure: None, dropped: 0 };
+        let state = State {
+            is_handling: false,
+            is_closing: false,
+            substitute: None,
+            failure: None,
+            dropped: 0,
+        };
         Mailbox { task, is_discarded, state: Mutex::new(state) }
     }
 
@@ -62,7 +69,8 @@ impl<M: Message> Mailbox<M> {
 
     /// Returns the reference to pass to the next handler, or `None` if no handler may run any more.
     pub(super) fn begin(&self, actor: &ActorRef<M>) -> Option<ActorRef<M>> {
-        let is_over = if self.is_discarded { self.task.is_stopping() } else { self.task.is_aborted() };
+        let is_over =
+            if self.is_discarded { self.task.is_stopping() } else { self.task.is_aborted() };
 
         let mut state = self.state.locked();
         state.is_handling = state.failure.is_none() && !is_over;

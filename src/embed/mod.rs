@@ -3,14 +3,14 @@
 //! A tree has three kinds of children:
 //!
 //! * A [`Service`] is an operating system process.
-//! * A [`Task`] is an async function of your program, a [blocking function](Task::thread) on its own thread,
-//!   or a [ractor actor](Task::actor).
-//! * A [`Supervisor`] starts its children in order and restarts them when they exit. If they crash too often,
-//!   it gives up and the failure escalates to its parent.
+//! * A [`Task`] is an async function of your program, a [blocking function](Task::thread) on its
+//!   own thread, or a [ractor actor](Task::actor).
+//! * A [`Supervisor`] starts its children in order and restarts them when they exit. If they crash
+//!   too often, it gives up and the failure escalates to its parent.
 //!
 //! Services and tasks follow the same rules and can be mixed freely. Pass the root supervisor to a
-//! [`Builder`] and start it to get a [`Running`] tree. A [`Control`] inspects and changes that tree from
-//! anywhere in the program.
+//! [`Builder`] and start it to get a [`Running`] tree. A [`Control`] inspects and changes that tree
+//! from anywhere in the program.
 //!
 //! # Example
 //!
@@ -61,13 +61,13 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! You can also load the tree from a file with [`Builder::read`]. In the file, `kind = "task"` marks the
-//! children that your program supplies.
+//! You can also load the tree from a file with [`Builder::read`]. In the file, `kind = "task"`
+//! marks the children that your program supplies.
 //!
 //! # Where to look
 //!
-//! This page lists the twenty items that most programs need. The module [`details`] has the other types that
-//! their methods take and return.
+//! This page lists the twenty items that most programs need. The module [`details`] has the other
+//! types that their methods take and return.
 //!
 //! | To | Use |
 //! |---|---|
@@ -105,34 +105,36 @@
 //! | Read the state of each child | [`Control::status`] or [`Control::statuses`] |
 //! | Run `woodward status`, `why` or `logs` from a shell | [`Builder::socket`] |
 //!
-//! A crash is logged as a warning, with the last output of its process, and a tree that gives up as an error. A
-//! start or a stop is one line for each child at the info level, and its steps are at the debug level. Each
-//! event has the fields `path`, `kind`, `generation` and `incident`. The subscriber is the one that is in
-//! effect where [`Builder::start`] is called, or else the global one.
+//! A crash is logged as a warning, with the last output of its process, and a tree that gives up as
+//! an error. A start or a stop is one line for each child at the info level, and its steps are at
+//! the debug level. Each event has the fields `path`, `kind`, `generation` and `incident`. The
+//! subscriber is the one that is in effect where [`Builder::start`] is called, or else the global
+//! one.
 //!
 //! # When the program exits
 //!
-//! Services stop when your program exits for any reason, including a panic or SIGKILL. Their parent is the
-//! *keeper*, a second copy of your executable that is diverted before `main` runs. When your program is gone,
-//! each service is stopped with its own stop signal and hooks, and the next run of the program waits for
-//! that. Use [`Builder::outlive`] to keep the services running instead, so that the next run can take them
-//! over.
+//! Services stop when your program exits for any reason, including a panic or SIGKILL. Their parent
+//! is the *keeper*, a second copy of your executable that is diverted before `main` runs. When your
+//! program is gone, each service is stopped with its own stop signal and hooks, and the next run of
+//! the program waits for that. Use [`Builder::outlive`] to keep the services running instead, so
+//! that the next run can take them over.
 //!
 //! # Effects on your program
 //!
-//! The library does not reap your own child processes, and installs no signal handlers unless you call
-//! [`Builder::handle_signals`]. Supervision runs in its own thread, which runs none of your tasks, checks or
-//! destructors. Keep the default `panic = "unwind"`, because with `abort` a panic in one task ends the whole
-//! program.
+//! The library does not reap your own child processes, and installs no signal handlers unless you
+//! call [`Builder::handle_signals`]. Supervision runs in its own thread, which runs none of your
+//! tasks, checks or destructors. Keep the default `panic = "unwind"`, because with `abort` a panic
+//! in one task ends the whole program.
 //!
-//! The library's own threads block asynchronous signals, and services start with an empty signal mask. Relative
-//! paths in the tree refer to the working directory at the time of [`Builder::start`]. That needs the system
-//! call `unshare`, which Docker's default seccomp profile forbids, so use absolute paths if your program changes
-//! its directory there. Tasks, checks and destructors share the program's current directory and umask.
-//!
+//! The library's own threads block asynchronous signals, and services start with an empty signal
+//! mask. Relative paths in the tree refer to the working directory at the time of
+//! [`Builder::start`]. That needs the system call `unshare`, which Docker's default seccomp profile
+//! forbids, so use absolute paths if your program changes its directory there. Tasks, checks and
+//! destructors share the program's current directory and umask.
 #![doc = include_str!("testing.md")]
 
-/// Expands to the hidden lines of a documentation example that define the actor shown at [`Task::actor`].
+/// Expands to the hidden lines of a documentation example that define the actor shown at
+/// [`Task::actor`].
 macro_rules! example_actor {
     () => {
         "# use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
@@ -203,10 +205,11 @@ pub use woodward_engine::spec::{Backoff, Restart, Shutdown, Strategy};
 pub use compat::*;
 
 pub mod details {
-    //! The errors, streams and less common options that the methods of [`embed`](super) take and return.
+    //! The errors, streams and less common options that the methods of [`embed`](super) take and
+    //! return.
     //!
-    //! A program rarely names the types for checks. It passes the result of [`check()`](super::check()) or a
-    //! [`Probe`](super::Probe), which convert into them.
+    //! A program rarely names the types for checks. It passes the result of
+    //! [`check()`](super::check()) or a [`Probe`](super::Probe), which convert into them.
 
     pub use super::actor_handle::ActorError;
     pub use super::check::{Checks, Condition, OwnCheck};
@@ -233,8 +236,8 @@ use crate::runtime::embedding::task::{Body, Tasks};
 
 /// Configures and starts a supervision tree.
 ///
-/// Create a builder from a [`Supervisor`] with [`Builder::new`], or from a tree file with [`Builder::read`].
-/// Then call [`Builder::start`].
+/// Create a builder from a [`Supervisor`] with [`Builder::new`], or from a tree file with
+/// [`Builder::read`]. Then call [`Builder::start`].
 pub struct Builder {
     tree: TreeSource,
     /// The functions for the tasks of a tree file, each with the ID or path of its task.
@@ -278,8 +281,8 @@ struct Prepared {
 }
 
 impl Builder {
-    /// Creates a builder for a tree that is defined in code. The ID of the root supervisor is the name of the
-    /// tree and the first part of every path.
+    /// Creates a builder for a tree that is defined in code. The ID of the root supervisor is the
+    /// name of the tree and the first part of every path.
     ///
     /// # Examples
     /// ```
@@ -296,8 +299,8 @@ impl Builder {
         Builder::from_source(TreeSource::Built(Box::new(tree)))
     }
 
-    /// Creates a builder from a tree file in the format of `woodward run`. The defaults are those of tree
-    /// files, not OTP's.
+    /// Creates a builder from a tree file in the format of `woodward run`. The defaults are those
+    /// of tree files, not OTP's.
     ///
     /// The file can refer to code in your program:
     ///
@@ -305,7 +308,8 @@ impl Builder {
     /// * Supply each probe of the form `exec = "@NAME"` with [`Builder::check`].
     ///
     /// # Errors
-    /// Fails if the file cannot be read or is invalid. The error lists every problem with its location.
+    /// Fails if the file cannot be read or is invalid. The error lists every problem with its
+    /// location.
     ///
     /// # Examples
     /// ```
@@ -330,12 +334,12 @@ impl Builder {
         Builder::read_with(file, &[])
     }
 
-    /// Like [`Builder::read`], but also sets variables of the file, as `woodward run --var` does. Each pair
-    /// is a name and a value.
+    /// Like [`Builder::read`], but also sets variables of the file, as `woodward run --var` does.
+    /// Each pair is a name and a value.
     ///
     /// # Errors
-    /// Fails if the file cannot be read, or if the file or a variable is invalid. The error lists every
-    /// problem with its location.
+    /// Fails if the file cannot be read, or if the file or a variable is invalid. The error lists
+    /// every problem with its location.
     ///
     /// # Examples
     /// ```
@@ -357,7 +361,10 @@ impl Builder {
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
-    pub fn read_with(file: impl AsRef<Path>, variables: &[(&str, &str)]) -> Result<Builder, ReadError> {
+    pub fn read_with(
+        file: impl AsRef<Path>,
+        variables: &[(&str, &str)],
+    ) -> Result<Builder, ReadError> {
         file::read(file.as_ref(), variables)
             .map(|plan| Builder::from_source(TreeSource::Read(Box::new(plan))))
     }
@@ -374,11 +381,11 @@ impl Builder {
         }
     }
 
-    /// Supplies the function for a `kind = "task"` child of a tree file. `child` is the task's ID, or its
-    /// full path if the ID is ambiguous.
+    /// Supplies the function for a `kind = "task"` child of a tree file. `child` is the task's ID,
+    /// or its full path if the ID is ambiguous.
     ///
-    /// `body` is called at each start, as described for [`Task`]. [`Builder::start`] fails unless the
-    /// functions and the tasks of the file match one to one.
+    /// `body` is called at each start, as described for [`Task`]. [`Builder::start`] fails unless
+    /// the functions and the tasks of the file match one to one.
     ///
     /// # Examples
     /// ```
@@ -452,15 +459,14 @@ impl Builder {
         self.task(child, move |context| child::to_outcome(body(context)))
     }
 
-    /// Supplies a ractor actor for a `kind = "task"` child of a tree file. The actor behaves as described for
-    /// [`Task::actor`].
+    /// Supplies a ractor actor for a `kind = "task"` child of a tree file. The actor behaves as
+    /// described for [`Task::actor`].
     ///
     /// Unless the file gives the child another probe, it is ready when the actor has started.
     ///
     /// # Examples
     /// ```
     /// use woodward::embed::{ActorHandle, Builder};
-    ///
     #[doc = example_actor!()]
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -474,8 +480,8 @@ impl Builder {
     ///     kind = "task"
     /// "#)?;
     /// let counter = ActorHandle::new();
-    /// let running = Builder::read(&file)?.actor("counter", &counter, |_| (Counter, 0)).start().await?;
-    /// assert_eq!(counter.call(Count::Get, TIMEOUT).await?, 0);
+    /// let running = Builder::read(&file)?.actor("counter", &counter, |_| (Counter,
+    /// 0)).start().await?; assert_eq!(counter.call(Count::Get, TIMEOUT).await?, 0);
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
@@ -490,11 +496,11 @@ impl Builder {
         self.task(child, actor::body(handle, create))
     }
 
-    /// Returns a stream of the tree's events that begins with its start, so that it has the first crash too.
-    /// [`Control::events`] begins only when it is called.
+    /// Returns a stream of the tree's events that begins with its start, so that it has the first
+    /// crash too. [`Control::events`] begins only when it is called.
     ///
-    /// The stream ends after the last event of the tree. It also ends if the start fails or the builder is
-    /// dropped.
+    /// The stream ends after the last event of the tree. It also ends if the start fails or the
+    /// builder is dropped.
     ///
     /// # Examples
     /// ```
@@ -515,12 +521,12 @@ impl Builder {
         events::subscribe(&mut self.subscribers)
     }
 
-    /// Registers a closure as the check for every probe `exec = "@NAME"` in the tree. Pass `name` without the
-    /// `@`.
+    /// Registers a closure as the check for every probe `exec = "@NAME"` in the tree. Pass `name`
+    /// without the `@`.
     ///
-    /// The check passes if it returns `Ok`. Keep the error message to one short line, because it appears in
-    /// the status and in events. [`Builder::start`] fails if it would start a child whose check is not
-    /// registered.
+    /// The check passes if it returns `Ok`. Keep the error message to one short line, because it
+    /// appears in the status and in events. [`Builder::start`] fails if it would start a child
+    /// whose check is not registered.
     ///
     /// # Examples
     /// ```
@@ -558,9 +564,10 @@ impl Builder {
 
     /// Sets the directory for the tree's run state, and creates it if necessary.
     ///
-    /// By default, a private directory is created in the system's temporary directory and removed when the
-    /// tree has stopped. If another program runs a tree in the directory, [`Builder::start`] fails within a
-    /// second or so. If that tree is stopping, it waits instead.
+    /// By default, a private directory is created in the system's temporary directory and removed
+    /// when the tree has stopped. If another program runs a tree in the directory,
+    /// [`Builder::start`] fails within a second or so. If that tree is stopping, it waits
+    /// instead.
     ///
     /// # Examples
     /// ```
@@ -581,16 +588,17 @@ impl Builder {
         self
     }
 
-    /// Keeps the services running when this program exits for any reason. `directory` holds their run state,
-    /// as in [`Builder::directory`].
+    /// Keeps the services running when this program exits for any reason. `directory` holds their
+    /// run state, as in [`Builder::directory`].
     ///
-    /// The next program that uses the same directory takes the services over, and restarts only those whose
-    /// definition has changed. Tasks always end with the program. The next program starts them again, unless
-    /// they are stopped or held. If the previous program was killed while it stopped the tree, the next one
-    /// finishes that stop and then starts the tree.
+    /// The next program that uses the same directory takes the services over, and restarts only
+    /// those whose definition has changed. Tasks always end with the program. The next program
+    /// starts them again, unless they are stopped or held. If the previous program was killed
+    /// while it stopped the tree, the next one finishes that stop and then starts the tree.
     ///
-    /// To stop the services, call [`Control::shut_down`] and then [`Running::finish`], or send SIGTERM to the
-    /// keeper, whose PID is in `keeper.pid` in that directory. Killing the keeper also terminates them.
+    /// To stop the services, call [`Control::shut_down`] and then [`Running::finish`], or send
+    /// SIGTERM to the keeper, whose PID is in `keeper.pid` in that directory. Killing the
+    /// keeper also terminates them.
     ///
     /// # Examples
     /// ```
@@ -613,8 +621,8 @@ impl Builder {
         self.directory(directory)
     }
 
-    /// Stores the event history in this directory, so that it survives the program. By default, no history is
-    /// kept.
+    /// Stores the event history in this directory, so that it survives the program. By default, no
+    /// history is kept.
     ///
     /// # Examples
     /// ```
@@ -635,8 +643,8 @@ impl Builder {
         self
     }
 
-    /// Opens a control socket at this path, so that commands such as `woodward status --socket FILE` work on
-    /// the tree. By default, there is no socket.
+    /// Opens a control socket at this path, so that commands such as
+    /// `woodward status --socket FILE` work on the tree. By default, there is no socket.
     ///
     /// # Examples
     /// ```
@@ -658,9 +666,11 @@ impl Builder {
         self
     }
 
-    /// Sets whether events and service output are printed to standard error. The default is `false`.
+    /// Sets whether events and service output are printed to standard error. The default is
+    /// `false`.
     ///
-    /// They also go to journald if it is available, and only there if standard error leads to the journal.
+    /// They also go to journald if it is available, and only there if standard error leads to the
+    /// journal.
     ///
     /// # Examples
     /// ```
@@ -687,12 +697,15 @@ impl Builder {
     /// The program's own handlers, such as those of `tokio::signal`, still get their signals. A
     /// signal to a forked process affects only that process.
     ///
-    /// The handlers stay installed. So that a blocked thread cannot make the program unstoppable, the program
-    /// exits with status 143 if it is still running five seconds after one of these:
+    /// The handlers stay installed. So that a blocked thread cannot make the program unstoppable,
+    /// the program exits with status 143 if it is still running five seconds after one of
+    /// these:
     ///
-    /// * a signal that arrives when the tree has already terminated, and that the program does not handle;
+    /// * a signal that arrives when the tree has already terminated, and that the program does not
+    ///   handle;
     /// * the end of a tree that has received two requests;
-    /// * the end of a tree that has received one request, if an async task still blocks the runtime.
+    /// * the end of a tree that has received one request, if an async task still blocks the
+    ///   runtime.
     ///
     /// # Examples
     /// ```
@@ -710,9 +723,9 @@ impl Builder {
         self
     }
 
-    /// Sends `READY=1` to the program's service manager when the tree has started, for a systemd unit with
-    /// `Type=notify`. By then, each child has been ready or is parked. Without `NOTIFY_SOCKET`, it does
-    /// nothing.
+    /// Sends `READY=1` to the program's service manager when the tree has started, for a systemd
+    /// unit with `Type=notify`. By then, each child has been ready or is parked. Without
+    /// `NOTIFY_SOCKET`, it does nothing.
     ///
     /// # Examples
     /// ```
@@ -725,28 +738,28 @@ impl Builder {
         self
     }
 
-    /// Passes the [`Control`] to a callback as soon as the tree exists. Tasks run before [`Builder::start`]
-    /// returns and may need it.
+    /// Passes the [`Control`] to a callback as soon as the tree exists. Tasks run before
+    /// [`Builder::start`] returns and may need it.
     #[doc(hidden)]
     pub fn steered_by(mut self, steers: impl FnOnce(Control) + Send + Sync + 'static) -> Builder {
         self.on_control = Some(Box::new(steers));
         self
     }
 
-    /// Starts the tree. It must be called inside a tokio runtime, and all tasks and checks run on that
-    /// runtime.
+    /// Starts the tree. It must be called inside a tokio runtime, and all tasks and checks run on
+    /// that runtime.
     ///
-    /// It returns when every child has been started, except those that are waiting for another child to
-    /// become ready. Use [`Running::ready`] to wait for the whole tree.
+    /// It returns when every child has been started, except those that are waiting for another
+    /// child to become ready. Use [`Running::ready`] to wait for the whole tree.
     ///
-    /// If an earlier run of the program has died and its services are still stopping, it waits for them
-    /// first. The same applies to a tree with this ID that the program has dropped, or whose start it has
-    /// cancelled.
+    /// If an earlier run of the program has died and its services are still stopping, it waits for
+    /// them first. The same applies to a tree with this ID that the program has dropped, or
+    /// whose start it has cancelled.
     ///
     /// # Errors
-    /// Fails if the tree is invalid or has a `[failover]` table, if its directory or socket cannot be used,
-    /// or if a child's first start fails and is not retried (see [`InitialStart`]). Nothing is left running
-    /// in that case.
+    /// Fails if the tree is invalid or has a `[failover]` table, if its directory or socket cannot
+    /// be used, or if a child's first start fails and is not retried (see [`InitialStart`]).
+    /// Nothing is left running in that case.
     ///
     /// # Examples
     /// ```
@@ -786,6 +799,9 @@ impl fmt::Debug for Builder {
             TreeSource::Built(tree) => tree,
             TreeSource::Read(plan) => plan,
         };
-        f.debug_struct("Builder").field("tree", tree).field("places", &self.options).finish_non_exhaustive()
+        f.debug_struct("Builder")
+            .field("tree", tree)
+            .field("places", &self.options)
+            .finish_non_exhaustive()
     }
 }

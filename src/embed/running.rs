@@ -6,8 +6,8 @@
 //!    └── keeper, a separate process (`os::hosted`) ─► services
 //! ```
 //!
-//! The thread exits when the tree has terminated and its [`Running`] has been dropped. The keeper, its
-//! cgroups and the run state go away with it.
+//! The thread exits when the tree has terminated and its [`Running`] has been dropped. The keeper,
+//! its cgroups and the run state go away with it.
 
 use std::cell::Cell;
 use std::io;
@@ -44,7 +44,8 @@ use crate::runtime::hosts::groups::Groups;
 use crate::runtime::{self, Ends, Handle, KernelConfig};
 use crate::util::task::{Boxed, boxed, spawn, spawn_blocking};
 
-/// How long a service that was found running but is not in the tree may take to stop before it is killed.
+/// How long a service that was found running but is not in the tree may take to stop before it is
+/// killed.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for the keeper to exit once it has no services left.
@@ -56,7 +57,8 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the tasks of a tree whose supervision is lost may take to stop.
 const LOST_TASKS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a dropped [`Running`] may delay the shutdown of the program's runtime, or the next start.
+/// How long a dropped [`Running`] may delay the shutdown of the program's runtime, or the next
+/// start.
 const DROPPED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the destructors of the program's functions may delay the end of the tree.
@@ -88,8 +90,8 @@ pub enum StartError {
     /// The control socket could not be created.
     #[error(transparent)]
     Socket(#[from] BindError),
-    /// A child's first start failed, so the whole tree failed to start. Nothing is left running. See
-    /// [`InitialStart`](super::InitialStart).
+    /// A child's first start failed, so the whole tree failed to start. Nothing is left running.
+    /// See [`InitialStart`](super::InitialStart).
     #[error("cannot start {path}: {why}")]
     First {
         /// The full path of the child.
@@ -110,21 +112,22 @@ pub enum StartError {
     },
 }
 
-/// The error for a tree whose supervision was lost, because the supervision thread failed or the keeper was
-/// killed. How the tree terminated is unknown.
+/// The error for a tree whose supervision was lost, because the supervision thread failed or the
+/// keeper was killed. How the tree terminated is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot determine how the tree stopped: its keeper was killed or its dispatcher failed")]
 pub struct Lost;
 
-/// A running tree, returned by [`Builder::start`]. It dereferences to [`Control`], which inspects and changes
-/// the tree.
+/// A running tree, returned by [`Builder::start`]. It dereferences to [`Control`], which inspects
+/// and changes the tree.
 ///
-/// Keep it for as long as the tree should run, usually by calling [`Running::finish`] at the end of `main`.
+/// Keep it for as long as the tree should run, usually by calling [`Running::finish`] at the end of
+/// `main`.
 ///
-/// Dropping it begins a shutdown but does not wait for it. If `main` then returns, services and threads get
-/// up to a minute to stop, but tokio drops async tasks and actors without their cleanup. If the tree
-/// [outlives the program](Builder::outlive), dropping it leaves the services running. A new tree with the same
-/// ID waits until the dropped one has stopped.
+/// Dropping it begins a shutdown but does not wait for it. If `main` then returns, services and
+/// threads get up to a minute to stop, but tokio drops async tasks and actors without their
+/// cleanup. If the tree [outlives the program](Builder::outlive), dropping it leaves the services
+/// running. A new tree with the same ID waits until the dropped one has stopped.
 pub struct Running {
     control: Control,
     /// The cached result, so that [`Running::ended`] can be called repeatedly.
@@ -163,7 +166,8 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let thread = spawn_library_thread("woodward", move || {
         let _going = going;
         let _spawner = spawner;
-        // Services start in the keeper's working directory, so their relative paths must be resolved there.
+        // Services start in the keeper's working directory, so their relative paths must be
+        // resolved there.
         pin_working_directory();
 
         let tasks = prepared.tasks.clone();
@@ -177,13 +181,14 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     thread.map_err(io_error("start a thread"))?;
 
     let failed = |_| Err(io_error("start the dispatcher")(io::Error::other("it has failed")));
-    let Started { control, last_old_event, fingerprints } = match begins.await.unwrap_or_else(failed) {
-        Ok(started) => started,
-        Err(error) => {
-            supervision_ended(&dropped.thread).await;
-            return Err(error);
-        }
-    };
+    let Started { control, last_old_event, fingerprints } =
+        match begins.await.unwrap_or_else(failed) {
+            Ok(started) => started,
+            Err(error) => {
+                supervision_ended(&dropped.thread).await;
+                return Err(error);
+            }
+        };
     if follows_signals {
         signals::follow(control.clone());
     }
@@ -191,10 +196,21 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
         steers(control.clone());
     }
 
-    let running =
-        Running { control, end: None, ended, needed: Some(needed), dropped, follows_signals, outlives };
-    let save =
-        |()| fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"));
+    let running = Running {
+        control,
+        end: None,
+        ended,
+        needed: Some(needed),
+        dropped,
+        follows_signals,
+        outlives,
+    };
+    let save = |()| {
+        fingerprints
+            .iter()
+            .try_for_each(Fingerprints::write)
+            .map_err(io_error("save the run state"))
+    };
     match running.wait_for_first_start(&root, last_old_event).await.and_then(save) {
         Ok(()) => Ok(running),
         Err(error) => {
@@ -226,8 +242,8 @@ fn io_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
     move |source| StartError::Io { what, source }
 }
 
-/// The body of the supervision thread. `predecessors` resolves when the program's dropped trees with the same
-/// ID have stopped.
+/// The body of the supervision thread. `predecessors` resolves when the program's dropped trees
+/// with the same ID have stopped.
 fn run_thread(
     prepared: Prepared,
     forwarder: Forwarder,
@@ -324,11 +340,14 @@ impl Hosted {
         let Prepared { plan, tasks, options } = prepared;
         let root: Arc<str> = Arc::from(&*plan.tree.id);
         let state = &directory.path.clone();
-        let ways = KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };
+        let ways =
+            KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };
         let keeper = match hosted::start(state, ways) {
             Ok(keeper) => keeper,
             Err(KeeperError::StateInUse) => return Err(StartError::Taken(state.clone())),
-            Err(KeeperError::CannotExecute(error)) => return Err(io_error("start the keeper")(error)),
+            Err(KeeperError::CannotExecute(error)) => {
+                return Err(io_error("start the keeper")(error));
+            }
         };
         let os = Os::connect(keeper.channel, state).await.map_err(|error| {
             if options.outlives {
@@ -339,7 +358,9 @@ impl Hosted {
             }
         })?;
 
-        directory.set_owner((!options.outlives).then_some(owner)).map_err(io_error("save the run state"))?;
+        directory
+            .set_owner((!options.outlives).then_some(owner))
+            .map_err(io_error("save the run state"))?;
         tasks.set_directory(state.clone());
         if !os.has_earlier_run() {
             os::keeper::last_stop::forget_all(state);
@@ -350,26 +371,36 @@ impl Hosted {
             copies_to_console: options.console,
             ..Places::new(state.clone(), options.history)
         };
-        let record =
-            Record::open(record_places, Some(os.clone())).map_err(io_error("open the history and logs"))?;
+        let record = Record::open(record_places, Some(os.clone()))
+            .map_err(io_error("open the history and logs"))?;
         let stops = Arc::new(Stops::new(tasks.clone()));
         record.set_observer(stops.clone());
         directory.release_when(stops.is_ending());
         let forwarded = forwarder.follow(&record, ending.supervised.subscribe());
         let last_old_event = record.facts("").last().map_or(0, |fact| fact.seq);
         if let Some(fallback) = keeper.fallback {
-            record.fact(super::Event::note(os::clock::wall(), 0, "", 0, "keeper_fallback", fallback));
+            record.fact(super::Event::note(
+                os::clock::wall(),
+                0,
+                "",
+                0,
+                "keeper_fallback",
+                fallback,
+            ));
         }
 
         let settings = crate::settings::load(&[]);
-        let is_confined = settings.is_ok_and(|it| !it.settings.runtime_directory.as_os_str().is_empty());
-        let notify = NotifyServer::open_confined(&os, &state.join(notify::FILE), is_confined, |_| ());
+        let is_confined =
+            settings.is_ok_and(|it| !it.settings.runtime_directory.as_os_str().is_empty());
+        let notify =
+            NotifyServer::open_confined(&os, &state.join(notify::FILE), is_confined, |_| ());
         let notify = notify.map_err(io_error("listen for sd_notify"))?;
         let restore_sockets = Rc::new(notify.restorer());
         let listener = match &options.socket {
-            Some(socket) => {
-                Some(UnixListener::from_std(bind(socket, None)?).map_err(io_error("listen on the socket"))?)
-            }
+            Some(socket) => Some(
+                UnixListener::from_std(bind(socket, None)?)
+                    .map_err(io_error("listen on the socket"))?,
+            ),
             None => None,
         };
         let (applied, fingerprints) = if options.outlives {
@@ -398,7 +429,8 @@ impl Hosted {
         };
         let (handle, ended) = runtime::start(kernel_config, vec![plan]).await;
         if options.outlives {
-            // The previous program may have been killed while it stopped the tree, and this one wants it to run.
+            // The previous program may have been killed while it stopped the tree, and this one
+            // wants it to run.
             handle.start_after_stop(&root);
         }
 
@@ -426,8 +458,8 @@ impl Hosted {
         Ok((Hosted { tasks, os, handle, ended, server, forwarded, restore_sockets }, begun))
     }
 
-    /// Runs until the tree has terminated and its [`Running`] has been dropped. Returns `false` if the
-    /// services are left running without this program.
+    /// Runs until the tree has terminated and its [`Running`] has been dropped. Returns `false` if
+    /// the services are left running without this program.
     async fn serve(
         self,
         outlives: bool,
@@ -442,7 +474,8 @@ impl Hosted {
             tokio::select! {
                 biased;
                 ends = ended => ends.ok().and_then(|ends| ends.into_iter().next()),
-                // The channel closes if the keeper is killed. No service can be observed after that.
+                // The channel closes if the keeper is killed. No service can be observed after
+                // that.
                 () = async { while signals.recv().await.is_some() {} } => {
                     is_lost.set(true);
                     None
@@ -473,8 +506,8 @@ impl Hosted {
             }
             if is_lost.get() {
                 let state = state.to_owned();
-                // Kill the services, which are now unsupervised. The task fails only if this program is
-                // exiting.
+                // Kill the services, which are now unsupervised. The task fails only if this
+                // program is exiting.
                 let _ = spawn_blocking(move || os::sweep(&state)).await;
             }
 
@@ -500,8 +533,8 @@ impl Hosted {
 
         handle.refuse_requests();
         os.disconnect(over);
-        // The callbacks of the services hold on to threads and descriptors of this tree, and the program may
-        // start many trees.
+        // The callbacks of the services hold on to threads and descriptors of this tree, and the
+        // program may start many trees.
         handle.view().rows().for_each(|row| os.forget(&row.path));
         over
     }
@@ -529,8 +562,8 @@ async fn report_readiness(control: Control, may_take_over: bool) {
 }
 
 impl Running {
-    /// Returns the low-level handle to the supervision runtime, which gives access to raw requests, events
-    /// and service output. Most programs need only [`Running::control`].
+    /// Returns the low-level handle to the supervision runtime, which gives access to raw requests,
+    /// events and service output. Most programs need only [`Running::control`].
     ///
     /// # Examples
     /// ```
@@ -550,7 +583,8 @@ impl Running {
         &self.control.handle
     }
 
-    /// Returns a cloneable handle that inspects and controls the tree from elsewhere in the program.
+    /// Returns a cloneable handle that inspects and controls the tree from elsewhere in the
+    /// program.
     ///
     /// # Examples
     /// ```
@@ -569,8 +603,9 @@ impl Running {
         self.control.clone()
     }
 
-    /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
-    /// the tree terminates first, or if a child is stopped, or is parked and will not be retried.
+    /// Waits until every child is up or has completed successfully, and returns `true`. Returns
+    /// `false` if the tree terminates first, or if a child is stopped, or is parked and will
+    /// not be retried.
     ///
     /// # Examples
     /// ```
@@ -589,8 +624,8 @@ impl Running {
         self.control.ready().await
     }
 
-    /// Waits until the tree has started as far as it can without waiting for readiness. Events up to the
-    /// sequence number `known` belong to an earlier program and are ignored.
+    /// Waits until the tree has started as far as it can without waiting for readiness. Events up
+    /// to the sequence number `known` belong to an earlier program and are ignored.
     async fn wait_for_first_start(&self, root: &str, known: u64) -> Result<(), StartError> {
         let mut statuses = self.control.statuses();
         loop {
@@ -599,7 +634,8 @@ impl Running {
             facts.retain(|fact| fact.seq > known);
             if facts.iter().any(|fact| fact.has_kind(EventKind::StartFailed) && fact.path == root) {
                 let first = facts.iter().rev().find_map(|fact| start_failure(fact));
-                let (path, why) = first.unwrap_or_else(|| (root.to_owned(), "its start failed".to_owned()));
+                let (path, why) =
+                    first.unwrap_or_else(|| (root.to_owned(), "its start failed".to_owned()));
                 return Err(StartError::First { path, why });
             }
             if view.is_none_or(|view| has_started(&view)) {
@@ -608,8 +644,9 @@ impl Running {
         }
     }
 
-    /// Waits until the tree terminates, and returns how. A tree terminates on its own when its root gives up,
-    /// or when its significant children have exited. This method can be called repeatedly.
+    /// Waits until the tree terminates, and returns how. A tree terminates on its own when its root
+    /// gives up, or when its significant children have exited. This method can be called
+    /// repeatedly.
     ///
     /// A tree that gives up is an `Ok` here. Prefer [`Running::finish`], which makes it an error.
     ///
@@ -640,11 +677,11 @@ impl Running {
         self.end.unwrap_or(Err(Lost))
     }
 
-    /// Stops all children in order and waits until they are gone. Returns how the tree terminated, which may
-    /// have happened before this call.
+    /// Stops all children in order and waits until they are gone. Returns how the tree terminated,
+    /// which may have happened before this call.
     ///
-    /// A tree that has given up is an `Ok(TreeEnd::GaveUp)` here. Prefer [`Control::shut_down`] and then
-    /// [`Running::finish`], which makes every failure an error.
+    /// A tree that has given up is an `Ok(TreeEnd::GaveUp)` here. Prefer [`Control::shut_down`] and
+    /// then [`Running::finish`], which makes every failure an error.
     ///
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.
@@ -670,11 +707,11 @@ impl Running {
         end
     }
 
-    /// Waits until the tree terminates on its own or this program receives SIGTERM or SIGINT, and then
-    /// [stops](Running::stop) the tree.
+    /// Waits until the tree terminates on its own or this program receives SIGTERM or SIGINT, and
+    /// then [stops](Running::stop) the tree.
     ///
-    /// This installs signal handlers, as described for [`Builder::handle_signals`]. Use that method to cover
-    /// the start of the tree too.
+    /// This installs signal handlers, as described for [`Builder::handle_signals`]. Use that method
+    /// to cover the start of the tree too.
     ///
     /// A tree that gives up is an `Ok` here. Prefer [`Running::finish`], which makes it an error.
     ///
@@ -699,7 +736,8 @@ impl Running {
     /// ```
     #[doc(hidden)]
     pub async fn stop_on_signals(mut self) -> Result<TreeEnd, Lost> {
-        // Without threads or descriptors for the handlers, a signal terminates the program and its services.
+        // Without threads or descriptors for the handlers, a signal terminates the program and its
+        // services.
         if !self.follows_signals && signals::install().is_ok() {
             signals::follow(self.control());
         }
@@ -718,8 +756,8 @@ impl Drop for Running {
         }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
 
-        // A runtime that shuts down waits for the blocking calls that have begun. This one gives threads and
-        // services time to clean up after an early return from `main`.
+        // A runtime that shuts down waits for the blocking calls that have begun. This one gives
+        // threads and services time to clean up after an early return from `main`.
         let (beginning, begun) = std::sync::mpsc::channel::<()>();
         runtime.spawn_blocking(move || {
             drop(beginning);
@@ -737,8 +775,8 @@ impl Deref for Running {
     }
 }
 
-/// Returns whether the initial start has settled: every child that is not waiting for another's readiness has
-/// been executed, and no failed start is still being handled.
+/// Returns whether the initial start has settled: every child that is not waiting for another's
+/// readiness has been executed, and no failed start is still being handled.
 fn has_started(view: &View) -> bool {
     let workers = || view.rows().filter(|row| row.kind != Kind::Supervisor);
     let is_on_its_way = |row: &Row| match row.state {

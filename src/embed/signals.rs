@@ -1,5 +1,5 @@
-//! Stops trees at SIGTERM, SIGINT or SIGHUP. One thread serves all trees of the program, because a task may
-//! block the program's runtime. It stays after their end, because the handlers do.
+//! Stops trees at SIGTERM, SIGINT or SIGHUP. One thread serves all trees of the program, because a
+//! task may block the program's runtime. It stays after their end, because the handlers do.
 
 use std::io;
 use std::sync::Mutex;
@@ -25,7 +25,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// the terminal sends too, and systemd stops a login session with both SIGTERM and SIGHUP.
 const SAME_REQUEST: Duration = Duration::from_secs(1);
 
-/// The process in which the thread has been started, and the channel to it. A forked process has no thread.
+/// The process in which the thread has been started, and the channel to it. A forked process has no
+/// thread.
 static THREAD: Mutex<Option<(u32, mpsc::UnboundedSender<Control>)>> = Mutex::new(None);
 
 /// Installs the signal handlers. A signal that arrives before [`follow`] is kept for that tree.
@@ -149,7 +150,8 @@ async fn stop_at_signals(control: Control, mut count: watch::Receiver<u64>, befo
     }
 }
 
-/// tokio cannot shut down a runtime while one of its threads is blocked, so `main` might never return.
+/// tokio cannot shut down a runtime while one of its threads is blocked, so `main` might never
+/// return.
 async fn exit_later(is_due: impl FnOnce() -> bool) {
     tokio::time::sleep(EXIT_TIMEOUT).await;
     if is_due() {

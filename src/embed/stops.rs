@@ -1,5 +1,5 @@
-//! Keeps track of how a tree stops: whether it has begun to or has given up, and which children have failed to
-//! stop cleanly.
+//! Keeps track of how a tree stops: whether it has begun to or has given up, and which children
+//! have failed to stop cleanly.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Mutex;
@@ -20,8 +20,8 @@ use crate::util::sync::Locked;
 /// The most failures that are kept. Children that are added at run time may have ever new IDs.
 const MAX_FAILURES: usize = 1000;
 
-/// A child that did not stop cleanly, so its device may be in any state. It is displayed as, for example,
-/// `site/dome did not stop cleanly: the shutter is jammed`.
+/// A child that did not stop cleanly, so its device may be in any state. It is displayed as, for
+/// example, `site/dome did not stop cleanly: the shutter is jammed`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path} did not stop cleanly: {cause}{}{}", describe_dropped(*.dropped_messages), last_output::describe(.last_lines))]
 #[non_exhaustive]
@@ -54,8 +54,8 @@ pub enum StopFailure {
     /// The service's stop command or one of its hooks failed in this way.
     #[error("{0}")]
     Hook(String),
-    /// The child was killed, after its shutdown timeout or at a second signal. With `BrutalKill`, that is
-    /// a failure only if messages were dropped.
+    /// The child was killed, after its shutdown timeout or at a second signal. With `BrutalKill`,
+    /// that is a failure only if messages were dropped.
     #[error("it was killed before it had finished")]
     Killed,
     /// A thread of the task did not return in time, and may still be using its device.
@@ -64,14 +64,16 @@ pub enum StopFailure {
 }
 
 impl Control {
-    /// Returns the children whose last run did not stop cleanly, oldest first, up to the latest 1000. A child
-    /// leaves the list when it starts again. This also works after the tree has terminated.
+    /// Returns the children whose last run did not stop cleanly, oldest first, up to the latest
+    /// 1000. A child leaves the list when it starts again. This also works after the tree has
+    /// terminated.
     ///
-    /// A [`Job`](super::Job) reports its outcome to its caller, so it is listed only while a thread that it has
-    /// left behind still runs.
+    /// A [`Job`](super::Job) reports its outcome to its caller, so it is listed only while a thread
+    /// that it has left behind still runs.
     ///
-    /// [`Running::finish`](super::Running::finish) turns the list into an error. It leaves out the temporary
-    /// children from [`Control::spawn_child`] that were stopped before the tree was, unless a thread still runs.
+    /// [`Running::finish`](super::Running::finish) turns the list into an error. It leaves out the
+    /// temporary children from [`Control::spawn_child`] that were stopped before the tree was,
+    /// unless a thread still runs.
     ///
     /// # Examples
     /// ```
@@ -100,7 +102,8 @@ impl Control {
 pub(super) enum Role {
     /// The child may have left a device in any state, which makes the tree's stop fail.
     Device,
-    /// A temporary child that was added at run time. Aborting it does not make the tree's later stop fail.
+    /// A temporary child that was added at run time. Aborting it does not make the tree's later
+    /// stop fail.
     Temporary,
     /// The caller of `run_job` gets the outcome.
     Job,
@@ -119,10 +122,16 @@ pub(super) struct Stops {
 
 impl Stops {
     pub(super) fn new(tasks: Tasks) -> Stops {
-        Stops { tasks, job_calls: watch::Sender::new(()), is_killed: false.into(), ledger: Mutex::default() }
+        Stops {
+            tasks,
+            job_calls: watch::Sender::new(()),
+            is_killed: false.into(),
+            ledger: Mutex::default(),
+        }
     }
 
-    /// Returns the failed stops of the children whose role `counts`, and of those whose thread still runs.
+    /// Returns the failed stops of the children whose role `counts`, and of those whose thread
+    /// still runs.
     pub(super) fn failures(&self, counts: fn(Role) -> bool) -> Vec<FailedStop> {
         let lingering = self.tasks.lingering();
         let ledger = self.ledger.locked();
@@ -138,12 +147,14 @@ impl Stops {
         self.ledger.locked().is_ending.subscribe()
     }
 
-    /// Returns the cause if the root has exceeded its restart limit, and has not been started since.
+    /// Returns the cause if the root has exceeded its restart limit, and has not been started
+    /// since.
     pub(super) fn gave_up(&self) -> Option<Cause> {
         self.ledger.locked().gave_up.clone()
     }
 
-    /// Calls `add`, which requests a child at `path`, and notes its role before any event of it is observed.
+    /// Calls `add`, which requests a child at `path`, and notes its role before any event of it is
+    /// observed.
     pub(super) fn add_with_role<R>(
         &self,
         path: String,
@@ -178,14 +189,16 @@ impl Observer for Stops {
 
 #[derive(Debug, Default)]
 struct StopLedger {
-    /// The paths that have been given time to stop. A child with `BrutalKill` is meant to be killed.
+    /// The paths that have been given time to stop. A child with `BrutalKill` is meant to be
+    /// killed.
     stopping: HashSet<String>,
     /// The failures by the number of their event, and that number for each path.
     failures: BTreeMap<u64, (FailedStop, Role)>,
     numbers: HashMap<String, u64>,
     /// The number of dropped messages of each actor whose exit has not been observed yet.
     dropped: HashMap<String, u64>,
-    /// The requests for children that are not devices. A request may be refused because its path is in use.
+    /// The requests for children that are not devices. A request may be refused because its path
+    /// is in use.
     roles: HashMap<String, Vec<(AddedChild, Role)>>,
     is_ending: watch::Sender<bool>,
     /// Whether the next stop of the root is part of a restart.
@@ -279,7 +292,8 @@ impl StopLedger {
     }
 }
 
-/// Returns how an exit falls short of a clean stop, or `None` if it does not or the event is not an exit.
+/// Returns how an exit falls short of a clean stop, or `None` if it does not or the event is not an
+/// exit.
 pub(super) fn failure_of_exit(event: &Event) -> Option<StopFailure> {
     // Shells and the JVM report an orderly exit at SIGINT or SIGTERM as 128 plus the signal.
     let end = event.exit().filter(|end| !matches!(end.exit, Some(Exit::Code(130 | 143))))?;

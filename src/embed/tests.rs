@@ -62,8 +62,11 @@ async fn tasks_and_services_follow_the_same_restart_rules() {
     assert!(running.ready().await);
     let (service, task) = (row(&running, "t/service"), row(&running, "t/task"));
     assert_eq!((task.kind, task.pid), (Kind::Task, None));
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(service.pid.unwrap()), nix::sys::signal::SIGKILL)
-        .unwrap();
+    nix::sys::signal::kill(
+        nix::unistd::Pid::from_raw(service.pid.unwrap()),
+        nix::sys::signal::SIGKILL,
+    )
+    .unwrap();
     wait(&running, "both again", |running| {
         let new = |path: &str, old: u64| {
             let row = row(running, path);
@@ -110,7 +113,8 @@ async fn a_task_that_does_not_stop_is_dropped() {
         }
     });
     let running =
-        start(Supervisor::new("t").child(deaf.shutdown(Shutdown::Time(Duration::from_millis(50))))).await;
+        start(Supervisor::new("t").child(deaf.shutdown(Shutdown::Time(Duration::from_millis(50)))))
+            .await;
     assert!(running.ready().await);
     assert_eq!(running.stop().await, Ok(TreeEnd::Stopped));
     assert_eq!(dropped.load(Ordering::SeqCst), 1);
@@ -147,7 +151,8 @@ async fn a_task_reports_its_own_readiness_and_status() {
 #[tokio::test]
 async fn a_tree_terminates_on_giving_up_or_when_a_significant_child_finishes() {
     let bad = Task::new("bad", |_| async { Err("always".into()) });
-    let mut running = start(Supervisor::new("t").intensity(2, crate::wait::timeout()).child(bad)).await;
+    let mut running =
+        start(Supervisor::new("t").intensity(2, crate::wait::timeout()).child(bad)).await;
     assert_eq!(running.ended().await, Ok(TreeEnd::GaveUp));
     let done = Task::new("done", |_| async { Ok(()) }).restart(Restart::Transient).significant();
     let tree = Supervisor::new("t")
@@ -162,13 +167,17 @@ async fn a_tree_terminates_on_giving_up_or_when_a_significant_child_finishes() {
 async fn a_tree_that_has_already_terminated_can_be_stopped() {
     let bad = Task::new("bad", |_| async { Err("always".into()) });
     let mut running = start(Supervisor::new("t").child(bad)).await;
-    assert_eq!((running.ended().await, running.ended().await), (Ok(TreeEnd::GaveUp), Ok(TreeEnd::GaveUp)));
+    assert_eq!(
+        (running.ended().await, running.ended().await),
+        (Ok(TreeEnd::GaveUp), Ok(TreeEnd::GaveUp))
+    );
     assert_eq!(running.stop().await, Ok(TreeEnd::GaveUp));
 }
 
 #[tokio::test]
 async fn a_stopped_tree_leaves_no_open_files_in_the_program() {
-    let running = start(Supervisor::new("t").child(Service::new("service", ["sleep", "1000"]))).await;
+    let running =
+        start(Supervisor::new("t").child(Service::new("service", ["sleep", "1000"]))).await;
     let pid = row(&running, "t/service").pid.unwrap();
     let output = std::fs::read_link(format!("/proc/{pid}/fd/1")).unwrap();
     let state = output.to_str().unwrap().split("/log/").next().unwrap().to_owned();
@@ -207,8 +216,9 @@ async fn start_reports_the_child_that_failed_and_why() {
 #[tokio::test]
 async fn the_control_is_available_before_start_returns() {
     let (steer, steered) = std::sync::mpsc::channel();
-    let tree =
-        Supervisor::new("t").child(idle_task("task")).child(Service::new("mount", ["no-such-program"]));
+    let tree = Supervisor::new("t")
+        .child(idle_task("task"))
+        .child(Service::new("mount", ["no-such-program"]));
     let steers = move |control: Control| steer.send(control).unwrap();
     assert!(Builder::new(tree).steered_by(steers).start().await.is_err());
     assert!(!steered.try_recv().unwrap().ready().await, "it was there, and is over");
@@ -243,7 +253,8 @@ async fn a_task_that_misses_its_watchdog_or_health_checks_is_restarted() {
         task.alive();
         std::future::pending().await
     });
-    let sick = idle_task("sick").health(check(|| async { Err("no light") }).every(short / 4).misses(2));
+    let sick =
+        idle_task("sick").health(check(|| async { Err("no light") }).every(short / 4).misses(2));
     let slow = std::sync::atomic::AtomicU32::new(0);
     let late = idle_task("late").ready(
         check(move || {
@@ -254,8 +265,11 @@ async fn a_task_that_misses_its_watchdog_or_health_checks_is_restarted() {
     );
     let silent = silent.watchdog(short).shutdown(Shutdown::Time(short));
 
-    let tree =
-        Supervisor::new("t").intensity(1000, crate::wait::timeout()).child(silent).child(sick).child(late);
+    let tree = Supervisor::new("t")
+        .intensity(1000, crate::wait::timeout())
+        .child(silent)
+        .child(sick)
+        .child(late);
     let running = start(tree).await;
 
     // An event is recorded before the status shows its effect.
@@ -290,13 +304,16 @@ async fn a_blocked_task_is_abandoned_without_delaying_supervision() {
                 let restarts = view.row("t/ends").map_or(0, |row| row.restarts);
                 let facts = control.handle.record().facts("t/silent");
                 match before {
-                    None if facts.iter().any(|fact| fact.kind == "blocked") => before = Some(restarts),
+                    None if facts.iter().any(|fact| fact.kind == "blocked") => {
+                        before = Some(restarts)
+                    }
                     Some(before) if restarts > before + 3 => break,
                     _ => {}
                 }
             }
         };
-        runtime.block_on(async { tokio::time::timeout(crate::wait::long_timeout(), restarted).await })
+        runtime
+            .block_on(async { tokio::time::timeout(crate::wait::long_timeout(), restarted).await })
     });
 
     looks_on.join().unwrap().expect("the task is abandoned, and the service is still restarted");
@@ -305,7 +322,8 @@ async fn a_blocked_task_is_abandoned_without_delaying_supervision() {
 
 #[tokio::test]
 async fn children_can_be_controlled_added_and_removed_at_run_time() {
-    let running = start(Supervisor::new("t").child(idle_task("task")).child(Supervisor::new("s"))).await;
+    let running =
+        start(Supervisor::new("t").child(idle_task("task")).child(Supervisor::new("s"))).await;
     // Subscribe only when the tree is ready, so that the events of its start are not included.
     assert!(running.ready().await);
     let mut events = running.events();
@@ -327,11 +345,19 @@ async fn children_can_be_controlled_added_and_removed_at_run_time() {
     running.restart("t/s/more/one").await.unwrap();
     let twice = running.start_child("t/s", idle_task("service")).await.unwrap_err().to_string();
     assert_eq!(twice, "cannot start t/s/service: it is already running");
-    let missing = running.start_child("t/s", Service::new("bad", ["no-such-program"])).await.unwrap_err();
-    assert!(missing.to_string().starts_with("cannot start t/s/bad: no-such-program: not found"), "{missing}");
+    let missing =
+        running.start_child("t/s", Service::new("bad", ["no-such-program"])).await.unwrap_err();
+    assert!(
+        missing.to_string().starts_with("cannot start t/s/bad: no-such-program: not found"),
+        "{missing}"
+    );
     running.remove_child("t/s/service").await.unwrap();
     running.remove_child("t/s/more").await.unwrap();
-    assert!(running.status().rows().all(|row| !row.path.starts_with("t/s/")), "{:?}", running.status());
+    assert!(
+        running.status().rows().all(|row| !row.path.starts_with("t/s/")),
+        "{:?}",
+        running.status()
+    );
     running.stop().await.unwrap();
 }
 
@@ -342,12 +368,14 @@ async fn instances_of_a_template_have_arguments() {
         task.stopped().await;
         Ok(())
     });
-    let running = start(Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(camera)).await;
+    let running =
+        start(Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(camera)).await;
     assert!(running.ready().await);
     let one = running.start_instance("cameras", &[("port", "7")]).await.unwrap();
     let two = running.start_instance("cameras", &[("port", "8")]).await.unwrap();
     for (path, text) in [(&one, "at 7"), (&two, "at 8")] {
-        wait(&running, text, |running| row(running, path).status_text.as_deref() == Some(text)).await;
+        wait(&running, text, |running| row(running, path).status_text.as_deref() == Some(text))
+            .await;
     }
     running.remove_child(&one).await.unwrap();
     assert!(running.status().row(&one).is_none() && running.status().row(&two).is_some());
@@ -358,7 +386,8 @@ async fn instances_of_a_template_have_arguments() {
 async fn an_embedded_service_runs_in_its_sandbox() {
     let sandbox = Sandbox { no_new_privileges: true, ..Sandbox::default() };
     let running =
-        start(Supervisor::new("t").child(Service::new("s", ["sleep", "1000"]).sandbox(sandbox))).await;
+        start(Supervisor::new("t").child(Service::new("s", ["sleep", "1000"]).sandbox(sandbox)))
+            .await;
     let pid = row(&running, "t/s").pid.unwrap();
     let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     // Linux sets the process name at the very end of the `exec`.
@@ -395,20 +424,28 @@ async fn the_program_supplies_the_tasks_and_checks_of_a_tree_file() {
         Ok(())
     };
 
-    let running =
-        read().task("poller", poller).check("ping", || async { Ok::<(), String>(()) }).start().await.unwrap();
+    let running = read()
+        .task("poller", poller)
+        .check("ping", || async { Ok::<(), String>(()) })
+        .start()
+        .await
+        .unwrap();
     assert!(running.ready().await);
     assert_eq!(row(&running, "site/poller").kind, Kind::Task);
     running.stop().await.unwrap();
 
-    let refused = |builder: Builder| async move { builder.start().await.map(drop).unwrap_err().to_string() };
+    let refused =
+        |builder: Builder| async move { builder.start().await.map(drop).unwrap_err().to_string() };
     let missing = "cannot build site/poller: it is a task, but the program does not define it";
     assert_eq!(refused(read()).await, missing);
     let surplus = "cannot build site: the program defines a task \"pollen\" that is not in the tree; the tree has site/poller";
     assert_eq!(refused(read().task("pollen", poller)).await, surplus);
 
-    std::fs::write(file.path(), "id = \"site\"\n[[child]]\nid = \"a\"\nkind = \"task\"\nuser = \"x\"\n")
-        .unwrap();
+    std::fs::write(
+        file.path(),
+        "id = \"site\"\n[[child]]\nid = \"a\"\nkind = \"task\"\nuser = \"x\"\n",
+    )
+    .unwrap();
     let error = Builder::read(file.path()).map(drop).unwrap_err().to_string();
     assert!(error.contains("site/a: `user` does not apply to a task"), "{error}");
     let outside = crate::tree::load(file.path(), &crate::tree::Options::default()).unwrap_err();
@@ -420,7 +457,8 @@ async fn the_control_socket_accepts_connections_until_the_tree_stops() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("w.sock");
     let running = Builder::new(Supervisor::new("t").child(idle_task("task")));
-    let running = running.directory(directory.path().join("run")).socket(&socket).start().await.unwrap();
+    let running =
+        running.directory(directory.path().join("run")).socket(&socket).start().await.unwrap();
     assert!(running.ready().await);
     tokio::net::UnixStream::connect(&socket).await.unwrap();
     running.stop().await.unwrap();
@@ -437,14 +475,18 @@ async fn invalid_trees_are_not_started() {
     }
 
     let t = || Supervisor::new("t");
-    check(t().child(idle_task("a")).child(idle_task("a")), "cannot build t: two children are called \"a\"")
-        .await;
+    check(
+        t().child(idle_task("a")).child(idle_task("a")),
+        "cannot build t: two children are called \"a\"",
+    )
+    .await;
     check(
         t().child(idle_task("a/b")),
         "cannot build t/a/b: \"a/b\" is not a valid id; allowed: letters, digits and _.:@-",
     )
     .await;
-    check(t().child(Service::new("a", [] as [&str; 0])), "cannot build t/a: its command is empty").await;
+    check(t().child(Service::new("a", [] as [&str; 0])), "cannot build t/a: its command is empty")
+        .await;
     check(
         t().child(idle_task("a").after(["b"])),
         "cannot build t: a child must start after \"b\", which does not exist",

@@ -6,17 +6,19 @@ use super::child::{Child, Routine};
 use super::{Builder, Context, Outcome, Task};
 
 impl Child<Routine> {
-    /// Creates a task that runs a blocking function on a thread of its own, such as a loop around a vendor's
-    /// driver. `body` is called on a new thread at each start. `Ok` is a normal exit, and an error or a panic
-    /// is a crash.
+    /// Creates a task that runs a blocking function on a thread of its own, such as a loop around a
+    /// vendor's driver. `body` is called on a new thread at each start. `Ok` is a normal exit,
+    /// and an error or a panic is a crash.
     ///
-    /// The function notices a stop through [`Context::is_stopping`] or [`Context::wait_for_stop`]. It reports
-    /// with [`Context::ready`], [`Context::alive`] and [`Context::status`], like any task.
+    /// The function notices a stop through [`Context::is_stopping`] or [`Context::wait_for_stop`].
+    /// It reports with [`Context::ready`], [`Context::alive`] and [`Context::status`], like any
+    /// task.
     ///
     /// A thread cannot be killed. If it has not returned two seconds after its
-    /// [shutdown timeout](Child::shutdown), it is abandoned with a `blocked` event. Two runs never overlap:
-    /// the next start waits five seconds for that thread, and from then on starts fail, which counts toward
-    /// the restart limit. An abandoned thread does not keep the program from exiting.
+    /// [shutdown timeout](Child::shutdown), it is abandoned with a `blocked` event. Two runs never
+    /// overlap: the next start waits five seconds for that thread, and from then on starts
+    /// fail, which counts toward the restart limit. An abandoned thread does not keep the
+    /// program from exiting.
     ///
     /// # Examples
     /// ```
@@ -40,15 +42,18 @@ impl Child<Routine> {
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
-    pub fn thread(id: impl Into<String>, body: impl Fn(Context) -> Outcome + Send + Sync + 'static) -> Task {
+    pub fn thread(
+        id: impl Into<String>,
+        body: impl Fn(Context) -> Outcome + Send + Sync + 'static,
+    ) -> Task {
         let body = Arc::new(body);
         Task::new(id, move |task| run(task, body.clone()))
     }
 }
 
 impl Builder {
-    /// Supplies a blocking function for a `kind = "task"` child of a tree file. It behaves as described for
-    /// [`Task::thread`].
+    /// Supplies a blocking function for a `kind = "task"` child of a tree file. It behaves as
+    /// described for [`Task::thread`].
     ///
     /// # Examples
     /// ```no_run
@@ -71,7 +76,10 @@ impl Builder {
     }
 }
 
-async fn run(task: Context, body: Arc<impl Fn(Context) -> Outcome + Send + Sync + 'static>) -> Outcome {
+async fn run(
+    task: Context,
+    body: Arc<impl Fn(Context) -> Outcome + Send + Sync + 'static>,
+) -> Outcome {
     task.clean_up_on_thread();
     let context = task.clone();
     task.blocking(move || body(context)).await?

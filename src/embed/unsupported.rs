@@ -4,11 +4,14 @@ use super::BuildError;
 use crate::plan::Plan;
 use crate::plan::container::{self, OWN};
 
-/// Fails if the tree is a failover group, which needs the cluster of a daemon, or has a container, unit or mount.
-/// Their wrappers are commands of the `woodward` program, so starting one would run the host program instead.
+/// Fails if the tree is a failover group, which needs the cluster of a daemon, or has a container,
+/// unit or mount. Their wrappers are commands of the `woodward` program, so starting one would run
+/// the host program instead.
 pub(super) fn check(plan: &Plan) -> Result<(), BuildError> {
     let refuse = |path: &str, what: &str| {
-        let why = format!("an embedded tree cannot have {what}; run the tree with `woodward run` instead");
+        let why = format!(
+            "an embedded tree cannot have {what}; run the tree with `woodward run` instead"
+        );
         Err(BuildError { path: path.to_owned(), why })
     };
     if plan.failover.is_some() {

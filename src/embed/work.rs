@@ -1,5 +1,6 @@
-//! Follows the calls that the work of [`Running::finish_after`](super::Running::finish_after) makes during a
-//! stop. They show whether the work is still busy with a job's result, and which errors the stop has caused.
+//! Follows the calls that the work of [`Running::finish_after`](super::Running::finish_after) makes
+//! during a stop. They show whether the work is still busy with a job's result, and which errors
+//! the stop has caused.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -29,7 +30,8 @@ struct Calls {
     results: usize,
     /// Whether the work runs only to finish with those results.
     is_overtime: bool,
-    /// The texts of the latest errors that the stop has caused. Wrappers such as anyhow hide their types.
+    /// The texts of the latest errors that the stop has caused. Wrappers such as anyhow hide their
+    /// types.
     interruptions: VecDeque<String>,
 }
 
@@ -49,12 +51,15 @@ impl<F: Future<Output = Outcome>> Work<F> {
     /// Runs the work until it returns or panics, or has finished with its results in overtime.
     pub(super) async fn run(&mut self) -> Result<Outcome, Panic> {
         poll_fn(|context| {
-            let poll = || CALLS.sync_scope(self.calls.clone(), || self.future.as_mut().poll(context));
+            let poll =
+                || CALLS.sync_scope(self.calls.clone(), || self.future.as_mut().poll(context));
             let polled = catch_unwind(AssertUnwindSafe(poll));
 
             let calls = self.calls.locked();
             match polled {
-                Ok(Poll::Pending) if calls.is_overtime && calls.results == 0 => Poll::Ready(Ok(Ok(()))),
+                Ok(Poll::Pending) if calls.is_overtime && calls.results == 0 => {
+                    Poll::Ready(Ok(Ok(())))
+                }
                 Ok(outcome) => outcome.map(Ok),
                 Err(panic) => Poll::Ready(Err(Mutex::new(panic))),
             }
@@ -69,10 +74,11 @@ impl<F: Future<Output = Outcome>> Work<F> {
         calls.results > 0
     }
 
-    /// Returns whether the error, or one of its sources, is what a call returns when the tree stops during it.
+    /// Returns whether the error, or one of its sources, is what a call returns when the tree stops
+    /// during it.
     pub(super) fn is_interrupted_by(&self, error: &(dyn Error + 'static)) -> bool {
-        let of_actors =
-            [ActorError::NotRunning, ActorError::Timeout, ActorError::NoReply].map(|it| it.to_string());
+        let of_actors = [ActorError::NotRunning, ActorError::Timeout, ActorError::NoReply]
+            .map(|it| it.to_string());
         causes(error).any(|error| {
             let text = error.to_string();
             is_interruption(error)
@@ -88,12 +94,15 @@ impl<F: Future<Output = Outcome>> Work<F> {
 }
 
 fn is_interruption(error: &(dyn Error + 'static)) -> bool {
-    matches!(error.downcast_ref(), Some(JobError::Child(ChildError::Stopped { .. }) | JobError::Refused(_)))
-        || matches!(error.downcast_ref(), Some(ChildError::Stopped { .. }))
+    matches!(
+        error.downcast_ref(),
+        Some(JobError::Child(ChildError::Stopped { .. }) | JobError::Refused(_))
+    ) || matches!(error.downcast_ref(), Some(ChildError::Stopped { .. }))
         || error.is::<Refused>()
 }
 
-/// Notes an error that a call is about to return. Like the functions below, it does nothing outside the work.
+/// Notes an error that a call is about to return. Like the functions below, it does nothing outside
+/// the work.
 pub(super) fn note_error<E: Error + 'static>(error: &E) {
     if is_interruption(error) {
         let _ = CALLS.try_with(|calls| {

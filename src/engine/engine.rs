@@ -110,31 +110,39 @@ impl Engine {
         Engine::default()
     }
 
-    /// Handles `input` at time `now` and appends the resulting outputs. Any input is accepted in any state. A
-    /// `now` before that of the previous call is treated as no time having passed.
+    /// Handles `input` at time `now` and appends the resulting outputs. Any input is accepted in
+    /// any state. A `now` before that of the previous call is treated as no time having passed.
     pub fn step(&mut self, now: Time, input: Input, outputs: &mut Vec<Output>) {
         match input {
             Input::Event(event) => self.turn(now, outputs, |engine| engine.handle_event(event)),
             Input::RunJob(path) => self.turn(now, outputs, |engine| engine.start_job_run(&path)),
-            Input::CancelJobRun(path) => self.turn(now, outputs, |engine| engine.stop_job_run(&path)),
+            Input::CancelJobRun(path) => {
+                self.turn(now, outputs, |engine| engine.stop_job_run(&path))
+            }
             Input::ContinueRoll(generation) => {
                 self.turn(now, outputs, |engine| engine.permit_roll(generation))
             }
-            Input::CancelRoll(generation) => self.turn(now, outputs, |engine| engine.cancel_roll(generation)),
+            Input::CancelRoll(generation) => {
+                self.turn(now, outputs, |engine| engine.cancel_roll(generation))
+            }
             Input::StopFollowers(generation) => {
                 self.turn(now, outputs, |engine| engine.give_up_on_external(generation))
             }
             Input::Checked { generation, has_passed } => {
                 self.turn(now, outputs, |engine| engine.note_check(generation, has_passed))
             }
-            Input::Checking(generation) => self.turn(now, outputs, |engine| engine.await_check(generation)),
+            Input::Checking(generation) => {
+                self.turn(now, outputs, |engine| engine.await_check(generation))
+            }
             Input::ForgetTree(id) => self.turn(now, outputs, |engine| engine.drop_ended_tree(&id)),
             Input::RemoveChild { id, supervisor, child } => {
                 self.turn(now, outputs, |engine| engine.begin_removal(id, supervisor, child))
             }
 
             Input::ExcuseExit(generation) => self.excuse_exit(generation),
-            Input::GuardRoll { generation, is_guarded } => self.set_roll_guard(generation, is_guarded),
+            Input::GuardRoll { generation, is_guarded } => {
+                self.set_roll_guard(generation, is_guarded)
+            }
             Input::EnterQueue { generation, since } => self.pause_timeout(now, generation, since),
             Input::LeaveQueue(generation) => self.resume_timeout(now, generation),
             Input::ExcuseQueue(time) => self.queued.excuse(now, time),
@@ -142,7 +150,9 @@ impl Engine {
             Input::MoveStopDeadline { generation, to, killed } => {
                 self.move_stop_timer(generation, to, killed)
             }
-            Input::RenewStopDeadlines { generation, from } => self.renew_stop_deadlines(generation, from),
+            Input::RenewStopDeadlines { generation, from } => {
+                self.renew_stop_deadlines(generation, from)
+            }
             Input::ExpectTrials(trials) => self.expected_trials = trials,
             Input::UseTrials { tree, enabled } => self.enable_trials(&tree, enabled),
             Input::UseJointStops(enabled) => self.uses_joint_stops = enabled,
@@ -176,8 +186,8 @@ impl Engine {
         }
     }
 
-    /// Fires the timers that are due, in order. All consequences of one timer are handled before the next
-    /// fires.
+    /// Fires the timers that are due, in order. All consequences of one timer are handled before
+    /// the next fires.
     fn fire_due_timers(&mut self) {
         while let Some((at, timer, alarm)) = self.timers.first() {
             if at > self.now {
@@ -212,7 +222,8 @@ impl Engine {
 
         let result = change(self);
         self.run_supervisors();
-        // Followers come first, so that no dependent starts against a run that is about to be replaced.
+        // Followers come first, so that no dependent starts against a run that is about to be
+        // replaced.
         while self.advance_followers()
             || self.retry_waiting_dependents()
             || self.begin_second_tries()
@@ -244,7 +255,8 @@ impl Engine {
         [timer, self.followers.deadline, self.optional_waits.deadline].into_iter().flatten().min()
     }
 
-    /// Returns whether no timer is left, other than the retries of parked children and the ends of holds.
+    /// Returns whether no timer is left, other than the retries of parked children and the ends of
+    /// holds.
     #[doc(hidden)]
     pub fn is_settled(&self) -> bool {
         self.timers.iter().all(|(at, timer, alarm)| {
@@ -293,8 +305,8 @@ impl Engine {
         Incident(self.last_incident)
     }
 
-    /// Appends the paths whose row or saved state may have changed since the last call, including removed
-    /// paths.
+    /// Appends the paths whose row or saved state may have changed since the last call, including
+    /// removed paths.
     ///
     /// Call this before the next `step`, which frees the IDs of removed paths.
     pub fn take_changed(&mut self, into: &mut Vec<PathId>) {
@@ -317,8 +329,8 @@ impl Engine {
     }
 }
 
-/// Returns whether a timer in the heap is still in effect: its child still has this timer, its hold still
-/// ends at this time, or its supervisor is still busy.
+/// Returns whether a timer in the heap is still in effect: its child still has this timer, its hold
+/// still ends at this time, or its supervisor is still busy.
 fn timer_is_valid(
     child: &Children,
     nodes: &Nodes,
@@ -343,8 +355,8 @@ fn timer_is_valid(
     }
 }
 
-/// A hasher for sequential generation numbers. It keeps the low bits, so that new entries are adjacent in the
-/// table, and mixes the top bits, which the table uses to tell neighbours apart.
+/// A hasher for sequential generation numbers. It keeps the low bits, so that new entries are
+/// adjacent in the table, and mixes the top bits, which the table uses to tell neighbours apart.
 #[derive(Debug, Default)]
 pub(crate) struct GenHasher(u64);
 

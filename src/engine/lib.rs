@@ -1,11 +1,13 @@
-//! The supervision logic of woodward: OTP's `supervisor` for any number of trees, as a pure state machine.
+//! The supervision logic of woodward: OTP's `supervisor` for any number of trees, as a pure state
+//! machine.
 //!
-//! [`Engine::step`] takes the current time and one [`Input`], and appends [`Output`]s. It accepts any
-//! input in any state, and never blocks, reads a clock or does I/O. The *embedder* (the program that drives
-//! the engine) carries out the effects in order and reports each outcome as another input event.
+//! [`Engine::step`] takes the current time and one [`Input`], and appends [`Output`]s. It accepts
+//! any input in any state, and never blocks, reads a clock or does I/O. The *embedder* (the program
+//! that drives the engine) carries out the effects in order and reports each outcome as another
+//! input event.
 //!
-//! The rules are exactly those of OTP's `supervisor`, plus the extensions that [`spec`] marks as *beyond
-//! OTP*. A *plan* is the specification of a tree, and the *forest* is the set of all trees.
+//! The rules are exactly those of OTP's `supervisor`, plus the extensions that [`spec`] marks as
+//! *beyond OTP*. A *plan* is the specification of a tree, and the *forest* is the set of all trees.
 
 #![forbid(unsafe_code)]
 
@@ -31,7 +33,9 @@ pub use changes::trial;
 pub use engine::Engine;
 pub use exits::account;
 pub use interface::effect::{Effect, Reply};
-pub use interface::event::{Apply, Event, Exit, FailedStart, Gen, Key, PathId, Reason, ReqId, Verb};
+pub use interface::event::{
+    Apply, Event, Exit, FailedStart, Gen, Key, PathId, Reason, ReqId, Verb,
+};
 pub use interface::fact::{ByApply, Fact, Incident, RestartReason, What};
 pub use interface::input::Input;
 pub use interface::output::{Blame, Output};

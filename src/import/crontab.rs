@@ -63,14 +63,20 @@ pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String
     )
 }
 
-fn import_text(asked: &Asked, owner: Owner, session: Session, text: &str) -> Result<Imported, Vec<String>> {
+fn import_text(
+    asked: &Asked,
+    owner: Owner,
+    session: Session,
+    text: &str,
+) -> Result<Imported, Vec<String>> {
     let shown = asked.file.display().to_string();
     let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
     let numbered = text.lines().map(str::trim_start).enumerate();
     let numbered = numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let mut totals = Totals::default();
     totals.add_children(numbered.clone().count()).map_err(too_much)?;
-    let lines: Vec<Line> = numbered.map(|(n, line)| split_line(format!("{shown}:{}", n + 1), line)).collect();
+    let lines: Vec<Line> =
+        numbered.map(|(n, line)| split_line(format!("{shown}:{}", n + 1), line)).collect();
 
     let mut out = Imported::default();
     let mut wrong = Vec::new();
@@ -78,7 +84,8 @@ fn import_text(asked: &Asked, owner: Owner, session: Session, text: &str) -> Res
         if let Owner::Unknown = owner { format::detect(asked, &lines) } else { (owner, None) };
     out.notes.extend(assumption);
 
-    let name = asked.id.clone().or_else(|| Some(asked.file.file_stem()?.to_string_lossy().into_owned()));
+    let name =
+        asked.id.clone().or_else(|| Some(asked.file.file_stem()?.to_string_lossy().into_owned()));
     let mut root = Node { id: id(&name.unwrap_or_else(|| "cron".to_owned())), ..Node::default() };
     root.comments.push("Generated from a crontab by `woodward import crontab`.".to_owned());
     root.set("order", string("dependencies"));
@@ -94,15 +101,18 @@ fn import_text(asked: &Asked, owner: Owner, session: Session, text: &str) -> Res
     // The assignments that no job has used yet, by name.
     let mut unused = BTreeMap::new();
     let note_unused = |out: &mut Imported, name: &str, place: &String| {
-        let why = "no job uses this value, because a variable applies only to the jobs below it".to_owned();
+        let why = "no job uses this value, because a variable applies only to the jobs below it"
+            .to_owned();
         out.notes.push(Remark { place: place.clone(), what: super::abbreviate(name), why });
     };
 
     for line in &lines {
         match line {
             Line::Variable { name: "LOGNAME", value, .. } => {
-                root.comments
-                    .push(format!("note: LOGNAME={}: cron ignores this line", super::abbreviate(value)));
+                root.comments.push(format!(
+                    "note: LOGNAME={}: cron ignores this line",
+                    super::abbreviate(value)
+                ));
             }
             Line::Variable { place, name, value } => {
                 if matches!(*name, "MAILTO" | "MAILFROM") && !value.is_empty() {
@@ -116,14 +126,16 @@ fn import_text(asked: &Asked, owner: Owner, session: Session, text: &str) -> Res
                     note_unused(&mut out, name, earlier);
                 }
             }
-            Line::Job(entry) => match convert(asked, entry, &owner, &variables, &mut commands, &mut out) {
-                Ok(node) => {
-                    unused.clear();
-                    totals.add_service(&node).map_err(too_much)?;
-                    root.children.push(node);
+            Line::Job(entry) => {
+                match convert(asked, entry, &owner, &variables, &mut commands, &mut out) {
+                    Ok(node) => {
+                        unused.clear();
+                        totals.add_service(&node).map_err(too_much)?;
+                        root.children.push(node);
+                    }
+                    Err(why) => wrong.push(format!("{}: {why}", entry.place)),
                 }
-                Err(why) => wrong.push(format!("{}: {why}", entry.place)),
-            },
+            }
         }
     }
     unused.into_iter().for_each(|(name, place)| note_unused(&mut out, name, place));
@@ -145,8 +157,9 @@ fn import_text(asked: &Asked, owner: Owner, session: Session, text: &str) -> Res
         ]);
     }
     if !variables.contains_key("MAILTO") {
-        differences
-            .push("cron mails the output of a job; the tree logs it, and a failed run causes an alert");
+        differences.push(
+            "cron mails the output of a job; the tree logs it, and a failed run causes an alert",
+        );
     }
     for why in differences {
         out.notes.push(Remark { place: shown.clone(), what: String::new(), why: why.to_owned() });
@@ -175,8 +188,8 @@ fn split_line(place: String, line: &str) -> Line<'_> {
     Line::Job(Entry { place, times: fields.join(" "), rest })
 }
 
-/// Returns how many fields of a line are its schedule. supercronic allows six or seven, and no command looks
-/// like such a field.
+/// Returns how many fields of a line are its schedule. supercronic allows six or seven, and no
+/// command looks like such a field.
 fn count_time_fields(line: &str) -> usize {
     let is_field = |word: &str| word.chars().all(|c| c.is_ascii_digit() || "*?/,-#L".contains(c));
     let is_weekday = |word: &str| {
@@ -197,7 +210,10 @@ fn first_word(text: &str) -> (&str, &str) {
 }
 
 fn unquote(text: &str) -> &str {
-    ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote)).unwrap_or(text)
+    ['"', '\'']
+        .iter()
+        .find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote))
+        .unwrap_or(text)
 }
 
 fn home_of(user: &str) -> Option<String> {
@@ -267,8 +283,8 @@ fn convert(
     let shell = variables.get("SHELL").copied().unwrap_or("/bin/sh");
     let script = if input.is_some() { WITH_INPUT } else { WITHOUT_INPUT };
     let script = if command.contains(">(") && !starts_background_process(&command) {
-        // A shell does not wait for a process substitution. All processes inherit descriptor 9, and `$(...)`
-        // waits until it is closed.
+        // A shell does not wait for a process substitution. All processes inherit descriptor 9, and
+        // `$(...)` waits until it is closed.
         Some(format!("{{ unused=$({{ {script}; }} 9>&1 >&8 8>&-); }} 8>&1"))
     } else {
         input.is_some().then(|| script.to_owned())
@@ -318,7 +334,9 @@ fn starts_background_process(command: &str) -> bool {
         match c {
             '"' | '\'' if quote.is_none() => quote = Some(c),
             _ if quote == Some(c) => quote = None,
-            '&' if !before.ends_with(['&', '>', '<', '|', '\\']) && !after.starts_with(['&', '>']) => {
+            '&' if !before.ends_with(['&', '>', '<', '|', '\\'])
+                && !after.starts_with(['&', '>']) =>
+            {
                 // Within quotes, only the end of a script such as `sh -c 'daemon &'` counts.
                 return quote.is_none_or(|quote| after.trim_start().starts_with(quote));
             }
@@ -329,8 +347,8 @@ fn starts_background_process(command: &str) -> bool {
     has_ampersand && !names.any(|name| name == "wait")
 }
 
-/// Rewrites the time fields of cronie and supercronic as the expressions of a tree. `seed` decides the value
-/// of each `~`.
+/// Rewrites the time fields of cronie and supercronic as the expressions of a tree. `seed` decides
+/// the value of each `~`.
 fn standard_times(times: &str, seed: &str) -> Result<Vec<String>, String> {
     let fields: Vec<&str> = times.split(' ').collect();
     if let Ok(seven) = <[&str; 7]>::try_from(fields.as_slice()) {
@@ -359,8 +377,9 @@ fn standard_times(times: &str, seed: &str) -> Result<Vec<String>, String> {
 
         let pick = |item: &str| {
             let (first, last) = item.split_once('~')?;
-            let bound =
-                |text: &str, default: u32| if text.is_empty() { Some(default) } else { text.parse().ok() };
+            let bound = |text: &str, default: u32| {
+                if text.is_empty() { Some(default) } else { text.parse().ok() }
+            };
             let (first, last) = (bound(first, least)?, bound(last, most)?);
             Some((first + random % last.checked_sub(first)?.checked_add(1)?).to_string())
         };
@@ -386,7 +405,8 @@ fn schedule(times: &[String], variables: &BTreeMap<&str, &str>) -> Result<String
     let mut pairs = vec![("at", if let [one] = times { string(one) } else { list(times) })];
     pairs.extend(set("CRON_TZ").map(|zone| ("zone", string(zone))));
     if let Some(delay) = set("RANDOM_DELAY") {
-        let minutes: u16 = delay.parse().map_err(|_| "RANDOM_DELAY is not a number of minutes".to_owned())?;
+        let minutes: u16 =
+            delay.parse().map_err(|_| "RANDOM_DELAY is not a number of minutes".to_owned())?;
         pairs.push(("spread", string(&format!("{minutes}m"))));
     }
     Ok(match times {

@@ -1,4 +1,5 @@
-//! Converts a `supervisord.conf` or a Procfile while it is read as a tree file, so that no import is needed.
+//! Converts a `supervisord.conf` or a Procfile while it is read as a tree file, so that no import
+//! is needed.
 
 use std::path::Path;
 

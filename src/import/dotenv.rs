@@ -1,6 +1,6 @@
-//! Parses `.env` files as Compose and foreman do. Each line is `NAME=value`, optionally after `export`.
-//! Compose substitutes variables except in single quotes, and allows a comment after a space. foreman treats
-//! both as literal text.
+//! Parses `.env` files as Compose and foreman do. Each line is `NAME=value`, optionally after
+//! `export`. Compose substitutes variables except in single quotes, and allows a comment after a
+//! space. foreman treats both as literal text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +17,8 @@ pub struct Variable {
     pub same_in_woodward: bool,
 }
 
-/// Parses a file as Compose does, and returns its variables in order. `$NAME` refers to `environment`, or
-/// else to an earlier line, or else to the `earlier` files.
+/// Parses a file as Compose does, and returns its variables in order. `$NAME` refers to
+/// `environment`, or else to an earlier line, or else to the `earlier` files.
 pub fn read_after(
     text: &str,
     environment: &BTreeMap<String, String>,
@@ -48,12 +48,14 @@ pub fn read_after(
         };
         let has_equals = line[name.len()..].starts_with('=');
         let name = name.trim();
-        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
+        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+        {
             return Err(wrong("no variable name before `=`"));
         }
 
-        let fill =
-            |text: &str| interpolation::interpolate(text, &known, &mut Vec::new()).map_err(|why| wrong(&why));
+        let fill = |text: &str| {
+            interpolation::interpolate(text, &known, &mut Vec::new()).map_err(|why| wrong(&why))
+        };
         let (value, is_same) = match value.chars().next() {
             Some(quote @ ('"' | '\'')) => {
                 let mut rest = value[1..].to_owned();
@@ -69,7 +71,9 @@ pub fn read_after(
                 let inner = &rest[..end];
                 match quote {
                     '\'' => (inner.replace("\\'", "'"), !inner.contains("\\'")),
-                    _ => (fill(&unescape(inner))?, !inner.contains('$') && has_known_escapes(inner)),
+                    _ => {
+                        (fill(&unescape(inner))?, !inner.contains('$') && has_known_escapes(inner))
+                    }
                 }
             }
             _ => {
@@ -80,11 +84,17 @@ pub fn read_after(
         };
 
         // The value is kept twice.
-        EXPANDED_SIZE.add(&mut expanded, 2 * value.len()).map_err(|exceeded| wrong(&exceeded.to_string()))?;
+        EXPANDED_SIZE
+            .add(&mut expanded, 2 * value.len())
+            .map_err(|exceeded| wrong(&exceeded.to_string()))?;
         if !environment.contains_key(name) {
             known.insert(name.to_owned(), value.clone());
         }
-        all.push(Variable { name: name.to_owned(), value, same_in_woodward: is_same && has_equals });
+        all.push(Variable {
+            name: name.to_owned(),
+            value,
+            same_in_woodward: is_same && has_equals,
+        });
     }
 
     // The last assignment to a name wins.
@@ -97,17 +107,19 @@ pub fn read_after(
 
 /// Parses a file in Compose's `format: raw`, where everything after the `=` is the value.
 pub fn read_raw(text: &str) -> Vec<Variable> {
-    let pairs = text.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
-        let (name, value) = line.trim_start().split_once('=')?;
-        let same_in_woodward =
-            value == value.trim() && !value.starts_with(['"', '\'']) && !value.ends_with('\\');
-        Some(Variable { name: name.to_owned(), value: value.to_owned(), same_in_woodward })
-    });
+    let pairs =
+        text.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
+            let (name, value) = line.trim_start().split_once('=')?;
+            let same_in_woodward =
+                value == value.trim() && !value.starts_with(['"', '\'']) && !value.ends_with('\\');
+            Some(Variable { name: name.to_owned(), value: value.to_owned(), same_in_woodward })
+        });
     pairs.collect()
 }
 
-/// Marks the variables to which woodward's own parser gives another value, given the `bytes` of their file.
-/// One line does not show this, because the lines around it and the line endings matter too.
+/// Marks the variables to which woodward's own parser gives another value, given the `bytes` of
+/// their file. One line does not show this, because the lines around it and the line endings matter
+/// too.
 pub fn mark_differences(mut variables: Vec<Variable>, bytes: &[u8]) -> Vec<Variable> {
     if let Some(own) = values_of(bytes) {
         for variable in &mut variables {
@@ -117,14 +129,15 @@ pub fn mark_differences(mut variables: Vec<Variable>, bytes: &[u8]) -> Vec<Varia
     variables
 }
 
-/// Parses a file as foreman does, and returns its variables in order. Quotes are removed only if they enclose
-/// the whole value.
+/// Parses a file as foreman does, and returns its variables in order. Quotes are removed only if
+/// they enclose the whole value.
 pub fn read_for_foreman(text: &str) -> Vec<(String, String)> {
     let pair = |line: &str| {
         let line = line.trim_start();
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
         let name = name.trim();
-        let is_named = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let is_named =
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         let within = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
         let value = match (within('\''), within('"')) {
             (Some(inner), _) => inner.to_owned(),
@@ -149,8 +162,8 @@ fn without_backslashes(text: &str) -> String {
     out
 }
 
-/// Returns whether woodward's `environment_file` parser handles every escape in this double-quoted text as
-/// Compose does.
+/// Returns whether woodward's `environment_file` parser handles every escape in this double-quoted
+/// text as Compose does.
 fn has_known_escapes(text: &str) -> bool {
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -191,21 +204,26 @@ fn unescape(text: &str) -> String {
     out
 }
 
-/// Returns whether woodward reads a file exactly as foreman does, and without a warning about quotes or
-/// escapes.
+/// Returns whether woodward reads a file exactly as foreman does, and without a warning about
+/// quotes or escapes.
 pub fn is_same_for_foreman(text: &str, bytes: &[u8]) -> bool {
     is_plain(text) && values_of(bytes) == Some(read_for_foreman(text).into_iter().collect())
 }
 
 /// Returns whether every line is a simple assignment.
 fn is_plain(text: &str) -> bool {
-    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).all(|line| {
-        let Some((name, value)) = line.split_once('=') else { return false };
-        let named = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        let quoted = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
-        let inner = quoted.unwrap_or(value);
-        named && !inner.contains(['"', '\'', '\\']) && value == value.trim()
-    })
+    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).all(
+        |line| {
+            let Some((name, value)) = line.split_once('=') else { return false };
+            let named =
+                !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+            let quoted = ['"', '\'']
+                .iter()
+                .find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
+            let inner = quoted.unwrap_or(value);
+            named && !inner.contains(['"', '\'', '\\']) && value == value.trim()
+        },
+    )
 }
 
 #[cfg(test)]
@@ -250,8 +268,9 @@ mod tests {
         assert_eq!(differing(b"DIR=C:\\\nlog.level=2\nB=3\n"), ["DIR", "log.level"]);
         assert_eq!(differing(b"A='a'b'\n"), ["A"]);
 
-        let is_same =
-            |bytes: &[u8]| is_same_for_foreman(&crate::import::text::decode(bytes).expect("text"), bytes);
+        let is_same = |bytes: &[u8]| {
+            is_same_for_foreman(&crate::import::text::decode(bytes).expect("text"), bytes)
+        };
         assert!(is_same(b"A=1\r\nB='2'\n") && is_same(b"A=1\rB=2\n"));
         assert!(!is_same(b"A=1 \n") && !is_same(b"A='1' \n"));
     }
@@ -259,7 +278,8 @@ mod tests {
     #[test]
     fn a_raw_value_is_everything_after_the_equals_sign() {
         let all = read_raw("# c\nA=s3c$ret # x\nB='b'\n");
-        let all: Vec<_> = all.iter().map(|one| (&*one.name, &*one.value, one.same_in_woodward)).collect();
+        let all: Vec<_> =
+            all.iter().map(|one| (&*one.name, &*one.value, one.same_in_woodward)).collect();
         assert_eq!(all, [("A", "s3c$ret # x", true), ("B", "'b'", false)]);
     }
 
@@ -271,6 +291,10 @@ mod tests {
         check("A=s3c$ret # x\n", "s3c$ret # x");
         check("export A='$HOME \\n'\n", "$HOME \\n");
         check("# c\nA=\"one\\ntwo \\\"$three\\\"\"\n", "one\ntwo \"$three\"");
-        assert!(is_plain("A=s3c$ret # x\nB='b'\n") && !is_plain("A=a\\b\n") && !is_plain("export A=1\n"));
+        assert!(
+            is_plain("A=s3c$ret # x\nB='b'\n")
+                && !is_plain("A=a\\b\n")
+                && !is_plain("export A=1\n")
+        );
     }
 }

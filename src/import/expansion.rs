@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::util::input::limits::VALUE_SIZE;
 
-/// Expands each `%(name)s`, using `value` to look up the name. `%%` is a percent sign. As in Python, any
-/// other use of `%` is an error.
-pub fn expand_percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Result<String, String> {
+/// Expands each `%(name)s`, using `value` to look up the name. `%%` is a percent sign. As in
+/// Python, any other use of `%` is an error.
+pub fn expand_percent(
+    text: &str,
+    value: &mut dyn FnMut(&str) -> Option<String>,
+) -> Result<String, String> {
     let mut out = String::new();
     let mut rest = text;
     while let Some(at) = rest.find('%') {
@@ -19,7 +22,8 @@ pub fn expand_percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>)
         }
 
         let bad = || "a single % is not allowed: use %% for a percent sign".to_owned();
-        let (name, after) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')).ok_or_else(bad)?;
+        let (name, after) =
+            rest.strip_prefix('(').and_then(|rest| rest.split_once(')')).ok_or_else(bad)?;
         let end = after.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(bad)?;
         let format = &after[..end];
         let kind = &after[end..=end];
@@ -27,8 +31,9 @@ pub fn expand_percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>)
         let value = value(name).ok_or_else(|| format!("cannot expand %({name})s: unknown name"))?;
         VALUE_SIZE.check(width(format).unwrap_or(0))?;
         out.push_str(
-            &format_value(&value, format, kind)
-                .ok_or_else(|| format!("cannot expand %({name}){format}{kind}: unsupported format"))?,
+            &format_value(&value, format, kind).ok_or_else(|| {
+                format!("cannot expand %({name}){format}{kind}: unsupported format")
+            })?,
         );
         VALUE_SIZE.check(out.len())?;
         rest = &after[end + 1..];
@@ -46,14 +51,15 @@ fn width(format: &str) -> Option<usize> {
     if digits.is_empty() { Some(0) } else { digits.parse().ok() }
 }
 
-/// Formats a value by a specification such as `02d`, `s` or `-5s`. It adds the padding itself, because
-/// `format!` panics at a width over 65535.
+/// Formats a value by a specification such as `02d`, `s` or `-5s`. It adds the padding itself,
+/// because `format!` panics at a width over 65535.
 fn format_value(value: &str, format: &str, kind: &str) -> Option<String> {
     let flags = format.strip_suffix(format.trim_start_matches(FLAGS))?;
     let (sign, text) = match kind {
         "d" | "i" | "u" => {
             let number = value.parse::<i64>().ok()?;
-            let positive = ["+", " "].into_iter().find(|sign| flags.contains(*sign)).unwrap_or_default();
+            let positive =
+                ["+", " "].into_iter().find(|sign| flags.contains(*sign)).unwrap_or_default();
             (if number < 0 { "-" } else { positive }, number.unsigned_abs().to_string())
         }
         "s" => ("", value.to_owned()),
@@ -101,8 +107,12 @@ fn tokenize(text: &str) -> Result<Vec<String>, String> {
                 rest = rest.split_once('\n').map_or("", |(_, rest)| rest).trim_start();
                 continue;
             }
-            '"' | '\'' => rest[1..].find(first).map(|end| end + 2).ok_or("a quote is never closed")?,
-            c if is_word(c) => rest.find(|c| !is_word(c) && !"\"'".contains(c)).unwrap_or(rest.len()),
+            '"' | '\'' => {
+                rest[1..].find(first).map(|end| end + 2).ok_or("a quote is never closed")?
+            }
+            c if is_word(c) => {
+                rest.find(|c| !is_word(c) && !"\"'".contains(c)).unwrap_or(rest.len())
+            }
             c => c.len_utf8(),
         };
         words.push(rest[..end].to_owned());
@@ -126,7 +136,10 @@ mod tests {
             }
         };
         check("a%(n)s-%(n)02d-%(n)3d-100%%", Ok("a7-07-  7-100%"));
-        check("%(n)+d|%(n) d|%(n)0+4d|%(n)0-3d|%(n)+02s|%(n)10d", Ok("+7| 7|+007|7  | 7|         7"));
+        check(
+            "%(n)+d|%(n) d|%(n)0+4d|%(n)0-3d|%(n)+02s|%(n)10d",
+            Ok("+7| 7|+007|7  | 7|         7"),
+        );
         check("date +%d", Err("use %% for a percent sign"));
         check("%(m)s", Err("unknown name"));
     }
@@ -134,8 +147,10 @@ mod tests {
     #[test]
     fn assignments_are_split_like_in_shlex() {
         let check = |text: &str, expected: &[(&str, &str)]| {
-            let expected =
-                expected.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+            let expected = expected
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+                .collect();
             assert_eq!(parse_assignments(text), Ok(expected), "{text}");
         };
         check(

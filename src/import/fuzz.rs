@@ -17,7 +17,8 @@ pub(crate) fn environment_file(data: &[u8]) {
     if dotenv::is_same_for_foreman(&text, data) {
         assert_eq!(own, Some(for_foreman.into_iter().collect()));
     }
-    let for_compose = dotenv::read_after(&text, &BTreeMap::new(), &BTreeMap::new()).unwrap_or_default();
+    let for_compose =
+        dotenv::read_after(&text, &BTreeMap::new(), &BTreeMap::new()).unwrap_or_default();
     let Some(own) = own else { return };
     for variables in [for_compose, dotenv::read_raw(&text)] {
         let variables = dotenv::mark_differences(variables, data);
@@ -44,7 +45,9 @@ pub(crate) fn ini(data: &[u8]) {
     }
     // Thousands of processes are allowed, but would use up the time of the fuzzer.
     let counts = sections.iter().filter_map(|section| section.keys.get("numprocs"));
-    if counts.filter_map(|count| count.value.parse().ok()).any(|count: u32| (100..=100_000).contains(&count))
+    if counts
+        .filter_map(|count| count.value.parse().ok())
+        .any(|count: u32| (100..=100_000).contains(&count))
     {
         return;
     }
@@ -59,10 +62,13 @@ pub(crate) fn ini(data: &[u8]) {
     supervisord::fuzz::convert(request, sections);
 }
 
-/// Checks that supervisord's `%(name)s` stays within its limit, and expands neither escaped text nor a value.
+/// Checks that supervisord's `%(name)s` stays within its limit, and expands neither escaped text
+/// nor a value.
 pub(crate) fn percent_expansion(text: &str) {
     let expand = |template: &str| {
-        expand_percent(template, &mut |name| Some(if name == "text" { text } else { name }.to_owned()))
+        expand_percent(template, &mut |name| {
+            Some(if name == "text" { text } else { name }.to_owned())
+        })
     };
 
     assert!(expand(text).unwrap_or_default().len() <= VALUE_SIZE.max);
@@ -72,7 +78,8 @@ pub(crate) fn percent_expansion(text: &str) {
 
 /// Checks the properties of [`percent_expansion`] for Compose's `${NAME}`.
 pub(crate) fn dollar_expansion(text: &str) {
-    let known = BTreeMap::from([("TEXT".to_owned(), text.to_owned()), ("EMPTY".to_owned(), String::new())]);
+    let known =
+        BTreeMap::from([("TEXT".to_owned(), text.to_owned()), ("EMPTY".to_owned(), String::new())]);
     let expand = |template: &str| interpolate(template, &known, &mut Vec::new());
 
     assert!(expand(text).unwrap_or_default().len() <= VALUE_SIZE.max);
@@ -86,7 +93,8 @@ pub(crate) fn assignments(text: &str) {
     // The syntax has no way to escape a quote.
     pairs.retain(|_, value| !value.contains('"'));
 
-    let written: Vec<String> = pairs.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
+    let written: Vec<String> =
+        pairs.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
     assert_eq!(parse_assignments(&written.join(",")), Ok(pairs));
 }
 
@@ -110,6 +118,8 @@ pub(crate) fn acs_database(files: Vec<(String, Vec<u8>)>) {
     };
     match acs::import(&input, &options) {
         Ok(imported) => imported.trees.values().for_each(|tree| assert_is_toml(tree)),
-        Err(diagnostics) => assert!(diagnostics.iter().any(|one| one.to_string().contains("error"))),
+        Err(diagnostics) => {
+            assert!(diagnostics.iter().any(|one| one.to_string().contains("error")))
+        }
     }
 }

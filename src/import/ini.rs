@@ -36,7 +36,13 @@ pub struct IniValue {
 }
 
 /// Parses a file, adding its contents to `sections` and its syntax errors to `errors`.
-pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, errors: &mut Vec<String>) {
+pub fn read(
+    name: &str,
+    file: usize,
+    text: &str,
+    sections: &mut Vec<Section>,
+    errors: &mut Vec<String>,
+) {
     let mut section = None;
     let mut key = None::<String>;
     let mut indent = 0;
@@ -54,7 +60,9 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
         let value = code.trim();
         if value.is_empty() {
             // A blank line can be part of a multi-line value, but a comment line is not.
-            if let (Some(entry), false) = (current_value(sections, section, key.as_deref()), commented) {
+            if let (Some(entry), false) =
+                (current_value(sections, section, key.as_deref()), commented)
+            {
                 entry.value.push('\n');
             }
             continue;
@@ -70,7 +78,8 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
         }
 
         indent = own;
-        if let Some(header) = value.strip_prefix('[').and_then(|rest| rest.rfind(']').map(|end| &rest[..end]))
+        if let Some(header) =
+            value.strip_prefix('[').and_then(|rest| rest.rfind(']').map(|end| &rest[..end]))
         {
             key = None;
             section = Some(*positions.entry(header.to_owned()).or_insert_with(|| {
@@ -84,8 +93,9 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
             }));
         } else if let Some(section) = section {
             let Some((name, value)) = value.split_once(['=', ':']) else {
-                errors
-                    .push(format!("{place}: expected a section, KEY=VALUE or an indented continuation line"));
+                errors.push(format!(
+                    "{place}: expected a section, KEY=VALUE or an indented continuation line"
+                ));
                 continue;
             };
             let name = name.trim().to_lowercase();
@@ -138,7 +148,8 @@ mod tests {
         let text = "; a comment\n[program:a]\nCommand = x --y=1;2 ; not this\nenvironment=A=1,\n   B=2\n# nor this\n\n  , C=3\n\
                     autostart: no\nnonsense\n[program:b]\n[program:a]\ncommand=z\n";
         read("s.conf", 0, text, &mut sections, &mut wrong);
-        let value = |key: &str| sections[0].keys.get(key).map(|entry| (&*entry.value, &*entry.location));
+        let value =
+            |key: &str| sections[0].keys.get(key).map(|entry| (&*entry.value, &*entry.location));
         assert_eq!(value("command"), Some(("z", "s.conf:13")));
         assert_eq!(value("environment"), Some(("A=1,\nB=2\n\n, C=3", "s.conf:4")));
         assert_eq!(value("autostart"), Some(("no", "s.conf:9")));

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::util::input::limits::{NESTING, VALUE_SIZE};
 
-/// Substitutes the variables in `text`. The names of unset variables that have no default are added to
-/// `missing`.
+/// Substitutes the variables in `text`. The names of unset variables that have no default are added
+/// to `missing`.
 pub fn interpolate(
     text: &str,
     known: &BTreeMap<String, String>,
@@ -41,7 +41,8 @@ pub fn interpolate(
     Ok(out)
 }
 
-/// Returns the offset of the brace that closes a `${`, skipping nested braces. `text` starts after the `${`.
+/// Returns the offset of the brace that closes a `${`, skipping nested braces. `text` starts after
+/// the `${`.
 fn find_closing_brace(text: &str) -> Result<Option<usize>, String> {
     let mut depth = 1;
     for (at, c) in text.char_indices() {
@@ -101,7 +102,8 @@ mod tests {
 
     #[test]
     fn variables_are_substituted_like_in_compose() {
-        let known = BTreeMap::from([("A".to_owned(), "1".to_owned()), ("E".to_owned(), String::new())]);
+        let known =
+            BTreeMap::from([("A".to_owned(), "1".to_owned()), ("E".to_owned(), String::new())]);
         let check = |text: &str, expected: &str, missed: &[&str]| {
             let mut missing = Vec::new();
             assert_eq!(interpolate(text, &known, &mut missing).as_deref(), Ok(expected), "{text}");

@@ -8,9 +8,9 @@
 //! | a crontab, in the user or the system format | `crontab` |
 //! | text files in UTF-8 or UTF-16 | [`text`] |
 //!
-//! Every line is either converted or listed in [`Imported::left`] with the reason. Lines that were converted
-//! but behave slightly differently are listed in [`Imported::notes`]. All errors in a file are reported
-//! together, and any error means that no tree is produced.
+//! Every line is either converted or listed in [`Imported::left`] with the reason. Lines that were
+//! converted but behave slightly differently are listed in [`Imported::notes`]. All errors in a
+//! file are reported together, and any error means that no tree is produced.
 
 #[cfg(feature = "full")]
 #[doc(hidden)]
@@ -96,8 +96,8 @@ impl Asked {
         absolute.parent().map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
     }
 
-    /// Formats a path for the tree file. A path below the tree's directory is written relative to `${dir}`,
-    /// so that both can be moved together.
+    /// Formats a path for the tree file. A path below the tree's directory is written relative to
+    /// `${dir}`, so that both can be moved together.
     fn path_in_tree(&self, path: &Path) -> String {
         let path = normalize(path);
         match self.tree.as_ref().and_then(|tree| path.strip_prefix(tree).ok()) {
@@ -121,8 +121,8 @@ fn normalize(path: &Path) -> PathBuf {
     clean
 }
 
-/// Placeholders for the `${` and `}` of a tree variable. They distinguish it from a literal `${` in the
-/// imported text.
+/// Placeholders for the `${` and `}` of a tree variable. They distinguish it from a literal `${` in
+/// the imported text.
 const VARIABLE_OPEN: char = '\u{e000}';
 const VARIABLE_CLOSE: char = '\u{e001}';
 
@@ -133,14 +133,14 @@ fn variable(name: &str) -> String {
 
 /// Returns the text of a tree file, with the placeholders replaced by variables.
 fn render_tree(root: &Node) -> String {
-    // `$${` is an escape, so a dollar sign in front of a variable is written as the default of a variable
-    // without a name.
+    // `$${` is an escape, so a dollar sign in front of a variable is written as the default of a
+    // variable without a name.
     let text = root.to_toml().replace(&format!("${VARIABLE_OPEN}"), "${env.:-$}${");
     text.replace(VARIABLE_OPEN, "${").replace(VARIABLE_CLOSE, "}")
 }
 
-/// Returns the tree file comment for an item that was not imported. It names the source file without its
-/// directory.
+/// Returns the tree file comment for an item that was not imported. It names the source file
+/// without its directory.
 fn skipped_comment(place: &str, what: &str, why: &str) -> String {
     format!("left: {what} ({}): {why}", place.rsplit('/').next().unwrap_or(place))
 }
@@ -176,4 +176,5 @@ fn disable_autostart(node: &mut Node) {
 }
 
 /// The note for a child that is not started automatically.
-const NO_AUTOSTART_NOTE: &str = "this service does not start automatically; start it with `woodward start`";
+const NO_AUTOSTART_NOTE: &str =
+    "this service does not start automatically; start it with `woodward start`";

@@ -4,7 +4,8 @@
 //! * The ports of successive types are 100 apart.
 //! * Commands use shell syntax.
 //!
-//! One behaviour differs: when a process exits, foreman stops all the others, but the tree restarts it.
+//! One behaviour differs: when a process exits, foreman stops all the others, but the tree restarts
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -27,7 +28,8 @@ const DEFAULT_PORT: u32 = 5000;
 pub struct Foreman {
     /// The number of processes per type, such as `all=1,web=2`. An empty string means one of each.
     pub formation: String,
-    /// The first port. The default is `PORT` from `.env` or from the environment, and otherwise 5000.
+    /// The first port. The default is `PORT` from `.env` or from the environment, and otherwise
+    /// 5000.
     pub port: Option<u32>,
     /// The environment files. The default is the `.env` next to the Procfile, if it exists.
     pub env: Vec<PathBuf>,
@@ -47,14 +49,21 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     }
 
     let directory = asked.directory();
-    let stem = || directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let stem = || {
+        directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+    };
     let mut root = Node { id: id(&asked.id.clone().unwrap_or_else(stem)), ..Node::default() };
     root.comments = vec![format!(
         "Generated from a Procfile by `woodward import procfile`.{}",
-        if out.left.is_empty() { "" } else { " Lines that begin with \"left:\" were not imported." }
+        if out.left.is_empty() {
+            ""
+        } else {
+            " Lines that begin with \"left:\" were not imported."
+        }
     )];
-    root.comments
-        .extend(out.left.iter().map(|left| super::skipped_comment(&left.place, &left.what, &left.why)));
+    root.comments.extend(
+        out.left.iter().map(|left| super::skipped_comment(&left.place, &left.what, &left.why)),
+    );
 
     let variables = import_env_files(asked, foreman, &mut root, &mut out, &mut wrong);
     root.set("order", string("dependencies"));
@@ -75,12 +84,18 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
         DEFAULT_PORT
     });
     if u16::try_from(first).is_err() {
-        wrong.push(format!("{shown}: the first port, {first}, is above 65535; choose another with --port"));
+        wrong.push(format!(
+            "{shown}: the first port, {first}, is above 65535; choose another with --port"
+        ));
         return Err(wrong);
     }
 
     let instance = |name: &str, number: u32| {
-        id(&if formation.get(name) == Some(&1) { name.to_owned() } else { format!("{name}.{number}") })
+        id(&if formation.get(name) == Some(&1) {
+            name.to_owned()
+        } else {
+            format!("{name}.{number}")
+        })
     };
     let releases: Vec<String> = (1..=formation.get("release").copied().unwrap_or(0))
         .map(|number| instance("release", number))
@@ -92,7 +107,8 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             out.notes.push(Remark {
                 place: shown.clone(),
                 what: name.clone(),
-                why: "--formation gives this process type 0 instances, so it is not in the tree".into(),
+                why: "--formation gives this process type 0 instances, so it is not in the tree"
+                    .into(),
             });
         }
         for number in 1..=count {
@@ -101,7 +117,11 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             if name == "release" {
                 node.set("kind", string("oneshot"));
                 let why = "imported as a one-shot, because Heroku runs this command once per release, before the other processes";
-                out.notes.push(Remark { place: shown.clone(), what: name.clone(), why: why.into() });
+                out.notes.push(Remark {
+                    place: shown.clone(),
+                    what: name.clone(),
+                    why: why.into(),
+                });
             } else {
                 node.after.clone_from(&releases);
             }
@@ -109,7 +129,10 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             let port = first + 100 * at as u32 + number - 1;
             node.set(
                 "environment",
-                table([("PORT", string(&port.to_string())), ("PS", string(&format!("{name}.{number}")))]),
+                table([
+                    ("PORT", string(&port.to_string())),
+                    ("PS", string(&format!("{name}.{number}"))),
+                ]),
             );
             totals.add_service(&node).map_err(too_much)?;
             root.children.push(node);
@@ -121,11 +144,15 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     }
     let why = "foreman stops all processes when one exits; the tree restarts that process".into();
     out.notes.push(Remark { place: shown, what: String::new(), why });
-    if wrong.is_empty() { Ok(Imported { text: super::render_tree(&root), ..out }) } else { Err(wrong) }
+    if wrong.is_empty() {
+        Ok(Imported { text: super::render_tree(&root), ..out })
+    } else {
+        Err(wrong)
+    }
 }
 
-/// Returns the name and command of each process type, and adds the ignored lines to `out`. `shown` is the
-/// name of the file in messages.
+/// Returns the name and command of each process type, and adds the ignored lines to `out`. `shown`
+/// is the name of the file in messages.
 fn parse_types<'a>(
     text: &'a str,
     shown: &str,
@@ -149,7 +176,8 @@ fn parse_types<'a>(
             Some((name, command)) if named(name) && !command.is_empty() => {
                 types.push((name.to_owned(), command));
                 if let Some((place, line)) = latest.insert(name, (place, line)) {
-                    let why = "a later line with the same name replaces this one, as in foreman".into();
+                    let why =
+                        "a later line with the same name replaces this one, as in foreman".into();
                     out.notes.push(Remark { place, what: super::abbreviate(line), why });
                 }
             }
@@ -179,8 +207,8 @@ fn parse_port(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Reads the environment files and returns their variables. The tree refers to the files if woodward parses
-/// all of them as foreman does. Otherwise the values are copied into the tree.
+/// Reads the environment files and returns their variables. The tree refers to the files if
+/// woodward parses all of them as foreman does. Otherwise the values are copied into the tree.
 fn import_env_files(
     asked: &Asked,
     foreman: &Foreman,
@@ -204,13 +232,18 @@ fn import_env_files(
                 out.notes.extend(differences_from_honcho(file, &text));
                 for (number, line) in text.lines().enumerate() {
                     let pairs = dotenv::read_for_foreman(line);
-                    if pairs.is_empty() && !line.trim().is_empty() && !line.trim_start().starts_with('#') {
+                    if pairs.is_empty()
+                        && !line.trim().is_empty()
+                        && !line.trim_start().starts_with('#')
+                    {
                         if let Err(exceeded) = CHILDREN.check(out.notes.len()) {
                             wrong.push(format!("{}: {exceeded}", file.display()));
                             break;
                         }
                         // The line is not quoted, because it may be part of a secret.
-                        let why = "this line is not of the form NAME=VALUE, so foreman ignores it too".into();
+                        let why =
+                            "this line is not of the form NAME=VALUE, so foreman ignores it too"
+                                .into();
                         let place = format!("{}:{}", file.display(), number + 1);
                         out.notes.push(Remark { place, what: String::new(), why });
                     }
@@ -221,14 +254,18 @@ fn import_env_files(
         }
     }
 
-    let absolute =
-        |file: &PathBuf| asked.path_in_tree(&std::path::absolute(file).unwrap_or_else(|_| file.clone()));
+    let absolute = |file: &PathBuf| {
+        asked.path_in_tree(&std::path::absolute(file).unwrap_or_else(|_| file.clone()))
+    };
     if files.is_empty() {
     } else if plain {
         root.set("environment_file", list(files.iter().map(absolute)));
         out.reads = files;
     } else {
-        let pairs = all.iter().filter(|(name, _)| *name != "PORT").map(|(name, value)| (name, string(value)));
+        let pairs = all
+            .iter()
+            .filter(|(name, _)| *name != "PORT")
+            .map(|(name, value)| (name, string(value)));
         root.set("environment", table(pairs));
         let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
         let why = "woodward would parse parts of the file differently, so its values were copied into the tree file; if they are secret, restrict the tree file's permissions";
@@ -238,8 +275,8 @@ fn import_env_files(
     all
 }
 
-/// Returns one note for each way in which honcho reads an environment file differently from foreman. The notes
-/// show no values, which may be secret.
+/// Returns one note for each way in which honcho reads an environment file differently from
+/// foreman. The notes show no values, which may be secret.
 fn differences_from_honcho(file: &Path, text: &str) -> Vec<Remark> {
     const EMPTY: &str = "an empty value is set, as in foreman; honcho leaves the variable unset";
     const LITERAL: &str = "the quotes and the text from `#` are part of the value, as in foreman; honcho removes them, \
@@ -294,11 +331,20 @@ fn parse_formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<Stri
             Some((name, count)) if types.iter().any(|(known, _)| known == name) => {
                 counts.insert(name.to_owned(), count);
             }
-            Some((name, _)) => return Err(format!("--formation {pair}: there is no {name} in the Procfile")),
-            None => return Err(format!("--formation {pair}: expected NAME=COUNT, with a count up to 100")),
+            Some((name, _)) => {
+                return Err(format!("--formation {pair}: there is no {name} in the Procfile"));
+            }
+            None => {
+                return Err(format!(
+                    "--formation {pair}: expected NAME=COUNT, with a count up to 100"
+                ));
+            }
         }
     }
-    Ok(types.iter().map(|(name, _)| (name.clone(), counts.get(name).copied().unwrap_or(all))).collect_map())
+    Ok(types
+        .iter()
+        .map(|(name, _)| (name.clone(), counts.get(name).copied().unwrap_or(all)))
+        .collect_map())
 }
 
 /// Returns the arguments for a command, wrapped in `sh -c` if it needs a shell.
@@ -321,7 +367,10 @@ mod tests {
 
     #[test]
     fn a_command_goes_through_a_shell_only_if_it_needs_one() {
-        assert_eq!(command_arguments("bin/rails  server -p 3000"), ["bin/rails", "server", "-p", "3000"]);
+        assert_eq!(
+            command_arguments("bin/rails  server -p 3000"),
+            ["bin/rails", "server", "-p", "3000"]
+        );
         assert_eq!(command_arguments("puma -p $PORT"), ["sh", "-c", "exec puma -p $PORT"]);
         assert_eq!(command_arguments("exec puma"), ["sh", "-c", "exec puma"]);
         assert_eq!(command_arguments("eval $START"), ["sh", "-c", "eval $START"]);
@@ -332,7 +381,8 @@ mod tests {
     #[test]
     fn a_formation_starts_only_the_types_that_it_names() {
         let types = [("web".to_owned(), "a"), ("job".to_owned(), "b")];
-        let counts = |text: &str| parse_formation(text, &types).map(|counts| (counts["web"], counts["job"]));
+        let counts =
+            |text: &str| parse_formation(text, &types).map(|counts| (counts["web"], counts["job"]));
         assert_eq!(counts(""), Ok((1, 1)));
         assert_eq!(counts("web=2"), Ok((2, 0)));
         assert_eq!(counts("all=1, web=3"), Ok((3, 1)));

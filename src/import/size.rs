@@ -36,8 +36,11 @@ impl Totals {
     /// Counts the text of a service.
     pub fn add_service(&mut self, node: &Node) -> Result<(), Exceeded> {
         let lines = node.lines.iter().flat_map(|(key, value)| [key, value]);
-        let texts =
-            lines.chain(&node.after).chain(&node.optional_after).chain(&node.comments).chain([&node.id]);
+        let texts = lines
+            .chain(&node.after)
+            .chain(&node.optional_after)
+            .chain(&node.comments)
+            .chain([&node.id]);
         self.add_text(texts.map(|text| size_of::<String>() + text.len()).sum())
     }
 }

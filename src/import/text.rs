@@ -1,5 +1,5 @@
-//! Decodes the text files of an import. A byte order mark selects the encoding. A file without one must be
-//! UTF-8, or it is rejected with the number of the offending line.
+//! Decodes the text files of an import. A byte order mark selects the encoding. A file without one
+//! must be UTF-8, or it is rejected with the number of the offending line.
 
 use std::path::Path;
 
@@ -13,8 +13,9 @@ pub fn read(path: &Path) -> Result<String, String> {
 /// Like [`read`], but also returns the contents as they are stored.
 pub(super) fn read_with_bytes(path: &Path) -> Result<(String, Vec<u8>), String> {
     let name = path.display();
-    let bytes = crate::util::input::read(path)
-        .map_err(|error| format!("cannot read {name}: {}", crate::tree::describe_io_error(&error)))?;
+    let bytes = crate::util::input::read(path).map_err(|error| {
+        format!("cannot read {name}: {}", crate::tree::describe_io_error(&error))
+    })?;
     Ok((decode(&bytes).map_err(|why| format!("cannot read {name}: {why}"))?, bytes))
 }
 
@@ -55,7 +56,8 @@ mod tests {
 
     #[test]
     fn byte_order_marks_and_crlf_line_endings_are_accepted() {
-        let check = |bytes: &[u8]| assert_eq!(decode(bytes).as_deref(), Ok("ü = 1\nb\n"), "{bytes:?}");
+        let check =
+            |bytes: &[u8]| assert_eq!(decode(bytes).as_deref(), Ok("ü = 1\nb\n"), "{bytes:?}");
         check("ü = 1\nb\n".as_bytes());
         check("\u{feff}ü = 1\r\nb\r\n".as_bytes());
         let wide = |unit: fn(u16) -> [u8; 2]| {

@@ -9,10 +9,10 @@
 //! ended, failed                                                    unchanged
 //! ```
 //!
-//! Adopted processes are not children of this keeper. Their pidfd signals their exit, and another process
-//! reaps them. The exit status is available if the kernel keeps it for the pidfd (Linux 6.15 and later), or
-//! while the process is still a zombie. Otherwise it is reported as unknown. Signals are sent through the
-//! pidfd, because the PID may be reused.
+//! Adopted processes are not children of this keeper. Their pidfd signals their exit, and another
+//! process reaps them. The exit status is available if the kernel keeps it for the pidfd (Linux
+//! 6.15 and later), or while the process is still a zombie. Otherwise it is reported as unknown.
+//! Signals are sent through the pidfd, because the PID may be reused.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
@@ -27,24 +27,24 @@ use crate::table::EntryState;
 use crate::wire::Status;
 use crate::{sweep, sys};
 
-/// A function that returns the PIDs of a generation, given the state directory and the name and generation
-/// that the daemon assigned.
+/// A function that returns the PIDs of a generation, given the state directory and the name and
+/// generation that the daemon assigned.
 pub type Members = fn(&Path, &str, u64) -> Vec<i32>;
 
 /// Identifies a process even if its PID is reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProcessIdentity {
     pub pid: i32,
-    /// The inode of the process's pidfd, which is unique until the next boot. 0 if the kernel has no such
-    /// inodes.
+    /// The inode of the process's pidfd, which is unique until the next boot. 0 if the kernel has
+    /// no such inodes.
     pub inode: u64,
     /// Boot clock readings from before and after the process was cloned, in nanoseconds.
     pub born: [u64; 2],
 }
 
 impl ProcessIdentity {
-    /// Returns the identity of a child that was just cloned. `before` is the boot clock reading from before
-    /// the clone.
+    /// Returns the identity of a child that was just cloned. `before` is the boot clock reading
+    /// from before the clone.
     pub fn for_child(child: &ClonedChild, before: u64) -> ProcessIdentity {
         let inode = sys::pidfd_inode(child.pidfd.as_raw_fd()).unwrap_or(0);
         ProcessIdentity { pid: child.pid, inode, born: [before, sys::since_boot()] }
@@ -62,8 +62,8 @@ impl ProcessIdentity {
         self.matches(Some(&pidfd)).then_some(pidfd)
     }
 
-    /// Returns whether the PID still belongs to this process. This also works without `pidfd_open`, which
-    /// RHEL 8 lacks.
+    /// Returns whether the PID still belongs to this process. This also works without `pidfd_open`,
+    /// which RHEL 8 lacks.
     pub fn exists(&self) -> bool {
         self.matches(sys::pidfd_open(self.pid).as_ref())
     }
@@ -75,7 +75,8 @@ impl ProcessIdentity {
                 // The start time is in clock ticks, so allow one tick of error on each side.
                 let tick = sys::tick_nanos();
                 let born = stat.started.saturating_mul(tick);
-                self.born[0].saturating_sub(tick) <= born && born <= self.born[1].saturating_add(tick)
+                self.born[0].saturating_sub(tick) <= born
+                    && born <= self.born[1].saturating_add(tick)
             }),
         }
     }
@@ -89,7 +90,8 @@ pub(crate) struct ProcStat {
     pub session: i32,
     /// The start time, in clock ticks since boot.
     pub started: u64,
-    /// The exit status in the format of `wait`. It also reads as 0 if we lack the permission to see it.
+    /// The exit status in the format of `wait`. It also reads as 0 if we lack the permission to
+    /// see it.
     status: i32,
     /// The kernel's `PF_*` flags of the process.
     flags: u64,
@@ -119,8 +121,8 @@ impl ProcStat {
         })
     }
 
-    /// Returns whether the process has an environment, or will have one when its exec completes. Used after
-    /// reading the environment returned nothing.
+    /// Returns whether the process has an environment, or will have one when its exec completes.
+    /// Used after reading the environment returned nothing.
     pub fn may_have_environment(&self) -> bool {
         const PF_EXITING: u64 = 4;
         const PF_KTHREAD: u64 = 0x0020_0000;
@@ -137,7 +139,9 @@ pub(crate) fn poll_exit_status(pidfd: RawFd, pid: i32) -> Option<Status> {
     Some(
         sys::pidfd_exit_status(pidfd)
             .or_else(|| {
-                ProcStat::read(pid).filter(|stat| stat.zombie && sys::is_root()).map(|stat| stat.status)
+                ProcStat::read(pid)
+                    .filter(|stat| stat.zombie && sys::is_root())
+                    .map(|stat| stat.status)
             })
             // The process may have been reaped between the two previous attempts.
             .or_else(|| sys::pidfd_exit_status(pidfd))
@@ -154,8 +158,8 @@ pub(crate) fn poll_exit_status(pidfd: RawFd, pid: i32) -> Option<Status> {
 impl Keeper {
     /// Adopts the entries that a previous keeper saved. Runs before the first daemon starts.
     ///
-    /// `held` contains the pidfds that systemd's fd store kept open. Returns the number of processes that are
-    /// still running and the number that have exited.
+    /// `held` contains the pidfds that systemd's fd store kept open. Returns the number of
+    /// processes that are still running and the number that have exited.
     pub fn take_over(
         &mut self,
         saved_entries: Vec<(usize, SavedEntry)>,
@@ -191,7 +195,8 @@ impl Keeper {
                 (Stage::Ended(status), _) => EntryState::Ended(status),
                 (Stage::Failed(failure), _) => EntryState::Failed(failure),
                 (_, Some(pidfd)) => {
-                    let data = ENTRY_EVENT | (saved.generation & 0x0fff_ffff) << 32 | u64::from(slot);
+                    let data =
+                        ENTRY_EVENT | (saved.generation & 0x0fff_ffff) << 32 | u64::from(slot);
                     let _ = self.epoll.add(pidfd.as_raw_fd(), libc::EPOLLIN, data);
                     entry.pidfd = Some(pidfd);
                     EntryState::Running
@@ -200,21 +205,28 @@ impl Keeper {
             };
             self.table.adopt(slot, state);
             self.reap(slot);
-            if self.table.get(slot).is_some_and(|entry| entry.is_alive()) { alive += 1 } else { ended += 1 }
+            if self.table.get(slot).is_some_and(|entry| entry.is_alive()) {
+                alive += 1
+            } else {
+                ended += 1
+            }
         }
 
-        // Nothing waits for the adopted helpers other than hooks any more, so kill them now. Their children
-        // can only be found while they are alive.
-        let living =
-            self.table.iter().filter(|(_, entry)| entry.is_alive() && !entry.is_main() && !entry.is_hook());
+        // Nothing waits for the adopted helpers other than hooks any more, so kill them now. Their
+        // children can only be found while they are alive.
+        let living = self
+            .table
+            .iter()
+            .filter(|(_, entry)| entry.is_alive() && !entry.is_main() && !entry.is_hook());
         sweep::kill_sessions(living.map(|(_, entry)| &entry.identity));
         (alive, ended)
     }
 }
 
 impl Keeper {
-    /// Makes `pid` the main process of a generation (`MAINPID=`), and returns false if that is not possible.
-    /// The previous main process is reaped as an orphan, like any other process that a service leaves behind.
+    /// Makes `pid` the main process of a generation (`MAINPID=`), and returns false if that is not
+    /// possible. The previous main process is reaped as an orphan, like any other process that
+    /// a service leaves behind.
     pub fn follow(&mut self, slot: u32, generation: u64, pid: i32) -> bool {
         // A host program reaps its own children.
         let state = match self.table.get(slot).filter(|entry| entry.generation == generation) {
@@ -224,15 +236,17 @@ impl Keeper {
         if let EntryState::Starting { slot: starter_slot } = state {
             match self.take_start_outcome(starter_slot) {
                 Some(Ok(())) => self.mark_running(slot),
-                // A process that sends notifications has executed its program. If its start has no outcome
-                // yet, `poll_starts` collects it later.
+                // A process that sends notifications has executed its program. If its start has no
+                // outcome yet, `poll_starts` collects it later.
                 _ => return false,
             }
         } else if !matches!(state, EntryState::Running | EntryState::Ended(_)) {
             return false;
         }
 
-        let (Some(stat), Some(pidfd)) = (ProcStat::read(pid), sys::pidfd_open(pid)) else { return false };
+        let (Some(stat), Some(pidfd)) = (ProcStat::read(pid), sys::pidfd_open(pid)) else {
+            return false;
+        };
         let data = ENTRY_EVENT | (generation & 0x0fff_ffff) << 32 | u64::from(slot);
         let Some(entry) = self.table.get_mut(slot) else { return false };
 
@@ -250,8 +264,8 @@ impl Keeper {
     }
 }
 
-/// Finds a process that was cloned but not recorded. It is the oldest session leader in its generation that
-/// started no earlier than the clone.
+/// Finds a process that was cloned but not recorded. It is the oldest session leader in its
+/// generation that started no earlier than the clone.
 fn find_unrecorded(
     saved: &SavedEntry,
     members: &dyn Fn(&str, u64) -> Vec<i32>,
@@ -261,7 +275,9 @@ fn find_unrecorded(
     let oldest = members(&name, saved.generation)
         .into_iter()
         .filter_map(|pid| Some((pid, ProcStat::read(pid)?)))
-        .filter(|(pid, stat)| stat.session == *pid && (stat.started + 1) * tick >= saved.identity.born[0])
+        .filter(|(pid, stat)| {
+            stat.session == *pid && (stat.started + 1) * tick >= saved.identity.born[0]
+        })
         .min_by_key(|(pid, stat)| (stat.started, *pid));
     let Some((pid, stat)) = oldest else { return (ProcessIdentity::default(), None) };
     let Some(pidfd) = sys::pidfd_open(pid) else { return (ProcessIdentity::default(), None) };
@@ -270,14 +286,15 @@ fn find_unrecorded(
 
 /// Removes the pidfd of this process from `held` and returns it, if it is there.
 fn take_stored_pidfd(held: &mut Vec<OwnedFd>, identity: &ProcessIdentity) -> Option<OwnedFd> {
-    let is_it =
-        |fd: &OwnedFd| identity.inode != 0 && sys::pidfd_inode(fd.as_raw_fd()) == Some(identity.inode);
+    let is_it = |fd: &OwnedFd| {
+        identity.inode != 0 && sys::pidfd_inode(fd.as_raw_fd()) == Some(identity.inode)
+    };
     let at = held.iter().position(is_it)?;
     Some(held.swap_remove(at))
 }
 
-/// Kills the previous keeper's daemon, because two daemons would compete for the control socket and the log
-/// pipes. A daemon exits by itself when its keeper dies, unless it hangs.
+/// Kills the previous keeper's daemon, because two daemons would compete for the control socket and
+/// the log pipes. A daemon exits by itself when its keeper dies, unless it hangs.
 fn kill_previous_daemon(saved: &SavedEntry) {
     if saved.stage != Stage::Alive {
         return;
@@ -285,7 +302,9 @@ fn kill_previous_daemon(saved: &SavedEntry) {
     if let Some(pidfd) = saved.identity.open() {
         sys::pidfd_signal(pidfd.as_raw_fd(), libc::SIGKILL, false);
         if !sys::readable(pidfd.as_raw_fd(), Duration::from_nanos(DAEMON_KILL_TIMEOUT)) {
-            log_line("the daemon of the previous keeper is stuck in the kernel; continuing without it");
+            log_line(
+                "the daemon of the previous keeper is stuck in the kernel; continuing without it",
+            );
         }
     }
 }
@@ -300,7 +319,8 @@ mod tests {
         let before = sys::since_boot();
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().expect("a process");
         let pid = child.id() as i32;
-        let inode = sys::pidfd_open(pid).and_then(|fd| sys::pidfd_inode(fd.as_raw_fd())).unwrap_or(0);
+        let inode =
+            sys::pidfd_open(pid).and_then(|fd| sys::pidfd_inode(fd.as_raw_fd())).unwrap_or(0);
         let born = [before, sys::since_boot()];
         let second = 1_000_000_000;
         let earlier = [born[0] - 2 * second, born[0] - second];
@@ -319,7 +339,8 @@ mod tests {
 
     #[test]
     fn the_exit_status_is_known_when_another_waiter_reaps_the_process() {
-        let mut child = std::process::Command::new("sh").args(["-c", "exit 7"]).spawn().expect("a process");
+        let mut child =
+            std::process::Command::new("sh").args(["-c", "exit 7"]).spawn().expect("a process");
         let pid = child.id() as i32;
         let fd = sys::pidfd_open(pid).expect("not reaped yet");
         assert!(sys::readable(fd.as_raw_fd(), Duration::from_secs(60)));
@@ -327,8 +348,11 @@ mod tests {
             assert_eq!(poll_exit_status(fd.as_raw_fd(), pid), Some(Status::Code(7)), "its zombie");
         }
         child.wait().expect("reaped");
-        let known =
-            if sys::pidfd_exit_status(fd.as_raw_fd()).is_some() { Status::Code(7) } else { Status::Unknown };
+        let known = if sys::pidfd_exit_status(fd.as_raw_fd()).is_some() {
+            Status::Code(7)
+        } else {
+            Status::Unknown
+        };
         assert_eq!(poll_exit_status(fd.as_raw_fd(), pid), Some(known));
     }
 }

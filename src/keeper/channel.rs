@@ -1,8 +1,8 @@
 //! The keeper's end of the channel: receives messages with their descriptors, and composes reports.
 //!
-//! Reports are built from the table when the socket can take them, and count as delivered once they are sent.
-//! A new daemon first receives a snapshot: a hello, the held descriptors, the lease, all entries with their
-//! names, and an end marker.
+//! Reports are built from the table when the socket can take them, and count as delivered once they
+//! are sent. A new daemon first receives a snapshot: a hello, the held descriptors, the lease, all
+//! entries with their names, and an end marker.
 
 use std::collections::VecDeque;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -77,14 +77,18 @@ impl Channel {
             ping: false,
         };
 
-        // Skip a phase that has nothing to report. Its message would be empty and never sent, so the phase
-        // would never end.
-        let after_descriptors = if lease.status().is_some() { Phase::Lease(0) } else { Phase::Entries(0) };
+        // Skip a phase that has nothing to report. Its message would be empty and never sent, so
+        // the phase would never end.
+        let after_descriptors =
+            if lease.status().is_some() { Phase::Lease(0) } else { Phase::Entries(0) };
         match self.phase {
             Phase::Hello => {
                 message.report(&Report::Hello { pid: std::process::id() });
-                composed.phase =
-                    if held.get(0).is_some() { Phase::HeldDescriptors(0) } else { after_descriptors };
+                composed.phase = if held.get(0).is_some() {
+                    Phase::HeldDescriptors(0)
+                } else {
+                    after_descriptors
+                };
             }
             Phase::HeldDescriptors(from) => {
                 while let Some((name, _)) = held.get(from + composed.held)
@@ -95,8 +99,11 @@ impl Channel {
                     composed.held += 1;
                 }
                 let next = from + composed.held;
-                composed.phase =
-                    if held.get(next).is_some() { Phase::HeldDescriptors(next) } else { after_descriptors };
+                composed.phase = if held.get(next).is_some() {
+                    Phase::HeldDescriptors(next)
+                } else {
+                    after_descriptors
+                };
             }
             Phase::Lease(from) => {
                 if let (Some(standing), 0) = (lease.status(), from) {
@@ -109,8 +116,11 @@ impl Channel {
                     message.report(&Report::Bound { group, term });
                     next += 1;
                 }
-                composed.phase =
-                    if lease.bound_group(next).is_some() { Phase::Lease(next) } else { Phase::Entries(0) };
+                composed.phase = if lease.bound_group(next).is_some() {
+                    Phase::Lease(next)
+                } else {
+                    Phase::Entries(0)
+                };
             }
             Phase::Entries(from) => {
                 let mut next = from;
@@ -133,7 +143,12 @@ impl Channel {
     }
 
     /// Adds the changes since the snapshot to `message`, and records them in `composed`.
-    fn compose_changes(&self, message: &mut Message, state: &PendingReports, composed: &mut MessageContents) {
+    fn compose_changes(
+        &self,
+        message: &mut Message,
+        state: &PendingReports,
+        composed: &mut MessageContents,
+    ) {
         let &PendingReports { table, lease, signals, orphans, .. } = state;
         // Report an expired lease before the exits of the processes that were killed because of it.
         if lease.changed
@@ -163,9 +178,11 @@ impl Channel {
         }
 
         if message.has_room() {
-            // systemd stops a login session with SIGTERM and then SIGHUP. The mask has lost that order, and a
-            // SIGHUP that came first would apply the tree files.
-            for signal in (2..=64).chain([libc::SIGHUP as u8]).filter(|s| signals >> (s - 1) & 1 == 1) {
+            // systemd stops a login session with SIGTERM and then SIGHUP. The mask has lost that
+            // order, and a SIGHUP that came first would apply the tree files.
+            for signal in
+                (2..=64).chain([libc::SIGHUP as u8]).filter(|s| signals >> (s - 1) & 1 == 1)
+            {
                 message.report(&Report::Signalled { signal });
                 composed.signals |= 1 << (signal - 1);
             }
@@ -216,8 +233,8 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
     let mut control = ControlBuffer([0; 64 + 4 * DESCRIPTORS]);
     let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
 
-    // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is new
-    // and gets exactly one owner.
+    // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received
+    // descriptor is new and gets exactly one owner.
     unsafe {
         let mut head: libc::msghdr = std::mem::zeroed();
         head.msg_iov = &mut piece;
@@ -230,8 +247,8 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
             let error = std::io::Error::last_os_error();
             return match error.kind() {
                 std::io::ErrorKind::WouldBlock | std::io::ErrorKind::Interrupted => Ok(None),
-                // The peer exited with messages unread. Linux reports this once, ahead of the messages that
-                // the peer had sent, so try again.
+                // The peer exited with messages unread. Linux reports this once, ahead of the
+                // messages that the peer had sent, so try again.
                 std::io::ErrorKind::ConnectionReset => receive(fd, buffer),
                 _ => Err(Closed),
             };
@@ -241,9 +258,11 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
         let mut c = libc::CMSG_FIRSTHDR(&head);
         while !c.is_null() {
             if (*c).cmsg_level == libc::SOL_SOCKET && (*c).cmsg_type == libc::SCM_RIGHTS {
-                let count = ((*c).cmsg_len as usize - libc::CMSG_LEN(0) as usize) / size_of::<RawFd>();
+                let count =
+                    ((*c).cmsg_len as usize - libc::CMSG_LEN(0) as usize) / size_of::<RawFd>();
                 let data = libc::CMSG_DATA(c).cast::<RawFd>();
-                descriptors.extend((0..count).map(|i| OwnedFd::from_raw_fd(data.add(i).read_unaligned())));
+                descriptors
+                    .extend((0..count).map(|i| OwnedFd::from_raw_fd(data.add(i).read_unaligned())));
             }
             c = libc::CMSG_NXTHDR(&head, c);
         }
@@ -272,7 +291,8 @@ pub(crate) fn send_to(
     descriptors: &[RawFd],
 ) -> Result<(), i32> {
     let mut control = ControlBuffer([0; 64 + 4 * DESCRIPTORS]);
-    let mut piece = libc::iovec { iov_base: message.as_ptr().cast_mut().cast(), iov_len: message.len() };
+    let mut piece =
+        libc::iovec { iov_base: message.as_ptr().cast_mut().cast(), iov_len: message.len() };
 
     // SAFETY: a zeroed `msghdr` is valid. Its buffers outlive the call and are only read.
     let n = unsafe {
@@ -301,5 +321,9 @@ pub(crate) fn send_to(
         libc::sendmsg(fd, &head, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
     };
 
-    if n >= 0 { Ok(()) } else { Err(std::io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)) }
+    if n >= 0 {
+        Ok(())
+    } else {
+        Err(std::io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO))
+    }
 }

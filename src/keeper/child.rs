@@ -1,8 +1,8 @@
 //! The code that runs in a new child between clone and exec.
 //!
 //! The keeper keeps running while the child shares its memory and, until the child unshares it, its
-//! descriptor table. So the child only makes raw system calls, reads its [`Job`] and writes the outcome into
-//! it. It must not use libc, allocate or panic.
+//! descriptor table. So the child only makes raw system calls, reads its [`Job`] and writes the
+//! outcome into it. It must not use libc, allocate or panic.
 
 use std::convert::Infallible;
 use std::ffi::c_char;
@@ -17,10 +17,11 @@ use crate::wire::EXTRAS;
 /// The instructions for one child. All pointers point into the child's starter slot.
 #[repr(C)]
 pub(crate) struct Job {
-    /// Nonzero while the child uses the keeper's memory. The kernel clears it (`CLONE_CHILD_CLEARTID`).
+    /// Nonzero while the child uses the keeper's memory. The kernel clears it
+    /// (`CLONE_CHILD_CLEARTID`).
     pub alive: AtomicI32,
-    /// Zero on success. Otherwise the failed [`Step`] in the upper half and its errno in the lower half. The
-    /// initial value is the outcome to report if the child never runs.
+    /// Zero on success. Otherwise the failed [`Step`] in the upper half and its errno in the lower
+    /// half. The initial value is the outcome to report if the child never runs.
     pub outcome: AtomicU64,
     pub head: Header,
     pub program: *const c_char,
@@ -29,18 +30,19 @@ pub(crate) struct Job {
     pub envp: *const *const c_char,
     pub limits: *const Limit,
     pub groups: *const u32,
-    /// The descriptors to use as stdin, stdout and stderr. A negative value keeps the keeper's own.
+    /// The descriptors to use as stdin, stdout and stderr. A negative value keeps the keeper's
+    /// own.
     pub stdio: [RawFd; 3],
     /// Additional descriptors, as pairs of the number in the child and the source descriptor.
     pub extras: [(RawFd, RawFd); EXTRAS],
     pub extra_count: usize,
     /// The child does not inherit any descriptor with this number or a higher one.
     pub window_end: RawFd,
-    /// The cgroup directory to enter if the clone call could not place the child there, or else a negative
-    /// value.
+    /// The cgroup directory to enter if the clone call could not place the child there, or else a
+    /// negative value.
     pub cgroup: RawFd,
-    /// Where the child writes its PID, as at most [`PID_DIGITS`] digits and a NUL byte. Null if the PID is
-    /// not needed.
+    /// Where the child writes its PID, as at most [`PID_DIGITS`] digits and a NUL byte. Null if
+    /// the PID is not needed.
     pub own_pid: *mut u8,
     /// The PID of the keeper, which is the child's parent.
     pub keeper_pid: u32,
@@ -93,8 +95,8 @@ fn padded<const N: usize>(given: [usize; N]) -> [usize; 5] {
 /// A failed step with its errno.
 type Failed = (Step, isize);
 
-/// Makes a system call and evaluates to its result. If the call fails, the function returns `step` with the
-/// errno.
+/// Makes a system call and evaluates to its result. If the call fails, the function returns `step`
+/// with the errno.
 macro_rules! step {
     ($step:expr, $number:expr $(, $arg:expr)*) => {{
         let given = [$($arg as usize),*];
@@ -116,8 +118,14 @@ unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
     unsafe {
         if job.cgroup >= 0 {
             let file = c"cgroup.procs".as_ptr();
-            let procs =
-                step!(Step::Cgroup, libc::SYS_openat, job.cgroup, file, libc::O_WRONLY | libc::O_CLOEXEC, 0);
+            let procs = step!(
+                Step::Cgroup,
+                libc::SYS_openat,
+                job.cgroup,
+                file,
+                libc::O_WRONLY | libc::O_CLOEXEC,
+                0
+            );
             let entered = raw(libc::SYS_write, [procs as usize, c"0".as_ptr() as usize, 1, 0, 0]);
             raw(libc::SYS_close, [procs as usize, 0, 0, 0, 0]);
             if entered < 0 {
@@ -128,13 +136,21 @@ unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
 
         set_up_descriptors(job)?;
 
-        // This fails if the keeper's own limit has been lowered since. The child then keeps the lower limit.
+        // This fails if the keeper's own limit has been lowered since. The child then keeps the
+        // lower limit.
         let files = job.inherited.files.as_ptr() as usize;
         raw(libc::SYS_prlimit64, [0, libc::RLIMIT_NOFILE as usize, files, 0, 0]);
         let mut i = 0;
         while i < head.limits as usize {
             let limit = job.limits.add(i);
-            step!(Step::Limits, libc::SYS_prlimit64, 0, (*limit).resource, &raw const (*limit).soft, 0);
+            step!(
+                Step::Limits,
+                libc::SYS_prlimit64,
+                0,
+                (*limit).resource,
+                &raw const (*limit).soft,
+                0
+            );
             i += 1;
         }
 
@@ -152,8 +168,8 @@ unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
         }
 
         if head.flags & BOUND != 0 {
-            // This must follow the change of user, which would clear the setting. The signal is not sent if
-            // the keeper has already died, so check the parent as well.
+            // This must follow the change of user, which would clear the setting. The signal is not
+            // sent if the keeper has already died, so check the parent as well.
             step!(Step::Lease, libc::SYS_prctl, libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
             if raw(libc::SYS_getppid, [0; 5]) != job.keeper_pid as isize {
                 return Err((Step::Lease, libc::ESRCH as isize));
@@ -181,22 +197,25 @@ unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
         let none = 0u64;
         raw(libc::SYS_rt_sigprocmask, [SIG_SETMASK, &raw const none as usize, 0, 8, 0]);
 
-        let failed =
-            raw(libc::SYS_execve, [job.program as usize, job.argv as usize, job.envp as usize, 0, 0]);
+        let failed = raw(
+            libc::SYS_execve,
+            [job.program as usize, job.argv as usize, job.envp as usize, 0, 0],
+        );
         Err((Step::Execute, -failed))
     }
 }
 
-/// Gives the child its own descriptor table, with the standard and additional descriptors in their places.
+/// Gives the child its own descriptor table, with the standard and additional descriptors in their
+/// places.
 ///
 /// # Safety
 /// The same as for [`child_main`].
 unsafe fn set_up_descriptors(job: &Job) -> Result<(), Failed> {
-    // SAFETY: all pointers come from the job. Once the table is unshared, the descriptors are the child's own
-    // copies.
+    // SAFETY: all pointers come from the job. Once the table is unshared, the descriptors are the
+    // child's own copies.
     unsafe {
-        // The child still shares the keeper's descriptor table, so it must not change any of the keeper's
-        // descriptors before this call.
+        // The child still shares the keeper's descriptor table, so it must not change any of the
+        // keeper's descriptors before this call.
         let unshared = raw(
             libc::SYS_close_range,
             [job.window_end as usize, u32::MAX as usize, CLOSE_RANGE_UNSHARE, 0, 0],
@@ -215,8 +234,8 @@ unsafe fn set_up_descriptors(job: &Job) -> Result<(), Failed> {
             i += 1;
         }
 
-        // Sources and targets both have low numbers and may overlap. So first copy all sources above the
-        // targets, then copy each to its target.
+        // Sources and targets both have low numbers and may overlap. So first copy all sources
+        // above the targets, then copy each to its target.
         let mut moved = [0isize; EXTRAS];
         let mut above = 3;
         i = 0;

@@ -1,4 +1,5 @@
-//! Starts and reaps child processes, from the daemon's request to the state change that is reported.
+//! Starts and reaps child processes, from the daemon's request to the state change that is
+//! reported.
 
 use std::fs::File;
 use std::io::Write;
@@ -14,12 +15,12 @@ use crate::sys;
 use crate::table::{EntryImage, EntryState, ProcessEntry};
 use crate::wire::Status;
 
-/// The delay between SIGCHLD and the scan for orphans. Waiting for any child makes the kernel walk over all
-/// children, and reaping an orphan is not urgent.
+/// The delay between SIGCHLD and the scan for orphans. Waiting for any child makes the kernel walk
+/// over all children, and reaping an orphan is not urgent.
 pub(crate) const ORPHAN_REAP_DELAY: u64 = SECOND / 20;
 
-/// The most table entries that one scan for orphans also reaps. The scan must handle some, because epoll may
-/// not be watching an entry's pidfd.
+/// The most table entries that one scan for orphans also reaps. The scan must handle some, because
+/// epoll may not be watching an entry's pidfd.
 const MAX_ENTRIES_PER_SCAN: usize = 8;
 
 /// A start that is waiting for a free starter slot.
@@ -93,8 +94,10 @@ impl Keeper {
     /// Removes a start from the queue and marks it as failed with `ECANCELED`.
     pub fn cancel_start(&mut self, slot: u32) {
         self.start_queue.retain(|w| w.slot != slot);
-        self.table
-            .set_state(slot, EntryState::Failed(Failure { step: Step::Prepare, errno: libc::ECANCELED }));
+        self.table.set_state(
+            slot,
+            EntryState::Failed(Failure { step: Step::Prepare, errno: libc::ECANCELED }),
+        );
     }
 
     /// Checks every start in progress and handles those that have finished.
@@ -110,8 +113,8 @@ impl Keeper {
                 SlotOwner::Entry(entry) => match self.take_start_outcome(slot) {
                     Some(Ok(())) => self.mark_running(entry),
                     Some(Err(failure)) => {
-                        // The child has exited or is about to. Reap it, but report the failed start instead
-                        // of its exit status.
+                        // The child has exited or is about to. Reap it, but report the failed start
+                        // instead of its exit status.
                         if let Some(e) = self.table.get(entry) {
                             reap_blocking(e.pid);
                         }
@@ -136,8 +139,8 @@ impl Keeper {
             && let Ok(mut file) =
                 File::options().write(true).open(format!("/proc/{}/oom_score_adj", entry.pid))
         {
-            // This must wait until after the exec. While the child shares the keeper's memory, the value
-            // would apply to the keeper too.
+            // This must wait until after the exec. While the child shares the keeper's memory, the
+            // value would apply to the keeper too.
             let _ = write!(file, "{adjust}");
         }
     }
@@ -181,9 +184,9 @@ impl Keeper {
 
     /// Reaps exited children that are not in the table.
     ///
-    /// Each `waitid` call makes the kernel walk over all children. Children in the table are normally reaped
-    /// through their pidfds, so the scan handles at most [`MAX_ENTRIES_PER_SCAN`] of them and then tries
-    /// again later.
+    /// Each `waitid` call makes the kernel walk over all children. Children in the table are
+    /// normally reaped through their pidfds, so the scan handles at most
+    /// [`MAX_ENTRIES_PER_SCAN`] of them and then tries again later.
     pub fn reap_orphans(&mut self, now: u64) {
         let mut known_ones = 0;
         loop {
@@ -197,7 +200,8 @@ impl Keeper {
                 info.si_pid()
             };
 
-            let known = self.table.iter().find(|(_, e)| e.is_alive() && e.pid == pid).map(|(slot, _)| slot);
+            let known =
+                self.table.iter().find(|(_, e)| e.is_alive() && e.pid == pid).map(|(slot, _)| slot);
             match (pid, known, &self.daemon.state) {
                 (0, ..) => return,
                 (_, Some(slot), _) => {
@@ -207,7 +211,9 @@ impl Keeper {
                         return;
                     }
                 }
-                (_, None, DaemonState::Alive { pid: daemon, .. }) if *daemon == pid => self.reap_daemon(now),
+                (_, None, DaemonState::Alive { pid: daemon, .. }) if *daemon == pid => {
+                    self.reap_daemon(now)
+                }
                 _ => {
                     reap_blocking(pid);
                     self.orphans.reaped += 1;
@@ -222,9 +228,15 @@ pub(crate) fn try_wait(pidfd: RawFd, pid: i32) -> Option<Status> {
     // SAFETY: a zeroed `siginfo_t` is valid, and the call writes only to `info`.
     unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
-        if libc::waitid(libc::P_PIDFD, pidfd as libc::id_t, &mut info, libc::WEXITED | libc::WNOHANG) != 0 {
-            // The process is not our child. Either a previous keeper started it, or other code in this
-            // program has reaped it.
+        if libc::waitid(
+            libc::P_PIDFD,
+            pidfd as libc::id_t,
+            &mut info,
+            libc::WEXITED | libc::WNOHANG,
+        ) != 0
+        {
+            // The process is not our child. Either a previous keeper started it, or other code in
+            // this program has reaped it.
             return adoption::poll_exit_status(pidfd, pid);
         }
         match (info.si_pid(), info.si_code) {

@@ -5,14 +5,15 @@
 //!   └─ping unanswered: 1 s ► the keeper drains the log pipes, 5 s ► SIGABRT, 6 s ► SIGKILL
 //! ```
 //!
-//! A daemon that is still there a second after SIGKILL has a thread that is stuck in the kernel, usually on a file
-//! server. It runs no code any more, so the keeper goes on without it, and reaps it later as an orphan.
+//! A daemon that is still there a second after SIGKILL has a thread that is stuck in the kernel,
+//! usually on a file server. It runs no code any more, so the keeper goes on without it, and reaps
+//! it later as an orphan.
 //!
-//! The keeper pings only while the daemon has something to do: output to read, an exit to handle, or a
-//! deadline that has passed. An idle tree therefore causes no wake-ups.
+//! The keeper pings only while the daemon has something to do: output to read, an exit to handle,
+//! or a deadline that has passed. An idle tree therefore causes no wake-ups.
 //!
-//! Seconds of silence are counted in timer wake-ups instead of being read from the clock, so that suspending
-//! the whole machine does not look like a hung daemon.
+//! Seconds of silence are counted in timer wake-ups instead of being read from the clock, so that
+//! suspending the whole machine does not look like a hung daemon.
 //!
 //! A stop signal (SIGTERM, SIGINT) is forwarded to the daemon, which stops the services. A daemon
 //! that stalls meanwhile is replaced, and the new one continues the stop. The keeper stops the
@@ -61,17 +62,20 @@ pub(crate) const DAEMON_KILL_TIMEOUT: u64 = SECOND;
 /// How long the keeper waits for killed processes to disappear before it exits, in milliseconds.
 const KILL_WAIT_MS: u32 = 5000;
 
-/// SIGRTMIN+3, as container runtimes and systemd number it. It is the stop signal for container images that
-/// run systemd.
+/// SIGRTMIN+3, as container runtimes and systemd number it. It is the stop signal for container
+/// images that run systemd.
 const HALT_SIGNAL: i32 = 37;
 
 /// The signals that request a shutdown, as a mask with bit n-1 for signal n.
-pub(crate) const STOP_SIGNALS: u64 =
-    1 << (libc::SIGTERM - 1) | 1 << (libc::SIGINT - 1) | 1 << (libc::SIGPWR - 1) | 1 << (HALT_SIGNAL - 1);
+pub(crate) const STOP_SIGNALS: u64 = 1 << (libc::SIGTERM - 1)
+    | 1 << (libc::SIGINT - 1)
+    | 1 << (libc::SIGPWR - 1)
+    | 1 << (HALT_SIGNAL - 1);
 
 /// The state of the process at the other end of the channel.
 pub(crate) enum DaemonState {
-    /// The peer is a program that embeds woodward. The keeper is a child process or a thread of that program.
+    /// The peer is a program that embeds woodward. The keeper is a child process or a thread of
+    /// that program.
     HostProgram,
     /// The daemon is running as a child of the keeper.
     Alive {
@@ -93,8 +97,8 @@ pub(crate) enum ShutdownStage {
     /// No shutdown has been requested.
     #[default]
     NotRequested,
-    /// The stop signal was forwarded to the daemon. `silent` counts the seconds since its last message, and
-    /// `deaths` how often it has exited since the signal.
+    /// The stop signal was forwarded to the daemon. `silent` counts the seconds since its last
+    /// message, and `deaths` how often it has exited since the signal.
     Forwarded { silent: u32, deaths: u32 },
     /// The keeper has sent SIGTERM to all services, and sends SIGKILL at `until`.
     Terminated { until: u64 },
@@ -114,7 +118,8 @@ impl RestartBackoff {
         if now.saturating_sub(since) > 10 * SECOND {
             self.failures = 0;
         }
-        let pause = [0, SECOND / 100, SECOND / 10].get(self.failures as usize).copied().unwrap_or(SECOND);
+        let pause =
+            [0, SECOND / 100, SECOND / 10].get(self.failures as usize).copied().unwrap_or(SECOND);
         self.failures = self.failures.saturating_add(1);
         now + pause
     }
@@ -131,8 +136,8 @@ impl Keeper {
         }
     }
 
-    /// Schedules a ping, because the daemon has to handle an exit. The delay keeps the ping out of the restart,
-    /// and lets many exits share one ping.
+    /// Schedules a ping, because the daemon has to handle an exit. The delay keeps the ping out of
+    /// the restart, and lets many exits share one ping.
     pub fn ping_after_exit(&mut self) {
         // A daemon answers pings only once it has asked for the log pipes.
         let can_answer = !matches!(self.log_monitor, LogMonitor::Draining);
@@ -142,7 +147,8 @@ impl Keeper {
         }
     }
 
-    /// Notes in how many milliseconds the daemon next has to act. Zero means that it has nothing scheduled.
+    /// Notes in how many milliseconds the daemon next has to act. Zero means that it has nothing
+    /// scheduled.
     pub fn set_daemon_deadline(&mut self, milliseconds: u64, now: u64) {
         let at = milliseconds.saturating_mul(SECOND / 1000).saturating_add(now + SECOND);
         self.daemon.ping_after_deadline = (milliseconds > 0).then_some(at);
@@ -178,7 +184,9 @@ impl Keeper {
             return;
         }
 
-        let Ok((mut ours, theirs)) = sys::channel() else { return self.schedule_daemon_restart(now, now) };
+        let Ok((mut ours, theirs)) = sys::channel() else {
+            return self.schedule_daemon_restart(now, now);
+        };
         self.move_above_windows(&mut ours);
         let extras = [(CHANNEL as u32, theirs)];
         let image = ImageSource::Bytes(&self.daemon.image);
@@ -259,7 +267,8 @@ impl Keeper {
         }
     }
 
-    /// Kills a daemon whose main thread has exited. Linux reports no exit while another thread is stuck.
+    /// Kills a daemon whose main thread has exited. Linux reports no exit while another thread is
+    /// stuck.
     pub fn kill_daemon_without_main_thread(&mut self, now: u64) {
         if let DaemonState::Alive { pid, .. } = self.daemon.state
             && ProcStat::read(pid).is_some_and(|stat| stat.has_main_thread_exited)
@@ -310,7 +319,9 @@ impl Keeper {
                 Status::Signal(signal) => format!("signal {signal}"),
                 Status::Unknown => "unknown status".to_owned(),
             };
-            log_line(&format!("the daemon exited ({how}) and is being restarted; services keep running"));
+            log_line(&format!(
+                "the daemon exited ({how}) and is being restarted; services keep running"
+            ));
         }
 
         self.table.save_daemon(&ProcessIdentity::default());
@@ -326,9 +337,11 @@ impl Keeper {
             (None, ShutdownStage::NotRequested) if self.is_being_replaced() => {
                 self.daemon.state = DaemonState::Backoff { until: now }
             }
-            // A daemon that keeps crashing will never finish the shutdown, even if it sends messages in
-            // between.
-            (None, ShutdownStage::Forwarded { deaths, .. }) if deaths + 1 >= MAX_SHUTDOWN_CRASHES => {
+            // A daemon that keeps crashing will never finish the shutdown, even if it sends
+            // messages in between.
+            (None, ShutdownStage::Forwarded { deaths, .. })
+                if deaths + 1 >= MAX_SHUTDOWN_CRASHES =>
+            {
                 self.terminate_services(now)
             }
             (None, ShutdownStage::Forwarded { silent, deaths }) => {
@@ -341,11 +354,12 @@ impl Keeper {
     }
 
     fn schedule_daemon_restart(&mut self, since: u64, now: u64) {
-        self.daemon.state = DaemonState::Backoff { until: self.daemon.backoff.next_start(since, now) };
+        self.daemon.state =
+            DaemonState::Backoff { until: self.daemon.backoff.next_start(since, now) };
     }
 
-    /// Counts another second without a message from the daemon. Takes over the log pipes or kills the daemon
-    /// when a threshold is reached.
+    /// Counts another second without a message from the daemon. Takes over the log pipes or kills
+    /// the daemon when a threshold is reached.
     pub fn count_silent_second(&mut self, now: u64) {
         let Some((_, seconds)) = &mut self.daemon.silence else { return };
         *seconds += 1;
@@ -377,7 +391,9 @@ impl Keeper {
             ShutdownStage::NotRequested => true,
             // On an overloaded host, the next daemon would start no faster than this one.
             ShutdownStage::Forwarded { .. } => {
-                self.daemon.has_taken_over && !self.daemon.is_finishing && !self.is_shutdown_urgent()
+                self.daemon.has_taken_over
+                    && !self.daemon.is_finishing
+                    && !self.is_shutdown_urgent()
             }
             ShutdownStage::Terminated { .. } | ShutdownStage::Killed => false,
         }
@@ -388,8 +404,10 @@ impl Keeper {
     /// Returns whether there is no time for a new daemon, because a second request has arrived or
     /// a container runtime is about to kill everything.
     fn is_shutdown_urgent(&self) -> bool {
-        // The replacement for supervisord, which spares leftovers, is an init outside containers too.
-        let is_container_init = std::process::id() == 1 || self.init && !self.daemon.spares_leftovers;
+        // The replacement for supervisord, which spares leftovers, is an init outside containers
+        // too.
+        let is_container_init =
+            std::process::id() == 1 || self.init && !self.daemon.spares_leftovers;
         self.shutdown.is_repeated || is_container_init
     }
 
@@ -408,7 +426,8 @@ impl Keeper {
 
             let signal = info.ssi_signo as i32;
             if signal == libc::SIGCHLD {
-                // A client sends this signal when it gets no response, because an idle tree causes no ping.
+                // A client sends this signal when it gets no response, because an idle tree causes
+                // no ping.
                 if info.ssi_code == libc::SI_USER {
                     self.kill_daemon_without_main_thread(now);
                 }
@@ -425,15 +444,14 @@ impl Keeper {
                 }
                 continue;
             }
-            // Do not forward a terminal resize. No service is attached to the terminal, and Apache httpd
-            // stops on SIGWINCH.
+            // Do not forward a terminal resize. No service is attached to the terminal, and Apache
+            // httpd stops on SIGWINCH.
             if signal == libc::SIGWINCH && info.ssi_code == libc::SI_KERNEL {
                 continue;
             }
 
             let bit = 1 << (signal - 1);
-            let is_from_daemon =
-                matches!(self.daemon.state, DaemonState::Alive { pid, .. } if pid == info.ssi_pid as i32);
+            let is_from_daemon = matches!(self.daemon.state, DaemonState::Alive { pid, .. } if pid == info.ssi_pid as i32);
             if signal == libc::SIGQUIT && is_from_daemon {
                 // No service handles the SIGQUIT that was forwarded, so it was a stop signal.
                 self.count_stop_request(self.shutdown.quit_at);
@@ -476,8 +494,8 @@ impl Keeper {
         }
     }
 
-    /// Advances the shutdown. Runs once a second after a stop signal, or after the daemon's `Exit` request
-    /// has timed out.
+    /// Advances the shutdown. Runs once a second after a stop signal, or after the daemon's `Exit`
+    /// request has timed out.
     pub fn shutdown_tick(&mut self, now: u64) {
         self.shutdown.next_tick = Some(now + SECOND);
         if self.daemon.exit_code.is_some() {
@@ -492,7 +510,11 @@ impl Keeper {
             ShutdownStage::NotRequested => self.shutdown.next_tick = None,
             ShutdownStage::Forwarded { silent, .. } => {
                 *silent += 1;
-                if *silent > max_silence { self.terminate_services(now) } else { self.ping_daemon(now) }
+                if *silent > max_silence {
+                    self.terminate_services(now)
+                } else {
+                    self.ping_daemon(now)
+                }
             }
             ShutdownStage::Terminated { until } if now >= *until => self.kill_all(now),
             ShutdownStage::Terminated { .. } => {}
@@ -500,8 +522,8 @@ impl Keeper {
         }
     }
 
-    /// Stops the services without the daemon: kills the daemon, then sends SIGTERM to the services in reverse
-    /// start order.
+    /// Stops the services without the daemon: kills the daemon, then sends SIGTERM to the services
+    /// in reverse start order.
     pub fn terminate_services(&mut self, now: u64) {
         if matches!(self.daemon.state, DaemonState::Alive { .. }) {
             log_line("the daemon is not responding, so the keeper is stopping the services");
@@ -511,8 +533,12 @@ impl Keeper {
         self.shutdown.next_tick = Some(now + SECOND);
         self.kill_daemon(now);
         self.cancel_queued_starts();
-        let mut living: Vec<_> =
-            self.table.iter().filter(|(_, e)| e.is_alive()).map(|(_, e)| (e.start_order, e)).collect();
+        let mut living: Vec<_> = self
+            .table
+            .iter()
+            .filter(|(_, e)| e.is_alive())
+            .map(|(_, e)| (e.start_order, e))
+            .collect();
         living.sort_unstable_by_key(|(order, _)| *order);
         for (_, entry) in living.into_iter().rev() {
             entry.signal(libc::SIGTERM, false);
@@ -533,11 +559,12 @@ impl Keeper {
         }
     }
 
-    /// Kills the processes that the services left behind, so that none is left when the keeper exits.
+    /// Kills the processes that the services left behind, so that none is left when the keeper
+    /// exits.
     ///
-    /// There can be some if the services were stopped without the daemon, or if the daemon spared them
-    /// (`stop.kill = "process"`). An init skips this step, because it sends them SIGTERM first, after the
-    /// event loop.
+    /// There can be some if the services were stopped without the daemon, or if the daemon spared
+    /// them (`stop.kill = "process"`). An init skips this step, because it sends them SIGTERM
+    /// first, after the event loop.
     pub fn kill_leftovers(&mut self) {
         let without_daemon = self.daemon.exit_code.is_none()
             && matches!(self.shutdown.stage, ShutdownStage::Terminated { .. });
@@ -553,8 +580,8 @@ impl Keeper {
             }
             Some(file) if self.shutdown.stage == ShutdownStage::Killed => wait_until_empty(file),
             Some(_) => {}
-            // A keeper thread does not inherit orphans. Other descendants of this process belong to the host
-            // program or to another keeper.
+            // A keeper thread does not inherit orphans. Other descendants of this process belong to
+            // the host program or to another keeper.
             None if self.daemon.exit_code.is_some() && is_thread => {}
             None if self.daemon.exit_code.is_some() => {
                 let trees: HashSet<&[u8]> = self
@@ -562,12 +589,14 @@ impl Keeper {
                     .iter()
                     .filter_map(|(_, e)| e.name().split(|byte| *byte == b'/').next())
                     .collect();
-                let marks = trees.into_iter().map(|tree| [MARK.as_bytes(), b"=", tree, b"/"].concat());
+                let marks =
+                    trees.into_iter().map(|tree| [MARK.as_bytes(), b"=", tree, b"/"].concat());
                 descendants::kill_marked(&marks.collect::<Vec<_>>());
             }
             None if !without_daemon => {}
             None => {
-                let ended = self.table.iter().filter(|(_, e)| matches!(e.state(), EntryState::Ended(_)));
+                let ended =
+                    self.table.iter().filter(|(_, e)| matches!(e.state(), EntryState::Ended(_)));
                 sweep::kill_sessions(ended.map(|(_, entry)| &entry.identity));
             }
         }
@@ -582,7 +611,9 @@ impl Keeper {
 
 /// Waits until the cgroup of this `cgroup.kill` file is empty, for at most [`KILL_WAIT_MS`].
 fn wait_until_empty(kill: &File) {
-    let Ok(file) = std::fs::read_link(format!("/proc/self/fd/{}", kill.as_raw_fd())) else { return };
+    let Ok(file) = std::fs::read_link(format!("/proc/self/fd/{}", kill.as_raw_fd())) else {
+        return;
+    };
     let events = file.with_file_name("cgroup.events");
     for _ in 0..KILL_WAIT_MS {
         if !std::fs::read_to_string(&events).is_ok_and(|text| text.contains("populated 1")) {

@@ -1,9 +1,9 @@
-//! Finds and signals all processes below this one. For PID 1 these are all other processes in the namespace,
-//! and for a subreaper its descendants. Before this process exits, it sends them SIGTERM and, if necessary,
-//! SIGKILL.
+//! Finds and signals all processes below this one. For PID 1 these are all other processes in the
+//! namespace, and for a subreaper its descendants. Before this process exits, it sends them SIGTERM
+//! and, if necessary, SIGKILL.
 //!
-//! The processes are found in `/proc`. If `/proc` is missing or belongs to another namespace, PID 1 uses
-//! `kill(-1)`. A subreaper cannot find them in that case.
+//! The processes are found in `/proc`. If `/proc` is missing or belongs to another namespace, PID 1
+//! uses `kill(-1)`. A subreaper cannot find them in that case.
 
 use std::collections::{HashMap, HashSet};
 use std::os::fd::AsRawFd;
@@ -12,8 +12,9 @@ use std::time::Duration;
 use crate::process_tree::process_tree_among;
 use crate::sys;
 
-/// The maximum number of `/proc` scans for one signal. A process that is forked during one scan is found by
-/// the next. Zombies are reaped between scans, because a fork bomb would otherwise fill the process table.
+/// The maximum number of `/proc` scans for one signal. A process that is forked during one scan is
+/// found by the next. Zombies are reaped between scans, because a fork bomb would otherwise fill
+/// the process table.
 const MAX_SCANS: usize = 8;
 /// How long [`await_entered`] waits, in nanoseconds.
 const ENTERED_TIMEOUT: u64 = 2_000_000_000;
@@ -36,15 +37,15 @@ pub(crate) struct Descendants {
 }
 
 impl Descendants {
-    /// Sends `signal` to every descendant, including those that were signalled before. Returns false if the
-    /// processes cannot be found.
+    /// Sends `signal` to every descendant, including those that were signalled before. Returns
+    /// false if the processes cannot be found.
     pub fn signal_all(&mut self, signal: i32, reap: impl Fn()) -> bool {
         self.signalled.clear();
         self.signal_new(signal, reap)
     }
 
-    /// Sends `signal` to the descendants that have not been signalled yet. Returns false if the processes
-    /// cannot be found.
+    /// Sends `signal` to the descendants that have not been signalled yet. Returns false if the
+    /// processes cannot be found.
     pub fn signal_new(&mut self, signal: i32, reap: impl Fn()) -> bool {
         for _ in 0..MAX_SCANS {
             reap();
@@ -80,9 +81,9 @@ pub(crate) fn kill_all(reap: impl Fn()) {
     }
 }
 
-/// Kills the descendants that have an environment variable starting with one of `marks`, and the processes
-/// related to them. Other descendants are spared, because the program that executed woodward may have had
-/// children of its own.
+/// Kills the descendants that have an environment variable starting with one of `marks`, and the
+/// processes related to them. Other descendants are spared, because the program that executed
+/// woodward may have had children of its own.
 pub(crate) fn kill_marked(marks: &[Vec<u8>]) {
     for walk in 0..MAX_SCANS {
         let mut left = list_descendants().unwrap_or_default();
@@ -114,13 +115,14 @@ pub(crate) fn any_left() -> bool {
     }
 }
 
-/// As PID 1, waits briefly for the processes that have entered the container, as with `docker exec`. After a
-/// shutdown command, one of them must be able to report the result. No other exit waits, because an open shell
-/// would use up the time that the container has to stop.
+/// As PID 1, waits briefly for the processes that have entered the container, as with
+/// `docker exec`. After a shutdown command, one of them must be able to report the result. No other
+/// exit waits, because an open shell would use up the time that the container has to stop.
 pub(crate) fn await_entered() {
     let until = sys::now() + ENTERED_TIMEOUT;
     // A parent in another PID namespace has the PID 0.
-    let has_entered = || list_descendants().unwrap_or_default().iter().any(|process| process.parent == 0);
+    let has_entered =
+        || list_descendants().unwrap_or_default().iter().any(|process| process.parent == 0);
 
     while std::process::id() == 1 && has_entered() && sys::now() < until {
         sys::sleep(Duration::from_millis(20));
@@ -132,10 +134,11 @@ fn send_signal(process: &Process, signal: i32) {
     // SAFETY: a null `siginfo_t` pointer is allowed.
     unsafe {
         let held = sys::owned(libc::syscall(libc::SYS_pidfd_open, process.pid, 0) as i32);
-        let same = read_process(process.pid).is_some_and(|now| now.start_time == process.start_time);
+        let same =
+            read_process(process.pid).is_some_and(|now| now.start_time == process.start_time);
         let Ok(held) = held else {
-            // The process is gone, or an old container runtime blocks `pidfd_open`. Fall back to the PID,
-            // which was just checked.
+            // The process is gone, or an old container runtime blocks `pidfd_open`. Fall back to
+            // the PID, which was just checked.
             if same {
                 sys::kill(process.pid, signal, false);
             }
@@ -156,12 +159,13 @@ fn list_descendants() -> Option<Vec<Process>> {
     }
     let all = std::fs::read_dir("/proc").ok()?;
     let numbers = all.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let mut processes: Vec<Process> = numbers.filter(|pid| *pid != own).filter_map(read_process).collect();
+    let mut processes: Vec<Process> =
+        numbers.filter(|pid| *pid != own).filter_map(read_process).collect();
     if own != 1 {
         let parents: HashMap<i32, i32> = processes.iter().map(|p| (p.pid, p.parent)).collect();
         let is_below = |mut pid: i32| {
-            // Limit the steps to the number of processes. Parents can change during the scan, which could
-            // form a cycle.
+            // Limit the steps to the number of processes. Parents can change during the scan, which
+            // could form a cycle.
             for _ in 0..parents.len() {
                 match parents.get(&pid) {
                     Some(parent) if *parent == own => return true,
@@ -180,7 +184,8 @@ fn list_descendants() -> Option<Vec<Process>> {
 fn read_process(pid: i32) -> Option<Process> {
     let mut text = [0; sys::STAT_SIZE];
     let stat = sys::read_stat(pid, &mut text)?;
-    // The process name may not be valid UTF-8: it can be Latin-1, or cut off in the middle of a character.
+    // The process name may not be valid UTF-8: it can be Latin-1, or cut off in the middle of a
+    // character.
     parse_stat(pid, &String::from_utf8_lossy(stat))
 }
 
@@ -190,8 +195,8 @@ fn parse_stat(pid: i32, stat: &str) -> Option<Process> {
     fields.iter_mut().zip(values).for_each(|(field, text)| *field = text);
     let number = |n: usize| fields.get(n)?.parse::<u64>().ok();
     let state = fields[0];
-    // If `main` has called pthread_exit(3), the process shows as a zombie while its other threads keep
-    // running.
+    // If `main` has called pthread_exit(3), the process shows as a zombie while its other threads
+    // keep running.
     let living = (!matches!(state, "Z" | "X") || number(17)? > 1) && number(6)? & KTHREAD == 0;
     living.then_some(Process {
         pid,

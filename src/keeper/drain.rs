@@ -1,16 +1,18 @@
-//! Drains the log pipes while the daemon is down or hung, so that services do not block and output is not
-//! lost.
+//! Drains the log pipes while the daemon is down or hung, so that services do not block and output
+//! is not lost.
 //!
-//! Each pipe has a *segment*: an overflow file that starts with a header of [`DATA`] bytes. Output is always
-//! appended at the end of the file. When a segment holds [`SEGMENT`] bytes or cannot be written, the keeper
-//! discards further output and counts the discarded bytes in the header. If the segment is marked with
-//! [`WAITS`], the keeper leaves the output in the pipe instead, and the service blocks.
+//! Each pipe has a *segment*: an overflow file that starts with a header of [`DATA`] bytes. Output
+//! is always appended at the end of the file. When a segment holds [`SEGMENT`] bytes or cannot be
+//! written, the keeper discards further output and counts the discarded bytes in the header. If the
+//! segment is marked with [`WAITS`], the keeper leaves the output in the pipe instead, and the
+//! service blocks.
 //!
-//! The keeper and the daemon both map a shared page, the [`Turn`], which records which of them reads the
-//! pipes. The other one must not touch the pipes or the segments.
+//! The keeper and the daemon both map a shared page, the [`Turn`], which records which of them
+//! reads the pipes. The other one must not touch the pipes or the segments.
 //!
-//! An epoll registration makes every write to a pipe slower, even while no thread waits for it. So while the
-//! daemon reads the pipes, the keeper unregisters those that it finds readable, until its next check.
+//! An epoll registration makes every write to a pipe slower, even while no thread waits for it. So
+//! while the daemon reads the pipes, the keeper unregisters those that it finds readable, until its
+//! next check.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -29,8 +31,8 @@ const STALE_PIPE_TIMEOUT: u64 = 10_000_000_000;
 pub const CONSUMED: u64 = 8;
 /// The offset of the header field that counts the bytes discarded by the keeper.
 pub const DISCARDED: u64 = 16;
-/// The bit in the mode of a segment whose output must not be discarded. The header has no space for a flag.
-/// Linux ignores the sticky bit of a file, and no file system sets it by default.
+/// The bit in the mode of a segment whose output must not be discarded. The header has no space for
+/// a flag. Linux ignores the sticky bit of a file, and no file system sets it by default.
 pub const WAITS: u32 = libc::S_ISVTX;
 
 /// A shared memory page that records whether the keeper or the daemon reads the log pipes.
@@ -53,7 +55,14 @@ impl Turn {
         let protection = libc::PROT_READ | libc::PROT_WRITE;
         // SAFETY: this creates a new mapping of an existing page.
         let word = unsafe {
-            libc::mmap(std::ptr::null_mut(), 4096, protection, libc::MAP_SHARED, page.as_raw_fd(), 0)
+            libc::mmap(
+                std::ptr::null_mut(),
+                4096,
+                protection,
+                libc::MAP_SHARED,
+                page.as_raw_fd(),
+                0,
+            )
         };
         if word == libc::MAP_FAILED {
             Err(io::Error::last_os_error())
@@ -98,7 +107,8 @@ pub(crate) struct LogPipes {
     null: OwnedFd,
     turn: Turn,
     pub page: OwnedFd,
-    /// The previous daemon's pipes that were not registered again, and the time at which they are closed.
+    /// The previous daemon's pipes that were not registered again, and the time at which they are
+    /// closed.
     stale: Option<(Vec<OwnedFd>, u64)>,
 }
 
@@ -158,8 +168,8 @@ impl LogPipes {
 
     /// Hands the log pipes to the daemon.
     ///
-    /// Pipes that the daemon has not registered yet stay open for a while. If their service has exited,
-    /// closing them would lose its last output.
+    /// Pipes that the daemon has not registered yet stay open for a while. If their service has
+    /// exited, closing them would lose its last output.
     pub fn hand_to_daemon(&mut self, now: u64) {
         let mut stale = Vec::new();
         for log in self.logs.iter_mut() {
@@ -204,7 +214,8 @@ impl LogPipes {
         self.unwatched.extend(full);
     }
 
-    /// Stops watching the readable pipes until [`LogPipes::watch_all`], and returns whether there were any.
+    /// Stops watching the readable pipes until [`LogPipes::watch_all`], and returns whether there
+    /// were any.
     pub fn unwatch_readable(&mut self) -> bool {
         let mut slots = Vec::new();
         for (slot, log) in self.readable() {
@@ -219,7 +230,9 @@ impl LogPipes {
     pub fn watch_all(&mut self) {
         self.unwatched.retain(|&slot| {
             let log = self.logs.get(slot as usize).and_then(Option::as_ref);
-            log.is_some_and(|log| self.epoll.add(log.fifo.as_raw_fd(), libc::EPOLLIN, slot.into()).is_err())
+            log.is_some_and(|log| {
+                self.epoll.add(log.fifo.as_raw_fd(), libc::EPOLLIN, slot.into()).is_err()
+            })
         });
     }
 
@@ -256,7 +269,8 @@ impl LogPipe {
     }
 }
 
-/// Moves up to `max_bytes` without blocking, writing at `offset` if one is given. The error is an errno.
+/// Moves up to `max_bytes` without blocking, writing at `offset` if one is given. The error is an
+/// errno.
 fn splice(from: RawFd, to: RawFd, offset: Option<u64>, max_bytes: usize) -> Result<usize, i32> {
     let flags = libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK;
     let mut place = offset.map(|p| p as libc::loff_t);
@@ -296,8 +310,9 @@ mod tests {
     #[test]
     fn output_that_a_segment_cannot_take_is_discarded_and_counted() {
         // SAFETY: the name is a valid C string, and the descriptor is new.
-        let segment = sys::owned(unsafe { libc::memfd_create(c"segment".as_ptr(), libc::MFD_ALLOW_SEALING) })
-            .expect("memory");
+        let segment =
+            sys::owned(unsafe { libc::memfd_create(c"segment".as_ptr(), libc::MFD_ALLOW_SEALING) })
+                .expect("memory");
         // Seal the file, so that growing it fails with a different error than on a full disk.
         // SAFETY: the calls take no pointers.
         unsafe {
@@ -319,7 +334,11 @@ mod tests {
             libc::write(writer.as_raw_fd(), c"def".as_ptr().cast(), 3);
         }
         logs.drain();
-        assert_eq!(read_word(number, DISCARDED), 3, "the output of a service that waits stays in its pipe");
+        assert_eq!(
+            read_word(number, DISCARDED),
+            3,
+            "the output of a service that waits stays in its pipe"
+        );
         assert_eq!(logs.readable().count(), 0, "the keeper must not spin");
         logs.watch_all();
         assert_eq!(logs.readable().count(), 1);

@@ -1,5 +1,5 @@
-//! The entry points of the keeper's fuzz targets in `tests/fuzz`. They exist only in unit tests and under
-//! cargo-fuzz.
+//! The entry points of the keeper's fuzz targets in `tests/fuzz`. They exist only in unit tests and
+//! under cargo-fuzz.
 
 pub use crate::saved_table::fuzz::keeper_table;
 pub use crate::start::fuzz::exec_image;
@@ -10,8 +10,10 @@ mod tests {
     use std::path::Path;
 
     fn run_seeds(name: &str, target: fn(&[u8])) {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fuzz/seeds").join(name);
-        let seeds: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+        let directory =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fuzz/seeds").join(name);
+        let seeds: Vec<_> =
+            fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         assert!(!seeds.is_empty(), "{name} has no seeds");
         for seed in seeds {
             println!("{}", seed.display());

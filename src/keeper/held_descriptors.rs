@@ -1,7 +1,7 @@
 //! Keeps descriptors open across daemon restarts, each under a name that the daemon chose.
 //!
-//! The daemon opens listening sockets and stores them here, and the next daemon receives them in its
-//! snapshot. The keeper only holds them open, so that clients are not refused while it runs.
+//! The daemon opens listening sockets and stores them here, and the next daemon receives them in
+//! its snapshot. The keeper only holds them open, so that clients are not refused while it runs.
 
 use std::os::fd::OwnedFd;
 
@@ -14,8 +14,8 @@ pub(crate) struct HeldDescriptors {
 }
 
 impl HeldDescriptors {
-    /// Stores a descriptor, replacing any with the same name. The descriptor is closed if [`MAX_HELD`] others
-    /// are already stored.
+    /// Stores a descriptor, replacing any with the same name. The descriptor is closed if
+    /// [`MAX_HELD`] others are already stored.
     pub fn put(&mut self, name: &[u8], fd: OwnedFd) {
         self.drop(name);
         if self.held.len() < MAX_HELD {
@@ -41,14 +41,16 @@ mod tests {
 
     #[test]
     fn a_descriptor_replaces_its_namesake_and_is_held_until_dropped() {
-        let open = || crate::sys::open(c"/dev/null", libc::O_RDONLY).expect("/dev/null can be opened");
+        let open =
+            || crate::sys::open(c"/dev/null", libc::O_RDONLY).expect("/dev/null can be opened");
         let mut held = HeldDescriptors::default();
         held.put(b"a", open());
         let second = open();
         let number = second.as_raw_fd();
         held.put(b"b", open());
         held.put(b"a", second);
-        let nth = |all: &HeldDescriptors, n| all.get(n).map(|(name, fd)| (name.to_vec(), fd.as_raw_fd()));
+        let nth =
+            |all: &HeldDescriptors, n| all.get(n).map(|(name, fd)| (name.to_vec(), fd.as_raw_fd()));
         assert_eq!(nth(&held, 1), Some((b"a".to_vec(), number)));
         held.drop(b"b");
         held.drop(b"nobody");

@@ -1,12 +1,13 @@
-//! The keeper of a *host program*, which embeds woodward as a library. The keeper is a separate process, so
-//! that it can stop the services however the host program exits.
+//! The keeper of a *host program*, which embeds woodward as a library. The keeper is a separate
+//! process, so that it can stop the services however the host program exits.
 //!
 //! When the channel closes or the host program exits:
 //!
-//! * By default the keeper sends SIGTERM to the services, sends SIGKILL after ten seconds, and exits.
-//! * If the services are to outlive the program ([`Host::keeps`]), the keeper waits for the next program to
-//!   connect. While it waits, SIGTERM makes it stop the services in the same way. It exits when no service is
-//!   running.
+//! * By default the keeper sends SIGTERM to the services, sends SIGKILL after ten seconds, and
+//!   exits.
+//! * If the services are to outlive the program ([`Host::keeps`]), the keeper waits for the next
+//!   program to connect. While it waits, SIGTERM makes it stop the services in the same way. It
+//!   exits when no service is running.
 //!
 //! Before the keeper stops the services itself, it lets a [stand-in](host_with_stand_in) do so.
 //!
@@ -42,19 +43,20 @@ pub struct Host<'a> {
     pub keeps: bool,
 }
 
-/// Serves the host program until no service is running. Call this while the process has only one thread.
+/// Serves the host program until no service is running. Call this while the process has only one
+/// thread.
 ///
-/// `ready` is called when the keeper accepts requests. `rest` is called at the end, while the state directory
-/// is still locked.
+/// `ready` is called when the keeper accepts requests. `rest` is called at the end, while the state
+/// directory is still locked.
 ///
-/// If the keeper cannot start, the error is its exit code: [`TRY_AGAIN`] if another program has locked the
-/// state directory, or else 1.
+/// If the keeper cannot start, the error is its exit code: [`TRY_AGAIN`] if another program has
+/// locked the state directory, or else 1.
 pub fn host(host: Host<'_>, ready: impl FnOnce(), rest: impl FnOnce()) -> Result<(), u8> {
     host_with_stand_in(host, Box::new(|| None), ready, rest)
 }
 
-/// Starts a client that stops the services in the host program's place, and returns the keeper's end of its
-/// channel. It returns `None` if no such client is needed.
+/// Starts a client that stops the services in the host program's place, and returns the keeper's
+/// end of its channel. It returns `None` if no such client is needed.
 pub type StartStandIn = Box<dyn FnOnce() -> Option<OwnedFd> + Send>;
 
 /// The state of the client that stops the services in the host program's place.
@@ -64,8 +66,8 @@ pub(crate) enum StandIn {
     Connected,
 }
 
-/// Like [`host`], but calls `stand_in` when the services must stop and the program is gone. The keeper
-/// terminates the services that are left when that client disconnects.
+/// Like [`host`], but calls `stand_in` when the services must stop and the program is gone. The
+/// keeper terminates the services that are left when that client disconnects.
 pub fn host_with_stand_in(
     host: Host<'_>,
     stand_in: StartStandIn,
@@ -82,8 +84,8 @@ pub fn host_with_stand_in(
     match door.and_then(|door| Keeper::new_hosted(host.channel, door)) {
         Ok(mut keeper) => {
             keeper.stand_in = StandIn::Available(stand_in);
-            // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does
-            // not keep it open.
+            // Move the lock above the starter's descriptor windows, so that a child that hangs in
+            // exec does not keep it open.
             keeper.state_dir.hosted_lock = Some(lock.try_clone().unwrap_or(lock));
             keeper.watch_state_dir(host.state);
 
@@ -113,12 +115,16 @@ fn kill_descendants() {
         }
         descendants::kill_all(|| ());
         // A process that is blocked on a disk may take hours to die, so slow down.
-        sys::sleep(if sys::now() < begin + SLOW_POLL.as_nanos() as u64 { FAST_POLL } else { SLOW_POLL });
+        sys::sleep(if sys::now() < begin + SLOW_POLL.as_nanos() as u64 {
+            FAST_POLL
+        } else {
+            SLOW_POLL
+        });
     }
 }
 
-/// Locks the state directory, or returns `None` on timeout. Retries because the previous program's services
-/// may still be stopping.
+/// Locks the state directory, or returns `None` on timeout. Retries because the previous program's
+/// services may still be stopping.
 fn wait_for_lock(state: &Path) -> io::Result<Option<std::fs::File>> {
     let until = sys::now() + LOCK_TIMEOUT.as_nanos() as u64;
     loop {
@@ -143,20 +149,22 @@ fn listen(state: &Path) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Connects to the keeper that an earlier host program left running in this state directory. Fails if there
-/// is none.
+/// Connects to the keeper that an earlier host program left running in this state directory. Fails
+/// if there is none.
 pub fn knock(state: &Path) -> io::Result<OwnedFd> {
     // SAFETY: the call takes no pointers.
-    let socket =
-        sys::owned(unsafe { libc::socket(libc::AF_UNIX, libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC, 0) })?;
+    let socket = sys::owned(unsafe {
+        libc::socket(libc::AF_UNIX, libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC, 0)
+    })?;
     let (address, length, _directory) = socket_address(state)?;
     // SAFETY: reads `address`.
     sys::check(unsafe { libc::connect(socket.as_raw_fd(), (&raw const address).cast(), length) })?;
     Ok(socket)
 }
 
-/// Returns the address of the [`DOOR`] socket, and the directory descriptor that the address refers to. The
-/// address goes through `/proc/self/fd` because the real path may be too long for a socket address.
+/// Returns the address of the [`DOOR`] socket, and the directory descriptor that the address refers
+/// to. The address goes through `/proc/self/fd` because the real path may be too long for a socket
+/// address.
 fn socket_address(state: &Path) -> io::Result<(libc::sockaddr_un, libc::socklen_t, OwnedFd)> {
     let path = std::ffi::CString::new(state.as_os_str().as_bytes())?;
     let directory = sys::open(&path, libc::O_PATH | libc::O_DIRECTORY)?;
@@ -171,20 +179,28 @@ fn socket_address(state: &Path) -> io::Result<(libc::sockaddr_un, libc::socklen_
     Ok((address, length as libc::socklen_t, directory))
 }
 
-/// Returns the PID of the process that created or connected the other end of a socket. Returns `None` if that
-/// process is in a PID namespace that this process cannot see.
+/// Returns the PID of the process that created or connected the other end of a socket. Returns
+/// `None` if that process is in a PID namespace that this process cannot see.
 fn peer_pid(socket: &OwnedFd) -> Option<i32> {
     let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut length = size_of::<libc::ucred>() as libc::socklen_t;
     let place = (&raw mut peer).cast();
     // SAFETY: writes at most `length` bytes to `peer`.
-    unsafe { libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, place, &mut length) };
+    unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_PEERCRED,
+            place,
+            &mut length,
+        )
+    };
     (peer.pid > 0).then_some(peer.pid)
 }
 
 impl Keeper {
-    /// Starts serving a host program. The program itself is watched as well as its channel, because a child
-    /// that it forked keeps the channel open after the program has died.
+    /// Starts serving a host program. The program itself is watched as well as its channel, because
+    /// a child that it forked keeps the channel open after the program has died.
     pub(crate) fn attach_host(&mut self, channel: OwnedFd) -> io::Result<()> {
         self.forget_host();
         let pid = peer_pid(&channel);
@@ -195,7 +211,9 @@ impl Keeper {
                 self.epoll.add(pidfd.as_raw_fd(), libc::EPOLLIN, HOST_EVENT)?;
                 self.host_pidfd = Some(pidfd);
             }
-            None if io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH) => self.shut_channel(),
+            None if io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH) => {
+                self.shut_channel()
+            }
             None => {}
         }
         Ok(())
@@ -203,7 +221,11 @@ impl Keeper {
 
     /// Ends the connection if the host program has exited.
     pub(crate) fn check_host(&mut self) {
-        if self.host_pidfd.as_ref().is_some_and(|pidfd| sys::readable(pidfd.as_raw_fd(), Duration::ZERO)) {
+        if self
+            .host_pidfd
+            .as_ref()
+            .is_some_and(|pidfd| sys::readable(pidfd.as_raw_fd(), Duration::ZERO))
+        {
             self.forget_host();
             self.shut_channel();
         }
@@ -223,14 +245,15 @@ impl Keeper {
         }
     }
 
-    /// Accepts a connection from the next host program. Only one program is served at a time, so this first
-    /// checks whether the previous one has just disconnected.
+    /// Accepts a connection from the next host program. Only one program is served at a time, so
+    /// this first checks whether the previous one has just disconnected.
     pub(crate) fn accept_host(&mut self, now: u64) {
         let Some(door) = self.reconnect_socket.as_ref().map(AsRawFd::as_raw_fd) else { return };
         let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // The peer is not checked, because only the owner can access the directory.
         // SAFETY: null address pointers are allowed.
-        let next = unsafe { libc::accept4(door, std::ptr::null_mut(), std::ptr::null_mut(), flags) };
+        let next =
+            unsafe { libc::accept4(door, std::ptr::null_mut(), std::ptr::null_mut(), flags) };
         let Ok(next) = sys::owned(next) else { return };
         self.check_host();
         self.receive(now, usize::MAX);
@@ -240,20 +263,22 @@ impl Keeper {
         }
     }
 
-    /// Stops accepting host programs. The next program then starts its own keeper, which waits for this one
-    /// to exit.
+    /// Stops accepting host programs. The next program then starts its own keeper, which waits for
+    /// this one to exit.
     pub(crate) fn close_reconnect_socket(&mut self) {
         if let Some(door) = self.reconnect_socket.take() {
             self.epoll.remove(door.as_raw_fd());
         }
     }
 
-    /// Stops the services of a program that is gone, through the stand-in if it has not had its turn.
+    /// Stops the services of a program that is gone, through the stand-in if it has not had its
+    /// turn.
     pub(crate) fn stop_without_host(&mut self, now: u64) {
         self.close_reconnect_socket();
         self.forget_host();
 
-        if let StandIn::Available(start) = std::mem::replace(&mut self.stand_in, StandIn::Unavailable)
+        if let StandIn::Available(start) =
+            std::mem::replace(&mut self.stand_in, StandIn::Unavailable)
             && self.daemon.exit_code.is_none()
             && start().is_some_and(|channel| self.attach_channel(channel).is_ok())
         {
@@ -263,14 +288,17 @@ impl Keeper {
         }
     }
 
-    /// Handles the disconnect of the host program: stops the services, or waits for the next program.
+    /// Handles the disconnect of the host program: stops the services, or waits for the next
+    /// program.
     pub(crate) fn handle_host_disconnect(&mut self, now: u64) {
-        if self.reconnect_socket.is_none() || self.daemon.exit_code.is_some() || self.table.alive_count() == 0
+        if self.reconnect_socket.is_none()
+            || self.daemon.exit_code.is_some()
+            || self.table.alive_count() == 0
         {
             self.stop_without_host(now);
         } else {
-            // Release the inherited stdio. Otherwise a reader of the program's output would never see end of
-            // file.
+            // Release the inherited stdio. Otherwise a reader of the program's output would never
+            // see end of file.
             sys::redirect_stdio_to_null();
         }
     }

@@ -1,15 +1,15 @@
-//! The *image* of a process: its program, arguments, environment and settings in one buffer. The daemon
-//! encodes it, so the keeper only checks bounds and turns offsets into pointers.
+//! The *image* of a process: its program, arguments, environment and settings in one buffer. The
+//! daemon encodes it, so the keeper only checks bounds and turns offsets into pointers.
 //!
 //! ```text
 //! header   u64 offsets of the argv and environment strings   limits   groups   NUL-terminated strings
 //! ```
 //!
-//! All offsets are relative to the start of the image. The last byte is zero, so every offset within the
-//! image points to a NUL-terminated string.
+//! All offsets are relative to the start of the image. The last byte is zero, so every offset
+//! within the image points to a NUL-terminated string.
 
-/// The maximum size of an image in bytes, including the extra environment variables of a start and the
-/// pointer arrays.
+/// The maximum size of an image in bytes, including the extra environment variables of a start and
+/// the pointer arrays.
 pub const MAX_IMAGE: usize = 1 << 20;
 
 /// A description of the process to start, before it is encoded.
@@ -35,8 +35,8 @@ pub struct Image {
     pub oom_score_adjust: Option<i32>,
     /// The resource limits, each as its `RLIMIT_*` number, soft limit and hard limit.
     pub limits: Vec<(u32, u64, u64)>,
-    /// Whether the process belongs to a failover group. It may then run only while the lease is valid, and it
-    /// is killed if the keeper dies.
+    /// Whether the process belongs to a failover group. It may then run only while the lease is
+    /// valid, and it is killed if the keeper dies.
     pub bound: bool,
 }
 
@@ -48,8 +48,8 @@ pub enum Stdin {
     Null,
     /// A pipe that never delivers data and never reaches end of file.
     Open,
-    /// The keeper's own standard input. If no output is given, as for the daemon, stdout and stderr are
-    /// inherited too.
+    /// The keeper's own standard input. If no output is given, as for the daemon, stdout and stderr
+    /// are inherited too.
     Inherit,
 }
 
@@ -66,8 +66,8 @@ pub struct Ids {
 
 /// A step in starting a process. A failed start reports the step that failed.
 ///
-/// Add a new step at the end, and to `ALL`. The numbers are stored in the saved process table, which the next
-/// version reads.
+/// Add a new step at the end, and to `ALL`. The numbers are stored in the saved process table,
+/// which the next version reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Step {
@@ -95,8 +95,8 @@ pub enum Step {
     Directory,
     /// Executing the program.
     Execute,
-    /// Checking the lease. Fails if the failover group's term has ended, the group is not bound to a term, or
-    /// the keeper has died.
+    /// Checking the lease. Fails if the failover group's term has ended, the group is not bound to
+    /// a term, or the keeper has died.
     Lease,
 }
 
@@ -123,8 +123,8 @@ impl Step {
     }
 }
 
-/// The header of an image. Its size must be a multiple of eight bytes to keep the limits aligned, so add
-/// fields in pairs.
+/// The header of an image. Its size must be a multiple of eight bytes to keep the limits aligned,
+/// so add fields in pairs.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Header {
@@ -171,11 +171,14 @@ impl Image {
         self.encode_with(std::iter::empty())
     }
 
-    /// Like [`Image::encode`], with more environment variables. They are given as names and values, so that
-    /// the caller need not allocate a string for each.
-    pub fn encode_with<'a>(&self, more: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Vec<u8> {
-        // A generic function is compiled with its caller's optimization level, which is for size in the
-        // daemon.
+    /// Like [`Image::encode`], with more environment variables. They are given as names and values,
+    /// so that the caller need not allocate a string for each.
+    pub fn encode_with<'a>(
+        &self,
+        more: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
+    ) -> Vec<u8> {
+        // A generic function is compiled with its caller's optimization level, which is for size in
+        // the daemon.
         self.encode_with_slice(&more.collect::<Vec<_>>())
     }
 
@@ -225,8 +228,9 @@ impl Image {
 
         let length = |(name, value): (&[u8], &[u8])| name.len() + 1 + value.len();
         let strings = single().chain(lists()).map(|text| text.len() + 1).sum::<usize>();
-        let mut bytes =
-            Vec::with_capacity(tables + strings + more.clone().map(|v| length(v) + 1).sum::<usize>());
+        let mut bytes = Vec::with_capacity(
+            tables + strings + more.clone().map(|v| length(v) + 1).sum::<usize>(),
+        );
         let fields = [head.version, head.flags, head.program, head.directory, head.arguments];
         let rest = [head.environment, head.limits, head.groups, head.uid, head.gid, head.umask];
         fields.iter().chain(&rest).for_each(|f| bytes.extend_from_slice(&f.to_ne_bytes()));
@@ -237,7 +241,9 @@ impl Image {
             bytes.extend_from_slice(&u64::from(reserve(length)).to_ne_bytes());
         }
         for &(resource, soft, hard) in &self.limits {
-            [u64::from(resource), soft, hard].iter().for_each(|n| bytes.extend_from_slice(&n.to_ne_bytes()));
+            [u64::from(resource), soft, hard]
+                .iter()
+                .for_each(|n| bytes.extend_from_slice(&n.to_ne_bytes()));
         }
         ids.groups.iter().for_each(|g| bytes.extend_from_slice(&g.to_ne_bytes()));
         for text in single().chain(lists()) {
@@ -261,7 +267,8 @@ pub(crate) struct ValidImage<'a> {
 impl<'a> ValidImage<'a> {
     /// Validates `bytes`, and returns `None` if they are not a valid image.
     pub fn new(bytes: &'a [u8]) -> Option<ValidImage<'a>> {
-        let word = |i: usize| Some(u32::from_ne_bytes(bytes.get(4 * i..4 * i + 4)?.try_into().ok()?));
+        let word =
+            |i: usize| Some(u32::from_ne_bytes(bytes.get(4 * i..4 * i + 4)?.try_into().ok()?));
         let head = Header {
             version: word(0)?,
             flags: word(1)?,
@@ -283,7 +290,9 @@ impl<'a> ValidImage<'a> {
         let within = |offset: u64| offset < bytes.len() as u64;
         let fits = head.version == VERSION
             && bytes.last() == Some(&0)
-            && [head.arguments, head.environment, head.limits, head.groups].iter().all(|&n| n < 1 << 16)
+            && [head.arguments, head.environment, head.limits, head.groups]
+                .iter()
+                .all(|&n| n < 1 << 16)
             && checked.groups_at() + 4 * head.groups as usize <= bytes.len()
             && head.arguments >= 1
             && head.stdin <= 2
@@ -353,7 +362,9 @@ mod tests {
                     assert!(checked.strings().all(|o| o < bad.len() as u64));
                 }
             }
-            assert!(ValidImage::new(&good[..at]).is_none_or(|c| c.strings().all(|o| o < at as u64)));
+            assert!(
+                ValidImage::new(&good[..at]).is_none_or(|c| c.strings().all(|o| o < at as u64))
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A minimal init for a single command: `woodward run -- COMMAND`. There is no daemon, no tree and no
-//! restart.
+//! A minimal init for a single command: `woodward run -- COMMAND`. There is no daemon, no tree and
+//! no restart.
 //!
 //! ```text
 //! Running ──the command exits──► Terminating: the remaining processes get SIGTERM and have `grace` to exit
@@ -7,25 +7,27 @@
 //!                                  └──grace expires or SIGINT──► Killing: SIGKILL to all ──none left──► exit
 //! ```
 //!
-//! It works as PID 1, and elsewhere as the subreaper of its descendants. Signals are forwarded as follows:
+//! It works as PID 1, and elsewhere as the subreaper of its descendants. Signals are forwarded as
+//! follows:
 //!
 //! * SIGTERM goes to every descendant.
-//! * SIGTSTP, SIGTTIN, SIGTTOU and SIGCONT go to the command's process group, as they would from a terminal.
-//!   This process stops and continues with the command, so that a shell's job control works.
-//! * Every other signal, including real-time signals, goes only to the command. With [`Reach::Group`] it goes
-//!   to the command's process group.
-//! * With [`Reach::Process`], every signal goes only to the command, and the processes that it leaves behind
-//!   are not signalled.
+//! * SIGTSTP, SIGTTIN, SIGTTOU and SIGCONT go to the command's process group, as they would from a
+//!   terminal. This process stops and continues with the command, so that a shell's job control
+//!   works.
+//! * Every other signal, including real-time signals, goes only to the command. With
+//!   [`Reach::Group`] it goes to the command's process group.
+//! * With [`Reach::Process`], every signal goes only to the command, and the processes that it
+//!   leaves behind are not signalled.
 //!
-//! A [rewrite](Command::rewrite) is applied before these rules. A SIGINT that only duplicates a stop
-//! request is forwarded too, but does not cut the grace period short.
+//! A [rewrite](Command::rewrite) is applied before these rules. A SIGINT that only duplicates a
+//! stop request is forwarded too, but does not cut the grace period short.
 //!
-//! The command inherits the original signal mask and ignored signals. It gets its own process group, and the
-//! terminal if this process had it. There is no timeout for the command after SIGTERM; that is up to the
-//! sender of the signal.
+//! The command inherits the original signal mask and ignored signals. It gets its own process
+//! group, and the terminal if this process had it. There is no timeout for the command after
+//! SIGTERM; that is up to the sender of the signal.
 //!
-//! With a tree [beside](supervise_beside) the command, SIGTERM goes only to the command's process group, because
-//! the keeper stops the services in order.
+//! With a tree [beside](supervise_beside) the command, SIGTERM goes only to the command's process
+//! group, because the keeper stops the services in order.
 
 mod beside;
 
@@ -47,7 +49,8 @@ pub use beside::supervise_beside;
 pub struct Command {
     /// The program, which is searched for in `PATH`, and its arguments. Must not be empty.
     pub arguments: Vec<CString>,
-    /// Signals to translate before forwarding, as `(from, to)` pairs. A target of 0 drops the signal.
+    /// Signals to translate before forwarding, as `(from, to)` pairs. A target of 0 drops the
+    /// signal.
     pub rewrite: Vec<(u8, u8)>,
     /// Exit codes of the command that are reported as 0.
     pub success: Vec<u8>,
@@ -74,10 +77,11 @@ pub enum Reach {
 
 /// The default time between SIGTERM and SIGKILL for leftover processes.
 pub const GRACE: Duration = Duration::from_secs(5);
-/// How long to wait after SIGKILL, in nanoseconds. A process that outlasts this is stuck in the kernel.
+/// How long to wait after SIGKILL, in nanoseconds. A process that outlasts this is stuck in the
+/// kernel.
 const KILL_TIMEOUT: u64 = 2_000_000_000;
-/// How often to check for leftover processes, in nanoseconds. Polling is needed because only direct children
-/// cause a SIGCHLD.
+/// How often to check for leftover processes, in nanoseconds. Polling is needed because only direct
+/// children cause a SIGCHLD.
 const RETRY_DELAY: u64 = 20_000_000;
 /// The exit codes that a shell uses for a program that is missing or cannot be executed.
 const NOT_FOUND: i32 = 127;
@@ -114,8 +118,8 @@ struct Init {
     requests: StopRequests,
 }
 
-/// Runs the command until it and all its descendants have exited. Call this while the process has only one
-/// thread.
+/// Runs the command until it and all its descendants have exited. Call this while the process has
+/// only one thread.
 ///
 /// Returns the exit code:
 ///
@@ -126,8 +130,8 @@ pub fn supervise(command: Command) -> u8 {
     supervise_with(command, None, &|| true)
 }
 
-/// Like [`supervise`]. The new process calls `may_start` before it executes the command, and exits with 1 if
-/// that returns false.
+/// Like [`supervise`]. The new process calls `may_start` before it executes the command, and exits
+/// with 1 if that returns false.
 fn supervise_with(command: Command, tree: Option<Tree>, may_start: &dyn Fn() -> bool) -> u8 {
     let ignored = first::ignored_at_exec();
     let blocked = first::block_all();
@@ -139,7 +143,9 @@ fn supervise_with(command: Command, tree: Option<Tree>, may_start: &dyn Fn() -> 
             sys::raw(libc::SYS_rt_sigaction, [signal, default.as_ptr() as usize, 0, 8, 0]);
         }
         if libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0 && std::process::id() != 1 {
-            log_line("cannot reap orphans: this process is not PID 1 and cannot become a subreaper");
+            log_line(
+                "cannot reap orphans: this process is not PID 1 and cannot become a subreaper",
+            );
         }
         if let Some(signal) = command.parent_death {
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::c_ulong::from(signal), 0, 0, 0);
@@ -155,8 +161,8 @@ fn supervise_with(command: Command, tree: Option<Tree>, may_start: &dyn Fn() -> 
         }
     };
 
-    // The command has inherited the descriptors and the working directory. Release them here, so that this
-    // process keeps no pipe open and no file system busy.
+    // The command has inherited the descriptors and the working directory. Release them here, so
+    // that this process keeps no pipe open and no file system busy.
     // SAFETY: the path is a valid C string.
     unsafe {
         libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0);
@@ -165,8 +171,8 @@ fn supervise_with(command: Command, tree: Option<Tree>, may_start: &dyn Fn() -> 
     Init { tree, ..Init::new(command, pid, terminal) }.run()
 }
 
-/// Cleans up before an init exits: sends SIGTERM to all remaining processes, and SIGKILL after five seconds.
-/// Returns `code`. `requests` are those that the keeper has received.
+/// Cleans up before an init exits: sends SIGTERM to all remaining processes, and SIGKILL after five
+/// seconds. Returns `code`. `requests` are those that the keeper has received.
 pub(crate) fn terminate_remaining(code: u8, is_by_command: bool, requests: StopRequests) -> u8 {
     if is_by_command {
         descendants::await_entered();
@@ -189,8 +195,9 @@ pub(crate) fn terminate_remaining(code: u8, is_by_command: bool, requests: StopR
 
 /// Leaves the remaining processes alone, as supervisord does, and returns `code`.
 ///
-/// The exit of PID 1 kills them. supervisord notices that a program has exited only up to a second later, and a
-/// stop handler behind a shell may depend on that time, so PID 1 waits for them that long.
+/// The exit of PID 1 kills them. supervisord notices that a program has exited only up to a second
+/// later, and a stop handler behind a shell may depend on that time, so PID 1 waits for them that
+/// long.
 pub(crate) fn leave_remaining(code: u8, is_by_command: bool) -> u8 {
     let until = sys::now() + 1_000_000_000;
     if is_by_command {
@@ -220,7 +227,17 @@ impl Init {
         let descendants = Descendants::default();
         let segments = ReadOnlySegments::find();
         let requests = StopRequests::default();
-        Init { command, pid, state, descendants, terminal, next_kill: 0, segments, tree: None, requests }
+        Init {
+            command,
+            pid,
+            state,
+            descendants,
+            terminal,
+            next_kill: 0,
+            segments,
+            tree: None,
+            requests,
+        }
     }
 
     fn run(mut self) -> u8 {
@@ -307,8 +324,8 @@ impl Init {
         }
     }
 
-    /// Sends SIGTERM to the remaining processes, except those that already received it together with the
-    /// command.
+    /// Sends SIGTERM to the remaining processes, except those that already received it together
+    /// with the command.
     fn terminate_leftovers(&mut self, code: u8) {
         if self.tree.as_ref().is_some_and(|tree| tree.was_shut_down) {
             descendants::await_entered();
@@ -316,7 +333,8 @@ impl Init {
         if self.command.reach != Reach::Process {
             self.descendants.signal_new(libc::SIGTERM, orphan_reaper(&self.command, self.pid));
         }
-        self.state = State::Terminating { code, until: sys::now() + self.command.grace.as_nanos() as u64 };
+        self.state =
+            State::Terminating { code, until: sys::now() + self.command.grace.as_nanos() as u64 };
     }
 
     fn begin_killing(&mut self, code: u8, now: u64) {
@@ -335,7 +353,9 @@ impl Init {
                 self.note_stop_signal(signal);
                 self.forward_signal(signal);
             }
-            State::StoppingTree { .. } if request == Some(Request::Repeated) => self.kill_tree(signal),
+            State::StoppingTree { .. } if request == Some(Request::Repeated) => {
+                self.kill_tree(signal)
+            }
             State::Terminating { code, .. }
                 if signal == libc::SIGINT && request != Some(Request::Duplicate) =>
             {
@@ -368,8 +388,8 @@ impl Init {
         }
     }
 
-    /// Handles a job control stop of the command. If the terminal caused it, this process takes the terminal
-    /// back and stops too, so that the waiting shell regains control.
+    /// Handles a job control stop of the command. If the terminal caused it, this process takes the
+    /// terminal back and stops too, so that the waiting shell regains control.
     fn handle_command_stop(&mut self, signal: i32) {
         let by_terminal = matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU);
         if by_terminal && self.terminal.take_back(self.pid) {
@@ -378,8 +398,8 @@ impl Init {
     }
 }
 
-/// Returns a function that reaps exited orphans. It stops when it reaches the command, which [`Init::reap`]
-/// must handle.
+/// Returns a function that reaps exited orphans. It stops when it reaches the command, which
+/// [`Init::reap`] must handle.
 fn orphan_reaper(command: &Command, pid: i32) -> impl Fn() {
     move || {
         loop {
@@ -427,8 +447,9 @@ fn wait_for_signal(within: Option<Duration>) -> Option<i32> {
     let spec_at = spec.as_ref().map_or(0, |spec| std::ptr::from_ref(spec) as usize);
     // Use the raw call, because libc hides the signals that it reserves for threads.
     // SAFETY: it only reads `ALL` and the timeout.
-    let signal =
-        unsafe { sys::raw(libc::SYS_rt_sigtimedwait, [&raw const first::ALL as usize, 0, spec_at, 8, 0]) };
+    let signal = unsafe {
+        sys::raw(libc::SYS_rt_sigtimedwait, [&raw const first::ALL as usize, 0, spec_at, 8, 0])
+    };
     (signal > 0).then_some(signal as i32)
 }
 
@@ -458,7 +479,8 @@ fn start(
             sys::raw(libc::SYS_rt_sigaction, [signal, ignore.as_ptr() as usize, 0, 8, 0]);
         }
 
-        // `may_start` writes to a daemon that may be exiting. Death by SIGPIPE would pass for the command's exit.
+        // `may_start` writes to a daemon that may be exiting. Death by SIGPIPE would pass for the
+        // command's exit.
         let on_broken_pipe = libc::signal(libc::SIGPIPE, libc::SIG_IGN);
         first::set_mask(blocked);
         if !may_start() {
@@ -466,7 +488,8 @@ fn start(
         }
         libc::signal(libc::SIGPIPE, on_broken_pipe);
 
-        let mut argv: Vec<*const libc::c_char> = command.arguments.iter().map(|a| a.as_ptr()).collect();
+        let mut argv: Vec<*const libc::c_char> =
+            command.arguments.iter().map(|a| a.as_ptr()).collect();
         argv.push(std::ptr::null());
         libc::execvp(argv[0], argv.as_ptr());
         let (code, why) = describe_exec_error(&command.arguments[0], &io::Error::last_os_error());
@@ -493,21 +516,23 @@ fn describe_exec_error(program: &CStr, error: &io::Error) -> (i32, String) {
 struct Terminal {
     /// The standard descriptor that refers to the controlling terminal, if any.
     fd: Option<RawFd>,
-    /// The init's process group. It is stored because the child has already left that group when it takes the
-    /// terminal.
+    /// The init's process group. It is stored because the child has already left that group when
+    /// it takes the terminal.
     group: i32,
 }
 
 impl Terminal {
     fn find() -> Terminal {
-        // SAFETY: the calls take no pointers. `tcgetpgrp` fails for anything but the controlling terminal.
+        // SAFETY: the calls take no pointers. `tcgetpgrp` fails for anything but the controlling
+        // terminal.
         unsafe {
             let fd = (0..=2).find(|fd| libc::tcgetpgrp(*fd) >= 0);
             Terminal { fd, group: libc::getpgrp() }
         }
     }
 
-    /// Moves the process group of `child` to the foreground, if the init's group is in the foreground.
+    /// Moves the process group of `child` to the foreground, if the init's group is in the
+    /// foreground.
     fn hand_over(&self, child: i32) {
         // SAFETY: the calls take no pointers, and SIGTTOU is blocked.
         unsafe {
@@ -519,12 +544,14 @@ impl Terminal {
         }
     }
 
-    /// Takes the foreground back from the process group of `child`. Returns false if that group did not have
-    /// it.
+    /// Takes the foreground back from the process group of `child`. Returns false if that group did
+    /// not have it.
     fn take_back(&self, child: i32) -> bool {
         // SAFETY: the calls take no pointers, and SIGTTOU is blocked.
         unsafe {
-            self.fd.is_some_and(|fd| libc::tcgetpgrp(fd) == child && { libc::tcsetpgrp(fd, self.group) == 0 })
+            self.fd.is_some_and(|fd| {
+                libc::tcgetpgrp(fd) == child && { libc::tcsetpgrp(fd, self.group) == 0 }
+            })
         }
     }
 }
@@ -533,8 +560,8 @@ impl Terminal {
 mod tests {
     use super::*;
 
-    /// Otherwise the command could read from the terminal before its parent has run, and be stopped by
-    /// SIGTTIN.
+    /// Otherwise the command could read from the terminal before its parent has run, and be stopped
+    /// by SIGTTIN.
     #[test]
     fn a_command_takes_the_terminal_before_its_parent_gives_it() {
         let mut status = 0;

@@ -19,8 +19,8 @@
 //! 1. Handle requests, exits, signals and readable log pipes.
 //! 2. Collect the outcomes of starts, and begin queued starts.
 //! 3. Run the timers that are due.
-//! 4. Send reports. They are built from the table when the socket can take them, so a full channel loses
-//!    nothing.
+//! 4. Send reports. They are built from the table when the socket can take them, so a full channel
+//!    loses nothing.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -49,8 +49,8 @@ use crate::table::Table;
 use crate::wire::{DESCRIPTORS, MESSAGE, Message};
 use crate::{Config, TRY_AGAIN};
 
-// The upper four bits of an epoll event's data identify its source. For a table entry, the other bits hold
-// the slot and the low bits of the generation.
+// The upper four bits of an epoll event's data identify its source. For a table entry, the other
+// bits hold the slot and the low bits of the generation.
 pub(crate) const CHANNEL_EVENT: u64 = 0;
 pub(crate) const DAEMON_EVENT: u64 = 1 << 60;
 const SIGNAL_EVENT: u64 = 2 << 60;
@@ -66,9 +66,9 @@ pub(crate) const LOG_TAKEOVER_DELAY: u64 = SECOND / 100;
 /// The maximum number of messages that are read in one wake-up.
 const MAX_MESSAGES: usize = 64;
 
-/// How the keeper monitors the log pipes. Pending output makes it ping the daemon, and it takes over the
-/// pipes if there is no answer. The pipes that caused a ping are not watched again until the state is
-/// `Watching` or `Draining`.
+/// How the keeper monitors the log pipes. Pending output makes it ping the daemon, and it takes
+/// over the pipes if there is no answer. The pipes that caused a ping are not watched again until
+/// the state is `Watching` or `Draining`.
 pub(crate) enum LogMonitor {
     /// The keeper reads the pipes itself.
     Draining,
@@ -78,8 +78,8 @@ pub(crate) enum LogMonitor {
     Pinged,
     /// The daemon has answered. The keeper resumes watching at `until`.
     Paused { until: u64 },
-    /// The daemon has not answered. The keeper starts reading at `until`, which gives the daemon time to
-    /// finish a read in progress.
+    /// The daemon has not answered. The keeper starts reading at `until`, which gives the daemon
+    /// time to finish a read in progress.
     TakingOver { until: u64 },
 }
 
@@ -117,14 +117,16 @@ pub(crate) struct Daemon {
     pub abandon_at: Option<u64>,
     /// The exit code from the daemon's `Exit` request, once it has sent one.
     pub exit_code: Option<u8>,
-    /// Whether the daemon has requested that an init leaves the remaining processes alone at the exit.
+    /// Whether the daemon has requested that an init leaves the remaining processes alone at the
+    /// exit.
     pub spares_leftovers: bool,
     /// Whether the current daemon has finished its start.
     pub has_taken_over: bool,
-    /// Whether its trees have ended. It then discards their state, so a new daemon would start them.
-    pub is_finishing: bool,
-    /// The signals to forward, with bit n-1 for signal n. If the daemon dies first, the next daemon receives
+    /// Whether its trees have ended. It then discards their state, so a new daemon would start
     /// them.
+    pub is_finishing: bool,
+    /// The signals to forward, with bit n-1 for signal n. If the daemon dies first, the next
+    /// daemon receives them.
     pub pending_signals: u64,
     /// The signals that were forwarded, but that the daemon may not have read yet.
     pub unconfirmed_signals: u64,
@@ -160,8 +162,8 @@ pub(crate) struct Keeper {
     /// The user of each starter slot.
     pub owners: Vec<SlotOwner>,
     pub start_queue: VecDeque<QueuedStart>,
-    /// The pidfds of reaped processes. They are closed after the reports are sent, so that closing them does
-    /// not delay a restart.
+    /// The pidfds of reaped processes. They are closed after the reports are sent, so that closing
+    /// them does not delay a restart.
     pub reaped_pidfds: Vec<OwnedFd>,
     /// The number of processes started so far.
     pub start_count: u64,
@@ -173,7 +175,8 @@ pub(crate) struct Keeper {
     pub log_monitor: LogMonitor,
     pub lease: Lease,
     pub cgroup_kill: Option<File>,
-    /// Whether the keeper acts as an init, which sends SIGTERM to all remaining processes after the loop.
+    /// Whether the keeper acts as an init, which sends SIGTERM to all remaining processes after
+    /// the loop.
     pub init: bool,
     /// The signalfd, or `None` if the keeper is a thread and its host program handles signals.
     pub signals: Option<OwnedFd>,
@@ -182,7 +185,8 @@ pub(crate) struct Keeper {
     pub systemd: SystemdState,
     pub replace: Replacement,
     pub state_dir: StateDirectory,
-    /// The socket that the next host program connects to, if the services are to outlive the current one.
+    /// The socket that the next host program connects to, if the services are to outlive the
+    /// current one.
     pub reconnect_socket: Option<OwnedFd>,
     /// The pidfd of the host program that connected last, until that program exits.
     pub host_pidfd: Option<OwnedFd>,
@@ -208,13 +212,19 @@ const TIMERS: [Timer; 13] = [
             keeper.reap_orphans(now);
         },
     },
-    Timer { at: |keeper| keeper.daemon.silence.map(|(at, _)| at), act: Keeper::count_silent_second },
+    Timer {
+        at: |keeper| keeper.daemon.silence.map(|(at, _)| at),
+        act: Keeper::count_silent_second,
+    },
     Timer { at: Keeper::ping_due, act: Keeper::ping_for_pending_work },
     Timer { at: |keeper| keeper.shutdown.next_tick, act: Keeper::shutdown_tick },
     Timer { at: Keeper::log_monitor_due, act: |keeper, _| keeper.advance_log_monitor() },
     Timer { at: Keeper::systemd_due, act: Keeper::notify_systemd },
     Timer { at: Keeper::watchdog_due, act: Keeper::feed_watchdog_if_safe },
-    Timer { at: |keeper| keeper.logs.held_until(), act: |keeper, _| keeper.logs.close_unregistered() },
+    Timer {
+        at: |keeper| keeper.logs.held_until(),
+        act: |keeper, _| keeper.logs.close_unregistered(),
+    },
     Timer { at: Keeper::state_check_due, act: Keeper::restore_state_dir },
     Timer { at: Keeper::replace_due, act: Keeper::kill_daemon },
     Timer { at: |keeper| keeper.daemon.abandon_at, act: Keeper::abandon_daemon },
@@ -229,11 +239,16 @@ const TIMERS: [Timer; 13] = [
 ];
 
 impl Keeper {
-    /// Creates a keeper that runs as its own process and starts the daemon. `handed` is the state from before
-    /// an upgrade.
-    pub fn new_process(config: &Config, lock: File, handed: Option<Handover>) -> std::io::Result<Keeper> {
+    /// Creates a keeper that runs as its own process and starts the daemon. `handed` is the state
+    /// from before an upgrade.
+    pub fn new_process(
+        config: &Config,
+        lock: File,
+        handed: Option<Handover>,
+    ) -> std::io::Result<Keeper> {
         let mut inherited = setup::prepare_process()?;
-        // The descriptor windows need low numbers, and must leave most descriptors for the services.
+        // The descriptor windows need low numbers, and must leave most descriptors for the
+        // services.
         let slots = (inherited.files[1] / 64).clamp(4, 64) as usize;
         let handed = handed.map(|mut handed| {
             handed.move_above(start::first_fd_above_windows(slots));
@@ -248,8 +263,9 @@ impl Keeper {
         } else {
             Vec::new()
         };
-        // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does not
-        // keep it open. This also enlarges the descriptor table, which is slow once a child shares it.
+        // Move the lock above the starter's descriptor windows, so that a child that hangs in exec
+        // does not keep it open. This also enlarges the descriptor table, which is slow
+        // once a child shares it.
         let mut lock = OwnedFd::from(lock);
         sys::move_above(&mut lock, start::first_fd_above_windows(slots));
 
@@ -282,7 +298,8 @@ impl Keeper {
                     (config.members)(&config.state, name, generation)
                 });
                 if alive + ended > 0 && handed.is_none() {
-                    let text = format!("{alive} of its processes are still running, {ended} have exited");
+                    let text =
+                        format!("{alive} of its processes are still running, {ended} have exited");
                     log_line(&format!("the previous keeper has died: {text}"));
                 }
             }
@@ -308,13 +325,14 @@ impl Keeper {
         Ok(keeper)
     }
 
-    /// Creates the keeper process of a host program. `fd` is the keeper's end of the channel, and `door` is
-    /// the socket that the next host program connects to.
+    /// Creates the keeper process of a host program. `fd` is the keeper's end of the channel, and
+    /// `door` is the socket that the next host program connects to.
     pub fn new_hosted(mut fd: OwnedFd, mut door: Option<OwnedFd>) -> std::io::Result<Keeper> {
         let inherited = setup::prepare_process()?;
         let slots = (inherited.files[1] / 64).clamp(4, 64) as usize;
         sys::move_above(&mut fd, start::first_fd_above_windows(slots));
-        door.iter_mut().for_each(|door| sys::move_above(door, start::first_fd_above_windows(slots)));
+        door.iter_mut()
+            .for_each(|door| sys::move_above(door, start::first_fd_above_windows(slots)));
         let mut keeper = Keeper::new(Starter::new(slots, inherited, true)?, slots)?;
         let signals = open_signalfd(false)?;
         keeper.epoll.add(signals.as_raw_fd(), libc::EPOLLIN, SIGNAL_EVENT)?;
@@ -327,7 +345,8 @@ impl Keeper {
         Ok(keeper)
     }
 
-    /// Creates a keeper that runs as a thread of this program. `fd` is the keeper's end of the channel.
+    /// Creates a keeper that runs as a thread of this program. `fd` is the keeper's end of the
+    /// channel.
     pub fn new_thread(fd: OwnedFd) -> std::io::Result<Keeper> {
         let inherited = setup::block_signals();
         let mut keeper = Keeper::new(Starter::new(16, inherited, true)?, 16)?;
@@ -406,7 +425,8 @@ impl Keeper {
                 return code;
             }
 
-            let timeout = self.next_wakeup(now).map(|at| Duration::from_nanos(at.saturating_sub(now)));
+            let timeout =
+                self.next_wakeup(now).map(|at| Duration::from_nanos(at.saturating_sub(now)));
             let n = self.epoll.wait(&mut events, timeout);
             self.enforce_lease();
             now = sys::now();
@@ -423,8 +443,8 @@ impl Keeper {
         }
     }
 
-    /// Renumbers a descriptor that will be closed later. Below the starter's windows, a child that hangs in
-    /// exec would keep it open, and then the next descriptor that gets its number.
+    /// Renumbers a descriptor that will be closed later. Below the starter's windows, a child that
+    /// hangs in exec would keep it open, and then the next descriptor that gets its number.
     pub fn move_above_windows(&self, fd: &mut OwnedFd) {
         sys::move_above(fd, start::first_fd_above_windows(self.owners.len()));
     }
@@ -435,8 +455,11 @@ impl Keeper {
             DaemonState::Gone | DaemonState::Backoff { .. } | DaemonState::HostProgram
         );
         let left = self.reconnect_socket.is_some() && self.daemon.channel.is_none();
-        let stopped =
-            left || matches!(self.shutdown.stage, ShutdownStage::Terminated { .. } | ShutdownStage::Killed);
+        let stopped = left
+            || matches!(
+                self.shutdown.stage,
+                ShutdownStage::Terminated { .. } | ShutdownStage::Killed
+            );
         let code = self.daemon.exit_code.or(stopped.then_some(TRY_AGAIN))?;
         (alone && self.daemon.channel.is_none() && self.table.alive_count() == 0).then_some(code)
     }
@@ -497,7 +520,8 @@ impl Keeper {
             if self.logs.unwatch_readable() {
                 self.log_monitor = LogMonitor::Pinged;
             } else {
-                // The daemon has just emptied the pipe, so only the next write shows which pipe is busy.
+                // The daemon has just emptied the pipe, so only the next write shows which pipe is
+                // busy.
                 self.watch_logs();
             }
         }
@@ -557,7 +581,9 @@ impl Keeper {
                 }
                 Phase::HeldDescriptors(from) => {
                     let held = (from..from + composed.held).filter_map(|n| self.held.get(n));
-                    held.zip(&mut descriptors).map(|((_, fd), place)| *place = fd.as_raw_fd()).count()
+                    held.zip(&mut descriptors)
+                        .map(|((_, fd), place)| *place = fd.as_raw_fd())
+                        .count()
                 }
                 Phase::Lease(_) | Phase::Entries(_) | Phase::Live => 0,
             };
@@ -585,14 +611,16 @@ impl Keeper {
     }
 }
 
-/// Creates a signalfd for the stop signals, SIGHUP and SIGCHLD, or for every signal if `all` is set.
+/// Creates a signalfd for the stop signals, SIGHUP and SIGCHLD, or for every signal if `all` is
+/// set.
 fn open_signalfd(all: bool) -> std::io::Result<OwnedFd> {
     // SAFETY: the calls only access `set`, whose first eight bytes are the kernel's signal mask.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         if all {
             libc::sigfillset(&mut set);
-            // musl reserves the first real-time signal: `sigfillset` omits it, and musl never blocks it.
+            // musl reserves the first real-time signal: `sigfillset` omits it, and musl never
+            // blocks it.
             let first = std::ptr::from_mut(&mut set).cast::<u64>();
             *first |= 1 << (34 - 1);
             sys::raw(libc::SYS_rt_sigprocmask, [libc::SIG_BLOCK as usize, first as usize, 0, 8, 0]);

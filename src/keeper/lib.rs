@@ -1,4 +1,5 @@
-//! The keeper: a small process that is the parent of every service and of the daemon that supervises them.
+//! The keeper: a small process that is the parent of every service and of the daemon that
+//! supervises them.
 //!
 //! ```text
 //!  shell | systemd | container
@@ -42,7 +43,8 @@
 //! * An exit status stays in the table until the daemon has acknowledged it.
 //! * No message from the daemon can harm the keeper.
 
-// The print macros panic if the write fails, for example on a full disk. A keeper or a gate must not panic.
+// The print macros panic if the write fails, for example on a full disk. A keeper or a gate must
+// not panic.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 #![allow(
     unexpected_cfgs,
@@ -98,14 +100,15 @@ use std::path::{Path, PathBuf};
 
 /// The configuration of the keeper process. The keeper reads no configuration file of its own.
 pub struct Config {
-    /// The daemon's program and arguments. The daemon inherits its channel as descriptor [`CHANNEL`].
+    /// The daemon's program and arguments. The daemon inherits its channel as descriptor
+    /// [`CHANNEL`].
     pub daemon: Vec<CString>,
     /// The state directory. It must exist, and it stays locked while the keeper runs.
     pub state: PathBuf,
     /// The value of `NOTIFY_SOCKET`, if the service manager expects sd_notify messages.
     pub notify: Option<String>,
-    /// Whether to act as an init: forward every signal to the daemon, and send SIGTERM to all remaining
-    /// processes before exiting. Must be set when running as PID 1.
+    /// Whether to act as an init: forward every signal to the daemon, and send SIGTERM to all
+    /// remaining processes before exiting. Must be set when running as PID 1.
     pub init: bool,
     /// Finds processes that a previous keeper had started but not yet recorded when it was killed.
     pub members: Members,
@@ -127,18 +130,18 @@ use replace::Handover;
 /// The descriptor number at which the daemon inherits its channel to the keeper.
 pub const CHANNEL: i32 = 3;
 
-/// The exit code for a temporary failure (`EX_TEMPFAIL`): the state directory is in use, or the keeper had to
-/// stop the services without the daemon.
+/// The exit code for a temporary failure (`EX_TEMPFAIL`): the state directory is in use, or the
+/// keeper had to stop the services without the daemon.
 pub const TRY_AGAIN: u8 = 75;
 
-/// Runs the daemon and the processes that it requests, until shutdown. Call this at the start of `main`,
-/// while the process has only one thread.
+/// Runs the daemon and the processes that it requests, until shutdown. Call this at the start of
+/// `main`, while the process has only one thread.
 ///
 /// Returns the exit code:
 ///
 /// * the code that the daemon requested;
-/// * [`TRY_AGAIN`] if another keeper has locked the state directory (its PID is printed to standard error),
-///   or if the services had to be stopped without the daemon;
+/// * [`TRY_AGAIN`] if another keeper has locked the state directory (its PID is printed to standard
+///   error), or if the services had to be stopped without the daemon;
 /// * 1 if the keeper cannot be set up (the error is printed to standard error).
 pub fn run(config: Config) -> u8 {
     let at = config.state.display();
@@ -158,8 +161,8 @@ pub fn run(config: Config) -> u8 {
     run_keeper(&config, state, None)
 }
 
-/// Resumes the keeper after this process has executed a new binary ([`wire::Order::Replace`]). Call this at
-/// the start of `main`, while the process has only one thread.
+/// Resumes the keeper after this process has executed a new binary ([`wire::Order::Replace`]). Call
+/// this at the start of `main`, while the process has only one thread.
 ///
 /// Returns the same exit codes as [`run`], or `None` if this process did not replace a keeper.
 pub fn resume(members: Members) -> Option<u8> {
@@ -167,8 +170,9 @@ pub fn resume(members: Members) -> Option<u8> {
     Some(run_keeper(&config, lock, Some(handed)))
 }
 
-/// Counts the processes in the saved table of this state directory, even while another keeper is using it.
-/// Fails if there is no table from this boot, or if the table has a different format ([`LANGUAGE`]).
+/// Counts the processes in the saved table of this state directory, even while another keeper is
+/// using it. Fails if there is no table from this boot, or if the table has a different format
+/// ([`LANGUAGE`]).
 pub fn look(state: &Path) -> io::Result<usize> {
     saved_table::read_entries(state).map(|marks| marks.len())
 }
@@ -200,11 +204,11 @@ pub fn channel() -> io::Result<(OwnedFd, OwnedFd)> {
     sys::channel()
 }
 
-/// Starts a keeper as a thread of this program and returns the daemon's end of the channel. This is the
-/// fallback where a keeper process ([`host()`]) is not possible.
+/// Starts a keeper as a thread of this program and returns the daemon's end of the channel. This is
+/// the fallback where a keeper process ([`host()`]) is not possible.
 ///
-/// The thread reaps only the children that it started. When the channel is closed, it sends SIGTERM to its
-/// services, and SIGKILL ten seconds later.
+/// The thread reaps only the children that it started. When the channel is closed, it sends SIGTERM
+/// to its services, and SIGKILL ten seconds later.
 pub fn thread() -> io::Result<OwnedFd> {
     let (ours, theirs) = sys::channel()?;
     let (ready, started) = std::sync::mpsc::channel();

@@ -12,7 +12,8 @@ pub(crate) fn log_line(text: &str) {
     }
 }
 
-/// Writes a line to standard error and ignores errors, such as a full disk. `eprintln!` would panic on them.
+/// Writes a line to standard error and ignores errors, such as a full disk. `eprintln!` would panic
+/// on them.
 pub(crate) fn write_line(text: impl fmt::Display) {
     // A single write, because `log_line` knows only that the first one will not block.
     let _ = io::stderr().write_all(format!("{text}\n").as_bytes());

@@ -12,7 +12,8 @@ pub(crate) struct Notifier {
     socket: OwnedFd,
     address: libc::sockaddr_un,
     length: libc::socklen_t,
-    /// Messages that could not be sent yet, in order. Only the newest message for each variable is kept.
+    /// Messages that could not be sent yet, in order. Only the newest message for each variable is
+    /// kept.
     queue: Vec<Box<[u8]>>,
 }
 
@@ -20,8 +21,9 @@ impl Notifier {
     /// Creates a notifier for `address`, which is a path or `@` followed by an abstract name.
     pub fn new(address: &str) -> io::Result<Notifier> {
         // SAFETY: the call takes no pointers.
-        let socket =
-            sys::owned(unsafe { libc::socket(libc::AF_UNIX, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) })?;
+        let socket = sys::owned(unsafe {
+            libc::socket(libc::AF_UNIX, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0)
+        })?;
         // SAFETY: a zeroed `sockaddr_un` is valid.
         let mut to: libc::sockaddr_un = unsafe { std::mem::zeroed() };
         to.sun_family = libc::AF_UNIX as libc::sa_family_t;
@@ -39,8 +41,8 @@ impl Notifier {
         Ok(Notifier { socket, address: to, length: length as libc::socklen_t, queue: Vec::new() })
     }
 
-    /// Sends a state message. If the socket is full, the message is queued for [`Notifier::flush`], replacing
-    /// any queued message that starts with the same variable.
+    /// Sends a state message. If the socket is full, the message is queued for [`Notifier::flush`],
+    /// replacing any queued message that starts with the same variable.
     pub fn notify(&mut self, text: &[u8]) {
         let name = |text: &[u8]| text.split(|&byte| byte == b'=').next().map(<[u8]>::to_vec);
         self.queue.retain(|waiting| name(waiting) != name(text));
@@ -61,8 +63,8 @@ impl Notifier {
         !self.queue.is_empty()
     }
 
-    /// Sends a message, optionally with a descriptor. Returns false if the socket is full. Other errors, such
-    /// as a missing receiver, are ignored.
+    /// Sends a message, optionally with a descriptor. Returns false if the socket is full. Other
+    /// errors, such as a missing receiver, are ignored.
     pub fn try_send(&self, text: &[u8], descriptor: Option<RawFd>) -> bool {
         let to = Some((&raw const self.address, self.length));
         let descriptors = descriptor.as_slice();
@@ -87,7 +89,10 @@ mod tests {
         manager.set_nonblocking(true).expect("does not wait");
         let receive = || {
             let mut buffer = [0; 64];
-            manager.recv(&mut buffer).ok().map(|n| String::from_utf8_lossy(&buffer[..n]).into_owned())
+            manager
+                .recv(&mut buffer)
+                .ok()
+                .map(|n| String::from_utf8_lossy(&buffer[..n]).into_owned())
         };
         let mut listener = Notifier::new(&format!("@{name}")).expect("a listener");
         while listener.try_send(b"X=1", None) {}
@@ -101,7 +106,11 @@ mod tests {
             listener.flush();
         }
         all.retain(|text| text != "X=1");
-        assert_eq!(all, ["RELOADING=1", "STATUS=b", "READY=1"], "of each kind the newest, in order");
+        assert_eq!(
+            all,
+            ["RELOADING=1", "STATUS=b", "READY=1"],
+            "of each kind the newest, in order"
+        );
         assert!(!listener.has_queued());
     }
 }

@@ -1,8 +1,8 @@
-//! Test helper that simulates an older kernel, or a container runtime that blocks system calls that it does
-//! not know.
+//! Test helper that simulates an older kernel, or a container runtime that blocks system calls that
+//! it does not know.
 
-/// Runs `body` on a thread where each system call in `refused` fails with the given errno. Processes that the
-/// thread starts inherit the restriction.
+/// Runs `body` on a thread where each system call in `refused` fails with the given errno.
+/// Processes that the thread starts inherit the restriction.
 pub(crate) fn with_failing_syscalls<T: Send>(
     refused: &[(libc::c_long, i32)],
     body: impl FnOnce() -> T + Send,
@@ -23,7 +23,8 @@ pub(crate) fn with_failing_syscalls<T: Send>(
 
     let changed = move || {
         let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-        // SAFETY: the call only reads `program` and its instructions. The filter applies only to this thread.
+        // SAFETY: the call only reads `program` and its instructions. The filter applies only to
+        // this thread.
         let refuses = unsafe {
             libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
             libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program)

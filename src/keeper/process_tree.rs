@@ -1,14 +1,16 @@
 //! Finds the processes of a service when cgroups are not available.
 //!
-//! Every process of a service inherits a marker variable. But a program that sets its process title (nginx,
-//! redis, postgres) overwrites its environment, and the marker with it. So sessions and parents are used too:
+//! Every process of a service inherits a marker variable. But a program that sets its process title
+//! (nginx, redis, postgres) overwrites its environment, and the marker with it. So sessions and
+//! parents are used too:
 //!
-//! * Every service starts in its own session, led by its main process. That PID is not reused while the
-//!   session has members.
-//! * The children of a service's process belong to the service, and so do all processes in the same session.
+//! * Every service starts in its own session, led by its main process. That PID is not reused while
+//!   the session has members.
+//! * The children of a service's process belong to the service, and so do all processes in the same
+//!   session.
 //!
-//! This is weaker than a cgroup. A process that has left its session, lost its parent and overwritten its
-//! environment is not found.
+//! This is weaker than a cgroup. A process that has left its session, lost its parent and
+//! overwritten its environment is not found.
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -20,7 +22,8 @@ use crate::adoption::ProcStat;
 use crate::saved_table::{self, Stage};
 use crate::{lock, sys};
 
-/// How long to wait for an exec to finish before assuming that a process has no environment, in milliseconds.
+/// How long to wait for an exec to finish before assuming that a process has no environment, in
+/// milliseconds.
 const EXEC_WAIT_MS: usize = 50;
 
 /// A running process that a keeper has recorded in its state directory.
@@ -34,8 +37,9 @@ pub struct Noted {
     pub pid: i32,
 }
 
-/// Returns the running processes that are recorded in this state directory, whether or not a keeper is
-/// running. Each is checked against PID reuse. The result is empty if there is no table from this boot.
+/// Returns the running processes that are recorded in this state directory, whether or not a keeper
+/// is running. Each is checked against PID reuse. The result is empty if there is no table from
+/// this boot.
 pub fn noted(state: &Path) -> Vec<Noted> {
     let marks = saved_table::read_entries(state).unwrap_or_default().into_iter();
     let alive = marks.filter(|mark| mark.stage == Stage::Alive && mark.identity.exists());
@@ -54,18 +58,22 @@ pub fn served(state: &Path) -> Option<i32> {
     lock::locked_by(state)
 }
 
-/// Returns the processes that are in a session created by one of `leaders`, or that have an environment
-/// variable starting with one of `marks`. Their descendants and other members of their sessions are included.
-/// Zombies, this process and its parent are not.
+/// Returns the processes that are in a session created by one of `leaders`, or that have an
+/// environment variable starting with one of `marks`. Their descendants and other members of their
+/// sessions are included. Zombies, this process and its parent are not.
 pub fn process_tree(leaders: &[i32], marks: &[Vec<u8>]) -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    process_tree_among(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()), leaders, marks)
+    process_tree_among(
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()),
+        leaders,
+        marks,
+    )
 }
 
 /// Like [`process_tree`], but considers only `pids`.
 ///
-/// No other process's environment is read. That read blocks while the process is stuck in a page fault, for
-/// example on an unreachable file server.
+/// No other process's environment is read. That read blocks while the process is stuck in a page
+/// fault, for example on an unreachable file server.
 pub(crate) fn process_tree_among(
     pids: impl Iterator<Item = i32>,
     leaders: &[i32],
@@ -77,8 +85,9 @@ pub(crate) fn process_tree_among(
     let sessions_of_ours = unsafe { [libc::getsid(0), libc::getsid(parent)] };
 
     let others = pids.filter(|pid| *pid > 1 && *pid != own && *pid != parent);
-    let all: HashMap<i32, ProcStat> =
-        others.filter_map(|pid| Some((pid, ProcStat::read(pid).filter(|stat| !stat.zombie)?))).collect();
+    let all: HashMap<i32, ProcStat> = others
+        .filter_map(|pid| Some((pid, ProcStat::read(pid).filter(|stat| !stat.zombie)?)))
+        .collect();
 
     let mut found: HashSet<i32> = all
         .iter()
@@ -92,8 +101,10 @@ pub(crate) fn process_tree_among(
             .filter(|session| *session > 0 && !sessions_of_ours.contains(session))
             .collect();
         let before = found.len();
-        let related = |stat: &ProcStat| found.contains(&stat.parent) || sessions.contains(&stat.session);
-        let more: Vec<i32> = all.iter().filter(|(_, stat)| related(stat)).map(|(pid, _)| *pid).collect();
+        let related =
+            |stat: &ProcStat| found.contains(&stat.parent) || sessions.contains(&stat.session);
+        let more: Vec<i32> =
+            all.iter().filter(|(_, stat)| related(stat)).map(|(pid, _)| *pid).collect();
         found.extend(more);
         if found.len() == before {
             return found.into_iter().collect();
@@ -103,11 +114,11 @@ pub(crate) fn process_tree_among(
 
 /// Returns the initial environment of a process, or an empty vector if it cannot be read.
 ///
-/// A process briefly has no environment during an exec. This function waits for that to pass, but only for a
-/// limited time, because the exec may hang.
+/// A process briefly has no environment during an exec. This function waits for that to pass, but
+/// only for a limited time, because the exec may hang.
 pub fn environment(pid: i32) -> Vec<u8> {
-    // Use a single read for an environment of normal size. The process might exec between two reads, and the
-    // rest would be lost.
+    // Use a single read for an environment of normal size. The process might exec between two
+    // reads, and the rest would be lost.
     let read = || {
         let mut environment = vec![0; 1 << 17];
         let mut file = fs::File::open(format!("/proc/{pid}/environ"))?;
@@ -122,7 +133,8 @@ pub fn environment(pid: i32) -> Vec<u8> {
     for _ in 0..EXEC_WAIT_MS {
         match read() {
             Ok(none)
-                if none.is_empty() && ProcStat::read(pid).is_some_and(|stat| stat.may_have_environment()) =>
+                if none.is_empty()
+                    && ProcStat::read(pid).is_some_and(|stat| stat.may_have_environment()) =>
             {
                 sys::sleep(Duration::from_millis(1));
             }
@@ -149,28 +161,37 @@ mod tests {
     use std::os::unix::process::CommandExt;
     use std::process::{Command, Stdio};
 
-    /// Runs `script` as a session leader, like a service. Returns the child and the two PIDs that the script
-    /// prints.
+    /// Runs `script` as a session leader, like a service. Returns the child and the two PIDs that
+    /// the script prints.
     fn spawn_service(script: &str) -> (std::process::Child, Vec<i32>) {
         let mut command = Command::new("sh");
-        command.args(["-c", script]).env_clear().env("PATH", "/usr/bin:/bin").stdout(Stdio::piped());
+        command
+            .args(["-c", script])
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .stdout(Stdio::piped());
         // SAFETY: `setsid` is safe to call between fork and exec.
         unsafe {
-            command.pre_exec(|| (libc::setsid() > 0).then_some(()).ok_or(std::io::Error::last_os_error()))
+            command.pre_exec(|| {
+                (libc::setsid() > 0).then_some(()).ok_or(std::io::Error::last_os_error())
+            })
         };
         let mut child = command.spawn().expect("a shell");
         let out = child.stdout.take().expect("its output");
-        let pids =
-            BufReader::new(out).lines().take(2).map(|line| line.expect("a line").parse().expect("a number"));
+        let pids = BufReader::new(out)
+            .lines()
+            .take(2)
+            .map(|line| line.expect("a line").parse().expect("a number"));
         let pids = pids.collect();
         (child, pids)
     }
 
     #[test]
     fn processes_without_a_marker_are_found_by_session_and_parent() {
-        // `setsid` leaves the session. The shell that it runs has no marker, like a process that has set its
-        // title.
-        let (mut main, pids) = spawn_service("setsid sh -c 'echo $$; exec sleep 1000' & echo $$; wait");
+        // `setsid` leaves the session. The shell that it runs has no marker, like a process that
+        // has set its title.
+        let (mut main, pids) =
+            spawn_service("setsid sh -c 'echo $$; exec sleep 1000' & echo $$; wait");
         let leader = main.id() as i32;
         let other = *pids.iter().find(|pid| **pid != leader).expect("the child's number");
         let found = process_tree(&[leader], &[]);
@@ -193,15 +214,18 @@ mod tests {
         let (name, value) = mark.split_once('=').expect("a variable");
         // The script executes itself in an endless loop.
         let script = "exec sh -c \"$0\" \"$0\"";
-        let mut child =
-            Command::new("sh").args(["-c", script, script]).env(name, value).spawn().expect("a shell");
+        let mut child = Command::new("sh")
+            .args(["-c", script, script])
+            .env(name, value)
+            .spawn()
+            .expect("a shell");
         let pid = child.id() as i32;
         let marks = [mark.into_bytes()];
         let is_found = |_: &usize| process_tree_among([pid].into_iter(), &[], &marks) == [pid];
         let found = (0..1000).filter(is_found).count();
         child.kill().and_then(|()| child.wait()).expect("reaped");
-        // About one scan in five happens during an exec. On a busy machine a few of those execs outlast the
-        // wait.
+        // About one scan in five happens during an exec. On a busy machine a few of those execs
+        // outlast the wait.
         assert!(found >= 990, "{found}");
     }
 
@@ -212,8 +236,10 @@ mod tests {
         let mut both = [(); 2].map(|()| {
             let mut command = Command::new("sh");
             command.args(["-c", "echo; read line"]).env(name, value);
-            let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a shell");
-            // Wait for output, because the environment is only certain to be readable once the program runs.
+            let mut child =
+                command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a shell");
+            // Wait for output, because the environment is only certain to be readable once the
+            // program runs.
             let out = child.stdout.take().expect("its output");
             BufReader::new(out).read_line(&mut String::new()).expect("a line");
             child
@@ -222,7 +248,8 @@ mod tests {
         let marks = [mark.into_bytes()];
         let all = process_tree(&[], &marks);
         let one = process_tree_among([asked].into_iter(), &[], &marks);
-        both.iter_mut().for_each(|child| child.kill().and_then(|()| child.wait()).map(drop).expect("reaped"));
+        both.iter_mut()
+            .for_each(|child| child.kill().and_then(|()| child.wait()).map(drop).expect("reaped"));
         assert!(all.contains(&asked) && all.contains(&other), "{asked} {other} of {all:?}");
         assert_eq!(one, [asked]);
     }

@@ -1,18 +1,19 @@
-//! Upgrades the keeper by executing a new binary in the same process, so that its children remain its
-//! children.
+//! Upgrades the keeper by executing a new binary in the same process, so that its children remain
+//! its children.
 //!
-//! 1. The daemon checks the new binary in a trial run, sends a `Replacement` request with it, and exits.
+//! 1. The daemon checks the new binary in a trial run, sends a `Replacement` request with it, and
+//!    exits.
 //! 2. The keeper waits until no start is in progress, and executes the binary.
-//! 3. The new binary resumes from the saved table and the handover file. If the exec fails, the old keeper
-//!    starts a new daemon instead.
+//! 3. The new binary resumes from the saved table and the handover file. If the exec fails, the old
+//!    keeper starts a new daemon instead.
 //!
-//! The *handover file* is a memfd with the state that is not in `keeper.tab`: the configuration, the settings
-//! that children inherit, the lease, and the numbers of the descriptors that must stay open. These are the
-//! lock, the held descriptors, and the log pipes with their segments, so that no output is lost even if a
-//! service exits during the upgrade.
+//! The *handover file* is a memfd with the state that is not in `keeper.tab`: the configuration,
+//! the settings that children inherit, the lease, and the numbers of the descriptors that must stay
+//! open. These are the lock, the held descriptors, and the log pipes with their segments, so that
+//! no output is lost even if a service exits during the upgrade.
 //!
-//! Signals stay blocked, so any that arrive in between remain pending. All other descriptors are reopened.
-//! For the keeper's own children, the PID is enough to do that safely.
+//! Signals stay blocked, so any that arrive in between remain pending. All other descriptors are
+//! reopened. For the keeper's own children, the PID is enough to do that safely.
 
 use std::ffi::{CString, OsString};
 use std::fs::File;
@@ -33,8 +34,8 @@ use crate::{Config, first, sys};
 pub(crate) const HANDOVER_VARIABLE: &str = "WOODWARD_KEEPER";
 /// The first bytes of the handover file.
 const MAGIC: &[u8; 8] = b"woodhan2";
-/// Names the format versions of the saved table and the handover file. A binary that prints the same string
-/// in its trial run can take over.
+/// Names the format versions of the saved table and the handover file. A binary that prints the
+/// same string in its trial run can take over.
 pub const LANGUAGE: &str = "woodtab1 woodhand2";
 /// How long the daemon has to exit, and starts in progress have to finish, before the exec.
 const TIMEOUT: u64 = 5 * SECOND;
@@ -91,7 +92,8 @@ impl Keeper {
             && self.daemon.exit_code.is_none()
         {
             self.replace.pending = Some((file, now + TIMEOUT));
-            // The channel of a daemon with a stuck thread stays open, so only its silence shows its exit.
+            // The channel of a daemon with a stuck thread stays open, so only its silence shows its
+            // exit.
             self.daemon.silence = Some((now + SECOND, 0));
         }
     }
@@ -107,11 +109,12 @@ impl Keeper {
         (is_running && self.daemon.abandon_at.is_none()).then_some(*until)
     }
 
-    /// Executes the new binary after the daemon has exited. Returns if the exec must wait for starts in
-    /// progress, if a shutdown has begun, or if the exec fails.
+    /// Executes the new binary after the daemon has exited. Returns if the exec must wait for
+    /// starts in progress, if a shutdown has begun, or if the exec fails.
     pub fn replace(&mut self, now: u64) {
         let Some((file, until)) = self.replace.pending.take() else { return };
-        let busy = !self.start_queue.is_empty() || self.owners.iter().any(|owner| *owner != SlotOwner::Free);
+        let busy = !self.start_queue.is_empty()
+            || self.owners.iter().any(|owner| *owner != SlotOwner::Free);
         if self.shutdown.stage != ShutdownStage::NotRequested {
             return self.start_daemon(now);
         }
@@ -120,9 +123,10 @@ impl Keeper {
             self.daemon.state = DaemonState::Backoff { until: now + RETRY_DELAY };
             return;
         }
-        // These signals have not been forwarded to a daemon. Raise them again: they are blocked, so they stay
-        // pending for the new binary.
-        for signal in (1..=64).filter(|signal| self.daemon.pending_signals >> (signal - 1) & 1 == 1) {
+        // These signals have not been forwarded to a daemon. Raise them again: they are blocked, so
+        // they stay pending for the new binary.
+        for signal in (1..=64).filter(|signal| self.daemon.pending_signals >> (signal - 1) & 1 == 1)
+        {
             // SAFETY: the call takes no pointers.
             unsafe { libc::raise(signal) };
         }
@@ -141,7 +145,10 @@ impl Keeper {
             numbers.push(fd);
         };
 
-        self.replace.lock.iter().for_each(|lock| keep(&mut items, Tag::Lock, lock.as_raw_fd(), b""));
+        self.replace
+            .lock
+            .iter()
+            .for_each(|lock| keep(&mut items, Tag::Lock, lock.as_raw_fd(), b""));
         for n in 0.. {
             let Some((name, fd)) = self.held.get(n) else { break };
             keep(&mut items, Tag::HeldDescriptors, fd.as_raw_fd(), name);
@@ -153,7 +160,9 @@ impl Keeper {
 
         items.put(Tag::Orphans, self.orphans.reaped, b"");
         self.lease.hand_over(|piece| match piece {
-            HandoverItem::Term(words) => items.put(Tag::Term, 0, words.map(u64::to_ne_bytes).as_flattened()),
+            HandoverItem::Term(words) => {
+                items.put(Tag::Term, 0, words.map(u64::to_ne_bytes).as_flattened())
+            }
             HandoverItem::Group(name, term, files) => {
                 items.put(Tag::Group, term, name);
                 files.iter().flatten().for_each(|&fd| keep(&mut items, Tag::GroupFile, fd, b""));
@@ -183,14 +192,21 @@ impl Keeper {
         };
 
         numbers.iter().for_each(|&fd| sys::close_on_exec(fd, false));
-        // SAFETY: the strings are NUL-terminated and the arrays are null-terminated. The process has only one
-        // thread.
+        // SAFETY: the strings are NUL-terminated and the arrays are null-terminated. The process
+        // has only one thread.
         unsafe {
             let (arguments, environment) = (pointers(&arguments), pointers(&environment));
             let empty = c"".as_ptr();
             let at = file.as_raw_fd();
             let (arguments, environment) = (arguments.as_ptr(), environment.as_ptr());
-            libc::syscall(libc::SYS_execveat, at, empty, arguments, environment, libc::AT_EMPTY_PATH);
+            libc::syscall(
+                libc::SYS_execveat,
+                at,
+                empty,
+                arguments,
+                environment,
+                libc::AT_EMPTY_PATH,
+            );
         }
 
         let error = std::io::Error::last_os_error();
@@ -201,8 +217,8 @@ impl Keeper {
 
 // ---- the new binary ----
 
-/// Reads the configuration, the lock and the other state that the previous binary handed over. Returns `None`
-/// if there is no valid handover.
+/// Reads the configuration, the lock and the other state that the previous binary handed over.
+/// Returns `None` if there is no valid handover.
 pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)> {
     let number: RawFd = std::env::var(HANDOVER_VARIABLE).ok()?.parse().ok().filter(|n| *n > 2)?;
     // SAFETY: the call only queries the descriptor's flags.
@@ -210,8 +226,8 @@ pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)
         return None;
     }
 
-    // SAFETY: the descriptor is open, and the previous binary left it for this process. `ManuallyDrop` keeps
-    // it open if it turns out not to be a handover file.
+    // SAFETY: the descriptor is open, and the previous binary left it for this process.
+    // `ManuallyDrop` keeps it open if it turns out not to be a handover file.
     let mut memory = std::mem::ManuallyDrop::new(unsafe { File::from_raw_fd(number) });
     let mut bytes = Vec::new();
     memory.rewind().ok()?;
@@ -220,8 +236,13 @@ pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)
     drop(std::mem::ManuallyDrop::into_inner(memory));
 
     let program = std::env::current_exe().ok()?;
-    let mut config =
-        Config { daemon: Vec::new(), state: Default::default(), notify: None, init: false, members };
+    let mut config = Config {
+        daemon: Vec::new(),
+        state: Default::default(),
+        notify: None,
+        init: false,
+        members,
+    };
     let mut handed = Handover {
         inherited: Inherited::default(),
         orphans: 0,
@@ -248,8 +269,12 @@ pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)
             Some(Tag::Orphans) => handed.orphans = value,
             Some(Tag::Lock) => lock = Some(File::from(fd())),
             Some(Tag::HeldDescriptors) => handed.held.push((bytes.to_vec(), fd())),
-            Some(Tag::Pipe) => pipe = bytes.try_into().ok().map(|slot| (u32::from_ne_bytes(slot), fd())),
-            Some(Tag::Segment) => handed.logs.extend(pipe.take().map(|(slot, pipe)| (slot, pipe, fd()))),
+            Some(Tag::Pipe) => {
+                pipe = bytes.try_into().ok().map(|slot| (u32::from_ne_bytes(slot), fd()))
+            }
+            Some(Tag::Segment) => {
+                handed.logs.extend(pipe.take().map(|(slot, pipe)| (slot, pipe, fd())))
+            }
             Some(Tag::Term) => handed.lease.term = decode_term(bytes),
             Some(Tag::Group) => handed.lease.groups.push(GroupHandover {
                 name: bytes.to_vec(),
@@ -287,7 +312,8 @@ fn decode_term(bytes: &[u8]) -> Option<[u64; 5]> {
 
 // ---- the handover file ----
 
-/// The records of the handover file. Each has a tag, a length, a number and bytes. Unknown tags are skipped.
+/// The records of the handover file. Each has a tag, a length, a number and bytes. Unknown tags are
+/// skipped.
 #[derive(Default)]
 struct HandoverRecords(Vec<u8>);
 

@@ -1,7 +1,7 @@
 //! Reads messages from the daemon and carries out their requests in order.
 //!
-//! The lease deadline is checked before every message. A renewal that was sent before the deadline but is
-//! read after it comes too late.
+//! The lease deadline is checked before every message. A renewal that was sent before the deadline
+//! but is read after it comes too late.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -19,7 +19,8 @@ use crate::wire::{Malformed, Order, Records};
 
 /// How long the daemon has to exit after its `Exit` request.
 const DAEMON_EXIT_TIMEOUT: u64 = 5 * SECOND;
-/// The failure of a start whose descriptors could not be received, because the keeper ran out of descriptors.
+/// The failure of a start whose descriptors could not be received, because the keeper ran out of
+/// descriptors.
 const NO_DESCRIPTORS: Failure = Failure { step: crate::image::Step::Prepare, errno: libc::EMFILE };
 
 impl Keeper {
@@ -54,8 +55,12 @@ impl Keeper {
             let end = match received {
                 Ok(Some(received)) => {
                     let lost = received.descriptors_lost;
-                    let obeyed =
-                        self.handle_message(&buffer[..received.length], received.descriptors, lost, now);
+                    let obeyed = self.handle_message(
+                        &buffer[..received.length],
+                        received.descriptors,
+                        lost,
+                        now,
+                    );
                     obeyed.err().map(|()| Disconnect::Malformed)
                 }
                 Ok(None) => {
@@ -80,7 +85,9 @@ impl Keeper {
                 log_line("killing the daemon because it sent an invalid message");
                 self.kill_daemon(now);
             }
-            (DaemonState::Alive { .. }, Disconnect::Closed) => self.daemon.silence = Some((now + SECOND, 0)),
+            (DaemonState::Alive { .. }, Disconnect::Closed) => {
+                self.daemon.silence = Some((now + SECOND, 0))
+            }
             (DaemonState::HostProgram, _) => self.handle_host_disconnect(now),
             (DaemonState::Backoff { .. } | DaemonState::Gone, _) => {}
         }
@@ -98,8 +105,8 @@ impl Keeper {
         self.start_draining_logs();
     }
 
-    /// Carries out the requests in a message. `lost` means that the keeper had no free numbers for some of
-    /// the message's descriptors.
+    /// Carries out the requests in a message. `lost` means that the keeper had no free numbers for
+    /// some of the message's descriptors.
     fn handle_message(
         &mut self,
         message: &[u8],
@@ -121,8 +128,8 @@ impl Keeper {
             if descriptors.len() >= count {
                 self.handle_request(order, &mut descriptors, now)?;
             } else if lost {
-                // Descriptors arrive in order. Any that are left belong to this request, so later requests
-                // get none.
+                // Descriptors arrive in order. Any that are left belong to this request, so later
+                // requests get none.
                 descriptors = Vec::new().into_iter();
                 self.handle_lost_descriptors(order)?;
             } else {
@@ -139,8 +146,8 @@ impl Keeper {
         if lost || descriptors.len() == 0 { Ok(()) } else { Err(()) }
     }
 
-    /// Carries out one request. `descriptors` holds as many as the request needs. Fails if the request is
-    /// invalid.
+    /// Carries out one request. `descriptors` holds as many as the request needs. Fails if the
+    /// request is invalid.
     fn handle_request(
         &mut self,
         order: Order,
@@ -164,7 +171,8 @@ impl Keeper {
             Order::Spawn { slot, generation, cgroup, targets, additions } => {
                 let cgroup = if cgroup { Some(descriptors.next().ok_or(())?) } else { None };
                 let targets = targets.as_slice();
-                let extras = targets.iter().copied().zip(descriptors.by_ref().take(targets.len())).collect();
+                let extras =
+                    targets.iter().copied().zip(descriptors.by_ref().take(targets.len())).collect();
                 let additions = additions.to_vec();
                 self.queue_start(QueuedStart { slot, generation, cgroup, extras, additions }, now)?;
             }
@@ -188,7 +196,9 @@ impl Keeper {
             }
             Order::Ack { slot, generation } => {
                 let entry = self.table.get(slot).filter(|e| e.generation == generation);
-                if entry.is_some_and(|e| matches!(e.state(), EntryState::Ended(_) | EntryState::Failed(_))) {
+                if entry.is_some_and(|e| {
+                    matches!(e.state(), EntryState::Ended(_) | EntryState::Failed(_))
+                }) {
                     self.table.set_state(slot, EntryState::Idle);
                 }
             }
@@ -230,7 +240,9 @@ impl Keeper {
             Order::Arm { term, number, deadline } => self.arm_lease(term, number, deadline),
             Order::Unbind { group } => self.unbind_group(group),
             Order::EndTerm { term } => self.end_term(term),
-            Order::Watchdog { timeout } => self.attach_watchdog(descriptors.next().ok_or(())?, timeout)?,
+            Order::Watchdog { timeout } => {
+                self.attach_watchdog(descriptors.next().ok_or(())?, timeout)?
+            }
             Order::Replace => self.schedule_replacement(descriptors.next().ok_or(())?, now),
             Order::Exit { code } => {
                 self.daemon.exit_code = Some(code);
@@ -241,8 +253,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Queues a start, or refuses it if the slot is busy, the generation is outdated or the services are
-    /// being terminated. Fails if the slot does not exist.
+    /// Queues a start, or refuses it if the slot is busy, the generation is outdated or the
+    /// services are being terminated. Fails if the slot does not exist.
     fn queue_start(&mut self, start: QueuedStart, now: u64) -> Result<(), ()> {
         let (slot, generation) = (start.slot, start.generation);
         let entry = self.table.get_mut(slot).ok_or(())?;
@@ -266,12 +278,18 @@ impl Keeper {
         Ok(())
     }
 
-    /// Sends a signal to a generation. SIGTERM and SIGKILL also cancel a start that is still queued.
+    /// Sends a signal to a generation. SIGTERM and SIGKILL also cancel a start that is still
+    /// queued.
     fn signal_generation(&mut self, slot: u32, generation: u64, signal: i32, group: bool) {
-        let Some(entry) = self.table.get(slot).filter(|entry| entry.generation == generation) else { return };
+        let Some(entry) = self.table.get(slot).filter(|entry| entry.generation == generation)
+        else {
+            return;
+        };
         if entry.is_alive() {
             entry.signal(signal, group);
-        } else if entry.state() == EntryState::Waiting && matches!(signal, libc::SIGTERM | libc::SIGKILL) {
+        } else if entry.state() == EntryState::Waiting
+            && matches!(signal, libc::SIGTERM | libc::SIGKILL)
+        {
             self.cancel_start(slot);
         }
     }
@@ -279,8 +297,8 @@ impl Keeper {
     /// Passes an sd_notify message from the daemon to the service manager.
     fn forward_notification(&mut self, text: &[u8], now: u64) {
         if text.split(|&byte| byte == b'\n').any(|line| line == b"READY=1") {
-            // Startup is complete, so memory can be released. Wait a second, because the last startup
-            // requests are still in transit.
+            // Startup is complete, so memory can be released. Wait a second, because the last
+            // startup requests are still in transit.
             self.trim_at = Some(now + SECOND);
         }
         if let Some(listener) = &mut self.notifier {

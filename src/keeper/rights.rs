@@ -1,8 +1,8 @@
 //! Determines the privileges of this process.
 //!
-//! The user ID is not enough: root in a container has few capabilities, and container runtimes impose
-//! restrictions that cannot be queried. So this module reads the capabilities and probes by trying each
-//! operation.
+//! The user ID is not enough: root in a container has few capabilities, and container runtimes
+//! impose restrictions that cannot be queried. So this module reads the capabilities and probes by
+//! trying each operation.
 
 use std::sync::OnceLock;
 
@@ -32,8 +32,8 @@ pub fn capable(capability: u8) -> bool {
     }
 }
 
-/// Returns whether this process can create private mounts. The first call probes this in a short-lived child,
-/// and the result is cached.
+/// Returns whether this process can create private mounts. The first call probes this in a
+/// short-lived child, and the result is cached.
 pub fn mounting() -> Mounting {
     static FOUND: OnceLock<Mounting> = OnceLock::new();
     *FOUND.get_or_init(|| {
@@ -47,8 +47,8 @@ pub fn mounting() -> Mounting {
     })
 }
 
-/// Returns whether a child can unshare a mount namespace together with `namespaces`, and change a mount in
-/// it.
+/// Returns whether a child can unshare a mount namespace together with `namespaces`, and change a
+/// mount in it.
 fn may_mount(namespaces: i32) -> bool {
     let flags = (namespaces | libc::CLONE_NEWNS) as usize;
     let none = c"none".as_ptr() as usize;
@@ -75,7 +75,8 @@ fn may_mount(namespaces: i32) -> bool {
                         [libc::AT_FDCWD as usize, map, libc::O_WRONLY as usize, 0, 0],
                     );
                     file >= 0
-                        && sys::raw(libc::SYS_write, [file as usize, at, length, 0, 0]) == length as isize
+                        && sys::raw(libc::SYS_write, [file as usize, at, length, 0, 0])
+                            == length as isize
                 })
                 && sys::raw(libc::SYS_mount, [none, root, 0, slave, 0]) == 0;
             loop {
@@ -84,7 +85,9 @@ fn may_mount(namespaces: i32) -> bool {
         }
 
         let mut status = -1;
-        child > 0 && libc::waitpid(child as i32, &mut status, libc::__WALL) == child as i32 && status == 0
+        child > 0
+            && libc::waitpid(child as i32, &mut status, libc::__WALL) == child as i32
+            && status == 0
     }
 }
 

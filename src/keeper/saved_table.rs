@@ -1,21 +1,21 @@
-//! Mirrors the process table to `keeper.tab` in the state directory, so that the next keeper can adopt the
-//! processes if this one is killed.
+//! Mirrors the process table to `keeper.tab` in the state directory, so that the next keeper can
+//! adopt the processes if this one is killed.
 //!
 //! ```text
 //! header (4 KiB): magic, PID namespace, boot ID
 //! index 0: the daemon    index 1 + slot: that entry    each index holds two copies of a record
 //! ```
 //!
-//! The file is memory-mapped and written with plain stores, which the kernel keeps when the writer dies. A
-//! new record overwrites the older of the two copies. It has a sequence number and a checksum, so a write
-//! that a kill interrupts leaves the other copy valid.
+//! The file is memory-mapped and written with plain stores, which the kernel keeps when the writer
+//! dies. A new record overwrites the older of the two copies. It has a sequence number and a
+//! checksum, so a write that a kill interrupts leaves the other copy valid.
 //!
-//! A system call is needed only when an index is first used. It reserves disk space for that record and its
-//! neighbours, so that no store can fail.
+//! A system call is needed only when an index is first used. It reserves disk space for that record
+//! and its neighbours, so that no store can fail.
 //!
-//! A container that is killed and restarted keeps its files and its boot ID. It usually also gets the same
-//! PID namespace number, because Linux reuses it at once. Such a stale table is recognized by the start time
-//! of PID 1: no process that was cloned before then can still exist.
+//! A container that is killed and restarted keeps its files and its boot ID. It usually also gets
+//! the same PID namespace number, because Linux reuses it at once. Such a stale table is recognized
+//! by the start time of PID 1: no process that was cloned before then can still exist.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -139,7 +139,8 @@ impl Record {
     }
 
     fn words(&self) -> [u64; WORDS] {
-        // SAFETY: the record consists of integers and has no padding, as the size assertion above proves.
+        // SAFETY: the record consists of integers and has no padding, as the size assertion above
+        // proves.
         unsafe { std::mem::transmute_copy(self) }
     }
 
@@ -151,7 +152,8 @@ impl Record {
         })
     }
 
-    /// Decodes the record. Returns `None` if it is partly written, was never written, or is invalid.
+    /// Decodes the record. Returns `None` if it is partly written, was never written, or is
+    /// invalid.
     fn decode(&self) -> Option<SavedEntry> {
         let stage = match (self.stage, self.detail) {
             _ if self.sequence == 0 || self.checksum != self.compute_checksum() => return None,
@@ -161,7 +163,9 @@ impl Record {
             (3, 0) => Stage::Ended(Status::Code(self.value)),
             (3, 1) => Stage::Ended(Status::Signal(self.value)),
             (3, 2) => Stage::Ended(Status::Unknown),
-            (4, step) => Stage::Failed(Failure { step: Step::from_number(step)?, errno: self.value }),
+            (4, step) => {
+                Stage::Failed(Failure { step: Step::from_number(step)?, errno: self.value })
+            }
             _ => return None,
         };
         Some(SavedEntry {
@@ -190,8 +194,8 @@ unsafe impl Send for TableFile {}
 impl TableFile {
     /// Opens or creates the file in a state directory that the caller has locked.
     ///
-    /// Also returns the entries that a previous keeper saved, with their indexes. Entries from another boot,
-    /// another PID namespace or an earlier run of this container are discarded.
+    /// Also returns the entries that a previous keeper saved, with their indexes. Entries from
+    /// another boot, another PID namespace or an earlier run of this container are discarded.
     pub fn open(state: &Path) -> io::Result<(TableFile, Vec<(usize, SavedEntry)>)> {
         let mut options = File::options();
         let file = options
@@ -218,7 +222,14 @@ impl TableFile {
         let protection = libc::PROT_READ | libc::PROT_WRITE;
         // SAFETY: this creates a new mapping. Stores go only to pages with reserved disk space.
         let base = unsafe {
-            libc::mmap(std::ptr::null_mut(), LENGTH, protection, libc::MAP_SHARED, file.as_raw_fd(), 0)
+            libc::mmap(
+                std::ptr::null_mut(),
+                LENGTH,
+                protection,
+                libc::MAP_SHARED,
+                file.as_raw_fd(),
+                0,
+            )
         };
         if base == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
@@ -257,7 +268,8 @@ impl TableFile {
         let record = Record::encode(entry, sequence).words();
         // SAFETY: the address is aligned and within the mapping, and its disk space is reserved.
         unsafe {
-            let copy = self.base.add(HEADER + (2 * at + (sequence & 1) as usize) * RECORD).cast::<u64>();
+            let copy =
+                self.base.add(HEADER + (2 * at + (sequence & 1) as usize) * RECORD).cast::<u64>();
             for (i, word) in record.into_iter().enumerate() {
                 copy.add(i).write_volatile(word);
             }
@@ -270,8 +282,9 @@ impl TableFile {
         let from = pages.start;
         let length = pages.len();
         // SAFETY: the call takes no pointers.
-        let result =
-            unsafe { libc::fallocate(self.file.as_raw_fd(), 0, from as libc::off_t, length as libc::off_t) };
+        let result = unsafe {
+            libc::fallocate(self.file.as_raw_fd(), 0, from as libc::off_t, length as libc::off_t)
+        };
         let made = match io::Error::last_os_error() {
             _ if result == 0 => Ok(()),
             // NFS before 4.2 and 9p do not support `fallocate`.
@@ -296,8 +309,8 @@ impl TableFile {
     }
 }
 
-/// Returns the byte range of the pages that contain the records of these indexes. A store needs disk space
-/// for its whole page, which can be larger than a block of the file system.
+/// Returns the byte range of the pages that contain the records of these indexes. A store needs
+/// disk space for its whole page, which can be larger than a block of the file system.
 fn pages_of(indexes: Range<usize>, page: usize) -> Range<usize> {
     let [from, to] = [indexes.start, indexes.end].map(|index| HEADER + index * 2 * RECORD);
     from - from % page..to.next_multiple_of(page).min(LENGTH)
@@ -321,22 +334,25 @@ fn read_records(file: &File) -> io::Result<Vec<(usize, Record)>> {
         for at in 0..places {
             let copy = |n: usize| {
                 let start = (2 * at + n) * RECORD;
-                // SAFETY: the slice is as long as a record, and every bit pattern is a valid `Record`.
+                // SAFETY: the slice is as long as a record, and every bit pattern is a valid
+                // `Record`.
                 unsafe { bytes[start..start + RECORD].as_ptr().cast::<Record>().read_unaligned() }
             };
             let valid = [copy(0), copy(1)].into_iter().filter(|record| record.decode().is_some());
-            found.extend(valid.max_by_key(|record| record.sequence).map(|record| (from + at, record)));
+            found.extend(
+                valid.max_by_key(|record| record.sequence).map(|record| (from + at, record)),
+            );
         }
         from += places;
     }
     Ok(found)
 }
 
-/// Returns the offset of the first byte at or after `at` that may have been written, or `None` if there is
-/// none.
+/// Returns the offset of the first byte at or after `at` that may have been written, or `None` if
+/// there is none.
 ///
-/// The file's block count cannot be used for this, because some file systems update it seconds later or
-/// compress the data.
+/// The file's block count cannot be used for this, because some file systems update it seconds
+/// later or compress the data.
 fn next_data_offset(file: &File, at: usize) -> Option<usize> {
     // SAFETY: the call takes no pointers, and nothing else uses the file position.
     let found = unsafe { libc::lseek(file.as_raw_fd(), at as libc::off_t, libc::SEEK_DATA) };
@@ -347,8 +363,8 @@ fn next_data_offset(file: &File, at: usize) -> Option<usize> {
     }
 }
 
-/// Returns the saved entries that are not idle, without the daemon's. This is safe to call while a keeper is
-/// writing the file.
+/// Returns the saved entries that are not idle, without the daemon's. This is safe to call while a
+/// keeper is writing the file.
 pub(crate) fn read_entries(state: &Path) -> io::Result<Vec<SavedEntry>> {
     let file = File::open(state.join(FILE))?;
     let header = header();
@@ -363,21 +379,24 @@ pub(crate) fn read_entries(state: &Path) -> io::Result<Vec<SavedEntry>> {
     if predates_pid_1(&found) {
         return Err(io::Error::other(format!("{FILE} is from an earlier run of this container")));
     }
-    let marks = found.into_iter().filter(|(at, _)| *at != DAEMON_INDEX).filter_map(|(_, r)| r.decode());
+    let marks =
+        found.into_iter().filter(|(at, _)| *at != DAEMON_INDEX).filter_map(|(_, r)| r.decode());
     Ok(marks.filter(|mark| mark.stage != Stage::Idle).collect())
 }
 
-/// Builds the file header from the magic, the PID namespace and the boot ID. Processes from another boot or
-/// namespace cannot be adopted.
+/// Builds the file header from the magic, the PID namespace and the boot ID. Processes from another
+/// boot or namespace cannot be adopted.
 fn header() -> Vec<u8> {
     let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let namespace = std::fs::metadata("/proc/self/ns/pid").map_or(0, |meta| meta.ino());
     [MAGIC.as_slice(), &namespace.to_ne_bytes(), &boot].concat()
 }
 
-/// Returns whether any record was cloned before PID 1 of this namespace started, according to `/proc`.
+/// Returns whether any record was cloned before PID 1 of this namespace started, according to
+/// `/proc`.
 fn predates_pid_1(found: &[(usize, Record)]) -> bool {
-    let began = ProcStat::read(1).map_or(0, |first| first.started.saturating_mul(sys::tick_nanos()));
+    let began =
+        ProcStat::read(1).map_or(0, |first| first.started.saturating_mul(sys::tick_nanos()));
     // A time of 0 means that nothing was cloned.
     found.iter().any(|(_, record)| (1..began).contains(&record.born[0]))
 }
@@ -397,7 +416,8 @@ mod tests {
 
     impl Dir {
         fn new(name: &str) -> Dir {
-            let dir = std::env::temp_dir().join(format!("woodward-tab-{}-{name}", std::process::id()));
+            let dir =
+                std::env::temp_dir().join(format!("woodward-tab-{}-{name}", std::process::id()));
             let _ = std::fs::remove_dir_all(&dir);
             std::fs::create_dir(&dir).expect("a directory");
             Dir(dir)
@@ -439,8 +459,9 @@ mod tests {
             for at in [DAEMON_INDEX, record_index(0), record_index(63), record_index(last_slot())] {
                 tab.write(at, &saved_entry(n as u64, stage));
             }
-            let expected = [DAEMON_INDEX, record_index(0), record_index(63), record_index(last_slot())]
-                .map(|at| (at, saved_entry(n as u64, stage)));
+            let expected =
+                [DAEMON_INDEX, record_index(0), record_index(63), record_index(last_slot())]
+                    .map(|at| (at, saved_entry(n as u64, stage)));
             assert_eq!(dir.saved_entries(), expected);
         }
     }
@@ -491,7 +512,8 @@ mod tests {
             past.len()
         };
         let refused = [(libc::SYS_fallocate, libc::EOPNOTSUPP)];
-        let found = crate::old_kernel::with_failing_syscalls(&refused, || [note(1), note(2), note(3)]);
+        let found =
+            crate::old_kernel::with_failing_syscalls(&refused, || [note(1), note(2), note(3)]);
         assert_eq!(found, [0, 1, 2]);
     }
 
@@ -505,8 +527,8 @@ mod tests {
         assert_eq!(dir.saved_entries(), [], "nor is anything of it there later");
     }
 
-    /// This happens when a container is restarted with its files: the boot ID and the namespace number are
-    /// the same.
+    /// This happens when a container is restarted with its files: the boot ID and the namespace
+    /// number are the same.
     #[test]
     fn a_table_older_than_pid_1_is_discarded() {
         let dir = Dir::new("life");

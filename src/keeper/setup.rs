@@ -12,7 +12,8 @@ use crate::{Config, sys};
 /// systemd's default hard limit on open descriptors.
 const DEFAULT_FD_LIMIT: u64 = 512 << 10;
 
-/// Encodes the image from which the daemon is started. The daemon inherits the keeper's environment.
+/// Encodes the image from which the daemon is started. The daemon inherits the keeper's
+/// environment.
 pub(crate) fn daemon_image(config: &Config) -> Vec<u8> {
     let arguments: Vec<Vec<u8>> = config.daemon.iter().map(|a| a.as_bytes().to_vec()).collect();
     let variable = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
@@ -31,16 +32,19 @@ pub(crate) fn daemon_image(config: &Config) -> Vec<u8> {
     .encode()
 }
 
-/// Returns the file to execute for the daemon. If `named` is the keeper's own program, that is the image
-/// which the keeper runs, because the path may be deleted or come to name a file that has had no trial run.
+/// Returns the file to execute for the daemon. If `named` is the keeper's own program, that is the
+/// image which the keeper runs, because the path may be deleted or come to name a file that has had
+/// no trial run.
 fn daemon_program(named: &[u8]) -> &[u8] {
     const DELETED: &[u8] = b" (deleted)";
     let own = std::env::current_exe().unwrap_or_default().into_os_string().into_vec();
-    let is_own = own.strip_suffix(DELETED).unwrap_or(&own) == named.strip_suffix(DELETED).unwrap_or(named);
+    let is_own =
+        own.strip_suffix(DELETED).unwrap_or(&own) == named.strip_suffix(DELETED).unwrap_or(named);
     if is_own { b"/proc/self/exe" } else { named }
 }
 
-/// Prepares this process to be a keeper, and returns the original settings that children should get:
+/// Prepares this process to be a keeper, and returns the original settings that children should
+/// get:
 ///
 /// * All signals are blocked, and none is ignored.
 /// * The process becomes a subreaper.
@@ -67,11 +71,11 @@ pub(crate) fn prepare_process() -> io::Result<Inherited> {
     Ok(inherited)
 }
 
-/// Raises the descriptor limit of this process as far as possible. Each service needs a few descriptors, and
-/// the soft limit is usually low for the sake of programs that use select(2).
+/// Raises the descriptor limit of this process as far as possible. Each service needs a few
+/// descriptors, and the soft limit is usually low for the sake of programs that use select(2).
 ///
-/// A process that may exceed its hard limit takes at least systemd's default. Children are started with the
-/// original limits.
+/// A process that may exceed its hard limit takes at least systemd's default. Children are started
+/// with the original limits.
 pub fn raise_descriptors() -> io::Result<()> {
     // SAFETY: the pointers refer to local values, and a zeroed `rlimit` is valid.
     unsafe {
@@ -104,7 +108,8 @@ pub(crate) fn block_signals() -> Inherited {
             // Use the raw call, because libc hides the signals that it reserves for threads.
             let mut action = [0usize; 4];
             let known =
-                sys::raw(libc::SYS_rt_sigaction, [signal, 0, action.as_mut_ptr() as usize, 8, 0]) == 0;
+                sys::raw(libc::SYS_rt_sigaction, [signal, 0, action.as_mut_ptr() as usize, 8, 0])
+                    == 0;
             if known && action[0] == libc::SIG_IGN {
                 inherited.ignored |= 1 << (signal - 1);
             }

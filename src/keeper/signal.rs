@@ -1,12 +1,13 @@
-//! Sends signals to services, also in a container whose root can change its user but lacks CAP_KILL.
+//! Sends signals to services, also in a container whose root can change its user but lacks
+//! CAP_KILL.
 
 use std::io;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use crate::log::log_line;
 
-/// Sends a signal to a process or, with `group`, to its process group, and logs it if that is not permitted.
-/// This is safe from PID reuse only for children that have not been reaped yet.
+/// Sends a signal to a process or, with `group`, to its process group, and logs it if that is not
+/// permitted. This is safe from PID reuse only for children that have not been reaped yet.
 pub fn kill(pid: i32, signal: i32, group: bool) {
     static LAST_REFUSED: AtomicI32 = AtomicI32::new(0);
 
@@ -34,11 +35,17 @@ pub fn kill(pid: i32, signal: i32, group: bool) {
 fn user_of(pid: i32) -> Option<libc::uid_t> {
     let status = std::fs::read(format!("/proc/{pid}/status")).ok()?;
     let status = String::from_utf8_lossy(&status);
-    status.lines().find_map(|line| line.strip_prefix("Uid:"))?.split_whitespace().next()?.parse().ok()
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("Uid:"))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }
 
-/// Sends the signal from a child that runs as `user`, as a stop command would. The child changes only its
-/// effective ID, so that this user cannot suspend it while its parent waits.
+/// Sends the signal from a child that runs as `user`, as a stop command would. The child changes
+/// only its effective ID, so that this user cannot suspend it while its parent waits.
 fn kill_as(user: libc::uid_t, target: i32, signal: i32) -> bool {
     const UNCHANGED: libc::uid_t = libc::uid_t::MAX;
 
@@ -47,7 +54,8 @@ fn kill_as(user: libc::uid_t, target: i32, signal: i32) -> bool {
         let child = if libc::getuid() == 0 { libc::fork() } else { -1 };
         if child == 0 {
             libc::syscall(libc::SYS_setresuid, UNCHANGED, user, UNCHANGED);
-            let is_refused = libc::kill(target, signal) != 0 && *libc::__errno_location() == libc::EPERM;
+            let is_refused =
+                libc::kill(target, signal) != 0 && *libc::__errno_location() == libc::EPERM;
             libc::_exit(is_refused.into());
         }
 

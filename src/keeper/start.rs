@@ -1,18 +1,19 @@
 //! Starts processes from images without ever waiting for their exec.
 //!
-//! A *starter slot* holds what one child needs between clone and exec: a stack, a [`Job`], a copy of the
-//! image, and a *window*, which is a set of low descriptor numbers.
+//! A *starter slot* holds what one child needs between clone and exec: a stack, a [`Job`], a copy
+//! of the image, and a *window*, which is a set of low descriptor numbers.
 //!
-//! The clone uses `CLONE_VM | CLONE_FILES` without `CLONE_VFORK`. This copies neither memory nor descriptors,
-//! and the keeper keeps running. The slot therefore belongs to the child until the kernel clears `alive`,
-//! which happens on exec or exit. When the child unshares its descriptor table, it copies nothing above its
-//! window. So the cost of a start does not depend on how many descriptors the keeper has.
+//! The clone uses `CLONE_VM | CLONE_FILES` without `CLONE_VFORK`. This copies neither memory nor
+//! descriptors, and the keeper keeps running. The slot therefore belongs to the child until the
+//! kernel clears `alive`, which happens on exec or exit. When the child unshares its descriptor
+//! table, it copies nothing above its window. So the cost of a start does not depend on how many
+//! descriptors the keeper has.
 //!
-//! At most two starts per CPU are in progress, not counting any that have taken longer than [`HUNG_START`].
-//! If every slot is in use, further starts wait.
+//! At most two starts per CPU are in progress, not counting any that have taken longer than
+//! [`HUNG_START`]. If every slot is in use, further starts wait.
 //!
-//! The kernel does not signal a successful exec, so the keeper polls. It checks at every wake-up, and sets a
-//! timer to a quarter of the age of the newest start.
+//! The kernel does not signal a successful exec, so the keeper polls. It checks at every wake-up,
+//! and sets a timer to a quarter of the age of the newest start.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -30,19 +31,20 @@ use crate::wire::{EXTRAS, KILLED_ON_ENTRY};
 pub(crate) const HUNG_START: u64 = 100_000_000;
 
 const STACK: usize = 64 << 10;
-/// The inaccessible bytes below the stack. `mprotect` rounds up to whole pages, so this is the largest page
-/// size of aarch64.
+/// The inaccessible bytes below the stack. `mprotect` rounds up to whole pages, so this is the
+/// largest page size of aarch64.
 const GUARD: usize = 64 << 10;
 /// The bytes that are reserved for the job.
 const JOB: usize = 4 << 10;
 const _: () = assert!(size_of::<Job>() <= JOB);
 /// The number of descriptors in a window: the output, the cgroup and the extra descriptors.
 const WINDOW: usize = 2 + EXTRAS;
-/// The size of a slot in bytes: the guard, the stack, the job, and the image with its pointer arrays.
+/// The size of a slot in bytes: the guard, the stack, the job, and the image with its pointer
+/// arrays.
 const SLOT_SIZE: usize = GUARD + STACK + JOB + MAX_IMAGE;
 const MAX_SLOTS: usize = 64;
-/// The child writes its own PID into an extra environment variable that has this prefix and room for
-/// [`PID_DIGITS`] digits.
+/// The child writes its own PID into an extra environment variable that has this prefix and room
+/// for [`PID_DIGITS`] digits.
 const OWN_PID: &[u8] = b"LISTEN_PID=";
 
 const CLONE_CLEAR_SIGHAND: u64 = 1 << 32;
@@ -81,16 +83,16 @@ pub(crate) enum ImageSource<'a> {
     Bytes(&'a [u8]),
 }
 
-/// The parameters of one start. The caller keeps ownership of the descriptors, and may close them once
-/// [`Starter::start`] returns.
+/// The parameters of one start. The caller keeps ownership of the descriptors, and may close them
+/// once [`Starter::start`] returns.
 pub(crate) struct StartRequest<'a> {
     pub image: ImageSource<'a>,
     pub additions: &'a [u8],
     pub output: Option<RawFd>,
     pub cgroup: Option<RawFd>,
     pub extras: &'a [(u32, OwnedFd)],
-    /// Whether the process's group has a valid lease. An image that is marked as bound is started only if
-    /// this is set.
+    /// Whether the process's group has a valid lease. An image that is marked as bound is started
+    /// only if this is set.
     pub has_lease: bool,
 }
 
@@ -129,7 +131,8 @@ pub(crate) struct Starter {
     clone3: bool,
 }
 
-/// The original values of the settings that the keeper changes for itself. Children get these values.
+/// The original values of the settings that the keeper changes for itself. Children get these
+/// values.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Inherited {
     /// The soft and hard limits on open descriptors.
@@ -141,13 +144,14 @@ pub(crate) struct Inherited {
 }
 
 impl Starter {
-    /// Creates a starter with `slots` slots. Call this before opening other descriptors, because the windows
-    /// need low numbers. If `clone3` is false, the fallback for older kernels is used.
+    /// Creates a starter with `slots` slots. Call this before opening other descriptors, because
+    /// the windows need low numbers. If `clone3` is false, the fallback for older kernels is
+    /// used.
     pub fn new(slots: usize, inherited: Inherited, clone3: bool) -> io::Result<Starter> {
         let null = sys::open(c"/dev/null", libc::O_RDWR)?;
         let (reader, _stdin_writer) = sys::pipe()?;
-        // Reopen the pipe for reading and writing, so that its users never see end of file, even if the
-        // keeper dies.
+        // Reopen the pipe for reading and writing, so that its users never see end of file, even if
+        // the keeper dies.
         let both = std::ffi::CString::new(format!("/proc/self/fd/{}", reader.as_raw_fd()))?;
         let open_stdin = sys::open(&both, libc::O_RDWR).unwrap_or(reader);
         // SAFETY: the call takes no pointers.
@@ -165,13 +169,15 @@ impl Starter {
         Ok(starter)
     }
 
-    /// Adds slots until there are `slots`. Their windows take the lowest free descriptor numbers, and a child
-    /// that hangs in exec keeps every descriptor below its window open.
+    /// Adds slots until there are `slots`. Their windows take the lowest free descriptor numbers,
+    /// and a child that hangs in exec keeps every descriptor below its window open.
     pub fn grow_to(&mut self, slots: usize) -> io::Result<()> {
         while self.slots.len() < slots.min(MAX_SLOTS) {
-            let window =
-                (0..WINDOW).map(|_| sys::copy_above(self.null.as_raw_fd(), 3)).collect::<io::Result<_>>()?;
-            // SAFETY: this creates a new anonymous mapping. Only the pages that are touched use memory.
+            let window = (0..WINDOW)
+                .map(|_| sys::copy_above(self.null.as_raw_fd(), 3))
+                .collect::<io::Result<_>>()?;
+            // SAFETY: this creates a new anonymous mapping. Only the pages that are touched use
+            // memory.
             let base = unsafe {
                 let protection = libc::PROT_READ | libc::PROT_WRITE;
                 let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
@@ -189,7 +195,8 @@ impl Starter {
 
     /// Returns whether another process may be started now.
     pub fn can_start(&self, now: u64) -> bool {
-        let counts = |s: &&Slot| s.since.is_some_and(|since| now.saturating_sub(since) < HUNG_START);
+        let counts =
+            |s: &&Slot| s.since.is_some_and(|since| now.saturating_sub(since) < HUNG_START);
         self.slots.iter().filter(counts).count() < self.max_concurrent
             && self.slots.iter().any(|s| s.since.is_none())
     }
@@ -243,8 +250,8 @@ impl Starter {
         job.window_end = highest.max(null).max(hush) + 1;
         job.inherited = self.inherited;
         if !self.clone3 {
-            // Only `clone3` can reset signal handlers, and a host program's handlers must not run in the
-            // child. So the child resets them all.
+            // Only `clone3` can reset signal handlers, and a host program's handlers must not run
+            // in the child. So the child resets them all.
             job.inherited.ignored = u64::MAX;
         }
 
@@ -261,7 +268,8 @@ impl Starter {
             -(libc::ENOSYS as isize)
         };
         if lacks_clone3(pid) {
-            // The fallback needs another job, in which the child joins its cgroup and resets the handlers.
+            // The fallback needs another job, in which the child joins its cgroup and resets the
+            // handlers.
             if std::mem::take(&mut self.clone3) {
                 self.release(at);
                 return self.start(start, now);
@@ -278,8 +286,8 @@ impl Starter {
         Ok(ClonedChild { pid: pid as i32, pidfd, slot: at, oom_score_adjust })
     }
 
-    /// Returns the outcome of the start in this slot, or `None` while it is in progress. Returning an outcome
-    /// frees the slot for another child, so do not ask again.
+    /// Returns the outcome of the start in this slot, or `None` while it is in progress. Returning
+    /// an outcome frees the slot for another child, so do not ask again.
     pub fn outcome(&mut self, slot: usize) -> Option<Result<(), Failure>> {
         let job = self.slots[slot].job();
         // SAFETY: the job was written before the clone, and both fields are atomic.
@@ -298,8 +306,8 @@ impl Starter {
     fn release(&mut self, slot: usize) {
         let slot = &mut self.slots[slot];
         for fd in &slot.window[..slot.used] {
-            // Close the window's copy now instead of when the slot is reused. Otherwise a socket would still
-            // appear to be open.
+            // Close the window's copy now instead of when the slot is reused. Otherwise a socket
+            // would still appear to be open.
             let _ = sys::copy_to(self.null.as_raw_fd(), fd.as_raw_fd());
         }
         slot.used = 0;
@@ -331,7 +339,8 @@ impl Slot {
     fn clone3(&self, pidfd: &mut RawFd, cgroup: Option<RawFd>) -> isize {
         let job = self.job();
         let flags =
-            (libc::CLONE_VM | libc::CLONE_FILES | libc::CLONE_PIDFD | libc::CLONE_CHILD_CLEARTID) as u64;
+            (libc::CLONE_VM | libc::CLONE_FILES | libc::CLONE_PIDFD | libc::CLONE_CHILD_CLEARTID)
+                as u64;
         // SAFETY: a zeroed `clone_args` is valid, and the child gets this slot's own stack and job.
         unsafe {
             let mut args: libc::clone_args = std::mem::zeroed();
@@ -352,8 +361,8 @@ impl Slot {
         }
     }
 
-    /// Clones with the legacy call, for kernels before 5.7 and containers that block `clone3`. The child then
-    /// enters its cgroup and resets its signal handlers itself.
+    /// Clones with the legacy call, for kernels before 5.7 and containers that block `clone3`. The
+    /// child then enters its cgroup and resets its signal handlers itself.
     fn clone_legacy(&self, pidfd: &mut RawFd) -> isize {
         let job = self.job();
         let flags = libc::CLONE_VM
@@ -375,8 +384,8 @@ impl Slot {
     }
 }
 
-/// Loads the image into the slot, appends the extra environment variables, and turns the offsets into
-/// pointers.
+/// Loads the image into the slot, appends the extra environment variables, and turns the offsets
+/// into pointers.
 fn load_job(slot: &mut Slot, start: &StartRequest) -> Result<Job, Failure> {
     let failure = |errno| Failure { step: Step::Prepare, errno };
     let buffer = slot.buffer();
@@ -482,8 +491,8 @@ mod tests {
     use super::*;
     use crate::image::Image;
 
-    /// Starts `program` with the arguments `-c SCRIPT`, and returns the outcome of the start and the exit
-    /// code.
+    /// Starts `program` with the arguments `-c SCRIPT`, and returns the outcome of the start and
+    /// the exit code.
     fn run_script(clone3: bool, program: &str, script: &str) -> (Result<(), Failure>, i32) {
         let inherited = Inherited { files: [1024, 1024], slack: 50_000, ignored: 0 };
         let mut starter = Starter::new(2, inherited, clone3).expect("slots");
@@ -524,8 +533,9 @@ mod tests {
     fn starts_fall_back_when_clone3_is_unsupported_or_blocked() {
         for errno in [libc::ENOSYS, libc::EPERM, libc::EINVAL, libc::E2BIG] {
             let older = [(libc::SYS_clone3, errno), (libc::SYS_close_range, libc::ENOSYS)];
-            let executed =
-                crate::old_kernel::with_failing_syscalls(&older, || run_script(true, "/bin/sh", "exit $X"));
+            let executed = crate::old_kernel::with_failing_syscalls(&older, || {
+                run_script(true, "/bin/sh", "exit $X")
+            });
             assert_eq!(executed, (Ok(()), 7), "clone3 answers {errno}");
         }
     }

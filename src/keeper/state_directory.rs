@@ -1,5 +1,5 @@
-//! Recreates the state directory, the lock file and the saved table if they are deleted while the keeper
-//! runs.
+//! Recreates the state directory, the lock file and the saved table if they are deleted while the
+//! keeper runs.
 //!
 //! Cleanup jobs for `/tmp` and `/run` do that, and so do operators. Without these files, another
 //! `woodward run` would start every service a second time.
@@ -18,8 +18,8 @@ use crate::log::log_line;
 use crate::saved_table::{SavedEntry, Stage, TableFile, record_index};
 use crate::{Noted, start, sys, wire};
 
-/// The delay between the first deletion and the repair. Without it, a recursive delete would find the
-/// directory filled again.
+/// The delay between the first deletion and the repair. Without it, a recursive delete would find
+/// the directory filled again.
 const RESTORE_DELAY: u64 = SECOND;
 /// The delay before a failed repair is retried.
 const RETRY_DELAY: u64 = 10 * SECOND;
@@ -37,7 +37,8 @@ pub(crate) struct StateDirectory {
 }
 
 impl Keeper {
-    /// Starts watching the directory for deletions. If inotify is unavailable, deletions go unnoticed.
+    /// Starts watching the directory for deletions. If inotify is unavailable, deletions go
+    /// unnoticed.
     pub fn watch_state_dir(&mut self, path: &Path) {
         self.state_dir.path = path.to_owned();
         self.state_dir.removals = None;
@@ -47,15 +48,15 @@ impl Keeper {
         self.state_dir.removals = Some((removals, Some(watch)));
     }
 
-    /// Schedules a check after a deletion. The deletion may be harmless, since the daemon removes its own
-    /// files too.
+    /// Schedules a check after a deletion. The deletion may be harmless, since the daemon removes
+    /// its own files too.
     pub fn schedule_state_check(&mut self, now: u64) {
         if let Some((removals, watch)) = &mut self.state_dir.removals
             && let Some(watch) = watch.take()
         {
             self.epoll.remove(removals.as_raw_fd());
-            // Closing the descriptor now would block for 10 ms or more, until Linux has freed the watch.
-            // SAFETY: the call takes no pointers.
+            // Closing the descriptor now would block for 10 ms or more, until Linux has freed the
+            // watch. SAFETY: the call takes no pointers.
             unsafe { libc::inotify_rm_watch(removals.as_raw_fd(), watch) };
             self.state_dir.due = Some(now + RESTORE_DELAY);
         }
@@ -83,15 +84,17 @@ impl Keeper {
     }
 
     fn restore_lock(&mut self, state: &Path) -> Result<(), String> {
-        let Some(lock) = self.state_dir.hosted_lock.as_mut().or(self.replace.lock()) else { return Ok(()) };
+        let Some(lock) = self.state_dir.hosted_lock.as_mut().or(self.replace.lock()) else {
+            return Ok(());
+        };
         if !is_removed(lock, &state.join(lock::LOCK)) {
             return Ok(());
         }
         let at = state.display();
         match lock::lock(state) {
             Ok(Ok(new)) => {
-                // Move the lock above the starter's descriptor windows, so that a child that hangs in exec
-                // does not keep it open.
+                // Move the lock above the starter's descriptor windows, so that a child that hangs
+                // in exec does not keep it open.
                 let mut new = OwnedFd::from(new);
                 sys::move_above(&mut new, start::first_fd_above_windows(self.owners.len()));
                 *lock = File::from(new);
@@ -123,8 +126,9 @@ impl Keeper {
     }
 }
 
-/// Writes the saved table again after it was deleted while no keeper ran, so that the next keeper adopts
-/// `processes`. They are in start order. Does nothing if the directory is locked or its table has entries.
+/// Writes the saved table again after it was deleted while no keeper ran, so that the next keeper
+/// adopts `processes`. They are in start order. Does nothing if the directory is locked or its
+/// table has entries.
 pub fn restore_table(state: &Path, processes: &[Noted]) -> std::io::Result<()> {
     let Ok(_lock) = lock::lock(state)? else { return Ok(()) };
     let (mut table, past) = TableFile::open(state)?;
@@ -135,7 +139,9 @@ pub fn restore_table(state: &Path, processes: &[Noted]) -> std::io::Result<()> {
         let Some(stat) = ProcStat::read(*pid) else { continue };
         let identity = match sys::pidfd_open(*pid) {
             Some(pidfd) => ProcessIdentity::for_found(*pid, &pidfd, &stat),
-            None => ProcessIdentity { pid: *pid, inode: 0, born: [stat.started * sys::tick_nanos(); 2] },
+            None => {
+                ProcessIdentity { pid: *pid, inode: 0, born: [stat.started * sys::tick_nanos(); 2] }
+            }
         };
         let name = name.as_bytes().to_vec();
         let generation = *generation;
@@ -148,8 +154,8 @@ pub fn restore_table(state: &Path, processes: &[Noted]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Removes the saved table if neither its keeper nor any of its services is alive. The next keeper then
-/// starts from scratch, instead of reporting that the services have crashed.
+/// Removes the saved table if neither its keeper nor any of its services is alive. The next keeper
+/// then starts from scratch, instead of reporting that the services have crashed.
 pub fn forget_dead_run(state: &Path) {
     if TableFile::path(state).exists()
         && let Ok(Ok(_lock)) = lock::lock(state)
@@ -160,8 +166,8 @@ pub fn forget_dead_run(state: &Path) {
     }
 }
 
-/// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted, and
-/// its watch.
+/// Returns an inotify descriptor that becomes readable when the directory or a file in it is
+/// deleted, and its watch.
 fn watch_removals(directory: &Path) -> Option<(OwnedFd, i32)> {
     let directory = std::ffi::CString::new(directory.as_os_str().as_bytes()).ok()?;
     let events = libc::IN_DELETE | libc::IN_DELETE_SELF | libc::IN_MOVE_SELF | libc::IN_ONLYDIR;

@@ -63,8 +63,9 @@ impl InitRequest {
 
     /// Returns the reason that a received signal carries, if any.
     pub fn of(info: &libc::signalfd_siginfo) -> Option<InitRequest> {
-        let is_carried =
-            |request: &InitRequest| info.ssi_code == libc::SI_QUEUE && info.ssi_ptr == *request as u64;
+        let is_carried = |request: &InitRequest| {
+            info.ssi_code == libc::SI_QUEUE && info.ssi_ptr == *request as u64
+        };
         [InitRequest::Stop, InitRequest::Kill].into_iter().find(is_carried)
     }
 }
@@ -77,8 +78,8 @@ mod tests {
     #[test]
     fn a_request_lasts_for_a_second_from_its_first_signal() {
         let mut requests = StopRequests::default();
-        let counted =
-            [0, 20, 999, 1000, 1020, 5000].map(|milliseconds| requests.count(milliseconds * 1_000_000));
+        let counted = [0, 20, 999, 1000, 1020, 5000]
+            .map(|milliseconds| requests.count(milliseconds * 1_000_000));
         assert_eq!(counted, [First, Duplicate, Duplicate, Repeated, Duplicate, Repeated]);
     }
 }

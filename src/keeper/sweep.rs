@@ -10,8 +10,8 @@ use crate::process_tree::process_tree;
 use crate::saved_table::{self, Stage, TableFile};
 use crate::{lock, sys};
 
-/// The maximum number of `/proc` scans. A process that is forked during one round of kills is found by the
-/// next scan.
+/// The maximum number of `/proc` scans. A process that is forked during one round of kills is found
+/// by the next scan.
 const MAX_SCANS: usize = 100;
 
 /// Stops the processes that a previous keeper left in this state directory:
@@ -21,9 +21,13 @@ const MAX_SCANS: usize = 100;
 /// 3. Calls `rest`, which should kill the processes that they left behind.
 /// 4. Clears the saved table.
 ///
-/// Returns the number of processes that were running. If a keeper is still using the directory, the inner
-/// error is its PID.
-pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<Result<usize, i32>> {
+/// Returns the number of processes that were running. If a keeper is still using the directory, the
+/// inner error is its PID.
+pub fn sweep(
+    state: &Path,
+    within: Duration,
+    rest: impl FnOnce(),
+) -> io::Result<Result<usize, i32>> {
     let _lock = match lock::lock(state)? {
         Ok(lock) => lock,
         Err(pid) => return Ok(Err(pid)),
@@ -31,8 +35,10 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
     let (mut tab, past) = TableFile::open(state)?;
 
     let alive = past.iter().filter(|(_, mark)| mark.stage == Stage::Alive);
-    let running =
-        alive.clone().filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.identity.exists()).count();
+    let running = alive
+        .clone()
+        .filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.identity.exists())
+        .count();
     let mut left: Vec<(bool, u64, OwnedFd)> = alive
         .filter_map(|(at, mark)| {
             Some((*at == saved_table::DAEMON_INDEX, mark.start_order, mark.identity.open()?))
@@ -41,7 +47,11 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
     left.sort_by_key(|(daemon, order, _)| (!daemon, std::cmp::Reverse(*order)));
 
     for (daemon, _, pidfd) in &left {
-        sys::pidfd_signal(pidfd.as_raw_fd(), if *daemon { libc::SIGKILL } else { libc::SIGTERM }, false);
+        sys::pidfd_signal(
+            pidfd.as_raw_fd(),
+            if *daemon { libc::SIGKILL } else { libc::SIGTERM },
+            false,
+        );
     }
     let end = sys::now() + within.as_nanos() as u64;
     for (_, _, pidfd) in &left {
@@ -53,8 +63,9 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
 
     rest();
     // Without cgroups or `pidfd_open`, the remaining processes are found by their sessions.
-    let noted =
-        past.iter().filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.stage == Stage::Alive);
+    let noted = past
+        .iter()
+        .filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.stage == Stage::Alive);
     kill_sessions(noted.map(|(_, mark)| &mark.identity));
 
     for (at, mut mark) in past {
@@ -64,8 +75,8 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
     Ok(Ok(running))
 }
 
-/// Kills all processes in the sessions that `leaders` created. A leader whose PID now belongs to another
-/// process is skipped.
+/// Kills all processes in the sessions that `leaders` created. A leader whose PID now belongs to
+/// another process is skipped.
 pub(crate) fn kill_sessions<'i>(leaders: impl Iterator<Item = &'i ProcessIdentity>) {
     let leads = |identity: &&ProcessIdentity| {
         identity.pid > 1 && (identity.exists() || ProcStat::read(identity.pid).is_none())

@@ -1,5 +1,5 @@
-//! System calls. The raw calls are for the child, which shares the keeper's memory and must not touch libc's
-//! `errno`. The small safe wrappers are for the keeper's event loop.
+//! System calls. The raw calls are for the child, which shares the keeper's memory and must not
+//! touch libc's `errno`. The small safe wrappers are for the keeper's event loop.
 
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -15,7 +15,8 @@ pub(crate) use crate::signal::kill;
 pub(crate) unsafe fn raw(number: libc::c_long, args: [usize; 5]) -> isize {
     let result: isize;
     let [a, b, c, d, e] = args;
-    // SAFETY: this follows the kernel's calling convention, and the caller vouches for the arguments.
+    // SAFETY: this follows the kernel's calling convention, and the caller vouches for the
+    // arguments.
     unsafe {
         #[cfg(target_arch = "x86_64")]
         std::arch::asm!("syscall", inlateout("rax") number as isize => result, in("rdi") a, in("rsi") b, in("rdx") c,
@@ -27,8 +28,8 @@ pub(crate) unsafe fn raw(number: libc::c_long, args: [usize; 5]) -> isize {
     result
 }
 
-/// Makes the clone system call `number` with `args`, and runs `entry(argument)` in the child. The arguments
-/// must give the child its own stack. A negative result is `-errno`.
+/// Makes the clone system call `number` with `args`, and runs `entry(argument)` in the child. The
+/// arguments must give the child its own stack. A negative result is `-errno`.
 ///
 /// # Safety
 /// `entry` must never return, and must not touch anything that the parent may be using.
@@ -41,7 +42,8 @@ pub(crate) unsafe fn clone_into(
 ) -> isize {
     let result: isize;
     let [a, b, c, d, e] = args;
-    // SAFETY: the parent continues unchanged. The child has its own stack and calls `entry` immediately.
+    // SAFETY: the parent continues unchanged. The child has its own stack and calls `entry`
+    // immediately.
     unsafe {
         #[cfg(target_arch = "x86_64")]
         std::arch::asm!(
@@ -114,14 +116,17 @@ pub(crate) fn close_on_exec(fd: RawFd, close: bool) {
 pub(crate) fn close_all_on_exec(least: RawFd) {
     const CLOEXEC: libc::c_uint = 4;
     // SAFETY: the call takes no pointers.
-    if unsafe { libc::syscall(libc::SYS_close_range, least as libc::c_uint, libc::c_uint::MAX, CLOEXEC) } == 0
+    if unsafe {
+        libc::syscall(libc::SYS_close_range, least as libc::c_uint, libc::c_uint::MAX, CLOEXEC)
+    } == 0
     {
         return;
     }
-    // Before Linux 5.11, or if a container blocks the call, mark them one by one. Without `/proc`, inherited
-    // descriptors stay unmarked.
+    // Before Linux 5.11, or if a container blocks the call, mark them one by one. Without `/proc`,
+    // inherited descriptors stay unmarked.
     let numbers = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let open: Vec<RawFd> = numbers.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let open: Vec<RawFd> =
+        numbers.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     open.into_iter().filter(|&fd| fd >= least).for_each(|fd| close_on_exec(fd, true));
 }
 
@@ -162,8 +167,8 @@ pub(crate) fn open(path: &std::ffi::CStr, flags: i32) -> io::Result<OwnedFd> {
 /// The buffer size for the contents of `/proc/PID/stat`.
 pub(crate) const STAT_SIZE: usize = 1024;
 
-/// Reads `/proc/PID/stat` with a single `read` call. To kill processes that keep forking, the scan must be
-/// faster than they are.
+/// Reads `/proc/PID/stat` with a single `read` call. To kill processes that keep forking, the scan
+/// must be faster than they are.
 pub(crate) fn read_stat(pid: i32, text: &mut [u8; STAT_SIZE]) -> Option<&[u8]> {
     let length = std::fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(text).ok()?;
     text.get(..length)
@@ -173,7 +178,8 @@ pub(crate) fn read_stat(pid: i32, text: &mut [u8; STAT_SIZE]) -> Option<&[u8]> {
 pub(crate) fn redirect_stdio_to_null() {
     if let Ok(null) = open(c"/dev/null", libc::O_RDWR) {
         for standard in 0..=2 {
-            // SAFETY: the call takes no pointers, and nothing in this process owns these three descriptors.
+            // SAFETY: the call takes no pointers, and nothing in this process owns these three
+            // descriptors.
             unsafe { libc::dup2(null.as_raw_fd(), standard) };
         }
     }
@@ -206,14 +212,14 @@ impl Epoll {
         self.control(libc::EPOLL_CTL_MOD, fd, events, data)
     }
 
-    /// Unregisters a descriptor. Always call this before closing it, because a child that has not reached
-    /// exec may have a copy that would keep the registration alive.
+    /// Unregisters a descriptor. Always call this before closing it, because a child that has not
+    /// reached exec may have a copy that would keep the registration alive.
     pub fn remove(&self, fd: RawFd) {
         let _ = self.control(libc::EPOLL_CTL_DEL, fd, 0, 0);
     }
 
-    /// Waits for events and returns how many there are. A timeout of `None` waits forever. Before Linux 5.11,
-    /// the timeout is rounded up to whole milliseconds.
+    /// Waits for events and returns how many there are. A timeout of `None` waits forever. Before
+    /// Linux 5.11, the timeout is rounded up to whole milliseconds.
     pub fn wait(&self, events: &mut [libc::epoll_event], timeout: Option<Duration>) -> usize {
         let spec = timeout.map(|t| libc::timespec {
             tv_sec: t.as_secs() as libc::time_t,
@@ -238,7 +244,9 @@ impl Epoll {
         };
 
         // Old kernels lack this call, and old container runtimes block calls that they do not know.
-        if n < 0 && matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
+        if n < 0
+            && matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSYS | libc::EPERM))
+        {
             let millis = timeout.map_or(-1, |t| t.as_micros().div_ceil(1000).min(1 << 30) as i32);
             // SAFETY: writes at most `length` events.
             n = unsafe { libc::epoll_wait(fd, at, length, millis) }.into();
@@ -256,8 +264,8 @@ pub(crate) fn pidfd_open(pid: i32) -> Option<OwnedFd> {
     owned(fd as i32).ok()
 }
 
-/// Returns the inode number of a pidfd, which is unique until the next boot. Returns `None` before Linux 6.9,
-/// where all pidfds share one inode.
+/// Returns the inode number of a pidfd, which is unique until the next boot. Returns `None` before
+/// Linux 6.9, where all pidfds share one inode.
 pub(crate) fn pidfd_inode(pidfd: RawFd) -> Option<u64> {
     const PIDFS: i64 = 0x5049_4446;
     // SAFETY: both structures are valid when zeroed, and the calls write only to them.
@@ -271,13 +279,14 @@ pub(crate) fn pidfd_inode(pidfd: RawFd) -> Option<u64> {
     }
 }
 
-/// Sends a signal to a process or, with `group`, to the process group that it created. Returns false if the
-/// kernel does not support or permit this.
+/// Sends a signal to a process or, with `group`, to the process group that it created. Returns
+/// false if the kernel does not support or permit this.
 pub(crate) fn pidfd_signal(pidfd: RawFd, signal: i32, group: bool) -> bool {
     const PROCESS_GROUP: usize = 1 << 2;
     let flags = if group { PROCESS_GROUP } else { 0 };
     // SAFETY: a null `siginfo_t` pointer is allowed.
-    let sent = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd, signal, 0usize, flags) == 0 };
+    let sent =
+        unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd, signal, 0usize, flags) == 0 };
     sent || !matches!(
         io::Error::last_os_error().raw_os_error(),
         Some(libc::ENOSYS | libc::EINVAL | libc::EPERM)
@@ -289,16 +298,16 @@ pub(crate) fn sleep(time: Duration) {
     unsafe { libc::poll(std::ptr::null_mut(), 0, time.as_millis() as libc::c_int) };
 }
 
-/// Waits up to `within` and returns whether `fd` is readable. A pidfd is readable once its process has
-/// exited.
+/// Waits up to `within` and returns whether `fd` is readable. A pidfd is readable once its process
+/// has exited.
 pub(crate) fn readable(fd: RawFd, within: Duration) -> bool {
     let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
     // SAFETY: writes to `poll`.
     unsafe { libc::poll(&mut poll, 1, within.as_millis() as libc::c_int) == 1 && poll.revents != 0 }
 }
 
-/// Returns the exit status of a reaped process, in the format of `wait`. Returns `None` if the process has
-/// not been reaped, and before Linux 6.15, which does not keep the status.
+/// Returns the exit status of a reaped process, in the format of `wait`. Returns `None` if the
+/// process has not been reaped, and before Linux 6.15, which does not keep the status.
 pub(crate) fn pidfd_exit_status(pidfd: RawFd) -> Option<i32> {
     const EXIT: u64 = 1 << 3;
     /// The first version of the kernel's `struct pidfd_info`.
@@ -355,7 +364,9 @@ pub fn access_control_list(path: &std::ffi::CStr) -> Option<Vec<u8>> {
     let name = c"system.posix_acl_access";
     let mut list = vec![0u8; XATTR_SIZE_MAX];
     // SAFETY: both strings end with NUL, and `list` is writable for the given length.
-    let size = unsafe { libc::getxattr(path.as_ptr(), name.as_ptr(), list.as_mut_ptr().cast(), list.len()) };
+    let size = unsafe {
+        libc::getxattr(path.as_ptr(), name.as_ptr(), list.as_mut_ptr().cast(), list.len())
+    };
     list.truncate(usize::try_from(size).ok()?);
     Some(list)
 }
@@ -367,8 +378,9 @@ mod tests {
     #[test]
     fn epoll_waits_correctly_without_epoll_pwait2() {
         for errno in [libc::ENOSYS, libc::EPERM] {
-            let (found, waited) =
-                crate::old_kernel::with_failing_syscalls(&[(libc::SYS_epoll_pwait2, errno)], || {
+            let (found, waited) = crate::old_kernel::with_failing_syscalls(
+                &[(libc::SYS_epoll_pwait2, errno)],
+                || {
                     let (reader, writer) = pipe().expect("a pipe");
                     let epoll = Epoll::new().expect("an epoll");
                     epoll.add(reader.as_raw_fd(), libc::EPOLLIN, 7).expect("added");
@@ -378,7 +390,8 @@ mod tests {
                     let waited = Duration::from_nanos(now() - begun);
                     drop(writer);
                     ((nothing, epoll.wait(&mut events, None), { events[0].u64 }), waited)
-                });
+                },
+            );
             assert_eq!(found, (0, 1, 7), "epoll_pwait2 answers {errno}");
             assert!(waited >= Duration::from_millis(20), "{waited:?}");
         }
@@ -387,13 +400,16 @@ mod tests {
     #[test]
     fn inherited_descriptors_are_closed_on_exec_without_close_range() {
         for errno in [libc::ENOSYS, libc::EINVAL, libc::EPERM] {
-            let flags = crate::old_kernel::with_failing_syscalls(&[(libc::SYS_close_range, errno)], || {
-                // SAFETY: the descriptor is new, and its number is too high for other tests to use.
-                let inherited = owned(unsafe { libc::fcntl(2, libc::F_DUPFD, 700) }).expect("a descriptor");
-                close_all_on_exec(inherited.as_raw_fd());
-                // SAFETY: the call takes no pointers.
-                unsafe { libc::fcntl(inherited.as_raw_fd(), libc::F_GETFD) }
-            });
+            let flags =
+                crate::old_kernel::with_failing_syscalls(&[(libc::SYS_close_range, errno)], || {
+                    // SAFETY: the descriptor is new, and its number is too high for other tests to
+                    // use.
+                    let inherited =
+                        owned(unsafe { libc::fcntl(2, libc::F_DUPFD, 700) }).expect("a descriptor");
+                    close_all_on_exec(inherited.as_raw_fd());
+                    // SAFETY: the call takes no pointers.
+                    unsafe { libc::fcntl(inherited.as_raw_fd(), libc::F_GETFD) }
+                });
             assert_eq!(flags, libc::FD_CLOEXEC, "close_range answers {errno}");
         }
     }

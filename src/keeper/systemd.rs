@@ -1,12 +1,13 @@
 //! Support for systemd's fd store and service watchdog.
 //!
-//! The pidfd of every main process is put into the fd store as `woodward-SLOT-GENERATION`, and removed when
-//! the process has been reaped. If the keeper is killed, the store keeps the pidfds open. Linux 6.15 and
-//! later keep a process's exit status while its pidfd is open, so the next keeper can still read it. The
-//! store is used only if `FDSTORE` gives its size, as systemd 254 and later do.
+//! The pidfd of every main process is put into the fd store as `woodward-SLOT-GENERATION`, and
+//! removed when the process has been reaped. If the keeper is killed, the store keeps the pidfds
+//! open. Linux 6.15 and later keep a process's exit status while its pidfd is open, so the next
+//! keeper can still read it. The store is used only if `FDSTORE` gives its size, as systemd 254 and
+//! later do.
 //!
-//! The keeper never waits for systemd. Messages that cannot be sent now are sent later in order, state
-//! messages before descriptors. `WATCHDOG=1` is sent as long as the daemon answers pings.
+//! The keeper never waits for systemd. Messages that cannot be sent now are sent later in order,
+//! state messages before descriptors. `WATCHDOG=1` is sent as long as the daemon answers pings.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -56,8 +57,8 @@ impl SystemdState {
     }
 }
 
-/// Takes the pidfds that systemd passed back from the fd store. Call this before opening other descriptors.
-/// They are moved to `least` or above, because the starter needs the lower numbers.
+/// Takes the pidfds that systemd passed back from the fd store. Call this before opening other
+/// descriptors. They are moved to `least` or above, because the starter needs the lower numbers.
 pub(crate) fn take_stored_pidfds(least: RawFd) -> Vec<StoredPidfd> {
     let ours = std::env::var("LISTEN_PID").is_ok_and(|pid| pid == std::process::id().to_string());
     let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
@@ -69,7 +70,8 @@ pub(crate) fn take_stored_pidfds(least: RawFd) -> Vec<StoredPidfd> {
     let held = names.filter_map(|(n, name)| {
         let (slot, generation) = name.strip_prefix(FD_NAME_PREFIX)?.split_once('-')?;
         let (slot, generation) = (slot.parse().ok()?, generation.parse().ok()?);
-        // SAFETY: systemd passed this descriptor, and no other code takes descriptors with this name.
+        // SAFETY: systemd passed this descriptor, and no other code takes descriptors with this
+        // name.
         let mut pidfd = unsafe { OwnedFd::from_raw_fd(3 + n as RawFd) };
         sys::move_above(&mut pidfd, least);
         Some(StoredPidfd { slot, generation, pidfd })
@@ -78,7 +80,8 @@ pub(crate) fn take_stored_pidfds(least: RawFd) -> Vec<StoredPidfd> {
 }
 
 impl Keeper {
-    /// Queues the pidfd of a new main process for the fd store. Helper processes are not worth storing.
+    /// Queues the pidfd of a new main process for the fd store. Helper processes are not worth
+    /// storing.
     pub fn add_to_fd_store(&mut self, slot: u32) {
         if let Some(entry) = self.table.get(slot).filter(|entry| entry.is_main()) {
             self.queue_fd_store_update(slot, entry.generation, true);
@@ -97,8 +100,8 @@ impl Keeper {
         }
     }
 
-    /// Brings the fd store in line with the table: removes the pidfds of processes that are gone, and adds
-    /// any that are missing.
+    /// Brings the fd store in line with the table: removes the pidfds of processes that are gone,
+    /// and adds any that are missing.
     pub fn sync_fd_store(&mut self, held: &[(u32, u64)]) {
         let lives = |keeper: &Keeper, slot: u32| {
             keeper.table.get(slot).filter(|e| e.is_alive()).map(|e| e.generation)
@@ -109,7 +112,8 @@ impl Keeper {
             }
         }
         let living = self.table.iter().filter(|(_, entry)| entry.is_alive());
-        let living: Vec<(u32, u64)> = living.map(|(slot, entry)| (slot, entry.generation)).collect();
+        let living: Vec<(u32, u64)> =
+            living.map(|(slot, entry)| (slot, entry.generation)).collect();
         for (slot, _) in living.into_iter().filter(|one| !held.contains(one)) {
             self.add_to_fd_store(slot);
         }
@@ -117,14 +121,15 @@ impl Keeper {
 
     /// Returns when the next message to systemd is due.
     pub fn systemd_due(&self) -> Option<u64> {
-        let waits =
-            !self.systemd.queue.is_empty() || self.notifier.as_ref().is_some_and(Notifier::has_queued);
+        let waits = !self.systemd.queue.is_empty()
+            || self.notifier.as_ref().is_some_and(Notifier::has_queued);
         let queue = waits.then(|| self.systemd.retry_at.unwrap_or(0));
         let watchdog = self.systemd.watchdog.as_ref().map(|watchdog| watchdog.next);
         queue.into_iter().chain(watchdog).min()
     }
 
-    /// Sends the watchdog keep-alive if it is due, then the queued state messages and fd store updates.
+    /// Sends the watchdog keep-alive if it is due, then the queued state messages and fd store
+    /// updates.
     pub fn notify_systemd(&mut self, now: u64) {
         if self.systemd.watchdog.as_ref().is_some_and(|watchdog| watchdog.next <= now) {
             self.send_keepalive(now);
@@ -144,11 +149,13 @@ impl Keeper {
             let name = format!("FDNAME={FD_NAME_PREFIX}{slot}-{generation}");
             let sent = if put {
                 let entry = self.table.get(slot).filter(|entry| entry.generation == generation);
-                // If the process has already been reaped, there is nothing to store. Its queued removal is
-                // harmless.
+                // If the process has already been reaped, there is nothing to store. Its queued
+                // removal is harmless.
                 entry.and_then(|entry| entry.pidfd.as_ref()).is_none_or(|pidfd| {
-                    listener
-                        .try_send(format!("FDSTORE=1\nFDPOLL=0\n{name}").as_bytes(), Some(pidfd.as_raw_fd()))
+                    listener.try_send(
+                        format!("FDSTORE=1\nFDPOLL=0\n{name}").as_bytes(),
+                        Some(pidfd.as_raw_fd()),
+                    )
                 })
             } else {
                 listener.try_send(format!("FDSTOREREMOVE=1\n{name}").as_bytes(), None)

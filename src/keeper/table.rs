@@ -5,12 +5,12 @@
 //!                  └──────────┴──────► failed ──────────Ack──► idle
 //! ```
 //!
-//! An entry holds only its current state. It is *pending* while that state still has to be sent to the
-//! daemon. An ended or failed entry keeps its state until it is acknowledged, so that a later daemon finds it
-//! in the snapshot.
+//! An entry holds only its current state. It is *pending* while that state still has to be sent to
+//! the daemon. An ended or failed entry keeps its state until it is acknowledged, so that a later
+//! daemon finds it in the snapshot.
 //!
-//! Address space for all entries is reserved at startup, but memory is used only when an entry is first
-//! touched.
+//! Address space for all entries is reserved at startup, but memory is used only when an entry is
+//! first touched.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -79,7 +79,8 @@ impl ProcessEntry {
         !self.name.is_empty()
     }
 
-    /// Returns whether this is the main process of a service, as opposed to a helper such as a hook.
+    /// Returns whether this is the main process of a service, as opposed to a helper such as a
+    /// hook.
     pub fn is_main(&self) -> bool {
         !self.name().contains(&HELPER)
     }
@@ -96,8 +97,8 @@ impl ProcessEntry {
         self.pidfd.is_some()
     }
 
-    /// Sends a signal to the process or, with `group`, to its process group. Does nothing once the process is
-    /// reaped.
+    /// Sends a signal to the process or, with `group`, to its process group. Does nothing once the
+    /// process is reaped.
     pub fn signal(&self, signal: i32, group: bool) {
         if let Some(pidfd) = &self.pidfd
             && !sys::pidfd_signal(pidfd.as_raw_fd(), signal, group)
@@ -111,10 +112,17 @@ impl ProcessEntry {
     fn to_saved(&self, stage: Stage) -> SavedEntry {
         let name = self.name().to_vec();
         let generation = self.generation;
-        SavedEntry { name, generation, stage, identity: self.identity, start_order: self.start_order }
+        SavedEntry {
+            name,
+            generation,
+            stage,
+            identity: self.identity,
+            start_order: self.start_order,
+        }
     }
 
-    /// Returns the report of this entry for the daemon. `named` includes the name, as a snapshot does.
+    /// Returns the report of this entry for the daemon. `named` includes the name, as a snapshot
+    /// does.
     pub fn report(&self, slot: u32, named: bool) -> wire::Report<'_> {
         let state = match self.state {
             EntryState::Idle => wire::State::Idle,
@@ -170,8 +178,8 @@ impl Table {
         self.living
     }
 
-    /// Returns the entry at `slot`, creating it if the slot is free. Returns `None` if the slot has a
-    /// different name. `slot` must be below [`SLOTS`].
+    /// Returns the entry at `slot`, creating it if the slot is free. Returns `None` if the slot has
+    /// a different name. `slot` must be below [`SLOTS`].
     pub fn define(&mut self, slot: u32, name: &[u8]) -> Option<&mut ProcessEntry> {
         while self.entries.len() <= slot as usize {
             self.entries.push(ProcessEntry {
@@ -209,8 +217,8 @@ impl Table {
         }
     }
 
-    /// Changes an entry's state, saves it, and queues a report if the daemon needs one. All state transitions
-    /// go through here.
+    /// Changes an entry's state, saves it, and queues a report if the daemon needs one. All state
+    /// transitions go through here.
     pub fn set_state(&mut self, slot: u32, state: EntryState) {
         let entry = &mut self.entries[slot as usize];
         match (entry.state, state) {
@@ -241,8 +249,8 @@ impl Table {
         self.save(slot);
     }
 
-    /// Saves that a clone is about to happen. If the keeper dies before it saves the PID, the next keeper
-    /// must search for the process.
+    /// Saves that a clone is about to happen. If the keeper dies before it saves the PID, the next
+    /// keeper must search for the process.
     pub fn save_cloning(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
         entry.identity = ProcessIdentity { pid: 0, inode: 0, born: [sys::since_boot(), 0] };

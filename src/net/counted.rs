@@ -1,5 +1,5 @@
-//! A connection that keeps its place in a [quota](crate::util::quota) for as long as an HTTP server has it,
-//! also after an upgrade.
+//! A connection that keeps its place in a [quota](crate::util::quota) for as long as an HTTP server
+//! has it, also after an upgrade.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -1,10 +1,11 @@
 //! A minimal HTTP/1.1 client: one request at a time on a connection, plain or over TLS.
 //!
 //! It has no pool, redirects or retries, because only the caller knows whether a request may
-//! be repeated. It distinguishes a request that was certainly not sent from one whose outcome is unknown.
+//! be repeated. It distinguishes a request that was certainly not sent from one whose outcome is
+//! unknown.
 //!
-//! Every client that uses hyper is set up here: [`Connection`] for etcd and webhooks, [`request_once`] for a
-//! daemon's control socket, and [`tunnel`] for proxies.
+//! Every client that uses hyper is set up here: [`Connection`] for etcd and webhooks,
+//! [`request_once`] for a daemon's control socket, and [`tunnel`] for proxies.
 
 use std::fmt;
 use std::io;
@@ -41,7 +42,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// The error of [`Place::read`] for a URL with `user@`. The caller knows where a login belongs instead.
+    /// The error of [`Place::read`] for a URL with `user@`. The caller knows where a login belongs
+    /// instead.
     pub(crate) const HAS_LOGIN: &str = "the URL must not contain a user or password";
 
     /// Returns whether requests leave this host without TLS.
@@ -58,8 +60,8 @@ impl Place {
         }
     }
 
-    /// Parses `http://host[:port][/path]` or `https://...`. A missing scheme means http. A missing port
-    /// defaults to `port`, or to the scheme's port if that is `None`.
+    /// Parses `http://host[:port][/path]` or `https://...`. A missing scheme means http. A missing
+    /// port defaults to `port`, or to the scheme's port if that is `None`.
     pub fn read(text: &str, port: Option<u16>) -> Result<Place, String> {
         if text.contains(|c: char| c.is_whitespace() || c.is_control()) {
             return Err("the URL contains whitespace or a control character".to_owned());
@@ -68,7 +70,9 @@ impl Place {
         let (secure, rest) = match text.split_once("://") {
             Some(("http", rest)) => (false, rest),
             Some(("https", rest)) => (true, rest),
-            Some((scheme, _)) => return Err(format!("{scheme}:// is neither http:// nor https://")),
+            Some((scheme, _)) => {
+                return Err(format!("{scheme}:// is neither http:// nor https://"));
+            }
             None => (false, text),
         };
         let (host, path) = match rest.find(['/', '?']) {
@@ -99,9 +103,11 @@ impl Place {
         };
 
         let port = match given {
-            Some(given) => {
-                given.parse().ok().filter(|port| *port > 0).ok_or(format!("{given} is not a port"))?
-            }
+            Some(given) => given
+                .parse()
+                .ok()
+                .filter(|port| *port > 0)
+                .ok_or(format!("{given} is not a port"))?,
             None => port.unwrap_or(if secure { 443 } else { 80 }),
         };
         if host.is_empty() {
@@ -147,21 +153,32 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Connection {
     /// Connects to `address`. `tls` is required if `place` uses https.
-    pub async fn to(place: &Place, address: SocketAddr, tls: Option<&Tls>) -> io::Result<Connection> {
+    pub async fn to(
+        place: &Place,
+        address: SocketAddr,
+        tls: Option<&Tls>,
+    ) -> io::Result<Connection> {
         Connection::over(place, TcpStream::connect(address).await?, tls).await
     }
 
     /// Starts HTTP on a stream that leads to `place`, directly or through a proxy.
-    pub(crate) async fn over(place: &Place, stream: TcpStream, tls: Option<&Tls>) -> io::Result<Connection> {
+    pub(crate) async fn over(
+        place: &Place,
+        stream: TcpStream,
+        tls: Option<&Tls>,
+    ) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
         // An idle watch would otherwise never notice that its link has been cut.
         crate::os::channels::keepalive::enable(std::os::fd::AsFd::as_fd(&stream))?;
         let stream: Box<dyn Stream> = match (place.secure, tls) {
             (false, _) => Box::new(stream),
             (true, Some(tls)) => Box::new(tls.connect(&place.host, stream).await?),
-            (true, None) => return Err(io::Error::other("TLS is not configured for this https:// URL")),
+            (true, None) => {
+                return Err(io::Error::other("TLS is not configured for this https:// URL"));
+            }
         };
-        let (sender, driver) = handshake(&Builder::new(), stream).await.map_err(io::Error::other)?;
+        let (sender, driver) =
+            handshake(&Builder::new(), stream).await.map_err(io::Error::other)?;
         Ok(Connection { sender, driver })
     }
 
@@ -175,8 +192,8 @@ impl Connection {
         self.sender.ready().await.is_ok()
     }
 
-    /// Sends a POST request, and returns when the response head has arrived. The content type is JSON unless
-    /// `headers` has a `content-type`.
+    /// Sends a POST request, and returns when the response head has arrived. The content type is
+    /// JSON unless `headers` has a `content-type`.
     pub async fn post(
         &mut self,
         place: &Place,
@@ -198,7 +215,8 @@ impl Connection {
     ) -> Result<Response<Incoming>, Miss> {
         let unsent = |why: String| Miss { sent: false, why };
         let has_body = method != Method::GET;
-        let mut request = Request::builder().method(method).uri(path).header(header::HOST, place.authority());
+        let mut request =
+            Request::builder().method(method).uri(path).header(header::HOST, place.authority());
         if has_body && headers.iter().all(|(name, _)| *name != "content-type") {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
@@ -214,8 +232,8 @@ impl Connection {
     }
 }
 
-/// Starts HTTP on a stream. Returns the sender of requests, and the task that drives the connection until it
-/// closes.
+/// Starts HTTP on a stream. Returns the sender of requests, and the task that drives the connection
+/// until it closes.
 async fn handshake(
     options: &Builder,
     stream: impl Stream + 'static,
@@ -228,8 +246,8 @@ async fn handshake(
     Ok((sender, driver))
 }
 
-/// Sends a request without a body on a stream that leads to a daemon, and returns when the response head has
-/// arrived. The stream is closed when the response has been read or dropped.
+/// Sends a request without a body on a stream that leads to a daemon, and returns when the response
+/// head has arrived. The stream is closed when the response has been read or dropped.
 pub(crate) async fn request_once(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     method: Method,
@@ -249,8 +267,8 @@ pub(crate) async fn request_once(
     sender.send_request(request).await
 }
 
-/// Opens a tunnel to `place` through the proxy at the other end of `stream`. `authorization` is the value of
-/// the `Proxy-Authorization` header.
+/// Opens a tunnel to `place` through the proxy at the other end of `stream`. `authorization` is the
+/// value of the `Proxy-Authorization` header.
 pub(crate) async fn tunnel(
     stream: TcpStream,
     place: &Place,
@@ -281,8 +299,9 @@ pub(crate) async fn tunnel(
 
     // In TLS the client sends first, so hyper cannot have read anything from inside the tunnel.
     let upgraded = hyper::upgrade::on(response).await.map_err(failed)?;
-    let parts =
-        upgraded.downcast::<TokioIo<TcpStream>>().expect("hyper returns the stream that it was given");
+    let parts = upgraded
+        .downcast::<TokioIo<TcpStream>>()
+        .expect("hyper returns the stream that it was given");
     Ok(parts.io.into_inner())
 }
 
@@ -300,7 +319,8 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 
 /// Returns whether traffic to this host name or address stays on this host.
 pub(crate) fn is_loopback(host: &str) -> bool {
-    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
 #[cfg(test)]
@@ -309,14 +329,14 @@ mod tests {
 
     use super::*;
 
-    /// Opens a tunnel through a proxy that sends `response`, and returns what the client then reads from it.
+    /// Opens a tunnel through a proxy that sends `response`, and returns what the client then reads
+    /// from it.
     async fn through_proxy(response: &'static str) -> Result<u8, String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut proxy, _) = listener.accept().await.unwrap();
         spawn(async move {
-            let expected =
-                "CONNECT [::1]:443 HTTP/1.1\r\nHost: [::1]:443\r\nProxy-Authorization: Basic eA==\r\n\r\n";
+            let expected = "CONNECT [::1]:443 HTTP/1.1\r\nHost: [::1]:443\r\nProxy-Authorization: Basic eA==\r\n\r\n";
             let mut request = Vec::new();
             while !request.ends_with(b"\r\n\r\n") {
                 request.push(proxy.read_u8().await.unwrap());
@@ -339,14 +359,22 @@ mod tests {
         assert_eq!(through_proxy("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await, Ok(2));
         let refused = |status: &str| Err(format!("it responded with {status}"));
         assert_eq!(through_proxy("HTTP/1.1 403 Forbidden\r\n\r\n").await, refused("403 Forbidden"));
-        assert_eq!(through_proxy("HTTP/1.1 403 Port denied\r\n\r\n").await, refused("403 Port denied"));
+        assert_eq!(
+            through_proxy("HTTP/1.1 403 Port denied\r\n\r\n").await,
+            refused("403 Port denied")
+        );
         assert!(through_proxy("SSH-2.0\r\n\r\n").await.is_err());
     }
 
     #[test]
     fn only_plain_http_to_another_host_is_exposed() {
-        let urls =
-            ["http://10.0.0.1", "https://10.0.0.1", "http://127.0.0.2", "http://[::1]", "http://localhost"];
+        let urls = [
+            "http://10.0.0.1",
+            "https://10.0.0.1",
+            "http://127.0.0.2",
+            "http://[::1]",
+            "http://localhost",
+        ];
         let exposed = urls.map(|url| Place::read(url, None).unwrap().is_exposed());
         assert_eq!(exposed, [true, false, false, false, false]);
     }
@@ -363,14 +391,27 @@ mod tests {
         assert_eq!(Place::read("https://[::1]:7/a?b=c", None), place(true, "::1", 7, "/a?b=c"));
         assert_eq!(Place::read("[fe80::1]", etcd), place(false, "fe80::1", 2379, "/"));
         assert_eq!(Place::read("https://h?x", None), place(true, "h", 443, "/?x"));
-        for wrong in
-            ["", "http://", "ftp://h", "h:0", "h:x", "h:99999", "[::1", "[::1]x", "u:p@h", "a b", "http:///x"]
-        {
+        for wrong in [
+            "",
+            "http://",
+            "ftp://h",
+            "h:0",
+            "h:x",
+            "h:99999",
+            "[::1",
+            "[::1]x",
+            "u:p@h",
+            "a b",
+            "http:///x",
+        ] {
             assert!(Place::read(wrong, etcd).is_err(), "{wrong}");
         }
         assert_eq!(Place::read("https://ana@h/hook", None), Err(Place::HAS_LOGIN.to_owned()));
         for spaced in ["http://h/a b", "http://h:1 ", " http://h"] {
-            assert!(Place::read(spaced, None).is_err_and(|why| why.contains("whitespace")), "{spaced}");
+            assert!(
+                Place::read(spaced, None).is_err_and(|why| why.contains("whitespace")),
+                "{spaced}"
+            );
         }
     }
 }

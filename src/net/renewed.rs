@@ -1,9 +1,9 @@
-//! Values that are loaded from files which other programs rotate at run time: certificates, keys and
-//! passwords.
+//! Values that are loaded from files which other programs rotate at run time: certificates, keys
+//! and passwords.
 //!
-//! A rotation is not atomic. A file may be incomplete for a moment, a certificate may arrive before its key,
-//! or a symlink may be switched. So the current value stays in use until all files are valid together, and an
-//! error is reported once, and only if it persists.
+//! A rotation is not atomic. A file may be incomplete for a moment, a certificate may arrive before
+//! its key, or a symlink may be switched. So the current value stays in use until all files are
+//! valid together, and an error is reported once, and only if it persists.
 //!
 //! Files are read on a separate thread, so a hung disk delays a caller by at most [`TIMEOUT`].
 
@@ -22,11 +22,12 @@ use crate::util::task::spawn_blocking;
 
 /// How long [`Reloadable::latest`] waits for the files to be read.
 const TIMEOUT: Duration = Duration::from_millis(100);
-/// An error that goes away within this time was part of a rotation in progress, and is not reported.
+/// An error that goes away within this time was part of a rotation in progress, and is not
+/// reported.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
-/// Identifies a version of a file by device, inode, size and ctime (seconds and nanoseconds). `None` if the
-/// file does not exist.
+/// Identifies a version of a file by device, inode, size and ctime (seconds and nanoseconds).
+/// `None` if the file does not exist.
 type Stamp = Option<(u64, u64, u64, i64, i64)>;
 
 fn stamp(file: &PathBuf) -> Stamp {
@@ -34,8 +35,9 @@ fn stamp(file: &PathBuf) -> Stamp {
     Some((meta.dev(), meta.ino(), meta.size(), meta.ctime(), meta.ctime_nsec()))
 }
 
-/// Returns `stamps`, or an empty list if a file is so new that another change could get the same ctime. File
-/// timestamps advance in steps, of 10 ms on some kernels. An empty list makes the files be read again.
+/// Returns `stamps`, or an empty list if a file is so new that another change could get the same
+/// ctime. File timestamps advance in steps, of 10 ms on some kernels. An empty list makes the files
+/// be read again.
 fn reliable_stamps(stamps: Vec<Stamp>) -> Vec<Stamp> {
     let now = clock::wall().cast_signed();
     let is_new = |(.., s, ns): &(_, _, _, i64, i64)| now.abs_diff(s * 1000 + ns / 1_000_000) <= 20;
@@ -75,7 +77,8 @@ impl<T> fmt::Debug for Reloadable<T> {
 }
 
 impl<T: Send + Sync + 'static> Reloadable<T> {
-    /// Loads the value from `files` with `read`. Errors in later versions of the files are passed to `warn`.
+    /// Loads the value from `files` with `read`. Errors in later versions of the files are passed
+    /// to `warn`.
     pub fn open<E: Display>(
         files: Vec<PathBuf>,
         warn: fn(&str),
@@ -86,8 +89,8 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         Ok(Reloadable::new(first, stamps, files, warn, read))
     }
 
-    /// Like [`Reloadable::open`], for a value that has already been loaded. If `files` is empty, the value
-    /// never changes.
+    /// Like [`Reloadable::open`], for a value that has already been loaded. If `files` is empty,
+    /// the value never changes.
     pub fn with_initial<E: Display>(
         first: T,
         files: Vec<PathBuf>,
@@ -118,8 +121,8 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         self.state().current.clone()
     }
 
-    /// Reloads the files if they have changed, and returns the value. If they are invalid or cannot be read
-    /// in time, it returns the previous value.
+    /// Reloads the files if they have changed, and returns the value. If they are invalid or cannot
+    /// be read in time, it returns the previous value.
     pub async fn latest(self: &Arc<Self>) -> Arc<T> {
         let adopted = self.run_blocking(|this| {
             if let Some(candidate) = this.read_newer() {
@@ -131,7 +134,8 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         self.current()
     }
 
-    /// Loads the files without adopting the result. Returns `None` if they are unchanged or invalid.
+    /// Loads the files without adopting the result. Returns `None` if they are unchanged or
+    /// invalid.
     pub async fn candidate(self: &Arc<Self>) -> Option<Candidate<T>> {
         self.run_blocking(Reloadable::read_newer).await.flatten()
     }
@@ -162,7 +166,9 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         let lasting = reliable_stamps(stamps.clone());
         match (self.read)() {
             // If the stamps have changed during the read, the files are still being written.
-            Ok(made) => (now() == stamps).then(|| Candidate { value: Arc::new(made), stamps: lasting }),
+            Ok(made) => {
+                (now() == stamps).then(|| Candidate { value: Arc::new(made), stamps: lasting })
+            }
             Err(why) => {
                 self.refuse(&why);
                 None
@@ -209,19 +215,23 @@ mod tests {
 
     async fn wait_for_value(renewed: &Arc<Reloadable<String>>, text: &str) {
         let read = async { while *renewed.latest().await != text {} };
-        timeout(crate::wait::timeout(), read).await.unwrap_or_else(|_| panic!("{text} is not used"));
+        timeout(crate::wait::timeout(), read)
+            .await
+            .unwrap_or_else(|_| panic!("{text} is not used"));
     }
 
     #[tokio::test]
     async fn rotated_files_are_used_only_once_they_are_complete() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let at = |name: &str| dir.path().join(name);
-        let write = |name: &str, text: &str| fs::write(at(name), text).expect("a file can be written");
+        let write =
+            |name: &str, text: &str| fs::write(at(name), text).expect("a file can be written");
         write("a", "one.");
         write("b", "one.");
         let files = vec![at("a"), at("b")];
         let read = files.clone();
-        let renewed = Reloadable::open(files, |_| {}, move || read_pair(&read)).expect("they are whole");
+        let renewed =
+            Reloadable::open(files, |_| {}, move || read_pair(&read)).expect("they are whole");
 
         // The files are written in place, one after the other.
         for (name, text) in [("a", ""), ("a", "tw"), ("a", "two."), ("b", "tw")] {
@@ -296,10 +306,14 @@ mod tests {
         let (answer, answers) = mpsc::channel::<String>();
         let answers = Mutex::new(answers);
         let hangs = move || answers.lock().map_err(|_| "poisoned")?.recv().map_err(|_| "gone");
-        let renewed = Reloadable::with_initial("one".to_owned(), vec![file.path().to_owned()], |_| {}, hangs);
+        let renewed =
+            Reloadable::with_initial("one".to_owned(), vec![file.path().to_owned()], |_| {}, hangs);
         for _ in 0..3 {
             assert_eq!(
-                timeout(crate::wait::timeout(), renewed.latest()).await.as_deref().map(String::as_str),
+                timeout(crate::wait::timeout(), renewed.latest())
+                    .await
+                    .as_deref()
+                    .map(String::as_str),
                 Ok("one")
             );
         }

@@ -1,5 +1,5 @@
-//! Serves HTTP/1.1 on a connection. Every server goes through this function, so that hyper's server is
-//! compiled once, and not for each type of listener.
+//! Serves HTTP/1.1 on a connection. Every server goes through this function, so that hyper's server
+//! is compiled once, and not for each type of listener.
 
 use axum::Router;
 use axum::extract::ConnectInfo;
@@ -13,7 +13,8 @@ use hyper_util::service::TowerToHyperService;
 use super::http::Stream;
 use crate::util::task::spawn;
 
-/// Answers the requests on `stream` in a task of its own. Handlers can extract `client` as [`ConnectInfo`].
+/// Answers the requests on `stream` in a task of its own. Handlers can extract `client` as
+/// [`ConnectInfo`].
 pub(crate) fn serve_client<C>(stream: impl Stream + 'static, client: C, router: &Router)
 where
     C: Clone + Send + Sync + 'static,
@@ -32,6 +33,7 @@ fn serve(stream: Box<dyn Stream>, extensions: Extensions, router: Router) {
 
     spawn(async move {
         // A failed connection concerns only its client.
-        let _ = Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades().await;
+        let _ =
+            Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades().await;
     });
 }

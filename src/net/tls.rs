@@ -1,5 +1,5 @@
-//! The TLS client, based on `rustls` with `ring`. It needs no system library such as OpenSSL, and supports
-//! TLS 1.2 and newer. Without the feature `tls`, only plain HTTP is available.
+//! The TLS client, based on `rustls` with `ring`. It needs no system library such as OpenSSL, and
+//! supports TLS 1.2 and newer. Without the feature `tls`, only plain HTTP is available.
 
 #[cfg(feature = "tls")]
 use std::path::Path;
@@ -23,7 +23,9 @@ impl Files {
         #[cfg(feature = "tls")]
         let named = {
             let system = self.ca.is_none().then(openssl_probe::probe).into_iter();
-            named.chain(system.flat_map(|system| system.cert_file.into_iter().chain(system.cert_dir)))
+            named.chain(
+                system.flat_map(|system| system.cert_file.into_iter().chain(system.cert_dir)),
+            )
         };
         named.collect()
     }
@@ -41,10 +43,14 @@ pub enum TlsError {
         why: String,
     },
     /// Only one of the certificate and its key is set.
-    #[error("cannot use a client certificate: both a certificate and a key are needed, but only one is set")]
+    #[error(
+        "cannot use a client certificate: both a certificate and a key are needed, but only one is set"
+    )]
     Half,
     /// No CA is configured, and the system has none.
-    #[error("cannot find any CA certificates: install the package ca-certificates, or set SSL_CERT_FILE")]
+    #[error(
+        "cannot find any CA certificates: install the package ca-certificates, or set SSL_CERT_FILE"
+    )]
     Nobody,
     /// The program was built without TLS support.
     #[cfg(not(feature = "tls"))]
@@ -71,8 +77,8 @@ pub(crate) mod real {
     use tokio_rustls::rustls::server::ParsedCertificate;
     use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
     use tokio_rustls::rustls::{
-        CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, RootCertStore,
-        SignatureScheme,
+        CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys,
+        RootCertStore, SignatureScheme,
     };
     use x509_cert::der::asn1::BitStringRef;
     use x509_cert::der::{AnyRef, Decode, Encode, Tag, Tagged};
@@ -102,16 +108,19 @@ pub(crate) mod real {
     }
 
     impl Link {
-        /// Reads only the fields that it needs, because a full parser rejects certificates that TLS accepts.
+        /// Reads only the fields that it needs, because a full parser rejects certificates that TLS
+        /// accepts.
         fn of(certificate: &CertificateDer<'_>) -> Option<Link> {
             let whole = Vec::<AnyRef<'_>>::from_der(certificate).ok()?;
             let fields: Vec<AnyRef<'_>> = whole.first()?.decode_as().ok()?;
             // The first sequence is the signature algorithm (RFC 5280, section 4.1).
             let mut sequences = fields.iter().filter(|field| field.tag() == Tag::Sequence).skip(1);
-            let (issuer, validity, subject) = (sequences.next()?, sequences.next()?, sequences.next()?);
+            let (issuer, validity, subject) =
+                (sequences.next()?, sequences.next()?, sequences.next()?);
             let key_info: Vec<AnyRef<'_>> = sequences.next()?.decode_as().ok()?;
-            let bits =
-                |field: &AnyRef<'_>| Some(field.decode_as::<BitStringRef<'_>>().ok()?.raw_bytes().to_vec());
+            let bits = |field: &AnyRef<'_>| {
+                Some(field.decode_as::<BitStringRef<'_>>().ok()?.raw_bytes().to_vec())
+            };
 
             let times: Vec<AnyRef<'_>> = validity.decode_as().ok()?;
             let end = x509_cert::time::Time::from_der(&times.get(1)?.to_der().ok()?).ok()?;
@@ -125,18 +134,22 @@ pub(crate) mod real {
             })
         }
 
-        /// The name alone does not show that, because a new CA often has the name of the one that it replaces.
+        /// The name alone does not show that, because a new CA often has the name of the one that
+        /// it replaces.
         fn has_issued(&self, other: &Link) -> bool {
-            let mut algorithms = ring::default_provider().signature_verification_algorithms.all.iter();
+            let mut algorithms =
+                ring::default_provider().signature_verification_algorithms.all.iter();
             self.subject == other.issuer
                 && algorithms.any(|it| {
-                    it.verify_signature(&self.public_key, &other.signed_part, &other.signature).is_ok()
+                    it.verify_signature(&self.public_key, &other.signed_part, &other.signature)
+                        .is_ok()
                 })
         }
     }
 
-    /// Returns when the chain of a certificate expires. Only its issuers count, each with its newest
-    /// certificate, because servers and bundles keep certificates that have been replaced.
+    /// Returns when the chain of a certificate expires. Only its issuers count, each with its
+    /// newest certificate, because servers and bundles keep certificates that have been
+    /// replaced.
     fn chain_expiry<'c>(leaf: &'c Link, sent: &'c [Link], cas: &'c [Link]) -> u64 {
         let issuer = |of: &Link, among: &'c [Link]| {
             among.iter().filter(|link| link.has_issued(of)).max_by_key(|link| link.not_after)
@@ -173,8 +186,8 @@ pub(crate) mod real {
                     }
                 }
                 None => {
-                    // This crate knows where each distribution keeps its CAs, and honors SSL_CERT_FILE and
-                    // SSL_CERT_DIR.
+                    // This crate knows where each distribution keeps its CAs, and honors
+                    // SSL_CERT_FILE and SSL_CERT_DIR.
                     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 }
             }
@@ -184,11 +197,16 @@ pub(crate) mod real {
             let cas: Arc<[Link]> = configured_cas.iter().filter_map(Link::of).collect();
             let newest = cas.iter().map(|ca| ca.not_after).max();
             expiries.extend(
-                files.ca.as_ref().map(|ca| format!("the CA certificate {}", ca.display())).zip(newest),
+                files
+                    .ca
+                    .as_ref()
+                    .map(|ca| format!("the CA certificate {}", ca.display()))
+                    .zip(newest),
             );
 
             let provider = Arc::new(ring::default_provider());
-            let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+            let usual =
+                WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
             let standard = usual.build().map_err(|_| TlsError::Nobody)?;
             let config = ClientConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()
@@ -201,23 +219,32 @@ pub(crate) mod real {
                     let shown = certificates(certificate)?;
                     let links: Vec<Link> = shown.iter().filter_map(Link::of).collect();
                     let first = links.iter().map(|link| link.not_after).min();
-                    let first =
-                        first.ok_or_else(|| unusable(certificate, "it is not an X.509 certificate"))?;
+                    let first = first
+                        .ok_or_else(|| unusable(certificate, "it is not an X.509 certificate"))?;
                     expiries.push((format!("the certificate {}", certificate.display()), first));
                     let chain = chain_expiry(&links[0], &links[1..], &cas);
                     if expiries.iter().all(|(_, expiry)| chain < *expiry) {
-                        expiries.push((format!("the certificate chain of {}", certificate.display()), chain));
+                        expiries.push((
+                            format!("the certificate chain of {}", certificate.display()),
+                            chain,
+                        ));
                     }
 
                     let secret = provider.key_provider.load_private_key(private_key(key)?);
-                    let pair = CertifiedKey::new(shown, secret.map_err(|error| unusable(key, error))?);
-                    // Only a definite mismatch is an error. A version 1 certificate, which `openssl x509`
-                    // creates if there are no extensions, cannot be compared with its key, but etcd accepts
-                    // it.
-                    if let Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) = pair.keys_match() {
+                    let pair =
+                        CertifiedKey::new(shown, secret.map_err(|error| unusable(key, error))?);
+                    // Only a definite mismatch is an error. A version 1 certificate, which
+                    // `openssl x509` creates if there are no extensions, cannot be compared with
+                    // its key, but etcd accepts it.
+                    if let Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) =
+                        pair.keys_match()
+                    {
                         return Err(unusable(
                             key,
-                            format!("the key does not match the certificate {}", certificate.display()),
+                            format!(
+                                "the key does not match the certificate {}",
+                                certificate.display()
+                            ),
                         ));
                     }
                     config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
@@ -233,15 +260,17 @@ pub(crate) mod real {
             self.expiries.clone()
         }
 
-        /// Returns when a server's certificate chain expires or has expired, in milliseconds since 1970.
+        /// Returns when a server's certificate chain expires or has expired, in milliseconds since
+        /// 1970.
         pub(crate) async fn server_expiry(&self, host: &str, stream: TcpStream) -> Option<u64> {
             let mut stream = match self.clone().without_resumption().connect(host, stream).await {
                 Ok(stream) => stream,
                 Err(error) => {
                     return match error.get_ref()?.downcast_ref::<Error>()? {
-                        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
-                            Some(not_after.as_secs() * 1000)
-                        }
+                        Error::InvalidCertificate(CertificateError::ExpiredContext {
+                            not_after,
+                            ..
+                        }) => Some(not_after.as_secs() * 1000),
                         _ => None,
                     };
                 }
@@ -251,7 +280,8 @@ pub(crate) mod real {
             let now = UnixTime::now().as_secs() * 1000;
             let links = stream.get_ref().1.peer_certificates()?.iter().filter_map(Link::of);
             let links: Vec<Link> = links.filter(|link| link.not_after >= now).collect();
-            let expiry = links.split_first().map(|(leaf, sent)| chain_expiry(leaf, sent, &self.cas));
+            let expiry =
+                links.split_first().map(|(leaf, sent)| chain_expiry(leaf, sent, &self.cas));
 
             // An orderly end only spares the server a warning.
             let _ = stream.shutdown().await;
@@ -261,7 +291,8 @@ pub(crate) mod real {
         /// Returns a client that accepts any server certificate.
         pub(crate) fn unverified() -> Result<Tls, TlsError> {
             let provider = Arc::new(ring::default_provider());
-            let verifier = AcceptAny(provider.signature_verification_algorithms.supported_schemes());
+            let verifier =
+                AcceptAny(provider.signature_verification_algorithms.supported_schemes());
             let config = ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
                 .map_err(|error| unusable(Path::new("ring"), error))?
@@ -274,24 +305,28 @@ pub(crate) mod real {
             })
         }
 
-        /// Returns a client that verifies the certificate on every connection. A resumed session would hide a
-        /// certificate that has expired or been replaced.
+        /// Returns a client that verifies the certificate on every connection. A resumed session
+        /// would hide a certificate that has expired or been replaced.
         pub(crate) fn without_resumption(self) -> Tls {
             let mut config = ClientConfig::clone(self.connector.config());
             config.resumption = Resumption::disabled();
             Tls { connector: Arc::new(config).into(), ..self }
         }
 
-        /// Performs the TLS handshake. The server's certificate must be valid for `host`, a name or an IP
-        /// address.
-        pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        /// Performs the TLS handshake. The server's certificate must be valid for `host`, a name or
+        /// an IP address.
+        pub async fn connect(
+            &self,
+            host: &str,
+            stream: TcpStream,
+        ) -> io::Result<TlsStream<TcpStream>> {
             let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
             self.connector.connect(name, stream).await
         }
     }
 
-    /// Verifies server certificates as usual, but also accepts a server certificate that is itself one of the
-    /// configured CAs.
+    /// Verifies server certificates as usual, but also accepts a server certificate that is itself
+    /// one of the configured CAs.
     ///
     /// Some sites create one self-signed certificate for a server and trust only that one, and
     /// `openssl req -x509` marks it as a CA.
@@ -346,8 +381,8 @@ pub(crate) mod real {
         }
     }
 
-    /// Accepts any server. Signatures are not checked either, because they prove nothing about a certificate
-    /// that anyone could have made. The field lists the signature schemes to offer.
+    /// Accepts any server. Signatures are not checked either, because they prove nothing about a
+    /// certificate that anyone could have made. The field lists the signature schemes to offer.
     #[derive(Debug)]
     struct AcceptAny(Vec<SignatureScheme>);
 
@@ -386,7 +421,8 @@ pub(crate) mod real {
         }
     }
 
-    /// Explains why the handshake with the server `name` failed. Returns `None` if the cause is not in TLS.
+    /// Explains why the handshake with the server `name` failed. Returns `None` if the cause is not
+    /// in TLS.
     pub(crate) fn describe_handshake_error(error: &io::Error, name: &str) -> Option<String> {
         use CertificateError::*;
         let why = match error.get_ref()?.downcast_ref::<Error>()? {
@@ -396,13 +432,16 @@ pub(crate) mod real {
         };
         Some(match why {
             Expired | ExpiredContext { .. } => "the certificate has expired".to_owned(),
-            NotValidYet | NotValidYetContext { .. } => "the certificate is not valid yet".to_owned(),
+            NotValidYet | NotValidYetContext { .. } => {
+                "the certificate is not valid yet".to_owned()
+            }
             NotValidForName | NotValidForNameContext { .. } => {
                 format!("the certificate is not valid for the name {name}")
             }
             UnknownIssuer => "the certificate has an unknown issuer".to_owned(),
             Other(why) if why.to_string() == "CaUsedAsEndEntity" => {
-                "the certificate has an unknown issuer: it is self-signed or belongs to a CA".to_owned()
+                "the certificate has an unknown issuer: it is self-signed or belongs to a CA"
+                    .to_owned()
             }
             other => format!("the certificate is invalid: {other}"),
         })
@@ -420,8 +459,8 @@ pub(crate) mod real {
         }
     }
 
-    /// Reads a file and normalizes its encoding and line endings. A file that is not text is returned
-    /// unchanged.
+    /// Reads a file and normalizes its encoding and line endings. A file that is not text is
+    /// returned unchanged.
     fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
         let bytes = settings::file::read(file).map_err(|error| unusable(file, error))?;
         Ok(encoding::decode(&bytes).map_or(bytes, String::into_bytes))
@@ -440,7 +479,10 @@ pub(crate) mod real {
         let text = read(file)?;
         PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
             if String::from_utf8_lossy(&text).contains("ENCRYPTED") {
-                unusable(file, "the key is encrypted; remove its password with `openssl pkey -in FILE`")
+                unusable(
+                    file,
+                    "the key is encrypted; remove its password with `openssl pkey -in FILE`",
+                )
             } else {
                 pem_error(file, error)
             }
@@ -495,8 +537,10 @@ mod tests {
         std::fs::write(&empty, "").expect("a file can be written");
         let gone = dir.path().join("gone.pem");
         let half = dir.path().join("half.pem");
-        std::fs::write(&half, "-----BEGIN CERTIFICATE-----\nMIIB\n").expect("a file can be written");
-        let message = Tls::open(&Files { ca: Some(half), ..Files::default() }).expect_err("it is refused");
+        std::fs::write(&half, "-----BEGIN CERTIFICATE-----\nMIIB\n")
+            .expect("a file can be written");
+        let message =
+            Tls::open(&Files { ca: Some(half), ..Files::default() }).expect_err("it is refused");
         assert!(message.to_string().ends_with("/half.pem: the file is truncated"), "{message}");
         for (files, file) in [
             (Files { ca: Some(gone.clone()), ..Files::default() }, &gone),

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 /// Linux limits both a list of names and a value to this size.
 const MAX_SIZE: usize = 64 << 10;
 
-/// The owner, the whole mode and the extended attributes, which include capabilities, ACLs and labels.
+/// The owner, the whole mode and the extended attributes, which include capabilities, ACLs and
+/// labels.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Attributes {
     uid: u32,
@@ -31,13 +32,15 @@ impl Attributes {
     pub(crate) fn of(file: &File) -> io::Result<Attributes> {
         let fd = file.as_raw_fd();
         // SAFETY: the call writes at most `into.len()` bytes to `into`.
-        let names = filled(|into| unsafe { libc::flistxattr(fd, into.as_mut_ptr().cast(), into.len()) });
+        let names =
+            filled(|into| unsafe { libc::flistxattr(fd, into.as_mut_ptr().cast(), into.len()) });
 
         let mut extended = Vec::new();
         for name in names.unwrap_or_default().split_inclusive(|byte| *byte == 0) {
             let Ok(name) = CStr::from_bytes_with_nul(name) else { continue };
             let value = filled(|into| {
-                // SAFETY: `name` ends with a NUL, and the call writes at most `into.len()` bytes to `into`.
+                // SAFETY: `name` ends with a NUL, and the call writes at most `into.len()` bytes to
+                // `into`.
                 unsafe { libc::fgetxattr(fd, name.as_ptr(), into.as_mut_ptr().cast(), into.len()) }
             });
             extended.extend(value.map(|value| (name.to_owned(), value)));
@@ -47,8 +50,8 @@ impl Attributes {
         Ok(Attributes { uid: about.uid(), gid: about.gid(), mode: about.mode() & 0o7777, extended })
     }
 
-    /// Gives them to a file as far as this user may. Only a lost capability is an error, because the program
-    /// would fail without it.
+    /// Gives them to a file as far as this user may. Only a lost capability is an error, because
+    /// the program would fail without it.
     pub(crate) fn restore(&self, file: &File) -> io::Result<()> {
         // A change of the owner clears the capabilities and the set-ID bits, so it comes first.
         let has_owner = fchown(file, Some(self.uid), Some(self.gid)).is_ok();
@@ -69,6 +72,10 @@ impl Attributes {
                 ));
             }
         }
-        file.set_permissions(Permissions::from_mode(if has_owner { self.mode } else { self.mode & 0o777 }))
+        file.set_permissions(Permissions::from_mode(if has_owner {
+            self.mode
+        } else {
+            self.mode & 0o777
+        }))
     }
 }

@@ -16,7 +16,9 @@ pub use super::failover::dead_man_timer as fuse;
 #[cfg(feature = "full")]
 pub use super::failover::dead_man_timer::{BoundCommand as Guarded, DeadManTimer as Fuse};
 pub use super::failover::lease as guard;
-pub use super::failover::lease::{Lease as Guard, LeaseError as GuardError, LeaseEvent as GuardEvent};
+pub use super::failover::lease::{
+    Lease as Guard, LeaseError as GuardError, LeaseEvent as GuardEvent,
+};
 #[cfg(feature = "full")]
 pub use super::sidecar as aside;
 

@@ -1,7 +1,7 @@
 //! What this host shows of Pacemaker, without calling its tools.
 //!
-//! A standby has no daemon, which looks like a host whose woodward has died. Starting the tree there would run
-//! it twice, so commands must not advise that.
+//! A standby has no daemon, which looks like a host whose woodward has died. Starting the tree
+//! there would run it twice, so commands must not advise that.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -12,20 +12,23 @@ use crate::util::atomic_file;
 /// The file in a history directory that says that Pacemaker started the last run.
 const MARKER: &str = "pacemaker";
 
-/// Returns whether Pacemaker is running on this host. Unlike its processes, its socket is visible to every user.
+/// Returns whether Pacemaker is running on this host. Unlike its processes, its socket is visible
+/// to every user.
 pub(crate) fn is_running() -> bool {
     let Ok(sockets) = File::open("/proc/net/unix") else { return false };
     BufReader::new(sockets).split(b'\n').map_while(Result::ok).any(|line| is_its_socket(&line))
 }
 
-/// The socket is abstract or a file, depending on libqb's settings. The table shows each NUL of a name as `@`.
+/// The socket is abstract or a file, depending on libqb's settings. The table shows each NUL of a
+/// name as `@`.
 fn is_its_socket(line: &[u8]) -> bool {
     let line = String::from_utf8_lossy(line);
     let name = line.rsplit([' ', '/']).next().unwrap_or_default();
     name.trim_matches('@') == "pacemakerd"
 }
 
-/// Returns `hint`, which advises `woodward run`, or the hint that replaces it where Pacemaker is running.
+/// Returns `hint`, which advises `woodward run`, or the hint that replaces it where Pacemaker is
+/// running.
 pub(crate) fn hint_or(hint: impl Into<String>) -> String {
     if !is_running() {
         return hint.into();

@@ -1,8 +1,8 @@
 //! Looks up the users and groups of this host by name or ID.
 //!
-//! The full build uses the name service (files, LDAP, systemd or whatever else the host has). The small build
-//! is statically linked, so its C library has no name service. It reads `/etc/passwd` and `/etc/group`
-//! itself.
+//! The full build uses the name service (files, LDAP, systemd or whatever else the host has). The
+//! small build is statically linked, so its C library has no name service. It reads `/etc/passwd`
+//! and `/etc/group` itself.
 
 use std::io;
 
@@ -54,8 +54,8 @@ mod name_service {
         Ok(user.map(|user| Login { home: text(user.dir), shell: text(user.shell) }))
     }
 
-    /// Maps "not found" errors to `None`. getpwnam(3) has several of them, for a missing user and for a
-    /// missing user database, as in a minimal container image.
+    /// Maps "not found" errors to `None`. getpwnam(3) has several of them, for a missing user and
+    /// for a missing user database, as in a minimal container image.
     fn ignore_not_found<T>(answer: nix::Result<Option<T>>) -> io::Result<Option<T>> {
         match answer {
             Err(Errno::ENOENT | Errno::ESRCH | Errno::EBADF | Errno::EPERM) => Ok(None),
@@ -96,7 +96,8 @@ mod etc_files {
     use super::io;
     use super::{Login, User};
 
-    /// Reads a file. A missing file counts as empty, since a container image may have no user database.
+    /// Reads a file. A missing file counts as empty, since a container image may have no user
+    /// database.
     #[cfg(not(feature = "full"))]
     fn read(path: &str) -> io::Result<String> {
         match std::fs::read(path) {
@@ -152,7 +153,11 @@ mod etc_files {
             let mut fields = line.split(':');
             let name = fields.next().filter(|name| !name.is_empty())?;
             let mut numbers = fields.skip(1).map(str::parse);
-            Some(User { name: name.to_owned(), uid: numbers.next()?.ok()?, gid: numbers.next()?.ok()? })
+            Some(User {
+                name: name.to_owned(),
+                uid: numbers.next()?.ok()?,
+                gid: numbers.next()?.ok()?,
+            })
         })
     }
 
@@ -167,7 +172,8 @@ mod etc_files {
     }
 
     pub(super) fn all_groups(text: &str, name: &str, gid: u32) -> Vec<u32> {
-        let further = groups(text).filter(|(_, _, members)| members.split(',').any(|member| member == name));
+        let further =
+            groups(text).filter(|(_, _, members)| members.split(',').any(|member| member == name));
         let further = further.map(|(_, number, _)| number).filter(|number| *number != gid);
         std::iter::once(gid).chain(further).collect()
     }

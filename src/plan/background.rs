@@ -1,5 +1,5 @@
-//! Recognizes commands that are known to daemonize. When a service's main process exits, woodward kills its
-//! other processes, so such a daemon would be killed right after it starts.
+//! Recognizes commands that are known to daemonize. When a service's main process exits, woodward
+//! kills its other processes, so such a daemon would be killed right after it starts.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ struct Daemon {
     program: &'static str,
     /// The program daemonizes if it has any of these arguments. An empty list means always.
     with: &'static [&'static str],
-    /// The program stays in the foreground if it has any of these arguments. A one-letter flag also matches
-    /// within a group of flags, such as `-D` in `-eD`.
+    /// The program stays in the foreground if it has any of these arguments. A one-letter flag
+    /// also matches within a group of flags, such as `-D` in `-eD`.
     unless: &'static [&'static str],
     foreground_command: &'static str,
 }
@@ -26,7 +26,8 @@ const fn daemon(
     Daemon { program, with, unless, foreground_command }
 }
 
-const APACHE: &[&str] = &["-DFOREGROUND", "FOREGROUND", "-X", "-DNO_DETACH", "NO_DETACH", "-t", "-v", "-V"];
+const APACHE: &[&str] =
+    &["-DFOREGROUND", "FOREGROUND", "-X", "-DNO_DETACH", "NO_DETACH", "-t", "-v", "-V"];
 
 const DAEMONS: &[Daemon] = &[
     daemon("apache2", &[], APACHE, "apache2 -DFOREGROUND"),
@@ -37,7 +38,12 @@ const DAEMONS: &[Daemon] = &[
     daemon("chronyd", &[], &["-n", "-d", "-q", "-Q", "-p"], "chronyd -n"),
     daemon("cron", &[], &["-f"], "cron -f"),
     daemon("crond", &[], &["-n", "-f"], "crond -n, or crond -f with busybox"),
-    daemon("dnsmasq", &[], &["-k", "--keep-in-foreground", "-d", "--no-daemon", "--test"], "dnsmasq -k"),
+    daemon(
+        "dnsmasq",
+        &[],
+        &["-k", "--keep-in-foreground", "-d", "--no-daemon", "--test"],
+        "dnsmasq -k",
+    ),
     daemon("exim", &["-bd"], &[], "exim -bdf"),
     daemon("exim4", &["-bd"], &[], "exim4 -bdf"),
     daemon("gunicorn", &["-D", "--daemon"], &[], "gunicorn without --daemon"),
@@ -50,7 +56,12 @@ const DAEMONS: &[Daemon] = &[
     daemon("mysqld", &["--daemonize", "-D"], &[], "mysqld without --daemonize"),
     daemon("named", &[], &["-f", "-g"], "named -f"),
     daemon("pg_ctl", &["start", "restart"], &[], "postgres -D DIRECTORY"),
-    daemon("pg_ctlcluster", &["start"], &["--foreground"], "pg_ctlcluster VERSION NAME start --foreground"),
+    daemon(
+        "pg_ctlcluster",
+        &["start"],
+        &["--foreground"],
+        "pg_ctlcluster VERSION NAME start --foreground",
+    ),
     daemon("postfix", &["start"], &[], "postfix start-fg"),
     daemon("rabbitmq-server", &["-detached"], &[], "rabbitmq-server without -detached"),
     daemon("rsyslogd", &[], &["-n", "-N"], "rsyslogd -n"),
@@ -65,8 +76,10 @@ pub fn instead(command: &[String]) -> Option<&'static str> {
     let (program, arguments) = command.split_first()?;
     let name = Path::new(program).file_name()?.to_str()?;
     if command_line::is_shell(program) {
-        let script =
-            arguments.iter().skip_while(|word| !(word.starts_with('-') && word.ends_with('c'))).nth(1)?;
+        let script = arguments
+            .iter()
+            .skip_while(|word| !(word.starts_with('-') && word.ends_with('c')))
+            .nth(1)?;
         let last = script.trim_end();
         return (last.ends_with('&') && !last.ends_with("&&"))
             .then_some("the same command without the final &");
@@ -80,31 +93,39 @@ pub fn instead(command: &[String]) -> Option<&'static str> {
         _ => {}
     }
     let known = DAEMONS.iter().find(|daemon| daemon.program == name)?;
-    let has =
-        |words: &[&str]| arguments.iter().any(|given| words.iter().any(|word| matches_argument(given, word)));
-    ((known.with.is_empty() || has(known.with)) && !has(known.unless)).then_some(known.foreground_command)
+    let has = |words: &[&str]| {
+        arguments.iter().any(|given| words.iter().any(|word| matches_argument(given, word)))
+    };
+    ((known.with.is_empty() || has(known.with)) && !has(known.unless))
+        .then_some(known.foreground_command)
 }
 
 fn matches_argument(given: &str, word: &str) -> bool {
     let letter = word.strip_prefix('-').filter(|letter| letter.len() == 1);
-    let letters = given.strip_prefix('-').filter(|rest| rest.chars().all(|c| c.is_ascii_alphabetic()));
+    let letters =
+        given.strip_prefix('-').filter(|rest| rest.chars().all(|c| c.is_ascii_alphabetic()));
     given == word
-        || letter.zip(letters).is_some_and(|(letter, letters)| letters.len() < 5 && letters.contains(letter))
+        || letter
+            .zip(letters)
+            .is_some_and(|(letter, letters)| letters.len() < 5 && letters.contains(letter))
 }
 
 /// Returns whether `httpd` has BusyBox's `-f`. Apache's `-f` is followed by a file.
 fn has_busybox_foreground_flag(arguments: &[String]) -> bool {
     arguments.iter().enumerate().any(|(at, given)| {
-        let names_file = given == "-f" && arguments.get(at + 1).is_some_and(|next| !next.starts_with('-'));
+        let names_file =
+            given == "-f" && arguments.get(at + 1).is_some_and(|next| !next.starts_with('-'));
         matches_argument(given, "-f") && !names_file
     })
 }
 
-/// Returns whether nginx would daemonize, which is its default. Its configuration may have `daemon off`,
-/// which must not be given twice, so the answer is `false` if the configuration cannot be read.
+/// Returns whether nginx would daemonize, which is its default. Its configuration may have
+/// `daemon off`, which must not be given twice, so the answer is `false` if the configuration
+/// cannot be read.
 fn nginx_daemonizes(arguments: &[String]) -> bool {
     let after = |flag: &str| arguments.iter().skip_while(|word| *word != flag).nth(1);
-    let only_asks = arguments.iter().any(|word| ["-t", "-T", "-v", "-V", "-s"].contains(&word.as_str()));
+    let only_asks =
+        arguments.iter().any(|word| ["-t", "-T", "-v", "-V", "-s"].contains(&word.as_str()));
     let file = after("-c").map_or("/etc/nginx/nginx.conf", String::as_str);
     let stays = |text: &str| {
         let mut directives =
@@ -119,7 +140,8 @@ fn read_configuration(file: &str) -> Option<String> {
     String::from_utf8(input::peek(Path::new(file), limits::FILE_SIZE.max)?).ok()
 }
 
-/// Returns whether Redis would daemonize. It does so only if its arguments or its configuration ask for it.
+/// Returns whether Redis would daemonize. It does so only if its arguments or its configuration ask
+/// for it.
 fn redis_daemonizes(arguments: &[String]) -> bool {
     if let Some(given) = arguments.iter().skip_while(|word| *word != "--daemonize").nth(1) {
         return given == "yes";

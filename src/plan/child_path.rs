@@ -2,8 +2,8 @@
 
 use std::iter::successors;
 
-/// The ids from a tree's root down to a child, joined by `/`. An instance of a template ends in `#` and its
-/// number.
+/// The ids from a tree's root down to a child, joined by `/`. An instance of a template ends in `#`
+/// and its number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChildPath<'a>(&'a str);
 
@@ -22,7 +22,8 @@ impl<'a> ChildPath<'a> {
         self.0.rsplit_once('/').map_or(self.0, |(_, id)| id)
     }
 
-    /// Returns the path under which the plan describes the child. For an instance, that is its template's.
+    /// Returns the path under which the plan describes the child. For an instance, that is its
+    /// template's.
     pub(crate) fn planned(self) -> &'a str {
         self.0.split_once('#').map_or(self.0, |(template, _)| template)
     }

@@ -1,8 +1,8 @@
-//! Splits a command that is written as one string. Whitespace, quotes and backslashes work as in a shell, but
-//! no shell is run.
+//! Splits a command that is written as one string. Whitespace, quotes and backslashes work as in a
+//! shell, but no shell is run.
 //!
-//! Splitting happens before variables are substituted, so a `${...}` is never split, whatever it contains.
-//! Syntax that only a shell could execute is an error with a position.
+//! Splitting happens before variables are substituted, so a `${...}` is never split, whatever it
+//! contains. Syntax that only a shell could execute is an error with a position.
 
 use std::ops::Range;
 
@@ -33,8 +33,8 @@ pub fn split(command: &str) -> Result<Vec<Argument>, NeedsShell> {
     Ok(splitter.words)
 }
 
-/// Splits a text in which only whitespace, quotes and backslashes are special, as Python's `shlex.split`
-/// does. Returns `None` if the text ends within quotes or after a backslash.
+/// Splits a text in which only whitespace, quotes and backslashes are special, as Python's
+/// `shlex.split` does. Returns `None` if the text ends within quotes or after a backslash.
 pub(crate) fn split_plain(text: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word = None::<String>;
@@ -118,7 +118,10 @@ impl Splitter<'_> {
                 return Err(needs_shell(start..start + 1, "`~`"));
             }
             if self.words.is_empty() && is_assignment(written) {
-                return Err(needs_shell(start..self.at, format!("`{written}` in front of the program")));
+                return Err(needs_shell(
+                    start..self.at,
+                    format!("`{written}` in front of the program"),
+                ));
             }
             self.words.push(Argument { text, range: start..self.at });
         }
@@ -193,10 +196,14 @@ impl Splitter<'_> {
             self.at = end;
             return Ok(());
         }
-        let name =
-            rest[1..].find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).map_or(rest.len(), |n| n + 1);
+        let name = rest[1..]
+            .find(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))
+            .map_or(rest.len(), |n| n + 1);
         if bare && (name > 1 || rest.starts_with("$(")) {
-            return Err(needs_shell(self.at..self.at + name.max(2), format!("`{}`", &rest[..name.max(2)])));
+            return Err(needs_shell(
+                self.at..self.at + name.max(2),
+                format!("`{}`", &rest[..name.max(2)]),
+            ));
         }
         self.push('$', text);
         Ok(())
@@ -228,7 +235,8 @@ mod tests {
     #[test]
     fn a_command_is_split_as_a_shell_would() {
         let check = |command: &str, expected: &[&str]| {
-            let words: Vec<String> = split(command).unwrap().into_iter().map(|word| word.text).collect();
+            let words: Vec<String> =
+                split(command).unwrap().into_iter().map(|word| word.text).collect();
             assert_eq!(words, expected, "{command}");
         };
         check("sleep 1", &["sleep", "1"]);
@@ -243,8 +251,9 @@ mod tests {
 
     #[test]
     fn shell_only_syntax_is_rejected() {
-        let check =
-            |command: &str, at: usize| assert_eq!(split(command).unwrap_err().range.start, at, "{command}");
+        let check = |command: &str, at: usize| {
+            assert_eq!(split(command).unwrap_err().range.start, at, "{command}")
+        };
         check("a | b", 2);
         check("a && b", 2);
         check("a >x", 2);

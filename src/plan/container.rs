@@ -1,11 +1,11 @@
 //! Services that run in a container.
 //!
-//! The service's command is replaced by woodward's own wrapper process, `contain`. The wrapper has the
-//! container runtime start the container, becomes ready once it has started, forwards signals, and exits as
-//! the container does. The engine and the keeper therefore see an ordinary service.
+//! The service's command is replaced by woodward's own wrapper process, `contain`. The wrapper has
+//! the container runtime start the container, becomes ready once it has started, forwards signals,
+//! and exits as the container does. The engine and the keeper therefore see an ordinary service.
 //!
-//! The wrapper takes the arguments of `podman run`. Docker accepts the same arguments. For an OCI runtime,
-//! `contain` converts the supported ones into a bundle.
+//! The wrapper takes the arguments of `podman run`. Docker accepts the same arguments. For an OCI
+//! runtime, `contain` converts the supported ones into a bundle.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use super::sandbox::CAPABILITIES;
 use super::{Check, Identity, Probe, Reload, Resources, Sandbox, Stdin, WorkerPlan};
 use crate::util::values::encoding;
 
-/// The path that runs woodward's own executable, which is that of the keeper. It is the program of every
-/// wrapper process.
+/// The path that runs woodward's own executable, which is that of the keeper. It is the program of
+/// every wrapper process.
 pub const OWN: &str = "/proc/self/exe";
 /// The subcommand of the wrapper.
 pub const VERB: &str = "contain";
-/// The prefix of an argument that passes a resource limit to the wrapper. It is needed on hosts where the
-/// container runs outside the service's cgroup.
+/// The prefix of an argument that passes a resource limit to the wrapper. It is needed on hosts
+/// where the container runs outside the service's cgroup.
 pub const LIMIT: &str = "--limit=";
 /// The wrapper argument for a service that reports its own readiness.
 pub const SPEAKS: &str = "--speaks";
@@ -30,42 +30,49 @@ pub const SPEAKS: &str = "--speaks";
 pub(crate) const IMAGE_NEEDS_PULL: u8 = 110;
 /// The exit code of `contain --image` if the start would fail.
 pub(crate) const IMAGE_UNAVAILABLE: u8 = 111;
-/// The minimum time allowed for removing a container from its runtime, however short `shutdown` is. An
-/// interrupted removal would leave a dead container behind.
+/// The minimum time allowed for removing a container from its runtime, however short `shutdown` is.
+/// An interrupted removal would leave a dead container behind.
 pub const TIDYING: Duration = Duration::from_secs(10);
-/// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0 as one
-/// process, and podman 4 turns -1 into 0.
+/// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0
+/// as one process, and podman 4 turns -1 into 0.
 pub(crate) const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
 /// The beginning of the status that the wrapper sends while it pulls an image.
 pub(crate) const PULLING: &str = "pulling the image ";
-/// The beginning of the status that the wrapper sends while it waits for the Docker Engine before a start.
+/// The beginning of the status that the wrapper sends while it waits for the Docker Engine before a
+/// start.
 pub(crate) const WAITING: &str = "the container waits for ";
 /// The time between two such messages.
 pub(crate) const PULL_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
-/// The `BUSERROR` with which the wrapper reports that the OOM killer has killed a process of the container.
+/// The `BUSERROR` with which the wrapper reports that the OOM killer has killed a process of the
+/// container.
 pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
 /// The `BUSERROR` with which the wrapper attributes the exit of its container to the Docker Engine.
 pub(crate) const ENGINE_LOST: &str = "woodward.EngineLost";
-/// The variable that gives the wrapper of a Docker container the time for a stop, in milliseconds or as `infinity`.
-/// It is not an argument, because a change of `shutdown` must not restart the service.
+/// The variable that gives the wrapper of a Docker container the time for a stop, in milliseconds
+/// or as `infinity`. It is not an argument, because a change of `shutdown` must not restart the
+/// service.
 pub(crate) const STOP_TIME_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_TIME";
-/// The variable that is set for the wrapper of a Docker container until the daemon has seen such a container run.
+/// The variable that is set for the wrapper of a Docker container until the daemon has seen such a
+/// container run.
 pub(crate) const ENGINE_UNSEEN_VARIABLE: &str = "WOODWARD_CONTAINER_ENGINE_UNSEEN";
-/// The variable that gives the cleanup of a Docker container the number of a stop signal other than SIGTERM.
+/// The variable that gives the cleanup of a Docker container the number of a stop signal other than
+/// SIGTERM.
 pub(crate) const STOP_SIGNAL_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_SIGNAL";
-/// The beginning of the runtime's option for `stop.signal`, which is the first of a container's `options`.
+/// The beginning of the runtime's option for `stop.signal`, which is the first of a container's
+/// `options`.
 pub(crate) const STOP_SIGNAL_OPTION: &str = "--stop-signal=";
-/// The label of a kept podman container that holds the ID of its image. The container itself is created from a
-/// copy that also has its files.
+/// The label of a kept podman container that holds the ID of its image. The container itself is
+/// created from a copy that also has its files.
 pub(crate) const IMAGE_LABEL: &str = "woodward.image";
 /// The beginning of the wrapper's flag for `container.keep`.
 const KEEP_FLAG: &str = "--keep=";
-/// The processes and threads that a service may have in addition to `tasks_max`, for the wrapper and the
-/// container runtime.
+/// The processes and threads that a service may have in addition to `tasks_max`, for the wrapper
+/// and the container runtime.
 const RUNTIME_TASKS: u64 = 512;
 
-/// Returns whether a hook was added by woodward itself, to remove a container or stop a unit. The unmount
-/// of a `mount` child does not count, because it has the timeout and the consequences of a user's hook.
+/// Returns whether a hook was added by woodward itself, to remove a container or stop a unit. The
+/// unmount of a `mount` child does not count, because it has the timeout and the consequences of a
+/// user's hook.
 pub(crate) fn is_internal_hook(command: &[String]) -> bool {
     command.first().is_some_and(|program| program == OWN)
         && super::mounts::proxy::unmount_target(command).is_none()
@@ -105,8 +112,8 @@ impl Engine {
         Engine::ALL.into_iter().find(|engine| engine.name() == name)
     }
 
-    /// Returns whether this is a low-level OCI runtime, which runs a root directory and supports neither
-    /// images nor networks.
+    /// Returns whether this is a low-level OCI runtime, which runs a root directory and supports
+    /// neither images nor networks.
     pub fn is_runtime(self) -> bool {
         matches!(self, Engine::Crun | Engine::Runc)
     }
@@ -134,22 +141,22 @@ pub struct Container {
     pub mounts: Vec<String>,
     /// The published ports, each of the form `HOST:INSIDE`.
     pub ports: Vec<String>,
-    /// The network. The default is the host's network, or the runtime's default network if ports are
-    /// published.
+    /// The network. The default is the host's network, or the runtime's default network if ports
+    /// are published.
     pub network: Option<String>,
     /// Whether the root file system is read-only.
     pub read_only: bool,
     /// Extra arguments for the runtime.
     pub options: Vec<String>,
-    /// The container's variables. Each is `NAME=value`, or `NAME` to take the value from the runtime's
-    /// environment.
+    /// The container's variables. Each is `NAME=value`, or `NAME` to take the value from the
+    /// runtime's environment.
     pub environment: Vec<String>,
     /// Whether the service reports its own readiness.
     pub speaks: bool,
 }
 
-/// Returns whether a variable affects the container runtime itself. Such a variable cannot be passed to the
-/// container through the runtime's environment.
+/// Returns whether a variable affects the container runtime itself. Such a variable cannot be
+/// passed to the container through the runtime's environment.
 pub fn is_engines(name: &str) -> bool {
     const NAMES: &[&str] = &[
         "BASH_ENV",
@@ -197,8 +204,8 @@ pub fn is_engines(name: &str) -> bool {
 }
 
 impl Engine {
-    /// Returns whether this runtime is given the limits of a controller. The service's cgroup enforces the
-    /// others.
+    /// Returns whether this runtime is given the limits of a controller. The service's cgroup
+    /// enforces the others.
     pub(crate) fn enforces(self, controller: Controller) -> bool {
         match controller.home() {
             _ if self == Engine::Docker => true,
@@ -222,10 +229,12 @@ impl WorkerPlan {
         cleanup.and_then(|command| command.get(2)).is_some_and(|flag| flag.starts_with(KEEP_FLAG))
     }
 
-    /// Returns the plan without the option that gives `stop.signal` to a new Docker container. A running container
-    /// gets its signal from woodward, so a change of that option needs no restart.
+    /// Returns the plan without the option that gives `stop.signal` to a new Docker container. A
+    /// running container gets its signal from woodward, so a change of that option needs no
+    /// restart.
     pub(super) fn without_stop_signal_option(&self) -> Cow<'_, WorkerPlan> {
-        let Some(container) = self.container.as_ref().filter(|it| it.engine == Engine::Docker) else {
+        let Some(container) = self.container.as_ref().filter(|it| it.engine == Engine::Docker)
+        else {
             return Cow::Borrowed(self);
         };
         let option = format!("{STOP_SIGNAL_OPTION}{}", self.stop.signal);
@@ -244,15 +253,19 @@ impl WorkerPlan {
         Cow::Owned(plan)
     }
 
-    /// Returns the limits for the service's own cgroup. With docker, it contains only the client and needs
-    /// none.
+    /// Returns the limits for the service's own cgroup. With docker, it contains only the client
+    /// and needs none.
     pub(crate) fn cgroup_limits(&self) -> Resources {
         match &self.container {
             None => self.resources.clone(),
             Some(container) if container.engine == Engine::Docker => Resources::default(),
             Some(_) => {
-                let with_runtime = |max: u64| max.saturating_add(RUNTIME_TASKS).min(u64::from(MAX_PIDS));
-                Resources { tasks_max: self.resources.tasks_max.map(with_runtime), ..self.resources.clone() }
+                let with_runtime =
+                    |max: u64| max.saturating_add(RUNTIME_TASKS).min(u64::from(MAX_PIDS));
+                Resources {
+                    tasks_max: self.resources.tasks_max.map(with_runtime),
+                    ..self.resources.clone()
+                }
             }
         }
     }
@@ -264,8 +277,8 @@ impl Container {
         self.name.clone().unwrap_or_else(|| name_of(path))
     }
 
-    /// Returns the TCP port in the container to which `ports` forwards the port of `address`, which has the
-    /// form `host:port`.
+    /// Returns the TCP port in the container to which `ports` forwards the port of `address`, which
+    /// has the form `host:port`.
     pub(crate) fn port_behind(&self, address: &str) -> Option<u16> {
         let port: u16 = address.rsplit(':').next()?.parse().ok()?;
         let range = |text: &str| {
@@ -283,16 +296,18 @@ impl Container {
 
     /// Turns the plan of the service inside the container into the plan of its wrapper process.
     ///
-    /// Probes, the reload command and the stop command run inside the container. The hooks (`before_start`,
-    /// `after_ready` and `after_stop`) run on the host.
+    /// Probes, the reload command and the stop command run inside the container. The hooks
+    /// (`before_start`, `after_ready` and `after_stop`) run on the host.
     pub fn enclose(&self, plan: &mut WorkerPlan) {
         let words = self.run_arguments(plan);
         for command in std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart) {
-            *command = self.wrapper_command(&[], words.iter().cloned().chain(std::mem::take(command)));
+            *command =
+                self.wrapper_command(&[], words.iter().cloned().chain(std::mem::take(command)));
         }
 
-        let inside =
-            |command: &mut Vec<String>| *command = self.wrapper_command(&["--exec"], std::mem::take(command));
+        let inside = |command: &mut Vec<String>| {
+            *command = self.wrapper_command(&["--exec"], std::mem::take(command))
+        };
         if let Some(Probe::Exec(command)) = &mut plan.ready {
             *command = self.wrapper_command(&["--exec", "--early"], std::mem::take(command));
         }
@@ -312,7 +327,12 @@ impl Container {
             _ => None,
         };
         let before_kill = plan.before_kill.as_mut().map(|hook| &mut hook.command);
-        health.into_iter().chain(reload).chain(before_kill).chain(&mut plan.stop.command).for_each(inside);
+        health
+            .into_iter()
+            .chain(reload)
+            .chain(before_kill)
+            .chain(&mut plan.stop.command)
+            .for_each(inside);
 
         plan.after_stop.insert(0, self.wrapper_command(&["--end"], []));
 
@@ -334,24 +354,33 @@ impl Container {
         plan.container = Some(Arc::new(self.clone()));
     }
 
-    /// Returns the command that runs an operator's `command` inside the container, connected to standard
-    /// input.
+    /// Returns the command that runs an operator's `command` inside the container, connected to
+    /// standard input.
     pub(crate) fn exec_command(&self, has_terminal: bool, command: Vec<String>) -> Vec<String> {
-        self.wrapper_command(&["--exec", if has_terminal { "--tty" } else { "--interactive" }], command)
+        self.wrapper_command(
+            &["--exec", if has_terminal { "--tty" } else { "--interactive" }],
+            command,
+        )
     }
 
-    fn wrapper_command(&self, flags: &[&str], words: impl IntoIterator<Item = String>) -> Vec<String> {
+    fn wrapper_command(
+        &self,
+        flags: &[&str],
+        words: impl IntoIterator<Item = String>,
+    ) -> Vec<String> {
         let name = self.name.iter().map(|name| format!("--name={name}"));
         let own = [OWN, VERB].iter().chain(flags).map(|word| (*word).to_owned()).chain(name);
         // The wrapper does not parse the arguments after `--` as its own flags.
         own.chain([self.engine.name(), "--"].map(str::to_owned)).chain(words).collect()
     }
 
-    /// Returns the arguments that precede the container's command. Those for `contain` itself come first; see
-    /// [`own_words`].
+    /// Returns the arguments that precede the container's command. Those for `contain` itself come
+    /// first; see [`own_words`].
     fn run_arguments(&self, plan: &WorkerPlan) -> Vec<String> {
         let mut words = Vec::new();
-        for_each_limit_option(&plan.resources, |name, value| words.push(format!("{LIMIT}{name}={value}")));
+        for_each_limit_option(&plan.resources, |name, value| {
+            words.push(format!("{LIMIT}{name}={value}"))
+        });
         if self.speaks {
             words.push(SPEAKS.to_owned());
         }
@@ -388,7 +417,9 @@ impl Container {
         supplementary_groups.iter().for_each(|group| flag("group-add", group));
         umask.iter().for_each(|mask| flag("umask", &format!("{mask:04o}")));
         oom_score_adjust.iter().for_each(|score| flag("oom-score-adj", &score.to_string()));
-        plan.working_directory.iter().for_each(|directory| flag("workdir", &encoding::from_path(directory)));
+        plan.working_directory
+            .iter()
+            .for_each(|directory| flag("workdir", &encoding::from_path(directory)));
 
         let sandbox = &plan.sandbox;
         if sandbox.no_new_privileges {
@@ -396,7 +427,8 @@ impl Container {
         }
         if let Some(capabilities) = &sandbox.capabilities {
             flag("cap-drop", "all");
-            let names = capabilities.iter().filter_map(|&number| CAPABILITIES.get(usize::from(number)));
+            let names =
+                capabilities.iter().filter_map(|&number| CAPABILITIES.get(usize::from(number)));
             names.for_each(|name| flag("cap-add", name));
         }
         if sandbox.private_tmp {
@@ -421,14 +453,18 @@ impl Container {
 /// Makes the wrapper of an enclosed service keep the container's files (`container.keep`).
 pub(crate) fn keep_files(plan: &mut WorkerPlan) {
     // The wrapper inherits these limits, so its arguments would not show that they have changed.
-    let limits =
-        plan.identity.limits.iter().map(|(resource, soft, hard)| format!("{resource:?}={soft}:{hard}"));
+    let limits = plan
+        .identity
+        .limits
+        .iter()
+        .map(|(resource, soft, hard)| format!("{resource:?}={soft}:{hard}"));
     let flag = format!("{KEEP_FLAG}{}", limits.collect::<Vec<_>>().join(","));
     let starts = std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart);
     starts.chain(plan.after_stop.first_mut()).for_each(|command| command.insert(2, flag.clone()));
 }
 
-/// Returns how many of the leading arguments after `--` are for `contain` itself: the limits and [`SPEAKS`].
+/// Returns how many of the leading arguments after `--` are for `contain` itself: the limits and
+/// [`SPEAKS`].
 pub fn own_words(words: &[String]) -> usize {
     words.iter().take_while(|word| word.starts_with(LIMIT) || *word == SPEAKS).count()
 }
@@ -438,17 +474,19 @@ pub fn differ_in_limits(one: &[String], other: &[String]) -> bool {
     let bare = |command: &[String]| -> Vec<String> {
         let begin = command.iter().position(|word| word == "--").map_or(0, |at| at + 1);
         let end = begin + own_words(&command[begin..]);
-        let is_limit = |at: usize, word: &str| (begin..end).contains(&at) && word.starts_with(LIMIT);
+        let is_limit =
+            |at: usize, word: &str| (begin..end).contains(&at) && word.starts_with(LIMIT);
         let words = command.iter().enumerate().filter(|(at, word)| !is_limit(*at, word));
         words.map(|(_, word)| word.clone()).collect()
     };
     one.first().is_some_and(|word| word == OWN) && bare(one) == bare(other)
 }
 
-/// Calls `emit` with the runtime's option name and value for each resource limit. They are used where the
-/// container runs outside the service's cgroup.
+/// Calls `emit` with the runtime's option name and value for each resource limit. They are used
+/// where the container runs outside the service's cgroup.
 fn for_each_limit_option(resources: &Resources, mut emit: impl FnMut(&str, u64)) {
-    let Resources { memory_max, memory_high, cpu_weight, cpu_quota, tasks_max, io_weight: _ } = resources;
+    let Resources { memory_max, memory_high, cpu_weight, cpu_quota, tasks_max, io_weight: _ } =
+        resources;
     let mut some = |name: &str, value: Option<u64>| {
         if let Some(value) = value {
             emit(name, value);
@@ -461,15 +499,16 @@ fn for_each_limit_option(resources: &Resources, mut emit: impl FnMut(&str, u64))
     some("pids-limit", *tasks_max);
 }
 
-/// Returns a command without the wrapper's own part, up to and including `--`, for display. Other commands
-/// are returned unchanged.
+/// Returns a command without the wrapper's own part, up to and including `--`, for display. Other
+/// commands are returned unchanged.
 pub fn inside(command: &[String]) -> &[String] {
     let is_ours = command.first().is_some_and(|word| word == OWN);
     let dashes = command.iter().position(|word| word == "--").filter(|_| is_ours);
     &command[dashes.map_or(0, |at| at + 1)..]
 }
 
-/// Returns the command that only looks for the image of the wrapper command `start`, or also pulls it.
+/// Returns the command that only looks for the image of the wrapper command `start`, or also pulls
+/// it.
 pub(crate) fn image_command(start: &[String], pulls: bool) -> Vec<String> {
     let mut command = start.to_vec();
     command.insert(2, if pulls { "--image=pull" } else { "--image=find" }.to_owned());

@@ -1,14 +1,16 @@
-//! Extracts parts of a plan: one subtree as a tree of its own, or a plan with some subtrees replaced by
-//! services.
+//! Extracts parts of a plan: one subtree as a tree of its own, or a plan with some subtrees
+//! replaced by services.
 //!
-//! A subtree that runs alone keeps its full paths. Its ancestors remain as supervisors that have only one
-//! child and never restart it, so the whole tree exits when the subtree does. The host of the tree decides
-//! what that exit means. Inherited values are already part of each service's plan.
+//! A subtree that runs alone keeps its full paths. Its ancestors remain as supervisors that have
+//! only one child and never restart it, so the whole tree exits when the subtree does. The host of
+//! the tree decides what that exit means. Inherited values are already part of each service's plan.
 
 use std::collections::BTreeSet;
 
 use woodward_engine::event::Key;
-use woodward_engine::spec::{self, AutoShutdown, Child, Children, Exhausted, Kind, Restart, Supervisor};
+use woodward_engine::spec::{
+    self, AutoShutdown, Child, Children, Exhausted, Kind, Restart, Supervisor,
+};
 
 use super::{Plan, WorkerPlan};
 use crate::plan::ChildPath;
@@ -26,14 +28,15 @@ pub struct CutError {
     pub instead: Option<String>,
 }
 
-/// Returns the subtree at a supervisor's full path as a plan of its own. The root's path returns the plan
-/// unchanged.
+/// Returns the subtree at a supervisor's full path as a plan of its own. The root's path returns
+/// the plan unchanged.
 pub fn at(plan: &Plan, path: &str) -> Result<Plan, CutError> {
     let mut plan = plan.clone();
     if path == &*plan.tree.id {
         return Ok(plan);
     }
-    let Some(below) = path.strip_prefix(&*plan.tree.id).and_then(|rest| rest.strip_prefix('/')) else {
+    let Some(below) = path.strip_prefix(&*plan.tree.id).and_then(|rest| rest.strip_prefix('/'))
+    else {
         return Err(unknown_path_error(&plan, path));
     };
     match pass_through_supervisor(&plan.tree.root, below) {
@@ -53,10 +56,13 @@ pub fn at(plan: &Plan, path: &str) -> Result<Plan, CutError> {
     Ok(plan)
 }
 
-/// Returns a plan in which some supervisors are replaced by services. `stand_in` returns the replacement for
-/// a path, if any. A replacement keeps the supervisor's ID, restart type, significance, shutdown timeout and
-/// position among its siblings.
-pub fn stand_in(plan: &Plan, stand_in: &mut dyn FnMut(&str) -> Option<(spec::Worker, WorkerPlan)>) -> Plan {
+/// Returns a plan in which some supervisors are replaced by services. `stand_in` returns the
+/// replacement for a path, if any. A replacement keeps the supervisor's ID, restart type,
+/// significance, shutdown timeout and position among its siblings.
+pub fn stand_in(
+    plan: &Plan,
+    stand_in: &mut dyn FnMut(&str) -> Option<(spec::Worker, WorkerPlan)>,
+) -> Plan {
     let mut plan = plan.clone();
     let mut gone = BTreeSet::new();
     let mut workers = std::mem::take(&mut plan.workers);
@@ -75,8 +81,8 @@ pub fn is_within(path: &str, above: &str) -> bool {
     ChildPath::new(path).is_within(above)
 }
 
-/// Returns a supervisor that has only the child on the path to `below` and escalates every failure. Also
-/// returns the kind of the child at the end of that path.
+/// Returns a supervisor that has only the child on the path to `below` and escalates every failure.
+/// Also returns the kind of the child at the end of that path.
 fn pass_through_supervisor(supervisor: &Supervisor, below: &str) -> Option<(Supervisor, Kind)> {
     let (id, rest) = below.split_once('/').map_or((below, None), |(id, rest)| (id, Some(rest)));
     let Children::List(children) = &supervisor.children else { return None };

@@ -1,7 +1,8 @@
-//! Compares two plans of a child, and lists the tree file keys that differ and when each change takes effect.
+//! Compares two plans of a child, and lists the tree file keys that differ and when each change
+//! takes effect.
 //!
-//! The row of each key in `tree/keys` specifies when its change takes effect. Every key of a supervisor takes
-//! effect at once.
+//! The row of each key in `tree/keys` specifies when its change takes effect. Every key of a
+//! supervisor takes effect at once.
 //!
 //! `apply` and `apply --dry-run` use the same comparison.
 
@@ -44,8 +45,8 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         return Vec::new();
     }
 
-    // Every field is listed, so that the compiler reports a new one. The methods of `ChangeList` compare
-    // the fields that depend on each other.
+    // Every field is listed, so that the compiler reports a new one. The methods of `ChangeList`
+    // compare the fields that depend on each other.
     let WorkerPlan {
         path: _,
         description,
@@ -136,7 +137,10 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         *output != new.output || *log_file != new.log_file || *raw_output != new.raw_output,
         "output",
     );
-    keys.service(*separate_errors != new.separate_errors || *error_output != new.error_output, "stderr");
+    keys.service(
+        *separate_errors != new.separate_errors || *error_output != new.error_output,
+        "stderr",
+    );
     keys.service(*credentials != new.credentials, "credentials");
     keys.service(*log_rate_limit != new.log_rate_limit, "log_rate_limit");
     keys.service(*log_waits != new.log_waits, "log_overflow");
@@ -173,16 +177,17 @@ fn effect_of(key: &str) -> Effect {
     }
 }
 
-/// Returns when a change of resource limits takes effect. The limits of a cgroup can change at any time, but
-/// the `setrlimit` substitutes for a missing controller are set when a process starts.
+/// Returns when a change of resource limits takes effect. The limits of a cgroup can change at any
+/// time, but the `setrlimit` substitutes for a missing controller are set when a process starts.
 fn limit_change_effect(old: &Resources, new: &Resources) -> Effect {
-    let held =
-        |resources: &Resources| resources.given().all(|limit| *limit.controller.home() != Home::Nowhere);
+    let held = |resources: &Resources| {
+        resources.given().all(|limit| *limit.controller.home() != Home::Nowhere)
+    };
     if held(old) && held(new) { Effect::Now } else { Effect::Restart }
 }
 
-/// Returns whether a process that was started with `old` can keep running under `new`, because no change
-/// needs a restart.
+/// Returns whether a process that was started with `old` can keep running under `new`, because no
+/// change needs a restart.
 pub fn is_same(old: &WorkerPlan, new: &WorkerPlan) -> bool {
     worker(old, new).iter().all(|change| change.effect != Effect::Restart)
 }
@@ -197,13 +202,14 @@ fn differing_names(old: &WorkerPlan, new: &WorkerPlan) -> Vec<String> {
         return Vec::new();
     }
     let updated = old.environment_with_files_of(new);
-    let (old, new) = (by_name(updated.as_ref().unwrap_or(&old.environment)), by_name(&new.environment));
+    let (old, new) =
+        (by_name(updated.as_ref().unwrap_or(&old.environment)), by_name(&new.environment));
     let names: BTreeSet<&str> = old.keys().chain(new.keys()).copied().collect();
     names.into_iter().filter(|name| old.get(name) != new.get(name)).map(str::to_owned).collect()
 }
 
-/// Returns the differences in the keys that control how a child is supervised, apart from its position among
-/// its siblings.
+/// Returns the differences in the keys that control how a child is supervised, apart from its
+/// position among its siblings.
 pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
     let spec::Child { id: _, restart, significant, shutdown, after, backoff, kind } = old;
     let mut keys = ChangeList::default();
@@ -233,7 +239,10 @@ pub(crate) fn non_engine_keys(old: &Plan, new: &Plan, path: &str) -> Vec<Change>
             .map(|found| found.description.clone())
     };
     let mut keys = ChangeList::default();
-    keys.record(description(old).zip(description(new)).is_some_and(|(old, new)| old != new), "description");
+    keys.record(
+        description(old).zip(description(new)).is_some_and(|(old, new)| old != new),
+        "description",
+    );
     keys.record(*new.tree.id == *path && old.before_apply != new.before_apply, "before_apply");
     keys.0
 }
@@ -270,8 +279,10 @@ impl ChangeList {
     /// Compares the keys that define what runs.
     fn program(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
         let externals = (old.external.as_deref(), new.external.as_deref());
-        let kinds =
-            [(old.oneshot, old.task, externals.0.is_some()), (new.oneshot, new.task, externals.1.is_some())];
+        let kinds = [
+            (old.oneshot, old.task, externals.0.is_some()),
+            (new.oneshot, new.task, externals.1.is_some()),
+        ];
         self.service(kinds[0] != kinds[1], "kind");
         if let (Some(old), Some(new)) = &externals {
             self.service(old.provider != new.provider, "ready.service");
@@ -286,13 +297,18 @@ impl ChangeList {
         self.service(old.unit != new.unit, "unit");
         self.service(old.mount != new.mount, "mount");
         let has_command = old.unit.is_none() && old.mount.is_none() && externals == (None, None);
-        let key = if old.container.is_some() || new.container.is_some() { "container" } else { "command" };
+        let key = if old.container.is_some() || new.container.is_some() {
+            "container"
+        } else {
+            "command"
+        };
         let differ = |old: &[String], new: &[String]| old != new && !differ_in_limits(old, new);
         self.service(
             (differ(&old.command, &new.command) || old.container != new.container) && has_command,
             key,
         );
-        let [old, new] = [old, new].map(|plan| plan.command_on_restart.as_deref().unwrap_or_default());
+        let [old, new] =
+            [old, new].map(|plan| plan.command_on_restart.as_deref().unwrap_or_default());
         self.service(differ(old, new), "command_on_restart");
     }
 
@@ -319,15 +335,22 @@ impl ChangeList {
         self.service(*limits != new.limits, "limits");
         self.service(*cpu_affinity != new.cpu_affinity, "cpu_affinity");
 
-        let [old, new] = [*scheduling, new.scheduling].map(|super::scheduling::Scheduling { cpu, io }| {
-            [
-                ("cpu_scheduling_policy", cpu.map(|cpu| cpu.policy)),
-                ("cpu_scheduling_priority", cpu.map(|cpu| cpu.priority).filter(|priority| *priority > 0)),
-                ("cpu_scheduling_reset_on_fork", cpu.filter(|cpu| cpu.reset_on_fork).map(|_| 1)),
-                ("io_scheduling_class", io.map(|io| io.class)),
-                ("io_scheduling_priority", io.and_then(|io| io.priority)),
-            ]
-        });
+        let [old, new] =
+            [*scheduling, new.scheduling].map(|super::scheduling::Scheduling { cpu, io }| {
+                [
+                    ("cpu_scheduling_policy", cpu.map(|cpu| cpu.policy)),
+                    (
+                        "cpu_scheduling_priority",
+                        cpu.map(|cpu| cpu.priority).filter(|priority| *priority > 0),
+                    ),
+                    (
+                        "cpu_scheduling_reset_on_fork",
+                        cpu.filter(|cpu| cpu.reset_on_fork).map(|_| 1),
+                    ),
+                    ("io_scheduling_class", io.map(|io| io.class)),
+                    ("io_scheduling_priority", io.and_then(|io| io.priority)),
+                ]
+            });
         for ((key, old), (_, new)) in old.into_iter().zip(new) {
             self.service(old != new, key);
         }
@@ -340,16 +363,22 @@ impl ChangeList {
             // A service learns about its watchdog from its environment, when it starts.
             let is_watchdog = |health: &Health| matches!(health.check, Check::Watchdog(_));
             let has_watchdog = old.health.iter().chain(&new.health).any(is_watchdog);
-            self.push(true, "health", effect_of(if has_watchdog { "health.watchdog" } else { "health" }));
+            self.push(
+                true,
+                "health",
+                effect_of(if has_watchdog { "health.watchdog" } else { "health" }),
+            );
         }
     }
 
     fn limits(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
-        for limit in
-            LIMITS.iter().filter(|limit| old.resources.text(limit.key) != new.resources.text(limit.key))
+        for limit in LIMITS
+            .iter()
+            .filter(|limit| old.resources.text(limit.key) != new.resources.text(limit.key))
         {
             let mut containers = old.container.iter().chain(&new.container);
-            let effect = if containers.any(|container| container.engine.enforces(limit.controller)) {
+            let effect = if containers.any(|container| container.engine.enforces(limit.controller))
+            {
                 Effect::Restart
             } else {
                 limit_change_effect(&old.resources, &new.resources)

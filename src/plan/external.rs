@@ -1,5 +1,5 @@
-//! External children (`kind = "external"`): services that run elsewhere, or devices. They are only waited for
-//! and watched here.
+//! External children (`kind = "external"`): services that run elsewhere, or devices. They are only
+//! waited for and watched here.
 
 use std::time::Duration;
 
@@ -8,10 +8,11 @@ use super::WorkerPlan;
 /// The settings of an external child, apart from its `ready` probe and its health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct External {
-    /// The path of the service on its own host (`ready.service`), or `None` if a probe is used instead of
-    /// etcd.
+    /// The path of the service on its own host (`ready.service`), or `None` if a probe is used
+    /// instead of etcd.
     pub(crate) provider: Option<String>,
-    /// How long the provider's state may be unknown before it counts as down. `None` means for ever.
+    /// How long the provider's state may be unknown before it counts as down. `None` means for
+    /// ever.
     pub(crate) lost_timeout: Option<Duration>,
     /// The device node that the child stands for (`ready.device`).
     pub(crate) device: Option<String>,

@@ -1,7 +1,8 @@
-//! Predicts what happens to a tree when some of its services keep crashing, by running the real engine with a
-//! virtual clock.
+//! Predicts what happens to a tree when some of its services keep crashing, by running the real
+//! engine with a virtual clock.
 //!
-//! The failing services exit as soon as they start, every time. All other services start and stop instantly.
+//! The failing services exit as soon as they start, every time. All other services start and stop
+//! instantly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +21,8 @@ pub struct Outcome {
     pub tree_ended: Option<Duration>,
 }
 
-/// Predicts the outcome if the services at the `failing` paths keep crashing. Returns `None` if that takes
-/// too many steps.
+/// Predicts the outcome if the services at the `failing` paths keep crashing. Returns `None` if
+/// that takes too many steps.
 pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     let forecast = forecast::of_failing_services(tree, failing)?;
 
@@ -32,7 +33,8 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     })
 }
 
-/// Returns the path of each `one_for_one` supervisor, with the services that share its restart budget.
+/// Returns the path of each `one_for_one` supervisor, with the services that share its restart
+/// budget.
 pub fn accounts(tree: &spec::Tree) -> Vec<(String, Vec<String>)> {
     fn walk(supervisor: &spec::Supervisor, path: &str, into: &mut Vec<(String, Vec<String>)>) {
         let Children::List(children) = &supervisor.children else { return };
@@ -60,5 +62,7 @@ pub fn accounts(tree: &spec::Tree) -> Vec<(String, Vec<String>)> {
 #[cfg(feature = "full")]
 pub(crate) fn has_own_limits(supervisor: &spec::Supervisor) -> bool {
     let Children::List(children) = &supervisor.children else { return false };
-    children.iter().any(|child| matches!(&child.kind, Kind::Worker(worker) if worker.limit.is_some()))
+    children
+        .iter()
+        .any(|child| matches!(&child.kind, Kind::Worker(worker) if worker.limit.is_some()))
 }

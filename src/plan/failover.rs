@@ -1,8 +1,9 @@
 //! The failover settings of a tree: which nodes may run it, and under what rules.
 //!
-//! A tree with these settings is a failover group. It runs on the node that the cluster chooses, and its
-//! settings must be the same on all nodes. The etcd endpoints and credentials are in the daemon's settings
-//! instead. The rules that relate the groups of one node are in [`super::together`].
+//! A tree with these settings is a failover group. It runs on the node that the cluster chooses,
+//! and its settings must be the same on all nodes. The etcd endpoints and credentials are in the
+//! daemon's settings instead. The rules that relate the groups of one node are in
+//! [`super::together`].
 
 use std::fmt;
 use std::net::IpAddr;
@@ -21,13 +22,14 @@ pub struct Failover {
     pub group: cluster::Group,
     /// The timing profile. All groups on a node must use the same one.
     pub timing: Timing,
-    /// The virtual IP addresses. They are added after the tree is ready, and removed before it stops.
+    /// The virtual IP addresses. They are added after the tree is ready, and removed before it
+    /// stops.
     pub addresses: Vec<Address>,
-    /// Whether a packet filter drops the tree's outgoing traffic once the lease expires, even if woodward is
-    /// frozen.
+    /// Whether a packet filter drops the tree's outgoing traffic once the lease expires, even if
+    /// woodward is frozen.
     pub gate: bool,
-    /// Whether the services run in their own PID namespace, so that detached processes also die with the
-    /// keeper.
+    /// Whether the services run in their own PID namespace, so that detached processes also die
+    /// with the keeper.
     pub isolate: bool,
     /// Whether to refuse to run if one more failure could make the tree run on two nodes. See
     /// [`Failover::splits`].
@@ -64,15 +66,15 @@ impl fmt::Display for Address {
 pub struct Agent {
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// A file of options that is read each time the agent runs. `{node}` in a value is replaced by the node
-    /// to fence.
+    /// A file of options that is read each time the agent runs. `{node}` in a value is replaced by
+    /// the node to fence.
     pub options_file: Option<PathBuf>,
     /// The time after which the agent is considered to have failed.
     pub within: Duration,
     /// The nodes that the agent can fence. An empty list means all nodes.
     pub nodes: Vec<Name>,
-    /// The fencing level. All agents of one level must succeed. The lowest level is tried first, and agents
-    /// without a level are tried last.
+    /// The fencing level. All agents of one level must succeed. The lowest level is tried first,
+    /// and agents without a level are tried last.
     pub level: Option<u8>,
     /// Whether the agent powers the node on again after powering it off.
     pub reboot: bool,
@@ -95,9 +97,9 @@ impl Agent {
 }
 
 impl Failover {
-    /// Returns why a `strict` group must not run: each single failure that could make it run twice or stop
-    /// altogether, with a remedy. The list is empty if the group is not strict. `guarded` is the result of
-    /// [`guarded`].
+    /// Returns why a `strict` group must not run: each single failure that could make it run twice
+    /// or stop altogether, with a remedy. The list is empty if the group is not strict.
+    /// `guarded` is the result of [`guarded`].
     pub fn splits(&self, guarded: bool, site: Site) -> Vec<String> {
         if !self.strict {
             return Vec::new();
@@ -105,7 +107,11 @@ impl Failover {
 
         let mut splits = Vec::new();
         let fenced = self.group.fencing == Fencing::Required
-            && self.group.nodes.iter().all(|node| self.agents.iter().any(|agent| agent.fences(node)));
+            && self
+                .group
+                .nodes
+                .iter()
+                .all(|node| self.agents.iter().any(|agent| agent.fences(node)));
 
         if site.members < 3 {
             let members = if site.members == 1 { "one member" } else { "two members" };
@@ -127,7 +133,9 @@ impl Failover {
                 "if the keeper is suspended while the daemon is dead, nothing stops the services when another node takes over: set `watchdog_device`, or set fencing = { policy = \"required\" } for every node"
                     .to_owned(),
             );
-        } else if !fenced && self.timing.wait.saturating_sub(self.timing.hold) < Duration::from_secs(1) {
+        } else if !fenced
+            && self.timing.wait.saturating_sub(self.timing.hold) < Duration::from_secs(1)
+        {
             splits.push(
                 "the watchdog counts in whole seconds and would reset the host too late: `wait` must be at least one second longer than `hold`".to_owned(),
             );
@@ -136,13 +144,16 @@ impl Failover {
     }
 }
 
-/// Returns whether the tree runs `woodward guard`, which rejects requests that have an old fencing token.
+/// Returns whether the tree runs `woodward guard`, which rejects requests that have an old fencing
+/// token.
 pub fn guarded(plan: &Plan) -> bool {
     let guards = |command: &Vec<String>| {
         let program = command.first().map(|program| program.rsplit('/').next().unwrap_or(program));
         program == Some("woodward") && command.get(1).is_some_and(|verb| verb == "guard")
     };
-    plan.workers.iter().any(|worker| guards(&worker.command) || worker.before_start.iter().any(guards))
+    plan.workers
+        .iter()
+        .any(|worker| guards(&worker.command) || worker.before_start.iter().any(guards))
 }
 
 #[cfg(test)]

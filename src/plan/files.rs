@@ -5,11 +5,13 @@ use std::path::{Component, Path, PathBuf};
 
 use super::{Check, Output, Probe, WorkerPlan};
 
-/// The variable that gives a native unit the digest of its files, so that `units apply` sees a change.
+/// The variable that gives a native unit the digest of its files, so that `units apply` sees a
+/// change.
 #[cfg(feature = "full")]
 pub(crate) const DIGEST_VARIABLE: &str = "WOODWARD_FILES";
 /// The characters that may end a path within an argument.
-pub(crate) const SEPARATORS: [char; 12] = [' ', '\n', '"', '\'', ':', ';', ',', '=', ')', '&', '|', '<'];
+pub(crate) const SEPARATORS: [char; 12] =
+    [' ', '\n', '"', '\'', ':', ';', ',', '=', ')', '&', '|', '<'];
 /// The directory beside a tree file in which `apply -H` keeps the files that it has replaced.
 pub(crate) const KEPT_DIRECTORY: &str = ".woodward-kept";
 /// The start of the names under which `apply -H` assembles a copy.
@@ -30,8 +32,9 @@ pub struct NamedPath {
     pub path: PathBuf,
     /// The digest of its contents, if they have been read.
     pub digest: Option<u64>,
-    /// The targets of the links above both this path and the service's working directory. A process stays in
-    /// its directory when such a link moves, so it must restart even if the contents are the same.
+    /// The targets of the links above both this path and the service's working directory. A
+    /// process stays in its directory when such a link moves, so it must restart even if the
+    /// contents are the same.
     pub(crate) release: Vec<PathBuf>,
 }
 
@@ -92,7 +95,9 @@ pub(crate) fn written_paths(worker: &WorkerPlan) -> Vec<&Path> {
     // The targets of a shell's redirections.
     let redirected = worker.command.iter().flat_map(|word| word.split('>').skip(1));
     paths.extend(
-        redirected.filter_map(|rest| rest.split(SEPARATORS).find(|word| !word.is_empty())).map(Path::new),
+        redirected
+            .filter_map(|rest| rest.split(SEPARATORS).find(|word| !word.is_empty()))
+            .map(Path::new),
     );
     paths
 }
@@ -103,15 +108,19 @@ pub(crate) fn rotated_from(path: &Path) -> Option<PathBuf> {
     is_numbered.then(|| path.with_extension(""))
 }
 
-/// Returns the log that `path` may be an archive of, such as `web.log` for `web.log.2.gz`, `web.log-20260101`
-/// or `web.log.2026-01-01`. The same applies to `.web.log.rotated`, in which woodward lists its archives.
+/// Returns the log that `path` may be an archive of, such as `web.log` for `web.log.2.gz`,
+/// `web.log-20260101` or `web.log.2026-01-01`. The same applies to `.web.log.rotated`, in which
+/// woodward lists its archives.
 pub(crate) fn archived_from(path: &Path) -> Option<PathBuf> {
     let name = path.file_name()?.to_str()?;
     if let Some((log, _)) = name.strip_prefix('.').and_then(|name| name.rsplit_once(".rotated")) {
         return Some(path.with_file_name(log.trim_start_matches('.')));
     }
 
-    let name = [".gz", ".xz", ".zst", ".bz2"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name);
+    let name = [".gz", ".xz", ".zst", ".bz2"]
+        .iter()
+        .find_map(|end| name.strip_suffix(end))
+        .unwrap_or(name);
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || ".-_".contains(c));
     let (log, suffix) = name.split_at(stem.len() + name[stem.len()..].find(['.', '-'])?);
     let is_date = suffix.len() > "20260101".len();

@@ -21,7 +21,8 @@ pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<W
     }
     let mut used = BTreeSet::new();
     let mut missing = BTreeSet::new();
-    let mut fill = |text: &mut String| *text = substitute_arguments(text, args, &mut used, &mut missing);
+    let mut fill =
+        |text: &mut String| *text = substitute_arguments(text, args, &mut used, &mut missing);
     for_each_string(&mut plan, &mut fill);
     if let Some(name) = missing.first() {
         return Err(format!("{} needs an argument `{name}`", template.path));
@@ -88,8 +89,12 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
         *path = encoding::to_path(&text);
     };
 
-    plan.command.iter_mut().chain(plan.command_on_restart.iter_mut().flatten()).for_each(&mut *fill);
-    let hooks = plan.before_start.iter_mut().chain(&mut plan.after_ready).chain(&mut plan.after_stop);
+    plan.command
+        .iter_mut()
+        .chain(plan.command_on_restart.iter_mut().flatten())
+        .for_each(&mut *fill);
+    let hooks =
+        plan.before_start.iter_mut().chain(&mut plan.after_ready).chain(&mut plan.after_stop);
     hooks.flatten().chain(plan.stop.command.iter_mut().flatten()).for_each(&mut *fill);
     plan.before_kill.iter_mut().flat_map(|hook| &mut hook.command).for_each(&mut *fill);
     plan.console.iter_mut().flat_map(|console| &mut console.stop_input).for_each(&mut *fill);
@@ -135,7 +140,8 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
         Some(Check::Fresh { path: file, .. }) => path(file, fill),
         Some(Check::Watchdog(_)) | None => {}
     }
-    for options in plan.probe_options.iter_mut().flat_map(|options| [&mut options.ready, &mut options.health])
+    for options in
+        plan.probe_options.iter_mut().flat_map(|options| [&mut options.ready, &mut options.health])
     {
         options.headers.iter_mut().for_each(|(_, value)| fill(value));
         options.ca_file.iter_mut().for_each(|file| path(file, fill));
@@ -159,9 +165,10 @@ fn for_each_probe_string(
     path: &impl Fn(&mut PathBuf, &mut dyn FnMut(&mut String)),
 ) {
     match probe {
-        Probe::Tcp(text) | Probe::Log(text) | Probe::Corbaloc(text) | Probe::Http { url: text, .. } => {
-            fill(text)
-        }
+        Probe::Tcp(text)
+        | Probe::Log(text)
+        | Probe::Corbaloc(text)
+        | Probe::Http { url: text, .. } => fill(text),
         Probe::Exec(command) => command.iter_mut().for_each(fill),
         Probe::Unix(file) => path(file, fill),
         Probe::File { path: file, contains } => {
@@ -181,8 +188,11 @@ mod tests {
     fn an_argument_can_set_the_user_of_an_instance() {
         let identity = Identity { user: Some("${arg.who}".to_owned()), ..Identity::default() };
         let template = WorkerPlan { identity, ..WorkerPlan::default() };
-        let plan = instantiate(&template, &[("who".to_owned(), "web".to_owned())]).expect("it takes that");
+        let plan =
+            instantiate(&template, &[("who".to_owned(), "web".to_owned())]).expect("it takes that");
         assert_eq!(plan.identity.user.as_deref(), Some("web"));
-        assert!(instantiate(&template, &[]).is_err_and(|why| why.ends_with("needs an argument `who`")));
+        assert!(
+            instantiate(&template, &[]).is_err_and(|why| why.ends_with("needs an argument `who`"))
+        );
     }
 }

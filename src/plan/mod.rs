@@ -1,5 +1,5 @@
-//! The plan: a tree file after it has been read, checked and expanded. A plan is immutable and does not refer
-//! back to the file.
+//! The plan: a tree file after it has been read, checked and expanded. A plan is immutable and does
+//! not refer back to the file.
 
 pub mod accounts;
 pub mod background;
@@ -59,10 +59,11 @@ pub struct Plan {
     pub supervisors: Vec<SupervisorPlan>,
     /// The children that are in the file but not in the tree, each with the reason.
     pub left_out: Vec<LeftOut>,
-    /// The failover settings, if the tree is a failover group that woodward's cluster places on a node. The
-    /// daemon refuses to run only a subtree of such a tree.
+    /// The failover settings, if the tree is a failover group that woodward's cluster places on a
+    /// node. The daemon refuses to run only a subtree of such a tree.
     pub failover: Option<Failover>,
-    /// The failover settings, if Pacemaker places the tree. woodward then runs it like any other tree.
+    /// The failover settings, if Pacemaker places the tree. woodward then runs it like any other
+    /// tree.
     pub pacemaker: Option<Failover>,
     /// The commands that run before a new version of the tree is applied. Each must succeed.
     pub before_apply: Vec<Vec<String>>,
@@ -70,19 +71,21 @@ pub struct Plan {
     pub secrets: Vec<String>,
     /// The path of the subtree that the plan is restricted to, or `None` for the whole tree.
     pub at: Option<String>,
-    /// A hash of the text of all the tree's files and of the digests in `files`, or 0 if it has no files.
+    /// A hash of the text of all the tree's files and of the digests in `files`, or 0 if it has no
+    /// files.
     pub version: u64,
 }
 
 impl Plan {
-    /// Returns whether `[failover]` has `failsafe`. Programs can build a [`Plan`] and a [`Failover`] only by
-    /// listing all fields, so neither can gain one for it.
+    /// Returns whether `[failover]` has `failsafe`. Programs can build a [`Plan`] and a
+    /// [`Failover`] only by listing all fields, so neither can gain one for it.
     #[cfg(feature = "full")]
     pub(crate) fn is_failsafe(&self) -> bool {
         self.failover.is_some() && self.workers.iter().any(|worker| worker.failsafe)
     }
 
-    /// Sets [`WorkerPlan::bound`] for every service, according to whether the tree is a failover group.
+    /// Sets [`WorkerPlan::bound`] for every service, according to whether the tree is a failover
+    /// group.
     pub(crate) fn bind_to_keeper(&mut self) {
         let bound = match &self.failover {
             None => Bound::No,
@@ -96,8 +99,8 @@ impl Plan {
                 Arc::make_mut(schedule).spread_by("", &worker.path);
             }
             worker.bound = match bound {
-                // A container has its own PID namespace, and `contain` makes sure that it dies with the
-                // keeper.
+                // A container has its own PID namespace, and `contain` makes sure that it dies with
+                // the keeper.
                 Bound::Namespace if worker.container.is_some() => Bound::Keeper,
                 // A mount in a namespace of its own would be invisible to the services.
                 Bound::Namespace if worker.mount.is_some() => Bound::Keeper,
@@ -106,7 +109,8 @@ impl Plan {
         }
     }
 
-    /// Returns the name that identifies this plan on a host: the tree's ID, or the path of the subtree.
+    /// Returns the name that identifies this plan on a host: the tree's ID, or the path of the
+    /// subtree.
     pub fn name(&self) -> &str {
         self.at.as_deref().unwrap_or(&self.tree.id)
     }
@@ -130,8 +134,8 @@ pub struct LeftOut {
     pub reason: String,
 }
 
-/// Everything that is needed to run one service. Variables, inheritance and environment files are already
-/// resolved.
+/// Everything that is needed to run one service. Variables, inheritance and environment files are
+/// already resolved.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WorkerPlan {
     /// The full path. For a template, it is the supervisor's path followed by the template's ID.
@@ -146,20 +150,22 @@ pub struct WorkerPlan {
     pub apply_first: bool,
     /// When the one-shot runs, if it is a scheduled job.
     pub schedule: Option<Arc<crate::plan::schedule::Schedule>>,
-    /// Whether this is a task inside a program that embeds woodward. A task has no process and no command,
-    /// and cannot be defined in a tree file.
+    /// Whether this is a task inside a program that embeds woodward. A task has no process and no
+    /// command, and cannot be defined in a tree file.
     pub task: bool,
     /// The settings of an external child, which has no process and no command.
     pub external: Option<Box<external::External>>,
     /// The systemd unit that this service controls. `command` is then a proxy for the unit; see
     /// `tree/service/unit.rs`.
     pub unit: Option<String>,
-    /// The mount point, if the child is a file system. `command` is then a proxy for it, and the first `after_stop`
-    /// hook unmounts it.
+    /// The mount point, if the child is a file system. `command` is then a proxy for it, and the
+    /// first `after_stop` hook unmounts it.
     pub mount: Option<PathBuf>,
-    /// Whether any child of the tree has `mount`. No command or script is then searched for mounts.
+    /// Whether any child of the tree has `mount`. No command or script is then searched for
+    /// mounts.
     pub tree_has_mounts: bool,
-    /// The container that the service runs in. `command` is then the wrapper that runs it; see [`container`].
+    /// The container that the service runs in. `command` is then the wrapper that runs it; see
+    /// [`container`].
     pub container: Option<Arc<container::Container>>,
     /// Whether `container` has no `engine`, and both podman and docker could run it.
     pub is_engine_ambiguous: bool,
@@ -177,10 +183,11 @@ pub struct WorkerPlan {
     pub directories: Vec<PathBuf>,
     /// The source of standard input.
     pub stdin: Stdin,
-    /// The console, if the service runs on a pseudo-terminal. It replaces `stdin` and `separate_errors`.
+    /// The console, if the service runs on a pseudo-terminal. It replaces `stdin` and
+    /// `separate_errors`.
     pub console: Option<Box<Console>>,
-    /// The complete environment, sorted by name, including the variables that `pass_environment` selects.
-    /// Services with equal environments share one allocation.
+    /// The complete environment, sorted by name, including the variables that `pass_environment`
+    /// selects. Services with equal environments share one allocation.
     pub environment: Arc<Vec<(String, String)>>,
     /// The commands that run before the start. Each must succeed.
     pub before_start: Vec<Vec<String>>,
@@ -202,8 +209,8 @@ pub struct WorkerPlan {
     pub raw_output: bool,
     /// The destination of standard error, if it differs from that of standard output.
     pub error_output: Option<Box<ErrorOutput>>,
-    /// The files that the service receives in `$CREDENTIALS_DIRECTORY`, each as its name there and its
-    /// source.
+    /// The files that the service receives in `$CREDENTIALS_DIRECTORY`, each as its name there and
+    /// its source.
     pub credentials: Vec<(String, PathBuf)>,
     /// The rate limit for output. Excess lines are dropped and counted.
     pub log_rate_limit: Option<RateLimit>,
@@ -221,11 +228,13 @@ pub struct WorkerPlan {
     pub listen: Vec<Listen>,
     /// Whether the process is started only when a client connects.
     pub lazy: bool,
-    /// For a `lazy` service, the exit statuses other than 0 after which it waits for the next connection.
+    /// For a `lazy` service, the exit statuses other than 0 after which it waits for the next
+    /// connection.
     pub calm_ends: Vec<spec::Status>,
     /// How the service is stopped.
     pub stop: Stop,
-    /// How long the service may take to exit after a successful stop command, before it gets the stop signal.
+    /// How long the service may take to exit after a successful stop command, before it gets the
+    /// stop signal.
     pub stop_wait: Option<Duration>,
     /// The health check.
     pub health: Option<Health>,
@@ -235,16 +244,20 @@ pub struct WorkerPlan {
     pub reload: Option<Reload>,
     /// The names, never the values, of the variables that came from an `environment_file`.
     pub secret_names: Vec<String>,
-    /// The environment files in the order in which they are read, including optional ones that do not exist.
+    /// The environment files in the order in which they are read, including optional ones that do
+    /// not exist.
     pub environment_files: Vec<EnvironmentFile>,
-    /// Why an environment file was refused, such as for another account's link. Every start then fails.
+    /// Why an environment file was refused, such as for another account's link. Every start then
+    /// fails.
     pub environment_refusal: Option<String>,
-    /// How `environment` was built, if a one-shot of the tree may write one of the files. Those one-shots have
-    /// it too.
+    /// How `environment` was built, if a one-shot of the tree may write one of the files. Those
+    /// one-shots have it too.
     pub step_environment: Option<Arc<step_environment::StepEnvironment>>,
-    /// Which of woodward's own variables are passed on. They are already included in `environment`.
+    /// Which of woodward's own variables are passed on. They are already included in
+    /// `environment`.
     pub passes: Passes,
-    /// Whether the service's failover group has `failsafe`, so that it can keep running without etcd.
+    /// Whether the service's failover group has `failsafe`, so that it can keep running without
+    /// etcd.
     pub failsafe: bool,
     /// Whether the service is killed when the keeper dies.
     pub bound: Bound,
@@ -256,9 +269,9 @@ impl WorkerPlan {
         self.command.windows(2).any(|pair| pair == ["guard", "lock"])
     }
 
-    /// Returns whether an orderly stop also signals the processes that the main process leaves, such as the
-    /// application behind `npm start`. A container or a unit is stopped by its own manager.
-    /// The programs of a supervisord.conf keep the behaviour of supervisord.
+    /// Returns whether an orderly stop also signals the processes that the main process leaves,
+    /// such as the application behind `npm start`. A container or a unit is stopped by its own
+    /// manager. The programs of a supervisord.conf keep the behaviour of supervisord.
     pub(crate) fn signals_leftovers(&self) -> bool {
         self.stop.kill == KillMode::Mixed
             && self.container.is_none()
@@ -286,12 +299,14 @@ impl WorkerPlan {
         std::iter::once(&self.output).chain(self.error_output.as_ref().map(|errors| &errors.output))
     }
 
-    /// Returns the places where the service keeps data: its `directories`, its working directory, and the
-    /// directories of its log files.
+    /// Returns the places where the service keeps data: its `directories`, its working directory,
+    /// and the directories of its log files.
     #[cfg(feature = "full")]
     pub(crate) fn data_directories(&self) -> impl Iterator<Item = &std::path::Path> {
         let logs = self.outputs().filter_map(|output| match output {
-            Output::File { file, .. } if !file.starts_with("/dev") && !file.starts_with("/proc") => {
+            Output::File { file, .. }
+                if !file.starts_with("/dev") && !file.starts_with("/proc") =>
+            {
                 file.parent()
             }
             _ => None,
@@ -300,8 +315,8 @@ impl WorkerPlan {
         self.directories.iter().chain(&self.working_directory).map(PathBuf::as_path).chain(logs)
     }
 
-    /// If standard error has its own destination, returns a copy of the plan whose output keys describe that
-    /// destination.
+    /// If standard error has its own destination, returns a copy of the plan whose output keys
+    /// describe that destination.
     pub(crate) fn with_error_output(&self) -> Option<WorkerPlan> {
         let ErrorOutput { output, log_file, raw } = self.error_output.as_deref()?.clone();
         Some(WorkerPlan { output, log_file, raw_output: raw, ..self.clone() })
@@ -314,10 +329,11 @@ pub enum Bound {
     /// The service outlives the keeper and needs no lease.
     #[default]
     No,
-    /// The service belongs to a failover group. It starts only while the group's lease is valid, and the
-    /// kernel kills it when the keeper dies.
+    /// The service belongs to a failover group. It starts only while the group's lease is valid,
+    /// and the kernel kills it when the keeper dies.
     Keeper,
-    /// Like `Keeper`, and all of its descendants are killed too, even detached ones (`isolate = "pid"`).
+    /// Like `Keeper`, and all of its descendants are killed too, even detached ones
+    /// (`isolate = "pid"`).
     Namespace,
 }
 
@@ -330,8 +346,8 @@ pub struct EnvironmentFile {
     pub may_miss: bool,
     /// Whether the file existed when the tree was read.
     pub there: bool,
-    /// Whether the file has no escapes or expansions, so that every parser of such files reads the same
-    /// values.
+    /// Whether the file has no escapes or expansions, so that every parser of such files reads the
+    /// same values.
     pub plain: bool,
     /// The variables in the file that an `environment` table overrides with a different value.
     pub overridden: Vec<String>,
@@ -349,8 +365,8 @@ pub enum Passes {
     Names(Vec<String>),
 }
 
-/// The credentials and attributes that are set on a process before it executes. The cgroup limits are in
-/// [`Resources`].
+/// The credentials and attributes that are set on a process before it executes. The cgroup limits
+/// are in [`Resources`].
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Identity {
     /// The user, as a name or UID.
@@ -367,13 +383,16 @@ pub struct Identity {
     pub oom_score_adjust: Option<i32>,
     /// The `setrlimit(2)` limits as (resource, soft, hard). `u64::MAX` means no limit.
     pub limits: Vec<(Resource, u64, u64)>,
-    /// The CPUs on which the process may run, in ascending order. If it is empty, they are those of woodward.
+    /// The CPUs on which the process may run, in ascending order. If it is empty, they are those
+    /// of woodward.
     pub cpu_affinity: Vec<usize>,
     /// The CPU scheduling policy and the I/O priority.
     pub scheduling: scheduling::Scheduling,
-    /// Whether `user` sets no login variables, and has no effect at all if it names woodward's own user.
+    /// Whether `user` sets no login variables, and has no effect at all if it names woodward's own
+    /// user.
     pub skips_login: bool,
-    /// The signals that the process starts with ignored, with bit n-1 for signal n. No key sets them.
+    /// The signals that the process starts with ignored, with bit n-1 for signal n. No key sets
+    /// them.
     #[serde(skip)]
     pub ignored_signals: u64,
 }
@@ -453,8 +472,8 @@ pub enum Output {
     },
 }
 
-/// The destination of a service's standard error. [`Output::Inherit`] means the standard error of woodward
-/// here.
+/// The destination of a service's standard error. [`Output::Inherit`] means the standard error of
+/// woodward here.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ErrorOutput {
     /// Where the lines go.
@@ -533,8 +552,8 @@ pub enum Probe {
     Unix(PathBuf),
     /// An HTTP GET returns `status`, or any 2xx or 3xx status if none is given.
     Http {
-        /// The URL, of the form `http://host:port/path`. With the features `full` and `tls`, it can begin
-        /// with `https://`.
+        /// The URL, of the form `http://host:port/path`. With the features `full` and `tls`, it can
+        /// begin with `https://`.
         url: String,
         /// The required status code.
         status: Option<u16>,
@@ -554,7 +573,8 @@ pub enum Probe {
     Corbaloc(String),
 }
 
-/// The prefix that marks a probe command as a check closure of the embedding program, as in `@ping`.
+/// The prefix that marks a probe command as a check closure of the embedding program, as in
+/// `@ping`.
 pub(crate) const CHECK_PREFIX: char = '@';
 
 impl Probe {
@@ -564,10 +584,15 @@ impl Probe {
         command.first()?.strip_prefix(CHECK_PREFIX)
     }
 
-    /// Returns whether the probe can be repeated, giving the same result as long as nothing changes.
+    /// Returns whether the probe can be repeated, giving the same result as long as nothing
+    /// changes.
     pub fn repeats(&self) -> bool {
         match self {
-            Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Exec(_) | Probe::Corbaloc(_) => true,
+            Probe::Tcp(_)
+            | Probe::Unix(_)
+            | Probe::Http { .. }
+            | Probe::Exec(_)
+            | Probe::Corbaloc(_) => true,
             Probe::Notify | Probe::Fd(_) | Probe::Log(_) | Probe::File { .. } => false,
         }
     }
@@ -578,7 +603,8 @@ impl Probe {
 pub struct Health {
     /// The test to perform.
     pub check: Check,
-    /// The interval from the start of one check to the start of the next. A watchdog does not use it.
+    /// The interval from the start of one check to the start of the next. A watchdog does not use
+    /// it.
     pub every: Duration,
     /// The timeout of one check.
     pub timeout: Duration,

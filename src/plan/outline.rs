@@ -1,10 +1,12 @@
-//! Derives properties of a plan without running it: the start order, which children restart together, and how
-//! long starting and stopping can take.
+//! Derives properties of a plan without running it: the start order, which children restart
+//! together, and how long starting and stopping can take.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, Tree, predecessors};
+use woodward_engine::spec::{
+    Child, Children, Kind, Order, Shutdown, Supervisor, Tree, predecessors,
+};
 #[cfg(feature = "full")]
 use woodward_engine::spec::{Restart, Strategy, Worker, after};
 
@@ -44,8 +46,9 @@ pub(crate) fn workers(supervisor: &Supervisor) -> Vec<&Worker> {
     found
 }
 
-/// Returns the start wave of each child, counting from 1. In listed order, it is the child's position. In
-/// dependency order, it is one more than the latest wave in the child's `after` and `optional_after`.
+/// Returns the start wave of each child, counting from 1. In listed order, it is the child's
+/// position. In dependency order, it is one more than the latest wave in the child's `after` and
+/// `optional_after`.
 pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
     let children = children(supervisor);
     if supervisor.order == Order::Listed {
@@ -59,8 +62,8 @@ pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
     waves
 }
 
-/// Returns, for each child, the indexes of the children that restart when it crashes. They are in start order
-/// and include the child itself.
+/// Returns, for each child, the indexes of the children that restart when it crashes. They are in
+/// start order and include the child itself.
 pub fn groups(supervisor: &Supervisor) -> Vec<Vec<usize>> {
     (0..supervisor.list().len()).map(supervisor.restart_groups()).collect()
 }
@@ -69,8 +72,8 @@ pub fn groups(supervisor: &Supervisor) -> Vec<Vec<usize>> {
 #[cfg(feature = "full")]
 pub(crate) const SMALL_GROUP: usize = 30;
 
-/// Returns the length of each of the [`groups`] without building the large ones, which would take quadratic
-/// time. Above [`SMALL_GROUP`], the size of a group of dependents is a lower bound.
+/// Returns the length of each of the [`groups`] without building the large ones, which would take
+/// quadratic time. Above [`SMALL_GROUP`], the size of a group of dependents is a lower bound.
 #[cfg(feature = "full")]
 pub(crate) fn group_sizes(supervisor: &Supervisor) -> Vec<usize> {
     let children = children(supervisor);
@@ -93,7 +96,8 @@ pub(crate) fn group_sizes(supervisor: &Supervisor) -> Vec<usize> {
         let followed: std::collections::HashSet<&str> =
             children[at].restart_with().iter().map(|id| &**id).collect();
         for &from in &before[at] {
-            if supervisor.strategy == Strategy::RestForOne || followed.contains(&*children[from].id) {
+            if supervisor.strategy == Strategy::RestForOne || followed.contains(&*children[from].id)
+            {
                 sizes[from] = sizes[from].max(sizes[at] + 1);
             }
         }
@@ -101,8 +105,8 @@ pub(crate) fn group_sizes(supervisor: &Supervisor) -> Vec<usize> {
     sizes
 }
 
-/// Returns whether a child stops with its restart group and is not started again. Its own crash restarts
-/// nothing.
+/// Returns whether a child stops with its restart group and is not started again. Its own crash
+/// restarts nothing.
 #[cfg(feature = "full")]
 pub(crate) fn is_temporary(child: &Child) -> bool {
     child.restart == Restart::Temporary || child.is_job()
@@ -113,8 +117,8 @@ pub fn is_cyclic(children: &[Child]) -> bool {
     in_start_order(&predecessors(children)).len() < children.len()
 }
 
-/// Returns the chain of children that takes longest to stop, in stop order. Each index comes with that
-/// child's stop time, which is `None` if it is unlimited.
+/// Returns the chain of children that takes longest to stop, in stop order. Each index comes with
+/// that child's stop time, which is `None` if it is unlimited.
 pub fn slowest_stop(supervisor: &Supervisor) -> Vec<(usize, Option<Duration>)> {
     slowest_stop_with_hooks(supervisor, &[])
 }
@@ -125,12 +129,14 @@ pub(crate) fn slowest_stop_with_hooks(
     workers: &[WorkerPlan],
 ) -> Vec<(usize, Option<Duration>)> {
     let children = children(supervisor);
-    let times: Vec<Option<Duration>> = children.iter().map(|child| stop_time(child, workers)).collect();
+    let times: Vec<Option<Duration>> =
+        children.iter().map(|child| stop_time(child, workers)).collect();
     if supervisor.order == Order::Listed {
         return (0..children.len()).rev().map(|at| (at, times[at])).collect();
     }
     let before = predecessors(children);
-    // For each child, the total time of the longest chain that ends in it, and its predecessor in that chain.
+    // For each child, the total time of the longest chain that ends in it, and its predecessor in
+    // that chain.
     let mut longest: Vec<(Duration, Option<usize>)> = vec![(Duration::ZERO, None); children.len()];
     let far = |time: Option<Duration>| time.unwrap_or(Duration::from_secs(u32::MAX.into()));
     for at in in_start_order(&before) {
@@ -154,10 +160,12 @@ fn stop_time(child: &Child, workers: &[WorkerPlan]) -> Option<Duration> {
             own.map(|time| time.saturating_add(after_stop_timeout(time)))
         }
         Kind::Worker(_) => own,
-        Kind::Supervisor(supervisor) => match (own, total(&slowest_stop_with_hooks(supervisor, workers))) {
-            (Some(own), Some(below)) => Some(own.min(below)),
-            (own, below) => own.or(below),
-        },
+        Kind::Supervisor(supervisor) => {
+            match (own, total(&slowest_stop_with_hooks(supervisor, workers))) {
+                (Some(own), Some(below)) => Some(own.min(below)),
+                (own, below) => own.or(below),
+            }
+        }
     }
 }
 
@@ -166,19 +174,21 @@ pub(crate) fn has_after_stop(plan: &WorkerPlan) -> bool {
     plan.after_stop.iter().any(|command| !super::container::is_internal_hook(command))
 }
 
-/// Returns the timeout of the `after_stop` hooks of a service with this `shutdown`. Those of a service that is
-/// killed at once get the default `shutdown`.
+/// Returns the timeout of the `after_stop` hooks of a service with this `shutdown`. Those of a
+/// service that is killed at once get the default `shutdown`.
 pub(crate) fn after_stop_timeout(shutdown: Duration) -> Duration {
     if shutdown.is_zero() { Duration::from_secs(5) } else { shutdown }
 }
 
 /// Returns the total time of a chain from [`slowest_stop`], or `None` if there is no limit.
 pub fn total(chain: &[(usize, Option<Duration>)]) -> Option<Duration> {
-    chain.iter().try_fold(Duration::ZERO, |sum, (_, time)| time.map(|time| sum.saturating_add(time)))
+    chain
+        .iter()
+        .try_fold(Duration::ZERO, |sum, (_, time)| time.map(|time| sum.saturating_add(time)))
 }
 
-/// Returns the longest time that the tree may take to stop, rounded up to seconds, or `None` if there is no
-/// limit.
+/// Returns the longest time that the tree may take to stop, rounded up to seconds, or `None` if
+/// there is no limit.
 pub fn longest_stop(plan: &Plan) -> Option<Duration> {
     let below = total(&slowest_stop_with_hooks(&plan.tree.root, &plan.workers));
     let time = match (plan.tree.shutdown, below) {
@@ -188,8 +198,8 @@ pub fn longest_stop(plan: &Plan) -> Option<Duration> {
     Some(Duration::from_secs(time.as_secs() + u64::from(time.subsec_nanos() > 0)))
 }
 
-/// Returns the longest time that the tree may take to become ready if every start succeeds, or `None` if
-/// there is no limit.
+/// Returns the longest time that the tree may take to become ready if every start succeeds, or
+/// `None` if there is no limit.
 pub fn longest_start(plan: &Plan) -> Option<Duration> {
     start_time(&plan.tree.root)
 }
@@ -216,8 +226,8 @@ fn start_time(supervisor: &Supervisor) -> Option<Duration> {
     Some(done.into_iter().max().unwrap_or_default())
 }
 
-/// Sorts the children topologically, so that each comes after its dependencies. Children in or after a cycle
-/// are omitted, but a valid plan has no cycles.
+/// Sorts the children topologically, so that each comes after its dependencies. Children in or
+/// after a cycle are omitted, but a valid plan has no cycles.
 fn in_start_order(before: &[Vec<usize>]) -> Vec<usize> {
     let mut left: Vec<usize> = before.iter().map(Vec::len).collect();
     let mut behind = vec![Vec::new(); before.len()];

@@ -1,4 +1,5 @@
-//! Calculates how long a child can keep crashing before it exceeds its restart limit, given its backoff.
+//! Calculates how long a child can keep crashing before it exceeds its restart limit, given its
+//! backoff.
 
 use std::time::Duration;
 
@@ -7,8 +8,8 @@ use woodward_engine::spec::{self, Backoff, Kind, Restart};
 /// How much crashing a child's restart limit tolerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Patience {
-    /// The time from the first crash until the limit is exceeded, if the child crashes immediately after
-    /// every start.
+    /// The time from the first crash until the limit is exceeded, if the child crashes immediately
+    /// after every start.
     pub gives_up_after: Duration,
     /// The interval between crashes above which the limit is never exceeded.
     pub slowest: Duration,
@@ -19,14 +20,15 @@ pub struct Patience {
 }
 
 impl Patience {
-    /// Returns whether the limit can never be exceeded, because the backoff alone spreads the crashes over
-    /// more than `period`.
+    /// Returns whether the limit can never be exceeded, because the backoff alone spreads the
+    /// crashes over more than `period`.
     pub fn never(&self) -> bool {
         self.gives_up_after > self.period + Duration::from_secs(1)
     }
 }
 
-/// Returns the crash tolerance of `child` under `supervisor`, or `None` if its restarts are never counted.
+/// Returns the crash tolerance of `child` under `supervisor`, or `None` if its restarts are never
+/// counted.
 pub fn of(supervisor: &spec::Supervisor, child: &spec::Child) -> Option<Patience> {
     if child.restart == Restart::Temporary
         || matches!(&child.kind, Kind::Worker(worker) if worker.is_external())

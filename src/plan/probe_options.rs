@@ -26,8 +26,8 @@ pub struct ProbeOptions {
     pub(crate) health_operation: Option<String>,
 }
 
-/// A probe together with the settings that the released [`Probe`] cannot hold. Probes are run, described and
-/// rendered in this form.
+/// A probe together with the settings that the released [`Probe`] cannot hold. Probes are run,
+/// described and rendered in this form.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct ConfiguredProbe<'a> {
     pub kind: &'a Probe,
@@ -77,13 +77,14 @@ impl ProbeOptions {
         self.health_operation = self.ready_operation.clone();
     }
 
-    /// Returns the value for [`WorkerPlan::probe_options`], which takes no memory if no option is set.
+    /// Returns the value for [`WorkerPlan::probe_options`], which takes no memory if no option is
+    /// set.
     pub(crate) fn boxed(self) -> Option<Box<ProbeOptions>> {
         (self != ProbeOptions::default()).then(|| Box::new(self))
     }
 
-    /// Describes the memory mark and what a failed check leads to. Returns `None` if both are at their
-    /// defaults.
+    /// Describes the memory mark and what a failed check leads to. Returns `None` if both are at
+    /// their defaults.
     pub(crate) fn describe_action(&self) -> Option<String> {
         let mark = self.memory.map(|mark| crate::util::values::quantities::show_size(mark.bytes));
         match (mark, self.reports_only) {
@@ -110,7 +111,8 @@ impl WorkerPlan {
 
     /// Returns the options of the probes, or the defaults if the service has none.
     pub(crate) fn probing(&self) -> &ProbeOptions {
-        const PLAIN: HttpOptions = HttpOptions { headers: Vec::new(), ca_file: None, skip_verify: false };
+        const PLAIN: HttpOptions =
+            HttpOptions { headers: Vec::new(), ca_file: None, skip_verify: false };
         static DEFAULTS: ProbeOptions = ProbeOptions {
             ready: PLAIN,
             health: PLAIN,
@@ -127,7 +129,10 @@ impl WorkerPlan {
 impl HttpOptions {
     /// Returns the value of a request header.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+        self.headers
+            .iter()
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.as_str())
     }
 
     /// Checks every header with [`check_header`].
@@ -137,28 +142,34 @@ impl HttpOptions {
 }
 
 impl ConfiguredProbe<'_> {
-    /// Describes the options for `status`, as in ` (header Authorization; CA file /ca.pem)`. The values of
-    /// secret headers are left out.
+    /// Describes the options for `status`, as in ` (header Authorization; CA file /ca.pem)`. The
+    /// values of secret headers are left out.
     pub(crate) fn describe_options(&self) -> String {
         let headers = self.http.headers.iter().map(|(name, value)| {
-            if is_secret_header(name) { format!("header {name}") } else { format!("header {name}: {value}") }
+            if is_secret_header(name) {
+                format!("header {name}")
+            } else {
+                format!("header {name}: {value}")
+            }
         });
         let ca_file = self.http.ca_file.iter().map(|file| format!("CA file {}", file.display()));
         let unverified = self.http.skip_verify.then(|| "certificate not verified".to_owned());
         let operation = self.operation.iter().map(|name| format!("calls {name}"));
-        let parts: Vec<String> = headers.chain(ca_file).chain(unverified).chain(operation).collect();
+        let parts: Vec<String> =
+            headers.chain(ca_file).chain(unverified).chain(operation).collect();
         if parts.is_empty() { String::new() } else { format!(" ({})", parts.join("; ")) }
     }
 }
 
-/// Checks that a probe can send a header as it is. The error quotes neither the value nor an invalid name,
-/// because either may contain a secret.
+/// Checks that a probe can send a header as it is. The error quotes neither the value nor an
+/// invalid name, because either may contain a secret.
 pub(crate) fn check_header(name: &str, value: &str) -> Result<(), String> {
     let is = |other: &str| name.eq_ignore_ascii_case(other);
     let is_in_name = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
     if name.is_empty() || !name.chars().all(is_in_name) {
         return Err(
-            "a header name can contain only letters, digits and punctuation such as - and _".to_owned()
+            "a header name can contain only letters, digits and punctuation such as - and _"
+                .to_owned(),
         );
     }
     let why = if value.contains(|c: char| c.is_control() && c != '\t') {

@@ -32,8 +32,8 @@ pub enum Missing {
 }
 
 impl Executor {
-    /// Looks up the user of an identity. Returns `None` if the identity has no user or the user does not
-    /// exist on this host.
+    /// Looks up the user of an identity. Returns `None` if the identity has no user or the user
+    /// does not exist on this host.
     pub fn of(identity: &Identity) -> Option<Executor> {
         let user = accounts::user_by_name_or_id(identity.user.as_deref()?).ok().flatten()?;
         let groups = accounts::groups_of(&user.name, user.gid).unwrap_or_else(|_| vec![user.gid]);
@@ -56,17 +56,23 @@ impl Executor {
         file.st_mode & (bit * permission) != 0
     }
 
-    /// Returns whether this user may enter every directory above `file` and execute it. ACLs are ignored.
+    /// Returns whether this user may enter every directory above `file` and execute it. ACLs are
+    /// ignored.
     fn may_execute(&self, file: &Path, stat: Stat) -> bool {
         let Ok(file) = fs::canonicalize(file) else { return false };
         file.ancestors().all(|part| stat(part).is_ok_and(|part| self.has_permission(&part, 0o1)))
     }
 }
 
-/// Returns the first file called `name` in the directories of `path` that the user `by` may execute. If `by`
-/// is `None`, any executable file matches. If only other users may execute the matching files, the first one
-/// is returned anyway, because the kernel has the final say.
-pub fn search(name: &str, path: &str, base: &Path, by: Option<&Executor>) -> Result<PathBuf, Missing> {
+/// Returns the first file called `name` in the directories of `path` that the user `by` may
+/// execute. If `by` is `None`, any executable file matches. If only other users may execute the
+/// matching files, the first one is returned anyway, because the kernel has the final say.
+pub fn search(
+    name: &str,
+    path: &str,
+    base: &Path,
+    by: Option<&Executor>,
+) -> Result<PathBuf, Missing> {
     search_with(name, path, base, by, hang::stat).unwrap_or(Err(Missing::Unknown))
 }
 
@@ -86,7 +92,9 @@ pub(crate) fn search_with(
     for dir in path.split(':').filter(|_| !name.is_empty()) {
         let file = base.join(encoding::to_path(dir)).join(encoding::to_path(name));
         match stat(&file) {
-            Ok(meta) if meta.st_mode & libc::S_IFMT == libc::S_IFREG && meta.st_mode & 0o111 != 0 => {
+            Ok(meta)
+                if meta.st_mode & libc::S_IFMT == libc::S_IFREG && meta.st_mode & 0o111 != 0 =>
+            {
                 if by.is_none_or(|by| by.may_execute(&file, stat)) {
                     return Ok(Ok(file));
                 }
@@ -109,8 +117,9 @@ mod tests {
     #[test]
     fn the_search_finds_the_first_program_that_the_user_may_execute() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mode =
-            |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("a mode");
+        let mode = |path: &Path, mode| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("a mode")
+        };
         mode(dir.path(), 0o755);
         for (name, of_dir, of_file) in
             [("closed", 0o700, 0o755), ("own", 0o755, 0o700), ("open", 0o755, 0o755)]
@@ -123,7 +132,8 @@ mod tests {
         }
         let stranger = Executor { uid: 4_000_000, groups: vec![4_000_000] };
         let found = |path: &str, by| {
-            search("app", path, dir.path(), by).map(|file| file.strip_prefix(dir.path()).unwrap().to_owned())
+            search("app", path, dir.path(), by)
+                .map(|file| file.strip_prefix(dir.path()).unwrap().to_owned())
         };
         assert_eq!(found("none:closed:own:open", None), Ok("closed/app".into()));
         assert_eq!(found("none:closed:own:open", Some(&stranger)), Ok("open/app".into()));

@@ -1,8 +1,8 @@
 //! The resource limits of a service, and this host's support for them.
 //!
-//! The limits are enforced by cgroup controllers. Depending on the host, a controller is in the unified
-//! cgroup v2 hierarchy, in its own cgroup v1 hierarchy, or unavailable. `check` reports each limit that
-//! cannot be enforced, and what applies instead.
+//! The limits are enforced by cgroup controllers. Depending on the host, a controller is in the
+//! unified cgroup v2 hierarchy, in its own cgroup v1 hierarchy, or unavailable. `check` reports
+//! each limit that cannot be enforced, and what applies instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -54,8 +54,8 @@ pub struct Limit {
     pub(crate) missing_file_advice: &'static str,
 }
 
-/// All limits, in the order of the fields of [`Resources`]. A controller may lack some of its files: I/O
-/// weights need BFQ or iocost, and CPU quotas need a kernel that was built with them.
+/// All limits, in the order of the fields of [`Resources`]. A controller may lack some of its
+/// files: I/O weights need BFQ or iocost, and CPU quotas need a kernel that was built with them.
 pub static LIMITS: [Limit; 6] = {
     const fn limit(
         key: &'static str,
@@ -106,10 +106,12 @@ impl Limit {
         if self.file(dir).is_some() {
             return false;
         }
-        // The root of a hierarchy lacks most files, so inspect a child cgroup, and create one if there is
-        // none.
+        // The root of a hierarchy lacks most files, so inspect a child cgroup, and create one if
+        // there is none.
         let below = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        if let Some(group) = below.filter(|path| path.is_dir()).find(|path| self.controller.is_in(path)) {
+        if let Some(group) =
+            below.filter(|path| path.is_dir()).find(|path| self.controller.is_in(path))
+        {
             return self.file(&group).is_none();
         }
         let probe = dir.join(format!("woodward.look-{}", std::process::id()));
@@ -133,7 +135,8 @@ pub enum Home {
 
 impl Controller {
     /// All controllers.
-    pub const ALL: [Controller; 4] = [Controller::Memory, Controller::Cpu, Controller::Pids, Controller::Io];
+    pub const ALL: [Controller; 4] =
+        [Controller::Memory, Controller::Cpu, Controller::Pids, Controller::Io];
 
     /// Returns the controller's name in cgroup v2.
     pub fn name(self) -> &'static str {
@@ -150,8 +153,8 @@ impl Controller {
         if self == Controller::Io { "blkio" } else { self.name() }
     }
 
-    /// Returns whether the controller is available in the cgroup `group`. In cgroup v1, it is available in
-    /// every cgroup of its hierarchy.
+    /// Returns whether the controller is available in the cgroup `group`. In cgroup v1, it is
+    /// available in every cgroup of its hierarchy.
     pub fn is_in(self, group: &Path) -> bool {
         match fs::read_to_string(group.join("cgroup.controllers")) {
             Ok(has) => has.split_whitespace().any(|name| name == self.name()),
@@ -164,7 +167,8 @@ impl Controller {
         &self.location().0
     }
 
-    /// Like [`Controller::home`], but also returns the directory of this process's cgroup in that hierarchy.
+    /// Like [`Controller::home`], but also returns the directory of this process's cgroup in that
+    /// hierarchy.
     fn location(self) -> &'static (Home, PathBuf) {
         static HOMES: OnceLock<[(Home, PathBuf); 4]> = OnceLock::new();
         let locate_all = || {
@@ -176,13 +180,13 @@ impl Controller {
     }
 }
 
-/// The names of the child cgroups that hold woodward's own processes. The kernel does not allow processes in
-/// a cgroup that enables controllers for its children. woodward creates the first one, and systemd creates
-/// the second (`DelegateSubgroup=`).
+/// The names of the child cgroups that hold woodward's own processes. The kernel does not allow
+/// processes in a cgroup that enables controllers for its children. woodward creates the first one,
+/// and systemd creates the second (`DelegateSubgroup=`).
 pub const LEAVES: [&str; 2] = ["woodward.self", "woodward.main"];
 
-/// Returns the cgroup that woodward manages, given the cgroup that it runs in, by removing a final component
-/// from [`LEAVES`].
+/// Returns the cgroup that woodward manages, given the cgroup that it runs in, by removing a final
+/// component from [`LEAVES`].
 pub fn without_leaf(group: &str) -> &str {
     let above = LEAVES.iter().find_map(|leaf| group.strip_suffix(leaf)?.strip_suffix('/'));
     above.map_or(group, |above| if above.is_empty() { "/" } else { above })
@@ -192,7 +196,8 @@ fn locate_controller(controller: Controller, groups: &str, mounts: &[Mount]) -> 
     let writable = |file: &Path| nix::unistd::access(file, nix::unistd::AccessFlags::W_OK).is_ok();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':');
-        let (Some(_), Some(names), Some(own)) = (fields.next(), fields.next(), fields.next()) else {
+        let (Some(_), Some(names), Some(own)) = (fields.next(), fields.next(), fields.next())
+        else {
             continue;
         };
 
@@ -203,8 +208,10 @@ fn locate_controller(controller: Controller, groups: &str, mounts: &[Mount]) -> 
 
         if names.is_empty() {
             let Some(dir) = place(&|mount| mount.file_system == "cgroup2") else { continue };
-            // The cgroup of a login shell lacks most controllers, but root can enable them in its ancestors.
-            let mut above = dir.ancestors().take_while(|dir| writable(&dir.join("cgroup.subtree_control")));
+            // The cgroup of a login shell lacks most controllers, but root can enable them in its
+            // ancestors.
+            let mut above =
+                dir.ancestors().take_while(|dir| writable(&dir.join("cgroup.subtree_control")));
             if above.any(|dir| controller.is_in(dir)) {
                 return (Home::V2, dir);
             }
@@ -256,8 +263,8 @@ impl Resources {
     }
 }
 
-/// Returns the `setrlimit(2)` limits, as (resource, soft, hard), that replace the cgroup limits which this
-/// host cannot enforce.
+/// Returns the `setrlimit(2)` limits, as (resource, soft, hard), that replace the cgroup limits
+/// which this host cannot enforce.
 pub fn substitutes(plan: &WorkerPlan) -> Vec<(Resource, u64, u64)> {
     let resources = &plan.resources;
     let free = |resource| !plan.identity.limits.iter().any(|(given, ..)| *given == resource);

@@ -7,14 +7,15 @@ use std::path::PathBuf;
 pub struct Sandbox {
     /// Whether `execve` is prevented from granting new privileges.
     pub no_new_privileges: bool,
-    /// The only capabilities that the service may have, by number. `None` leaves the capabilities unchanged.
+    /// The only capabilities that the service may have, by number. `None` leaves the capabilities
+    /// unchanged.
     pub capabilities: Option<Vec<u8>>,
     /// Whether the service has its own `/tmp` and `/var/tmp`, which are empty at each start.
     pub private_tmp: bool,
     /// The paths below which the service cannot write.
     pub read_only_paths: Vec<PathBuf>,
-    /// With `harden = "strict"`, the only paths that stay writable. That mode also hides most devices and
-    /// protects the kernel's settings.
+    /// With `harden = "strict"`, the only paths that stay writable. That mode also hides most
+    /// devices and protects the kernel's settings.
     pub strict: Option<Vec<PathBuf>>,
 }
 

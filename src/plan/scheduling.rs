@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 /// The CPU scheduling policies, with their numbers in `sched_setscheduler(2)`.
-const CPU_POLICIES: [(&str, u8); 5] = [("other", 0), ("fifo", 1), ("rr", 2), ("batch", 3), ("idle", 5)];
+const CPU_POLICIES: [(&str, u8); 5] =
+    [("other", 0), ("fifo", 1), ("rr", 2), ("batch", 3), ("idle", 5)];
 /// The I/O scheduling classes, with their numbers in `ioprio_set(2)`.
 const IO_CLASSES: [(&str, u8); 3] = [("realtime", 1), ("best-effort", 2), ("idle", 3)];
 
@@ -40,9 +41,13 @@ fn name_of(table: &[(&'static str, u8)], number: u8) -> &'static str {
 }
 
 impl CpuScheduling {
-    /// Returns `None` for an unknown policy. Only a real-time policy uses `priority`, whose default is the
-    /// lowest one.
-    pub(crate) fn new(policy: &str, priority: Option<u8>, reset_on_fork: bool) -> Option<CpuScheduling> {
+    /// Returns `None` for an unknown policy. Only a real-time policy uses `priority`, whose default
+    /// is the lowest one.
+    pub(crate) fn new(
+        policy: &str,
+        priority: Option<u8>,
+        reset_on_fork: bool,
+    ) -> Option<CpuScheduling> {
         let priority = if matches!(policy, "fifo" | "rr") { priority.unwrap_or(1) } else { 0 };
         Some(CpuScheduling { policy: number_of(&CPU_POLICIES, policy)?, priority, reset_on_fork })
     }
@@ -69,12 +74,15 @@ impl IoScheduling {
 }
 
 impl super::Identity {
-    /// Describes the scheduling keys, as in `CPUs 2-3, fifo priority 50, I/O idle`. Returns `None` if none is
-    /// set.
+    /// Describes the scheduling keys, as in `CPUs 2-3, fifo priority 50, I/O idle`. Returns `None`
+    /// if none is set.
     pub(crate) fn describe_scheduling(&self) -> Option<String> {
         let mut parts = Vec::new();
         if !self.cpu_affinity.is_empty() {
-            parts.push(format!("CPUs {}", crate::util::values::quantities::show_cpus(&self.cpu_affinity)));
+            parts.push(format!(
+                "CPUs {}",
+                crate::util::values::quantities::show_cpus(&self.cpu_affinity)
+            ));
         }
         if let Some(cpu) = self.scheduling.cpu {
             parts.push(match cpu.priority {
@@ -84,7 +92,8 @@ impl super::Identity {
             parts.extend(cpu.reset_on_fork.then(|| "reset on fork".to_owned()));
         }
         if let Some(io) = self.scheduling.io {
-            let priority = io.priority.map(|priority| format!(" priority {priority}")).unwrap_or_default();
+            let priority =
+                io.priority.map(|priority| format!(" priority {priority}")).unwrap_or_default();
             parts.push(format!("I/O {}{priority}", io.class_name()));
         }
         (!parts.is_empty()).then(|| parts.join(", "))

@@ -1,5 +1,5 @@
-//! Checks the dependencies between the trees of a site: every `ready.service` needs a provider that can
-//! become ready.
+//! Checks the dependencies between the trees of a site: every `ready.service` needs a provider that
+//! can become ready.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -9,12 +9,16 @@ use super::{Plan, external};
 use crate::plan::ChildPath;
 use crate::util::values::nearest;
 
-/// Returns a message for each provider that does not exist and for each cycle. A hint may follow on a second
-/// line.
+/// Returns a message for each provider that does not exist and for each cycle. A hint may follow on
+/// a second line.
 ///
 /// Unless `is_whole_site`, a provider in a tree that is not among `plans` is assumed to exist.
 pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
-    if !plans.iter().flat_map(|plan| &plan.workers).any(|worker| external::provider(worker).is_some()) {
+    if !plans
+        .iter()
+        .flat_map(|plan| &plan.workers)
+        .any(|worker| external::provider(worker).is_some())
+    {
         return Vec::new();
     }
 
@@ -59,8 +63,8 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
 
 struct TreeContext<'p> {
     plan: &'p Plan,
-    /// The readiness of the root, if the tree's services are offered only once it has its virtual IP
-    /// addresses.
+    /// The readiness of the root, if the tree's services are offered only once it has its virtual
+    /// IP addresses.
     offered_with: Option<usize>,
 }
 
@@ -69,8 +73,8 @@ struct TreeContext<'p> {
 struct Graph {
     /// The steps that each step waits for.
     needs: Vec<Vec<usize>>,
-    /// For each path, the step "some host offers it". It waits for only one of its needs, since several files
-    /// may have the path.
+    /// For each path, the step "some host offers it". It waits for only one of its needs, since
+    /// several files may have the path.
     providers: HashMap<String, usize>,
     /// The path and the provider of each external child, by the step in which it is ready.
     externals: HashMap<usize, (String, String)>,
@@ -122,7 +126,8 @@ impl Graph {
                 }
                 Kind::Worker(worker) => {
                     self.needs[child_ready].push(child_start);
-                    let provider = tree.plan.workers.get(worker.key.0 as usize).and_then(external::provider);
+                    let provider =
+                        tree.plan.workers.get(worker.key.0 as usize).and_then(external::provider);
                     self.externals.extend(provider.map(|provider| (child_ready, (path, provider))));
                     worker.manual
                 }
@@ -155,8 +160,8 @@ impl Graph {
         missing.into_iter().map(|count| count > 0).collect()
     }
 
-    /// Describes the cycles. Every blocked step needs another blocked step, so following them always leads
-    /// into one.
+    /// Describes the cycles. Every blocked step needs another blocked step, so following them
+    /// always leads into one.
     fn cycles(&self) -> Vec<String> {
         let blocked = self.blocked();
         let mut seen = vec![false; blocked.len()];
@@ -171,7 +176,8 @@ impl Graph {
             }
 
             let cycle = trail.into_iter().skip_while(|&on| on != step);
-            let waits: Vec<&(String, String)> = cycle.filter_map(|on| self.externals.get(&on)).collect();
+            let waits: Vec<&(String, String)> =
+                cycle.filter_map(|on| self.externals.get(&on)).collect();
             let nexts = waits.iter().cycle().skip(1);
             let link = |((path, provider), (next, _)): (&(String, String), &(String, String))| {
                 format!("{path} waits for {provider}, which needs {next}")

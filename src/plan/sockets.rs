@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use super::Plan;
 
-/// The maximum number of sockets per service. A start request carries at most 16 file descriptors, and some
-/// are needed for other purposes.
+/// The maximum number of sockets per service. A start request carries at most 16 file descriptors,
+/// and some are needed for other purposes.
 pub const MAX_SOCKETS: usize = crate::util::input::limits::SOCKETS.max;
 
 /// The file descriptor of a service's first socket. See sd_listen_fds(3).
@@ -47,7 +47,8 @@ impl Listen {
 
     /// Returns the string that identifies the socket: its type and its normalized address.
     pub fn key(&self) -> String {
-        let one = |text: &str| Address::parse(text).map_or_else(|_| text.to_owned(), |a| a.to_string());
+        let one =
+            |text: &str| Address::parse(text).map_or_else(|_| text.to_owned(), |a| a.to_string());
         match &self.address {
             Address::Stream(text) => format!("stream {}", one(text)),
             Address::Datagram(text) => format!("datagram {}", one(text)),
@@ -57,20 +58,26 @@ impl Listen {
 }
 
 impl Address {
-    /// Parses `host:port`. The host must be an IP address, `localhost`, or `*` or empty for all addresses.
+    /// Parses `host:port`. The host must be an IP address, `localhost`, or `*` or empty for all
+    /// addresses.
     pub fn parse(text: &str) -> Result<SocketAddr, String> {
-        let (host, port) =
-            text.rsplit_once(':').ok_or_else(|| format!("\"{text}\" is not of the form host:port"))?;
+        let (host, port) = text
+            .rsplit_once(':')
+            .ok_or_else(|| format!("\"{text}\" is not of the form host:port"))?;
         let number = port.parse::<u16>().ok().filter(|port| *port > 0);
         let port = number.ok_or_else(|| format!("\"{port}\" is not a port"))?;
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let ip: IpAddr = match (host, bare) {
             ("" | "*", _) => Ipv6Addr::UNSPECIFIED.into(),
             ("localhost", _) => Ipv4Addr::LOCALHOST.into(),
-            (_, Some(bare)) => {
-                bare.parse::<Ipv6Addr>().map_err(|_| format!("\"{host}\" is not an IP address"))?.into()
-            }
-            _ => host.parse::<Ipv4Addr>().map_err(|_| format!("\"{host}\" is not an IP address"))?.into(),
+            (_, Some(bare)) => bare
+                .parse::<Ipv6Addr>()
+                .map_err(|_| format!("\"{host}\" is not an IP address"))?
+                .into(),
+            _ => host
+                .parse::<Ipv4Addr>()
+                .map_err(|_| format!("\"{host}\" is not an IP address"))?
+                .into(),
         };
         Ok(SocketAddr::new(ip, port))
     }
@@ -79,7 +86,9 @@ impl Address {
 /// Returns the first socket address that both trees listen on, with the paths of the two services.
 pub fn shared<'p>(a: &'p Plan, b: &'p Plan) -> Option<(String, &'p str, &'p str)> {
     fn all(plan: &Plan) -> impl Iterator<Item = (String, &str)> {
-        plan.workers.iter().flat_map(|w| w.listen.iter().map(|listen| (listen.key(), w.path.as_str())))
+        plan.workers
+            .iter()
+            .flat_map(|w| w.listen.iter().map(|listen| (listen.key(), w.path.as_str())))
     }
     let first: HashMap<String, &str> = all(a).collect();
     all(b).find_map(|(key, second)| first.get(&key).map(|first| (key.clone(), *first, second)))

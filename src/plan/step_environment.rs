@@ -1,7 +1,8 @@
 //! Lets a service get the variables that a one-shot has written to one of its environment files.
 //!
-//! Environment files are read with the tree, which is before any one-shot has run. In a tree with one-shots, a
-//! service therefore keeps the sources of its variables, so that a start can replace the contents of a file.
+//! Environment files are read with the tree, which is before any one-shot has run. In a tree with
+//! one-shots, a service therefore keeps the sources of its variables, so that a start can replace
+//! the contents of a file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,8 @@ pub(crate) struct File {
     pub is_optional: bool,
     /// Whether the file did not exist when the tree was read.
     pub was_missing: bool,
-    /// Whether an apply has read the contents that a one-shot wrote, which are not a change of the tree.
+    /// Whether an apply has read the contents that a one-shot wrote, which are not a change of the
+    /// tree.
     pub is_written: bool,
 }
 
@@ -42,8 +44,8 @@ impl StepEnvironment {
         self.sources.iter().filter_map(|source| source.file.as_ref())
     }
 
-    /// Returns `planned` with the changes that follow from new contents of files. `read` returns the contents
-    /// of a file, or `None` to keep the earlier ones.
+    /// Returns `planned` with the changes that follow from new contents of files. `read` returns
+    /// the contents of a file, or `None` to keep the earlier ones.
     pub(crate) fn updated(
         &self,
         planned: &[(String, String)],
@@ -66,17 +68,21 @@ impl StepEnvironment {
 }
 
 impl WorkerPlan {
-    /// Returns the variables of this service with the files that `new` has from one-shots, or `None` if it has
-    /// no such file.
+    /// Returns the variables of this service with the files that `new` has from one-shots, or
+    /// `None` if it has no such file.
     pub(crate) fn environment_with_files_of(&self, new: &WorkerPlan) -> Option<Pairs> {
         let sources = &new.step_environment.as_ref()?.sources;
         let written = |file: &File| {
-            let is_same =
-                |it: &&Source| it.file.as_ref().is_some_and(|it| it.is_written && it.path == file.path);
+            let is_same = |it: &&Source| {
+                it.file.as_ref().is_some_and(|it| it.is_written && it.path == file.path)
+            };
             sources.iter().find(is_same).map(|source| source.pairs.clone())
         };
 
-        let own = self.step_environment.as_ref().filter(|own| own.files().any(|it| written(it).is_some()))?;
+        let own = self
+            .step_environment
+            .as_ref()
+            .filter(|own| own.files().any(|it| written(it).is_some()))?;
         own.updated(&self.environment, &|file| Ok(written(file))).ok()
     }
 
@@ -86,8 +92,8 @@ impl WorkerPlan {
     }
 }
 
-/// Keeps the sources of the services of a tree only if it has a step or a file that has yet to be mounted, and
-/// then marks its steps.
+/// Keeps the sources of the services of a tree only if it has a step or a file that has yet to be
+/// mounted, and then marks its steps.
 pub(crate) fn keep_if_needed(workers: &mut [WorkerPlan]) {
     let lacks_file =
         |worker: &WorkerPlan| worker.environment_files.iter().any(|it| !it.may_miss && !it.there);
@@ -111,7 +117,9 @@ pub(crate) fn mark_written(workers: &mut [WorkerPlan], is_written: &dyn Fn(&Path
 
     for environment in workers.iter_mut().filter_map(|worker| worker.step_environment.as_mut()) {
         if environment.files().any(&mut is_written) {
-            for file in Arc::make_mut(environment).sources.iter_mut().filter_map(|it| it.file.as_mut()) {
+            for file in
+                Arc::make_mut(environment).sources.iter_mut().filter_map(|it| it.file.as_mut())
+            {
                 file.is_written = is_written(file);
             }
         }

@@ -1,7 +1,7 @@
 //! Describes where supervisord's behaviour takes the place of woodward's own.
 //!
-//! The importer converts whatever the keys of a tree file can express. Every other difference follows from
-//! one of two types:
+//! The importer converts whatever the keys of a tree file can express. Every other difference
+//! follows from one of two types:
 //!
 //! * A [`Program`] belongs to each service of a `supervisord.conf` that runs without an import.
 //! * The [`DropIn`] belongs to a daemon that was started under the name `supervisord`.
@@ -36,7 +36,8 @@ use crate::util::atomic_file;
 /// Starts the last line of a converted file. That line is a comment with the programs as JSON.
 pub(crate) const MARKER: &str = "# programs: ";
 
-/// The events that a listener can subscribe to. A name also selects the events whose names extend it.
+/// The events that a listener can subscribe to. A name also selects the events whose names extend
+/// it.
 pub(crate) const EVENT_TYPES: &str = "EVENT PROCESS_STATE PROCESS_STATE_STARTING PROCESS_STATE_RUNNING \
     PROCESS_STATE_BACKOFF PROCESS_STATE_STOPPING PROCESS_STATE_EXITED PROCESS_STATE_STOPPED PROCESS_STATE_FATAL \
     PROCESS_STATE_UNKNOWN REMOTE_COMMUNICATION PROCESS_LOG PROCESS_LOG_STDOUT PROCESS_LOG_STDERR \
@@ -79,8 +80,8 @@ pub(crate) struct Subscription {
     pub server: String,
 }
 
-/// What happens to a listener's results. supervisord calls a Python function, so the common ones are built
-/// in.
+/// What happens to a listener's results. supervisord calls a Python function, so the common ones
+/// are built in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ResultHandler {
     /// Any result but `OK` rejects the event.
@@ -101,7 +102,8 @@ impl Subscription {
     }
 }
 
-/// The IDs of the groups that `supervisorctl` has removed, by the ID of their priority's supervisor.
+/// The IDs of the groups that `supervisorctl` has removed, by the ID of their priority's
+/// supervisor.
 pub(crate) type RemovedGroups = BTreeMap<String, BTreeSet<String>>;
 
 /// The parts of a converted file's last line that are needed to read its tree.
@@ -129,13 +131,14 @@ impl Program {
 }
 
 impl WorkerPlan {
-    /// Returns the kill mode of the service's generations. supervisord waits only for the main process, and
-    /// leaves the others running.
+    /// Returns the kill mode of the service's generations. supervisord waits only for the main
+    /// process, and leaves the others running.
     pub(crate) fn kill_mode(&self) -> KillMode {
         if self.supervisord.is_some() { KillMode::Process } else { self.stop.kill }
     }
 
-    /// Returns whether the stop signal goes to the process group of the main process (`stopasgroup`).
+    /// Returns whether the stop signal goes to the process group of the main process
+    /// (`stopasgroup`).
     pub(crate) fn stops_as_group(&self) -> bool {
         self.supervisord.is_some() && self.stop.kill == KillMode::Group
     }
@@ -145,7 +148,8 @@ impl WorkerPlan {
         self.supervisord.is_some() && self.stop.kill != KillMode::Process
     }
 
-    /// Returns whether the standard input and output of the service carry the event listener protocol.
+    /// Returns whether the standard input and output of the service carry the event listener
+    /// protocol.
     pub(crate) fn is_event_listener(&self) -> bool {
         self.supervisord.as_ref().is_some_and(|program| program.listener.is_some())
     }
@@ -172,7 +176,8 @@ pub(crate) struct DropIn {
     pub ignored_signals: u64,
     /// The directory to which relative paths refer.
     pub directory: PathBuf,
-    /// The keys of `[supervisord]` that take effect only at the start. An earlier release has not stored them.
+    /// The keys of `[supervisord]` that take effect only at the start. An earlier release has not
+    /// stored them.
     pub start_keys: Option<BTreeMap<String, String>>,
 }
 
@@ -193,13 +198,18 @@ impl Port {
     pub(crate) fn parse(text: &str) -> Result<Port, String> {
         let (host, number) = text.rsplit_once(':').unwrap_or(("", text));
         let number = number.trim().parse().ok().filter(|number| *number > 0);
-        let number = number.ok_or_else(|| format!("port={text}: expected HOST:PORT or a port number"))?;
+        let number =
+            number.ok_or_else(|| format!("port={text}: expected HOST:PORT or a port number"))?;
 
         Ok(Port { host: host.trim_start_matches('*').to_lowercase(), number, login: None })
     }
 
     pub(crate) fn url(&self) -> String {
-        format!("http://{}:{}", if self.host.is_empty() { "localhost" } else { &self.host }, self.number)
+        format!(
+            "http://{}:{}",
+            if self.host.is_empty() { "localhost" } else { &self.host },
+            self.number
+        )
     }
 }
 
@@ -207,18 +217,21 @@ impl Port {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Login {
     username: String,
-    /// The SHA-1 digest of the password in hexadecimal, which is the form that the file may have too.
+    /// The SHA-1 digest of the password in hexadecimal, which is the form that the file may have
+    /// too.
     digest: String,
 }
 
 impl Login {
     pub(crate) fn new(username: String, password: &str) -> Login {
-        let digest = password.strip_prefix("{SHA}").map_or_else(|| sha1(password), str::to_lowercase);
+        let digest =
+            password.strip_prefix("{SHA}").map_or_else(|| sha1(password), str::to_lowercase);
         Login { username, digest }
     }
 
     pub(crate) fn admits(&self, username: &str, password: &str) -> bool {
-        // The time that this takes reveals only a part of a digest, and does not depend on the name.
+        // The time that this takes reveals only a part of a digest, and does not depend on the
+        // name.
         (sha1(password) == self.digest) & (sha1(username) == sha1(&self.username))
     }
 }
@@ -227,8 +240,9 @@ fn sha1(text: &str) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }
 
-/// Replaces the paths in a message, such as `supervisord/priority-999/queue/q0`, with the names that
-/// supervisord uses, such as `queue:q0`. Only a daemon that was started as `supervisord` has such paths.
+/// Replaces the paths in a message, such as `supervisord/priority-999/queue/q0`, with the names
+/// that supervisord uses, such as `queue:q0`. Only a daemon that was started as `supervisord` has
+/// such paths.
 pub(crate) fn with_program_names(text: &str) -> Cow<'_, str> {
     if !text.contains("/priority-") {
         return Cow::Borrowed(text);

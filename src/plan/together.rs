@@ -1,5 +1,6 @@
-//! Checks the failover groups of one node against each other. They must use the same timing profile, must not
-//! share a virtual IP address, and must have `with` and `apart` constraints that can be satisfied.
+//! Checks the failover groups of one node against each other. They must use the same timing
+//! profile, must not share a virtual IP address, and must have `with` and `apart` constraints that
+//! can be satisfied.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,8 @@ use super::Plan;
 use super::failover::Failover;
 use crate::util::values::durations;
 
-/// Returns a message for each conflict among these trees. Each message is meant to follow `cannot run: `.
+/// Returns a message for each conflict among these trees. Each message is meant to follow
+/// `cannot run: `.
 pub fn contradictions(plans: &[Plan]) -> Vec<String> {
     let groups: Vec<&Failover> = plans.iter().filter_map(|plan| plan.failover.as_ref()).collect();
     let mut wrong = Vec::new();
@@ -41,7 +43,8 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
         }
 
         for one in &together {
-            for other in together.iter().filter(|other| one.group.apart.contains(&other.group.name)) {
+            for other in together.iter().filter(|other| one.group.apart.contains(&other.group.name))
+            {
                 wrong.push(format!(
                     "{} must be apart from {}, but `with` requires both on one node",
                     one.group.name, other.group.name
@@ -63,12 +66,13 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
     wrong
 }
 
-/// Returns the indexes of the groups that must share a node with group `n`, directly or indirectly, including
-/// `n`.
+/// Returns the indexes of the groups that must share a node with group `n`, directly or indirectly,
+/// including `n`.
 fn colocated_groups(groups: &[&Failover], n: usize) -> BTreeSet<usize> {
     let mut linked = BTreeSet::from([n]);
     loop {
-        let wanted = |at: usize, other: usize| groups[at].group.with.contains(&groups[other].group.name);
+        let wanted =
+            |at: usize, other: usize| groups[at].group.with.contains(&groups[other].group.name);
         let more: Vec<usize> = (0..groups.len())
             .filter(|new| !linked.contains(new))
             .filter(|new| linked.iter().any(|at| wanted(*at, *new) || wanted(*new, *at)))

@@ -12,8 +12,8 @@ use crate::util::terminal;
 pub use crate::util::values::durations::{about, span};
 use crate::util::values::timestamps;
 
-/// Returns the time of day, such as `03:12:40`. `at` is in milliseconds since 1970 (UTC), and `zone` is the
-/// UTC offset in seconds.
+/// Returns the time of day, such as `03:12:40`. `at` is in milliseconds since 1970 (UTC), and
+/// `zone` is the UTC offset in seconds.
 pub fn clock(at: u64, zone: i32) -> String {
     let seconds = (i64::try_from(at / 1000).unwrap_or(0) + i64::from(zone)).rem_euclid(86_400);
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
@@ -47,7 +47,8 @@ pub fn rfc3339(at: u64) -> String {
     timestamps::format(Duration::from_millis(at), 3)
 }
 
-/// Parses an RFC 3339 timestamp in UTC into milliseconds since 1970. Returns `None` if it is invalid.
+/// Parses an RFC 3339 timestamp in UTC into milliseconds since 1970. Returns `None` if it is
+/// invalid.
 pub fn from_rfc3339(text: &str) -> Option<u64> {
     timestamps::parse(text)
 }
@@ -70,8 +71,8 @@ pub fn exit(exit: Exit) -> String {
     }
 }
 
-/// Makes a service's output safe for a terminal. Escape sequences are removed, and other control characters
-/// except tabs are replaced.
+/// Makes a service's output safe for a terminal. Escape sequences are removed, and other control
+/// characters except tabs are replaced.
 pub fn printable(text: &str) -> Cow<'_, str> {
     // Remove the carriage return of a CRLF line ending.
     let text = text.trim_end_matches('\r');
@@ -117,8 +118,8 @@ pub(crate) fn in_tree_order<'p>(paths: impl Iterator<Item = &'p str> + Clone) ->
     sorted
 }
 
-/// Returns a range of sorted keys that includes `path`, everything below it, and few others. Callers filter
-/// the keys with [`is_within`], because `a/b#1` sorts between `a/b` and `a/b/c`.
+/// Returns a range of sorted keys that includes `path`, everything below it, and few others.
+/// Callers filter the keys with [`is_within`], because `a/b#1` sorts between `a/b` and `a/b/c`.
 pub(crate) fn range_within<'m, K: std::borrow::Borrow<str> + Ord, V>(
     map: &'m BTreeMap<K, V>,
     path: &str,

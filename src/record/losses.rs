@@ -18,7 +18,8 @@ use crate::util::atomic_file::{self, ORDINARY};
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn_blocking};
 
-/// How long a loss stays a problem, in milliseconds. No repair ends it, and monitoring that polls must still see it.
+/// How long a loss stays a problem, in milliseconds. No repair ends it, and monitoring that polls
+/// must still see it.
 const LOSS_IS_OPEN_FOR: u64 = 600_000;
 /// The daemon's other tasks send the last events to its clients within this time.
 const FOLLOWER_GRACE: Duration = Duration::from_millis(100);
@@ -27,7 +28,8 @@ pub(super) const HISTORY: &str = "history";
 /// The file in the history directory that collects the damaged lines.
 const DAMAGED_LINES: &str = "history.damaged";
 
-/// The losses of earlier daemons whose problems were still open: the text and the closing time, by subject.
+/// The losses of earlier daemons whose problems were still open: the text and the closing time, by
+/// subject.
 #[derive(Default)]
 pub(super) struct OpenLosses(BTreeMap<String, (String, u64)>);
 
@@ -56,7 +58,8 @@ impl Record {
         self.open_loss(format!("loss of {data}"), text, LOSS_IS_OPEN_FOR);
     }
 
-    /// Reports the losses of earlier daemons again, because this daemon would find no trace of them.
+    /// Reports the losses of earlier daemons again, because this daemon would find no trace of
+    /// them.
     pub(super) fn reopen_losses(&self, losses: OpenLosses) {
         for (subject, (text, until)) in losses.0 {
             // The clock may have been set back.
@@ -87,7 +90,8 @@ impl Record {
         }));
     }
 
-    /// Reports that woodward exits although `subject` is not stored. `woodward shutdown` prints this event.
+    /// Reports that woodward exits although `subject` is not stored. `woodward shutdown` prints
+    /// this event.
     pub(crate) fn report_unwritten_at_exit(&self, subject: &str, text: &str) {
         self.record_at_exit(EventKind::NotKept, Some(subject), text);
     }
@@ -95,7 +99,11 @@ impl Record {
     /// Like [`Record::report_unwritten_at_exit`], for the history.
     pub(crate) fn report_unwritten_history(&self) {
         let Some(problem) = self.0.storage_problems.locked().get(HISTORY).cloned() else { return };
-        self.record_at_exit(EventKind::HistoryLost, None, &format!("{problem}, and a reboot discards them"));
+        self.record_at_exit(
+            EventKind::HistoryLost,
+            None,
+            &format!("{problem}, and a reboot discards them"),
+        );
     }
 
     /// Gives a client of `woodward shutdown` the time to receive the reports of unwritten data.
@@ -111,7 +119,8 @@ impl Record {
         StartedContainers::in_run_state(&self.0.places.run)
     }
 
-    /// Reports the Docker containers that may outlive woodward, which makes `woodward shutdown` fail.
+    /// Reports the Docker containers that may outlive woodward, which makes `woodward shutdown`
+    /// fail.
     pub(crate) async fn report_containers_at_exit(&self) {
         let containers = self.started_containers().all();
         if containers.is_empty() {
@@ -121,7 +130,10 @@ impl Record {
         for container in &containers {
             let marks = Marks { container: Some(&container.name), ..Marks::default() };
             let kind = EventKind::HookFailed.name();
-            self.fact(FactLine::note(clock::wall(), 0, "", 0, kind, container.describe()).with_part(marks));
+            self.fact(
+                FactLine::note(clock::wall(), 0, "", 0, kind, container.describe())
+                    .with_part(marks),
+            );
         }
         self.keep();
         tokio::time::sleep(FOLLOWER_GRACE).await;
@@ -150,19 +162,22 @@ impl Record {
         self.0.history_gap.notified().await;
     }
 
-    /// Reports the lines of the history that are damaged, unless an earlier daemon has reported them.
+    /// Reports the lines of the history that are damaged, unless an earlier daemon has reported
+    /// them.
     pub(crate) async fn check_history(self) {
         let Some(directory) = self.history_directory() else { return };
         // The first event of this daemon completes a last line that was cut off.
         self.0.sinks.flushed().await;
 
         let file = history::history_file(&directory);
-        let Ok(Ok((count, kept))) = spawn_blocking(move || collect_damaged_lines(&directory)).await else {
+        let Ok(Ok((count, kept))) = spawn_blocking(move || collect_damaged_lines(&directory)).await
+        else {
             return;
         };
         if count > 0 {
             let lines = if count == 1 { "line is" } else { "lines are" };
-            let kept = kept.map(|it| format!("; a copy is kept in {}", it.display())).unwrap_or_default();
+            let kept =
+                kept.map(|it| format!("; a copy is kept in {}", it.display())).unwrap_or_default();
             let text = format!(
                 "cannot read all of the history {}: {count} {lines} damaged, so events are missing from incidents and availability{kept}",
                 file.display()
@@ -180,7 +195,8 @@ impl EventCallback {
         }
     }
 
-    /// Reports that the service at `path` has begun to lose output, because `file` cannot be written.
+    /// Reports that the service at `path` has begun to lose output, because `file` cannot be
+    /// written.
     pub(super) fn report_dropped_output(&self, file: String, path: &str, error: &str) {
         let text = format!("cannot write {file}: {error}; its lines are dropped and counted");
         self.note_about(file, path, EventKind::OutputLost.name(), text);
@@ -192,7 +208,8 @@ impl EventCallback {
         self.note_about(file, path, EventKind::OutputBack.name(), text);
     }
 
-    /// Reports that the history's queue overflows. The `count` of lost events is known once that is over.
+    /// Reports that the history's queue overflows. The `count` of lost events is known once that is
+    /// over.
     pub(super) fn report_overflow(&self, count: Option<u64>) {
         let count = count.map(|count| format!("{count} ")).unwrap_or_default();
         let text = format!(
@@ -209,9 +226,10 @@ impl EventCallback {
     }
 }
 
-/// Adds the damaged lines of a history to [`DAMAGED_LINES`]. Returns how many of them were new, and that file
-/// if it has them now. The history itself is not changed, because its readers skip such lines. Only the
-/// newest file is read, which a crash or a full disk can have damaged, so that a long history slows no start.
+/// Adds the damaged lines of a history to [`DAMAGED_LINES`]. Returns how many of them were new, and
+/// that file if it has them now. The history itself is not changed, because its readers skip such
+/// lines. Only the newest file is read, which a crash or a full disk can have damaged, so that a
+/// long history slows no start.
 fn collect_damaged_lines(directory: &Path) -> io::Result<(usize, Option<PathBuf>)> {
     let aside = directory.join(DAMAGED_LINES);
     let earlier = fs::read(&aside).unwrap_or_default();
@@ -229,8 +247,9 @@ fn collect_damaged_lines(directory: &Path) -> io::Result<(usize, Option<PathBuf>
     let mut reader = BufReader::new(fs::File::open(&file)?);
     while reader.read_until(b'\n', &mut line)? > 0 {
         // A line without an end is being written.
-        let is_new =
-            |text: &[u8]| !text.is_empty() && history::verified(text).is_none() && !known.contains(text);
+        let is_new = |text: &[u8]| {
+            !text.is_empty() && history::verified(text).is_none() && !known.contains(text)
+        };
         if line.strip_suffix(b"\n").is_some_and(is_new) {
             count += 1;
             found.extend_from_slice(&line);
@@ -238,7 +257,7 @@ fn collect_damaged_lines(directory: &Path) -> io::Result<(usize, Option<PathBuf>
         line.clear();
     }
 
-    let is_kept =
-        count > 0 && atomic_file::replace(&aside, [&earlier[..], &found].concat(), ORDINARY).is_ok();
+    let is_kept = count > 0
+        && atomic_file::replace(&aside, [&earlier[..], &found].concat(), ORDINARY).is_ok();
     Ok((count, is_kept.then_some(aside)))
 }

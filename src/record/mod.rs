@@ -1,5 +1,5 @@
-//! Records everything observable: events, the output of services, and the history. The code calls an event a
-//! *fact*.
+//! Records everything observable: events, the output of services, and the history. The code calls
+//! an event a *fact*.
 //!
 //! ```text
 //! dispatcher ──► event ──► memory, run state ┬──► history (disk)
@@ -10,9 +10,10 @@
 //!                                            └──► followers, `ready.log` probes
 //! ```
 //!
-//! Nothing in this module makes the daemon wait. Each slow destination (disk, journal, console) has its own
-//! thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is reported in
-//! the stream that lacks it. Only a service with `log_overflow = "wait"` is slowed down instead.
+//! Nothing in this module makes the daemon wait. Each slow destination (disk, journal, console) has
+//! its own thread behind a bounded queue. Data that does not fit is dropped and counted, and the
+//! loss is reported in the stream that lacks it. Only a service with `log_overflow = "wait"` is
+//! slowed down instead.
 
 pub(crate) mod analysis;
 mod compat;
@@ -99,13 +100,13 @@ pub struct Places {
     pub run: PathBuf,
     /// The history directory. With `None`, events are not stored on disk.
     pub history: Option<PathBuf>,
-    /// The path of journald's native socket. journald counts as available if this path exists. It is
-    /// [`JOURNAL`] except in tests.
+    /// The path of journald's native socket. journald counts as available if this path exists. It
+    /// is [`JOURNAL`] except in tests.
     pub journal: PathBuf,
     /// The settings that limit how much is kept and choose the output format.
     pub settings: Settings,
-    /// Whether woodward may write to standard output and error. It is false when woodward is embedded in
-    /// another program.
+    /// Whether woodward may write to standard output and error. It is false when woodward is
+    /// embedded in another program.
     pub console: bool,
     /// Whether the console gets everything that the journal gets, even if it is not a terminal.
     pub copies_to_console: bool,
@@ -160,7 +161,8 @@ pub struct Line {
     pub generation: u64,
     /// The text without its newline. Invalid UTF-8 is replaced.
     pub text: String,
-    /// `stdout` or `stderr`, if the tree keeps the two separate. Each stream then has its own line numbers.
+    /// `stdout` or `stderr`, if the tree keeps the two separate. Each stream then has its own line
+    /// numbers.
     #[serde(default)]
     pub stream: Option<String>,
 }
@@ -207,16 +209,18 @@ struct Inner {
 struct PendingEvents {
     facts: Vec<Arc<FactLine>>,
     lines: Vec<u8>,
-    /// The event count and encoded size of the previous batch. They are used to preallocate, because batches
-    /// are similar during a burst of restarts.
+    /// The event count and encoded size of the previous batch. They are used to preallocate,
+    /// because batches are similar during a burst of restarts.
     previous_size: (usize, usize),
 }
 
 impl PendingEvents {
     fn take(&mut self) -> (Vec<Arc<FactLine>>, Vec<u8>) {
         if !self.facts.is_empty() {
-            self.previous_size =
-                (self.facts.len().min(MAX_PREALLOCATION.0), self.lines.len().min(MAX_PREALLOCATION.1));
+            self.previous_size = (
+                self.facts.len().min(MAX_PREALLOCATION.0),
+                self.lines.len().min(MAX_PREALLOCATION.1),
+            );
         }
         (std::mem::take(&mut self.facts), std::mem::take(&mut self.lines))
     }
@@ -237,17 +241,20 @@ impl Streams {
     /// Returns the sources at or below any of `paths`, or all sources if `paths` is empty.
     fn within(&self, paths: &[String]) -> impl Iterator<Item = &Arc<Source>> {
         let common = if let [only] = paths { only.as_str() } else { "" };
-        format::range_within(&self.by_path, common).map(|(_, source)| source).filter(move |source| {
-            paths.is_empty() || paths.iter().any(|path| format::is_within(&source.path, path))
-        })
+        format::range_within(&self.by_path, common).map(|(_, source)| source).filter(
+            move |source| {
+                paths.is_empty() || paths.iter().any(|path| format::is_within(&source.path, path))
+            },
+        )
     }
 }
 
 impl Record {
-    /// Opens the history and the log directories, and starts the threads. Must be called within a tokio
-    /// runtime.
+    /// Opens the history and the log directories, and starts the threads. Must be called within a
+    /// tokio runtime.
     ///
-    /// If `os` is given, the keeper shares the log pipes and drains them while no daemon is running.
+    /// If `os` is given, the keeper shares the log pipes and drains them while no daemon is
+    /// running.
     pub fn open(places: Places, os: Option<Os>) -> io::Result<Record> {
         Record::open_as(places, os, None, false)
     }
@@ -281,7 +288,10 @@ impl Record {
             history_gap: Notify::new(),
             observer: OnceLock::new(),
             pending: Mutex::default(),
-            streams: Mutex::new(Streams { saved: LineTimes::take(&places.run), ..Streams::default() }),
+            streams: Mutex::new(Streams {
+                saved: LineTimes::take(&places.run),
+                ..Streams::default()
+            }),
             places,
             os,
             runtime: tokio::runtime::Handle::try_current().ok(),
@@ -296,8 +306,11 @@ impl Record {
             spawn(resume_after_keeper(os.clone(), Arc::downgrade(&inner.logger)));
         }
 
-        let text =
-            format!("daemon started, woodward {}, pid {}", crate::util::version::own(), std::process::id());
+        let text = format!(
+            "daemon started, woodward {}, pid {}",
+            crate::util::version::own(),
+            std::process::id()
+        );
         let boot = clock::boot();
         let planned = recent::take_upgrade_marker(&inner.places.run) && follows;
         let started = Event::DaemonStarted { follows, planned, boot: boot.as_deref() };
@@ -309,8 +322,8 @@ impl Record {
         Ok(record)
     }
 
-    /// Records an event and assigns its `seq`. The event is in memory at once, and reaches the sinks with the
-    /// next [`Record::keep`].
+    /// Records an event and assigns its `seq`. The event is in memory at once, and reaches the
+    /// sinks with the next [`Record::keep`].
     pub fn fact(&self, line: FactLine) {
         self.0.record_event(line);
     }
@@ -325,9 +338,9 @@ impl Record {
         let _ = self.0.observer.set(observer);
     }
 
-    /// Passes the events recorded since the last call to the run state, the history and the journal. The
-    /// dispatcher calls this once per turn, before it answers any request, so that a batch of events costs
-    /// one system call per destination.
+    /// Passes the events recorded since the last call to the run state, the history and the
+    /// journal. The dispatcher calls this once per turn, before it answers any request, so that
+    /// a batch of events costs one system call per destination.
     pub fn keep(&self) {
         self.0.flush_events();
     }
@@ -352,8 +365,8 @@ impl Record {
         self.keep();
     }
 
-    /// Returns the events in memory that follow number `seq`, oldest first, except those of children that
-    /// have only ever started.
+    /// Returns the events in memory that follow number `seq`, oldest first, except those of
+    /// children that have only ever started.
     #[cfg(feature = "full")]
     pub(crate) fn notable_facts_after(&self, seq: u64) -> Vec<FactLine> {
         self.0.store.locked().notable_after(seq)
@@ -380,8 +393,8 @@ impl Record {
         self.0.store.locked().within_clock_corrected(path).into_iter().map(Arc::new).collect()
     }
 
-    /// Returns the events of all daemons from the history, or the events in memory if there is no history.
-    /// Reading can be slow, so it runs on a blocking thread.
+    /// Returns the events of all daemons from the history, or the events in memory if there is no
+    /// history. Reading can be slow, so it runs on a blocking thread.
     pub async fn history(&self) -> Vec<FactLine> {
         self.keep();
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.flushed()).await;
@@ -399,13 +412,14 @@ impl Record {
         }
     }
 
-    /// Returns the `tracing` dispatcher for woodward's own diagnostics, which the daemon installs globally.
+    /// Returns the `tracing` dispatcher for woodward's own diagnostics, which the daemon installs
+    /// globally.
     pub fn diagnostics(&self) -> tracing::Dispatch {
         self.0.sinks.diagnostics()
     }
 
-    /// Returns the highest known incident number of this or an earlier daemon of this boot. New incidents
-    /// must have higher numbers.
+    /// Returns the highest known incident number of this or an earlier daemon of this boot. New
+    /// incidents must have higher numbers.
     pub fn last_incident(&self) -> u64 {
         self.0.store.locked().last_incident()
     }
@@ -426,15 +440,25 @@ impl Record {
     pub(crate) fn cause_of(&self, path: &str) -> Option<why::Cause> {
         let facts = {
             let ledger = self.0.store.locked();
-            let incident =
-                ledger.within(path).iter().map(|fact| fact.incident).rfind(|incident| *incident != 0)?;
+            let incident = ledger
+                .within(path)
+                .iter()
+                .map(|fact| fact.incident)
+                .rfind(|incident| *incident != 0)?;
             ledger.in_incidents(&[incident])
         };
-        why::cause(&Known { path, facts: &facts, rows: &[], lines: &[], now: clock::wall(), zone: 0 })
+        why::cause(&Known {
+            path,
+            facts: &facts,
+            rows: &[],
+            lines: &[],
+            now: clock::wall(),
+            zone: 0,
+        })
     }
 
-    /// Answers `woodward why PATH` from the events, the view and the last output. `zone` is the UTC offset in
-    /// seconds.
+    /// Answers `woodward why PATH` from the events, the view and the last output. `zone` is the UTC
+    /// offset in seconds.
     pub fn why(&self, path: &str, view: &View, zone: i32) -> Why {
         let children: Vec<_> = view.rows().cloned().map(state::compat::read).collect();
         self.explain(path, &children, zone)
@@ -444,7 +468,8 @@ impl Record {
     pub(crate) fn explain(&self, path: &str, children: &[state::ChildState], zone: i32) -> Why {
         let facts = {
             let ledger = self.0.store.locked();
-            let mut incidents: Vec<u64> = ledger.within(path).iter().map(|fact| fact.incident).collect();
+            let mut incidents: Vec<u64> =
+                ledger.within(path).iter().map(|fact| fact.incident).collect();
             // Incident 0 holds the events that belong to no incident, such as injected faults.
             incidents.push(0);
             steady::steady(ledger.in_incidents_around(path, &incidents))
@@ -454,14 +479,22 @@ impl Record {
         why::explain_with(&known, children, |ended| self.lines(&[ended.to_owned()], usize::MAX))
     }
 
-    /// Returns the output stream of a child. It is created at the first start and shared by all generations.
+    /// Returns the output stream of a child. It is created at the first start and shared by all
+    /// generations.
     pub fn stream(&self, worker: &WorkerPlan, path: &str) -> io::Result<Stream> {
         let inner = &self.0;
-        let source =
-            inner.get_or_open_source(worker, path, worker.separate_errors.then_some(StreamName::Stdout))?;
+        let source = inner.get_or_open_source(
+            worker,
+            path,
+            worker.separate_errors.then_some(StreamName::Stdout),
+        )?;
         let errors = if worker.separate_errors {
             let own = worker.with_error_output();
-            inner.get_or_open_source(own.as_ref().unwrap_or(worker), path, Some(StreamName::Stderr))?
+            inner.get_or_open_source(
+                own.as_ref().unwrap_or(worker),
+                path,
+                Some(StreamName::Stderr),
+            )?
         } else {
             None
         };
@@ -475,8 +508,8 @@ impl Record {
             .any(|pipe| LogPipe::has_lines(&self.0.places.run, pipe))
     }
 
-    /// Returns the descriptor to which a child writes its output, or `None` if the output is not captured or
-    /// the child was never started.
+    /// Returns the descriptor to which a child writes its output, or `None` if the output is not
+    /// captured or the child was never started.
     pub fn writer(&self, path: &str) -> Option<Arc<OwnedFd>> {
         let source = self.0.streams.locked().by_path.get(path)?.clone();
         Some(source.writer())
@@ -501,8 +534,8 @@ impl Record {
         LogPipe::remove_directory(&self.0.places.run, path);
     }
 
-    /// Resolves when [`Record::lines`] has everything that these children have written so far, even if they
-    /// have just exited.
+    /// Resolves when [`Record::lines`] has everything that these children have written so far, even
+    /// if they have just exited.
     pub async fn read_out(&self, paths: &[String]) {
         let tokens = self.0.streams.locked().within(paths).map(|source| source.token).collect();
         let _ = tokio::time::timeout(TIMEOUT, self.0.logger.drain(tokens)).await;
@@ -520,8 +553,8 @@ impl Record {
         };
         for source in streams.within(paths) {
             lines.extend(source.last(n, since));
-            // With thousands of services, few contribute to the last `n` lines. Raising `since` avoids
-            // copying the lines of the others.
+            // With thousands of services, few contribute to the last `n` lines. Raising `since`
+            // avoids copying the lines of the others.
             if lines.len() / 2 > n {
                 keep_last(&mut lines);
                 since = lines.first().map_or(0, |(read, _)| *read);
@@ -561,13 +594,14 @@ impl Record {
         let _ = tokio::time::timeout(TIMEOUT, self.0.logger.settled()).await;
     }
 
-    /// Reopens the log files that were moved or deleted, including those of services that write nothing.
+    /// Reopens the log files that were moved or deleted, including those of services that write
+    /// nothing.
     pub fn look_at_files(&self) {
         self.0.sinks.reopen_moved_files();
     }
 
-    /// Flushes all lines and events at daemon shutdown. Waits at most `flush_within` for the sinks, so that a
-    /// hung disk does not block the exit.
+    /// Flushes all lines and events at daemon shutdown. Waits at most `flush_within` for the sinks,
+    /// so that a hung disk does not block the exit.
     pub async fn close(&self) {
         self.keep();
         self.settled().await;
@@ -600,7 +634,8 @@ impl Record {
     }
 
     async fn wait_for_sinks(&self) {
-        let _ = tokio::time::timeout(self.0.places.settings.flush_within.0, self.0.sinks.flushed()).await;
+        let _ = tokio::time::timeout(self.0.places.settings.flush_within.0, self.0.sinks.flushed())
+            .await;
     }
 }
 
@@ -639,15 +674,16 @@ impl EventCallback {
 }
 
 impl Inner {
-    /// Returns the source for one pipe of a child, and creates it on first use. Returns `None` if the output
-    /// is not captured.
+    /// Returns the source for one pipe of a child, and creates it on first use. Returns `None` if
+    /// the output is not captured.
     fn get_or_open_source(
         self: &Arc<Inner>,
         worker: &WorkerPlan,
         path: &str,
         name: Option<StreamName>,
     ) -> io::Result<Option<Arc<Source>>> {
-        // A `ready.log` probe and supervisord's other destinations need output that is otherwise discarded.
+        // A `ready.log` probe and supervisord's other destinations need output that is otherwise
+        // discarded.
         let is_needed = matches!(worker.ready, Some(Probe::Log(_))) || worker.supervisord.is_some();
         if worker.output == Output::Null && !is_needed {
             return Ok(None);
@@ -729,8 +765,8 @@ impl Inner {
         if let Some(observer) = self.observer.get() {
             observer.observe(&line);
         }
-        // Send under the lock, so that followers and sinks see events in order. A send error only means that
-        // there are no followers.
+        // Send under the lock, so that followers and sinks see events in order. A send error only
+        // means that there are no followers.
         if self.facts.receiver_count() > 0 {
             let _ = self.facts.send(line.clone());
         }

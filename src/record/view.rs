@@ -1,5 +1,5 @@
-//! The published view: a snapshot of all supervisors and services, which `status` reads without waiting for
-//! the dispatcher.
+//! The published view: a snapshot of all supervisors and services, which `status` reads without
+//! waiting for the dispatcher.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -10,7 +10,8 @@ pub use super::compat::Pulse;
 use super::format::{clock, from_rfc3339, rfc3339};
 use crate::util::sync::Locked;
 
-/// One supervisor or service, as `status --json` prints it. Keys may be added, but are never renamed.
+/// One supervisor or service, as `status --json` prints it. Keys may be added, but are never
+/// renamed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// The full path.
@@ -31,27 +32,29 @@ pub struct Row {
     pub reason: Option<String>,
     /// The hold that an operator has put on the child, if any.
     pub held: Option<Held>,
-    /// When the current backoff, parking period or readiness timeout ends, or when a job is due, in the
-    /// format of `since`.
+    /// When the current backoff, parking period or readiness timeout ends, or when a job is due,
+    /// in the format of `since`.
     pub next: Option<String>,
     /// The last exit status, such as `exit 1` or `SIGKILL`.
     pub exit: Option<String>,
     /// The restart strategy of a supervisor.
     pub strategy: Option<String>,
-    /// `dependencies` for a supervisor that starts and restarts its children in dependency order, and
-    /// otherwise `None`.
+    /// `dependencies` for a supervisor that starts and restarts its children in dependency order,
+    /// and otherwise `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<String>,
-    /// The IDs of the siblings that this child depends on, if its supervisor uses dependency order.
+    /// The IDs of the siblings that this child depends on, if its supervisor uses dependency
+    /// order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
     /// The restart budget of a supervisor, or of a child that has its own restart limit.
     pub limit: Option<Limit>,
-    /// What the readiness probe of a starting child waits for, such as `tcp 127.0.0.1:3205`. For a waiting
-    /// child, the path of the sibling that it waits for. For a scheduled job, `schedule: ` and its schedule.
+    /// What the readiness probe of a starting child waits for, such as `tcp 127.0.0.1:3205`. For a
+    /// waiting child, the path of the sibling that it waits for. For a scheduled job,
+    /// `schedule: ` and its schedule.
     pub waits_for: Option<String>,
-    /// The number of output lines dropped since the daemon started, for example by a rate limit or a full
-    /// disk.
+    /// The number of output lines dropped since the daemon started, for example by a rate limit or
+    /// a full disk.
     pub dropped_lines: u64,
     /// The last `STATUS=` text that the service sent through sd_notify.
     pub status_text: Option<String>,
@@ -73,7 +76,8 @@ impl Row {
         }
     }
 
-    /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual start.
+    /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual
+    /// start.
     pub fn is_as_planned(&self) -> bool {
         matches!(self.state, State::Up | State::Done) || self.manual
     }
@@ -111,8 +115,8 @@ pub(crate) fn blank(path: &str) -> Row {
     }
 }
 
-/// The live health check results of a running service. Rows share them by reference, because a check does not
-/// publish a new view.
+/// The live health check results of a running service. Rows share them by reference, because a
+/// check does not publish a new view.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Checks", into = "Checks")]
 pub struct HealthRecord(Arc<Mutex<Checks>>);
@@ -137,8 +141,8 @@ struct Checks {
     /// The last reading of the memory mark, if it was above the mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     above_memory_mark: Option<String>,
-    /// Since when checks have not succeeded, once they are enough for a verdict. Only its own daemon knows
-    /// this.
+    /// Since when checks have not succeeded, once they are enough for a verdict. Only its own
+    /// daemon knows this.
     #[serde(skip)]
     unhealthy_since: Option<woodward_engine::Time>,
     /// The uptime at the last sign of work. Only its own daemon knows this.
@@ -193,8 +197,8 @@ pub struct Health {
 }
 
 impl Health {
-    /// Returns a summary such as `7 of 7`, followed by any suspension, starvation or last failure. `zone` is
-    /// the UTC offset in seconds.
+    /// Returns a summary such as `7 of 7`, followed by any suspension, starvation or last failure.
+    /// `zone` is the UTC offset in seconds.
     pub fn words(&self, zone: i32) -> String {
         let mut text = format!("{} of {}", self.good, self.asked);
         if let Some(other) = &self.waits_for {
@@ -204,7 +208,9 @@ impl Health {
             text.push_str(&format!("; starved, one grace period: {figures}"));
         }
         if let Some(failure) = &self.last_failure {
-            let at = from_rfc3339(&failure.at).map(|at| format!(" {}", clock(at, zone))).unwrap_or_default();
+            let at = from_rfc3339(&failure.at)
+                .map(|at| format!(" {}", clock(at, zone)))
+                .unwrap_or_default();
             text.push_str(&format!("; last failure{at}: {}", failure.text));
         }
         text
@@ -226,7 +232,8 @@ impl HealthRecord {
         self.lock().health.clone()
     }
 
-    /// Returns the number of checks missed since the last successful one, without those that are excused.
+    /// Returns the number of checks missed since the last successful one, without those that are
+    /// excused.
     pub(crate) fn failing(&self) -> u32 {
         let checks = self.lock();
         checks.failing.saturating_sub(checks.excused)
@@ -273,7 +280,8 @@ impl HealthRecord {
         self.lock().worked_for = uptime;
     }
 
-    /// Forgets the latest checks that have not succeeded, because the service is not expected to work.
+    /// Forgets the latest checks that have not succeeded, because the service is not expected to
+    /// work.
     pub(crate) fn forget_misses(&self) {
         let mut checks = self.lock();
         checks.failing = 0;
@@ -412,7 +420,8 @@ pub struct View {
     pub version: u64,
     /// When the daemon started, as an RFC 3339 timestamp.
     pub started: String,
-    /// The rows in chunks, so that publishing a change copies the pointers of one chunk instead of all rows.
+    /// The rows in chunks, so that publishing a change copies the pointers of one chunk instead of
+    /// all rows.
     pub chunks: Vec<Arc<Vec<Arc<Row>>>>,
 }
 
@@ -422,15 +431,16 @@ impl View {
         self.chunks.iter().flat_map(|chunk| chunk.iter().map(|row| &**row))
     }
 
-    /// Returns a copy with all timestamps moved forward by `by` milliseconds, for use after the wall clock
-    /// was set.
+    /// Returns a copy with all timestamps moved forward by `by` milliseconds, for use after the
+    /// wall clock was set.
     pub fn set_forward(&self, by: i64) -> View {
         let row = |row: &Arc<Row>| {
             let mut row = Row::clone(row);
             row.set_forward(by);
             Arc::new(row)
         };
-        let chunks = self.chunks.iter().map(|chunk| Arc::new(chunk.iter().map(row).collect())).collect();
+        let chunks =
+            self.chunks.iter().map(|chunk| Arc::new(chunk.iter().map(row).collect())).collect();
         let mut started = self.started.clone();
         move_timestamp(&mut started, by);
         View { version: self.version, started, chunks }

@@ -92,7 +92,9 @@ pub(crate) struct AwaitedService {
 impl AwaitedService {
     /// Returns the path, followed by the host of a remote service.
     pub(crate) fn name(&self) -> String {
-        self.host.as_ref().map_or_else(|| self.path.clone(), |host| format!("{} on {host}", self.path))
+        self.host
+            .as_ref()
+            .map_or_else(|| self.path.clone(), |host| format!("{} on {host}", self.path))
     }
 }
 
@@ -128,7 +130,8 @@ impl WaitReason {
 pub(crate) struct Protection {
     /// Whether `drain` has been run, and `resume` has not succeeded since.
     pub drained: bool,
-    /// The dependency that an operation has stopped, and that must be up before the service is resumed.
+    /// The dependency that an operation has stopped, and that must be up before the service is
+    /// resumed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drained_for: Option<String>,
     /// Whether the probe has never found the service busy, which may mean that the probe is wrong.

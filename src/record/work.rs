@@ -1,5 +1,6 @@
-//! Finds the work that a command would interrupt, and collects the work that it has interrupted. *Work* is the
-//! busy period of a service, the run of a scheduled job, or a stop whose time has run out.
+//! Finds the work that a command would interrupt, and collects the work that it has interrupted.
+//! *Work* is the busy period of a service, the run of a scheduled job, or a stop whose time has run
+//! out.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -25,10 +26,12 @@ pub(crate) struct WorkAtRisk {
 }
 
 impl WorkAtRisk {
-    /// Examines the rows at and below `stops`. `waits` is whether the command waits for busy services.
+    /// Examines the rows at and below `stops`. `waits` is whether the command waits for busy
+    /// services.
     pub(crate) fn find(rows: &[ChildState], stops: &BTreeSet<&str>, waits: bool) -> WorkAtRisk {
-        let is_stopped =
-            |row: &&ChildState| ChildPath::new(&row.path).with_ancestors().any(|it| stops.contains(it));
+        let is_stopped = |row: &&ChildState| {
+            ChildPath::new(&row.path).with_ancestors().any(|it| stops.contains(it))
+        };
         let mut work = WorkAtRisk::default();
 
         for row in rows.iter().filter(is_stopped) {
@@ -59,8 +62,10 @@ impl WorkAtRisk {
 
     /// Returns the lines of a preview.
     pub(crate) fn describe(&self) -> Vec<String> {
-        let lists =
-            [("would wait for the work of", &self.awaited), ("would cut short the work of", &self.cut)];
+        let lists = [
+            ("would wait for the work of", &self.awaited),
+            ("would cut short the work of", &self.cut),
+        ];
         let lists = lists.into_iter().filter(|(_, paths)| !paths.is_empty());
 
         lists.map(|(what, paths)| format!("{what}: {}", paths.join(", "))).collect()

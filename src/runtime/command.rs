@@ -52,7 +52,8 @@ impl Completed {
         let how = format::exit(to_engine_exit(self.status));
         match self.output.lines().rev().map(str::trim).find(|line| !line.is_empty()) {
             Some(line) => {
-                let line: String = hide_output(line).chars().filter(|c| !c.is_control()).take(200).collect();
+                let line: String =
+                    hide_output(line).chars().filter(|c| !c.is_control()).take(200).collect();
                 format!("{how}: {line}")
             }
             None => how,
@@ -60,8 +61,8 @@ impl Completed {
     }
 }
 
-/// Runs commands in sequence, each with the timeout `within`. Stops at the first failure, and returns that
-/// command and the reason.
+/// Runs commands in sequence, each with the timeout `within`. Stops at the first failure, and
+/// returns that command and the reason.
 pub(crate) async fn run_all(
     os: &Os,
     name: &str,
@@ -79,11 +80,11 @@ pub(crate) async fn run_all(
     Ok(())
 }
 
-/// Runs a command with `input` on its standard input, and kills it after the timeout `within`. Fails if it
-/// cannot be started or times out.
+/// Runs a command with `input` on its standard input, and kills it after the timeout `within`.
+/// Fails if it cannot be started or times out.
 ///
-/// `name` must start with `+`, which no child's path does, and must be unique among the commands that run at
-/// the same time.
+/// `name` must start with `+`, which no child's path does, and must be unique among the commands
+/// that run at the same time.
 pub(crate) async fn run(
     os: &Os,
     name: &str,
@@ -127,7 +128,9 @@ pub(crate) async fn run_sparing(
 
     // A process that writes to a closed pipe would get SIGPIPE.
     let mut output = running.output;
-    crate::util::task::spawn(async move { while let Ok(1..) = output.read(&mut [0; 512]).await {} });
+    crate::util::task::spawn(
+        async move { while let Ok(1..) = output.read(&mut [0; 512]).await {} },
+    );
     Ok((ended?, leftovers))
 }
 
@@ -135,15 +138,19 @@ pub(crate) async fn run_sparing(
 type Descriptor = (RawFd, Arc<OwnedFd>);
 
 /// Returns a program that runs `command`, and the descriptor from which it reads `input`.
-fn with_input(name: &str, command: &[String], input: &[u8]) -> Result<(Program, Descriptor), String> {
+fn with_input(
+    name: &str,
+    command: &[String],
+    input: &[u8],
+) -> Result<(Program, Descriptor), String> {
     let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
     let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(|error| cannot(&error))?;
     fcntl(&write, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| cannot(&error))?;
     let input = &input[..input.len().min(MAX_INPUT)];
     File::from(write).write_all(input).map_err(|error| cannot(&error))?;
 
-    // A launch can pass only descriptors from 3 up, so a shell moves descriptor 3 to standard input and then
-    // executes the command.
+    // A launch can pass only descriptors from 3 up, so a shell moves descriptor 3 to standard input
+    // and then executes the command.
     let script = ["/bin/sh", "-c", "exec \"$@\" <&3 3<&-", "sh"].map(str::to_owned);
     let program = Program::plain(name, script.into_iter().chain(command.iter().cloned()).collect());
     Ok((program, (3, Arc::new(read))))
@@ -196,7 +203,8 @@ impl<'a> Running<'a> {
     ) -> Result<Running<'a>, String> {
         let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
         let (reader, writer) = std::io::pipe().map_err(|error| cannot(&error))?;
-        let output = pipe::Receiver::from_owned_fd(reader.into()).map_err(|error| cannot(&error))?;
+        let output =
+            pipe::Receiver::from_owned_fd(reader.into()).map_err(|error| cannot(&error))?;
 
         let (sender, events) = unbounded_channel();
         let generation = next_generation();
@@ -272,7 +280,9 @@ impl<'a> Running<'a> {
         }
         self.os.kill(&self.name, self.generation);
 
-        let gone = async { while !matches!(self.events.recv().await, Some(ProcessEvent::Emptied) | None) {} };
+        let gone = async {
+            while !matches!(self.events.recv().await, Some(ProcessEvent::Emptied) | None) {}
+        };
         // A process in uninterruptible sleep is left to the keeper.
         let _ = timeout(KILL_TIMEOUT, gone).await;
     }
@@ -280,8 +290,8 @@ impl<'a> Running<'a> {
 
 /// Passes the bytes that a non-blocking pipe contains now to `consume`.
 ///
-/// This reads at most the pipe's capacity, because an escaped process could write forever. The capacity is 16
-/// pages by default, so it depends on the host.
+/// This reads at most the pipe's capacity, because an escaped process could write forever. The
+/// capacity is 16 pages by default, so it depends on the host.
 pub(super) fn read_buffered(pipe: impl AsFd, mut consume: impl FnMut(&[u8])) {
     let mut piece = [0; 4096];
     let capacity = fcntl(&pipe, FcntlArg::F_GETPIPE_SZ).map_or(0, |bytes| bytes as usize);
@@ -291,8 +301,8 @@ pub(super) fn read_buffered(pipe: impl AsFd, mut consume: impl FnMut(&[u8])) {
     }
 }
 
-/// Returns a generation number that increases with each call and across the daemons of this host, as the
-/// keeper requires.
+/// Returns a generation number that increases with each call and across the daemons of this host,
+/// as the keeper requires.
 fn next_generation() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     let now = clock::wall();
@@ -330,7 +340,8 @@ mod tests {
 
     #[test]
     fn a_large_pipe_is_read_to_its_end_but_an_endless_writer_is_not_followed() {
-        let (reader, writer) = nix::unistd::pipe2(OFlag::O_NONBLOCK | OFlag::O_CLOEXEC).expect("a pipe");
+        let (reader, writer) =
+            nix::unistd::pipe2(OFlag::O_NONBLOCK | OFlag::O_CLOEXEC).expect("a pipe");
         fcntl(&writer, FcntlArg::F_SETPIPE_SZ(CAPACITY as i32)).expect("a larger pipe");
         let mut writer = File::from(writer);
         writer.write_all(&vec![b'a'; CAPACITY]).expect("a full pipe");

@@ -18,7 +18,12 @@ pub use super::{ServiceAction as Nudge, ServiceActionError as NudgeError};
 impl Handle {
     /// The name of [`Handle::act`] in version 0.1.
     #[doc(hidden)]
-    pub async fn nudge(&self, path: &str, action: ServiceAction, who: Who) -> Result<(), ServiceActionError> {
+    pub async fn nudge(
+        &self,
+        path: &str,
+        action: ServiceAction,
+        who: Who,
+    ) -> Result<(), ServiceActionError> {
         self.act(path, action, who).await
     }
 

@@ -1,5 +1,5 @@
-//! Fault injection for `woodward chaos`. A fault targets a specific generation through the keeper, so nothing
-//! outside the tree is affected. Every fault ends on its own.
+//! Fault injection for `woodward chaos`. A fault targets a specific generation through the keeper,
+//! so nothing outside the tree is affected. Every fault ends on its own.
 //!
 //! | Fault | Action | Ends |
 //! |---|---|---|
@@ -10,8 +10,9 @@
 //! | `flood` | writes many lines to the service's output | after its duration |
 //! | `daemon` | SIGKILL to the daemon itself | at once |
 //!
-//! A process is recorded in the run state *before* it is paused, so that the next daemon resumes it if this
-//! one dies. Unless a fault is waiting for a start, this module costs each start only an atomic load.
+//! A process is recorded in the run state *before* it is paused, so that the next daemon resumes it
+//! if this one dies. Unless a fault is waiting for a start, this module costs each start only an
+//! atomic load.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, OpenOptions};
@@ -44,7 +45,8 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 /// The number of writes in one burst of a flood. The total is about 30,000 lines a second.
 const WRITES_PER_INTERVAL: usize = 4;
-/// The number of lines in one write. They take less than 4096 bytes, so the write to the pipe is atomic.
+/// The number of lines in one write. They take less than 4096 bytes, so the write to the pipe is
+/// atomic.
 const LINES_PER_WRITE: usize = 40;
 /// The delay before the daemon kills itself, which lets it send its reply first.
 const REPLY_DELAY: Duration = Duration::from_millis(50);
@@ -108,7 +110,8 @@ pub struct Fault {
     pub time: Duration,
     /// Selects the process that `kill-one` kills, modulo the number of candidates.
     pub pick: u64,
-    /// The seed of the fault schedule and this fault's index in it. Both are recorded in the event.
+    /// The seed of the fault schedule and this fault's index in it. Both are recorded in the
+    /// event.
     pub origin: (u64, u64),
 }
 
@@ -168,8 +171,8 @@ enum AtStart {
 }
 
 impl Faults {
-    /// Creates an injector, which refuses all faults unless `allowed` is set. `run` is the directory of the
-    /// run state.
+    /// Creates an injector, which refuses all faults unless `allowed` is set. `run` is the
+    /// directory of the run state.
     pub fn new(allowed: bool, os: Os, record: Record, run: Option<PathBuf>) -> Faults {
         Faults(Arc::new(Inner {
             allowed,
@@ -181,8 +184,8 @@ impl Faults {
         }))
     }
 
-    /// Resumes the processes that an earlier daemon had paused. Call this after the running services have
-    /// been adopted.
+    /// Resumes the processes that an earlier daemon had paused. Call this after the running
+    /// services have been adopted.
     pub(super) fn resume_leftover_paused(&self) {
         let Some(file) = &self.0.file else { return };
         let Ok(text) = fs::read_to_string(file) else { return };
@@ -192,7 +195,8 @@ impl Faults {
                 self.note(
                     path,
                     generation,
-                    "chaos: resumed with SIGCONT, because the daemon that paused it has exited".into(),
+                    "chaos: resumed with SIGCONT, because the daemon that paused it has exited"
+                        .into(),
                 );
             }
         }
@@ -200,14 +204,15 @@ impl Faults {
         let _ = fs::remove_file(file);
     }
 
-    /// Returns the processes of every generation, so that a chaos test can look for strays. Returns `None`
-    /// without cgroups, and fails if chaos testing is disabled.
+    /// Returns the processes of every generation, so that a chaos test can look for strays. Returns
+    /// `None` without cgroups, and fails if chaos testing is disabled.
     pub fn processes(&self) -> Result<Option<Vec<Members>>, FaultError> {
         self.check_allowed()?;
         Ok(self.0.os.processes())
     }
 
-    /// Injects a fault. `row` is the target's current status. It must be called inside a tokio runtime.
+    /// Injects a fault. `row` is the target's current status. It must be called inside a tokio
+    /// runtime.
     pub fn inject(&self, fault: &Fault, row: Option<&Row>) -> Result<Done, FaultError> {
         self.check_allowed()?;
         let name = fault.kind.name();
@@ -226,7 +231,9 @@ impl Faults {
             ));
         }
 
-        let up = row.filter(|row| row.state == State::Up).and_then(|row| Some((row.generation, row.pid?)));
+        let up = row
+            .filter(|row| row.state == State::Up)
+            .and_then(|row| Some((row.generation, row.pid?)));
         let (generation, pid) = up.ok_or_else(|| FaultError::NotUp(name, path.clone()))?;
         if self.is_busy(path) {
             return Err(FaultError::Busy(name, path.clone()));
@@ -242,7 +249,10 @@ impl Faults {
             }
             Kind::KillOne => match self.pick_other_process(path, generation, pid, fault.pick) {
                 Some(other) => {
-                    self.0.os.signal_member(path, generation, other, libc::SIGKILL).map_err(failed)?;
+                    self.0
+                        .os
+                        .signal_member(path, generation, other, libc::SIGKILL)
+                        .map_err(failed)?;
                     format!("SIGKILL to one of its processes, pid {other}")
                 }
                 None => {
@@ -273,17 +283,21 @@ impl Faults {
             }
             Kind::Flood => {
                 let output = self.0.record.writer(path);
-                let output = output.ok_or_else(|| failed(io::Error::other("its output is not captured")))?;
+                let output =
+                    output.ok_or_else(|| failed(io::Error::other("its output is not captured")))?;
                 self.flood(path, &output, time).map_err(failed)?;
                 format!("flooding its output with log lines for {}", span(time))
             }
-            Kind::Daemon => unreachable!("a fault of the daemon has no target and is handled above"),
+            Kind::Daemon => {
+                unreachable!("a fault of the daemon has no target and is handled above")
+            }
         };
 
         Ok(self.record_injection(fault, generation, text))
     }
 
-    /// Returns the error with which this start must fail, if an `exec-failure` fault is waiting for it.
+    /// Returns the error with which this start must fail, if an `exec-failure` fault is waiting for
+    /// it.
     pub(super) fn injected_start_error(&self, path: &str) -> Option<SpawnError> {
         if self.0.waiting.load(Ordering::Relaxed) == 0 {
             return None;
@@ -337,7 +351,8 @@ impl Faults {
     /// Picks one process of a generation other than its main process.
     fn pick_other_process(&self, path: &str, generation: u64, main: i32, pick: u64) -> Option<i32> {
         let members = self.0.os.processes()?;
-        let own = members.into_iter().find(|one| one.path == path && one.generation == generation)?;
+        let own =
+            members.into_iter().find(|one| one.path == path && one.generation == generation)?;
         let others: Vec<i32> = own.pids.into_iter().filter(|pid| *pid != main).collect();
         let pick = pick.checked_rem(others.len() as u64)?;
         others.get(usize::try_from(pick).ok()?).copied()
@@ -369,7 +384,10 @@ impl Faults {
         let Some(file) = &self.0.file else { return Ok(()) };
         let table = self.lock();
         let mut text = String::new();
-        table.paused.iter().for_each(|(path, generation)| text += &format!("{path} {generation}\n"));
+        table
+            .paused
+            .iter()
+            .for_each(|(path, generation)| text += &format!("{path} {generation}\n"));
         atomic_file::replace_unsynced(file, text, atomic_file::ORDINARY)
     }
 
@@ -413,7 +431,8 @@ impl Faults {
 
     fn record_injection(&self, fault: &Fault, generation: u64, text: String) -> Done {
         let (seed, n) = fault.origin;
-        let event = typed::Event::Chaos { fault: Some(fault.kind.name()), seed: Some(seed), n: Some(n) };
+        let event =
+            typed::Event::Chaos { fault: Some(fault.kind.name()), seed: Some(seed), n: Some(n) };
         self.0.record.fact(FactLine::new(
             clock::wall(),
             0,

@@ -1,5 +1,5 @@
-//! Runs trees: the dispatcher actor owns the engine and carries out its decisions, and workers manage the
-//! processes of each service.
+//! Runs trees: the dispatcher actor owns the engine and carries out its decisions, and workers
+//! manage the processes of each service.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -23,8 +23,9 @@
 //! | `command` | Runs helper commands for woodward itself. |
 //! | `systemd` | Records which unit runs a tree, orders its stop, and keeps systemd from restarting it after a shutdown. |
 //!
-//! Other modules reach all of this through a [`Handle`]. Changes, revisions and supervisord's groups have
-//! types of their own, which its methods `changes`, `revisions` and `program_groups` return.
+//! Other modules reach all of this through a [`Handle`]. Changes, revisions and supervisord's
+//! groups have types of their own, which its methods `changes`, `revisions` and `program_groups`
+//! return.
 
 mod access;
 pub mod apply;
@@ -115,7 +116,8 @@ pub struct Handle {
     supervisord: Arc<std::sync::Mutex<std::sync::Weak<supervisord::Supervisord>>>,
 }
 
-/// The error for a request that the dispatcher dropped, because it has exited or is recovering from a panic.
+/// The error for a request that the dispatcher dropped, because it has exited or is recovering from
+/// a panic.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot handle the request: the daemon is stopping")]
 pub struct Closed;
@@ -185,7 +187,8 @@ pub struct KernelConfig {
     pub record: Record,
     /// The directory of the run state, or `None` to save nothing for a later daemon.
     pub run: Option<PathBuf>,
-    /// How long a service that is found running but is in no plan may take to stop before it is killed.
+    /// How long a service that is found running but is in no plan may take to stop before it is
+    /// killed.
     pub evict_within: Duration,
     /// The fault injector for `woodward chaos`.
     pub faults: Faults,
@@ -202,14 +205,14 @@ pub type Ends = Vec<(String, TreeEnd)>;
 
 /// Starts a dispatcher that runs these plans. It must be called inside a tokio runtime.
 ///
-/// The receiver resolves when all trees have terminated and none of their processes is left. It fails if the
-/// dispatcher fails.
+/// The receiver resolves when all trees have terminated and none of their processes is left. It
+/// fails if the dispatcher fails.
 pub async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::Receiver<Ends>) {
     start_with_saved(config, plans, saved::Saved::default(), None).await
 }
 
-/// Like [`start`], with the decisions that operators have saved. `node` is this host's name in the service
-/// directory, if it uses one.
+/// Like [`start`], with the decisions that operators have saved. `node` is this host's name in the
+/// service directory, if it uses one.
 pub(crate) async fn start_with_saved(
     mut config: KernelConfig,
     plans: Vec<Plan>,
@@ -231,7 +234,8 @@ pub(crate) async fn start_with_saved(
 }
 
 #[cfg(feature = "full")]
-type ConditionByPath = std::collections::HashMap<String, crate::record::analysis::condition::Condition>;
+type ConditionByPath =
+    std::collections::HashMap<String, crate::record::analysis::condition::Condition>;
 #[cfg(feature = "full")]
 type RootByPath = std::collections::HashMap<String, crate::record::state::RootCause>;
 
@@ -267,20 +271,23 @@ impl Handle {
     pub(crate) fn faults_and_conditions(
         &self,
         wanted: impl Fn(&str) -> bool,
-    ) -> Option<(Vec<crate::record::analysis::condition::RowFault>, ConditionByPath, RootByPath)> {
+    ) -> Option<(Vec<crate::record::analysis::condition::RowFault>, ConditionByPath, RootByPath)>
+    {
         use crate::record::analysis::condition::{Condition, Conditions};
         let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
         let (conditions, faults) =
             Conditions::with_faults(view.rows_to_survey(), crate::record::state::Moment::now());
 
         let with_condition = |path: &str| {
-            let condition = conditions.at(path).map_or(Condition::Healthy, |verdict| verdict.condition);
+            let condition =
+                conditions.at(path).map_or(Condition::Healthy, |verdict| verdict.condition);
             (path.to_owned(), condition)
         };
         let paths: Vec<&str> = view.all_paths().filter(|path| wanted(path)).collect();
         let with_planned_root = |path: &&str| {
-            let verdict =
-                conditions.at(path).filter(|it| it.condition == Condition::Stopped || it.is_held(path))?;
+            let verdict = conditions
+                .at(path)
+                .filter(|it| it.condition == Condition::Stopped || it.is_held(path))?;
             Some((path.to_string(), verdict.root.as_deref()?.clone()))
         };
         let planned_roots = paths.iter().filter_map(with_planned_root).collect();
@@ -294,36 +301,37 @@ impl Handle {
         self.publication.is_shutting_down.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it
-    /// has. The dispatcher's next turn corrects the timestamps.
+    /// Returns by how many milliseconds the wall clock has been changed since the view was
+    /// published, if it has. The dispatcher's next turn corrects the timestamps.
     fn clock_jump(&self) -> Option<i64> {
         let by = clock::ahead() - self.clock_offset.load(std::sync::atomic::Ordering::Relaxed);
         (by.unsigned_abs() >= status::publish::MIN_CLOCK_JUMP).then_some(by)
     }
 
-    /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or
-    /// stopping.
+    /// Returns how many services are up, how many are supposed to run, and whether nothing is
+    /// starting or stopping.
     pub(crate) fn service_counts(&self) -> (usize, usize, bool) {
         self.view.load().count()
     }
 
-    /// Sends a request to the engine and waits for the reply. When this returns, the view already reflects
-    /// the reply.
+    /// Sends a request to the engine and waits for the reply. When this returns, the view already
+    /// reflects the reply.
     pub async fn request(&self, path: &str, verb: Verb, who: Who) -> Result<Reply, Closed> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::Request { path: path.into(), verb, who, answer });
         answered.await.map_err(|_| Closed)
     }
 
-    /// Starts an instance of the template of the `simple_one_for_one` supervisor at `path`, and waits for the
-    /// engine's reply. `args` holds the name and value of each `${arg.NAME}`.
+    /// Starts an instance of the template of the `simple_one_for_one` supervisor at `path`, and
+    /// waits for the engine's reply. `args` holds the name and value of each `${arg.NAME}`.
     pub async fn start_instance(
         &self,
         path: &str,
         args: &[(String, String)],
         who: Who,
     ) -> Result<Reply, InstanceError> {
-        let (_, reply) = self.add_child(path, embedding::dynamic::NewChild::Instance(args.to_vec()), who);
+        let (_, reply) =
+            self.add_child(path, embedding::dynamic::NewChild::Instance(args.to_vec()), who);
         reply.await
     }
 
@@ -343,8 +351,8 @@ impl Handle {
         self.publication.is_behind()
     }
 
-    /// Waits until the view reflects all events recorded so far. Events are sent at once, but the view can
-    /// lag by a few milliseconds.
+    /// Waits until the view reflects all events recorded so far. Events are sent at once, but the
+    /// view can lag by a few milliseconds.
     pub(crate) async fn wait_until_view_is_current(&self) {
         let next = self.publication.next();
         if self.is_view_behind() {
@@ -353,25 +361,32 @@ impl Handle {
         }
     }
 
-    /// Signals or reloads a service. If the reload is a command, this waits for the command to exit.
-    pub async fn act(&self, path: &str, action: ServiceAction, who: Who) -> Result<(), ServiceActionError> {
+    /// Signals or reloads a service. If the reload is a command, this waits for the command to
+    /// exit.
+    pub async fn act(
+        &self,
+        path: &str,
+        action: ServiceAction,
+        who: Who,
+    ) -> Result<(), ServiceActionError> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::ServiceAction { path: path.into(), action, who, answer });
         answered.await.map_err(|_| Closed)?
     }
 
-    /// Forwards a signal that woodward received as an init process. If the service exits because of it,
-    /// everything else is stopped.
+    /// Forwards a signal that woodward received as an init process. If the service exits because of
+    /// it, everything else is stopped.
     ///
-    /// Returns `false` if the service is not running, or if the signal is SIGHUP or SIGQUIT and the service
-    /// has no handler for it.
+    /// Returns `false` if the service is not running, or if the signal is SIGHUP or SIGQUIT and the
+    /// service has no handler for it.
     pub async fn pass_on(&self, path: &str, signal: i32) -> bool {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::ForwardSignal { path: path.into(), signal, answer });
         matches!(answered.await, Ok(Ok(())))
     }
 
-    /// Returns the current memory use of a generation, if it can be measured. `pid` is its main process.
+    /// Returns the current memory use of a generation, if it can be measured. `pid` is its main
+    /// process.
     pub fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory> {
         self.os.memory(path, generation, pid)
     }
@@ -392,8 +407,8 @@ impl Handle {
         self.inbox.post(Input::ShutDown { who });
     }
 
-    /// Sends SIGTERM to the keeper, which shuts woodward down. If `who` is given, the trees begin to stop at
-    /// once in that user's name.
+    /// Sends SIGTERM to the keeper, which shuts woodward down. If `who` is given, the trees begin
+    /// to stop at once in that user's name.
     pub fn end(&self, who: Option<Who>) {
         self.update_directory(hosts::directory::Update::ShutdownRequested);
         who.into_iter().for_each(|who| self.shut_down(who));
@@ -408,8 +423,8 @@ impl Handle {
         self.own_stop_signals.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Starts a tree again if it was taken over during or after its stop. A stop that has begun is finished
-    /// first, because its services have already been signalled.
+    /// Starts a tree again if it was taken over during or after its stop. A stop that has begun is
+    /// finished first, because its services have already been signalled.
     pub(crate) fn start_after_stop(&self, tree: &str) {
         self.inbox.post(Input::StartAfterStop { tree: tree.into() });
     }

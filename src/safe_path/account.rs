@@ -1,5 +1,5 @@
-//! Decides what another account may do with a file, from the file's owner, group, mode and access control
-//! list.
+//! Decides what another account may do with a file, from the file's owner, group, mode and access
+//! control list.
 
 use std::ffi::CString;
 use std::fmt;
@@ -53,7 +53,8 @@ impl Account {
         let by_group = (file.mode() >> 3) & right as u32 != 0;
         let by_others = file.mode() & right as u32 != 0;
 
-        // An owner can change the mode. Groups are looked up only if they matter, because NSS may be slow.
+        // An owner can change the mode. Groups are looked up only if they matter, because NSS may
+        // be slow.
         if file.uid() == self.0 {
             return true;
         }
@@ -63,7 +64,11 @@ impl Account {
 
         // An entry can also deny a right that all others have.
         let Some(list) = access_control_list(handle) else {
-            return if by_group != by_others && self.is_in_group(file.gid()) { by_group } else { by_others };
+            return if by_group != by_others && self.is_in_group(file.gid()) {
+                by_group
+            } else {
+                by_others
+            };
         };
         let own = list.iter().find(|(tag, _, id)| *tag == ACL_USER && *id == self.0);
         let of_group = |(tag, _, id): &&(u16, u16, u32)| match *tag {
@@ -71,7 +76,8 @@ impl Account {
             ACL_GROUP => self.is_in_group(*id),
             _ => false,
         };
-        let entries: Vec<_> = own.map_or_else(|| list.iter().filter(of_group).collect(), |own| vec![own]);
+        let entries: Vec<_> =
+            own.map_or_else(|| list.iter().filter(of_group).collect(), |own| vec![own]);
 
         if entries.is_empty() {
             return by_others;
@@ -107,7 +113,10 @@ impl fmt::Display for Account {
 }
 
 pub(super) fn user_name(uid: u32) -> String {
-    accounts::user_numbered(uid).ok().flatten().map_or_else(|| format!("user {uid}"), |user| user.name)
+    accounts::user_numbered(uid)
+        .ok()
+        .flatten()
+        .map_or_else(|| format!("user {uid}"), |user| user.name)
 }
 
 pub(super) fn is_sticky(directory: &Metadata) -> bool {
@@ -125,11 +134,13 @@ fn is_group_writable(directory: &Metadata) -> bool {
 
 /// Returns whether another account can create files in a directory.
 pub(super) fn is_shared(directory: &Metadata) -> bool {
-    Account::owning(directory).is_some() || is_world_writable(directory) || is_group_writable(directory)
+    Account::owning(directory).is_some()
+        || is_world_writable(directory)
+        || is_group_writable(directory)
 }
 
-/// Returns whether the accounts that can create files in `directory` have a right to `file`. If the directory
-/// or the file belongs to an account, that account stands for the group of the directory.
+/// Returns whether the accounts that can create files in `directory` have a right to `file`. If the
+/// directory or the file belongs to an account, that account stands for the group of the directory.
 pub(super) fn writers_may(right: Right, handle: &Handle, above: &Handle) -> bool {
     let (file, directory) = (&handle.metadata, &above.metadata);
     let by_others = file.mode() & right as u32 != 0;
@@ -139,7 +150,9 @@ pub(super) fn writers_may(right: Right, handle: &Handle, above: &Handle) -> bool
         _ if is_world_writable(directory) => by_others,
         Some(owner) => owner.may(right, handle),
         None if is_group_writable(directory) => {
-            by_others || by_group || Account::owning(file).is_some_and(|owner| owner.controls(above))
+            by_others
+                || by_group
+                || Account::owning(file).is_some_and(|owner| owner.controls(above))
         }
         None => true,
     }

@@ -22,7 +22,8 @@ use super::refusal;
 
 /// Linux also follows at most this many links.
 const MAX_LINKS: u32 = 40;
-/// A directory that is younger than this counts as new, even if another start has already put files into it.
+/// A directory that is younger than this counts as new, even if another start has already put files
+/// into it.
 const NEW_AGE: Duration = Duration::from_secs(1);
 
 /// A file that is open only as a place (`O_PATH`), which has no effect on a FIFO or a device.
@@ -34,7 +35,10 @@ pub(super) struct Handle {
 
 impl Handle {
     fn open(directory: impl AsFd, name: &OsStr, flags: OFlag) -> io::Result<Handle> {
-        Handle::new(openat(directory, name, OFlag::O_PATH | OFlag::O_CLOEXEC | flags, Mode::empty())?.into())
+        Handle::new(
+            openat(directory, name, OFlag::O_PATH | OFlag::O_CLOEXEC | flags, Mode::empty())?
+                .into(),
+        )
     }
 
     pub fn new(file: File) -> io::Result<Handle> {
@@ -82,8 +86,16 @@ struct Component {
 }
 
 /// Returns the components of a path, the first one last.
-fn components(path: &Path, is_from_link: bool, may_be_created: bool) -> impl Iterator<Item = Component> {
-    path.iter().rev().map(move |name| Component { name: name.to_owned(), is_from_link, may_be_created })
+fn components(
+    path: &Path,
+    is_from_link: bool,
+    may_be_created: bool,
+) -> impl Iterator<Item = Component> {
+    path.iter().rev().map(move |name| Component {
+        name: name.to_owned(),
+        is_from_link,
+        may_be_created,
+    })
 }
 
 impl Directory {
@@ -94,8 +106,9 @@ impl Directory {
         Ok(Directory { handle, path: name.into(), links: ForeignLinks::default(), is_fixed: true })
     }
 
-    /// Opens a directory with one system call. Returns `None` if there is a link on the way, or if Linux is
-    /// older than 5.6. The owners of the directories above it stay unknown, so it never counts as fixed.
+    /// Opens a directory with one system call. Returns `None` if there is a link on the way, or if
+    /// Linux is older than 5.6. The owners of the directories above it stay unknown, so it
+    /// never counts as fixed.
     pub(super) fn without_links(path: &Path) -> io::Result<Option<Directory>> {
         let how = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
@@ -107,13 +120,24 @@ impl Directory {
             Err(_) => return Ok(None),
         };
 
-        Ok(Some(Directory { handle, path: path.to_owned(), links: ForeignLinks::default(), is_fixed: false }))
+        Ok(Some(Directory {
+            handle,
+            path: path.to_owned(),
+            links: ForeignLinks::default(),
+            is_fixed: false,
+        }))
     }
 
-    pub(super) fn walk(mut self, path: &Path, last: Last, new: Option<NewDirectories>) -> io::Result<Entry> {
+    pub(super) fn walk(
+        mut self,
+        path: &Path,
+        last: Last,
+        new: Option<NewDirectories>,
+    ) -> io::Result<Entry> {
         match self.advance(path.strip_prefix("/").unwrap_or(path), last, new) {
             Ok((name, found, via)) => Ok(Entry { directory: self, name, found, via }),
-            // The error must not reveal what is in a directory that the account of a link cannot enter.
+            // The error must not reveal what is in a directory that the account of a link cannot
+            // enter.
             Err(error) => self.links.require_reachable().and(Err(error)),
         }
     }
@@ -147,7 +171,8 @@ impl Directory {
 
             let is_followed = found.metadata.is_symlink() && !(is_file && last == Last::Keep);
             if is_followed && fstatfs(&found.file)?.filesystem_type() == PROC_SUPER_MAGIC {
-                // Only the kernel can follow a link such as `/proc/self/fd/1`, whose target may have no name.
+                // Only the kernel can follow a link such as `/proc/self/fd/1`, whose target may
+                // have no name.
                 self.links.jump();
                 found = Handle::open(&*self, &name, OFlag::empty())?;
                 via = if is_file { Via::Descriptor } else { via };
@@ -166,7 +191,11 @@ impl Directory {
 
                 // The missing target of a link to a directory may be on a disk that is not mounted.
                 let may_be_created = may_be_created && is_file && self.links.are_harmless();
-                rest.extend(components(Path::new(&readlinkat(&found.file, "")?), true, may_be_created));
+                rest.extend(components(
+                    Path::new(&readlinkat(&found.file, "")?),
+                    true,
+                    may_be_created,
+                ));
                 via = if is_file { Via::Link } else { via };
                 continue;
             }
@@ -179,10 +208,12 @@ impl Directory {
         Ok((".".into(), self.look_up(".".as_ref(), true)?, via))
     }
 
-    /// Opens a name in this directory without following a link. Returns `None` if it does not exist.
+    /// Opens a name in this directory without following a link. Returns `None` if it does not
+    /// exist.
     fn look_up(&self, name: &OsStr, is_file: bool) -> io::Result<Option<Handle>> {
         // Only `O_DIRECTORY` triggers an automount.
-        let flags = if is_file { OFlag::O_NOFOLLOW } else { OFlag::O_NOFOLLOW | OFlag::O_DIRECTORY };
+        let flags =
+            if is_file { OFlag::O_NOFOLLOW } else { OFlag::O_NOFOLLOW | OFlag::O_DIRECTORY };
         match Handle::open(self, name, flags) {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -198,7 +229,8 @@ impl Directory {
             return Err(Errno::ENOTDIR.into());
         }
 
-        // The modes in these file systems mislead: Linux shows root more of a file such as `/proc/1/maps`.
+        // The modes in these file systems mislead: Linux shows root more of a file such as
+        // `/proc/1/maps`.
         if !self.links.are_harmless()
             && [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&fstatfs(&found.file)?.filesystem_type())
         {
@@ -218,14 +250,21 @@ impl Directory {
         Ok(())
     }
 
-    fn create_directory(&self, name: &OsStr, new: NewDirectories, is_last: bool) -> io::Result<Handle> {
+    fn create_directory(
+        &self,
+        name: &OsStr,
+        new: NewDirectories,
+        is_last: bool,
+    ) -> io::Result<Handle> {
         self.require_changeable()?;
         if new.device.is_some_and(|device| device != self.handle.metadata.dev()) {
             // The new directory would be underneath the mount point.
             return Err(io::Error::new(io::ErrorKind::NotFound, "its file system is not mounted"));
         }
         match mkdirat(self, name, Mode::from_bits_truncate(0o755)) {
-            Err(Errno::EEXIST) => return self.look_up(name, false)?.ok_or_else(|| Errno::ENOENT.into()),
+            Err(Errno::EEXIST) => {
+                return self.look_up(name, false)?.ok_or_else(|| Errno::ENOENT.into());
+            }
             made => made?,
         }
 
@@ -234,7 +273,8 @@ impl Directory {
         // Another account may have renamed an older directory to this name, to become its owner.
         let is_older =
             || !made.metadata.created().is_ok_and(|at| at.elapsed().is_ok_and(|age| age < NEW_AGE));
-        let has_files = || fs::read_dir(made.proc_path()).is_ok_and(|mut files| files.next().is_some());
+        let has_files =
+            || fs::read_dir(made.proc_path()).is_ok_and(|mut files| files.next().is_some());
         if self.is_shared() && is_older() && has_files() {
             return Err(refusal(format!(
                 "{} was replaced while it was created",
@@ -246,7 +286,8 @@ impl Directory {
         Handle::new(made.file)
     }
 
-    /// Returns whether another account can put something else in the place of a file in this directory.
+    /// Returns whether another account can put something else in the place of a file in this
+    /// directory.
     pub(super) fn can_be_replaced(&self, file: &Metadata) -> bool {
         let directory = &self.handle.metadata;
         let is_protected = account::is_sticky(directory) && Account::owning(directory).is_none();
@@ -275,10 +316,11 @@ impl Directory {
         &self.handle.metadata
     }
 
-    /// Returns the names in this directory. They are read by path, which is safe because every use of a name
-    /// goes through the descriptor.
+    /// Returns the names in this directory. They are read by path, which is safe because every use
+    /// of a name goes through the descriptor.
     pub(crate) fn names(&self) -> Vec<OsString> {
-        let entries = self.links.require_reachable().and_then(|()| fs::read_dir(self.path.join(".")));
+        let entries =
+            self.links.require_reachable().and_then(|()| fs::read_dir(self.path.join(".")));
         entries.into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
     }
 

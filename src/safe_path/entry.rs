@@ -62,7 +62,8 @@ impl Entry {
     }
 
     pub(super) fn handle(&self) -> io::Result<&Handle> {
-        let missing = || self.directory.links.require_reachable().err().unwrap_or(Errno::ENOENT.into());
+        let missing =
+            || self.directory.links.require_reachable().err().unwrap_or(Errno::ENOENT.into());
         self.found.as_ref().ok_or_else(missing)
     }
 
@@ -85,7 +86,8 @@ impl Entry {
         self.found.is_some()
     }
 
-    /// Returns the attributes of the file if [`Entry::open_to_append`] would accept it, without opening it.
+    /// Returns the attributes of the file if [`Entry::open_to_append`] would accept it, without
+    /// opening it.
     pub(crate) fn check_appendable(&self) -> io::Result<&Metadata> {
         let file = self.handle()?;
         self.check(file, Right::Write, Accept::Streams).map(|()| &file.metadata)
@@ -96,7 +98,8 @@ impl Entry {
         self.open(OFlag::O_RDONLY, Right::Read, accept)
     }
 
-    /// Opens the existing file for appending, without blocking. A FIFO without a reader is an error.
+    /// Opens the existing file for appending, without blocking. A FIFO without a reader is an
+    /// error.
     pub(crate) fn open_to_append(&self, accept: Accept) -> io::Result<File> {
         self.open(OFlag::O_WRONLY | OFlag::O_APPEND, Right::Write, accept)
     }
@@ -104,7 +107,8 @@ impl Entry {
     /// Creates the file for appending. Fails if its name exists.
     pub(crate) fn create(&self, mode: u32) -> io::Result<File> {
         self.directory.require_changeable()?;
-        let flags = OFlag::O_WRONLY | OFlag::O_APPEND | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+        let flags =
+            OFlag::O_WRONLY | OFlag::O_APPEND | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         Ok(openat(&self.directory, self.name(), flags, Mode::from_bits_truncate(mode))?.into())
     }
 
@@ -124,7 +128,8 @@ impl Entry {
 
         let follow = if self.is_descriptor() { OFlag::empty() } else { OFlag::O_NOFOLLOW };
         let flags = mode | follow | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
-        let opened = Handle::new(openat(&self.directory, self.name(), flags, Mode::empty())?.into())?;
+        let opened =
+            Handle::new(openat(&self.directory, self.name(), flags, Mode::empty())?.into())?;
 
         // The name may belong to a different file by now.
         self.check(&opened, right, accept).map(|()| opened.file)
@@ -150,9 +155,12 @@ impl Entry {
             return Err(Errno::EISDIR.into());
         }
         let is_linked = file.nlink() > 1 && !self.is_descriptor();
-        if is_linked && !account::writers_may(right, handle, directory) && !is_trusted_hard_link(file) {
-            let writer =
-                Account::owning(&directory.metadata).map_or("other users".to_owned(), |it| it.to_string());
+        if is_linked
+            && !account::writers_may(right, handle, directory)
+            && !is_trusted_hard_link(file)
+        {
+            let writer = Account::owning(&directory.metadata)
+                .map_or("other users".to_owned(), |it| it.to_string());
             return Err(refusal(format!(
                 "{} is a hard link to a file of {}, and {writer} can write to its directory but may not {verb} \
                  the file; if the link is intended, replace it with a copy",
@@ -167,7 +175,9 @@ impl Entry {
         let kind = file.file_type();
         let is_accepted = match accept {
             Accept::Regular => kind.is_file(),
-            Accept::Streams => kind.is_file() || is_null_device(file) || self.is_trusted_stream(file),
+            Accept::Streams => {
+                kind.is_file() || is_null_device(file) || self.is_trusted_stream(file)
+            }
             Accept::Socket => kind.is_socket(),
         };
         if is_accepted {
@@ -183,7 +193,10 @@ impl Entry {
             _ => "a device",
         };
         let owner = account::user_name(file.uid());
-        Err(refusal(format!("not {expected}: {} is {found} that belongs to {owner}", self.path().display())))
+        Err(refusal(format!(
+            "not {expected}: {} is {found} that belongs to {owner}",
+            self.path().display()
+        )))
     }
 
     /// Returns whether no other account can have put a FIFO or device in this place.
@@ -192,8 +205,8 @@ impl Entry {
         !file.is_symlink() && !may_be_foreign && self.directory.links.are_harmless()
     }
 
-    /// Returns whether the owner and mode of the existing `file` may be changed. Another account must not gain
-    /// access to a private file by giving it this name.
+    /// Returns whether the owner and mode of the existing `file` may be changed. Another account
+    /// must not gain access to a private file by giving it this name.
     pub(crate) fn may_hand_over(&self, file: &Metadata) -> bool {
         let is_private = file.len() > 0
             && self.directory.can_be_replaced(file)
@@ -205,24 +218,32 @@ impl Entry {
         is_plain && !is_private && self.directory.require_changeable().is_ok()
     }
 
-    /// Returns an address for `connect` that leads to the socket that was checked. `path` is the path that was
-    /// walked.
+    /// Returns an address for `connect` that leads to the socket that was checked. `path` is the
+    /// path that was walked.
     pub(crate) fn socket_address(&self, path: &Path) -> io::Result<PathBuf> {
         let socket = self.handle()?;
         self.check(socket, Right::Write, Accept::Socket)?;
 
-        let is_fixed = self.directory.is_fixed() && !self.directory.can_be_replaced(&socket.metadata);
+        let is_fixed =
+            self.directory.is_fixed() && !self.directory.can_be_replaced(&socket.metadata);
         Ok(if is_fixed { path.to_owned() } else { socket.proc_path() })
     }
 
     /// Sets the owner, group and mode of a socket.
-    pub(crate) fn set_socket_access(&self, uid: Option<u32>, gid: Option<u32>, mode: u32) -> io::Result<()> {
+    pub(crate) fn set_socket_access(
+        &self,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        mode: u32,
+    ) -> io::Result<()> {
         let socket = self.handle()?;
         self.directory.require_changeable()?;
         self.check(socket, Right::Write, Accept::Socket)?;
 
         // Before Linux 6.6, only `/proc` can change the mode of a file that is open as a place.
-        if socket.metadata.mode() & 0o7777 != mode && self.directory.can_be_replaced(&socket.metadata) {
+        if socket.metadata.mode() & 0o7777 != mode
+            && self.directory.can_be_replaced(&socket.metadata)
+        {
             fs::set_permissions(socket.proc_path(), Permissions::from_mode(mode))?;
         } else if socket.metadata.mode() & 0o7777 != mode {
             let mode = Mode::from_bits_truncate(mode);
@@ -242,14 +263,16 @@ impl Entry {
     }
 }
 
-/// Returns whether only a trusted user can have given a file its further names, as with `cp -al`. A file that
-/// is private to its owner does not depend on this setting of the host.
+/// Returns whether only a trusted user can have given a file its further names, as with `cp -al`. A
+/// file that is private to its owner does not depend on this setting of the host.
 fn is_trusted_hard_link(file: &Metadata) -> bool {
-    let is_protected = || fs::read("/proc/sys/fs/protected_hardlinks").is_ok_and(|it| it.starts_with(b"1"));
+    let is_protected =
+        || fs::read("/proc/sys/fs/protected_hardlinks").is_ok_and(|it| it.starts_with(b"1"));
     file.mode() & 0o077 != 0 && is_protected()
 }
 
-/// Returns whether a file is a pipe or terminal that is woodward's standard output or standard error.
+/// Returns whether a file is a pipe or terminal that is woodward's standard output or standard
+/// error.
 fn is_own_output(file: &Metadata) -> bool {
     let is_same = |own: libc::stat| (own.st_dev, own.st_ino) == (file.dev(), file.ino());
     !file.is_file() && [fstat(io::stdout()), fstat(io::stderr())].into_iter().flatten().any(is_same)

@@ -1,9 +1,10 @@
-//! Tracks the symbolic links of other accounts that a walk has followed, and decides where they may lead.
+//! Tracks the symbolic links of other accounts that a walk has followed, and decides where they may
+//! lead.
 //!
-//! The account must be allowed to enter every directory on the way to the target. The link is then harmless if
-//! it leads to a directory that the account controls, or to one directly inside such a directory. This is the
-//! case of a deploy account's `current` link. For any other link, the account must also be allowed to use the
-//! file at the end.
+//! The account must be allowed to enter every directory on the way to the target. The link is then
+//! harmless if it leads to a directory that the account controls, or to one directly inside such a
+//! directory. This is the case of a deploy account's `current` link. For any other link, the
+//! account must also be allowed to use the file at the end.
 
 use std::fs::Metadata;
 use std::io;
@@ -72,16 +73,19 @@ impl ForeignLinks {
 
     /// Notes that the walk looks up a name in a directory.
     pub fn search(&mut self, directory: &Handle) {
-        self.change(State::Undecided, State::Forbidden, |link| !link.account.may(Right::Search, directory));
+        self.change(State::Undecided, State::Forbidden, |link| {
+            !link.account.may(Right::Search, directory)
+        });
     }
 
-    /// Notes that the walk reaches a place where modes do not tell what an account may do, such as the target
-    /// of a link in `/proc`.
+    /// Notes that the walk reaches a place where modes do not tell what an account may do, such as
+    /// the target of a link in `/proc`.
     pub fn jump(&mut self) {
         self.change(State::Undecided, State::Forbidden, |_| true);
     }
 
-    /// Notes that the configured path continues with `..`, and so may leave the directory of an account.
+    /// Notes that the configured path continues with `..`, and so may leave the directory of an
+    /// account.
     pub fn ascend(&mut self) {
         self.change(State::Harmless, State::Undecided, |_| true);
     }
@@ -90,8 +94,9 @@ impl ForeignLinks {
     pub fn enter(&mut self, directory: &Handle, parent: Option<&Handle>, components_left: usize) {
         self.change(State::Undecided, State::Harmless, |link| {
             let is_resolved = components_left <= link.components_after;
-            let is_shared =
-                |parent| link.account.controls(parent) && link.account.may(Right::Search, directory);
+            let is_shared = |parent| {
+                link.account.controls(parent) && link.account.may(Right::Search, directory)
+            };
             is_resolved && (link.account.controls(directory) || parent.is_some_and(is_shared))
         });
     }
@@ -102,8 +107,8 @@ impl ForeignLinks {
         }
     }
 
-    /// Fails for the first link that is forbidden, or undecided and not accepted by `is_allowed`. `verb` says
-    /// what its account may not do.
+    /// Fails for the first link that is forbidden, or undecided and not accepted by `is_allowed`.
+    /// `verb` says what its account may not do.
     pub fn require(&self, verb: &str, is_allowed: impl Fn(Account) -> bool) -> io::Result<()> {
         let refused = self.0.iter().find(|link| match link.state {
             State::Undecided => !is_allowed(link.account),
@@ -114,8 +119,11 @@ impl ForeignLinks {
 
         let owner = account::user_name(link.owner);
         let account = link.account.to_string();
-        let place =
-            if owner == account { String::new() } else { format!(" but is in a directory of {account}") };
+        let place = if owner == account {
+            String::new()
+        } else {
+            format!(" but is in a directory of {account}")
+        };
         Err(refusal(format!(
             "the symbolic link {} belongs to {owner}{place}, who may not {verb} its target; {REMEDY}",
             link.path.display()

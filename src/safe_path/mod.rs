@@ -1,16 +1,16 @@
-//! The one way to reach a path that another account can influence, such as a log file in a service's
-//! directory.
+//! The one way to reach a path that another account can influence, such as a log file in a
+//! service's directory.
 //!
-//! A path is walked one component at a time, by descriptor, and the result is used through the descriptor of
-//! its directory. Renaming something between the check and the use therefore redirects nothing. The walk needs
-//! no system call that is newer than Linux 3.12.
+//! A path is walked one component at a time, by descriptor, and the result is used through the
+//! descriptor of its directory. Renaming something between the check and the use therefore
+//! redirects nothing. The walk needs no system call that is newer than Linux 3.12.
 //!
 //! root and woodward's own user are trusted. For every other account:
 //!
-//! * It *controls* a symbolic link if it owns the link or the directory that contains it. Such a link leads
-//!   only to files that the account could use in the same way itself (`links.rs`).
-//! * A file with several names may be the account's hard link, so the same applies to it, unless Linux
-//!   forbids such links (`entry.rs`).
+//! * It *controls* a symbolic link if it owns the link or the directory that contains it. Such a
+//!   link leads only to files that the account could use in the same way itself (`links.rs`).
+//! * A file with several names may be the account's hard link, so the same applies to it, unless
+//!   Linux forbids such links (`entry.rs`).
 //! * A FIFO or device that it may have put in place is refused (`entry.rs`).
 
 mod account;
@@ -70,8 +70,8 @@ pub(crate) fn metadata(path: &Path) -> io::Result<Metadata> {
     resolve_to_read(path)?.metadata().cloned()
 }
 
-/// Like [`resolve`], with fewer system calls. The right to read depends only on the links on the way and on
-/// the last directory, so directories without links need not be examined one by one.
+/// Like [`resolve`], with fewer system calls. The right to read depends only on the links on the
+/// way and on the last directory, so directories without links need not be examined one by one.
 fn resolve_to_read(path: &Path) -> io::Result<Entry> {
     match (path.file_name(), path.parent().map_or(Ok(None), Directory::without_links)?) {
         (Some(name), Some(directory)) => directory.walk(name.as_ref(), Last::Follow, None),
@@ -100,9 +100,9 @@ pub(crate) fn check_input(path: &Path) -> io::Result<()> {
     input::hang::within(path, input::READ_TIMEOUT, check).or_else(only_refusal)
 }
 
-/// Fails if a path must not be given to a program that follows all links as root, such as a container runtime.
-/// That program may use everything below a directory, and may create a missing path. Errors other than a
-/// refusal are left for it to report.
+/// Fails if a path must not be given to a program that follows all links as root, such as a
+/// container runtime. That program may use everything below a directory, and may create a missing
+/// path. Errors other than a refusal are left for it to report.
 #[cfg(feature = "full")]
 pub(crate) fn check_for_other_program(path: &Path, is_read_only: bool) -> io::Result<()> {
     let check = |path: &Path| {
@@ -120,12 +120,13 @@ pub(crate) fn check_for_other_program(path: &Path, is_read_only: bool) -> io::Re
     };
 
     let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-    let nearest = path.ancestors().map(check).find(|result| !result.as_ref().is_err_and(is_missing));
+    let nearest =
+        path.ancestors().map(check).find(|result| !result.as_ref().is_err_and(is_missing));
     nearest.unwrap_or(Ok(())).or_else(only_refusal)
 }
 
-/// Fails if woodward runs as root and another account has chosen a directory for the run state, whose files
-/// name commands to run and processes to kill. The directory need not exist.
+/// Fails if woodward runs as root and another account has chosen a directory for the run state,
+/// whose files name commands to run and processes to kill. The directory need not exist.
 pub(crate) fn check_own_directory(path: &Path) -> io::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Ok(());
@@ -145,8 +146,9 @@ pub(crate) fn check_own_directory(path: &Path) -> io::Result<()> {
 pub(crate) fn is_open_to_others(path: &Path) -> bool {
     let is_open = |path: &Path| match resolve(path) {
         Ok(entry) => {
-            let is_writable =
-                |file: &Metadata| account::is_shared(file) || entry.directory().can_be_replaced(file);
+            let is_writable = |file: &Metadata| {
+                account::is_shared(file) || entry.directory().can_be_replaced(file)
+            };
             Some(
                 !entry.directory().is_fixed()
                     || entry.metadata().map_or(entry.directory().is_shared(), is_writable),

@@ -41,11 +41,22 @@ fn a_walk_ends_where_the_kernel_does() {
         symlink(target, at(link)).expect("a link");
     }
 
-    for name in ["a", "a/./file", "deep/..", "deep/../file", "deep/up", "deep/up/x", "gone", "gone/x", "loop"]
-    {
+    for name in [
+        "a",
+        "a/./file",
+        "deep/..",
+        "deep/../file",
+        "deep/up",
+        "deep/up/x",
+        "gone",
+        "gone/x",
+        "loop",
+    ] {
         let walked = resolve(&at(name)).and_then(|entry| entry.metadata().cloned());
         let identify = |found: io::Result<Metadata>| {
-            found.map(|file| std::os::unix::fs::MetadataExt::ino(&file)).map_err(|error| error.raw_os_error())
+            found
+                .map(|file| std::os::unix::fs::MetadataExt::ino(&file))
+                .map_err(|error| error.raw_os_error())
         };
         assert_eq!(identify(walked), identify(fs::metadata(at(name))), "{name}");
     }
@@ -58,7 +69,9 @@ fn a_directory_that_is_swapped_after_the_walk_redirects_nothing() {
     fs::create_dir(at("logs")).and_then(|()| fs::create_dir(at("other"))).expect("made");
 
     let entry = resolve(&at("logs/x.log")).expect("a place");
-    fs::rename(at("logs"), at("moved")).and_then(|()| symlink("other", at("logs"))).expect("swapped");
+    fs::rename(at("logs"), at("moved"))
+        .and_then(|()| symlink("other", at("logs")))
+        .expect("swapped");
     entry.create(0o600).expect("created");
     assert!(at("moved/x.log").exists() && !at("other/x.log").exists());
 }
@@ -74,7 +87,9 @@ fn a_file_that_is_swapped_after_the_walk_is_not_opened() {
     entry.open_to_append(Accept::Streams).expect_err("the link is not followed");
     fs::remove_file(&file).expect("removed");
     nix::unistd::mkfifo(&file, nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");
-    assert!(is_refusal(&entry.open_to_read(Accept::Regular).expect_err("it is not a regular file")));
+    assert!(is_refusal(
+        &entry.open_to_read(Accept::Regular).expect_err("it is not a regular file")
+    ));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The files through which a tree starts at boot: its pointer file in the `trees` directory, and beside it the
-//! environment variables that `woodward enable` has kept.
+//! The files through which a tree starts at boot: its pointer file in the `trees` directory, and
+//! beside it the environment variables that `woodward enable` has kept.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,11 +25,14 @@ pub(crate) fn has_own_settings() -> bool {
 /// Returns the directory whose trees start at boot for this user.
 pub(crate) fn directory() -> Option<PathBuf> {
     let trees = super::load(&[]).ok()?.settings.trees;
-    if nix::unistd::geteuid().is_root() || has_own_settings() && trees != Path::new(SYSTEM_DIRECTORY) {
+    if nix::unistd::geteuid().is_root()
+        || has_own_settings() && trees != Path::new(SYSTEM_DIRECTORY)
+    {
         return Some(trees);
     }
 
-    let config = std::env::var_os("XDG_CONFIG_HOME").filter(|value| !value.is_empty()).map(PathBuf::from);
+    let config =
+        std::env::var_os("XDG_CONFIG_HOME").filter(|value| !value.is_empty()).map(PathBuf::from);
     Some(config.or_else(|| Some(super::read::home()?.join(".config")))?.join("woodward/trees"))
 }
 
@@ -44,7 +47,9 @@ pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
 /// Returns the file in the boot directory that starts the tree in `file`.
 pub(crate) fn entry_of_file(file: &Path) -> Option<PathBuf> {
     let target = input::resolved(&head::follow_pointer(file));
-    entries(&directory()?).into_iter().find(|entry| input::resolved(&head::follow_pointer(entry)) == target)
+    entries(&directory()?)
+        .into_iter()
+        .find(|entry| input::resolved(&head::follow_pointer(entry)) == target)
 }
 
 /// Returns the ID of the tree that an entry starts, or the entry's name if the ID is not a literal.
@@ -59,7 +64,8 @@ pub(crate) fn environment_file(entry: &Path) -> PathBuf {
 /// Returns the variables that were kept for an entry.
 pub(crate) fn kept_environment(entry: &Path) -> Environment {
     let path = environment_file(entry);
-    // A service that may write to the directory of a tree file must not choose the environment of the others.
+    // A service that may write to the directory of a tree file must not choose the environment of
+    // the others.
     let is_trusted = |owner: u32| owner == 0 || owner == nix::unistd::geteuid().as_raw();
     if !input::hang::stat(&path).is_ok_and(|file| is_trusted(file.st_uid)) || path.is_symlink() {
         return Environment::new();
@@ -71,8 +77,8 @@ pub(crate) fn kept_environment(entry: &Path) -> Environment {
     })
 }
 
-/// Returns the variables of a woodward that runs all these entries. Their search paths are joined, and of
-/// other values the first one applies.
+/// Returns the variables of a woodward that runs all these entries. Their search paths are joined,
+/// and of other values the first one applies.
 pub(crate) fn environment(entries: &[PathBuf]) -> Environment {
     let mut all = Environment::new();
     for (name, value) in entries.iter().flat_map(|entry| kept_environment(entry)) {
@@ -85,8 +91,8 @@ pub(crate) fn environment(entries: &[PathBuf]) -> Environment {
     all
 }
 
-/// Puts the directories that only `second` has before the first one that both have, so that a virtual
-/// environment stays ahead of `/usr/bin`.
+/// Puts the directories that only `second` has before the first one that both have, so that a
+/// virtual environment stays ahead of `/usr/bin`.
 fn join_search_paths(first: &str, second: &str) -> String {
     let mut joined: Vec<&str> = first.split(':').collect();
     let mut at = joined.len();
@@ -106,6 +112,9 @@ mod tests {
 
     #[test]
     fn joined_search_paths_keep_the_order_of_both() {
-        assert_eq!(join_search_paths("/a:/usr/bin:/bin", "/b:/c:/usr/bin:/d"), "/a:/b:/c:/usr/bin:/bin:/d");
+        assert_eq!(
+            join_search_paths("/a:/usr/bin:/bin", "/b:/c:/usr/bin:/d"),
+            "/a:/b:/c:/usr/bin:/bin:/d"
+        );
     }
 }

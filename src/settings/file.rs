@@ -1,5 +1,5 @@
-//! Reads settings files and the files that settings name. No such file can block the caller forever, and text
-//! may be in any encoding that editors commonly use.
+//! Reads settings files and the files that settings name. No such file can block the caller
+//! forever, and text may be in any encoding that editors commonly use.
 
 use std::io;
 use std::path::Path;
@@ -37,7 +37,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let pipe = dir.path().join("pipe");
         nix::unistd::mkfifo(&pipe, Mode::S_IRWXU).expect("a pipe can be made");
-        let error = read_within(&pipe, Duration::from_millis(200)).expect_err("the pipe has no writer");
+        let error =
+            read_within(&pipe, Duration::from_millis(200)).expect_err("the pipe has no writer");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         let writes = std::thread::spawn({
             let pipe = pipe.clone();

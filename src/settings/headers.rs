@@ -2,8 +2,8 @@
 
 use crate::util::secrets::HIDDEN;
 
-/// Returns the name and the value if `part`, the text between two commas, starts a header. Any other part
-/// continues the value of the previous header.
+/// Returns the name and the value if `part`, the text between two commas, starts a header. Any
+/// other part continues the value of the previous header.
 pub(crate) fn split(part: &str) -> Option<(&str, &str)> {
     // `https://` is the start of a URL, not a name.
     let (name, value) = part.split_once(':').filter(|(_, value)| !value.starts_with("//"))?;
@@ -12,8 +12,8 @@ pub(crate) fn split(part: &str) -> Option<(&str, &str)> {
     (!name.is_empty() && name.chars().all(is_in_name)).then_some((name, value.trim()))
 }
 
-/// Checks that each entry of a list is still exactly one header after the entries are joined with commas. An
-/// error never quotes an entry, which may contain a secret.
+/// Checks that each entry of a list is still exactly one header after the entries are joined with
+/// commas. An error never quotes an entry, which may contain a secret.
 #[cfg(feature = "config")]
 pub(super) fn check_list(entries: &[String]) -> Result<(), String> {
     for (number, entry) in (1..).zip(entries) {

@@ -30,7 +30,10 @@ impl Groups {
     }
 
     /// Adds the groups of a `[hosts]` table. Returns the errors, each with its offset in the file.
-    pub(super) fn read(&mut self, value: &toml::Spanned<toml::de::DeValue<'_>>) -> Vec<(usize, String)> {
+    pub(super) fn read(
+        &mut self,
+        value: &toml::Spanned<toml::de::DeValue<'_>>,
+    ) -> Vec<(usize, String)> {
         let Some(table) = value.get_ref().as_table() else {
             return vec![(
                 value.span().start,
@@ -45,17 +48,21 @@ impl Groups {
         for (key, list) in groups {
             let name: &str = key.get_ref();
             let texts = list.get_ref().as_array().and_then(|list| {
-                list.iter().map(|host| host.get_ref().as_str().map(str::to_owned)).collect::<Option<Vec<_>>>()
+                list.iter()
+                    .map(|host| host.get_ref().as_str().map(str::to_owned))
+                    .collect::<Option<Vec<_>>>()
             });
             let hosts = match (check_host_name(name), texts) {
                 _ if name == ALL => {
-                    Err("this group name is reserved: it selects the hosts of all groups".to_owned())
+                    Err("this group name is reserved: it selects the hosts of all groups"
+                        .to_owned())
                 }
                 (Err(why), _) => Err(why.to_owned()),
                 (Ok(()), None) => Err("expected a list of host names".to_owned()),
                 (Ok(()), Some(hosts)) => {
-                    let check =
-                        |host: &String| check_host_name(host).map_err(|why| format!("{host:?}: {why}"));
+                    let check = |host: &String| {
+                        check_host_name(host).map_err(|why| format!("{host:?}: {why}"))
+                    };
                     hosts.iter().try_for_each(check).map(|()| hosts.clone())
                 }
             };
@@ -69,8 +76,8 @@ impl Groups {
     }
 }
 
-/// Checks that ssh cannot take `name` for an option, and that it means nothing to a shell. ssh substitutes
-/// host names into the shell commands of its configuration.
+/// Checks that ssh cannot take `name` for an option, and that it means nothing to a shell. ssh
+/// substitutes host names into the shell commands of its configuration.
 pub(crate) fn check_host_name(name: &str) -> Result<(), &'static str> {
     let is_valid = |part: &str| {
         part.starts_with(|c: char| c.is_ascii_alphanumeric() || "_:".contains(c))
@@ -79,6 +86,8 @@ pub(crate) fn check_host_name(name: &str) -> Result<(), &'static str> {
     if name.len() <= 255 && name.splitn(2, '@').all(is_valid) {
         Ok(())
     } else {
-        Err("a name is [USER@]HOST with letters, digits and _ . : -, and does not start with - or .")
+        Err(
+            "a name is [USER@]HOST with letters, digits and _ . : -, and does not start with - or .",
+        )
     }
 }

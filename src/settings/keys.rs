@@ -10,7 +10,8 @@ use crate::util::values::quantities;
 /// The definition of one setting.
 #[derive(Debug)]
 pub struct Key {
-    /// The name in files. The environment variable is `WOODWARD_` followed by this name in capitals.
+    /// The name in files. The environment variable is `WOODWARD_` followed by this name in
+    /// capitals.
     pub name: &'static str,
     /// The default value, as it would be written.
     pub default: &'static str,
@@ -102,7 +103,12 @@ pub const KEYS: &[Key] = &[
         Takes::Word(&["off", "error", "warn", "info", "debug", "trace"]),
         "Lowest severity of woodward's own diagnostic messages that is logged.",
     ),
-    key("history_max_size", "4M", Takes::Size(64 << 10, G), "Size at which a history file is rotated."),
+    key(
+        "history_max_size",
+        "4M",
+        Takes::Size(64 << 10, G),
+        "Size at which a history file is rotated.",
+    ),
     key("history_keep", "7", Takes::Count(0, 1000), "Number of rotated history files to keep."),
     key(
         "memory_facts",
@@ -146,8 +152,18 @@ pub const KEYS: &[Key] = &[
         Takes::Time(Duration::from_secs(60)),
         "Time that an exiting daemon waits for pending writes to the disk, the journal and the console.",
     ),
-    key("node", "", Takes::Id, "Name of this node in its cluster. If empty, the host name is used."),
-    key("cluster", "woodward", Takes::Id, "Name of the cluster, which is the prefix of its keys in etcd."),
+    key(
+        "node",
+        "",
+        Takes::Id,
+        "Name of this node in its cluster. If empty, the host name is used.",
+    ),
+    key(
+        "cluster",
+        "woodward",
+        Takes::Id,
+        "Name of the cluster, which is the prefix of its keys in etcd.",
+    ),
     key(
         "etcd",
         "",
@@ -160,7 +176,12 @@ pub const KEYS: &[Key] = &[
         Takes::Text("a user name"),
         "User name for etcd. If empty, woodward does not log in.",
     ),
-    key("etcd_password_file", "", Takes::File, "File whose first line is the password of `etcd_user`."),
+    key(
+        "etcd_password_file",
+        "",
+        Takes::File,
+        "File whose first line is the password of `etcd_user`.",
+    ),
     key(
         "etcd_ca",
         "",
@@ -175,7 +196,12 @@ pub const KEYS: &[Key] = &[
         Takes::Text("an IP address with a port"),
         "IP address and UDP port at which other nodes reach this node in failsafe mode. If empty, no port is opened.",
     ),
-    key("failsafe_key_file", "", Takes::File, "File with the secret that authenticates failsafe messages."),
+    key(
+        "failsafe_key_file",
+        "",
+        Takes::File,
+        "File with the secret that authenticates failsafe messages.",
+    ),
     key(
         "mail_to",
         "",
@@ -200,7 +226,12 @@ pub const KEYS: &[Key] = &[
         Takes::Text("smtp://HOST:PORT or smtp://USER@HOST:PORT?password_file=FILE; also smtps://"),
         "SMTP server that sends alert emails instead of `sendmail`.",
     ),
-    key("webhook", "", Takes::Urls(1), "URL to which alerts are posted. If empty, no webhook is called."),
+    key(
+        "webhook",
+        "",
+        Takes::Urls(1),
+        "URL to which alerts are posted. If empty, no webhook is called.",
+    ),
     key(
         "webhook_format",
         "json",
@@ -271,7 +302,12 @@ pub const KEYS: &[Key] = &[
         "Watchdog device, such as /dev/watchdog, that resets this host if services outlive the node's lease. \
          If empty, none is used.",
     ),
-    key("web_listen", "127.0.0.1:8470", Takes::Listen, "Address and port on which `woodward web` listens."),
+    key(
+        "web_listen",
+        "127.0.0.1:8470",
+        Takes::Listen,
+        "Address and port on which `woodward web` listens.",
+    ),
     key(
         "web_names",
         "",
@@ -356,7 +392,9 @@ impl Key {
         match self.takes {
             Takes::Directory if text.is_empty() || text.starts_with('/') => Ok(()),
             Takes::Directory => allowed(format!("\"{text}\" is not an absolute path")),
-            Takes::File if text.is_empty() || text.starts_with('/') && !text.ends_with('/') => Ok(()),
+            Takes::File if text.is_empty() || text.starts_with('/') && !text.ends_with('/') => {
+                Ok(())
+            }
             Takes::File => allowed(format!("\"{text}\" is not an absolute path to a file")),
             Takes::Id if is_id(text) && (!text.is_empty() || self.default.is_empty()) => Ok(()),
             Takes::Id => allowed(format!("\"{text}\" is not a valid name")),
@@ -370,7 +408,9 @@ impl Key {
                 let urls = split_urls(text);
                 match urls.iter().find_map(|url| url_error(url, self.is_for_alerts())) {
                     Some(why) => allowed(why),
-                    None if urls.len() > most => allowed(format!("{} URLs are too many", urls.len())),
+                    None if urls.len() > most => {
+                        allowed(format!("{} URLs are too many", urls.len()))
+                    }
                     None => Ok(()),
                 }
             }
@@ -381,7 +421,8 @@ impl Key {
             Takes::Word(words) if words.contains(&text) => Ok(()),
             Takes::Word(words) => {
                 let near = crate::util::values::nearest(text, words.iter().copied());
-                let near = near.map(|word| format!(", did you mean \"{word}\"?")).unwrap_or_default();
+                let near =
+                    near.map(|word| format!(", did you mean \"{word}\"?")).unwrap_or_default();
                 allowed(format!("unknown value \"{text}\"{near}"))
             }
             Takes::Size(least, most) => match quantities::size(text) {
@@ -418,7 +459,9 @@ impl Takes {
             Takes::Id => "letters, digits and _ . : @ -".to_owned(),
             Takes::Text(what) => format!("{what}, or \"\""),
             Takes::Texts(what) => format!("{what}, separated by commas; or a list"),
-            Takes::Listen => "\"127.0.0.1:8470\", or \"[::]:8470\" for all addresses of this host".to_owned(),
+            Takes::Listen => {
+                "\"127.0.0.1:8470\", or \"[::]:8470\" for all addresses of this host".to_owned()
+            }
             Takes::Urls(1) => "an http or https URL, or \"\"".to_owned(),
             Takes::Urls(most) => {
                 format!(
@@ -430,7 +473,9 @@ impl Takes {
                 format!("{} to {}, such as \"512K\"", format_size(least), format_size(most))
             }
             Takes::Count(least, most) => format!("{least} to {most}"),
-            Takes::Time(most) => format!("a duration such as \"1m30s\", up to {}", durations::show(most)),
+            Takes::Time(most) => {
+                format!("a duration such as \"1m30s\", up to {}", durations::show(most))
+            }
         }
     }
 }
@@ -452,19 +497,22 @@ fn split_urls(text: &str) -> Vec<String> {
             .split(',')
             .next()
             .is_some_and(|first| first.matches('/').count() > 2 && !first.ends_with('/'));
-    let parts =
-        text.split(|c| c == ' ' || c == ',' && !is_single).map(str::trim).filter(|part| !part.is_empty());
+    let parts = text
+        .split(|c| c == ' ' || c == ',' && !is_single)
+        .map(str::trim)
+        .filter(|part| !part.is_empty());
     let normalize = |part: &str| {
         let bare = part.trim_end_matches('/');
-        // A trailing slash is kept if it is part of a path, because some servers distinguish the two forms.
+        // A trailing slash is kept if it is part of a path, because some servers distinguish the
+        // two forms.
         let has_path = bare.split_once("://").is_some_and(|(_, rest)| rest.contains('/'));
         if has_path { part.to_owned() } else { bare.to_owned() }
     };
     parts.map(normalize).collect()
 }
 
-/// Returns what is wrong with a URL. A webhook may have a user and password, and its scheme may be in
-/// capitals.
+/// Returns what is wrong with a URL. A webhook may have a user and password, and its scheme may be
+/// in capitals.
 fn url_error(url: &str, is_webhook: bool) -> Option<String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let scheme = if is_webhook { scheme.to_ascii_lowercase() } else { scheme.to_owned() };
@@ -480,8 +528,8 @@ fn url_error(url: &str, is_webhook: bool) -> Option<String> {
     }
 }
 
-/// A list of URLs, written as `"http://a:2379, http://b:2379"` or as a TOML list. A slash directly after the
-/// host is removed.
+/// A list of URLs, written as `"http://a:2379, http://b:2379"` or as a TOML list. A slash directly
+/// after the host is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
 pub struct Urls(pub Vec<String>);

@@ -1,8 +1,8 @@
 //! Merges layers of settings, keeping the origin of each value.
 //!
-//! The `config` crate does the merging and the conversion to types. A build without the `config` feature
-//! reads no files. It merges only the defaults, the environment and the flags, and the last value of a key
-//! wins.
+//! The `config` crate does the merging and the conversion to types. A build without the `config`
+//! feature reads no files. It merges only the defaults, the environment and the flags, and the last
+//! value of a key wins.
 
 use super::{Setting, Settings, keys};
 use crate::util::sort::StableSort;
@@ -11,8 +11,8 @@ use crate::util::sort::StableSort;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layer(pub(super) Vec<Setting>);
 
-/// Merges layers, with later ones taking precedence. An error is a bug in woodward, because user input has
-/// already been validated.
+/// Merges layers, with later ones taking precedence. An error is a bug in woodward, because user
+/// input has already been validated.
 pub(super) fn merge(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
     let (settings, mut all) = merge_unsorted(layers)?;
     all.stable_sort_by_key(|setting| keys::names().position(|name| name == setting.key));
@@ -26,7 +26,8 @@ impl config::Source for Layer {
     }
 
     fn collect(&self) -> Result<config::Map<String, config::Value>, config::ConfigError> {
-        let value = |setting: &Setting| config::Value::new(Some(&setting.origin), setting.value.clone());
+        let value =
+            |setting: &Setting| config::Value::new(Some(&setting.origin), setting.value.clone());
         Ok(self.0.iter().map(|setting| (setting.key.clone(), value(setting))).collect())
     }
 }
@@ -35,7 +36,8 @@ impl config::Source for Layer {
 fn merge_unsorted(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
     use config::{Config, Source};
 
-    let all = layers.into_iter().fold(Config::builder(), |builder, layer| builder.add_source(layer));
+    let all =
+        layers.into_iter().fold(Config::builder(), |builder, layer| builder.add_source(layer));
     let all = all.build().map_err(|error| error.to_string())?;
     let values = all.collect().map_err(|error| error.to_string())?;
     let settings = values.into_iter().map(|(key, value)| {

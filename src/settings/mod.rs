@@ -4,15 +4,16 @@
 //!
 //! 1. The defaults in [`keys::KEYS`].
 //! 2. `/etc/woodward/woodward.toml`, then `/etc/woodward/woodward.toml.d/*.toml` in name order.
-//! 3. For users other than root: `woodward.toml` and its drop-ins in `$XDG_CONFIG_HOME/woodward/` (by default
-//!    under `~/.config`). Root runs the system's daemon, so it has no personal file.
+//! 3. For users other than root: `woodward.toml` and its drop-ins in `$XDG_CONFIG_HOME/woodward/`
+//!    (by default under `~/.config`). Root runs the system's daemon, so it has no personal file.
 //! 4. The environment: `WOODWARD_HISTORY_KEEP=3` sets `history_keep = 3`.
 //! 5. Flags: `woodward run --set history_keep=3`.
 //!
 //! `WOODWARD_SETTINGS=FILE` replaces sources 2 and 3 with that file and `FILE.d/*.toml`.
 //!
-//! All sources are read and checked before anything starts, and every unknown key and invalid value is
-//! reported with its position. The keeper, which is the parent of all other processes, reads no settings.
+//! All sources are read and checked before anything starts, and every unknown key and invalid value
+//! is reported with its position. The keeper, which is the parent of all other processes, reads no
+//! settings.
 
 pub(crate) mod boot;
 mod compat;
@@ -47,7 +48,8 @@ pub struct Settings {
     pub runtime_directory: PathBuf,
     /// The directory for the history. If empty, the default depends on the user.
     pub state_directory: PathBuf,
-    /// The Unix group that may use the socket, in addition to root and the daemon's user. Empty for none.
+    /// The Unix group that may use the socket, in addition to root and the daemon's user. Empty
+    /// for none.
     pub socket_group: String,
     /// The format of events and service output on the console.
     pub format: Format,
@@ -71,9 +73,11 @@ pub struct Settings {
     pub evict_within: keys::Span,
     /// Whether `woodward chaos` may inject faults.
     pub chaos: Chaos,
-    /// How long an exiting daemon waits for pending writes to the disk, the journal and the console.
+    /// How long an exiting daemon waits for pending writes to the disk, the journal and the
+    /// console.
     pub flush_within: keys::Span,
-    /// The name of this node in its cluster. If empty, the host name is used; see [`Settings::node`].
+    /// The name of this node in its cluster. If empty, the host name is used; see
+    /// [`Settings::node`].
     pub node: String,
     /// The prefix of the cluster's keys in etcd.
     pub cluster: String,
@@ -107,16 +111,18 @@ pub struct Settings {
     pub webhook_format: WebhookFormat,
     /// Additional headers for `webhook`, as `NAME: VALUE` separated by commas.
     pub webhook_headers: String,
-    /// The file whose first line replaces `{secret}` in `webhook` and `webhook_headers`. Empty for none.
+    /// The file whose first line replaces `{secret}` in `webhook` and `webhook_headers`. Empty for
+    /// none.
     pub webhook_secret_file: PathBuf,
     /// The HTTP proxy for `webhook`, or `off`. If empty, the environment names the proxy.
     pub webhook_proxy: String,
     /// The command that is run for each alert. Empty for none.
     pub alert_command: String,
-    /// How long an exiting daemon retries an alert about a new critical problem, and then waits for
-    /// sendmail's deliveries.
+    /// How long an exiting daemon retries an alert about a new critical problem, and then waits
+    /// for sendmail's deliveries.
     pub alert_flush_within: keys::Span,
-    /// The interval at which a critical problem that stays open is announced again. Zero for never.
+    /// The interval at which a critical problem that stays open is announced again. Zero for
+    /// never.
     pub alert_repeat_every: keys::Span,
     /// The URL of the dead man's switch. Empty for none.
     pub dead_man_url: keys::Urls,
@@ -242,8 +248,8 @@ pub struct Setting {
     pub key: String,
     /// The value as it was written. It is empty if the setting is not set.
     pub value: String,
-    /// The source of the value, such as `default`, `/etc/woodward/woodward.toml:3`, `WOODWARD_HISTORY_KEEP`
-    /// or `--set`.
+    /// The source of the value, such as `default`, `/etc/woodward/woodward.toml:3`,
+    /// `WOODWARD_HISTORY_KEEP` or `--set`.
     pub origin: String,
 }
 
@@ -276,7 +282,8 @@ pub struct Loaded {
     pub settings: Settings,
     /// The values as they were written, with their origins, in the order of [`keys::KEYS`].
     pub said: Vec<Setting>,
-    /// Warnings about environment variables that only look like settings, and about invalid alert settings.
+    /// Warnings about environment variables that only look like settings, and about invalid alert
+    /// settings.
     pub doubtful: Vec<String>,
 }
 
@@ -297,12 +304,12 @@ pub fn load(flags: &[Flag]) -> Result<Loaded, Refused> {
     load_from(&Sources::here(), flags)
 }
 
-/// Rebuilds the settings from a saved [`Loaded::said`], skipping keys and values that this version rejects.
-/// Returns `None` if the rest cannot be used.
+/// Rebuilds the settings from a saved [`Loaded::said`], skipping keys and values that this version
+/// rejects. Returns `None` if the rest cannot be used.
 pub fn again(all: &[Setting]) -> Option<Loaded> {
-    let known = all
-        .iter()
-        .filter(|setting| keys::find(&setting.key).is_some_and(|key| key.check(&setting.value).is_ok()));
+    let known = all.iter().filter(|setting| {
+        keys::find(&setting.key).is_some_and(|key| key.check(&setting.value).is_ok())
+    });
     let layer = layers::Layer(known.cloned().collect());
     let (settings, all) = layers::merge(vec![read::defaults(), layer]).ok()?;
     Some(Loaded { settings, said: all, doubtful: Vec::new() })

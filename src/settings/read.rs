@@ -1,4 +1,5 @@
-//! Reads files, the environment and flags into layers of validated values, and collects every problem.
+//! Reads files, the environment and flags into layers of validated values, and collects every
+//! problem.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -52,8 +53,8 @@ impl Problems {
 /// The sources from which settings are read.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// The files, in order of increasing precedence. Each is followed by its drop-ins in `FILE.d`. Missing
-    /// files are skipped.
+    /// The files, in order of increasing precedence. Each is followed by its drop-ins in `FILE.d`.
+    /// Missing files are skipped.
     pub files: Vec<PathBuf>,
     /// An explicitly named file, which must exist. If it is set, `files` is ignored.
     pub named: Option<PathBuf>,
@@ -61,9 +62,9 @@ pub struct Sources {
     pub environment: BTreeMap<String, String>,
 }
 
-/// Returns the home directory of this process's user. `su -p` and `sudo -E` keep the `HOME` of the previous
-/// user, so the user database decides if `HOME` is unset, or is a directory of another user that this one
-/// cannot write to.
+/// Returns the home directory of this process's user. `su -p` and `sudo -E` keep the `HOME` of the
+/// previous user, so the user database decides if `HOME` is unset, or is a directory of another
+/// user that this one cannot write to.
 pub(crate) fn home() -> Option<PathBuf> {
     use nix::unistd::{AccessFlags, access, geteuid};
     use std::os::unix::fs::MetadataExt;
@@ -76,14 +77,15 @@ pub(crate) fn home() -> Option<PathBuf> {
     if given.as_ref().is_some_and(|dir| !is_foreign(dir)) {
         return given;
     }
-    let listed = crate::plan::accounts::login(uid).ok().flatten().map(|login| PathBuf::from(login.home));
+    let listed =
+        crate::plan::accounts::login(uid).ok().flatten().map(|login| PathBuf::from(login.home));
     listed.filter(|dir| owner(dir) == Some(uid)).or(given)
 }
 
 static IGNORES_PERSONAL_FILE: AtomicBool = AtomicBool::new(false);
 
-/// Keeps this process from reading the settings in the user's home directory. `supervisord` has no such file,
-/// and after `user=` its `HOME` is still that of root.
+/// Keeps this process from reading the settings in the user's home directory. `supervisord` has no
+/// such file, and after `user=` its `HOME` is still that of root.
 pub(crate) fn ignore_personal_file() {
     IGNORES_PERSONAL_FILE.store(true, Ordering::Relaxed);
 }
@@ -98,7 +100,9 @@ pub(crate) fn file_to_edit() -> String {
 impl Sources {
     /// Returns the sources for the current process and its user.
     pub fn here() -> Sources {
-        let from = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let from = |name: &str| {
+            std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+        };
         let mut files = vec![PathBuf::from("/etc/woodward/woodward.toml")];
         if !nix::unistd::geteuid().is_root() && !IGNORES_PERSONAL_FILE.load(Ordering::Relaxed) {
             let usual = || home().map(|home| home.join(".config"));
@@ -107,12 +111,13 @@ impl Sources {
         }
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
         let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-        let environment = environment.filter(|(name, _)| name.starts_with("WOODWARD_")).collect_map();
+        let environment =
+            environment.filter(|(name, _)| name.starts_with("WOODWARD_")).collect_map();
         Sources { files, named: from("WOODWARD_SETTINGS"), environment }
     }
 
-    /// Returns the layers in order of increasing precedence, and warnings about misspelled variables and
-    /// ignored alert settings.
+    /// Returns the layers in order of increasing precedence, and warnings about misspelled
+    /// variables and ignored alert settings.
     pub(super) fn layers(&self, flags: &[Flag]) -> Result<(Vec<Layer>, Vec<String>), Refused> {
         let mut wrong = Problems::default();
         let mut layers = vec![defaults()];
@@ -164,7 +169,8 @@ impl Sources {
         layers
     }
 
-    /// Returns the groups in the `[hosts]` tables of the files. [`Sources::layers`] reports their errors.
+    /// Returns the groups in the `[hosts]` tables of the files. [`Sources::layers`] reports their
+    /// errors.
     #[cfg(feature = "full")]
     pub(crate) fn host_groups(&self) -> Groups {
         let mut groups = Groups::default();
@@ -242,11 +248,15 @@ fn read_file(
     let name = file.display();
     let bytes = match super::file::read(file) {
         Ok(bytes) => bytes,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound && !must_be_there => return None,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && !must_be_there => {
+            return None;
+        }
         Err(error) => {
             let why = error.to_string();
-            wrong
-                .push(format!("{name}: error: cannot read it: {}", why.split(" (os").next().unwrap_or(&why)));
+            wrong.push(format!(
+                "{name}: error: cannot read it: {}",
+                why.split(" (os").next().unwrap_or(&why)
+            ));
             return None;
         }
     };
@@ -309,20 +319,29 @@ fn read_file(
                 DeValue::Integer(number) => number.to_string(),
                 DeValue::Boolean(word) => {
                     let own = if *word { "on" } else { "off" };
-                    let is_known = matches!(known.takes, keys::Takes::Word(words) if words.contains(&own));
+                    let is_known =
+                        matches!(known.takes, keys::Takes::Word(words) if words.contains(&own));
                     if is_known { own.to_owned() } else { word.to_string() }
                 }
                 DeValue::Array(list) if known.takes.is_list() => {
-                    let text =
-                        |value: &toml::Spanned<DeValue<'_>>| value.get_ref().as_str().map(str::to_owned);
+                    let text = |value: &toml::Spanned<DeValue<'_>>| {
+                        value.get_ref().as_str().map(str::to_owned)
+                    };
                     let texts: Option<Vec<String>> = list.iter().map(text).collect();
-                    let texts = texts.ok_or_else(|| format!("{key}: expected a list of strings"))?;
+                    let texts =
+                        texts.ok_or_else(|| format!("{key}: expected a list of strings"))?;
                     if key == "webhook_headers" {
-                        super::headers::check_list(&texts).map_err(|why| format!("{key}: {why}"))?;
+                        super::headers::check_list(&texts)
+                            .map_err(|why| format!("{key}: {why}"))?;
                     }
                     texts.join(", ")
                 }
-                _ => return Err(format!("{key}: wrong type of value; allowed: {}", known.takes.allowed())),
+                _ => {
+                    return Err(format!(
+                        "{key}: wrong type of value; allowed: {}",
+                        known.takes.allowed()
+                    ));
+                }
             };
 
             if encoding::has_raw_bytes(&text) {

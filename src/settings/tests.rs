@@ -14,7 +14,8 @@ fn write(dir: &Path, name: &str, text: &str) -> PathBuf {
 }
 
 fn origin<'a>(loaded: &'a Loaded, key: &str) -> (&'a str, &'a str) {
-    let setting = loaded.said.iter().find(|setting| setting.key == key).expect("every key is there");
+    let setting =
+        loaded.said.iter().find(|setting| setting.key == key).expect("every key is there");
     (&setting.value, &setting.origin)
 }
 
@@ -24,7 +25,10 @@ fn every_default_is_allowed_and_typed() {
         assert_eq!(key.check(key.default), Ok(()), "{}", key.name);
     }
     let settings = Settings::default();
-    assert_eq!((settings.history_keep, settings.memory_facts), (keys::Count(7), keys::Size(2 << 20)));
+    assert_eq!(
+        (settings.history_keep, settings.memory_facts),
+        (keys::Count(7), keys::Size(2 << 20))
+    );
     assert_eq!(load_from(&Sources::default(), &[]).expect("defaults").settings, settings);
 }
 
@@ -36,11 +40,15 @@ fn later_sources_win_and_every_value_records_its_origin() {
                 memory_lines = \"1M\"\nmemory_queue = \"1M\"\n";
     let system = write(dir.path(), "etc/woodward.toml", text);
     write(dir.path(), "etc/woodward.toml.d/20-b.toml", "memory_facts = \"3M\"\n");
-    let first =
-        write(dir.path(), "etc/woodward.toml.d/10-a.toml", "memory_facts = \"2M\"\nhistory_keep = 2\n");
+    let first = write(
+        dir.path(),
+        "etc/woodward.toml.d/10-a.toml",
+        "memory_facts = \"2M\"\nhistory_keep = 2\n",
+    );
     write(dir.path(), "etc/woodward.toml.d/notes", "nonsense");
     write(dir.path(), "etc/woodward.toml.d/.#10-a.toml", "nonsense");
-    let own = write(dir.path(), "home/woodward.toml", "memory_lines = \"2M\"\nmemory_queue = \"2M\"\n");
+    let own =
+        write(dir.path(), "home/woodward.toml", "memory_lines = \"2M\"\nmemory_queue = \"2M\"\n");
     let environment = [("WOODWARD_MEMORY_QUEUE", "3M"), ("WOODWARD_FORMAT", "json")];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let sources = Sources { files: vec![system.clone(), own.clone()], named: None, environment };
@@ -61,7 +69,12 @@ fn later_sources_win_and_every_value_records_its_origin() {
     let loaded = load_from(&sources, &[]).expect("all is right");
     assert_eq!(origin(&loaded, "history_keep"), ("7", "default"));
     let sources = Sources { named: Some(dir.path().join("none")), ..sources };
-    assert!(load_from(&sources, &[]).expect_err("it is not there").to_string().contains("cannot read it"));
+    assert!(
+        load_from(&sources, &[])
+            .expect_err("it is not there")
+            .to_string()
+            .contains("cannot read it")
+    );
 }
 
 #[cfg(feature = "config")]
@@ -73,15 +86,22 @@ fn every_error_has_its_position_and_the_allowed_values() {
     let broken = write(dir.path(), "broken.toml", "format = \n");
     let environment = [("WOODWARD_EVICT_WITHIN".to_owned(), "soon".to_owned())].into();
     let sources = Sources { files: vec![file.clone(), broken.clone()], named: None, environment };
-    let refused = load_from(&sources, &flags(&[("colour", "red")])).expect_err("nothing of it is right");
+    let refused =
+        load_from(&sources, &flags(&[("colour", "red")])).expect_err("nothing of it is right");
     let expected = [
         (
             format!("{}:1:1: error: unknown key `histroy_keep`", file.display()),
             "did you mean `history_keep`?",
         ),
-        (format!("{}:2:1: error: journal: unknown value \"always\"", file.display()), "auto, on, off"),
+        (
+            format!("{}:2:1: error: journal: unknown value \"always\"", file.display()),
+            "auto, on, off",
+        ),
         (format!("{}:3:1: error: history_keep: wrong type of value", file.display()), "0 to 1000"),
-        (format!("{}:4:1: error: memory_facts: \"1K\" is out of range", file.display()), "64K to 1G"),
+        (
+            format!("{}:4:1: error: memory_facts: \"1K\" is out of range", file.display()),
+            "64K to 1G",
+        ),
         (format!("{}:5:1: error: format: unknown value", file.display()), "did you mean \"json\"?"),
         (format!("{}:1:", broken.display()), "error"),
         ("WOODWARD_EVICT_WITHIN: error: ".to_owned(), "not a duration"),
@@ -95,10 +115,16 @@ fn every_error_has_its_position_and_the_allowed_values() {
 
 #[test]
 fn a_misspelled_setting_variable_produces_a_warning() {
-    let names =
-        ["WOODWARD_HISTORY_KEP", "WOODWARD_PATH", "WOODWARD_SOCKET", "WOODWARD_VAR_KEEP", "WOODWARD_BED"];
+    let names = [
+        "WOODWARD_HISTORY_KEP",
+        "WOODWARD_PATH",
+        "WOODWARD_SOCKET",
+        "WOODWARD_VAR_KEEP",
+        "WOODWARD_BED",
+    ];
     let environment = names.map(|name| (name.to_owned(), "1".to_owned())).into();
-    let loaded = load_from(&Sources { environment, ..Sources::default() }, &[]).expect("no setting is wrong");
+    let loaded = load_from(&Sources { environment, ..Sources::default() }, &[])
+        .expect("no setting is wrong");
     assert_eq!(
         loaded.doubtful,
         ["WOODWARD_HISTORY_KEP is not a setting; did you mean WOODWARD_HISTORY_KEEP?"]
@@ -149,7 +175,11 @@ fn list_settings_accept_both_a_list_and_a_string() {
         let loaded = loaded?;
         // An invalid alert setting is reported without being fatal.
         let ignored: Vec<String> = loaded.ignored().cloned().collect();
-        if ignored.is_empty() { Ok(origin(&loaded, key).0.to_owned()) } else { Err(Refused(ignored)) }
+        if ignored.is_empty() {
+            Ok(origin(&loaded, key).0.to_owned())
+        } else {
+            Err(Refused(ignored))
+        }
     };
     for (key, one, other) in [
         ("mail_to", "Ana <a@example.org>", "b@example.org"),
@@ -160,9 +190,13 @@ fn list_settings_accept_both_a_list_and_a_string() {
         assert_eq!(value(key, &format!("[\"{one}\", \"{other}\"]")), Ok(both.clone()));
         assert_eq!(value(key, &format!("\"{both}\"")), Ok(both));
         assert_eq!(value(key, "[]"), Ok(String::new()));
-        assert!(value(key, "[1]").is_err_and(|why| why.to_string().contains("expected a list of strings")));
+        assert!(
+            value(key, "[1]")
+                .is_err_and(|why| why.to_string().contains("expected a list of strings"))
+        );
     }
-    let several = keys::KEYS.iter().filter(|key| key.takes.allowed().contains("separated by commas"));
+    let several =
+        keys::KEYS.iter().filter(|key| key.takes.allowed().contains("separated by commas"));
     assert!(several.clone().count() > 2 && several.clone().all(|key| key.takes.is_list()));
 }
 
@@ -198,7 +232,8 @@ fn settings_files_may_be_utf16_or_have_latin1_comments() {
         load_from(&sources, &[]).map(|loaded| loaded.settings.node)
     };
     assert_eq!(read(b"# f\xfcr alle\nnode = \"n1\"\n"), Ok("n1".to_owned()));
-    let wide: Vec<u8> = "\u{feff}node = \"n2\"\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let wide: Vec<u8> =
+        "\u{feff}node = \"n2\"\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(read(&wide), Ok("n2".to_owned()));
     let refused = read(b"etcd_user = \"j\xfcrgen\"\n").expect_err("that would be a different user");
     assert!(refused.to_string().contains("save the file as UTF-8"), "{refused}");

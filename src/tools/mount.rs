@@ -1,7 +1,8 @@
-//! The proxy process of a `mount` child, and its unmount. `plan/mounts/proxy.rs` describes their roles.
+//! The proxy process of a `mount` child, and its unmount. `plan/mounts/proxy.rs` describes their
+//! roles.
 //!
-//! Only the mount table decides whether something is mounted. mount(8) exits with 0 for a missing `nofail` disk,
-//! and mountpoint(1) takes a file system that fails every access for unmounted.
+//! Only the mount table decides whether something is mounted. mount(8) exits with 0 for a missing
+//! `nofail` disk, and mountpoint(1) takes a file system that fails every access for unmounted.
 #![allow(clippy::disallowed_methods, reason = "runs mount and umount, and waits for them")]
 
 use std::fs::{File, Permissions};
@@ -26,7 +27,8 @@ use crate::util::fstab::{self, MountPoint};
 use crate::util::mounts::{self, Mount};
 use crate::util::report::print_stderr;
 
-/// How often an unmount is tried after any error. Linux takes a moment to dissolve the mount namespace of a sandbox.
+/// How often an unmount is tried after any error. Linux takes a moment to dissolve the mount
+/// namespace of a sandbox.
 const ATTEMPTS: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The most processes and mounts that a message names.
@@ -114,22 +116,30 @@ fn resolve(point: &Path) -> Result<PathBuf, String> {
     Ok(resolved)
 }
 
-/// Runs a program of util-linux, and returns the start of its output on one line. That is the error if it fails.
+/// Runs a program of util-linux, and returns the start of its output on one line. That is the error
+/// if it fails.
 fn run(program: &str, operand: &Path) -> Result<String, String> {
     let attempt = || -> std::io::Result<_> {
         // The daemon of a FUSE file system could keep a pipe open.
         let output = File::from(memfd_create(c"output", MFdFlags::MFD_CLOEXEC)?);
-        let search_path =
-            std::env::var("PATH").map_or(DEFAULT_PATH.to_owned(), |own| format!("{own}:{DEFAULT_PATH}"));
+        let search_path = std::env::var("PATH")
+            .map_or(DEFAULT_PATH.to_owned(), |own| format!("{own}:{DEFAULT_PATH}"));
         let mut command = Command::new(program);
-        command.arg(operand).env("PATH", search_path).env("LC_ALL", "C").env_remove("NOTIFY_SOCKET");
+        command
+            .arg(operand)
+            .env("PATH", search_path)
+            .env("LC_ALL", "C")
+            .env_remove("NOTIFY_SOCKET");
         let status = command.stdout(output.try_clone()?).stderr(output.try_clone()?).status()?;
 
         let mut start = [0; 1024];
         let length = output.read_at(&mut start, 0)?;
         Ok((
             status,
-            String::from_utf8_lossy(&start[..length]).split_whitespace().collect::<Vec<_>>().join(" "),
+            String::from_utf8_lossy(&start[..length])
+                .split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" "),
         ))
     };
 
@@ -150,10 +160,12 @@ fn uuid_of(source: &Path) -> Option<String> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", "exec \"$@\" 3<&0 </dev/null", "sh"]).args(arguments);
     let output = command.stdin(scratch).stderr(Stdio::null()).output().ok()?;
-    block_devices::uuid_in(&String::from_utf8_lossy(&output.stdout)).filter(|_| output.status.success())
+    block_devices::uuid_in(&String::from_utf8_lossy(&output.stdout))
+        .filter(|_| output.status.success())
 }
 
-/// Describes the file system on the mount point of a line, if its UUID is known to differ from the line's.
+/// Describes the file system on the mount point of a line, if its UUID is known to differ from the
+/// line's.
 fn foreign_mount(line: &MountPoint, table: &[Mount]) -> Option<String> {
     let device = block_devices::unnamed_on(line, table)?;
     let found = uuid_of(&device)?;
@@ -169,7 +181,8 @@ fn foreign_mount(line: &MountPoint, table: &[Mount]) -> Option<String> {
 }
 
 async fn mount_and_watch(written: &Path) -> Result<(), String> {
-    let changes = watch_mount_table().map_err(|error| format!("cannot watch the mount table: {error}"))?;
+    let changes =
+        watch_mount_table().map_err(|error| format!("cannot watch the mount table: {error}"))?;
     let point = resolve(written)?;
     let line = mountable_line(written).map_err(|error| error.to_string())?;
     if let Some(why) = foreign_mount(&line, &mount_table()?) {
@@ -177,7 +190,8 @@ async fn mount_and_watch(written: &Path) -> Result<(), String> {
     }
 
     let lacks_write_access = || -> Result<bool, String> {
-        let is_read_only = mounts::at(&mount_table()?, &point).is_some_and(|mount| !mount.is_writable());
+        let is_read_only =
+            mounts::at(&mount_table()?, &point).is_some_and(|mount| !mount.is_writable());
         Ok(is_read_only && !line.has_option("ro"))
     };
     // An operator has had a look at the disk, or Linux has found an error on it.
@@ -190,9 +204,11 @@ async fn mount_and_watch(written: &Path) -> Result<(), String> {
         mount(&line)?;
     }
 
-    // mount(8) falls back to that for a disk that is write-protected. A service that only reads still works.
+    // mount(8) falls back to that for a disk that is write-protected. A service that only reads
+    // still works.
     if lacks_write_access()? {
-        let text = format!("{} is read-only, although {} lacks `ro`", point.display(), line.place());
+        let text =
+            format!("{} is read-only, although {} lacks `ro`", point.display(), line.place());
         print_stderr(format_args!("warning: {text}"));
         report_status(&text);
     }
@@ -229,9 +245,10 @@ async fn unmount(written: &Path) -> Result<(), UnmountFailure> {
     let point = resolve(written).map_err(unproved)?;
     let mut before = mount_table().map_err(unproved)?;
 
-    // A start that has failed leaves another file system alone. What a start has adopted is unmounted whatever fstab
-    // says by now.
-    let has_failed_to_start = std::env::var("SERVICE_RESULT").is_ok_and(|result| result == "resources");
+    // A start that has failed leaves another file system alone. What a start has adopted is
+    // unmounted whatever fstab says by now.
+    let has_failed_to_start =
+        std::env::var("SERVICE_RESULT").is_ok_and(|result| result == "resources");
     if has_failed_to_start
         && fstab::line_of(&point).is_some_and(|line| foreign_mount(&line, &before).is_some())
     {
@@ -254,14 +271,15 @@ fn unproved(why: String) -> UnmountFailure {
     UnmountFailure::new(UnmountError::Unproved, why)
 }
 
-/// Returns how long a busy disk is tried. A hook that runs after a lost lease is not given that time, because another
-/// node may soon have the disk, and a late unmount would write to it.
+/// Returns how long a busy disk is tried. A hook that runs after a lost lease is not given that
+/// time, because another node may soon have the disk, and a late unmount would write to it.
 fn busy_timeout() -> Duration {
     let millis = std::env::var(BUSY_TIMEOUT_VARIABLE).ok().and_then(|text| text.parse().ok());
     millis.map_or(RETRY_DELAY * ATTEMPTS, Duration::from_millis)
 }
 
-/// Unmounts everything from a mount point. Several file systems can be mounted on top of each other.
+/// Unmounts everything from a mount point. Several file systems can be mounted on top of each
+/// other.
 async fn remove_mounts(point: &Path) -> Result<(), UnmountFailure> {
     let deadline = Instant::now() + busy_timeout();
     let (mut attempts, mut is_announced) = (0, false);
@@ -300,13 +318,15 @@ async fn remove_mounts(point: &Path) -> Result<(), UnmountFailure> {
     Ok(())
 }
 
-/// Reports what the unmount waits for. The search for the processes must not delay the next attempt.
+/// Reports what the unmount waits for. The search for the processes must not delay the next
+/// attempt.
 fn announce_wait(point: &Path) {
     let wait = format!("the unmount of {}, which is busy", point.display());
     report_status(&wait);
 
     let point = point.to_owned();
-    let search = move || users_of(&point).inspect(|users| report_status(&format!("{wait}: {users}")));
+    let search =
+        move || users_of(&point).inspect(|users| report_status(&format!("{wait}: {users}")));
     // Without a thread, the status only lacks the names.
     let _ = std::thread::Builder::new().spawn(search);
 }
@@ -323,13 +343,15 @@ fn users_of(point: &Path) -> Option<String> {
 
 fn describe_users(users: &[String]) -> Option<String> {
     let (named, others) = users.split_at(users.len().min(MAX_NAMED));
-    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    let more =
+        if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
 
     (!named.is_empty())
         .then(|| format!("it is used by {}{more}", named.join(", ").replace(char::is_control, "")))
 }
 
-/// Returns the devices that an unmount must have released. `before` is the mount table from before it.
+/// Returns the devices that an unmount must have released. `before` is the mount table from before
+/// it.
 fn devices(point: &Path, before: &[Mount]) -> Vec<PathBuf> {
     let Some(line) = fstab::line_of(point) else {
         let whole = mounts::at(before, point).filter(|mount| mount.root == Path::new("/"));
@@ -355,7 +377,9 @@ async fn await_release(device: &Path) -> Result<(), UnmountFailure> {
         match block_devices::is_in_use(device) {
             Ok(false) => return Ok(()),
             Ok(true) => sleep(RETRY_DELAY).await,
-            Err(error) => return Err(unproved(format!("cannot open {}: {error}", device.display()))),
+            Err(error) => {
+                return Err(unproved(format!("cannot open {}: {error}", device.display())));
+            }
         }
     }
 

@@ -22,13 +22,15 @@ use crate::util::values::encoding;
 /// The keys that apply only to woodward's own cluster, not to Pacemaker.
 const ETCD_ONLY_KEYS: &[&str] = &["timing", "gate", "isolate", "policy", "failsafe"];
 
-/// Warns about one-shots that expect their stop command to undo them when the group leaves, as it would under
-/// systemd with `RemainAfterExit=`.
+/// Warns about one-shots that expect their stop command to undo them when the group leaves, as it
+/// would under systemd with `RemainAfterExit=`.
 pub(super) fn warn_about_lasting_steps(report: &mut Report, tree: &Table, workers: &[WorkerPlan]) {
     let Some(entry) = tree.entry("failover") else { return };
     let is_plain = |worker: &&WorkerPlan| worker.container.is_none() && worker.unit.is_none();
 
-    for worker in workers.iter().filter(is_plain).filter(|it| it.is_step() && it.stop.command.is_some()) {
+    for worker in
+        workers.iter().filter(is_plain).filter(|it| it.is_step() && it.stop.command.is_some())
+    {
         let message = format!(
             "the `stop.command` of {} does not run when the group leaves a node, because a one-shot has exited by then",
             worker.path
@@ -48,7 +50,8 @@ pub(super) fn read(
 ) -> Option<Failover> {
     let Some(entry) = tree.entry("failover") else {
         if let Some(span) = settings.span("before_move") {
-            let message = format!("`before_move` is never run: {id} has no [failover], so it does not move");
+            let message =
+                format!("`before_move` is never run: {id} has no [failover], so it does not move");
             vars.report.warning(span, message);
         }
         return None;
@@ -65,15 +68,17 @@ pub(super) fn read(
     let pacemaker = failover.keyword("engine") == Some("pacemaker");
     for key in ETCD_ONLY_KEYS.iter().filter(|_| pacemaker) {
         if let Some(span) = failover.span(key) {
-            let message =
-                format!("`{key}` has no effect with `engine = \"pacemaker\"`: Pacemaker controls this");
+            let message = format!(
+                "`{key}` has no effect with `engine = \"pacemaker\"`: Pacemaker controls this"
+            );
             vars.report
                 .warning(span, message)
                 .hint("see docs/guides/pacemaker.md for the Pacemaker equivalent");
         }
     }
     if let Some(span) = settings.span("before_move").filter(|_| pacemaker) {
-        let message = "`before_move` is never run with `engine = \"pacemaker\"`: Pacemaker moves the tree";
+        let message =
+            "`before_move` is never run with `engine = \"pacemaker\"`: Pacemaker moves the tree";
         vars.report.warning(span, message);
     }
     check_exhausted(vars, tree, settings, id);
@@ -118,7 +123,9 @@ pub(super) fn read(
             fencing,
             with,
             apart,
-            failure_timeout: failover.duration("failure_timeout").unwrap_or(Duration::from_secs(600)),
+            failure_timeout: failover
+                .duration("failure_timeout")
+                .unwrap_or(Duration::from_secs(600)),
             start_within: failover.duration("start_within"),
             prepares: !before_move.is_empty(),
             priority: failover.integer("priority").unwrap_or(0),
@@ -134,8 +141,8 @@ pub(super) fn is_failsafe(settings: &DecodedTable) -> bool {
         .is_some_and(|table| matches!(table.get("failsafe"), Some(TypedValue::Boolean(true))))
 }
 
-/// Returns whether an unknown key is another tool's name for `nodes`, which has already been reported with a
-/// hint.
+/// Returns whether an unknown key is another tool's name for `nodes`, which has already been
+/// reported with a hint.
 fn is_alias_of_nodes(entry: &TableEntry) -> bool {
     keys::find(&[keys::FAILOVER], &entry.key).is_none()
         && hints::suggest_key(&entry.key, ["nodes"].into_iter()).is_some()
@@ -148,7 +155,9 @@ fn check_exhausted(vars: &mut Variables, tree: &Table, settings: &DecodedTable, 
         let message = format!(
             "if {id} exceeds its restart limit, it stays on the same node: with `exhausted = \"{word}\"` no other node takes over"
         );
-        vars.report.warning(entry.value.span, message).hint("leave it out: `exhausted` defaults to failover");
+        vars.report
+            .warning(entry.value.span, message)
+            .hint("leave it out: `exhausted` defaults to failover");
     }
 }
 
@@ -159,8 +168,8 @@ struct FailoverReader<'r> {
 }
 
 impl FailoverReader<'_> {
-    /// Returns the span of element `n` of a list that has `len` elements. If variables changed the list's
-    /// length, returns the span of the whole value.
+    /// Returns the span of element `n` of a list that has `len` elements. If variables changed the
+    /// list's length, returns the span of the whole value.
     fn element_span(&self, key: &str, n: usize, len: usize) -> Span {
         let value = self.written.get(key);
         let list = value.and_then(Value::list).filter(|list| list.len() == len);
@@ -210,9 +219,14 @@ impl FailoverReader<'_> {
             wait: time("wait", Timing::NORMAL.wait),
         };
         let complete = table.entries.len() == self.written.get("timing").map_or(0, entry_count);
-        if let (Err(why), true, Some(span)) = (timing.check(), complete, self.settings.span("timing")) {
+        if let (Err(why), true, Some(span)) =
+            (timing.check(), complete, self.settings.span("timing"))
+        {
             let hint = "compare with the presets (beat, hold, wait): fast is 200ms, 1200ms, 1500ms; normal is 500ms, 2500ms, 3s; calm is 2s, 20s, 25s";
-            self.vars.report.error(span, format!("two nodes could run the tree at once: {why}")).hint(hint);
+            self.vars
+                .report
+                .error(span, format!("two nodes could run the tree at once: {why}"))
+                .hint(hint);
         }
         timing
     }
@@ -229,7 +243,8 @@ impl FailoverReader<'_> {
                 }
                 Ok(address) => addresses.push(address),
                 Err(why) => {
-                    let hint = "use a form such as \"10.0.0.50/24 dev eth0\" or \"fd00::50/64 dev eth0\"";
+                    let hint =
+                        "use a form such as \"10.0.0.50/24 dev eth0\" or \"fd00::50/64 dev eth0\"";
                     self.vars.report.error(span, format!("{text:?}: {why}")).hint(hint);
                 }
             }
@@ -242,14 +257,17 @@ impl FailoverReader<'_> {
         let empty = DecodedTable::default();
         let table = self.settings.table("failback").unwrap_or(&empty);
         let mode = self.settings.keyword("failback").or(table.keyword("mode")).unwrap_or("earned");
-        for setting in table.entries.iter().filter(|setting| setting.key != "mode" && mode != "earned") {
+        for setting in
+            table.entries.iter().filter(|setting| setting.key != "mode" && mode != "earned")
+        {
             let message = format!("`{}` has no effect when failback is {mode}", setting.key);
             self.vars
                 .report
                 .error(setting.span, message)
                 .hint("remove it, or set mode = \"earned\" for automatic failback");
         }
-        let time = |key, minutes: u64| table.duration(key).unwrap_or(Duration::from_secs(minutes * 60));
+        let time =
+            |key, minutes: u64| table.duration(key).unwrap_or(Duration::from_secs(minutes * 60));
         let probe = table.strings("probe");
         let failback = match mode {
             "never" => Failback::Never,
@@ -286,7 +304,9 @@ impl FailoverReader<'_> {
             };
 
             let named = table.strings("nodes").unwrap_or_default();
-            if let Some(stranger) = named.iter().find(|name| !nodes.iter().any(|node| **node == **name)) {
+            if let Some(stranger) =
+                named.iter().find(|name| !nodes.iter().any(|node| **node == **name))
+            {
                 let at = table.span("nodes").unwrap_or(span);
                 self.vars.report.error(
                     at,
@@ -314,14 +334,18 @@ impl FailoverReader<'_> {
 
         if policies.len() > 1 {
             let message = "the fencing agents differ in `policy`, which decides whether another node takes over when fencing fails";
-            self.vars.report.error(span, message).hint("use the same policy for all agents of a tree");
+            self.vars
+                .report
+                .error(span, message)
+                .hint("use the same policy for all agents of a tree");
         }
 
         let required = policies.first().is_none_or(|policy| *policy == "required");
         let forgotten = nodes.iter().find(|node| !agents.iter().any(|agent| agent.fences(node)));
         if let Some(node) = forgotten.filter(|_| required && !agents.is_empty()) {
-            let message =
-                format!("no agent can fence {node}: if it fails, no other node takes over the tree");
+            let message = format!(
+                "no agent can fence {node}: if it fails, no other node takes over the tree"
+            );
             self.vars
                 .report
                 .error(span, message)
@@ -330,11 +354,13 @@ impl FailoverReader<'_> {
         (if required { Fencing::Required } else { Fencing::BestEffort }, agents)
     }
 
-    /// Returns whether `policy` is `strict`. If it is, reports the keys that would make the group unsafe on
-    /// any node.
+    /// Returns whether `policy` is `strict`. If it is, reports the keys that would make the group
+    /// unsafe on any node.
     fn strict(&mut self) -> bool {
-        let Some(span) =
-            self.settings.span("policy").filter(|_| self.settings.keyword("policy") == Some("strict"))
+        let Some(span) = self
+            .settings
+            .span("policy")
+            .filter(|_| self.settings.keyword("policy") == Some("strict"))
         else {
             return false;
         };

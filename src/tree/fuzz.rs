@@ -11,8 +11,8 @@ use super::syntax::layers;
 use super::{Files, Options};
 use crate::util::values::encoding;
 
-/// Checks that positions are within the text, and that an expression means the same with every parenthesis
-/// written.
+/// Checks that positions are within the text, and that an expression means the same with every
+/// parenthesis written.
 pub(crate) fn expression(text: &str) {
     match expression::parse(text) {
         Ok(parsed) => {
@@ -42,16 +42,18 @@ fn parenthesized(expression: &Expression, text: &str) -> String {
     }
 }
 
-/// Evaluates a `[vars]` table. Each value must be shown as valid TOML, and each diagnostic must have a real
-/// position.
+/// Evaluates a `[vars]` table. Each value must be shown as valid TOML, and each diagnostic must
+/// have a real position.
 ///
-/// The rest of the tree is not planned, because that looks up programs, directories and users on the host.
+/// The rest of the tree is not planned, because that looks up programs, directories and users on
+/// the host.
 pub(crate) fn variables(table: &str) {
     let path = Path::new("/t.toml");
     let text = format!("[vars]\n{table}");
     let mut vars = Variables::default();
     vars.files = Files::of(path, &text);
-    vars.environment = [("SET", "7"), ("EMPTY", "")].map(|(name, value)| (name.into(), value.into())).into();
+    vars.environment =
+        [("SET", "7"), ("EMPTY", "")].map(|(name, value)| (name.into(), value.into())).into();
     let scope = vars.new_scope();
     let Some(tree) = layers::read_tree(&mut vars, path, scope, None) else { return };
     let mut reader = Reader::new(vars, BTreeMap::new());
@@ -60,7 +62,9 @@ pub(crate) fn variables(table: &str) {
         assert_is_toml(&format!("value = {}", variable.value));
     }
     for diagnostic in std::mem::take(reader.report()).finish().1 {
-        assert!(diagnostic.place.as_ref().is_none_or(|at| at.line as usize <= text.split('\n').count()));
+        assert!(
+            diagnostic.place.as_ref().is_none_or(|at| at.line as usize <= text.split('\n').count())
+        );
         assert!(!diagnostic.to_string().is_empty());
     }
 }

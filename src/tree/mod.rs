@@ -35,7 +35,9 @@ use std::rc::Rc;
 
 use woodward_engine::spec;
 
-pub use crate::plan::{accounts, background, cut, diff, failing, outline, patience, programs, together, *};
+pub use crate::plan::{
+    accounts, background, cut, diff, failing, outline, patience, programs, together, *,
+};
 use crate::util::diagnostic::source::Relocation;
 pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
 pub use crate::util::values::{encoding, moments, quantities};
@@ -44,7 +46,8 @@ pub(crate) use checks::access::unusable_paths;
 pub(crate) use checks::hints::{describe_foreign_key, suggest_key, why_unnecessary};
 pub use expansion::expand::relative;
 pub(crate) use service::environment::{
-    is_login_variable, is_private as is_private_variable, is_session_variable, named_secrets, secrets_among,
+    is_login_variable, is_private as is_private_variable, is_session_variable, named_secrets,
+    secrets_among,
 };
 pub use service::{resources, sandbox, sockets, unit};
 pub use syntax::files;
@@ -78,23 +81,24 @@ pub struct Options {
     /// The environment of woodward, which is used for `${env.NAME}`, `WOODWARD_VAR_NAME` and
     /// `pass_environment`.
     pub environment: BTreeMap<String, String>,
-    /// The short name of this host, which is the value of `${host}` unless `--var host=` overrides it.
+    /// The short name of this host, which is the value of `${host}` unless `--var host=` overrides
+    /// it.
     pub host: String,
-    /// Whether woodward runs as PID 1. It then has limited time to stop, so a long stop without a `shutdown`
-    /// produces a warning.
+    /// Whether woodward runs as PID 1. It then has limited time to stop, so a long stop without a
+    /// `shutdown` produces a warning.
     pub init: bool,
     /// The path of a subtree to plan as a tree of its own, or `None` for the whole tree.
     pub at: Option<String>,
-    /// Whether a value that cannot work is an error. Otherwise it is only a warning, because services may be
-    /// running from the tree.
+    /// Whether a value that cannot work is an error. Otherwise it is only a warning, because
+    /// services may be running from the tree.
     pub strict: bool,
     /// The source of the files. The default is the disk.
     pub files: Files,
-    /// The directory that the tree file will be in when it runs, if that differs from its current one. It
-    /// determines `${dir}`.
+    /// The directory that the tree file will be in when it runs, if that differs from its current
+    /// one. It determines `${dir}`.
     pub dir: Option<PathBuf>,
-    /// Whether the tree is read to generate units. systemd then enforces the resource limits, so the cgroup
-    /// controllers of this process do not matter.
+    /// Whether the tree is read to generate units. systemd then enforces the resource limits, so
+    /// the cgroup controllers of this process do not matter.
     #[doc(hidden)]
     pub is_for_units: bool,
 }
@@ -106,7 +110,9 @@ impl Options {
         let host = nix::unistd::gethostname().map(text).unwrap_or_default();
         Options {
             vars: Vec::new(),
-            environment: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect_map(),
+            environment: std::env::vars_os()
+                .map(|(name, value)| (text(name), text(value)))
+                .collect_map(),
             host: host.split('.').next().unwrap_or_default().to_owned(),
             init: std::process::id() == 1,
             at: None,
@@ -146,8 +152,8 @@ pub struct Known {
     pub in_file: bool,
 }
 
-/// Reads a tree file with its layers and includes. Returns the plan with its warnings, or on failure all
-/// errors and warnings.
+/// Reads a tree file with its layers and includes. Returns the plan with its warnings, or on
+/// failure all errors and warnings.
 pub fn load(path: &Path, options: &Options) -> Result<(Plan, Vec<Diagnostic>), Vec<Diagnostic>> {
     let reading = read_without_keys(path, options);
     match reading.plan {
@@ -178,10 +184,14 @@ pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
     read_with(vars, path, options, Record::Nothing).0
 }
 
-/// Reads a tree that may contain tasks, for a command that runs nothing. Without `record_keys`, the keys are
-/// empty.
+/// Reads a tree that may contain tasks, for a command that runs nothing. Without `record_keys`, the
+/// keys are empty.
 #[cfg(feature = "full")]
-pub(crate) fn read_with_tasks(path: &Path, options: &Options, record_keys: bool) -> (Reading, TreeKeys) {
+pub(crate) fn read_with_tasks(
+    path: &Path,
+    options: &Options,
+    record_keys: bool,
+) -> (Reading, TreeKeys) {
     let mut vars = Variables::default();
     vars.has_tasks = true;
     read_with(vars, path, options, if record_keys { Record::Unformatted } else { Record::Nothing })
@@ -197,7 +207,12 @@ enum Record {
     Unformatted,
 }
 
-fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record) -> (Reading, TreeKeys) {
+fn read_with(
+    mut vars: Variables,
+    path: &Path,
+    options: &Options,
+    record: Record,
+) -> (Reading, TreeKeys) {
     vars.host.clone_from(&options.host);
     vars.files = options.files.clone();
     vars.flags.clone_from(&options.vars);
@@ -232,8 +247,16 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     let digests = named_files::add_digests(&mut reader, path);
     let failed = reader.report().errors() > 0;
 
-    let Reader { mut vars, mut workers, supervisors, left_out, written, child_keys, environments, .. } =
-        reader;
+    let Reader {
+        mut vars,
+        mut workers,
+        supervisors,
+        left_out,
+        written,
+        child_keys,
+        environments,
+        ..
+    } = reader;
     if let Some(packaged) = packaged::Packaged::read(path, &options.files) {
         packaged.mark(&mut workers);
     }
@@ -262,18 +285,24 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     let (sources, mut diagnostics) = std::mem::take(&mut vars.report).finish();
     let mut secrets = vars.used_secrets();
     for variable in known.iter().filter(|known| names_a_secret(&known.name)) {
-        let text =
-            variable.value.parse().ok().and_then(|value: toml::Value| value.as_str().map(str::to_owned));
+        let text = variable
+            .value
+            .parse()
+            .ok()
+            .and_then(|value: toml::Value| value.as_str().map(str::to_owned));
         // A very short value would match unrelated text.
         secrets.extend(text.filter(|text| text.len() >= 4));
     }
 
-    diagnostics.iter_mut().for_each(|diagnostic| diagnostic.message = hide(&secrets, &diagnostic.message));
+    diagnostics
+        .iter_mut()
+        .for_each(|diagnostic| diagnostic.message = hide(&secrets, &diagnostic.message));
     diagnostics.iter_mut().for_each(offer_to_discard_overrides);
     known.iter_mut().for_each(|known| known.value = hide(&secrets, &known.value));
     syntax::written_keys::hide_secrets(&mut written, &secrets);
 
-    let keys = TreeKeys { children: child_keys.unwrap_or_default(), sources, secrets: secrets.clone() };
+    let keys =
+        TreeKeys { children: child_keys.unwrap_or_default(), sources, secrets: secrets.clone() };
     if let Some(plan) = &mut plan {
         if options.is_for_units {
             environments.select_secrets_for_units(&mut secrets, &options.environment);
@@ -291,11 +320,13 @@ pub(crate) const OVERRIDE_LAYER: &str = "99-set.toml";
 
 /// Names the command that removes a damaged or outdated layer that woodward has written itself.
 fn offer_to_discard_overrides(diagnostic: &mut Diagnostic) {
-    let file = diagnostic.place.as_ref().filter(|place| Path::new(&place.file).ends_with(OVERRIDE_LAYER));
+    let file =
+        diagnostic.place.as_ref().filter(|place| Path::new(&place.file).ends_with(OVERRIDE_LAYER));
     let file = file.and_then(|place| std::path::absolute(&place.file).ok());
     if let Some(file) = file.filter(|_| diagnostic.severity == Severity::Error) {
         let file = crate::util::values::shell_quote(&[file.display().to_string()]);
-        diagnostic.hint(format!("correct or discard these limits from `woodward set --save`: rm {file}"));
+        diagnostic
+            .hint(format!("correct or discard these limits from `woodward set --save`: rm {file}"));
     }
 }
 
@@ -312,8 +343,8 @@ fn select_subtree(plan: Plan, at: Option<&str>, vars: &mut Variables) -> Option<
 
 /// Declares the root's variables. Flags override the environment, which overrides the file.
 ///
-/// The root's environment files affect `${env.NAME}`, but their paths may themselves contain variables. The
-/// variables are therefore declared twice, before and after those files are read.
+/// The root's environment files affect `${env.NAME}`, but their paths may themselves contain
+/// variables. The variables are therefore declared twice, before and after those files are read.
 fn declare_root_variables(reader: &mut Reader, scope: usize, tree: &Table, options: &Options) {
     declare_with_overrides(reader, scope, tree, options);
     let context = Context::default();
@@ -338,19 +369,33 @@ fn declare_with_overrides(reader: &mut Reader, scope: usize, tree: &Table, optio
         if vars.is_declared(scope, &short.to_lowercase()) {
             vars.files.note_variable(name);
         }
-        override_variable(vars, scope, tree, (&short.to_lowercase(), text), Origin::Environment, name);
+        override_variable(
+            vars,
+            scope,
+            tree,
+            (&short.to_lowercase(), text),
+            Origin::Environment,
+            name,
+        );
     }
     for (name, text) in &options.vars {
         if name == "host" {
             vars.host.clone_from(text);
         } else {
-            override_variable(vars, scope, tree, (name, text), Origin::Flag, &format!("--var {name}"));
+            override_variable(
+                vars,
+                scope,
+                tree,
+                (name, text),
+                Origin::Flag,
+                &format!("--var {name}"),
+            );
         }
     }
 }
 
-/// Overrides a variable with a value from a flag or the environment. Reports an unknown variable or a value
-/// of the wrong type.
+/// Overrides a variable with a value from a flag or the environment. Reports an unknown variable or
+/// a value of the wrong type.
 fn override_variable(
     vars: &mut Variables,
     scope: usize,
@@ -385,7 +430,10 @@ fn override_variable(
         Some(datum) => vars.set(scope, name, Variable { datum, origin }),
         None => {
             let what = if let Datum::Integer(_) = like { "an integer" } else { "true or false" };
-            vars.report.without_span(Severity::Error, format!("{from}: `{name}` is {what}, not \"{text}\""));
+            vars.report.without_span(
+                Severity::Error,
+                format!("{from}: `{name}` is {what}, not \"{text}\""),
+            );
         }
     }
 }
@@ -424,9 +472,9 @@ fn root_variables(vars: &mut Variables, scope: usize) -> Vec<Known> {
 /// Returns the ID of the root, and makes it available as `${tree}`.
 fn read_root_id(reader: &mut Reader, tree: &Table) -> String {
     let id = match tree.get("id") {
-        Some(value) => {
-            value.text().and_then(|text| reader.vars.expand_to_string(value.span, text, &Context::default()))
-        }
+        Some(value) => value
+            .text()
+            .and_then(|text| reader.vars.expand_to_string(value.span, text, &Context::default())),
         None => {
             reader
                 .report()
@@ -440,7 +488,8 @@ fn read_root_id(reader: &mut Reader, tree: &Table) -> String {
     id
 }
 
-/// Plans the root and everything below it. Also returns its failover settings and `before_apply` commands.
+/// Plans the root and everything below it. Also returns its failover settings and `before_apply`
+/// commands.
 fn plan_root(
     reader: &mut Reader,
     tree: &Table,
@@ -468,7 +517,8 @@ fn plan_root(
     let root = reader.supervisor(tree, &settings, &level);
 
     let outlasts_docker = || {
-        let longest_stop = outline::total(&outline::slowest_stop_with_hooks(&root, &reader.workers));
+        let longest_stop =
+            outline::total(&outline::slowest_stop_with_hooks(&root, &reader.workers));
         longest_stop.is_none_or(|time| time > std::time::Duration::from_secs(10))
     };
     if options.init
@@ -504,8 +554,8 @@ fn plan_root(
     Some((tree, failover, settings.commands("before_apply")))
 }
 
-/// Returns an FNV-1a hash as the seed for jitter, so that jitter differs between trees and hosts but not
-/// between starts.
+/// Returns an FNV-1a hash as the seed for jitter, so that jitter differs between trees and hosts
+/// but not between starts.
 fn jitter_seed(parts: &[&str]) -> u64 {
     fnv1a(parts.iter().flat_map(|part| part.bytes().chain([0])))
 }

@@ -1,7 +1,8 @@
 //! The file that `units package` installs beside a tree file.
 //!
-//! It has a digest of the packaged files that each service uses. The digest becomes a variable of the
-//! service, so a changed file is deployed like any other change, by a daemon as well as by native units.
+//! It has a digest of the packaged files that each service uses. The digest becomes a variable of
+//! the service, so a changed file is deployed like any other change, by a daemon as well as by
+//! native units.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +31,8 @@ impl Packaged {
     /// Reads the file that belongs to `tree`, if a package has installed that.
     pub(crate) fn read(tree: &Path, files: &Files) -> Option<Packaged> {
         let tree = std::path::absolute(tree).ok()?;
-        let directory = tree.parent().filter(|directory| directory.parent() == Some(Path::new(PACKAGES)))?;
+        let directory =
+            tree.parent().filter(|directory| directory.parent() == Some(Path::new(PACKAGES)))?;
         serde_json::from_slice(&files.read(&directory.join(FILE)).ok()?).ok()
     }
 
@@ -38,7 +40,8 @@ impl Packaged {
     pub(crate) fn mark(&self, workers: &mut [WorkerPlan]) {
         for worker in workers {
             if let Some(digest) = self.digests.get(&worker.path) {
-                Arc::make_mut(&mut worker.environment).push((DIGEST_VARIABLE.to_owned(), digest.clone()));
+                Arc::make_mut(&mut worker.environment)
+                    .push((DIGEST_VARIABLE.to_owned(), digest.clone()));
             }
         }
     }

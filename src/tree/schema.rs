@@ -1,5 +1,5 @@
-//! Generates the JSON schema of tree files from the tables in [`super::keys`]. Editors use it for completion
-//! and validation.
+//! Generates the JSON schema of tree files from the tables in [`super::keys`]. Editors use it for
+//! completion and validation.
 
 use serde_json::{Map, Value, json};
 
@@ -19,10 +19,13 @@ pub fn schema() -> String {
         definitions.insert(name.to_owned(), table_schema(keys, required));
     }
 
-    // Services and supervisors share many keys, so an editor can only tell them apart by the keys that define
-    // what runs.
-    let mut runs: Vec<Value> = PROGRAM_KEYS.iter().map(|key| json!({ "required": [key] })).collect();
-    runs.push(json!({ "required": ["kind"], "properties": { "kind": { "enum": ["task", "external"] } } }));
+    // Services and supervisors share many keys, so an editor can only tell them apart by the keys
+    // that define what runs.
+    let mut runs: Vec<Value> =
+        PROGRAM_KEYS.iter().map(|key| json!({ "required": [key] })).collect();
+    runs.push(
+        json!({ "required": ["kind"], "properties": { "kind": { "enum": ["task", "external"] } } }),
+    );
     for name in ["worker", "template"] {
         definitions[name]["anyOf"] = json!(runs);
     }
@@ -55,8 +58,11 @@ fn table_schema(keys: Keys, required: &[&str]) -> Value {
 fn key_schema(key: &Key) -> Value {
     let mut value = kind_schema(key.kind);
     if let Some(value) = value.as_object_mut() {
-        let default =
-            if key.default.is_empty() { String::new() } else { format!(" Default: {}.", key.default) };
+        let default = if key.default.is_empty() {
+            String::new()
+        } else {
+            format!(" Default: {}.", key.default)
+        };
         value.insert("description".to_owned(), json!(format!("{}{default}", key.about)));
     }
     value
@@ -67,7 +73,8 @@ fn kind_schema(kind: Kind) -> Value {
     let variable = || json!({ "type": "string", "pattern": r"^\$\{.*\}$" });
     let strings = || json!({ "type": "array", "items": { "type": "string" } });
     let any = |kinds: Vec<Value>| json!({ "anyOf": kinds });
-    let pattern = |pattern: &str| json!({ "type": "string", "pattern": format!(r"\$\{{|{pattern}") });
+    let pattern =
+        |pattern: &str| json!({ "type": "string", "pattern": format!(r"\$\{{|{pattern}") });
     let variable_values =
         || vec![text(), json!({ "type": "integer" }), json!({ "type": "boolean" }), strings()];
     const DURATION: &str = r"^([0-9.]+ *[a-zA-Zµ]+ *)+$";
@@ -90,22 +97,29 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::Duration | Kind::Seconds => pattern(DURATION),
         Kind::DurationOrInfinity => pattern(&format!("^infinity$|{DURATION}")),
         Kind::Shutdown => pattern(&format!("^infinity$|^brutal_kill$|{DURATION}")),
-        Kind::SizeOrInfinity => {
-            any(vec![pattern(&format!("^infinity$|{SIZE}")), json!({ "type": "integer", "minimum": 0 })])
-        }
-        Kind::CountOrInfinity => {
-            any(vec![json!({ "type": "integer", "minimum": 1 }), json!({ "const": "infinity" }), variable()])
-        }
+        Kind::SizeOrInfinity => any(vec![
+            pattern(&format!("^infinity$|{SIZE}")),
+            json!({ "type": "integer", "minimum": 0 }),
+        ]),
+        Kind::CountOrInfinity => any(vec![
+            json!({ "type": "integer", "minimum": 1 }),
+            json!({ "const": "infinity" }),
+            variable(),
+        ]),
         Kind::Percent => pattern("^[0-9]+%$"),
         Kind::Size => any(vec![pattern(SIZE), json!({ "type": "integer", "minimum": 0 })]),
         Kind::Share => pattern("^[0-9]{1,3}%$"),
         Kind::Octal => pattern("^(0o)?[0-7]{1,4}$"),
-        Kind::Cpus => any(vec![pattern("^[0-9][0-9, -]*$"), json!({ "type": "integer", "minimum": 0 })]),
-        Kind::Signal => {
-            any(vec![pattern("^[A-Za-z0-9+-]+$"), json!({ "type": "integer", "minimum": 1, "maximum": 64 })])
+        Kind::Cpus => {
+            any(vec![pattern("^[0-9][0-9, -]*$"), json!({ "type": "integer", "minimum": 0 })])
         }
+        Kind::Signal => any(vec![
+            pattern("^[A-Za-z0-9+-]+$"),
+            json!({ "type": "integer", "minimum": 1, "maximum": 64 }),
+        ]),
         Kind::Statuses => {
-            let status = any(vec![json!({ "type": "integer", "minimum": 0, "maximum": 255 }), text()]);
+            let status =
+                any(vec![json!({ "type": "integer", "minimum": 0, "maximum": 255 }), text()]);
             json!({ "type": "array", "items": status })
         }
         Kind::Account => any(vec![text(), json!({ "type": "integer", "minimum": 0 })]),
@@ -131,17 +145,22 @@ fn kind_schema(kind: Kind) -> Value {
             }));
             json!({ "type": "object", "additionalProperties": any(forms) })
         }
-        Kind::VarValues => json!({ "type": "object", "additionalProperties": any(variable_values()) }),
+        Kind::VarValues => {
+            json!({ "type": "object", "additionalProperties": any(variable_values()) })
+        }
         Kind::BooleanOrNames => any(vec![json!({ "type": "boolean" }), strings()]),
         Kind::Table(keys) => any(vec![table_schema(keys, &[]), json!({ "const": false })]),
         Kind::Tables(keys) => json!({ "type": "array", "items": table_schema(keys, &[]) }),
-        Kind::TableOrTables(keys) => {
-            any(vec![table_schema(keys, &[]), json!({ "type": "array", "items": table_schema(keys, &[]) })])
-        }
+        Kind::TableOrTables(keys) => any(vec![
+            table_schema(keys, &[]),
+            json!({ "type": "array", "items": table_schema(keys, &[]) }),
+        ]),
         Kind::ChoiceOrTable(words, keys) => {
             any(vec![json!({ "enum": words }), variable(), table_schema(keys, &[])])
         }
-        Kind::TextOrTable(keys) => any(vec![text(), table_schema(keys, &[]), json!({ "const": false })]),
+        Kind::TextOrTable(keys) => {
+            any(vec![text(), table_schema(keys, &[]), json!({ "const": false })])
+        }
         Kind::Each => json!({ "type": "object", "minProperties": 1, "maxProperties": 1 }),
         Kind::Only => json!({ "type": "object" }),
         Kind::Children => json!({ "type": "array", "items": { "$ref": "#/definitions/child" } }),

@@ -10,8 +10,8 @@ use super::expansion::variables::Variables;
 use super::syntax::decoded::{DecodedTable, TypedValue};
 use super::syntax::value::Table;
 
-/// Returns the default `intensity` and `period` (in seconds). With `semantics = "otp"`, they are those of
-/// OTP.
+/// Returns the default `intensity` and `period` (in seconds). With `semantics = "otp"`, they are
+/// those of OTP.
 pub fn limit_defaults(otp: bool) -> (u32, u32) {
     if otp { (1, 5) } else { (5, 600) }
 }
@@ -24,7 +24,8 @@ pub fn spec(
     otp: bool,
     path: &str,
 ) -> spec::Supervisor {
-    let strategy = settings.keyword("strategy").and_then(Strategy::named).unwrap_or(Strategy::OneForOne);
+    let strategy =
+        settings.keyword("strategy").and_then(Strategy::named).unwrap_or(Strategy::OneForOne);
     check_children_match_strategy(vars, written, strategy, path);
 
     let (intensity, period) = limit_defaults(otp);
@@ -42,7 +43,8 @@ pub fn spec(
         Some("reboot") => Exhausted::Reboot,
         Some("failover") => {
             if let Some(entry) = written.entry("exhausted").filter(|_| !group) {
-                vars.report.error(entry.value.span, "`exhausted = \"failover\"` needs a [failover] table");
+                vars.report
+                    .error(entry.value.span, "`exhausted = \"failover\"` needs a [failover] table");
             }
             Exhausted::Failover
         }
@@ -78,14 +80,15 @@ pub fn spec(
         retry_after,
         manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
         contains_failures: !otp,
-        // The children of a converted file's root are its priorities, whose groups supervisord stops in turn.
+        // The children of a converted file's root are its priorities, whose groups supervisord
+        // stops in turn.
         stops_in_turn: !vars.programs.is_empty() && path.matches('/').count() == 1,
         children: spec::Children::List(Vec::new()),
     }
 }
 
-/// Returns the specification of a supervisor as a child of its parent. The caller fills in `kind` and
-/// `after`.
+/// Returns the specification of a supervisor as a child of its parent. The caller fills in `kind`
+/// and `after`.
 pub fn child(id: &str, settings: &DecodedTable) -> spec::Child {
     spec::Child {
         id: id.into(),
@@ -142,7 +145,12 @@ pub fn seconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
 }
 
-fn check_children_match_strategy(vars: &mut Variables, written: &Table, strategy: Strategy, path: &str) {
+fn check_children_match_strategy(
+    vars: &mut Variables,
+    written: &Table,
+    strategy: Strategy,
+    path: &str,
+) {
     let child = written.entry("child");
     let template = written.entry("template");
     if strategy != Strategy::SimpleOneForOne {
@@ -151,7 +159,9 @@ fn check_children_match_strategy(vars: &mut Variables, written: &Table, strategy
             vars.report.error(template.key_span, message).within(path);
         } else if child.is_none() && written.overlays.is_empty() {
             let message = format!("{path} has no children");
-            vars.report.error(written.span, message).hint("add a [[child]] with `id` and `command`");
+            vars.report
+                .error(written.span, message)
+                .hint("add a [[child]] with `id` and `command`");
         }
         return;
     }
@@ -168,6 +178,8 @@ fn check_children_match_strategy(vars: &mut Variables, written: &Table, strategy
             .hint("add a [child.template] table");
     }
     if let Some(order) = written.entry("order") {
-        vars.report.error(order.key_span, "`order` has no effect under simple_one_for_one").within(path);
+        vars.report
+            .error(order.key_span, "`order` has no effect under simple_one_for_one")
+            .within(path);
     }
 }

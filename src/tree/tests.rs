@@ -1,5 +1,5 @@
-//! Tests of plans that are read from tree files: subtrees, predictions of crashes, unusual paths, and what
-//! services share.
+//! Tests of plans that are read from tree files: subtrees, predictions of crashes, unusual paths,
+//! and what services share.
 
 mod cut {
     use woodward_engine::spec::{self, AutoShutdown, Children, Kind, Restart, Supervisor};
@@ -52,7 +52,9 @@ mod cut {
             for child in crate::plan::outline::children(supervisor) {
                 let path = format!("{path}/{}", child.id);
                 match &child.kind {
-                    Kind::Worker(worker) => assert_eq!(plan.workers[worker.key.0 as usize].path, path),
+                    Kind::Worker(worker) => {
+                        assert_eq!(plan.workers[worker.key.0 as usize].path, path)
+                    }
                     Kind::Supervisor(inner) => go(plan, inner, &path),
                 }
             }
@@ -66,7 +68,8 @@ mod cut {
         assert_eq!(workers(&cut), ["t/s/b", "t/s/inner/c"]);
         assert_keys_match_paths(&cut);
         assert!(cut.workers[0].environment.contains(&("FROM".to_owned(), "above".to_owned())));
-        let paths: Vec<&str> = cut.supervisors.iter().map(|supervisor| supervisor.path.as_str()).collect();
+        let paths: Vec<&str> =
+            cut.supervisors.iter().map(|supervisor| supervisor.path.as_str()).collect();
         assert_eq!(paths, ["t", "t/s", "t/s/inner"]);
         let inner = at(&plan(), "t/s/inner").unwrap();
         assert_eq!(workers(&inner), ["t/s/inner/c"]);
@@ -116,7 +119,8 @@ mod cut {
         assert_eq!(asked, ["t/s"]);
         assert_eq!(workers(&other), ["t/a", "t/s", "t/z"]);
         assert_keys_match_paths(&other);
-        let paths: Vec<&str> = other.supervisors.iter().map(|supervisor| supervisor.path.as_str()).collect();
+        let paths: Vec<&str> =
+            other.supervisors.iter().map(|supervisor| supervisor.path.as_str()).collect();
         assert_eq!(paths, ["t"]);
     }
 }
@@ -147,14 +151,20 @@ mod failing {
         let first = |outcome: &Outcome| outcome.gave_up["shop/workers"];
         assert!(first(&alone) >= Duration::from_secs(20), "{alone:?}");
         assert!(first(&together) < Duration::from_secs(1), "{together:?}");
-        assert!(together.tree_ended.is_some_and(|end| end > Duration::from_secs(20)), "{together:?}");
+        assert!(
+            together.tree_ended.is_some_and(|end| end > Duration::from_secs(20)),
+            "{together:?}"
+        );
         assert_eq!(alone.tree_ended, None, "its back-off keeps the tree within its account");
     }
 
     #[test]
     fn services_with_their_own_limit_do_not_stop_the_tree() {
         let plan =
-            plan(&SHOP.replace("[[child]]\nid = \"db\"", "[defaults]\nlimit = {}\n[[child]]\nid = \"db\""));
+            plan(&SHOP.replace(
+                "[[child]]\nid = \"db\"",
+                "[defaults]\nlimit = {}\n[[child]]\nid = \"db\"",
+            ));
         let all: Vec<String> = (0..4).map(|n| format!("shop/workers/w{n}")).collect();
         assert_eq!(outcome(&plan.tree, &all), Some(Outcome::default()));
     }
@@ -192,7 +202,8 @@ mod sharing {
     /// Reads a tree from its text, with this environment for woodward.
     fn read_text(text: &str, environment: &[(&str, &str)]) -> (Reading, TreeKeys) {
         let file = Path::new("/t.toml");
-        let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let environment =
+            environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let options = Options {
             files: Files::of(file, text),
             environment: environment.collect(),
@@ -216,8 +227,10 @@ mod sharing {
         let child = |(n, (keys, _)): (usize, &(&str, &str))| {
             format!("[[child]]\nid = 's{n}'\ncommand = 'true'\n{keys}\n")
         };
-        let text = "id = 't'\n".to_owned() + &children.iter().enumerate().map(child).collect::<String>();
-        let (reading, _) = read_text(&text, &[("HOME", "/root"), ("LANG", "C"), ("NOTIFY_SOCKET", "/n")]);
+        let text =
+            "id = 't'\n".to_owned() + &children.iter().enumerate().map(child).collect::<String>();
+        let (reading, _) =
+            read_text(&text, &[("HOME", "/root"), ("LANG", "C"), ("NOTIFY_SOCKET", "/n")]);
         let workers = reading.plan.expect("a plan").workers;
         for (worker, (_, expected)) in workers.iter().zip(children) {
             let pairs: Vec<_> =
@@ -237,15 +250,21 @@ mod sharing {
             { id = 'e', command = 'sh', environment.PATH = '/none' },
         ]";
         let (reading, _) = read_text(text, &[]);
-        let missing = reading.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Host);
-        let lines: Vec<_> = missing.filter_map(|diagnostic| Some(diagnostic.place.as_ref()?.line)).collect();
+        let missing =
+            reading.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Host);
+        let lines: Vec<_> =
+            missing.filter_map(|diagnostic| Some(diagnostic.place.as_ref()?.line)).collect();
         assert_eq!(lines, [4, 6, 7], "{:?}", reading.diagnostics);
     }
 
     #[test]
     fn the_keys_of_a_child_are_compared_without_their_positions() {
         let keys = |root: &str, child: &str| {
-            read_text(&format!("id = 't'\n{root}\n[[child]]\nid = 'a'\ncommand = 'true'\n{child}"), &[]).1
+            read_text(
+                &format!("id = 't'\n{root}\n[[child]]\nid = 'a'\ncommand = 'true'\n{child}"),
+                &[],
+            )
+            .1
         };
         let child = "ready.settle = '1s'\nlisten = [{ unix = '/a' }]";
         let old = keys("environment.A = '1'", child);

@@ -36,7 +36,8 @@ fn page(found: &Availability, rows: &[Figures], zone: i32, style: Style) -> Stri
         "\n{:<29}{:>9}{:>7}{:>9}{:>9}{:>9}\n",
         "", "up", "times", "repair", "between", "planned"
     ));
-    for alike in rows.chunk_by(|a, b| ChildPath::new(&a.path).planned() == ChildPath::new(&b.path).planned())
+    for alike in
+        rows.chunk_by(|a, b| ChildPath::new(&a.path).planned() == ChildPath::new(&b.path).planned())
     {
         out.push_str(&format_instances(alike, &top.path, style));
     }
@@ -53,23 +54,31 @@ fn format_heading(found: &Availability, top: &Figures, zone: i32) -> String {
     let mut out = format!("{}: {} up {begin}{from}, {time} ago\n", top.path, percent(top.ratio));
     if top.unknown_ms > 0 {
         let unknown = about(Duration::from_millis(top.unknown_ms));
-        out.push_str(&format!("the state is unknown for {unknown}, which counts as neither up nor down\n"));
+        out.push_str(&format!(
+            "the state is unknown for {unknown}, which counts as neither up nor down\n"
+        ));
     }
     out
 }
 
-/// Formats the row of one child, or the rows of the instances of one template. Of many instances, it shows
-/// those with the most downtime, and then the newest. The row of their supervisor covers them all.
+/// Formats the row of one child, or the rows of the instances of one template. Of many instances,
+/// it shows those with the most downtime, and then the newest. The row of their supervisor covers
+/// them all.
 fn format_instances(rows: &[Figures], top: &str, style: Style) -> String {
     let mut shown: Vec<usize> = (0..rows.len()).collect();
-    shown.stable_sort_by_key(|at| std::cmp::Reverse((rows[*at].down_ms, rows[*at].interruptions, *at)));
+    shown.stable_sort_by_key(|at| {
+        std::cmp::Reverse((rows[*at].down_ms, rows[*at].interruptions, *at))
+    });
     shown.truncate(MAX_INSTANCES);
     shown.stable_sort();
 
     let mut out: String = shown.iter().map(|at| format_row(&rows[*at], top, style)).collect();
     if rows.len() > MAX_INSTANCES {
         let indentation = "  ".repeat(depth_below(top, &rows[0]).min(6));
-        out.push_str(&format!("{indentation}and {} more; --json lists all\n", rows.len() - MAX_INSTANCES));
+        out.push_str(&format!(
+            "{indentation}and {} more; --json lists all\n",
+            rows.len() - MAX_INSTANCES
+        ));
     }
     out
 }
@@ -83,8 +92,8 @@ fn format_row(row: &Figures, top: &str, style: Style) -> String {
     let name = if depth == 0 { row.path.as_str() } else { leaf(&row.path) };
     let mut name: String = format!("{}{}", "  ".repeat(depth.min(6)), style.for_locale(name));
     if name.chars().count() > 28 {
-        name =
-            name.chars().take(28 - style.ellipsis().chars().count()).collect::<String>() + style.ellipsis();
+        name = name.chars().take(28 - style.ellipsis().chars().count()).collect::<String>()
+            + style.ellipsis();
     }
     let time = |ms: Option<u64>| ms.map_or("-".to_owned(), |ms| about(Duration::from_millis(ms)));
     let planned = Some(row.planned_ms).filter(|ms| *ms > 0);
@@ -98,7 +107,8 @@ fn format_row(row: &Figures, top: &str, style: Style) -> String {
     )
 }
 
-/// Formats a ratio as a percentage. It rounds down, so that only full availability is shown as 100%.
+/// Formats a ratio as a percentage. It rounds down, so that only full availability is shown as
+/// 100%.
 fn percent(ratio: Option<f64>) -> String {
     match ratio {
         None => "-".to_owned(),
@@ -119,11 +129,19 @@ fn format_downtime_shares(title: &str, shares: &[Share], style: Style) -> String
         };
         let time = about(Duration::from_millis(share.ms));
         let mut lines = wrap(&style.for_locale(&what), WIDTH - 16).into_iter();
-        out.push_str(&format!("{:>5}{time:>9}  {}\n", share.times, lines.next().unwrap_or_default()));
+        out.push_str(&format!(
+            "{:>5}{time:>9}  {}\n",
+            share.times,
+            lines.next().unwrap_or_default()
+        ));
         lines.for_each(|line| out.push_str(&format!("{:>16}{line}\n", "")));
     }
     if shares.len() > MAX_CAUSES {
-        out.push_str(&format!("{:>16}and {} more; --json lists all\n", "", shares.len() - MAX_CAUSES));
+        out.push_str(&format!(
+            "{:>16}and {} more; --json lists all\n",
+            "",
+            shares.len() - MAX_CAUSES
+        ));
     }
     out
 }
@@ -136,8 +154,9 @@ mod tests {
 
     #[test]
     fn the_page_fits_the_width_and_shows_the_causes() {
-        let fact =
-            |at: u64, path: &str, kind: &str| FactLine::note(at * 1000, at + 1, path, 1, kind, String::new());
+        let fact = |at: u64, path: &str, kind: &str| {
+            FactLine::note(at * 1000, at + 1, path, 1, kind, String::new())
+        };
         let long = "t/a_rather_long_name_for_a_child_of_a_tree";
         let facts = vec![
             fact(0, "t", "starting").with("supervisor", true),
@@ -146,9 +165,16 @@ mod tests {
             fact(9_000, long, "ended").with("exit", "SIGKILL").with("exit_signal", 9),
             fact(9_010, long, "ready"),
         ];
-        let found =
-            availability(&Asked { facts: &facts, path: "", since: None, now: 86_401_000, live: true });
-        let [page] = &pages(&found, 0, Style::plain(true))[..] else { panic!("one tree, one page") };
+        let found = availability(&Asked {
+            facts: &facts,
+            path: "",
+            since: None,
+            now: 86_401_000,
+            live: true,
+        });
+        let [page] = &pages(&found, 0, Style::plain(true))[..] else {
+            panic!("one tree, one page")
+        };
         assert!(page.lines().all(|line| line.chars().count() <= WIDTH), "{page}");
         let expected = "\
 t: 99.988% up since records begin, 1970-01-01 00:00:00, 1d ago

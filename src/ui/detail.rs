@@ -1,4 +1,5 @@
-//! Formats the details of one child: its state, command, settings, last runs and last lines of output.
+//! Formats the details of one child: its state, command, settings, last runs and last lines of
+//! output.
 
 use super::page;
 use super::style::{Style, blanks, wrap};
@@ -26,7 +27,8 @@ pub struct RenderContext {
 /// The column at which the values begin.
 const VALUE_COLUMN: usize = 14;
 
-/// Formats the details of a child. `subtree` is the status page of a supervisor, and is empty for a service.
+/// Formats the details of a child. `subtree` is the status page of a supervisor, and is empty for a
+/// service.
 pub fn format_detail(
     shown: &Shown,
     status: Option<Status<'_>>,
@@ -34,7 +36,10 @@ pub fn format_detail(
     looks: RenderContext,
 ) -> String {
     let Some(Status { row, verdict }) = status else {
-        return format!("{}: not present; a temporary service is removed once it has finished\n", shown.path);
+        return format!(
+            "{}: not present; a temporary service is removed once it has finished\n",
+            shown.path
+        );
     };
 
     let mut out = if subtree.is_empty() {
@@ -46,7 +51,9 @@ pub fn format_detail(
     let mut key = |name: &str, value: &str| {
         // A long name moves its value to the right.
         let column = VALUE_COLUMN.max(name.len() + 3);
-        for (at, line) in wrap(&style.for_locale(value), looks.columns - 1 - column).iter().enumerate() {
+        for (at, line) in
+            wrap(&style.for_locale(value), looks.columns - 1 - column).iter().enumerate()
+        {
             let name = if at == 0 { name } else { "" };
             out.push_str(&format!("  {name:<width$}{line}\n", width = column - 2));
         }
@@ -54,7 +61,9 @@ pub fn format_detail(
 
     match verdict.condition {
         Condition::Healthy => key("condition", verdict.condition.name()),
-        condition => key("condition", &format!("{}: {}", condition.name(), page::clause(&verdict.reason))),
+        condition => {
+            key("condition", &format!("{}: {}", condition.name(), page::clause(&verdict.reason)))
+        }
     }
     if let Some(text) = &shown.description {
         key("description", text);
@@ -94,7 +103,8 @@ pub fn format_detail(
     out
 }
 
-/// Formats the heading, such as `! acs/manager: parked, retry in 3m: exit 1, 4 times in 10m; for 12m`.
+/// Formats the heading, such as
+/// `! acs/manager: parked, retry in 3m: exit 1, 4 times in 10m; for 12m`.
 fn format_heading(status: Status<'_>, looks: RenderContext) -> String {
     let row = status.row;
     let since = format::from_rfc3339(&row.since).unwrap_or(looks.now);
@@ -162,7 +172,8 @@ fn format_runs(runs: &[Run], looks: RenderContext) -> String {
     out
 }
 
-/// Formats the last lines of output. For a supervisor, each line is prefixed with the name of the child.
+/// Formats the last lines of output. For a supervisor, each line is prefixed with the name of the
+/// child.
 fn format_log_lines(row: &Row, lines: &[Line], looks: RenderContext) -> String {
     if lines.is_empty() {
         return String::new();
@@ -170,7 +181,8 @@ fn format_log_lines(row: &Row, lines: &[Line], looks: RenderContext) -> String {
     let mut out = format!("\nlast lines (woodward logs {}):\n", row.path);
     for line in lines {
         let clock = format::line_clock(line.at, (looks.zone)(line.at));
-        let front = if line.path == row.path { String::new() } else { format!("{}: ", leaf(&line.path)) };
+        let front =
+            if line.path == row.path { String::new() } else { format!("{}: ", leaf(&line.path)) };
         out.push_str(&format!("  {clock} {front}{}\n", format::printable(&line.text)));
     }
     out
@@ -257,11 +269,14 @@ mod tests {
 
     #[test]
     fn the_details_show_state_settings_runs_and_output() {
-        let looks = RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
+        let looks =
+            RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         let shown = manager_details();
         let row = &crate::record::state::compat::read(shown.rows[0].clone());
-        let verdict =
-            &crate::record::analysis::condition::RowCondition::new(Condition::Starting, "It is starting.");
+        let verdict = &crate::record::analysis::condition::RowCondition::new(
+            Condition::Starting,
+            "It is starting.",
+        );
         insta::assert_snapshot!(format_detail(&shown, Some(Status { row, verdict }), "", looks), @r#"
     ~ acs/manager: starting, 2 of 50s: "Manager Application initialized"; for 2s
 
@@ -290,6 +305,9 @@ mod tests {
 
     #[test]
     fn a_quoted_command_can_be_pasted_into_a_shell() {
-        assert_eq!(shell_quote(&["sh", "-c", "echo it's"].map(str::to_owned)), "sh -c 'echo it'\\''s'");
+        assert_eq!(
+            shell_quote(&["sh", "-c", "echo it's"].map(str::to_owned)),
+            "sh -c 'echo it'\\''s'"
+        );
     }
 }

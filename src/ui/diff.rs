@@ -17,7 +17,9 @@ pub(crate) fn unified(from: &str, to: &str, old: &str, new: &str, style: Style) 
 /// Returns a unified diff without the `---` and `+++` header lines. Secrets are masked.
 pub(crate) fn hunks(old: &str, new: &str, style: Style) -> String {
     let mut out = String::new();
-    for hunk in TextDiff::from_lines(old, new).unified_diff().context_radius(CONTEXT_LINES).iter_hunks() {
+    for hunk in
+        TextDiff::from_lines(old, new).unified_diff().context_radius(CONTEXT_LINES).iter_hunks()
+    {
         out += &format!("{}\n", style.paint(Colour::Cyan, &hunk.header().to_string()));
         for change in hunk.iter_changes() {
             let line = hide(&[], change.value().trim_end_matches('\n'));

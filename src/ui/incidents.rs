@@ -34,7 +34,10 @@ pub(crate) fn page(found: &Incidents, style: Style) -> String {
     };
     out += &summary(found, &count);
     if found.left_out > 0 {
-        out += &format!("{} of them are not shown; raise -n or narrow the time range\n", found.left_out);
+        out += &format!(
+            "{} of them are not shown; raise -n or narrow the time range\n",
+            found.left_out
+        );
     }
     style.for_locale(&out)
 }
@@ -50,7 +53,11 @@ fn summary(found: &Incidents, count: &str) -> String {
     let first = found.incidents.iter().map(|incident| incident.began.max(found.since)).min();
     match first {
         Some(first) if first < begin => {
-            format!("{count} from {} to {until}; a history begins only at {}\n", minute(first), minute(begin))
+            format!(
+                "{count} from {} to {until}; a history begins only at {}\n",
+                minute(first),
+                minute(begin)
+            )
         }
         _ if begin > found.until => {
             format!("the history begins at {}, after this time range\n", minute(begin))
@@ -72,8 +79,9 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
             *out += &format!("{:MARGIN$}{line}\n", if n == 0 { label } else { "" });
         }
     };
-    let of =
-        |path: &str, text: &str| if path.is_empty() { text.to_owned() } else { format!("{path}: {text}") };
+    let of = |path: &str, text: &str| {
+        if path.is_empty() { text.to_owned() } else { format!("{path}: {text}") }
+    };
 
     let colour = match (incident.kind, incident.ended) {
         (Kind::Operator, _) => Colour::Cyan,
@@ -85,7 +93,11 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
         row("", &outcome, None);
     }
     if incident.affected_count > 0 && incident.affected != incident.down {
-        row("", &format!("also affected: {}", names(&incident.affected, incident.affected_count)), None);
+        row(
+            "",
+            &format!("also affected: {}", names(&incident.affected, incident.affected_count)),
+            None,
+        );
     }
 
     let escalations = incident.escalations.iter().map(|step| {
@@ -114,8 +126,8 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
     out.push('\n');
 }
 
-/// Returns how an incident ended, such as `3 failures; recovered after 4.1s`. A single event has no such
-/// line.
+/// Returns how an incident ended, such as `3 failures; recovered after 4.1s`. A single event has no
+/// such line.
 fn describe_outcome(incident: &Incident) -> Option<String> {
     let time = match incident.duration_ms {
         short @ 0..1000 => format!("{short}ms"),
@@ -131,10 +143,15 @@ fn describe_outcome(incident: &Incident) -> Option<String> {
         Outcome::Done => format!("over after {time}"),
         Outcome::Unknown => format!("its end was not observed; a new daemon started after {time}"),
     };
-    Some(if incident.failures > 1 { format!("{} failures; {outcome}", incident.failures) } else { outcome })
+    Some(if incident.failures > 1 {
+        format!("{} failures; {outcome}", incident.failures)
+    } else {
+        outcome
+    })
 }
 
-/// Joins the first paths of a list of `count` paths. A count of 0 means that the full number is not known.
+/// Joins the first paths of a list of `count` paths. A count of 0 means that the full number is not
+/// known.
 fn names(paths: &[String], count: usize) -> String {
     let named = paths[..paths.len().min(MAX_NAMED)].join(", ");
     match count.saturating_sub(MAX_NAMED) {

@@ -1,4 +1,5 @@
-//! Renders what woodward shows in a terminal: status pages, plans, progress lines, SVG pictures and `top`.
+//! Renders what woodward shows in a terminal: status pages, plans, progress lines, SVG pictures and
+//! `top`.
 
 #[cfg(feature = "full")]
 pub mod availability;

@@ -25,7 +25,8 @@ const WAVE_WIDTH: usize = 6;
 const READY_WIDTH: usize = 21;
 /// The width of the `within` column.
 const WITHIN: usize = 6;
-/// The maximum number of supervisors for which the plan finds out what happens if all their services fail.
+/// The maximum number of supervisors for which the plan finds out what happens if all their
+/// services fail.
 const MAX_BUDGETS_PLAYED: usize = 16;
 /// The summary of the stop names at most this many children.
 const MAX_STOPS_SHOWN: usize = 8;
@@ -93,7 +94,11 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
 
     drawing.write_each("if unhealthy", |worker| worker.probing().describe_action());
     drawing.write_each("CORBA calls", |worker| {
-        worker.probing().health_operation.clone().or_else(|| worker.probing().ready_operation.clone())
+        worker
+            .probing()
+            .health_operation
+            .clone()
+            .or_else(|| worker.probing().ready_operation.clone())
     });
     drawing.write_each("scheduling", |worker| worker.identity.describe_scheduling());
     drawing.write_each("planned stops wait while busy", |worker| {
@@ -105,7 +110,8 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
 
 /// Returns the width of the longest ID, including its indentation.
 fn id_column_width(supervisor: &Supervisor, depth: usize) -> usize {
-    let front = |wave: usize| if depth == 0 { 0 } else { 2 * (depth - 1) + wave.to_string().len() + 1 };
+    let front =
+        |wave: usize| if depth == 0 { 0 } else { 2 * (depth - 1) + wave.to_string().len() + 1 };
     let children = outline::children(supervisor).iter().zip(outline::waves(supervisor));
     let one = |(child, wave): (&Child, usize)| {
         let below = match &child.kind {
@@ -121,11 +127,20 @@ impl PlanFormatter<'_> {
     fn write_heading(&mut self, variables: &[Known]) {
         let root = &self.plan.tree.root;
         let limit = strategy_and_limit(root).replacen(", ", ", restart limit ", 1);
-        let left = format!("{}: {limit}, then {}", self.plan.tree.id, exhausted_label(root.exhausted));
-        let shown = |known: &&Known| !known.in_file || (known.literal && known.value.parse::<i64>().is_ok());
-        let origin = |known: &Known| if known.in_file { "file".to_owned() } else { known.origin.clone() };
+        let left =
+            format!("{}: {limit}, then {}", self.plan.tree.id, exhausted_label(root.exhausted));
+        let shown = |known: &&Known| {
+            !known.in_file || (known.literal && known.value.parse::<i64>().is_ok())
+        };
+        let origin =
+            |known: &Known| if known.in_file { "file".to_owned() } else { known.origin.clone() };
         let right = variables.iter().filter(shown).map(|known| {
-            format!("{} = {} ({})", known.name, hide_value(&known.name, &known.value), origin(known))
+            format!(
+                "{} = {} ({})",
+                known.name,
+                hide_value(&known.name, &known.value),
+                origin(known)
+            )
         });
         let right = right.collect::<Vec<_>>().join(", ");
         let gap = WIDTH.saturating_sub(width(&left) + width(&right));
@@ -150,8 +165,9 @@ impl PlanFormatter<'_> {
             0 => format!("{wave:>4}  {child}"),
             _ => format!("{}{wave} {child}", blanks(WAVE_WIDTH + 2 * (depth - 1))),
         };
-        let pad =
-            |text: &str, columns: usize| format!("{text}{}  ", blanks(columns.saturating_sub(width(text))));
+        let pad = |text: &str, columns: usize| {
+            format!("{text}{}  ", blanks(columns.saturating_sub(width(text))))
+        };
         let mut line = pad(&label, WAVE_WIDTH + self.child_width);
         if within.is_empty() {
             line += &pad(ready, READY_WIDTH + 2 + WITHIN);
@@ -185,17 +201,22 @@ impl PlanFormatter<'_> {
             } else {
                 waves[at].to_string()
             };
-            if supervisor.contains_failures && !outline::is_temporary(child) && !child.after.is_empty() {
+            if supervisor.contains_failures
+                && !outline::is_temporary(child)
+                && !child.after.is_empty()
+            {
                 self.dependents.push(child.id.to_string());
             }
             if !child.optional_after().is_empty() {
                 let earlier: Vec<&str> = child.optional_after().iter().map(|id| &**id).collect();
-                let later = self.by_optional_after.entry(list_first(&earlier, MAX_NAMED)).or_default();
+                let later =
+                    self.by_optional_after.entry(list_first(&earlier, MAX_NAMED)).or_default();
                 later.push(child.id.to_string());
             }
 
             let is_small = sizes[at] <= outline::SMALL_GROUP;
-            let group = if is_small { Group::Small(effect_of(at)) } else { Group::Large { has_temporary } };
+            let group =
+                if is_small { Group::Small(effect_of(at)) } else { Group::Large { has_temporary } };
             match &child.kind {
                 Kind::Worker(_) => {
                     let worker = self.worker(child);
@@ -203,7 +224,9 @@ impl PlanFormatter<'_> {
                     let within = ready_timeout_label(child);
                     let effect = describe_crash_effect(supervisor, &group, at, path);
                     self.write_row([&wave, &child.id, &ready, &within, &effect], depth);
-                    if let Some(patience) = patience::of(supervisor, child).filter(|_| !child.is_job()) {
+                    if let Some(patience) =
+                        patience::of(supervisor, child).filter(|_| !child.is_job())
+                    {
                         self.by_crash_tolerance.entry(patience).or_default().push(child_path);
                     }
                 }
@@ -217,7 +240,10 @@ impl PlanFormatter<'_> {
                             restarted_with_supervisor(supervisor, &group, at)
                         ),
                     };
-                    self.write_row([&wave, &child.id, &strategy_and_limit(inner), "", &then], depth);
+                    self.write_row(
+                        [&wave, &child.id, &strategy_and_limit(inner), "", &then],
+                        depth,
+                    );
                     self.write_children(inner, &child_path, depth + 1);
                 }
             }
@@ -247,8 +273,8 @@ impl PlanFormatter<'_> {
         }
     }
 
-    /// Writes how long crashes are tolerated, with one line for each group of services that have the same
-    /// tolerance.
+    /// Writes how long crashes are tolerated, with one line for each group of services that have
+    /// the same tolerance.
     fn write_restart_limits(&mut self) {
         let all = self.by_crash_tolerance.len() == 1;
         let mut groups = Vec::from_iter(std::mem::take(&mut self.by_crash_tolerance));
@@ -268,7 +294,10 @@ impl PlanFormatter<'_> {
             } else if patience.gives_up_after.is_zero() {
                 format!("exceeded immediately by {} crashes in a row", patience.intensity + 1)
             } else {
-                format!("exceeded after {} of repeated crashes", format::about(patience.gives_up_after))
+                format!(
+                    "exceeded after {} of repeated crashes",
+                    format::about(patience.gives_up_after)
+                )
             };
             let slow = match patience.intensity {
                 _ if patience.never() => String::new(),
@@ -296,14 +325,17 @@ impl PlanFormatter<'_> {
     /// Names the children that start after a sibling without needing it.
     fn write_optional_order(&mut self) {
         for (earlier, later) in std::mem::take(&mut self.by_optional_after) {
-            let text =
-                format!("ordered without a dependency: {} after {earlier}", list_first(&later, MAX_NAMED));
+            let text = format!(
+                "ordered without a dependency: {} after {earlier}",
+                list_first(&later, MAX_NAMED)
+            );
             self.text += &wrap_indented(&text, 2);
         }
     }
 
-    /// Writes what happens if all services of a supervisor crash at the same time, as they would from a
-    /// common cause. It describes the supervisor that stops the tree soonest, or else gives up soonest.
+    /// Writes what happens if all services of a supervisor crash at the same time, as they would
+    /// from a common cause. It describes the supervisor that stops the tree soonest, or else
+    /// gives up soonest.
     fn write_shared_failures(&mut self) {
         let accounts = failing::accounts(&self.plan.tree);
         let shared = accounts.iter().filter(|(_, paths)| paths.len() > 1).take(MAX_BUDGETS_PLAYED);
@@ -313,7 +345,8 @@ impl PlanFormatter<'_> {
                 Some((outcome.tree_ended, *outcome.gave_up.get(above)?, above))
             })
             .collect();
-        let worst = outcomes.iter().min_by_key(|(end, first, _)| (end.unwrap_or(Duration::MAX), *first));
+        let worst =
+            outcomes.iter().min_by_key(|(end, first, _)| (end.unwrap_or(Duration::MAX), *first));
         let Some(&(tree_ended, first, above)) = worst else { return };
 
         let when = |time: Duration| match time {
@@ -321,8 +354,10 @@ impl PlanFormatter<'_> {
             time => format!("after {}", format::about(time)),
         };
         let name = format::leaf(above);
-        let mut text =
-            format!("if all services of {name} keep crashing: its restart limit is exceeded {}", when(first));
+        let mut text = format!(
+            "if all services of {name} keep crashing: its restart limit is exceeded {}",
+            when(first)
+        );
         match tree_ended {
             Some(end) if **above != *self.plan.tree.id => {
                 text += &format!(", and the tree stops {}", when(end))
@@ -334,15 +369,18 @@ impl PlanFormatter<'_> {
         let fatal = outcomes.iter().filter(|(end, _, other)| end.is_some() && *other != above);
         let others: Vec<&str> = fatal.map(|(.., other)| format::leaf(other)).collect();
         if !others.is_empty() {
-            text += &format!("; the services of {} can stop it too", list_first(&others, MAX_NAMED));
+            text +=
+                &format!("; the services of {} can stop it too", list_first(&others, MAX_NAMED));
         }
         self.text += &wrap_indented(&text, 2);
     }
 
-    /// Lists the services that have a `before_kill` hook, each with the time that it can add to a stop.
+    /// Lists the services that have a `before_kill` hook, each with the time that it can add to a
+    /// stop.
     fn write_before_kill(&mut self) {
         let workers = self.plan.workers.iter();
-        let hooks = workers.filter_map(|worker| Some((&worker.path, worker.before_kill.as_ref()?.within)));
+        let hooks =
+            workers.filter_map(|worker| Some((&worker.path, worker.before_kill.as_ref()?.within)));
         let hooks: Vec<String> = hooks
             .map(|(path, within)| format!("{path} (up to {})", crate::record::format::span(within)))
             .collect();
@@ -377,7 +415,8 @@ impl PlanFormatter<'_> {
         let root = &self.plan.tree.root;
         let chain = outline::slowest_stop_with_hooks(root, &self.plan.workers);
         let most = longest_stop(self.plan);
-        let most = most.map_or_else(|| "no time limit".to_owned(), |most| format!("at most {}", show(most)));
+        let most = most
+            .map_or_else(|| "no time limit".to_owned(), |most| format!("at most {}", show(most)));
         let one = |(at, time): &(usize, Option<Duration>)| {
             let time = time.map_or_else(|| "no limit".to_owned(), show);
             format!("{} {time}", outline::children(root)[*at].id)
@@ -387,13 +426,17 @@ impl PlanFormatter<'_> {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        self.text +=
-            &wrap_indented(&format!("stop: in reverse order, {most} ({}{more})", named.join(", ")), 6);
+        self.text += &wrap_indented(
+            &format!("stop: in reverse order, {most} ({}{more})", named.join(", ")),
+            6,
+        );
     }
 }
 
 /// Returns the next five due times of a schedule.
-pub(crate) fn next_runs(schedule: &crate::plan::schedule::Schedule) -> impl Iterator<Item = i64> + '_ {
+pub(crate) fn next_runs(
+    schedule: &crate::plan::schedule::Schedule,
+) -> impl Iterator<Item = i64> + '_ {
     schedule.upcoming((crate::os::clock::wall() / 1000).cast_signed()).take(5)
 }
 
@@ -409,7 +452,12 @@ pub(crate) fn longest_stop(plan: &Plan) -> Option<Duration> {
 /// Formats a supervisor's strategy and restart limit, such as `rest_for_one, 5 in 1m`.
 fn strategy_and_limit(supervisor: &Supervisor) -> String {
     let period = format::span(Duration::from_secs(supervisor.period.into()));
-    format!("{}, {} in {}", supervisor.strategy.name(), supervisor.intensity, period.replace(' ', ""))
+    format!(
+        "{}, {} in {}",
+        supervisor.strategy.name(),
+        supervisor.intensity,
+        period.replace(' ', "")
+    )
 }
 
 fn exhausted_label(exhausted: Exhausted) -> &'static str {
@@ -431,14 +479,18 @@ fn describe_many_siblings(supervisor: &Supervisor) -> &'static str {
     }
 }
 
-/// Names the children that restart when the supervisor at index `at` gives up: `it`, followed by any
-/// siblings.
+/// Names the children that restart when the supervisor at index `at` gives up: `it`, followed by
+/// any siblings.
 fn restarted_with_supervisor(supervisor: &Supervisor, group: &Group, at: usize) -> String {
-    let Group::Small(group) = group else { return format!("it and {}", describe_many_siblings(supervisor)) };
+    let Group::Small(group) = group else {
+        return format!("it and {}", describe_many_siblings(supervisor));
+    };
 
     let children = supervisor.list();
-    let others = group.restarts.iter().filter(|other| **other != at).map(|other| &*children[*other].id);
-    std::iter::once("it").chain(others).collect::<Vec<_>>().join(", ") + &name_exceptions(children, group)
+    let others =
+        group.restarts.iter().filter(|other| **other != at).map(|other| &*children[*other].id);
+    std::iter::once("it").chain(others).collect::<Vec<_>>().join(", ")
+        + &name_exceptions(children, group)
 }
 
 fn join_ids(children: &[Child], members: &[usize]) -> String {
@@ -467,7 +519,8 @@ fn name_exceptions(children: &[Child], group: &CrashEffect) -> String {
     text
 }
 
-/// Describes what a crash of a service restarts, and what happens when it exceeds its own restart limit.
+/// Describes what a crash of a service restarts, and what happens when it exceeds its own restart
+/// limit.
 fn describe_crash_effect(supervisor: &Supervisor, group: &Group, at: usize, path: &str) -> String {
     let children = outline::children(supervisor);
     let child = &children[at];
@@ -477,10 +530,16 @@ fn describe_crash_effect(supervisor: &Supervisor, group: &Group, at: usize, path
 
     let mut text = match group {
         _ if outline::is_temporary(child) => return "nothing".to_owned(),
-        _ if own_limit.is_none() && supervisor.intensity == 0 => return format!("nothing; {path} gives up"),
-        _ if own_limit.is_some_and(|it| it.intensity == 0 && it.min_uptime.is_none()) => "nothing".to_owned(),
+        _ if own_limit.is_none() && supervisor.intensity == 0 => {
+            return format!("nothing; {path} gives up");
+        }
+        _ if own_limit.is_some_and(|it| it.intensity == 0 && it.min_uptime.is_none()) => {
+            "nothing".to_owned()
+        }
         Group::Small(group) => name_members(children, group),
-        Group::Large { has_temporary: true } => format!("itself and {many}; only stops the temporary ones"),
+        Group::Large { has_temporary: true } => {
+            format!("itself and {many}; only stops the temporary ones")
+        }
         Group::Large { .. } if supervisor.strategy == Strategy::OneForAll => "all".to_owned(),
         Group::Large { .. } => format!("itself and {many}"),
     };
@@ -507,18 +566,22 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
     let is_task = worker.is_some_and(|worker| worker.task);
     let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
         None if is_task => "started".to_owned(),
-        None => {
-            worker.and_then(|worker| worker.external.as_ref()?.condition()).unwrap_or("executed".to_owned())
-        }
+        None => worker
+            .and_then(|worker| worker.external.as_ref()?.condition())
+            .unwrap_or("executed".to_owned()),
         // The host is what matters about a service that runs elsewhere.
         Some(Probe::Tcp(address)) if spec.is_external() => format!("tcp {address}"),
         Some(Probe::Log(text)) => format!("log \"{}\"", hide(secrets, text)),
         Some(Probe::Tcp(address)) => format!("tcp {}", port(address)),
         Some(Probe::Corbaloc(address)) => format!("corbaloc {}", port(address)),
-        Some(Probe::Http { url, .. }) => format!("http {}", hide(secrets, url).trim_start_matches("http://")),
+        Some(Probe::Http { url, .. }) => {
+            format!("http {}", hide(secrets, url).trim_start_matches("http://"))
+        }
         Some(Probe::Unix(path)) => format!("unix {}", path.display()),
         Some(Probe::File { path, .. }) => format!("file {}", path.display()),
-        Some(Probe::Exec(command)) => format!("exec {}", hide_arguments(secrets, command).join(" ")),
+        Some(Probe::Exec(command)) => {
+            format!("exec {}", hide_arguments(secrets, command).join(" "))
+        }
         Some(Probe::Notify) => "notify".to_owned(),
         Some(Probe::Fd(number)) => format!("newline on {number}"),
     };
@@ -536,15 +599,18 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
 
 /// Shortens an address to its port, such as `…:3201`.
 fn port(address: &str) -> String {
-    let address =
-        address.strip_prefix("corbaloc:").map_or(address, |rest| rest.split('/').next().unwrap_or(rest));
+    let address = address
+        .strip_prefix("corbaloc:")
+        .map_or(address, |rest| rest.split('/').next().unwrap_or(rest));
     address.rsplit_once(':').map_or_else(|| address.to_owned(), |(_, port)| format!("…:{port}"))
 }
 
 fn ready_timeout_label(child: &Child) -> String {
     match &child.kind {
         Kind::Worker(worker) if worker.oneshot => worker.runtime_max.map(show).unwrap_or_default(),
-        Kind::Worker(worker) if worker.ready.probe => worker.ready.within.map(show).unwrap_or_default(),
+        Kind::Worker(worker) if worker.ready.probe => {
+            worker.ready.within.map(show).unwrap_or_default()
+        }
         _ => String::new(),
     }
 }

@@ -39,7 +39,8 @@ pub(crate) fn headline(problem: &OpenProblem, now: u64) -> String {
     format!("{} ({tense}{}, {age} old{silenced})", problem.summary, problem.severity.name())
 }
 
-/// Describes the way of an escalation, such as `axes used up 2 restarts in 10m, then mount gave up`.
+/// Describes the way of an escalation, such as
+/// `axes used up 2 restarts in 10m, then mount gave up`.
 pub(crate) fn escalation(problem: &OpenProblem) -> Option<String> {
     let levels: Vec<String> = problem.escalation.iter().map(ToString::to_string).collect();
 
@@ -147,10 +148,17 @@ mod tests {
         let list = ProblemList::merge([ProblemList { problems, silences: Vec::new() }]);
         assert_eq!(list.problems[0].summary, "live");
 
-        let layout =
-            Layout { now: 0, columns: 80, style: Style { unicode: false, colour: false }, show_all: false };
+        let layout = Layout {
+            now: 0,
+            columns: 80,
+            style: Style { unicode: false, colour: false },
+            show_all: false,
+        };
         let text = format(&list, None, layout).expect("a list");
-        assert!(text.starts_with("1 problem:\n  live") && text.contains("\nrecently:\n  old"), "{text}");
+        assert!(
+            text.starts_with("1 problem:\n  live") && text.contains("\nrecently:\n  old"),
+            "{text}"
+        );
     }
     use crate::record::analysis::condition::{ProblemKind, RowFault};
 
@@ -168,12 +176,18 @@ mod tests {
             affected: (1..=7).map(|n| format!("t/w{n}")).collect(),
             silence: Some(silence.clone()),
             ..OpenProblem::of(
-                &RowFault::new("t/db", ProblemKind::Parked, true, "It is parked: exit 1.".to_owned()),
+                &RowFault::new(
+                    "t/db",
+                    ProblemKind::Parked,
+                    true,
+                    "It is parked: exit 1.".to_owned(),
+                ),
                 0,
             )
         };
         let list = ProblemList { problems: vec![problem], silences: vec![silence] };
-        let layout = Layout { now: 45_000, columns: 80, style: Style::plain(true), show_all: false };
+        let layout =
+            Layout { now: 45_000, columns: 80, style: Style::plain(true), show_all: false };
 
         assert_eq!(format(&ProblemList::default(), None, layout), None);
         insta::assert_snapshot!(format(&list, None, layout).unwrap(), @r#"

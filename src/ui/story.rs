@@ -1,9 +1,10 @@
-//! Steps through the history of a real run for `woodward replay`, and shows which state each event changed.
+//! Steps through the history of a real run for `woodward replay`, and shows which state each event
+//! changed.
 //!
-//! It replays the recorded events, not the engine's input events. The history is complete as far back as it
-//! goes, across restarts of the daemon and the machine. The engine could only be rerun from the start of its
-//! tree, and a daemon that takes over begins in the middle. Engine traces come from `simulate` and from
-//! tests, and `replay` reads them too.
+//! It replays the recorded events, not the engine's input events. The history is complete as far
+//! back as it goes, across restarts of the daemon and the machine. The engine could only be rerun
+//! from the start of its tree, and a daemon that takes over begins in the middle. Engine traces
+//! come from `simulate` and from tests, and `replay` reads them too.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,8 +18,8 @@ use crate::record::format;
 use crate::record::view::State;
 use crate::util::report::{Code, Failure};
 
-/// Reads the events of a history directory, or of the tree with that name. Returns `None` if `what` is
-/// neither.
+/// Reads the events of a history directory, or of the tree with that name. Returns `None` if `what`
+/// is neither.
 pub fn read_history(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, Failure> {
     let kept = if what.is_dir() {
         Some(Kept { history: Some(what.to_owned()), run: None })
@@ -51,8 +52,8 @@ impl HistoryReplay {
         HistoryReplay { zone, day: String::new(), steps: 0, rows: BTreeMap::new() }
     }
 
-    /// Applies one event, and returns it as text with the state change that it causes. `all` is the total
-    /// number of events.
+    /// Applies one event, and returns it as text with the state change that it causes. `all` is the
+    /// total number of events.
     pub fn step(&mut self, fact: &FactLine, all: usize) -> String {
         self.steps += 1;
         let mut text = String::new();
@@ -80,8 +81,13 @@ impl HistoryReplay {
         row.apply_event(fact);
         let after = now(row);
         if before != Some(after) && after.1 > 0 {
-            let _ =
-                writeln!(text, "    {}: {} -> {}", fact.path, state_text(before), state_text(Some(after)));
+            let _ = writeln!(
+                text,
+                "    {}: {} -> {}",
+                fact.path,
+                state_text(before),
+                state_text(Some(after))
+            );
         }
         text
     }
@@ -90,7 +96,12 @@ impl HistoryReplay {
     pub fn summary(&self) -> String {
         let mut text = format!("end after {} events\n", self.steps);
         for RowBuilder { row, .. } in self.rows.values() {
-            let _ = writeln!(text, "    {}: {}", row.path, state_text(Some((row.state, row.generation))));
+            let _ = writeln!(
+                text,
+                "    {}: {}",
+                row.path,
+                state_text(Some((row.state, row.generation)))
+            );
         }
         text
     }
@@ -100,7 +111,9 @@ fn state_text(found: Option<(State, u64)>) -> String {
     match found {
         None => "absent".to_owned(),
         Some((state, 0)) => format!("{state:?}").to_lowercase(),
-        Some((state, generation)) => format!("{} as {generation}", format!("{state:?}").to_lowercase()),
+        Some((state, generation)) => {
+            format!("{} as {generation}", format!("{state:?}").to_lowercase())
+        }
     }
 }
 

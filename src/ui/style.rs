@@ -51,11 +51,12 @@ pub enum Colour {
 }
 
 impl Style {
-    /// Returns the style for standard output. Colors are used on a terminal unless `NO_COLOR` is set, and
-    /// Unicode if the locale is UTF-8.
+    /// Returns the style for standard output. Colors are used on a terminal unless `NO_COLOR` is
+    /// set, and Unicode if the locale is UTF-8.
     pub fn for_stdout() -> Style {
         let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let locale = ["LC_ALL", "LC_CTYPE", "LANG"].iter().find_map(|name| set(name)).unwrap_or_default();
+        let locale =
+            ["LC_ALL", "LC_CTYPE", "LANG"].iter().find_map(|name| set(name)).unwrap_or_default();
         let locale = locale.to_ascii_lowercase();
         Style {
             unicode: locale.contains("utf-8") || locale.contains("utf8"),
@@ -84,7 +85,10 @@ impl Style {
             Colour::Cyan => "36",
             Colour::Dim => "2",
         };
-        debug_assert!(report::OWN_COLOURS.contains(&code), "the colour would be removed from the output");
+        debug_assert!(
+            report::OWN_COLOURS.contains(&code),
+            "the colour would be removed from the output"
+        );
         format!("\x1b[{code}m{text}\x1b[0m")
     }
 
@@ -100,8 +104,8 @@ impl Style {
 
     /// Replaces woodward's own symbols in `text` with ASCII if the locale requires it.
     ///
-    /// Other characters are kept, because output is usually UTF-8 even without a locale, as in containers,
-    /// cron jobs and units.
+    /// Other characters are kept, because output is usually UTF-8 even without a locale, as in
+    /// containers, cron jobs and units.
     pub fn for_locale(self, text: &str) -> String {
         if self.unicode || text.is_ascii() {
             return text.to_owned();
@@ -122,12 +126,17 @@ pub fn redraw(text: &str) {
     let text = report::for_stdout(text);
     // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
     let over = || format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
-    report::print_unfiltered(&if Style::for_stdout().colour { over() } else { format!("{text}\n") });
+    report::print_unfiltered(&if Style::for_stdout().colour {
+        over()
+    } else {
+        format!("{text}\n")
+    });
     report::exit_if_output_closed();
 }
 
-/// Wraps `text` into lines of at most `width` characters, breaking at spaces where possible. Control
-/// characters are neutralized, so that text from a service or an operator cannot control the terminal.
+/// Wraps `text` into lines of at most `width` characters, breaking at spaces where possible.
+/// Control characters are neutralized, so that text from a service or an operator cannot control
+/// the terminal.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
@@ -164,7 +173,8 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
 
 /// Returns the number of terminal columns that `text` occupies.
 pub fn width(text: &str) -> usize {
-    // Looking up each character is slow, and nearly all text consists of printable ASCII characters.
+    // Looking up each character is slow, and nearly all text consists of printable ASCII
+    // characters.
     if text.as_bytes().iter().all(|byte| (b' '..=b'~').contains(byte)) {
         return text.len();
     }
@@ -199,7 +209,10 @@ mod tests {
 
     #[test]
     fn escape_sequences_in_wrapped_text_are_neutralized() {
-        assert_eq!(wrap("\"\x1b[31mred \x1b[0m \x1b]0;title\x07\n up\"", 20), ["\"red ?]0;title? up\""]);
+        assert_eq!(
+            wrap("\"\x1b[31mred \x1b[0m \x1b]0;title\x07\n up\"", 20),
+            ["\"red ?]0;title? up\""]
+        );
     }
 
     #[test]

@@ -7,8 +7,8 @@ use crate::record::waits::OpenWait;
 /// The most services that are named for one operation.
 const MAX_NAMED: usize = 10;
 
-/// Returns the lines that say what an operation waits for, and how to end the wait. `suffix` is appended to
-/// each command, as in ` -H dv01`.
+/// Returns the lines that say what an operation waits for, and how to end the wait. `suffix` is
+/// appended to each command, as in ` -H dv01`.
 pub(crate) fn describe(wait: &OpenWait, suffix: &str) -> String {
     let mut lines = vec![format!("waiting since {}: {}", local_time(&wait.since), wait.operation)];
 

@@ -1,7 +1,7 @@
 //! All deviations, including those that the released [`Deviation`] has no variant for.
 //!
-//! The additional deviations follow from the plan alone. They depend on how the programs or the operators behave,
-//! so they do not fail `--strict`.
+//! The additional deviations follow from the plan alone. They depend on how the programs or the
+//! operators behave, so they do not fail `--strict`.
 
 use std::collections::BTreeSet;
 
@@ -67,7 +67,9 @@ const PLANNED: &[Planned] = &[
         name: "setup-failure-succeeds",
         weight: Weight::Notable,
         means: "under `one_for_all`, systemctl start exits with 0 if a service's user or directory is missing; check with woodward is-up",
-        paths: |plan| supervisors(plan, &|supervisor, _| supervisor.strategy == Strategy::OneForAll),
+        paths: |plan| {
+            supervisors(plan, &|supervisor, _| supervisor.strategy == Strategy::OneForAll)
+        },
     },
     Planned {
         name: "log-rotation",
@@ -158,7 +160,8 @@ const PLANNED: &[Planned] = &[
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     let rendered = Deviation::ALL.iter().map(|deviation| deviation.name());
     let planned = PLANNED.iter().map(|planned| planned.name);
-    let all = rendered.chain(planned).chain(surroundings::NAMES).chain(losses::names()).chain(RETIRED);
+    let all =
+        rendered.chain(planned).chain(surroundings::NAMES).chain(losses::names()).chain(RETIRED);
 
     let mut seen = BTreeSet::new();
     all.filter(move |name| seen.insert(*name))
@@ -211,7 +214,8 @@ impl Occurrence<'_> {
     }
 }
 
-/// Returns the deviations of a rendering of `plan`. `is_native` says whether a supervisor has native units.
+/// Returns the deviations of a rendering of `plan`. `is_native` says whether a supervisor has
+/// native units.
 pub(crate) fn find<'a>(
     plan: &Plan,
     rendering: &'a Rendering,
@@ -251,12 +255,15 @@ fn weight_of(deviation: Deviation, path: &str) -> Weight {
     }
 }
 
-/// Returns the supervisors whose children have a dependency that `native::waits::suspects` leaves out.
+/// Returns the supervisors whose children have a dependency that `native::waits::suspects` leaves
+/// out.
 pub(super) fn counted_dependents(plan: &Plan) -> Vec<String> {
     supervisors(plan, &|supervisor, _| {
         let has_dependencies = supervisor.list().iter().any(|child| !child.after.is_empty());
 
-        supervisor.contains_failures && supervisor.strategy == Strategy::OneForAll && has_dependencies
+        supervisor.contains_failures
+            && supervisor.strategy == Strategy::OneForAll
+            && has_dependencies
     })
 }
 
@@ -273,7 +280,8 @@ fn with_child(plan: &Plan, matches: fn(&Child) -> bool) -> Vec<String> {
 /// Returns the paths of the supervisors that have a matching worker.
 fn with_worker(plan: &Plan, matches: fn(&WorkerPlan) -> bool) -> Vec<String> {
     let workers = plan.workers.iter().filter(|worker| matches(worker));
-    let paths: BTreeSet<&str> = workers.filter_map(|worker| Some(worker.path.rsplit_once('/')?.0)).collect();
+    let paths: BTreeSet<&str> =
+        workers.filter_map(|worker| Some(worker.path.rsplit_once('/')?.0)).collect();
 
     paths.into_iter().map(str::to_owned).collect()
 }

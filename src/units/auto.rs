@@ -1,28 +1,30 @@
-//! Auto mode: renders each subtree as native units where they are proved to preserve its behaviour, and as a
-//! supervised unit otherwise.
+//! Auto mode: renders each subtree as native units where they are proved to preserve its behaviour,
+//! and as a supervised unit otherwise.
 //!
 //! A supervisor is supervised if its native units would have a major deviation
-//! ([`super::Deviation::is_heavy`]) that was not accepted, or a key without a [proof](super::proof). A single
-//! unit that runs
-//! `woodward run TREE --at PATH` then replaces its anchor. Its parent treats that unit like any worker: start
-//! order, group restarts, restart type and restart budget all apply. A worker that native units cannot
-//! express makes its supervisor supervised.
+//! ([`super::Deviation::is_heavy`]) that was not accepted, or a key without a
+//! [proof](super::proof). A single unit that runs
+//! `woodward run TREE --at PATH` then replaces its anchor. Its parent treats that unit like any
+//! worker: start order, group restarts, restart type and restart budget all apply. A worker that
+//! native units cannot express makes its supervisor supervised.
 //!
-//! To supervise as little as possible, the rest of the tree is rendered again with stand-in workers for the
-//! supervised subtrees, until no major deviation is left. If the root has one, the whole tree becomes one
-//! supervised unit.
+//! To supervise as little as possible, the rest of the tree is rendered again with stand-in workers
+//! for the supervised subtrees, until no major deviation is left. If the root has one, the whole
+//! tree becomes one supervised unit.
 
 use std::collections::BTreeMap;
 
 use woodward_engine::spec::{Children, Kind, Ready, Restart, Worker};
 
 use super::all_deviations::{self, Occurrence, Weight};
-use super::{Choice, Deviation, Error, Mode, Options, Rendering, Section, native, refuse, supervised};
+use super::{
+    Choice, Deviation, Error, Mode, Options, Rendering, Section, native, refuse, supervised,
+};
 use crate::plan::{Plan, Probe, WorkerPlan, cut, outline};
 use crate::util::sort::{CollectMap, StableSort};
 
-/// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others are
-/// replaced.
+/// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others
+/// are replaced.
 const KEYS_SET_BY_PARENT: &[&str] = &[
     "ExecCondition",
     "ExecStartPre",
@@ -40,8 +42,8 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     render_keeping(plan, options, Reasons::new(), &Reasons::new())
 }
 
-/// Like [`render`], but the subtrees in `kept` are supervised in any case, if the tree still has them.
-/// So are those in `unproved`.
+/// Like [`render`], but the subtrees in `kept` are supervised in any case, if the tree still has
+/// them. So are those in `unproved`.
 pub(super) fn render_keeping(
     plan: &Plan,
     options: &Options,
@@ -58,8 +60,8 @@ pub(super) fn render_keeping(
     })
 }
 
-/// Renders a tree with the choices of an earlier rendering. `reasons` maps the path of each supervised
-/// subtree to its reason.
+/// Renders a tree with the choices of an earlier rendering. `reasons` maps the path of each
+/// supervised subtree to its reason.
 pub fn as_chosen(
     plan: &Plan,
     options: &Options,
@@ -128,11 +130,13 @@ fn choose_modes(
 }
 
 fn with_stand_ins(plan: &Plan, reasons: &Reasons, options: &Options) -> Plan {
-    cut::stand_in(plan, &mut |path| reasons.contains_key(path).then(|| stand_in(plan, path, options)))
+    cut::stand_in(plan, &mut |path| {
+        reasons.contains_key(path).then(|| stand_in(plan, path, options))
+    })
 }
 
-/// Returns the supervisors whose native units have a major deviation that was not accepted, each with the
-/// reason.
+/// Returns the supervisors whose native units have a major deviation that was not accepted, each
+/// with the reason.
 fn needing_supervision(shown: &Plan, rendering: &Rendering, options: &Options) -> Reasons {
     let mut all: BTreeMap<String, Vec<Occurrence<'_>>> = BTreeMap::new();
     for found in all_deviations::find(shown, rendering, |_| true) {
@@ -174,15 +178,22 @@ pub(super) fn enclosing_supervisor(shown: &Plan, path: &str) -> String {
 /// Returns whether the subtree contains an essential worker. Its exit stops the whole tree, which a
 /// supervised subtree cannot do.
 fn has_essential(plan: &Plan, path: &str) -> bool {
-    cut::at(plan, path).is_ok_and(|cut| outline::workers(&cut.tree.root).iter().any(|it| it.essential))
+    cut::at(plan, path)
+        .is_ok_and(|cut| outline::workers(&cut.tree.root).iter().any(|it| it.essential))
 }
 
 /// Builds the worker that represents a supervised subtree to its parent.
 fn stand_in(plan: &Plan, path: &str, options: &Options) -> (Worker, WorkerPlan) {
-    let description = plan.supervisors.iter().find(|s| s.path == path).and_then(|s| s.description.clone());
+    let description =
+        plan.supervisors.iter().find(|s| s.path == path).and_then(|s| s.description.clone());
     let text = |path: &std::path::Path| path.display().to_string();
-    let command =
-        [text(&options.program), "run".to_owned(), text(&options.source), "--at".to_owned(), path.to_owned()];
+    let command = [
+        text(&options.program),
+        "run".to_owned(),
+        text(&options.source),
+        "--at".to_owned(),
+        path.to_owned(),
+    ];
     let worker = Worker { ready: Ready { probe: true, ..Ready::default() }, ..Worker::default() };
     let plan = WorkerPlan {
         path: path.to_owned(),
@@ -194,7 +205,8 @@ fn stand_in(plan: &Plan, path: &str, options: &Options) -> (Worker, WorkerPlan) 
     (worker, plan)
 }
 
-/// Turns the stand-in units into `woodward run` units, and records the mode chosen for each subtree.
+/// Turns the stand-in units into `woodward run` units, and records the mode chosen for each
+/// subtree.
 fn finish(
     plan: &Plan,
     shown: &Plan,
@@ -203,13 +215,23 @@ fn finish(
     options: &Options,
 ) -> Rendering {
     for (path, reason) in reasons {
-        let unit =
-            rendering.units.iter_mut().find(|unit| unit.path == *path && unit.name.ends_with(".service"));
+        let unit = rendering
+            .units
+            .iter_mut()
+            .find(|unit| unit.path == *path && unit.name.ends_with(".service"));
         let (Some(unit), Ok(cut)) = (unit, cut::at(plan, path)) else { continue };
         let restart = restart_of(plan, path);
-        unit.lines.retain(|line| line.section != Section::Service || KEYS_SET_BY_PARENT.contains(&line.key));
+        unit.lines.retain(|line| {
+            line.section != Section::Service || KEYS_SET_BY_PARENT.contains(&line.key)
+        });
         supervised::add_exit_statuses(unit, restart);
-        supervised::add_process_lines(unit, &cut, Some(path), restart != Restart::Temporary, options);
+        supervised::add_process_lines(
+            unit,
+            &cut,
+            Some(path),
+            restart != Restart::Temporary,
+            options,
+        );
         supervised::mark(unit, reason, "the mode that `--mode auto` chose for this subtree");
     }
 
@@ -300,19 +322,24 @@ mod tests {
         let file = dir.path().join("t.toml");
         let line = if essential { "essential = true" } else { "" };
         std::fs::write(&file, TREE.replace("ESSENTIAL", line)).unwrap();
-        tree::load(&file, &tree::Options::default()).map_err(|errors| format!("{errors:?}")).unwrap().0
+        tree::load(&file, &tree::Options::default())
+            .map_err(|errors| format!("{errors:?}"))
+            .unwrap()
+            .0
     }
 
     fn options() -> Options {
         Options { accepted: Vec::new(), ..crate::units::tests::options() }
     }
 
-    /// Returns a fake renderer that makes one unit per worker and supervisor, and reports a deviation at each
-    /// of these paths.
+    /// Returns a fake renderer that makes one unit per worker and supervisor, and reports a
+    /// deviation at each of these paths.
     ///
-    /// A path that ends in `!` cannot be rendered at all. A path that ends in `*` deviates even as a
-    /// stand-in.
-    fn deviating<'a>(at: &'a [&'a str]) -> impl Fn(&Plan, &Options) -> Result<Rendering, Error> + 'a {
+    /// A path that ends in `!` cannot be rendered at all. A path that ends in `*` deviates even as
+    /// a stand-in.
+    fn deviating<'a>(
+        at: &'a [&'a str],
+    ) -> impl Fn(&Plan, &Options) -> Result<Rendering, Error> + 'a {
         move |plan, options| {
             let supervisors: Vec<&str> = plan.supervisors.iter().map(|s| s.path.as_str()).collect();
             let workers = plan.workers.iter().map(|worker| worker.path.as_str());
@@ -320,7 +347,8 @@ mod tests {
 
             let mut rendering = Rendering::default();
             for path in &all {
-                let mut unit = Unit::new(format!("{}.service", names::stem(&options.prefix, path)), *path);
+                let mut unit =
+                    Unit::new(format!("{}.service", names::stem(&options.prefix, path)), *path);
                 unit.set(Section::Unit, "PartOf", "t.service", "", "of the test");
                 unit.set(Section::Service, "Restart", "always", "", "of the test");
                 unit.set(Section::Service, "KillMode", "mixed", "", "of the test");
@@ -329,13 +357,17 @@ mod tests {
 
             for place in at {
                 let path = place.trim_end_matches(['!', '*']);
-                let there = all.contains(&path) && (!supervisors.contains(&path) || !place.ends_with('!'));
+                let there =
+                    all.contains(&path) && (!supervisors.contains(&path) || !place.ends_with('!'));
                 let stands_in = plan.workers.iter().any(|w| w.path == path && w.ready.is_some());
                 if !there || stands_in && !place.ends_with('*') {
                     continue;
                 }
                 if place.ends_with('!') {
-                    return Err(Error::Impossible { path: path.to_owned(), text: "no way".to_owned() });
+                    return Err(Error::Impossible {
+                        path: path.to_owned(),
+                        text: "no way".to_owned(),
+                    });
                 }
                 let deviation = Deviation::LogRotation;
                 let text = "of the test".to_owned();
@@ -348,7 +380,8 @@ mod tests {
     /// Checks which paths are supervised and which have a unit, given deviations at `at`.
     fn check(at: &[&str], supervised: &[&str], units: &[&str]) {
         let rendering =
-            choose_modes(&plan(false), &options(), Reasons::new(), &Reasons::new(), &deviating(at)).unwrap();
+            choose_modes(&plan(false), &options(), Reasons::new(), &Reasons::new(), &deviating(at))
+                .unwrap();
         let chosen: Vec<&str> = rendering
             .choices
             .iter()
@@ -375,7 +408,11 @@ mod tests {
         check(&["t/s/u"], &["t/s/u"], &["t", "t/a", "t/s", "t/s/b", "t/s/u", "t/v", "t/v/d"]);
         check(&["t/s/u/c"], &["t/s/u"], &["t", "t/a", "t/s", "t/s/b", "t/s/u", "t/v", "t/v/d"]);
         check(&["t/s/b"], &["t/s"], &["t", "t/a", "t/s", "t/v", "t/v/d"]);
-        check(&["t/s/u/c", "t/v/d"], &["t/s/u", "t/v"], &["t", "t/a", "t/s", "t/s/b", "t/s/u", "t/v"]);
+        check(
+            &["t/s/u/c", "t/v/d"],
+            &["t/s/u", "t/v"],
+            &["t", "t/a", "t/s", "t/s/b", "t/s/u", "t/v"],
+        );
     }
 
     #[test]
@@ -401,9 +438,14 @@ mod tests {
 
     #[test]
     fn an_essential_worker_makes_the_whole_tree_supervised() {
-        let rendering =
-            choose_modes(&plan(true), &options(), Reasons::new(), &Reasons::new(), &deviating(&["t/v"]))
-                .unwrap();
+        let rendering = choose_modes(
+            &plan(true),
+            &options(),
+            Reasons::new(),
+            &Reasons::new(),
+            &deviating(&["t/v"]),
+        )
+        .unwrap();
         assert_eq!(rendering.units.len(), 1);
         assert!(rendering.choices[0].reason.contains("essential"), "{:?}", rendering.choices);
     }
@@ -411,9 +453,14 @@ mod tests {
     #[test]
     fn an_accepted_deviation_stays_native_and_is_reported() {
         let options = Options { accepted: vec![Deviation::LogRotation], ..options() };
-        let rendering =
-            choose_modes(&plan(false), &options, Reasons::new(), &Reasons::new(), &deviating(&["t/v/d"]))
-                .unwrap();
+        let rendering = choose_modes(
+            &plan(false),
+            &options,
+            Reasons::new(),
+            &Reasons::new(),
+            &deviating(&["t/v/d"]),
+        )
+        .unwrap();
         assert!(rendering.choices.iter().all(|choice| choice.mode == Mode::Native));
         let v = rendering.choices.iter().find(|choice| choice.path == "t/v").unwrap();
         assert!(v.reason.contains("log-rotation"), "{}", v.reason);
@@ -421,9 +468,14 @@ mod tests {
 
     #[test]
     fn a_supervised_subtree_keeps_its_dependencies_and_supervisor_exit_statuses() {
-        let rendering =
-            choose_modes(&plan(false), &options(), Reasons::new(), &Reasons::new(), &deviating(&["t/s/b"]))
-                .unwrap();
+        let rendering = choose_modes(
+            &plan(false),
+            &options(),
+            Reasons::new(),
+            &Reasons::new(),
+            &deviating(&["t/s/b"]),
+        )
+        .unwrap();
         let unit = rendering.units.iter().find(|unit| unit.path == "t/s").unwrap();
         let value = |section, key| unit.values(section, key).collect::<Vec<_>>().join("|");
         assert_eq!(value(Section::Unit, "PartOf"), "t.service");

@@ -28,22 +28,25 @@ pub enum Deviation {
     NoExitStatus,
     /// Template instances restart without backoff.
     DelayIsFixed,
-    /// systemd times each command of a start or stop separately, whereas woodward times their total.
+    /// systemd times each command of a start or stop separately, whereas woodward times their
+    /// total.
     TimePerCommand,
     /// A service that is allowed to send `WATCHDOG=1` can also send `READY=1`.
     ReadyByItsOwnWord,
-    /// `ExecStop=` is not executed for a service that hangs, and `woodward ready` cannot always take its
-    /// place.
+    /// `ExecStop=` is not executed for a service that hangs, and `woodward ready` cannot always
+    /// take its place.
     NoStopCommandWhenSick,
     /// A unit has no woodward process from which to inherit standard input and output.
     Inherit,
     /// systemd appends to files and never rotates them.
     LogRotation,
-    /// Lines are written without a prefix, and the service itself creates a log file in its `directories`.
+    /// Lines are written without a prefix, and the service itself creates a log file in its
+    /// `directories`.
     LogFile,
     /// journald scales its rate limit with the free disk space, and files have no rate limit.
     LogRate,
-    /// Values from an environment file, or secret headers of a probe, can be read in the unit and over D-Bus.
+    /// Values from an environment file, or secret headers of a probe, can be read in the unit and
+    /// over D-Bus.
     SecretInUnit,
     /// systemd does not number starts.
     NoGeneration,
@@ -53,14 +56,15 @@ pub enum Deviation {
     SocketOrder,
     /// A socket unit starts its service even after a manual stop.
     SocketStarts,
-    /// No unit has this deviation. The name is kept so that `--accept` and existing programs keep working.
+    /// No unit has this deviation. The name is kept so that `--accept` and existing programs keep
+    /// working.
     FileWins,
     /// systemd sets some variables for each service, regardless of `pass_environment`.
     OwnVariables,
     /// An instance name is a single string, so an instance has only one argument.
     OneArgument,
-    /// With `KillMode=control-group`, systemd sends the stop signal to the processes left by a dead main
-    /// process, and waits for them.
+    /// With `KillMode=control-group`, systemd sends the stop signal to the processes left by a dead
+    /// main process, and waits for them.
     LeftoversAsked,
     /// In systemd, the background processes of a finished one-shot keep running.
     BackgroundLives,
@@ -72,8 +76,8 @@ pub enum Deviation {
     TimerRules,
     /// A timer cannot stop the previous run.
     TimerCannotReplace,
-    /// The journal's socket cannot be opened again as `/dev/stdout`, and a configuration file may ask for
-    /// that.
+    /// The journal's socket cannot be opened again as `/dev/stdout`, and a configuration file may
+    /// ask for that.
     NoDevStdout,
     /// systemd judges the exit status of a service even if it stopped the service itself.
     FailedAfterStop,
@@ -206,8 +210,12 @@ impl Deviation {
             Deviation::ParkingRestartsTheGroup => {
                 "The crash that parks a child (ends its automatic restarts) still restarts the rest of its restart group once."
             }
-            Deviation::ParkingIsNoEnd => "A parked child does not count as exited for auto_shutdown.",
-            Deviation::NoDeadline => "A supervisor's shutdown timeout is not enforced on its children.",
+            Deviation::ParkingIsNoEnd => {
+                "A parked child does not count as exited for auto_shutdown."
+            }
+            Deviation::NoDeadline => {
+                "A supervisor's shutdown timeout is not enforced on its children."
+            }
             Deviation::NoFailover => "A tree that gives up does not move to another node.",
             Deviation::NoExitStatus => "The exit status of an essential service is not passed on.",
             Deviation::DelayIsFixed => "Template instances restart without backoff.",
@@ -259,9 +267,13 @@ impl Deviation {
             Deviation::LeftoversAsked => {
                 "Processes that remain after the main process exits receive the stop signal and get time to exit, instead of being killed at once."
             }
-            Deviation::BackgroundLives => "Processes that a one-shot leaves in the background keep running.",
+            Deviation::BackgroundLives => {
+                "Processes that a one-shot leaves in the background keep running."
+            }
             Deviation::NoConsole => "The service has no terminal, and stop.input is not typed.",
-            Deviation::NoBeforeKill => "No command collects evidence before a hung service is killed.",
+            Deviation::NoBeforeKill => {
+                "No command collects evidence before a hung service is killed."
+            }
             Deviation::NoDevStdout => {
                 "A program cannot open /dev/stdout or /dev/stderr, unless its command or environment names that path."
             }
@@ -283,7 +295,8 @@ impl Deviation {
         }
     }
 
-    /// Returns whether the deviation affects only manual operations, and not what the tree does on its own.
+    /// Returns whether the deviation affects only manual operations, and not what the tree does on
+    /// its own.
     pub fn by_hand(self) -> bool {
         matches!(
             self,
@@ -294,8 +307,8 @@ impl Deviation {
         )
     }
 
-    /// Returns whether this is a major deviation, which loses something that the tree file asks for. `auto`
-    /// avoids major deviations and only reports the others.
+    /// Returns whether this is a major deviation, which loses something that the tree file asks
+    /// for. `auto` avoids major deviations and only reports the others.
     pub fn is_heavy(self) -> bool {
         matches!(
             self,
@@ -315,8 +328,8 @@ impl Deviation {
         )
     }
 
-    /// Returns whether the deviation shows only if a program or an operator behaves in a way that the tree file does not
-    /// reveal. It is reported, but does not fail `--strict`.
+    /// Returns whether the deviation shows only if a program or an operator behaves in a way that
+    /// the tree file does not reveal. It is reported, but does not fail `--strict`.
     pub(crate) fn depends_on_program(self) -> bool {
         matches!(
             self,

@@ -1,5 +1,5 @@
-//! Escapes text so that systemd reads it back unchanged. See `systemd.syntax(7)`, `systemd.service(5)` and
-//! `systemd-escape(1)`.
+//! Escapes text so that systemd reads it back unchanged. See `systemd.syntax(7)`,
+//! `systemd.service(5)` and `systemd-escape(1)`.
 //!
 //! | kind of value | function |
 //! |---|---|
@@ -23,8 +23,8 @@ pub fn specifiers(text: &str) -> String {
     text.replace('%', "%%")
 }
 
-/// Escapes free text for a single line, replacing control characters with spaces. A trailing backslash would
-/// continue the line, so it gets a trailing space, which systemd strips.
+/// Escapes free text for a single line, replacing control characters with spaces. A trailing
+/// backslash would continue the line, so it gets a trailing space, which systemd strips.
 pub fn text(text: &str) -> String {
     let line: String =
         text.chars().map(|c| if c.is_control() || is_noncharacter(c) { ' ' } else { c }).collect();
@@ -33,8 +33,8 @@ pub fn text(text: &str) -> String {
     if backslashes % 2 == 1 { line + " " } else { line }
 }
 
-/// Escapes one word of a space-separated value, quoting it if necessary. Specifiers are escaped, but `$` is
-/// not.
+/// Escapes one word of a space-separated value, quoting it if necessary. Specifiers are escaped,
+/// but `$` is not.
 pub fn word(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@,+%^~$#&*?!<>{}()[]|".contains(c);
     if !text.is_empty() && text.chars().all(plain) {
@@ -66,15 +66,16 @@ pub fn words<'t>(words: impl IntoIterator<Item = &'t str>) -> String {
     words.into_iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// Formats a command line for `Exec…=` in which systemd expands no variables. `prefix` is a systemd prefix
-/// such as `-` or `+`, or empty. The first word must satisfy [`is_program`].
+/// Formats a command line for `Exec…=` in which systemd expands no variables. `prefix` is a systemd
+/// prefix such as `-` or `+`, or empty. The first word must satisfy [`is_program`].
 pub fn command(prefix: &str, command: &[impl AsRef<str>]) -> String {
-    let literal = if command.iter().any(|argument| argument.as_ref().contains('$')) { ":" } else { "" };
+    let literal =
+        if command.iter().any(|argument| argument.as_ref().contains('$')) { ":" } else { "" };
     format!("{prefix}{literal}{}", words(command.iter().map(AsRef::as_ref)))
 }
 
-/// Returns whether systemd accepts `text` as the program of a command. It must be an absolute path or a file
-/// name, without a prefix character, quotes, backslashes or control characters.
+/// Returns whether systemd accepts `text` as the program of a command. It must be an absolute path
+/// or a file name, without a prefix character, quotes, backslashes or control characters.
 pub fn is_program(text: &str) -> bool {
     let safe = !text.chars().any(|c| c.is_control() || is_noncharacter(c) || "\"'\\".contains(c));
     let name = !text.contains('/')
@@ -88,14 +89,18 @@ pub fn is_variable(name: &str, value: &str) -> bool {
     is_variable_name(name) && !value.chars().any(is_noncharacter) && !encoding::has_raw_bytes(value)
 }
 
-/// Escapes a colon-separated search path. Relative directories are not allowed there and are left out.
+/// Escapes a colon-separated search path. Relative directories are not allowed there and are left
+/// out.
 pub fn colons(path: &str) -> String {
     let directories = path.split(':').filter(|directory| directory.starts_with('/'));
-    directories.map(|directory| specifiers(&directory.replace('\\', "\\\\"))).collect::<Vec<_>>().join(":")
+    directories
+        .map(|directory| specifiers(&directory.replace('\\', "\\\\")))
+        .collect::<Vec<_>>()
+        .join(":")
 }
 
-/// Escapes a directory name for `RuntimeDirectory=`, where a colon would introduce the name of a symbolic
-/// link.
+/// Escapes a directory name for `RuntimeDirectory=`, where a colon would introduce the name of a
+/// symbolic link.
 pub fn directory(name: &str) -> String {
     specifiers(&name.replace('\\', "\\\\").replace(':', "\\:"))
 }
@@ -148,7 +153,8 @@ pub fn time(time: Duration) -> String {
     }
 }
 
-/// Returns whether `c` is a Unicode noncharacter. systemd treats a line that contains one as invalid UTF-8.
+/// Returns whether `c` is a Unicode noncharacter. systemd treats a line that contains one as
+/// invalid UTF-8.
 pub(super) fn is_noncharacter(c: char) -> bool {
     let number = u32::from(c);
     (0xfdd0..=0xfdef).contains(&number) || number & 0xfffe == 0xfffe
@@ -182,9 +188,10 @@ mod tests {
         for program in ["/bin/a", "a", "a$b", "/a:b", "/-x", "a=b", "é"] {
             assert!(is_program(program), "{program}");
         }
-        for program in
-            ["", "-a", "@a", ":a", "+a", "!a", "|a", "./a", "a/b", "/a/", ".", "/a'", "/a\\b", "/a\n"]
-        {
+        for program in [
+            "", "-a", "@a", ":a", "+a", "!a", "|a", "./a", "a/b", "/a/", ".", "/a'", "/a\\b",
+            "/a\n",
+        ] {
             assert!(!is_program(program), "{program}");
         }
     }
@@ -198,7 +205,8 @@ mod tests {
 
     #[test]
     fn a_zero_duration_becomes_one_microsecond() {
-        let check = |millis, written: &str| assert_eq!(time(Duration::from_millis(millis)), written);
+        let check =
+            |millis, written: &str| assert_eq!(time(Duration::from_millis(millis)), written);
         check(0, "1us");
         check(1500, "1500ms");
         check(60_000, "60s");

@@ -1,8 +1,8 @@
 //! Finds the tree key and the rule behind each line of a unit.
 //!
-//! The file is compared line by line with what the tree generates now. A line that the tree does not generate
-//! is a manual edit if the file has changed since it was generated. Otherwise the tree or the rendering
-//! options have changed. Lines in drop-ins are always manual.
+//! The file is compared line by line with what the tree generates now. A line that the tree does
+//! not generate is a manual edit if the file has changed since it was generated. Otherwise the tree
+//! or the rendering options have changed. Lines in drop-ins are always manual.
 
 use super::model::{Line, Section, Unit, Why};
 use super::read::{Assignment, Loaded};
@@ -45,10 +45,11 @@ pub enum Origin {
 const MARKER_KEYS: &[&str] = &["Tree", "Path", "Hash"];
 
 /// The tree keys of a supervisor. In a child's `[Unit]` section, they refer to the child's parent.
-const SUPERVISOR_KEYS: &[&str] = &["auto_shutdown", "exhausted", "intensity", "order", "period", "strategy"];
+const SUPERVISOR_KEYS: &[&str] =
+    &["auto_shutdown", "exhausted", "intensity", "order", "period", "strategy"];
 
-/// Explains each line of a unit. `rendered` is what the tree generates now. `whole` is true if the file has
-/// not been edited since it was generated.
+/// Explains each line of a unit. `rendered` is what the tree generates now. `whole` is true if the
+/// file has not been edited since it was generated.
 pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Explained> {
     let mut left: Vec<_> = rendered.into_iter().flat_map(|unit| &unit.lines).collect();
     let fragment = loaded.files.first().cloned().unwrap_or_default();
@@ -63,7 +64,9 @@ pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Exp
         let origin = match same {
             _ if assignment.file.name != fragment => Origin::DropIn,
             Some(at) => Origin::Tree(attributed_reason(rendered, left.remove(at))),
-            None if assignment.section == "X-Woodward" && MARKER_KEYS.contains(&&*assignment.key) => {
+            None if assignment.section == "X-Woodward"
+                && MARKER_KEYS.contains(&&*assignment.key) =>
+            {
                 Origin::Mark
             }
             None if whole => Origin::Former,
@@ -84,8 +87,8 @@ pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Exp
     found
 }
 
-/// Returns the reason for a line. A supervisor's key in a child's `[Unit]` section is attributed to the
-/// parent.
+/// Returns the reason for a line. A supervisor's key in a child's `[Unit]` section is attributed to
+/// the parent.
 fn attributed_reason(unit: Option<&Unit>, line: &Line) -> Why {
     let mut why = line.why.clone();
     let Some((above, id)) = line.why.path.rsplit_once('/') else { return why };
@@ -117,7 +120,13 @@ mod tests {
     fn rendered() -> Unit {
         let mut unit = Unit::new("t-a.service", "t/a");
         unit.set(Section::Service, "ExecStart", "/bin/true", "command", "what it runs");
-        unit.set(Section::Service, "TimeoutStopSec", "5s", "shutdown", "asked, and killed after this time");
+        unit.set(
+            Section::Service,
+            "TimeoutStopSec",
+            "5s",
+            "shutdown",
+            "asked, and killed after this time",
+        );
         unit
     }
 
@@ -127,22 +136,33 @@ mod tests {
         let at = search_path.directory("/etc");
         search_path.put(at, "t-a.service", Entry::Text(Arc::from(text.as_bytes())));
         if !drop_in.is_empty() {
-            search_path.put(at, "t-a.service.d/10-x.conf", Entry::Text(Arc::from(drop_in.as_bytes())));
+            search_path.put(
+                at,
+                "t-a.service.d/10-x.conf",
+                Entry::Text(Arc::from(drop_in.as_bytes())),
+            );
         }
         let loaded = search_path.load("t-a.service").unwrap();
         let word = |explained: Explained| {
             let origin = format!("{:?}", explained.origin);
-            let word = origin.split(|c: char| !c.is_alphabetic()).next().unwrap_or_default().to_owned();
+            let word =
+                origin.split(|c: char| !c.is_alphabetic()).next().unwrap_or_default().to_owned();
             format!("{}={} {word}", explained.key, explained.value)
         };
-        let found: Vec<String> = explain(&loaded, Some(&rendered()), whole).into_iter().map(word).collect();
+        let found: Vec<String> =
+            explain(&loaded, Some(&rendered()), whole).into_iter().map(word).collect();
         assert_eq!(found, expected);
     }
 
     #[test]
     fn each_line_is_attributed_to_the_tree_or_a_manual_change() {
         let same = format!("{}\n[X-Woodward]\nTree=t\n", rendered());
-        check(&same, "", true, &["ExecStart=/bin/true Tree", "TimeoutStopSec=5s Tree", "Tree=t Mark"]);
+        check(
+            &same,
+            "",
+            true,
+            &["ExecStart=/bin/true Tree", "TimeoutStopSec=5s Tree", "Tree=t Mark"],
+        );
 
         let other = same.replace("5s", "7s");
         let with = |word: &str| {

@@ -1,5 +1,5 @@
-//! Predicts the effect of new unit files on the running units, with a small model of how systemd propagates
-//! stops and restarts.
+//! Predicts the effect of new unit files on the running units, with a small model of how systemd
+//! propagates stops and restarts.
 //!
 //! | when a unit is | active units that name it in | are |
 //! |---|---|---|
@@ -9,11 +9,12 @@
 //!
 //! The units of `restart_with` propagate both, which a follower declares with `X-RestartWith=`.
 //!
-//! Nothing propagates through an inactive unit. `After=` orders the jobs of a transaction, and stops run in
-//! reverse order.
+//! Nothing propagates through an inactive unit. `After=` orders the jobs of a transaction, and
+//! stops run in reverse order.
 //!
-//! [`takes_restart`] tells which keys need a restart. A `daemon-reload` is enough for all of `[Unit]`, and
-//! for the `[Service]` keys that systemd reads only when needed or applies to the cgroup at once.
+//! [`takes_restart`] tells which keys need a restart. A `daemon-reload` is enough for all of
+//! `[Unit]`, and for the `[Service]` keys that systemd reads only when needed or applies to the
+//! cgroup at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +27,8 @@ use super::readiness::RELIES_ON;
 use super::supervised::RunCommand;
 use crate::util::sort::CollectMap;
 
-/// The `[Service]` keys that take effect without a restart. systemd reads them at the next exit, stop, reload
-/// or start, or applies them to the cgroup on `daemon-reload`.
+/// The `[Service]` keys that take effect without a restart. systemd reads them at the next exit,
+/// stop, reload or start, or applies them to the cgroup on `daemon-reload`.
 const WITHOUT_RESTART: &[&str] = &[
     "CPUQuota",
     "CPUWeight",
@@ -102,7 +103,8 @@ pub enum What {
 /// The cause of an effect on a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Because {
-    /// These keys changed. An empty list means that a restart from an earlier apply is still pending.
+    /// These keys changed. An empty list means that a restart from an earlier apply is still
+    /// pending.
     Keys(Vec<String>),
     /// A dependency propagates the effect from another unit.
     Follows {
@@ -122,13 +124,14 @@ pub enum Because {
 /// The predicted effect of replacing a set of unit files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forecast {
-    /// All affected units: first the stops in stop order, then the restarts and starts in start order, then
-    /// the units that are only reread.
+    /// All affected units: first the stops in stop order, then the restarts and starts in start
+    /// order, then the units that are only reread.
     pub fates: Vec<Fate>,
 }
 
 impl Model {
-    /// Builds a model from `(name, text)` pairs. `instances` names the instances of any templates among them.
+    /// Builds a model from `(name, text)` pairs. `instances` names the instances of any templates
+    /// among them.
     pub fn of<'t>(
         files: impl IntoIterator<Item = (&'t str, &'t str)>,
         instances: &BTreeSet<String>,
@@ -157,8 +160,8 @@ impl Model {
         self.units.keys().map(String::as_str)
     }
 
-    /// Returns the units that restart when `first` restart, including `first`. Each of the others comes with
-    /// the dependency that it follows.
+    /// Returns the units that restart when `first` restart, including `first`. Each of the others
+    /// comes with the dependency that it follows.
     pub fn restarted(
         &self,
         first: &BTreeSet<String>,
@@ -167,8 +170,8 @@ impl Model {
         self.propagate(first, up, PROPAGATES_RESTART)
     }
 
-    /// Returns the units that stop when `first` stop, including `first`. Each of the others comes with the
-    /// dependency that it follows.
+    /// Returns the units that stop when `first` stop, including `first`. Each of the others comes
+    /// with the dependency that it follows.
     pub fn stopped(
         &self,
         first: &BTreeSet<String>,
@@ -207,8 +210,8 @@ impl Model {
         found
     }
 
-    /// Sorts units into the order in which one transaction starts them. They stop in reverse order. Ties are
-    /// sorted by name.
+    /// Sorts units into the order in which one transaction starts them. They stop in reverse order.
+    /// Ties are sorted by name.
     pub fn order(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
         let mut left: BTreeSet<String> = names.into_iter().collect();
         let mut before: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -216,13 +219,16 @@ impl Model {
             let Some(unit) = self.units.get(name) else { continue };
             let after = unit.units("After").into_iter().map(|(other, ..)| (name.clone(), other));
             let earlier = unit.units("Before").into_iter().map(|(other, ..)| (other, name.clone()));
-            for (late, early) in after.chain(earlier).filter(|(a, b)| left.contains(a) && left.contains(b)) {
+            for (late, early) in
+                after.chain(earlier).filter(|(a, b)| left.contains(a) && left.contains(b))
+            {
                 before.entry(late).or_default().insert(early);
             }
         }
         let mut order = Vec::new();
         while !left.is_empty() {
-            let waits = |name: &&String| before.get(*name).is_some_and(|early| !early.is_disjoint(&left));
+            let waits =
+                |name: &&String| before.get(*name).is_some_and(|early| !early.is_disjoint(&left));
             // systemd would break a cycle at an arbitrary point. Break it by name.
             let next = left.iter().find(|name| !waits(name)).or(left.first()).cloned();
             let Some(next) = next else { break };
@@ -241,11 +247,12 @@ impl Model {
     fn pulls_by_key(&self, name: &str) -> Vec<(String, &'static str)> {
         let Some(unit) = self.units.get(name) else { return Vec::new() };
         let keys = ["Wants", "Requires", "BindsTo", "Upholds"].into_iter();
-        keys.flat_map(|key| unit.units(key).into_iter().map(move |(other, ..)| (other, key))).collect()
+        keys.flat_map(|key| unit.units(key).into_iter().map(move |(other, ..)| (other, key)))
+            .collect()
     }
 
-    /// Returns the units that systemd restarts, in start order, after this unit's process is killed by a
-    /// signal. The result is empty if the unit itself is not restarted.
+    /// Returns the units that systemd restarts, in start order, after this unit's process is killed
+    /// by a signal. The result is empty if the unit itself is not restarted.
     pub fn crash(&self, name: &str, up: &BTreeSet<String>) -> Vec<String> {
         let restarts = self.units.get(name).is_some_and(|unit| {
             matches!(
@@ -265,7 +272,8 @@ impl Model {
     }
 }
 
-/// Returns the children that an apply restarts one at a time, by path, each with a name for its pool.
+/// Returns the children that an apply restarts one at a time, by path, each with a name for its
+/// pool.
 pub(crate) fn pools(tree: &Tree) -> BTreeMap<String, String> {
     let mut pools = BTreeMap::new();
     let mut open = vec![(tree.id.to_string(), &tree.root)];
@@ -275,7 +283,9 @@ pub(crate) fn pools(tree: &Tree) -> BTreeMap<String, String> {
             let path = format!("{above}/{}", child.id);
             match &child.kind {
                 Kind::Supervisor(below) => open.push((path, below)),
-                Kind::Worker(worker) if worker.pool != 0 && supervisor.strategy == Strategy::OneForOne => {
+                Kind::Worker(worker)
+                    if worker.pool != 0 && supervisor.strategy == Strategy::OneForOne =>
+                {
                     pools.insert(path, format!("{above}#{}", worker.pool));
                 }
                 Kind::Worker(_) => {}
@@ -287,7 +297,8 @@ pub(crate) fn pools(tree: &Tree) -> BTreeMap<String, String> {
 
 /// Returns whether a unit runs to completion and does not remain active, as a scheduled job does.
 pub(crate) fn is_job(unit: &Loaded) -> bool {
-    unit.text("Service", "Type", "") == "oneshot" && unit.text("Service", "RemainAfterExit", "no") != "yes"
+    unit.text("Service", "Type", "") == "oneshot"
+        && unit.text("Service", "RemainAfterExit", "no") != "yes"
 }
 
 /// Returns the `(section, key)` pairs whose values differ between two units.
@@ -316,10 +327,12 @@ pub fn takes_restart(section: &str, key: &str) -> bool {
 
 /// Like [`takes_restart`], but compares only the relevant part of three keys:
 ///
-/// * In the `ExecStart=` of a supervised unit, new variables and another tree file are applied by its daemon.
-/// * In `ExecStartPost=`, a change of the health check needs a restart, because the check keeps running with
-///   the arguments that it was started with.
-/// * In `Environment=`, the list of services relied on is ignored, because only the health check reads it.
+/// * In the `ExecStart=` of a supervised unit, new variables and another tree file are applied by
+///   its daemon.
+/// * In `ExecStartPost=`, a change of the health check needs a restart, because the check keeps
+///   running with the arguments that it was started with.
+/// * In `Environment=`, the list of services relied on is ignored, because only the health check
+///   reads it.
 fn change_needs_restart(old: &Loaded, new: &Loaded, section: &str, key: &str) -> bool {
     let differs = |part: fn(&str) -> Option<&str>| {
         let of = |unit: &Loaded| -> Vec<String> {
@@ -347,13 +360,19 @@ fn change_needs_restart(old: &Loaded, new: &Loaded, section: &str, key: &str) ->
     }
 }
 
-/// Predicts the effect of replacing the files `old` with `new`. `up` holds the active units, and `wanted` the
-/// inactive units that should be started.
-pub fn forecast(old: &Model, new: &Model, up: &BTreeSet<String>, wanted: &BTreeSet<String>) -> Forecast {
+/// Predicts the effect of replacing the files `old` with `new`. `up` holds the active units, and
+/// `wanted` the inactive units that should be started.
+pub fn forecast(
+    old: &Model,
+    new: &Model,
+    up: &BTreeSet<String>,
+    wanted: &BTreeSet<String>,
+) -> Forecast {
     forecast_with_pending(old, new, up, &BTreeSet::new(), wanted)
 }
 
-/// Like [`forecast`], but also restarts the `marked` units, whose restart is pending from an earlier apply.
+/// Like [`forecast`], but also restarts the `marked` units, whose restart is pending from an
+/// earlier apply.
 pub(crate) fn forecast_with_pending(
     old: &Model,
     new: &Model,
@@ -370,11 +389,17 @@ pub(crate) fn forecast_with_pending(
         .cloned()
         .collect();
     let stops = old.order(gone.iter().cloned());
-    fates.extend(stops.into_iter().rev().map(|unit| Fate { unit, what: What::Stop, because: Because::Gone }));
+    fates.extend(stops.into_iter().rev().map(|unit| Fate {
+        unit,
+        what: What::Stop,
+        because: Because::Gone,
+    }));
 
     // A restart would interrupt a job's run, and then run the job at a time when it is not due.
     let can_restart = |name: &String| {
-        up.contains(name) && Model::is_service(name) && new.unit(name).is_some_and(|unit| !is_job(unit))
+        up.contains(name)
+            && Model::is_service(name)
+            && new.unit(name).is_some_and(|unit| !is_job(unit))
     };
     let mut changed = BTreeMap::new();
     let mut reread = Vec::new();
@@ -385,7 +410,8 @@ pub(crate) fn forecast_with_pending(
             continue;
         }
 
-        let restart = keys.iter().any(|(section, key)| change_needs_restart(before, unit, section, key));
+        let restart =
+            keys.iter().any(|(section, key)| change_needs_restart(before, unit, section, key));
         let names = keys
             .into_iter()
             .filter(|(section, key)| !restart || change_needs_restart(before, unit, section, key));
@@ -407,11 +433,16 @@ pub(crate) fn forecast_with_pending(
     // A follower whose link is new has to be restarted directly.
     for (name, unit) in new.units.iter().filter(|(name, _)| restarted.contains_key(*name)) {
         let had_link = old.unit(name).is_some_and(|old| !old.units(RESTART_WITH).is_empty());
-        if !had_link && unit.units(RESTART_WITH).iter().any(|(other, ..)| restarted.contains_key(other)) {
-            changed.entry(name.clone()).or_insert_with(|| Because::Keys(vec![RESTART_WITH.to_owned()]));
+        if !had_link
+            && unit.units(RESTART_WITH).iter().any(|(other, ..)| restarted.contains_key(other))
+        {
+            changed
+                .entry(name.clone())
+                .or_insert_with(|| Because::Keys(vec![RESTART_WITH.to_owned()]));
         }
     }
-    let by_systemd = new.propagate(&changed.keys().cloned().collect(), &stays, SYSTEMD_PROPAGATES_RESTART);
+    let by_systemd =
+        new.propagate(&changed.keys().cloned().collect(), &stays, SYSTEMD_PROPAGATES_RESTART);
 
     let mut begins: BTreeMap<String, (What, Because)> = BTreeMap::new();
     for (name, follows) in restarted {
@@ -419,7 +450,8 @@ pub(crate) fn forecast_with_pending(
         begins.insert(name, (What::Restart, because));
     }
 
-    // A restart pulls units in, as a start does. That of a follower leaves its stopped children down.
+    // A restart pulls units in, as a start does. That of a follower leaves its stopped children
+    // down.
     let pulled = by_systemd.keys().flat_map(|name| new.pulls(name));
     let pulled = pulled.filter(|name| new.unit(name).is_some_and(|unit| !is_job(unit)));
     let wanted = pulled.chain(wanted.iter().cloned()).collect();
@@ -442,8 +474,9 @@ fn is_kept(old: &Model, new: &Model, name: &str) -> bool {
     old.unit(name).zip(new.unit(name)).is_some_and(|(old, new)| is_job(old) == is_job(new))
 }
 
-/// Returns the units to start: new units that an active unit wants, the `wanted` units, and everything that
-/// these pull in. One-shots that do not remain active are not listed unless they are in `wanted`.
+/// Returns the units to start: new units that an active unit wants, the `wanted` units, and
+/// everything that these pull in. One-shots that do not remain active are not listed unless they
+/// are in `wanted`.
 fn units_to_start(
     old: &Model,
     new: &Model,
@@ -453,7 +486,10 @@ fn units_to_start(
     let is_new = |name: &String| new.units.contains_key(name) && !is_kept(old, new, name);
     let by_those_up =
         up.iter().flat_map(|name| new.pulls(name)).filter(is_new).map(|name| (name, Because::New));
-    let wanted = wanted.iter().filter(|name| !up.contains(*name)).map(|name| (name.clone(), Because::Wanted));
+    let wanted = wanted
+        .iter()
+        .filter(|name| !up.contains(*name))
+        .map(|name| (name.clone(), Because::Wanted));
     let mut open: Vec<(String, Because)> = wanted.chain(by_those_up).collect();
 
     let mut found = BTreeMap::new();
@@ -465,8 +501,11 @@ fn units_to_start(
 
         let passing = is_job(unit) && !because.is_requested();
         for (pulled, key) in new.pulls_by_key(&name) {
-            let because =
-                if is_new(&pulled) { Because::New } else { Because::Follows { unit: name.clone(), key } };
+            let because = if is_new(&pulled) {
+                Because::New
+            } else {
+                Because::Follows { unit: name.clone(), key }
+            };
             open.push((pulled, because));
         }
         if !passing {
@@ -488,10 +527,11 @@ impl Forecast {
         self.fates.iter().filter(|fate| fate.what == what).map(|fate| fate.unit.as_str()).collect()
     }
 
-    /// Returns the units that restart because of their own changes. systemd propagates their restarts to the
-    /// rest.
+    /// Returns the units that restart because of their own changes. systemd propagates their
+    /// restarts to the rest.
     pub fn roots(&self) -> Vec<&str> {
-        let direct = |fate: &&Fate| fate.what == What::Restart && matches!(fate.because, Because::Keys(_));
+        let direct =
+            |fate: &&Fate| fate.what == What::Restart && matches!(fate.because, Because::Keys(_));
         self.fates.iter().filter(direct).map(|fate| fate.unit.as_str()).collect()
     }
 }
@@ -502,7 +542,9 @@ mod tests {
 
     fn unit(lines: &str) -> String {
         let (unit, service) = lines.split_once('|').unwrap_or((lines, ""));
-        let body = |text: &str| text.split(';').map(|line| format!("{}\n", line.trim())).collect::<String>();
+        let body = |text: &str| {
+            text.split(';').map(|line| format!("{}\n", line.trim())).collect::<String>()
+        };
         format!("[Unit]\n{}[Service]\n{}", body(unit), body(service))
     }
 
@@ -548,7 +590,10 @@ mod tests {
     fn a_start_names_the_key_that_pulls_a_unit_in() {
         let model = model("a: Requires=b.service|ExecStart=a\n b: |ExecStart=b");
         let found = units_to_start(&model, &model, &set(""), &set("a"));
-        assert_eq!(found["b.service"], Because::Follows { unit: "a.service".to_owned(), key: "Requires" });
+        assert_eq!(
+            found["b.service"],
+            Because::Follows { unit: "a.service".to_owned(), key: "Requires" }
+        );
     }
 
     #[test]
@@ -560,7 +605,8 @@ mod tests {
         assert_eq!(short(found.keys().map(String::as_str)), "a b c");
     }
 
-    /// Applies `change` to `REST_FOR_ONE` and checks which units stop, restart, start and are only reread.
+    /// Applies `change` to `REST_FOR_ONE` and checks which units stop, restart, start and are only
+    /// reread.
     fn check(change: impl Fn(&str) -> String, up: &str, wanted: &str, expected: [&str; 4]) {
         let (old, new) = (model(REST_FOR_ONE), model(&change(REST_FOR_ONE)));
         let forecast = forecast_with_pending(&old, &new, &set(up), &set(""), &set(wanted));
@@ -573,23 +619,32 @@ mod tests {
 
     #[test]
     fn a_changed_command_also_restarts_dependents() {
-        check(|text| text.replace("ExecStart=b", "ExecStart=b2"), "t a b c", "", ["", "b c", "", ""]);
+        check(
+            |text| text.replace("ExecStart=b", "ExecStart=b2"),
+            "t a b c",
+            "",
+            ["", "b c", "", ""],
+        );
         check(|text| text.replace("ExecStart=b", "ExecStart=b2"), "t a c", "", ["", "", "", "b"]);
     }
 
     #[test]
     fn changes_that_daemon_reload_applies_restart_nothing() {
         let change = |text: &str| {
-            text.replace("Restart=no", "Restart=always;TimeoutStopSec=3").replace("a:", "a:Description=x;")
+            text.replace("Restart=no", "Restart=always;TimeoutStopSec=3")
+                .replace("a:", "a:Description=x;")
         };
         check(change, "t a b c", "", ["", "", "", "a c"]);
     }
 
     #[test]
     fn a_changed_health_check_restarts_but_changed_reliance_does_not() {
-        let with = |lines: &str| model(&REST_FOR_ONE.replace("ExecStart=b", &format!("ExecStart=b;{lines}")));
+        let with = |lines: &str| {
+            model(&REST_FOR_ONE.replace("ExecStart=b", &format!("ExecStart=b;{lines}")))
+        };
         let check = |old: &str, new: &str, restarted: &str| {
-            let forecast = forecast_with_pending(&with(old), &with(new), &set("t a b c"), &set(""), &set(""));
+            let forecast =
+                forecast_with_pending(&with(old), &with(new), &set("t a b c"), &set(""), &set(""));
             assert_eq!(short(forecast.of(What::Restart)), restarted, "{old} to {new}");
         };
         let relies = "Environment=\"WOODWARD_RELIES_ON=a.service";
@@ -597,13 +652,18 @@ mod tests {
         check("Environment=A=1", "Environment=A=2", "b c");
         let asks = "ExecStartPost=/usr/bin/woodward ready --tcp=x:1 --within";
         check(&format!("{asks} 1m --health-tcp=x:1"), &format!("{asks} 2m --health-tcp=x:1"), "");
-        check(&format!("{asks} 1m --health-tcp=x:1"), &format!("{asks} 1m --health-tcp=x:2"), "b c");
+        check(
+            &format!("{asks} 1m --health-tcp=x:1"),
+            &format!("{asks} 1m --health-tcp=x:2"),
+            "b c",
+        );
     }
 
     #[test]
     fn only_new_units_start_and_only_removed_units_stop() {
         let without_b = |text: &str| {
-            let lines = text.lines().filter(|line| !line.trim().starts_with("b:")).collect::<Vec<_>>();
+            let lines =
+                text.lines().filter(|line| !line.trim().starts_with("b:")).collect::<Vec<_>>();
             lines.join("\n").replace(" b.service", "")
         };
         check(without_b, "t a b c", "", ["b", "", "", "c t"]);

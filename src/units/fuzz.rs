@@ -23,7 +23,8 @@ pub(crate) fn command_line(arguments: &[&str]) {
         let (commands, problems) = quoting::commands(&parsed.assignments[0].value);
         assert!(problems.is_empty() && commands.len() == 1, "{wrapped}");
 
-        let words: Vec<String> = commands[0].argv.iter().map(|word| word.text.replace("%%", "%")).collect();
+        let words: Vec<String> =
+            commands[0].argv.iter().map(|word| word.text.replace("%%", "%")).collect();
         assert_eq!(words, command);
     }
 }

@@ -1,5 +1,5 @@
-//! Hardens the unit that runs `woodward run`. A restriction on this unit applies to every service below it,
-//! so it is added only if all those services already have it.
+//! Hardens the unit that runs `woodward run`. A restriction on this unit applies to every service
+//! below it, so it is added only if all those services already have it.
 //!
 //! | line | written when every service sets |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | `ProtectSystem=full`, `ProtectHome=read-only` | `harden = "strict"`, and writes nothing there |
 //! | `ProtectKernel*=`, `ProtectClock=`, `ProtectHostname=`, `SystemCallArchitectures=`, `SystemCallFilter=` | `harden = "strict"` |
 //!
-//! Nothing is restricted if woodward needs more than its services do: for the addresses, gate and fence
-//! agents of a failover group, or for the tree's own hooks.
+//! Nothing is restricted if woodward needs more than its services do: for the addresses, gate and
+//! fence agents of a failover group, or for the tree's own hooks.
 //!
 //! These are never used:
 //!
@@ -26,8 +26,8 @@ use super::{Options, Scope, Section, Unit};
 use crate::plan::sandbox::CAPABILITIES;
 use crate::plan::{Address, Output, Plan, WorkerPlan};
 
-/// The capabilities that the keeper and the sandbox setup need: for other users' files and processes,
-/// cgroups, mounts, limits and privileged ports.
+/// The capabilities that the keeper and the sandbox setup need: for other users' files and
+/// processes, cgroups, mounts, limits and privileged ports.
 const OWN_CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -52,7 +52,8 @@ const FORBIDDEN_SYSCALLS: &str = "~@clock @module @obsolete @raw-io @reboot @swa
 
 /// Adds the hardening lines to the unit.
 pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
-    let mut set = |key, value: &str, tree_key, rule| unit.set(Section::Service, key, value, tree_key, rule);
+    let mut set =
+        |key, value: &str, tree_key, rule| unit.set(Section::Service, key, value, tree_key, rule);
     let workers = &plan.workers;
     if workers.is_empty() || plan.failover.is_some() || !plan.before_apply.is_empty() {
         return;
@@ -64,7 +65,12 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     }
     let strict = workers.iter().all(|worker| worker.sandbox.strict.is_some());
     if strict {
-        set("SystemCallArchitectures", "native", "harden", "every service in the subtree has this setting");
+        set(
+            "SystemCallArchitectures",
+            "native",
+            "harden",
+            "every service in the subtree has this setting",
+        );
     }
 
     // The remaining settings need privileges or mounts, which a user manager does not have.
@@ -72,7 +78,8 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         return;
     }
     if workers.iter().all(|worker| worker.sandbox.capabilities.is_some()) {
-        let theirs = workers.iter().filter_map(|worker| worker.sandbox.capabilities.as_ref()).flatten();
+        let theirs =
+            workers.iter().filter_map(|worker| worker.sandbox.capabilities.as_ref()).flatten();
         let theirs = theirs.filter_map(|number| CAPABILITIES.get(usize::from(*number)).copied());
         let all: BTreeSet<&str> = theirs.chain(OWN_CAPABILITIES.iter().copied()).collect();
         let all = all.into_iter().collect::<Vec<_>>().join(" ");
@@ -88,7 +95,10 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         return;
     }
     let writes = |above: &[&str]| {
-        workers.iter().flat_map(written_paths).any(|path| above.iter().any(|above| path.starts_with(above)))
+        workers
+            .iter()
+            .flat_map(written_paths)
+            .any(|path| above.iter().any(|above| path.starts_with(above)))
     };
     if !writes(&["/usr", "/boot", "/efi", "/etc"]) {
         set(
@@ -122,11 +132,16 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         "harden",
         "neither woodward nor any service in the subtree needs these system calls",
     );
-    set("SystemCallErrorNumber", "EPERM", "harden", "every service in the subtree has this setting");
+    set(
+        "SystemCallErrorNumber",
+        "EPERM",
+        "harden",
+        "every service in the subtree has this setting",
+    );
 }
 
-/// Returns the paths written for a service: its own directories, and the log file and Unix sockets that
-/// woodward creates for it.
+/// Returns the paths written for a service: its own directories, and the log file and Unix sockets
+/// that woodward creates for it.
 fn written_paths(worker: &WorkerPlan) -> impl Iterator<Item = &Path> {
     let directories = worker.sandbox.strict.iter().flatten().map(|directory| &**directory);
     let log = worker.outputs().filter_map(|output| match output {
@@ -145,15 +160,17 @@ mod tests {
     use super::*;
     use crate::tree;
 
-    /// Renders a strict service with these keys. Checks whether /home stays writable (`home`) and whether the
-    /// unit has no restrictions at all (`free`).
+    /// Renders a strict service with these keys. Checks whether /home stays writable (`home`) and
+    /// whether the unit has no restrictions at all (`free`).
     fn check(top: &str, keys: &str, home: bool, free: bool) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("t.toml");
         let child = "[[child]]\nid = \"a\"\ncommand = \"true\"\nharden = \"strict\"";
         std::fs::write(&file, format!("id = \"t\"\n{top}\n{child}\n{keys}\n")).unwrap();
-        let plan =
-            tree::load(&file, &tree::Options::default()).map_err(|errors| format!("{errors:?}")).unwrap().0;
+        let plan = tree::load(&file, &tree::Options::default())
+            .map_err(|errors| format!("{errors:?}"))
+            .unwrap()
+            .0;
         let mut unit = Unit::new("t.service", "t");
         add_lines(&mut unit, &plan, &crate::units::tests::options());
         assert_eq!(unit.values(Section::Service, "ProtectHome").count() == 0, home, "{top} {keys}");

@@ -1,8 +1,9 @@
 //! Ownership of unit files in a directory, and the steps that update them to match a rendering.
 //!
-//! A generated file names its tree and contains a hash of its own text, which distinguishes a manually edited
-//! file from an outdated one. The manifest next to the files lists them by tree, so that files that a tree no
-//! longer generates can be found. Drop-ins (`NAME.d/`) belong to the operator and are never touched.
+//! A generated file names its tree and contains a hash of its own text, which distinguishes a
+//! manually edited file from an outdated one. The manifest next to the files lists them by tree, so
+//! that files that a tree no longer generates can be found. Drop-ins (`NAME.d/`) belong to the
+//! operator and are never touched.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
@@ -92,8 +93,8 @@ pub struct File {
     pub path: String,
     /// The complete text.
     pub text: String,
-    /// The permissions: 0600 if the text contains a secret, such as a value from a private environment file,
-    /// and 0644 otherwise.
+    /// The permissions: 0600 if the text contains a secret, such as a value from a private
+    /// environment file, and 0644 otherwise.
     pub mode: u32,
 }
 
@@ -149,8 +150,8 @@ pub enum HandsOff {
 }
 
 impl HandsOff {
-    /// Returns whether `--force` overrides the conflict. It does not for another tree's file, which that tree
-    /// would write again.
+    /// Returns whether `--force` overrides the conflict. It does not for another tree's file, which
+    /// that tree would write again.
     pub fn yields(&self) -> bool {
         !matches!(self, HandsOff::OfTree(_))
     }
@@ -160,14 +161,16 @@ impl HandsOff {
 pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File> {
     // Shorter values would match almost any text, and are too short to be secret.
     let secrets = plan.secrets.iter().map(String::as_str).filter(|value| value.len() >= 4);
-    let secrets = SearchSet::new(
-        secrets.flat_map(|secret| [secret.to_owned(), escape::word(secret).trim_matches('"').to_owned()]),
-    );
+    let secrets =
+        SearchSet::new(secrets.flat_map(|secret| {
+            [secret.to_owned(), escape::word(secret).trim_matches('"').to_owned()]
+        }));
 
     // The `--secret=NAME` of `woodward ready` has the form of a secret, but only names a variable.
     let names: HashSet<&str> =
         plan.workers.iter().flat_map(|it| &it.secret_names).map(String::as_str).collect();
-    let is_name = |word: &str| word.strip_prefix("--secret=").is_some_and(|name| names.contains(name));
+    let is_name =
+        |word: &str| word.strip_prefix("--secret=").is_some_and(|name| names.contains(name));
 
     rendering
         .units
@@ -176,7 +179,8 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
             let text = text_with_markers(&plan.tree.id, options, unit);
             let joined = super::wrapping::join(&text);
             // `LoadCredential=` has the form of a secret too, but only names a file.
-            let lines = joined.split_inclusive('\n').filter(|line| !line.starts_with("LoadCredential="));
+            let lines =
+                joined.split_inclusive('\n').filter(|line| !line.starts_with("LoadCredential="));
             let words = lines.flat_map(|line| line.split_inclusive(' '));
             let values: String = words.filter(|word| !is_name(word.trim_end())).collect();
             let mode = if secrets.occurs_in(&joined) || crate::util::secrets::are_in(&values) {
@@ -200,8 +204,8 @@ impl SearchSet {
         SearchSet(texts)
     }
 
-    /// Returns whether any of the strings occurs in `text`. At each position, only the last string that sorts
-    /// at or before the remaining text can be a prefix of it.
+    /// Returns whether any of the strings occurs in `text`. At each position, only the last string
+    /// that sorts at or before the remaining text can be a prefix of it.
     fn occurs_in(&self, text: &str) -> bool {
         (0..text.len()).any(|at| {
             let rest = &text.as_bytes()[at..];
@@ -286,8 +290,8 @@ fn hash(text: &str) -> String {
     format!("{:016x}", fnv1a(text.bytes()))
 }
 
-/// Returns the steps that replace a tree's current files with `files`. They are in the order of `files`, with
-/// removals last.
+/// Returns the steps that replace a tree's current files with `files`. They are in the order of
+/// `files`, with removals last.
 pub fn steps(
     tree: &str,
     files: &[File],
@@ -351,7 +355,8 @@ impl Manifest {
     /// Replaces a tree's entry with `files`, or removes the entry if there are none.
     pub fn with(mut self, tree: &str, options: &Options, files: &[File]) -> Manifest {
         let mark = |file: &File| {
-            let hash = parse_markers(&file.text).map(|marks| marks.hash.to_owned()).unwrap_or_default();
+            let hash =
+                parse_markers(&file.text).map(|marks| marks.hash.to_owned()).unwrap_or_default();
             (file.name.clone(), Mark { hash, mode: format!("{:04o}", file.mode) })
         };
         let unset = self.unset(tree).filter(|name| files.iter().any(|file| file.name == **name));
@@ -378,7 +383,8 @@ impl Manifest {
         self
     }
 
-    /// Adds the tree's files from an earlier manifest. Both sets may exist while files are being written.
+    /// Adds the tree's files from an earlier manifest. Both sets may exist while files are being
+    /// written.
     pub fn and(mut self, tree: &str, earlier: &Manifest) -> Manifest {
         let files = earlier.trees.get(tree).map(|owned| owned.files.clone()).unwrap_or_default();
         if let Some(owned) = self.trees.get_mut(tree) {
@@ -411,8 +417,9 @@ mod tests {
 
     #[test]
     fn each_search_string_is_found_at_any_position() {
-        let sought =
-            SearchSet::new(["secret", "secrets", "secondary", "é1", ""].map(str::to_owned).into_iter());
+        let sought = SearchSet::new(
+            ["secret", "secrets", "secondary", "é1", ""].map(str::to_owned).into_iter(),
+        );
         for text in ["a secret", "secrets", "secsecondary", "xé1x"] {
             assert!(sought.occurs_in(text), "{text}");
         }

@@ -6,11 +6,11 @@
 //!       └─ deviation: named differences between the units and the tree
 //! ```
 //!
-//! Rendering is a pure function of the plan and the [`Options`]. It reads no clock, disk or environment, so
-//! the same input always gives the same bytes.
+//! Rendering is a pure function of the plan and the [`Options`]. It reads no clock, disk or
+//! environment, so the same input always gives the same bytes.
 //!
-//! Every line of a unit records the tree key and the rule that produced it ([`Why`]). Anything that the
-//! target systemd release cannot express is reported as a [`Deviates`].
+//! Every line of a unit records the tree key and the rule that produced it ([`Why`]). Anything that
+//! the target systemd release cannot express is reported as a [`Deviates`].
 
 pub(crate) mod all_deviations;
 pub mod auto;
@@ -59,7 +59,8 @@ pub enum Mode {
     Native,
     /// One unit whose main process is `woodward run`.
     Supervised,
-    /// Native for each subtree whose behaviour native units are proved to preserve, and supervised for the others.
+    /// Native for each subtree whose behaviour native units are proved to preserve, and supervised
+    /// for the others.
     #[default]
     Auto,
 }
@@ -93,7 +94,8 @@ pub struct Options {
     pub vars: Vec<(String, String)>,
     /// The environment that the tree was read with. It is passed on to `woodward run`.
     pub environment: Vec<(String, String)>,
-    /// The accepted deviations. They neither make `auto` choose supervised mode nor fail `--strict`.
+    /// The accepted deviations. They neither make `auto` choose supervised mode nor fail
+    /// `--strict`.
     pub accepted: Vec<Deviation>,
 }
 
@@ -121,8 +123,8 @@ pub enum Error {
     },
 }
 
-/// Renders a tree as units in the requested mode. A plan does not say which keys its file has set, so `auto` only
-/// avoids the major deviations here.
+/// Renders a tree as units in the requested mode. A plan does not say which keys its file has set,
+/// so `auto` only avoids the major deviations here.
 pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     generate_keeping(plan, options, BTreeMap::new(), &BTreeMap::new())
 }
@@ -139,12 +141,17 @@ fn generate_keeping(
     let impossible = |text| Err(Error::Impossible { path: plan.tree.id.to_string(), text });
     if options.release < Release::OLDEST_SUPERVISED {
         let oldest = Release::OLDEST_SUPERVISED;
-        return impossible(format!("systemd {} is too old; units need {oldest} or later", options.release));
+        return impossible(format!(
+            "systemd {} is too old; units need {oldest} or later",
+            options.release
+        ));
     }
 
     let rendering = match (options.mode, options.release.too_old_for_native()) {
         (Mode::Native, None) => native::render(plan, options),
-        (Mode::Native, Some(why)) => impossible(format!("{why}; use --mode auto or --mode supervised")),
+        (Mode::Native, Some(why)) => {
+            impossible(format!("{why}; use --mode auto or --mode supervised"))
+        }
         (Mode::Supervised, _) => supervised::render(plan, options),
         (Mode::Auto, None) => auto::render_keeping(plan, options, supervised, unproved),
         (Mode::Auto, Some(why)) => Ok(supervised::render_whole_tree(plan, options, &why)),
@@ -153,8 +160,8 @@ fn generate_keeping(
     Ok(rendering)
 }
 
-/// Replaces the [`OWN`] placeholder with the path of `woodward` in the services that wrap a unit or a
-/// container.
+/// Replaces the [`OWN`] placeholder with the path of `woodward` in the services that wrap a unit or
+/// a container.
 fn with_program_path<'p>(plan: &'p Plan, options: &Options) -> Cow<'p, Plan> {
     let has_own = |worker: &WorkerPlan| worker.unit.is_some() || worker.container.is_some();
     if !plan.workers.iter().any(has_own) {
@@ -172,10 +179,12 @@ fn with_program_path<'p>(plan: &'p Plan, options: &Options) -> Cow<'p, Plan> {
 }
 
 impl Rendering {
-    /// Returns the deviations that must be accepted and were not. `--strict` fails if there are any.
+    /// Returns the deviations that must be accepted and were not. `--strict` fails if there are
+    /// any.
     pub fn unaccepted<'r>(&'r self, options: &'r Options) -> impl Iterator<Item = &'r Deviates> {
-        let counts =
-            |deviation: Deviation| !options.accepted.contains(&deviation) && !deviation.depends_on_program();
+        let counts = |deviation: Deviation| {
+            !options.accepted.contains(&deviation) && !deviation.depends_on_program()
+        };
         self.deviations.iter().filter(move |deviates| counts(deviates.deviation))
     }
 }

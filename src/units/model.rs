@@ -31,7 +31,8 @@ pub struct Line {
 pub struct Why {
     /// The path of the child that has the key.
     pub path: String,
-    /// The tree key, such as `shutdown` or `ready.tcp`. Empty if the line follows from the tree's structure.
+    /// The tree key, such as `shutdown` or `ready.tcp`. Empty if the line follows from the tree's
+    /// structure.
     pub key: &'static str,
     /// The rule, in one sentence.
     pub rule: &'static str,
@@ -57,7 +58,8 @@ impl Unit {
         Unit { name: name.into(), path: path.into(), lines: Vec::new() }
     }
 
-    /// Adds a line at the end of its section. The value must already be escaped ([`super::escape`]).
+    /// Adds a line at the end of its section. The value must already be escaped
+    /// ([`super::escape`]).
     pub fn set(
         &mut self,
         section: Section,
@@ -70,7 +72,8 @@ impl Unit {
         self.insert(at, section, key, value.into(), tree_key, rule);
     }
 
-    /// Adds a line before the other lines with the same key. If there are none, behaves like [`Unit::set`].
+    /// Adds a line before the other lines with the same key. If there are none, behaves like
+    /// [`Unit::set`].
     pub fn set_first(
         &mut self,
         section: Section,

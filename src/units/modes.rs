@@ -1,5 +1,5 @@
-//! The mode that each supervisor has in a tree's existing units. A change of mode stops all services below
-//! the supervisor, so only `--mode` makes one.
+//! The mode that each supervisor has in a tree's existing units. A change of mode stops all
+//! services below the supervisor, so only `--mode` makes one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,8 @@ impl Modes {
         modes
     }
 
-    /// Renders a tree with these modes as far as it can. `auto` chooses only for a new supervisor, which is
-    /// supervised if `unproved` has a reason for its path.
+    /// Renders a tree with these modes as far as it can. `auto` chooses only for a new supervisor,
+    /// which is supervised if `unproved` has a reason for its path.
     pub(crate) fn render(
         &self,
         plan: &Plan,
@@ -60,7 +60,8 @@ impl Modes {
     }
 }
 
-/// Returns the path of the subtree and the reason for its mode, if `text` is that of a supervised unit.
+/// Returns the path of the subtree and the reason for its mode, if `text` is that of a supervised
+/// unit.
 pub(crate) fn supervised_subtree(text: &str) -> Option<(String, String)> {
     marker(text, "Mode=").filter(|mode| *mode == Mode::Supervised.name())?;
     let reason = marker(text, "Reason=").unwrap_or_default().replace("%%", "%");

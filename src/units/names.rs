@@ -1,16 +1,17 @@
 //! Derives unit names from the paths of children.
 //!
-//! A name is the prefix followed by the ids from the root down, joined by `-`, which keeps it short and easy
-//! to type. Three cases need escaping, in the style of `systemd-escape(1)`:
+//! A name is the prefix followed by the ids from the root down, joined by `-`, which keeps it short
+//! and easy to type. Three cases need escaping, in the style of `systemd-escape(1)`:
 //!
-//! * `@` would make the unit a template, so it becomes `\x40`. A leading dot would hide the file, so it
-//!   becomes `\x2e`.
-//! * If two children would get the same name (`a/b-c` and `a-b/c`), each `-` within their ids becomes `\x2d`.
-//! * If a child would get the name of an auxiliary unit (such as a worker called `meter`), the first
-//!   character of its id is also escaped.
+//! * `@` would make the unit a template, so it becomes `\x40`. A leading dot would hide the file,
+//!   so it becomes `\x2e`.
+//! * If two children would get the same name (`a/b-c` and `a-b/c`), each `-` within their ids
+//!   becomes `\x2d`.
+//! * If a child would get the name of an auxiliary unit (such as a worker called `meter`), the
+//!   first character of its id is also escaped.
 //!
-//! `systemd-escape --unescape` recovers the id in every case. In slice names, `-` expresses the hierarchy, so
-//! ids are always escaped there ([`super::slices`]).
+//! `systemd-escape --unescape` recovers the id in every case. In slice names, `-` expresses the
+//! hierarchy, so ids are always escaped there ([`super::slices`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +20,8 @@ use crate::plan::Plan;
 /// The name suffixes reserved for the auxiliary units of a supervisor or worker.
 pub const AUXILIARY: &[&str] = &["meter", "abort", "delay", "retry"];
 
-/// Returns a unit's name without its type suffix, assuming that there is no collision: the prefix and the
-/// ids, joined by `-`. Ids contain only `[A-Za-z0-9_.:@-]`.
+/// Returns a unit's name without its type suffix, assuming that there is no collision: the prefix
+/// and the ids, joined by `-`. Ids contain only `[A-Za-z0-9_.:@-]`.
 pub fn stem(prefix: &str, path: &str) -> String {
     escape_at_and_leading_dot(format!("{prefix}{}", path.replace('/', "-")))
 }
@@ -50,7 +51,11 @@ impl Names {
     /// Assigns a name to every child of a tree.
     pub fn of(plan: &Plan, prefix: &str) -> Names {
         let supervisors = plan.supervisors.iter().map(|supervisor| supervisor.path.as_str());
-        Names::from_paths(supervisors, plan.workers.iter().map(|worker| worker.path.as_str()), prefix)
+        Names::from_paths(
+            supervisors,
+            plan.workers.iter().map(|worker| worker.path.as_str()),
+            prefix,
+        )
     }
 
     fn from_paths<'p>(
@@ -63,7 +68,9 @@ impl Names {
         paths.clone().for_each(|path| *taken.entry(stem(prefix, path)).or_default() += 1);
         let auxiliary: BTreeSet<String> = paths
             .clone()
-            .flat_map(|path| AUXILIARY.iter().map(move |word| format!("{}-{word}", stem(prefix, path))))
+            .flat_map(|path| {
+                AUXILIARY.iter().map(move |word| format!("{}-{word}", stem(prefix, path)))
+            })
             .collect();
 
         let mut escaped_by_path = BTreeMap::new();

@@ -1,8 +1,8 @@
 //! Passes the options of a probe to `woodward ready` in a unit.
 //!
-//! Every user can read a command line, so each header is in an environment variable, as `NAME: VALUE`. The
-//! name of the variable ends in `_SECRET` unless the header is known to be public. That makes the unit file
-//! private and masks the value wherever woodward shows the unit.
+//! Every user can read a command line, so each header is in an environment variable, as
+//! `NAME: VALUE`. The name of the variable ends in `_SECRET` unless the header is known to be
+//! public. That makes the unit file private and masks the value wherever woodward shows the unit.
 
 use super::{Deviates, Deviation, Section, Unit, escape};
 use crate::plan::WorkerPlan;
@@ -17,13 +17,18 @@ const HEALTH_PREFIX: &str = "WOODWARD_HEALTH_HEADER_";
 /// Returns the name of the variable for each header.
 fn variables(prefix: &str, options: &HttpOptions) -> Vec<String> {
     let ending = |name: &str| if is_secret_header(name) { "_SECRET" } else { "" };
-    (1..).zip(&options.headers).map(|(n, (name, _))| format!("{prefix}{n}{}", ending(name))).collect()
+    (1..)
+        .zip(&options.headers)
+        .map(|(n, (name, _))| format!("{prefix}{n}{}", ending(name)))
+        .collect()
 }
 
-/// Returns the `woodward ready` arguments. `of` is the prefix of each option name: empty or `health-`.
+/// Returns the `woodward ready` arguments. `of` is the prefix of each option name: empty or
+/// `health-`.
 pub(super) fn arguments(of: &str, options: &HttpOptions) -> Vec<String> {
     let variables = variables(if of.is_empty() { READY_PREFIX } else { HEALTH_PREFIX }, options);
-    let mut words: Vec<String> = variables.iter().map(|name| format!("--{of}header-from={name}")).collect();
+    let mut words: Vec<String> =
+        variables.iter().map(|name| format!("--{of}header-from={name}")).collect();
     words.extend(options.ca_file.iter().map(|file| format!("--{of}ca-file={}", file.display())));
     words.extend(options.skip_verify.then(|| format!("--{of}insecure-skip-verify")));
     words
@@ -32,9 +37,10 @@ pub(super) fn arguments(of: &str, options: &HttpOptions) -> Vec<String> {
 /// Adds the variables with the headers of a worker's probes.
 pub(super) fn add_headers(unit: &mut Unit, plan: &WorkerPlan, deviates: &mut Vec<Deviates>) {
     let probing = plan.probing();
-    for (key, prefix, options) in
-        [("ready.headers", READY_PREFIX, &probing.ready), ("health.headers", HEALTH_PREFIX, &probing.health)]
-    {
+    for (key, prefix, options) in [
+        ("ready.headers", READY_PREFIX, &probing.ready),
+        ("health.headers", HEALTH_PREFIX, &probing.health),
+    ] {
         for (variable, (name, value)) in variables(prefix, options).iter().zip(&options.headers) {
             let rule = "a request header of the probe, which must not appear on a command line";
             unit.set(
@@ -57,20 +63,25 @@ pub(super) fn add_headers(unit: &mut Unit, plan: &WorkerPlan, deviates: &mut Vec
             "the probe headers {} are copied into the unit's environment, which every user can read with `systemctl show`",
             secret.join(", ")
         );
-        deviates.push(Deviates { deviation: Deviation::SecretInUnit, path: plan.path.clone(), text });
+        deviates.push(Deviates {
+            deviation: Deviation::SecretInUnit,
+            path: plan.path.clone(),
+            text,
+        });
     }
 }
 
-/// Removes the variables with headers from a unit's environment, and returns the tree keys that they stand
-/// for.
+/// Removes the variables with headers from a unit's environment, and returns the tree keys that
+/// they stand for.
 pub(super) fn take_headers(environment: &mut Vec<(String, String)>) -> Vec<(&'static str, String)> {
     let mut keys = Vec::new();
     for (key, prefix) in [("ready.headers", READY_PREFIX), ("health.headers", HEALTH_PREFIX)] {
-        let taken: Vec<_> = environment.extract_if(.., |(name, _)| name.starts_with(prefix)).collect();
+        let taken: Vec<_> =
+            environment.extract_if(.., |(name, _)| name.starts_with(prefix)).collect();
         if !taken.is_empty() {
             let headers = taken.iter().filter_map(|(_, header)| header.split_once(':'));
-            let headers =
-                headers.map(|(name, value)| (name, crate::tree::syntax::write::string(value.trim())));
+            let headers = headers
+                .map(|(name, value)| (name, crate::tree::syntax::write::string(value.trim())));
             keys.push((key, crate::tree::syntax::write::table(headers)));
         }
     }

@@ -1,4 +1,5 @@
-//! Finds the supervisors for which native units are not proved, so that `auto` gives them a supervised unit.
+//! Finds the supervisors for which native units are not proved, so that `auto` gives them a
+//! supervised unit.
 //!
 //! The proof is the column [`Proof`](crate::tree::keys::Proof) in the table of keys.
 
@@ -9,8 +10,13 @@ use super::auto::enclosing_supervisor;
 use crate::plan::Plan;
 use crate::tree::{TreeKeys, UnprovedKey};
 
-/// Maps the path of each such supervisor to the reason. `accepted` has the names of the accepted deviations.
-pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTreeMap<String, String> {
+/// Maps the path of each such supervisor to the reason. `accepted` has the names of the accepted
+/// deviations.
+pub(crate) fn missing(
+    plan: &Plan,
+    keys: &TreeKeys,
+    accepted: &[String],
+) -> BTreeMap<String, String> {
     let mut found = keys.unproved();
     found.extend(all_deviations::counted_dependents(plan).into_iter().map(|path| UnprovedKey {
         path,
@@ -26,7 +32,8 @@ pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTre
 
     let mut by_supervisor: BTreeMap<String, Vec<&UnprovedKey>> = BTreeMap::new();
     for key in &found {
-        // A transient supervisor would stay down as a supervised unit too, so woodward must run its parent.
+        // A transient supervisor would stay down as a supervised unit too, so woodward must run its
+        // parent.
         let supervisor = match key.path.rsplit_once('/') {
             Some((parent, _)) if key.deviation == Some(TRANSIENT_STAYS_DOWN) => parent.to_owned(),
             _ => enclosing_supervisor(plan, &key.path),
@@ -45,7 +52,9 @@ pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTre
 fn format_reason(keys: &[&UnprovedKey]) -> String {
     let Some(UnprovedKey { path, key, deviation }) = keys.first() else { return String::new() };
     let first = match deviation {
-        Some(name) => format!("with native units, `{key}` of {path} would have the deviation {name}"),
+        Some(name) => {
+            format!("with native units, `{key}` of {path} would have the deviation {name}")
+        }
         None => format!("`{key}` of {path} is not proved to work in native units"),
     };
 

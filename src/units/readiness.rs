@@ -10,12 +10,12 @@
 //! | `health.watchdog` | `WatchdogSec=`, or `woodward ready` if it must begin later than the main process |
 //! | other health checks | `woodward ready` keeps running the check, and reports through systemd's watchdog |
 //!
-//! `log`, `fd` and `file` wrap the command because they need its descriptors, or the state of a file before
-//! it starts.
+//! `log`, `fd` and `file` wrap the command because they need its descriptors, or the state of a
+//! file before it starts.
 //!
-//! `within` becomes `TimeoutStartSec=`. When `woodward ready` polls, it enforces `within` itself so that it
-//! can report why the probe failed, and systemd's timeout is one second longer. A hung process gets its stop
-//! command and the stop signal, and is killed after `health.shutdown`.
+//! `within` becomes `TimeoutStartSec=`. When `woodward ready` polls, it enforces `within` itself so
+//! that it can report why the probe failed, and systemd's timeout is one second longer. A hung
+//! process gets its stop command and the stop signal, and is killed after `health.shutdown`.
 //!
 //! The `ExecStartPost=` lines run in this order: readiness probe, `after_ready`, health check.
 
@@ -28,7 +28,8 @@ use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
 use crate::plan::{Check, Health, KillMode, Probe, WorkerPlan};
 use crate::tree::{self, units};
 
-/// The margin added to `within`, so that `woodward ready` can report a failed probe before systemd times out.
+/// The margin added to `within`, so that `woodward ready` can report a failed probe before systemd
+/// times out.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 
 /// Adds `Type=`, the readiness probe, its timeouts and the health check to a worker's unit.
@@ -65,7 +66,8 @@ pub fn lines(
     let form = Detection::of(plan, worker);
     match (form, &plan.ready) {
         (Detection::Wrapped, _) => {
-            let rule = "the `woodward ready` helper notifies systemd when the readiness probe succeeds";
+            let rule =
+                "the `woodward ready` helper notifies systemd when the readiness probe succeeds";
             unit.set(Section::Service, "Type", "notify", "ready", rule);
         }
         (Detection::BySystemd, Some(_)) => {
@@ -99,7 +101,9 @@ pub fn lines(
 
     let within = worker.ready.within.map(|within| match form {
         Detection::Polled => within + TIMEOUT_MARGIN,
-        Detection::BySystemd if plan.ready.is_none() => within + worker.ready.settle + TIMEOUT_MARGIN,
+        Detection::BySystemd if plan.ready.is_none() => {
+            within + worker.ready.settle + TIMEOUT_MARGIN
+        }
         Detection::BySystemd | Detection::Wrapped => within,
     });
     set_timeout(
@@ -146,8 +150,8 @@ pub(super) fn needs_daemon(plan: &WorkerPlan) -> Option<&'static str> {
 /// The environment variable that tells the health check which units the worker relies on.
 pub const RELIES_ON: &str = "WOODWARD_RELIES_ON";
 
-/// The environment variable with the shell script that stops an unhealthy service: its stop command, and then
-/// its stop signal.
+/// The environment variable with the shell script that stops an unhealthy service: its stop
+/// command, and then its stop signal.
 pub(crate) const STOP_SCRIPT: &str = "WOODWARD_STOP_SCRIPT";
 
 /// The option of `woodward ready` that marks the unit of an external child.
@@ -155,20 +159,24 @@ pub(super) const EXTERNAL: &str = "--external";
 /// The option of `woodward ready` that is followed by the path of a device.
 pub(super) const DEVICE: &str = "--device=";
 
-/// Adds the space-separated `units` that a worker relies on, if it has a polling health check. One of them
-/// that is down can excuse a failed check.
+/// Adds the space-separated `units` that a worker relies on, if it has a polling health check. One
+/// of them that is down can excuse a failed check.
 pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
     if polled_health_check(plan).is_some() && !units.is_empty() {
         let value = escape::word(&format!("{RELIES_ON}={units}"));
-        let rule =
-            "one of these units that is down, or failing its own checks, can excuse a failed health check";
+        let rule = "one of these units that is down, or failing its own checks, can excuse a failed health check";
         unit.set(Section::Service, "Environment", value, "health", rule);
     }
 }
 
-/// Returns the command that the unit executes. It is wrapped in `woodward ready ... --` if the probe needs
-/// the process's descriptors, or the state before it starts.
-pub fn wrap(plan: &WorkerPlan, child: &spec::Child, options: &Options, command: &[String]) -> Vec<String> {
+/// Returns the command that the unit executes. It is wrapped in `woodward ready ... --` if the
+/// probe needs the process's descriptors, or the state before it starts.
+pub fn wrap(
+    plan: &WorkerPlan,
+    child: &spec::Child,
+    options: &Options,
+    command: &[String],
+) -> Vec<String> {
     let Kind::Worker(worker) = &child.kind else { return command.to_vec() };
     let form = Detection::of(plan, worker);
     if worker.oneshot || form != Detection::Wrapped {
@@ -205,13 +213,17 @@ enum Detection {
 impl Detection {
     fn of(plan: &WorkerPlan, worker: &spec::Worker) -> Detection {
         match plan.ready {
-            // An external child may wait for ever, and stopping a unit during `ExecStartPost=` would mark it
-            // as failed.
+            // An external child may wait for ever, and stopping a unit during `ExecStartPost=`
+            // would mark it as failed.
             _ if worker.is_external() && plan.ready != Some(Probe::Notify) => Detection::Wrapped,
             None | Some(Probe::Notify) => Detection::BySystemd,
             Some(Probe::Fd(_) | Probe::Log(_) | Probe::File { .. }) => Detection::Wrapped,
             Some(
-                Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Exec(_) | Probe::Corbaloc(_),
+                Probe::Tcp(_)
+                | Probe::Unix(_)
+                | Probe::Http { .. }
+                | Probe::Exec(_)
+                | Probe::Corbaloc(_),
             ) => Detection::Polled,
         }
     }
@@ -222,8 +234,8 @@ fn polled_health_check(plan: &WorkerPlan) -> Option<&Health> {
     plan.health.as_ref().filter(|health| !matches!(health.check, Check::Watchdog(_)))
 }
 
-/// Returns the health check if `woodward ready` has to run it: a polled check, or a watchdog that begins
-/// later than the main process.
+/// Returns the health check if `woodward ready` has to run it: a polled check, or a watchdog that
+/// begins later than the main process.
 fn helper_health_check(plan: &WorkerPlan, form: Detection) -> Option<&Health> {
     let at_once = form == Detection::BySystemd && plan.after_ready.is_empty();
     let by_systemd = |health: &Health| {
@@ -232,7 +244,8 @@ fn helper_health_check(plan: &WorkerPlan, form: Detection) -> Option<&Health> {
     plan.health.as_ref().filter(|health| !by_systemd(health))
 }
 
-/// Adds the `ExecStartPost=` lines for the readiness probe and for `settle`, before those of `after_ready`.
+/// Adds the `ExecStartPost=` lines for the readiness probe and for `settle`, before those of
+/// `after_ready`.
 fn add_readiness_probe(
     unit: &mut Unit,
     plan: &WorkerPlan,
@@ -246,7 +259,11 @@ fn add_readiness_probe(
             let mut words = ready_command(options);
             words.extend(plan.ready_probe().into_iter().flat_map(|probe| probe_args("", probe)));
             words.extend(
-                worker.ready.within.iter().flat_map(|time| ["--within".to_owned(), units::show(*time)]),
+                worker
+                    .ready
+                    .within
+                    .iter()
+                    .flat_map(|time| ["--within".to_owned(), units::show(*time)]),
             );
             words.extend(settle_args(worker));
             if plan.after_ready.is_empty() {
@@ -282,7 +299,13 @@ fn add_readiness_probe(
         let mut words = ready_command(options);
         words.push("--drain".to_owned());
         let rule = "forwards the last output before systemd kills the remaining processes";
-        unit.set_first(Section::Service, "ExecStopPost", escape::command("-", &words), "ready.log", rule);
+        unit.set_first(
+            Section::Service,
+            "ExecStopPost",
+            escape::command("-", &words),
+            "ready.log",
+            rule,
+        );
     }
 }
 
@@ -312,8 +335,7 @@ fn add_health_check(
                 );
             } else {
                 let value = format!("WATCHDOG_USEC={}", every.as_micros());
-                let rule =
-                    "used instead of WatchdogSec=, whose timer would not wait for readiness and start_after";
+                let rule = "used instead of WatchdogSec=, whose timer would not wait for readiness and start_after";
                 unit.set(Section::Service, "Environment", value, "health.watchdog", rule);
             }
             if form == Detection::Wrapped {
@@ -343,13 +365,15 @@ fn add_health_check(
         Shutdown::Infinity => (plan.stop.signal, None),
     };
 
-    let stop_command = service::waiting_stop_command(plan).filter(|_| when_unhealthy != Shutdown::BrutalKill);
-    // The helper does not notice when systemd's own watchdog fires, and it can signal only the main process.
+    let stop_command =
+        service::waiting_stop_command(plan).filter(|_| when_unhealthy != Shutdown::BrutalKill);
+    // The helper does not notice when systemd's own watchdog fires, and it can signal only the main
+    // process.
     let helper_can_stop = polled_health_check(plan).is_some() && plan.stop.kill != KillMode::Group;
     if let Some(command) = stop_command.as_ref().filter(|_| helper_can_stop) {
-        let script = format!("({}); kill -{signal} $MAINPID", service::exec_statement(plan, command));
-        let rule =
-            "the `woodward ready` helper stops an unhealthy service, because systemd skips ExecStop= then";
+        let script =
+            format!("({}); kill -{signal} $MAINPID", service::exec_statement(plan, command));
+        let rule = "the `woodward ready` helper stops an unhealthy service, because systemd skips ExecStop= then";
         unit.set(
             Section::Service,
             "Environment",
@@ -389,7 +413,8 @@ fn set_timeout(
     tree_key: &'static str,
     rule: &'static str,
 ) {
-    let value = time.map_or("infinity".to_owned(), |time| units::show(time.max(Duration::from_millis(1))));
+    let value =
+        time.map_or("infinity".to_owned(), |time| units::show(time.max(Duration::from_millis(1))));
     unit.set(Section::Service, key, value, tree_key, rule);
 }
 
@@ -398,8 +423,9 @@ fn ready_command(options: &Options) -> Vec<String> {
     vec![options.program.display().to_string(), "ready".to_owned()]
 }
 
-/// Adds `--secret=NAME` for each `environment_file` variable whose value appears in these arguments, so that
-/// `woodward ready` masks it. Variables with a secret-looking name are masked anyway.
+/// Adds `--secret=NAME` for each `environment_file` variable whose value appears in these
+/// arguments, so that `woodward ready` masks it. Variables with a secret-looking name are masked
+/// anyway.
 fn add_secret_flags(plan: &WorkerPlan, words: &mut Vec<String>) {
     let is_in = |value: &str| !value.is_empty() && words.iter().any(|word| word.contains(value));
     let secret = plan.environment.iter().filter(|(name, value)| {
@@ -420,8 +446,8 @@ fn settle_args(worker: &spec::Worker) -> Vec<String> {
     }
 }
 
-/// Returns the `woodward ready` arguments for a probe. `of` is the prefix of each option name: empty or
-/// `health-`.
+/// Returns the `woodward ready` arguments for a probe. `of` is the prefix of each option name:
+/// empty or `health-`.
 fn probe_args(of: &str, probe: ConfiguredProbe<'_>) -> Vec<String> {
     let one = |name: &str, value: String| vec![format!("--{of}{name}={value}")];
     match probe.kind {
@@ -453,13 +479,16 @@ fn probe_args(of: &str, probe: ConfiguredProbe<'_>) -> Vec<String> {
         }
         Probe::Corbaloc(reference) => {
             let mut words = one("corbaloc", reference.clone());
-            words.extend(probe.operation.into_iter().flat_map(|name| one("operation", name.to_owned())));
+            words.extend(
+                probe.operation.into_iter().flat_map(|name| one("operation", name.to_owned())),
+            );
             words
         }
     }
 }
 
-/// Quotes a command as a shell script. This is needed if it contains a lone `;`, which would end `--exec`.
+/// Quotes a command as a shell script. This is needed if it contains a lone `;`, which would end
+/// `--exec`.
 fn as_shell_script(command: &[String]) -> String {
     let quoted = command.iter().map(|word| format!("'{}'", word.replace('\'', "'\\''")));
     quoted.collect::<Vec<_>>().join(" ")
@@ -470,7 +499,11 @@ fn health_check_args(health: &Health, options: &ProbeOptions) -> Vec<String> {
     let mut words = match &health.check {
         Check::Probe(probe) => probe_args("health-", options.for_health(probe)),
         Check::Fresh { path, max_age } => {
-            vec![format!("--health-file={}", path.display()), "--max-age".to_owned(), units::show(*max_age)]
+            vec![
+                format!("--health-file={}", path.display()),
+                "--max-age".to_owned(),
+                units::show(*max_age),
+            ]
         }
         Check::Watchdog(every) => vec!["--watchdog".to_owned(), units::show(*every)],
     };
@@ -508,9 +541,13 @@ mod tests {
     fn render_worker(keys: &str) -> (Vec<String>, Vec<&'static str>) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("t.toml");
-        std::fs::write(&file, format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"serve\"]\n{keys}\n"))
-            .unwrap();
-        let plan = tree::load(&file, &tree::Options::default()).map_err(|e| format!("{e:?}")).unwrap().0;
+        std::fs::write(
+            &file,
+            format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"serve\"]\n{keys}\n"),
+        )
+        .unwrap();
+        let plan =
+            tree::load(&file, &tree::Options::default()).map_err(|e| format!("{e:?}")).unwrap().0;
         let options = Options { program: "/w".into(), ..crate::units::tests::options() };
         let spec::Children::List(children) = &plan.tree.root.children else { panic!("a list") };
         let child = &children[0];
@@ -520,7 +557,13 @@ mod tests {
         let command = wrap(worker, child, &options, &worker.command);
         unit.set(Section::Service, "ExecStart", escape::command("", &command), "command", "");
         for hook in &worker.after_ready {
-            unit.set(Section::Service, "ExecStartPost", escape::command("", hook), "after_ready", "");
+            unit.set(
+                Section::Service,
+                "ExecStartPost",
+                escape::command("", hook),
+                "after_ready",
+                "",
+            );
         }
         lines(&mut unit, worker, child, &options, &mut deviates);
         relies(&mut unit, worker, "a.service b.service");
@@ -537,7 +580,12 @@ mod tests {
         check("", &["ExecStart=serve", "Type=exec", "TimeoutStartSec=1m1s"]);
         check(
             "ready = { settle = \"1500ms\", within = \"20s\" }",
-            &["ExecStart=serve", "Type=exec", "TimeoutStartSec=22s500ms", "ExecStartPost=sleep 1.5"],
+            &[
+                "ExecStart=serve",
+                "Type=exec",
+                "TimeoutStartSec=22s500ms",
+                "ExecStartPost=sleep 1.5",
+            ],
         );
         check(
             "ready = { notify = true }",
@@ -600,9 +648,16 @@ mod tests {
     fn environment_file_values_in_a_probe_are_flagged_as_secrets() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "SITE=hash\nTOKEN=hush\nOTHER=else\n").unwrap();
-        let keys = format!("environment_file = {:?}\nready.exec = [\"a\", \"hash\", \"hush\"]", file.path());
+        let keys = format!(
+            "environment_file = {:?}\nready.exec = [\"a\", \"hash\", \"hush\"]",
+            file.path()
+        );
         let expected = "ExecStartPost=/w ready --secret=SITE --exec a hash hush \";\" --within 1m";
-        assert!(render_worker(&keys).0.iter().any(|line| line == expected), "{:?}", render_worker(&keys));
+        assert!(
+            render_worker(&keys).0.iter().any(|line| line == expected),
+            "{:?}",
+            render_worker(&keys)
+        );
     }
 
     #[test]
@@ -658,6 +713,9 @@ mod tests {
         );
         let asked = "health = { tcp = \"h:1\" }\nstop.command = [\"s\"]";
         assert_eq!(deviations(asked), [""; 0]);
-        assert_eq!(deviations(&format!("{asked}\nstop.kill = \"group\"")), ["no-stop-command-when-sick"]);
+        assert_eq!(
+            deviations(&format!("{asked}\nstop.kill = \"group\"")),
+            ["no-stop-command-when-sick"]
+        );
     }
 }

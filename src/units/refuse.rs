@@ -10,8 +10,8 @@ const MAX_LINE: usize = 1 << 20;
 /// The longest unit name (`UNIT_NAME_MAX`).
 const MAX_NAME: usize = 255;
 
-/// Fails if a rendering cannot be written: a NUL, an unescaped line break, leading or trailing whitespace, a
-/// line of 1 MiB, a name over 255 bytes, or two units with the same name.
+/// Fails if a rendering cannot be written: a NUL, an unescaped line break, leading or trailing
+/// whitespace, a line of 1 MiB, a name over 255 bytes, or two units with the same name.
 pub fn refuse(rendering: &Rendering) -> Result<(), Error> {
     let mut names: HashMap<&str, &str> = HashMap::new();
     for unit in &rendering.units {
@@ -21,8 +21,11 @@ pub fn refuse(rendering: &Rendering) -> Result<(), Error> {
             return Err(Error::Impossible { path: unit.path.clone(), text });
         }
         if unit.name.len() > MAX_NAME {
-            let text =
-                format!("{} is {} bytes long, but a unit name is limited to 255", unit.name, unit.name.len());
+            let text = format!(
+                "{} is {} bytes long, but a unit name is limited to 255",
+                unit.name,
+                unit.name.len()
+            );
             return Err(Error::Impossible { path: unit.path.clone(), text });
         }
         for line in &unit.lines {
@@ -72,7 +75,10 @@ mod tests {
     fn an_unwritable_value_is_refused_with_the_path_of_its_child() {
         for value in ["a\0b", "/a\nb", "/a ", " /a", "/a\\", "/\u{fffe}", &"x".repeat(1 << 20)] {
             let message = check_value(value).unwrap_err().to_string();
-            assert!(message.starts_with("cannot generate a unit for t/a: `working_directory`"), "{message}");
+            assert!(
+                message.starts_with("cannot generate a unit for t/a: `working_directory`"),
+                "{message}"
+            );
         }
         assert_eq!(check_value("/a b\\\\"), Ok(()));
         assert_eq!(check_value("/a\\ "), Ok(()));

@@ -14,7 +14,8 @@ impl Release {
     /// The oldest release that can run native units, that of Debian 12.
     pub const OLDEST: Release = Release(252);
 
-    /// Returns whether this release supports a key in `[Service]`. Any other key counts as supported.
+    /// Returns whether this release supports a key in `[Service]`. Any other key counts as
+    /// supported.
     pub fn knows(self, key: &str) -> bool {
         super::read::keys::since("Service", key).is_none_or(|since| since <= self)
     }
@@ -29,7 +30,10 @@ impl Release {
             252.. => return None,
         };
 
-        Some(format!("native units need systemd {} or later, and {self} lacks {missing}", Release::OLDEST))
+        Some(format!(
+            "native units need systemd {} or later, and {self} lacks {missing}",
+            Release::OLDEST
+        ))
     }
 }
 
@@ -51,7 +55,9 @@ impl FromStr for Release {
     fn from_str(text: &str) -> Result<Release, String> {
         match text.parse() {
             Ok(number) if number >= Release::OLDEST_SUPERVISED.0 => Ok(Release(number)),
-            _ => Err(format!("expected a systemd release, {} or later", Release::OLDEST_SUPERVISED)),
+            _ => {
+                Err(format!("expected a systemd release, {} or later", Release::OLDEST_SUPERVISED))
+            }
         }
     }
 }

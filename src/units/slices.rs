@@ -1,5 +1,5 @@
-//! Slices give the tree and each supervisor a cgroup, so that `systemd-cgls`, limits and accounting follow
-//! the tree.
+//! Slices give the tree and each supervisor a cgroup, so that `systemd-cgls`, limits and accounting
+//! follow the tree.
 //!
 //! In a slice name, `-` separates levels, so ids are escaped: `acs-notify\x2dalarm.slice` is below
 //! `acs.slice`, not below `acs-notify.slice`.
@@ -12,7 +12,8 @@ use crate::plan::Plan;
 pub fn name(path: &str, options: &Options) -> String {
     let prefix = options.prefix.trim_matches('-');
     let ids = path.split('/').map(names::escaped);
-    let parts: Vec<String> = (!prefix.is_empty()).then(|| prefix.to_owned()).into_iter().chain(ids).collect();
+    let parts: Vec<String> =
+        (!prefix.is_empty()).then(|| prefix.to_owned()).into_iter().chain(ids).collect();
     format!("{}.slice", parts.join("-"))
 }
 

@@ -1,11 +1,13 @@
-//! Renders `listen` as socket units. systemd opens the sockets and keeps them open while the service
-//! restarts, as woodward's keeper does.
+//! Renders `listen` as socket units. systemd opens the sockets and keeps them open while the
+//! service restarts, as woodward's keeper does.
 //!
-//! * Each socket has its own unit, because a unit has only one `FileDescriptorName=` and one file mode.
+//! * Each socket has its own unit, because a unit has only one `FileDescriptorName=` and one file
+//!   mode.
 //! * A socket is `PartOf=` the root, so it stays open until the tree stops.
-//! * A Unix socket opens only once the root has claimed the tree, because systemd replaces an existing file.
-//! * The supervisor of a lazy service wants its sockets instead of the service, which starts on the first
-//!   connection.
+//! * A Unix socket opens only once the root has claimed the tree, because systemd replaces an
+//!   existing file.
+//! * The supervisor of a lazy service wants its sockets instead of the service, which starts on the
+//!   first connection.
 
 use woodward_engine::spec;
 
@@ -14,7 +16,8 @@ use crate::plan::{Address, Listen, WorkerPlan};
 
 /// Returns the name of a socket's unit, derived from its service's name.
 pub fn name(service: &str, plan: &WorkerPlan, listen: &Listen) -> String {
-    let (stem, instance) = match service.strip_suffix(".service").unwrap_or(service).split_once('@') {
+    let (stem, instance) = match service.strip_suffix(".service").unwrap_or(service).split_once('@')
+    {
         Some((stem, instance)) => (stem, format!("@{instance}")),
         None => (service.strip_suffix(".service").unwrap_or(service), String::new()),
     };
@@ -25,8 +28,8 @@ pub fn name(service: &str, plan: &WorkerPlan, listen: &Listen) -> String {
     }
 }
 
-/// Adds the socket dependencies to a service's unit, and returns its socket units. `root` is the name of the
-/// root's unit.
+/// Adds the socket dependencies to a service's unit, and returns its socket units. `root` is the
+/// name of the root's unit.
 pub fn units(
     unit: &mut Unit,
     plan: &WorkerPlan,
@@ -53,7 +56,13 @@ pub fn units(
     let mut sockets = Vec::new();
     for listen in &plan.listen {
         let name = name(&unit.name, plan, listen);
-        unit.set(Section::Unit, "Requires", &name, "listen", "The service does not run without its sockets.");
+        unit.set(
+            Section::Unit,
+            "Requires",
+            &name,
+            "listen",
+            "The service does not run without its sockets.",
+        );
         unit.set(
             Section::Unit,
             "After",
@@ -61,7 +70,13 @@ pub fn units(
             "listen",
             "The sockets are opened before the service starts.",
         );
-        unit.set(Section::Service, "Sockets", &name, "listen", "The sockets that are passed to the service.");
+        unit.set(
+            Section::Service,
+            "Sockets",
+            &name,
+            "listen",
+            "The sockets that are passed to the service.",
+        );
         sockets.push(socket_unit(name, unit, plan, listen, root, options, &mut deviates));
     }
     sockets
@@ -80,8 +95,8 @@ pub fn want(anchor: &mut Unit, sockets: &[Unit]) {
     }
 }
 
-/// Returns the child with its effective restart type. After a normal exit, a lazy service waits for the next
-/// connection, so only a crash restarts it.
+/// Returns the child with its effective restart type. After a normal exit, a lazy service waits for
+/// the next connection, so only a crash restarts it.
 pub fn restarted(plan: &WorkerPlan, child: &spec::Child) -> spec::Child {
     let mut child = child.clone();
     if plan.lazy && child.restart == spec::Restart::Permanent {
@@ -101,7 +116,13 @@ fn socket_unit(
 ) -> Unit {
     let mut unit = Unit::new(name, plan.path.clone());
     let text = escape::text(&format!("{}: socket {}", plan.path, listen.name));
-    unit.set(Section::Unit, "Description", text, "listen.name", "Shown by systemctl and in the journal.");
+    unit.set(
+        Section::Unit,
+        "Description",
+        text,
+        "listen.name",
+        "Shown by systemctl and in the journal.",
+    );
     unit.set(
         Section::Unit,
         "PartOf",
@@ -114,7 +135,8 @@ fn socket_unit(
     unit.set(Section::Unit, "StartLimitIntervalSec", "0", "listen", rule);
 
     if matches!(listen.address, Address::Unix(_)) {
-        let rule = "The socket opens only while the tree runs, so it cannot replace that of another copy.";
+        let rule =
+            "The socket opens only while the tree runs, so it cannot replace that of another copy.";
         unit.set(Section::Unit, "Requisite", root, "listen.unix", rule);
         unit.set(Section::Unit, "After", root, "listen.unix", rule);
 
@@ -122,10 +144,16 @@ fn socket_unit(
         unit.set(Section::Unit, "DefaultDependencies", "no", "listen.unix", rule);
     }
 
-    let mut set = |key, value: String, tree_key, rule| unit.set(Section::Socket, key, value, tree_key, rule);
+    let mut set =
+        |key, value: String, tree_key, rule| unit.set(Section::Socket, key, value, tree_key, rule);
     match &listen.address {
         Address::Stream(text) => {
-            set("ListenStream", normalize_address(text), "listen.stream", "The TCP address to listen on.");
+            set(
+                "ListenStream",
+                normalize_address(text),
+                "listen.stream",
+                "The TCP address to listen on.",
+            );
             set(
                 "BindIPv6Only",
                 "both".to_owned(),
@@ -148,10 +176,17 @@ fn socket_unit(
             );
         }
         Address::Unix(file) => {
-            if super::service::overlaps_directories(&plan.directories, file.parent().unwrap_or(file)) {
-                let rule =
-                    "Creates the service's directories first, because systemd would give them to root.";
-                set("ExecStartPre", super::service::directories_command(plan, options), "directories", rule);
+            if super::service::overlaps_directories(
+                &plan.directories,
+                file.parent().unwrap_or(file),
+            ) {
+                let rule = "Creates the service's directories first, because systemd would give them to root.";
+                set(
+                    "ExecStartPre",
+                    super::service::directories_command(plan, options),
+                    "directories",
+                    rule,
+                );
             }
 
             let file = escape::specifiers(&file.display().to_string());
@@ -174,16 +209,21 @@ fn socket_unit(
                 "The file is removed when the socket closes.",
             );
 
-            let owners =
-                [("SocketUser", "listen.user", &listen.user), ("SocketGroup", "listen.group", &listen.group)];
+            let owners = [
+                ("SocketUser", "listen.user", &listen.user),
+                ("SocketGroup", "listen.group", &listen.group),
+            ];
             for (key, tree_key, owner) in owners {
                 match owner {
                     Some(_) if options.scope == Scope::User => {
                         deviates(Deviation::UserManager, &format!("`{tree_key}` is omitted"));
                     }
-                    Some(owner) => {
-                        set(key, escape::specifiers(owner), tree_key, "The owner of the socket file.")
-                    }
+                    Some(owner) => set(
+                        key,
+                        escape::specifiers(owner),
+                        tree_key,
+                        "The owner of the socket file.",
+                    ),
                     None => {}
                 }
             }
@@ -220,7 +260,9 @@ fn escape_socket_name(name: &str) -> String {
     let mut out = String::new();
     for byte in name.bytes() {
         match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'.' | b'-' => out.push(char::from(byte)),
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'.' | b'-' => {
+                out.push(char::from(byte))
+            }
             _ => out.push_str(&format!("\\x{byte:02x}")),
         }
     }
@@ -250,7 +292,10 @@ mod tests {
         let names: Vec<&str> = sockets.iter().map(|socket| socket.name.as_str()).collect();
         assert_eq!(names, ["t-a-web.socket", "t-a-c\\x20t.socket"]);
         assert_eq!(unit.values(Section::Service, "Sockets").collect::<Vec<_>>(), names);
-        assert_eq!(sockets[0].values(Section::Socket, "ListenStream").collect::<Vec<_>>(), ["[::]:80"]);
+        assert_eq!(
+            sockets[0].values(Section::Socket, "ListenStream").collect::<Vec<_>>(),
+            ["[::]:80"]
+        );
         let named: Vec<Deviation> = deviations.iter().map(|deviates| deviates.deviation).collect();
         assert_eq!(named, [Deviation::SocketOrder]);
         let alone = WorkerPlan { listen: vec![web.clone()], ..plan };

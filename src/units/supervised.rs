@@ -1,4 +1,5 @@
-//! Supervised mode: one unit that runs `woodward run` for a whole tree, or for a subtree (`--at PATH`).
+//! Supervised mode: one unit that runs `woodward run` for a whole tree, or for a subtree
+//! (`--at PATH`).
 //!
 //! | exit | cause | unit of a tree | unit of a subtree |
 //! |---|---|---|---|
@@ -8,8 +9,8 @@
 //! | 75, 101, signal, watchdog | the keeper failed; services keep running | restarts and takes them over | the same; its parent counts the restart |
 //! | other | the essential child's status | fails and stays down | cannot occur: the whole tree is supervised |
 //!
-//! woodward itself applies each service's settings. The unit only adds restrictions that all its services
-//! already have.
+//! woodward itself applies each service's settings. The unit only adds restrictions that all its
+//! services already have.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,8 +29,8 @@ use crate::util::sort::CollectMap;
 /// The keeper's watchdog interval, and also the margin added to the tree's longest stop.
 const KEEPER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The size of the file descriptor store, which limits how many exit statuses are preserved while no keeper
-/// runs.
+/// The size of the file descriptor store, which limits how many exit statuses are preserved while
+/// no keeper runs.
 const FD_STORE_SIZE: &str = "4096";
 
 /// The key in `[X-Woodward]` that marks a unit with a migration.
@@ -39,7 +40,13 @@ const MIGRATION_KEY: &str = "ApplyFirst";
 pub(super) fn order_after_network(unit: &mut Unit) {
     let rule = "a tree does not say which of its services need the network or its file systems";
     unit.set(Section::Unit, "Wants", "network-online.target", "", rule);
-    unit.set(Section::Unit, "After", "network.target network-online.target remote-fs.target", "", rule);
+    unit.set(
+        Section::Unit,
+        "After",
+        "network.target network-online.target remote-fs.target",
+        "",
+        rule,
+    );
 }
 
 /// Renders a whole tree as one supervised unit.
@@ -50,7 +57,8 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
 /// Renders a whole tree as one supervised unit, recording `reason` as the cause.
 pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) -> Rendering {
     let path = plan.tree.id.to_string();
-    let mut unit = Unit::new(format!("{}.service", names::stem(&options.prefix, &path)), path.clone());
+    let mut unit =
+        Unit::new(format!("{}.service", names::stem(&options.prefix, &path)), path.clone());
     add_description(&mut unit, plan, options);
     if options.scope == Scope::System {
         order_after_network(&mut unit);
@@ -60,7 +68,8 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
     unit.set(Section::Unit, "StartLimitIntervalSec", "0", "", rule);
     let rule = "a killed or hung keeper is restarted; a tree that has exited stays down";
     unit.set(Section::Service, "Restart", "on-abnormal", "exhausted", rule);
-    let rule = "these statuses mean that the keeper process failed, not the tree, so it is restarted";
+    let rule =
+        "these statuses mean that the keeper process failed, not the tree, so it is restarted";
     unit.set(Section::Service, "RestartForceExitStatus", "75 101", "", rule);
     unit.set(
         Section::Service,
@@ -80,7 +89,13 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
     }
 
     let target = if options.scope == Scope::User { "default.target" } else { "multi-user.target" };
-    unit.set(Section::Install, "WantedBy", target, "", "if the unit is enabled, the tree starts at boot");
+    unit.set(
+        Section::Install,
+        "WantedBy",
+        target,
+        "",
+        "if the unit is enabled, the tree starts at boot",
+    );
     mark(&mut unit, reason, "the mode that was requested or that `auto` chose");
     adapt_to_release(&mut unit, options.release);
 
@@ -95,7 +110,8 @@ pub(super) fn mark(unit: &mut Unit, reason: &str, mode_rule: &'static str) {
     unit.set(Section::Woodward, "Reason", escape::text(reason), "", rule);
 }
 
-/// Leaves out the keys that an older release would warn about, and the command prefix that it would reject.
+/// Leaves out the keys that an older release would warn about, and the command prefix that it would
+/// reject.
 fn adapt_to_release(unit: &mut Unit, release: Release) {
     if release >= Release::OLDEST {
         return;
@@ -122,30 +138,43 @@ fn add_description(unit: &mut Unit, plan: &Plan, options: &Options) {
         "shown by systemctl status and in the journal",
     );
     let source = escape::specifiers(&options.source.display().to_string());
-    unit.set(Section::Unit, "SourcePath", source, "", "the tree file that the unit was generated from");
+    unit.set(
+        Section::Unit,
+        "SourcePath",
+        source,
+        "",
+        "the tree file that the unit was generated from",
+    );
 }
 
-/// Implements `exhausted = "reboot"`. `FailureAction=` is not used, because some releases trigger it before
-/// restarting a failed keeper.
+/// Implements `exhausted = "reboot"`. `FailureAction=` is not used, because some releases trigger
+/// it before restarting a failed keeper.
 fn add_reboot(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
     if options.scope == Scope::User {
         let text = "a user's systemd instance cannot reboot the host, so `exhausted = \"reboot\"` only stops the tree".to_owned();
-        deviations.push(Deviates { deviation: Deviation::UserManager, path: unit.path.clone(), text });
+        deviations.push(Deviates {
+            deviation: Deviation::UserManager,
+            path: unit.path.clone(),
+            text,
+        });
         return;
     }
-    let script = "[ \"$EXIT_CODE $EXIT_STATUS\" != \"exited 1\" ] || exec systemctl --no-block reboot";
+    let script =
+        "[ \"$EXIT_CODE $EXIT_STATUS\" != \"exited 1\" ] || exec systemctl --no-block reboot";
     let line = escape::command("", &["/bin/sh".to_owned(), "-c".to_owned(), script.to_owned()]);
-    let rule = "reboots when the tree gives up, but not for an invalid tree file or a killed keeper";
+    let rule =
+        "reboots when the tree gives up, but not for an invalid tree file or a killed keeper";
     unit.set(Section::Service, "ExecStopPost", line, "exhausted", rule);
 }
 
-/// Maps the exit statuses of `woodward run` to a supervisor's exit reasons, for a subtree's unit that is
-/// restarted like a worker.
+/// Maps the exit statuses of `woodward run` to a supervisor's exit reasons, for a subtree's unit
+/// that is restarted like a worker.
 pub(super) fn add_exit_statuses(unit: &mut Unit, restart: Restart) {
     let (prevent, rule) = match restart {
-        Restart::Permanent | Restart::Temporary => {
-            ("64 77 78", "a restart would not fix a usage error, a permission error or an invalid tree file")
-        }
+        Restart::Permanent | Restart::Temporary => (
+            "64 77 78",
+            "a restart would not fix a usage error, a permission error or an invalid tree file",
+        ),
         Restart::Transient => (
             "1 64 77 78",
             "a transient supervisor is not restarted after it gives up (1), and a restart would not fix the other errors",
@@ -154,8 +183,8 @@ pub(super) fn add_exit_statuses(unit: &mut Unit, restart: Restart) {
     unit.set(Section::Service, "RestartPreventExitStatus", prevent, "restart", rule);
 }
 
-/// Adds the lines that run `woodward run`. `plan` is the hosted tree, already cut at `at`. `comes_back` is
-/// true if a dead keeper is restarted, so that its services may keep running.
+/// Adds the lines that run `woodward run`. `plan` is the hosted tree, already cut at `at`.
+/// `comes_back` is true if a dead keeper is restarted, so that its services may keep running.
 pub(super) fn add_process_lines(
     unit: &mut Unit,
     plan: &Plan,
@@ -187,7 +216,13 @@ pub(super) fn add_process_lines(
     let rule = "applies the tree file again, and fails if the deploy fails";
     set(unit, "ExecReload", &format!("{apply} --keeper $MAINPID"), "", rule);
     let sweep = woodward_command("sweep", at, false, options);
-    set(unit, "ExecStopPost", &sweep, "", "kills leftover processes after a stop, but not after a failure");
+    set(
+        unit,
+        "ExecStopPost",
+        &sweep,
+        "",
+        "kills leftover processes after a stop, but not after a failure",
+    );
 
     if comes_back {
         let rule = "systemd manages only the keeper; the keeper manages the services, which can outlive it";
@@ -202,7 +237,13 @@ pub(super) fn add_process_lines(
         let rule = "the keeper needs its own cgroup, because a cgroup that delegates limits cannot contain processes";
         set(unit, "DelegateSubgroup", LEAVES[1], "", rule);
     }
-    set(unit, "OOMPolicy", "continue", "", "an OOM kill affects one service, which woodward restarts");
+    set(
+        unit,
+        "OOMPolicy",
+        "continue",
+        "",
+        "an OOM kill affects one service, which woodward restarts",
+    );
     set(
         unit,
         "TasksMax",
@@ -237,7 +278,13 @@ pub(super) fn add_process_lines(
     }
 
     let patience = KEEPER_TIMEOUT.as_secs().to_string();
-    set(unit, "WatchdogSec", &patience, "", "the keeper sends heartbeats as long as the daemon responds");
+    set(
+        unit,
+        "WatchdogSec",
+        &patience,
+        "",
+        "the keeper sends heartbeats as long as the daemon responds",
+    );
     let rule = "the keeper blocks all signals, so SIGABRT would have no effect";
     set(unit, "WatchdogSignal", "SIGKILL", "", rule);
 
@@ -276,8 +323,10 @@ impl RunCommand {
         unit.last("X-Woodward", "Mode").filter(|mode| mode.value == Mode::Supervised.name())?;
         let (_, command) = unit.commands("Service", "ExecStart").into_iter().next()?;
         let dollar = if command.expands() { "$$" } else { "$" };
-        let mut words: Vec<String> = command.argv.iter().map(|word| word.text.replace(dollar, "$")).collect();
-        let variables = words.split_off(words.iter().position(|word| word == "--var").unwrap_or(words.len()));
+        let mut words: Vec<String> =
+            command.argv.iter().map(|word| word.text.replace(dollar, "$")).collect();
+        let variables =
+            words.split_off(words.iter().position(|word| word == "--var").unwrap_or(words.len()));
         let pairs = variables.iter().filter_map(|word| word.split_once('='));
         Some(RunCommand {
             words,
@@ -285,10 +334,11 @@ impl RunCommand {
         })
     }
 
-    /// Returns whether the running daemon can take the place of `new`. A revision can set a variable, but
-    /// cannot remove one.
+    /// Returns whether the running daemon can take the place of `new`. A revision can set a
+    /// variable, but cannot remove one.
     pub(super) fn can_become(&self, new: &RunCommand) -> bool {
-        self.words == new.words && self.variables.keys().all(|name| new.variables.contains_key(name))
+        self.words == new.words
+            && self.variables.keys().all(|name| new.variables.contains_key(name))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds what differs for a service's process because systemd starts it, in any kind of units.
 //!
-//! These deviations are only reported. Installed trees have them, so they must neither change the choice of `auto`
-//! nor fail the `--strict` that an installation has kept.
+//! These deviations are only reported. Installed trees have them, so they must neither change the
+//! choice of `auto` nor fail the `--strict` that an installation has kept.
 
 use std::collections::HashSet;
 
@@ -20,17 +20,23 @@ pub(super) const NAMES: [&str; 3] = [WORKING_DIRECTORY, NOT_INHERITED, HARDEN_EX
 pub(crate) const SELF_CONTAINED: [&str; 2] = [WORKING_DIRECTORY, NOT_INHERITED];
 
 /// Returns the deviations that `rendering` does not list itself.
-pub(crate) fn find(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<Occurrence<'static>> {
+pub(crate) fn find(
+    plan: &Plan,
+    options: &Options,
+    rendering: &Rendering,
+) -> Vec<Occurrence<'static>> {
     let mut found = Vec::new();
-    let mut add =
-        |name, weight, path: &str, text| found.push(Occurrence { name, weight, path: path.to_owned(), text });
+    let mut add = |name, weight, path: &str, text| {
+        found.push(Occurrence { name, weight, path: path.to_owned(), text })
+    };
 
     let text = match options.scope {
         Scope::System => "services without a `working_directory` run in /",
         Scope::User => "services without a `working_directory` run in ~",
     };
     for worker in &plan.workers {
-        let runs_here = worker.external.is_none() && worker.container.is_none() && worker.unit.is_none();
+        let runs_here =
+            worker.external.is_none() && worker.container.is_none() && worker.unit.is_none();
         match &worker.working_directory {
             None if runs_here => add(WORKING_DIRECTORY, Weight::Notable, &worker.path, text),
             Some(directory) if runs_here && directory.is_relative() => {
@@ -48,7 +54,8 @@ pub(crate) fn find(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec
         add(Deviation::NoGeneration.name(), Weight::Common, &plan.tree.id, text);
     }
 
-    let known = rendering.deviations.iter().filter(|found| found.deviation == Deviation::SecretInUnit);
+    let known =
+        rendering.deviations.iter().filter(|found| found.deviation == Deviation::SecretInUnit);
     let mut with_secrets: HashSet<&str> = known.map(|found| found.path.as_str()).collect();
     for (unit, file) in rendering.units.iter().zip(manifest::files(plan, options, rendering)) {
         if file.mode == PRIVATE && with_secrets.insert(&unit.path) {

@@ -1,14 +1,15 @@
 //! Template units: one unit text for many instances of a tree or of a worker.
 //!
-//! **Tree instances.** The tree is rendered once for each value of a variable, and each unit gets its
-//! instance name (`acs-naming@3.service`). The texts are then compared: wherever they differ by exactly the
-//! value, the template has `%i` (ports 3001, 3101 and 3201 give `3%i01`). Every value must reproduce its own
-//! text exactly. One that does not is reported and keeps its own unit, which overrides the template
-//! (`acs-container@0.service`, whose ports begin at 4000).
+//! **Tree instances.** The tree is rendered once for each value of a variable, and each unit gets
+//! its instance name (`acs-naming@3.service`). The texts are then compared: wherever they differ by
+//! exactly the value, the template has `%i` (ports 3001, 3101 and 3201 give `3%i01`). Every value
+//! must reproduce its own text exactly. One that does not is reported and keeps its own unit, which
+//! overrides the template (`acs-container@0.service`, whose ports begin at 4000).
 //!
-//! **Worker arguments.** The worker of a `simple_one_for_one` supervisor is a template in which `${arg.x}`
-//! becomes `%I`, the unescaped instance name: `systemctl start pool-w@$(systemd-escape VALUE)`. An instance
-//! has only one name, so several arguments are a deviation.
+//! **Worker arguments.** The worker of a `simple_one_for_one` supervisor is a template in which
+//! `${arg.x}` becomes `%I`, the unescaped instance name:
+//! `systemctl start pool-w@$(systemd-escape VALUE)`. An instance has only one name, so several
+//! arguments are a deviation.
 //!
 //! All instances share their slices, because systemd has no slice templates.
 
@@ -20,8 +21,8 @@ use crate::plan::{WorkerPlan, argument_names, instantiate};
 use crate::tree::keys::{self, Kind};
 use crate::util::sort::CollectMap;
 
-/// The placeholder for a template's argument while its unit is written. It is a private-use character, which
-/// normal text does not contain.
+/// The placeholder for a template's argument while its unit is written. It is a private-use
+/// character, which normal text does not contain.
 const ARGUMENT_PLACEHOLDER: char = '\u{f8ff}';
 /// The parent of the anchors' state directories, relative to the runtime directory.
 const STATE_DIR_PREFIX: &str = "woodward-units/";
@@ -90,22 +91,29 @@ pub struct Misfit {
     pub unit: String,
     /// The path of the child.
     pub path: String,
-    /// The systemd key of the first line that differs, or empty if the difference is not in a single line.
+    /// The systemd key of the first line that differs, or empty if the difference is not in a
+    /// single line.
     pub key: &'static str,
     /// That line's value, or a description of the difference.
     pub value: String,
 }
 
-/// Parses the values of `--template NAME=VALUES`: an inclusive range such as `0..9`, or a list such as
-/// `a,b,c`.
+/// Parses the values of `--template NAME=VALUES`: an inclusive range such as `0..9`, or a list such
+/// as `a,b,c`.
 pub fn values(text: &str) -> Result<Vec<String>, String> {
     let values: Vec<String> = match text.split_once("..") {
-        Some((first, last)) => match (first.parse::<u32>(), last.trim_start_matches('=').parse::<u32>()) {
-            (Ok(first), Ok(last)) if first <= last && last - first < 1000 => {
-                (first..=last).map(|number| number.to_string()).collect()
+        Some((first, last)) => {
+            match (first.parse::<u32>(), last.trim_start_matches('=').parse::<u32>()) {
+                (Ok(first), Ok(last)) if first <= last && last - first < 1000 => {
+                    (first..=last).map(|number| number.to_string()).collect()
+                }
+                _ => {
+                    return Err(format!(
+                        "\"{text}\" is not a range of at most 1000 numbers, such as 0..9"
+                    ));
+                }
             }
-            _ => return Err(format!("\"{text}\" is not a range of at most 1000 numbers, such as 0..9")),
-        },
+        }
         None => text.split(',').map(str::to_owned).collect(),
     };
     let fits = |value: &String| {
@@ -141,14 +149,17 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
             all.rendering.units.push(shared_unit(&name, example, renderings));
             continue;
         }
-        let of_values: Vec<(&str, &Unit)> =
-            instanced.iter().filter_map(|(value, units)| Some((*value, units.get(&name)?))).collect();
+        let of_values: Vec<(&str, &Unit)> = instanced
+            .iter()
+            .filter_map(|(value, units)| Some((*value, units.get(&name)?)))
+            .collect();
         merge_unit(&name, &of_values, &mut all);
     }
 
     all.rendering.choices.clone_from(&first.choices);
     for deviates in renderings.iter().flat_map(|(_, rendering)| &rendering.deviations) {
-        let same = |known: &Deviates| known.path == deviates.path && known.deviation == deviates.deviation;
+        let same =
+            |known: &Deviates| known.path == deviates.path && known.deviation == deviates.deviation;
         if !all.rendering.deviations.iter().any(same) {
             all.rendering.deviations.push(deviates.clone());
         }
@@ -159,12 +170,14 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
 /// Adds the template for one unit, and a separate unit for each value that it cannot reproduce.
 fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
     if let Some((_, unit)) = of_values.first().filter(|_| name.contains('@')) {
-        let value = "it is omitted, because it is already a template for its own arguments".to_owned();
+        let value =
+            "it is omitted, because it is already a template for its own arguments".to_owned();
         all.misfits.push(Misfit { unit: name.to_owned(), path: unit.path.clone(), key: "", value });
         return;
     }
 
-    let shape = |unit: &Unit| unit.lines.iter().map(|line| (line.section, line.key)).collect::<Vec<_>>();
+    let shape =
+        |unit: &Unit| unit.lines.iter().map(|line| (line.section, line.key)).collect::<Vec<_>>();
     let mut shapes: Vec<(Vec<_>, usize)> = Vec::new();
     for (_, unit) in of_values {
         let shape = shape(unit);
@@ -223,8 +236,8 @@ fn shared_unit(name: &str, example: &Unit, renderings: &[(String, Rendering)]) -
     unit
 }
 
-/// Returns the units of one value, keyed by their plain names. All unit names and state directories in them
-/// get the instance suffix.
+/// Returns the units of one value, keyed by their plain names. All unit names and state directories
+/// in them get the instance suffix.
 fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> {
     let names: BTreeMap<String, String> = rendering
         .units
@@ -250,8 +263,8 @@ fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> 
     rendering.units.iter().map(convert).collect_map()
 }
 
-/// Returns whether a line has the user's own text, in which unit names are not rewritten. `ExecStart=` has
-/// the service's command even if another key made it a shell script.
+/// Returns whether a line has the user's own text, in which unit names are not rewritten.
+/// `ExecStart=` has the service's command even if another key made it a shell script.
 fn is_user_text(line: &Line) -> bool {
     let kind = keys::find_of_service(line.why.key).map(|found| found.key.kind);
     line.key == "ExecStart" && line.why.key != followers::KEY
@@ -259,7 +272,8 @@ fn is_user_text(line: &Line) -> bool {
         || kind.is_some_and(|kind| kind.is_command() || matches!(kind, Kind::Environment))
 }
 
-/// Turns `a.service` into `a@VALUE.service`. Slices and names that already contain `@` are unchanged.
+/// Turns `a.service` into `a@VALUE.service`. Slices and names that already contain `@` are
+/// unchanged.
 fn instance_name(name: &str, value: &str) -> String {
     match name.rsplit_once('.') {
         Some((stem, _)) if stem.contains('@') || name.ends_with(".slice") => name.to_owned(),
@@ -269,7 +283,11 @@ fn instance_name(name: &str, value: &str) -> String {
 }
 
 /// Adds the instance to the unit names and state directories in a value.
-fn add_instance_to_names(text: &str, value: &str, names: Option<&BTreeMap<String, String>>) -> String {
+fn add_instance_to_names(
+    text: &str,
+    value: &str,
+    names: Option<&BTreeMap<String, String>>,
+) -> String {
     let part = |c: char| c.is_ascii_alphanumeric() || ":_.\\@+-".contains(c);
     let mut out = String::new();
     let mut rest = text;
@@ -288,8 +306,8 @@ fn add_instance_to_names(text: &str, value: &str, names: Option<&BTreeMap<String
     out
 }
 
-/// Returns the template text that reproduces the most of these `(value, text)` pairs. It may use `%i` only if
-/// `specifiers` is true.
+/// Returns the template text that reproduces the most of these `(value, text)` pairs. It may use
+/// `%i` only if `specifiers` is true.
 fn best_template_text(texts: &[(&str, &str)], specifiers: bool) -> String {
     let Some((_, first)) = texts.first() else { return String::new() };
     let fitting = |candidate: &str| {
@@ -321,12 +339,13 @@ fn best_template_text(texts: &[(&str, &str)], specifiers: bool) -> String {
     best.0
 }
 
-/// Returns a template text that gives `x` for the value `a` and `y` for the value `b`, if there is one.
+/// Returns a template text that gives `x` for the value `a` and `y` for the value `b`, if there is
+/// one.
 fn template_of_pair((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String> {
     let (mut i, mut j) = (0, 0);
     let mut out = String::new();
-    // Positions where the characters are equal but the value would also match. On a mismatch, backtrack to
-    // the last one.
+    // Positions where the characters are equal but the value would also match. On a mismatch,
+    // backtrack to the last one.
     let mut choices: Vec<(usize, usize, usize)> = Vec::new();
     let mut steps = 0_usize;
 
@@ -379,8 +398,8 @@ fn expand_instance(text: &str, value: &str) -> String {
     out + rest
 }
 
-/// Returns the plan of a `simple_one_for_one` worker with a placeholder for each argument. [`fill`] replaces
-/// it later.
+/// Returns the plan of a `simple_one_for_one` worker with a placeholder for each argument. [`fill`]
+/// replaces it later.
 pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan {
     let names: Vec<String> = argument_names(plan).into_iter().collect();
     if names.len() > 1 {
@@ -422,7 +441,12 @@ mod tests {
     }
 
     fn unit_text(all: &Instances, name: &str) -> String {
-        all.rendering.units.iter().find(|unit| unit.name == name).map(ToString::to_string).unwrap_or_default()
+        all.rendering
+            .units
+            .iter()
+            .find(|unit| unit.name == name)
+            .map(ToString::to_string)
+            .unwrap_or_default()
     }
 
     #[test]
@@ -515,9 +539,18 @@ mod tests {
         let mut deviations = Vec::new();
         let instance = argument(&plan, &mut deviations);
         let mut unit = Unit::new("t-w@.service", "t/w");
-        unit.set(Section::Service, "ExecStart", super::super::escape::command("", &instance.command), "", "");
+        unit.set(
+            Section::Service,
+            "ExecStart",
+            super::super::escape::command("", &instance.command),
+            "",
+            "",
+        );
         fill(&mut unit);
-        assert_eq!(unit.values(Section::Service, "ExecStart").collect::<Vec<_>>(), ["w \"--id=%I\""]);
+        assert_eq!(
+            unit.values(Section::Service, "ExecStart").collect::<Vec<_>>(),
+            ["w \"--id=%I\""]
+        );
         assert_eq!(deviations, []);
         let two = WorkerPlan { command: vec!["${arg.a}${arg.b}".to_owned()], ..plan };
         argument(&two, &mut deviations);

@@ -1,7 +1,8 @@
 //! Wraps the long lines of a unit, and joins them again.
 //!
-//! systemd replaces a trailing backslash with a space, and keeps the indentation of the next line. So a
-//! continuation line is indented between words, where spaces do not matter, but not inside quotes.
+//! systemd replaces a trailing backslash with a space, and keeps the indentation of the next line.
+//! So a continuation line is indented between words, where spaces do not matter, but not inside
+//! quotes.
 
 /// The width beyond which a line is wrapped.
 const WIDTH: usize = 100;
@@ -34,18 +35,21 @@ const WRAPPED_KEYS: &[&str] = &[
     "Wants",
 ];
 
-/// Formats an assignment. In a wrapped line, a command that follows a helper's `--` begins a line of its own.
+/// Formats an assignment. In a wrapped line, a command that follows a helper's `--` begins a line
+/// of its own.
 pub(super) fn wrap(key: &str, value: &str) -> String {
     wrap_with(key, value, push_word)
 }
 
-/// Like [`wrap`], but never breaks a line inside quotes, where an editor's indentation would change the value.
+/// Like [`wrap`], but never breaks a line inside quotes, where an editor's indentation would change
+/// the value.
 pub(super) fn wrap_between_words(key: &str, value: &str) -> String {
     wrap_with(key, value, String::push_str)
 }
 
 fn wrap_with(key: &str, value: &str, push_word: fn(&mut String, &str)) -> String {
-    if key.len() + value.len() < WIDTH || value.len() > MAX_WRAPPED || !WRAPPED_KEYS.contains(&key) {
+    if key.len() + value.len() < WIDTH || value.len() > MAX_WRAPPED || !WRAPPED_KEYS.contains(&key)
+    {
         return format!("{key}={value}");
     }
 
@@ -54,7 +58,8 @@ fn wrap_with(key: &str, value: &str, push_word: fn(&mut String, &str)) -> String
     for word in split_words(value) {
         if let Some(previous) = previous {
             let must_break = previous == "--" || word != "--" && !fits(&text, word);
-            text += if must_break && !word.starts_with(['#', ';']) { BREAK_BETWEEN_WORDS } else { " " };
+            text +=
+                if must_break && !word.starts_with(['#', ';']) { BREAK_BETWEEN_WORDS } else { " " };
         }
         push_word(&mut text, word);
         previous = Some(word);
@@ -82,13 +87,18 @@ fn push_word(text: &mut String, word: &str) {
 
     for (index, part) in word.split(' ').enumerate() {
         if index > 0 {
-            *text += if !fits(text, part) && part.starts_with(can_begin_line) { BREAK_IN_WORD } else { " " };
+            *text += if !fits(text, part) && part.starts_with(can_begin_line) {
+                BREAK_IN_WORD
+            } else {
+                " "
+            };
         }
         *text += part;
     }
 }
 
-/// Splits a value at the spaces outside double quotes, which are the only quotes that units are given.
+/// Splits a value at the spaces outside double quotes, which are the only quotes that units are
+/// given.
 fn split_words(value: &str) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
     let mut is_escaped = false;
@@ -111,9 +121,11 @@ mod tests {
         let script = "echo \"a\"  b \\ c; # d     Path=e ".repeat(12);
 
         for padding in 1..WIDTH - 20 {
-            let value = escape::words([&*"x".repeat(padding), "#", "--", "#a", ";", &script, "", "last"]);
+            let value =
+                escape::words([&*"x".repeat(padding), "#", "--", "#a", ";", &script, "", "last"]);
             let wrapped = wrap("ExecStart", &value);
-            let parsed = parse("a.service", format!("[Service]\n{wrapped}\n[X-Woodward]\n").as_bytes());
+            let parsed =
+                parse("a.service", format!("[Service]\n{wrapped}\n[X-Woodward]\n").as_bytes());
 
             assert!(wrapped.lines().all(|line| line.len() < WIDTH + 20), "{wrapped}");
             assert_eq!(join(&wrapped), format!("ExecStart={value}"));

@@ -1,9 +1,10 @@
-//! Replaces a file by writing a temporary file and renaming it, so that a reader, a crash or a full disk
-//! never meets a partial file.
+//! Replaces a file by writing a temporary file and renaming it, so that a reader, a crash or a full
+//! disk never meets a partial file.
 //!
-//! [`replace`] is the write path for everything that woodward is asked to keep: it writes, syncs, renames and
-//! syncs the directory, so the change survives a power failure. It waits for the disk. The `unsynced`
-//! functions are for the run state, which is valid for one boot, and for data that can be rebuilt.
+//! [`replace`] is the write path for everything that woodward is asked to keep: it writes, syncs,
+//! renames and syncs the directory, so the change survives a power failure. It waits for the disk.
+//! The `unsynced` functions are for the run state, which is valid for one boot, and for data that
+//! can be rebuilt.
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -20,16 +21,25 @@ pub(crate) fn replace(file: &Path, contents: impl AsRef<[u8]>, mode: u32) -> io:
     replace_via(&file.with_extension("new"), file, contents.as_ref(), mode).map(drop)
 }
 
-/// Replaces `file` durably through `temporary`, which is removed after a failure. Returns the file, open for
-/// writing.
-pub(crate) fn replace_via(temporary: &Path, file: &Path, contents: &[u8], mode: u32) -> io::Result<File> {
+/// Replaces `file` durably through `temporary`, which is removed after a failure. Returns the file,
+/// open for writing.
+pub(crate) fn replace_via(
+    temporary: &Path,
+    file: &Path,
+    contents: &[u8],
+    mode: u32,
+) -> io::Result<File> {
     let (staged, new) = Staged::create(temporary, file, contents, &Access::Masked(mode))?;
     new.sync_all()?;
     staged.commit().map(|()| new)
 }
 
 /// Like [`replace`], but a power failure may lose the contents.
-pub(crate) fn replace_unsynced(file: &Path, contents: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+pub(crate) fn replace_unsynced(
+    file: &Path,
+    contents: impl AsRef<[u8]>,
+    mode: u32,
+) -> io::Result<()> {
     replace_unsynced_via(&file.with_extension("new"), file, contents.as_ref(), mode).map(drop)
 }
 
@@ -44,8 +54,8 @@ pub(crate) fn replace_unsynced_via(
     staged.rename().map(|()| new)
 }
 
-/// Fails if [`replace`] could not write `contents` to `file` now. It leaves nothing behind, and creates no
-/// missing directory.
+/// Fails if [`replace`] could not write `contents` to `file` now. It leaves nothing behind, and
+/// creates no missing directory.
 pub(crate) fn probe(file: &Path, contents: &[u8]) -> io::Result<()> {
     let directory = file.ancestors().skip(1).find(|above| above.exists()).unwrap_or(Path::new("."));
     let name = format!(".{}.probe", file.file_name().unwrap_or_default().to_string_lossy());
@@ -76,8 +86,8 @@ pub(crate) fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
     missing.into_iter().try_for_each(sync_parent)
 }
 
-/// Creates a directory and its missing parents with mode 0755, whatever the umask, and without syncing. Existing
-/// directories keep their modes.
+/// Creates a directory and its missing parents with mode 0755, whatever the umask, and without
+/// syncing. Existing directories keep their modes.
 pub(crate) fn create_public_directory(directory: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
     let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
@@ -123,8 +133,11 @@ pub(crate) fn set_aside(file: &Path) -> io::Result<PathBuf> {
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     match File::open(parent.unwrap_or(Path::new(".")))?.sync_all() {
-        // Some network file systems cannot sync a directory, because their server makes each change itself.
-        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
+        // Some network file systems cannot sync a directory, because their server makes each change
+        // itself.
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
+            Ok(())
+        }
         synced => synced,
     }
 }
@@ -136,7 +149,10 @@ pub(crate) fn hidden_temporary(file: &Path) -> PathBuf {
 }
 
 /// The owner and permissions of a new file.
-#[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build writes only its own files"))]
+#[cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, reason = "the small build writes only its own files")
+)]
 pub(crate) enum Access {
     /// This mode, reduced by the umask.
     Masked(u32),
@@ -158,7 +174,8 @@ impl Access {
             Access::Masked(_) => return Ok(()),
             Access::Exact(mode) => *mode,
             Access::Like(old) => {
-                // Only root may change the owner, and other users may choose only one of their own groups.
+                // Only root may change the owner, and other users may choose only one of their own
+                // groups.
                 let _ = fchown(new, Some(old.uid()), Some(old.gid()))
                     .or_else(|_| fchown(new, None, Some(old.gid())));
                 // A different group gets no more permissions than all other users have.
@@ -205,7 +222,8 @@ impl Staged {
             }
             opened => opened?,
         };
-        let staged = Staged { temporary: temporary.to_owned(), file: file.to_owned(), is_renamed: false };
+        let staged =
+            Staged { temporary: temporary.to_owned(), file: file.to_owned(), is_renamed: false };
         access.grant(&new)?;
         new.write_all(contents)?;
         Ok((staged, new))
@@ -241,7 +259,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("file");
         let directory = dir.path().join("directory");
-        replace(&file, "one", ORDINARY).and_then(|()| replace(&file, "two", PRIVATE)).expect("a file");
+        replace(&file, "one", ORDINARY)
+            .and_then(|()| replace(&file, "two", PRIVATE))
+            .expect("a file");
         assert_eq!(fs::read_to_string(&file).expect("a file"), "two");
         fs::create_dir(&directory).expect("a directory");
         assert!(replace(&directory, "three", ORDINARY).is_err());

@@ -1,5 +1,5 @@
-//! Reads fstab(5), and finds *bare* mount points: those that it names, and on which nothing is mounted. Whatever is
-//! written below one goes to the wrong disk, and is hidden by the mount later.
+//! Reads fstab(5), and finds *bare* mount points: those that it names, and on which nothing is
+//! mounted. Whatever is written below one goes to the wrong disk, and is hidden by the mount later.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
@@ -18,7 +18,8 @@ const SYS_ADMIN: u64 = 1 << 21;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct MountPoint {
     pub(crate) path: PathBuf,
-    /// Whether the line has the option `noauto`, so that a program or an operator is expected to mount it.
+    /// Whether the line has the option `noauto`, so that a program or an operator is expected to
+    /// mount it.
     pub(crate) is_noauto: bool,
     /// The device, tag, image, directory or remote file system.
     pub(crate) source: PathBuf,
@@ -51,7 +52,9 @@ impl MountPoint {
     pub(crate) fn disk(&self) -> Option<PathBuf> {
         match self.tag() {
             Some((tag, value)) => Some(format!("{tag}={value}").into()),
-            None => (self.source.starts_with("/dev") || self.is_image()).then(|| self.source.clone()),
+            None => {
+                (self.source.starts_with("/dev") || self.is_image()).then(|| self.source.clone())
+            }
         }
     }
 
@@ -64,14 +67,17 @@ impl MountPoint {
             && !mounts::is_for_several_hosts(&self.file_system)
     }
 
-    /// Returns whether several hosts can mount the file system at once. A disk on iSCSI has `_netdev` too.
+    /// Returns whether several hosts can mount the file system at once. A disk on iSCSI has
+    /// `_netdev` too.
     pub(crate) fn is_shareable(&self) -> bool {
         let has_device = self.source.starts_with("/dev") || self.tag().is_some() || self.is_image();
         // The source of a ZFS dataset names its pool, which only one host may import.
         let is_disk = has_device || self.file_system == "zfs";
         let is_remote = self.has_option("_netdev") || self.source.to_string_lossy().contains(":/");
 
-        mounts::is_for_several_hosts(&self.file_system) || self.has_option("ro") || is_remote && !is_disk
+        mounts::is_for_several_hosts(&self.file_system)
+            || self.has_option("ro")
+            || is_remote && !is_disk
     }
 
     /// Returns the line with the mount point as the mount table would have it.
@@ -127,12 +133,16 @@ fn parse_lines(table: &[u8]) -> Vec<MountPoint> {
         let (source, path) = (fields.next()?, mounts::unescape(fields.next()?));
         let mut text = || String::from_utf8_lossy(fields.next().unwrap_or_default()).into_owned();
         let (file_system, options) = (text(), text());
-        if source.starts_with(b"#") || matches!(&*file_system, "swap" | "ignore") || !path.is_absolute() {
+        if source.starts_with(b"#")
+            || matches!(&*file_system, "swap" | "ignore")
+            || !path.is_absolute()
+        {
             return None;
         }
 
         let source = mounts::unescape(source);
-        let mut point = MountPoint { path, is_noauto: false, source, file_system, options, line: number };
+        let mut point =
+            MountPoint { path, is_noauto: false, source, file_system, options, line: number };
         point.is_noauto = point.has_option("noauto") && !point.has_option("x-systemd.automount");
         Some(point)
     };
@@ -157,7 +167,11 @@ impl BareMounts {
         let Ok(mounts) = mounts::read() else { return BareMounts::default() };
 
         let bare = BareMounts::among(points, &mounts);
-        if bare.points.is_empty() || is_stale_in_a_container(&mounts) { BareMounts::default() } else { bare }
+        if bare.points.is_empty() || is_stale_in_a_container(&mounts) {
+            BareMounts::default()
+        } else {
+            bare
+        }
     }
 
     fn among(points: Vec<MountPoint>, mounts: &[Mount]) -> BareMounts {
@@ -165,8 +179,9 @@ impl BareMounts {
 
         // The first access to a path below an automount mounts it.
         let is_mounted = |point: &MountPoint| {
-            let covers =
-                |mount: &Mount| mount.file_system == "autofs" && point.path.starts_with(&mount.point);
+            let covers = |mount: &Mount| {
+                mount.file_system == "autofs" && point.path.starts_with(&mount.point)
+            };
             mounts.iter().any(|mount| mount.point == point.path || covers(mount))
         };
         let unmatched = points.into_iter().filter(|point| !is_mounted(point));
@@ -192,17 +207,19 @@ impl BareMounts {
         let above = self.points.iter().filter(|point| path.starts_with(&point.path));
         let nearest = above.max_by_key(|point| point.path.components().count())?;
 
-        let is_nearer = |point: &PathBuf| point.starts_with(&nearest.path) && path.starts_with(point);
+        let is_nearer =
+            |point: &PathBuf| point.starts_with(&nearest.path) && path.starts_with(point);
         if self.mounted.iter().any(is_nearer) { None } else { Some(nearest) }
     }
 }
 
-/// Returns whether this is a container in which nothing acts on fstab. Images often keep the fstab of the
-/// machine that they were made from.
+/// Returns whether this is a container in which nothing acts on fstab. Images often keep the fstab
+/// of the machine that they were made from.
 fn is_stale_in_a_container(mounts: &[Mount]) -> bool {
     let status = fs::read_to_string("/proc/1/status").unwrap_or_default();
-    let bounds =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:")?.trim(), 16).ok());
+    let bounds = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:")?.trim(), 16).ok());
     let cannot_mount = bounds.is_some_and(|bounds| bounds & SYS_ADMIN == 0);
 
     let inode = |path: &str| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
@@ -216,8 +233,8 @@ fn is_stale_in_a_container(mounts: &[Mount]) -> bool {
     cannot_mount || is_init || is_from_an_image
 }
 
-/// Returns a path without its symbolic links. Neither the path nor the targets of its links need to exist.
-/// Only the part on a file system that does not respond is taken as it is written.
+/// Returns a path without its symbolic links. Neither the path nor the targets of its links need to
+/// exist. Only the part on a file system that does not respond is taken as it is written.
 pub(crate) fn resolve(path: &Path) -> PathBuf {
     follow_links(path, &mut 0)
 }
@@ -267,11 +284,13 @@ mod tests {
             b"22 1 8:1 / /no/mounted rw - ext4 /dev/d rw\n23 1 0:5 / /no/auto rw - autofs systemd-1 rw\n",
         );
         let bare = BareMounts::among(fstab, &mounts);
-        let above = |path: &str| bare.above(Path::new(path)).map(|it| (it.path.clone(), it.is_noauto));
+        let above =
+            |path: &str| bare.above(Path::new(path)).map(|it| (it.path.clone(), it.is_noauto));
 
         assert_eq!(above("/no/my share/db"), Some(("/no/my share".into(), false)));
         assert_eq!(above("/no/mounted/../disk"), Some(("/no/disk".into(), true)));
-        for path in ["/no", "/no/comment", "/no/swap", "/no/disks", "/no/mounted/db", "/no/auto/db"] {
+        for path in ["/no", "/no/comment", "/no/swap", "/no/disks", "/no/mounted/db", "/no/auto/db"]
+        {
             assert_eq!(above(path), None, "{path}");
         }
     }
@@ -285,7 +304,8 @@ mod tests {
         );
         let bare = BareMounts::among(fstab, &mounts);
 
-        let paths = ["/no/a/x", "/no/a/data/x", "/no/a/data/b/x", "/no/c/old", "/no/c/old/d", "/no/c/new"];
+        let paths =
+            ["/no/a/x", "/no/a/data/x", "/no/a/data/b/x", "/no/c/old", "/no/c/old/d", "/no/c/new"];
         let lines = paths.map(|path| bare.above(Path::new(path)).map(|point| point.line));
         assert_eq!(lines, [Some(2), None, Some(3), Some(4), Some(5), None]);
     }

@@ -1,5 +1,5 @@
-//! Reads the kernel's mount table, which proc_pid_mountinfo(5) describes. The file systems themselves are not
-//! accessed, because one of them may hang.
+//! Reads the kernel's mount table, which proc_pid_mountinfo(5) describes. The file systems
+//! themselves are not accessed, because one of them may hang.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
@@ -33,14 +33,15 @@ impl Mount {
         self.options.split(',').chain(self.super_options.split(',')).all(|option| option != "ro")
     }
 
-    /// Returns whether this host may write to the file system, through this mount or through another one.
+    /// Returns whether this host may write to the file system, through this mount or through
+    /// another one.
     #[cfg(feature = "full")]
     pub(crate) fn has_writable_superblock(&self) -> bool {
         self.super_options.split(',').all(|option| option != "ro")
     }
 
-    /// Returns where `path`, a path inside the file system, appears. Returns `None` if it is not below the
-    /// mount's root.
+    /// Returns where `path`, a path inside the file system, appears. Returns `None` if it is not
+    /// below the mount's root.
     pub(crate) fn locate(&self, path: &str) -> Option<PathBuf> {
         Some(self.point.join(Path::new(path).strip_prefix(&self.root).ok()?))
     }
@@ -76,28 +77,33 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
     })
 }
 
-/// Decodes a path, in which spaces, tabs, newlines and backslashes are octal escapes such as `\040`.
+/// Decodes a path, in which spaces, tabs, newlines and backslashes are octal escapes such as
+/// `\040`.
 pub(super) fn unescape(mut field: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(field.len());
     while let Some((&first, rest)) = field.split_first() {
         let digits = rest.get(..3).filter(|_| first == b'\\');
-        let byte = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
+        let byte =
+            digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
         bytes.push(byte.unwrap_or(first));
         field = if byte.is_some() { &rest[3..] } else { rest };
     }
     PathBuf::from(OsString::from_vec(bytes))
 }
 
-/// Returns the mounts that no later mount on a directory above them hides. The order of the table does not show
-/// that, because mounts can be moved.
+/// Returns the mounts that no later mount on a directory above them hides. The order of the table
+/// does not show that, because mounts can be moved.
 pub(super) fn visible(mounts: &[Mount]) -> Vec<&Mount> {
     let by_id: HashMap<u64, &Mount> = mounts.iter().map(|mount| (mount.id, mount)).collect();
-    let places: HashSet<(u64, &Path)> = mounts.iter().map(|mount| (mount.parent, &*mount.point)).collect();
+    let places: HashSet<(u64, &Path)> =
+        mounts.iter().map(|mount| (mount.parent, &*mount.point)).collect();
 
     // A process keeps its root directory when something is mounted on it.
     let is_covered = |mount: &Mount| {
         let mut above = mount.point.ancestors().skip(1);
-        above.any(|directory| directory.parent().is_some() && places.contains(&(mount.parent, directory)))
+        above.any(|directory| {
+            directory.parent().is_some() && places.contains(&(mount.parent, directory))
+        })
     };
     let is_hidden = |mount: &Mount| {
         // The first mount of a namespace can be its own parent.
@@ -113,7 +119,8 @@ pub(crate) fn at<'a>(mounts: &'a [Mount], point: &Path) -> Option<&'a Mount> {
     mounts.iter().rfind(|mount| mount.point == point && mount.file_system != "autofs")
 }
 
-/// Returns whether a type is that of a network or cluster file system. FUSE on a disk has the type `fuseblk`.
+/// Returns whether a type is that of a network or cluster file system. FUSE on a disk has the type
+/// `fuseblk`.
 pub(crate) fn is_for_several_hosts(file_system: &str) -> bool {
     const TYPES: &str = "nfs nfs4 cifs smb3 smbfs ceph glusterfs lustre beegfs gpfs afs 9p virtiofs vboxsf davfs sshfs \
                          fuse gfs2 ocfs2";
@@ -122,7 +129,8 @@ pub(crate) fn is_for_several_hosts(file_system: &str) -> bool {
 
 /// Returns the innermost mount point that contains an absolute path, or `/` if there is none.
 pub(crate) fn mount_point<'a>(mounts: &'a [Mount], path: &Path) -> &'a Path {
-    let above = mounts.iter().map(|mount| mount.point.as_path()).filter(|point| path.starts_with(point));
+    let above =
+        mounts.iter().map(|mount| mount.point.as_path()).filter(|point| path.starts_with(point));
     above.max_by_key(|point| point.components().count()).unwrap_or(Path::new("/"))
 }
 

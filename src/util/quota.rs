@@ -1,4 +1,5 @@
-//! Counts the open connections of each client of a server, so that no client can use up its descriptors.
+//! Counts the open connections of each client of a server, so that no client can use up its
+//! descriptors.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,8 +13,8 @@ pub(crate) fn descriptor_limit() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft)
 }
 
-/// The number of open connections for each key. It is meant for a `static`, because all listeners of a
-/// process share its descriptors.
+/// The number of open connections for each key. It is meant for a `static`, because all listeners
+/// of a process share its descriptors.
 pub(crate) struct Quota<K>(Mutex<BTreeMap<K, u64>>);
 
 /// Counts as one connection of its key until it is dropped.

@@ -25,7 +25,8 @@ static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 static PROGRESS: Mutex<String> = Mutex::new(String::new());
 
 /// Formats the messages on standard error, in a daemon whose console does not use plain text.
-pub(crate) static MESSAGE_FORMAT: std::sync::OnceLock<fn(&str) -> String> = std::sync::OnceLock::new();
+pub(crate) static MESSAGE_FORMAT: std::sync::OnceLock<fn(&str) -> String> =
+    std::sync::OnceLock::new();
 
 /// Selects JSON or text for the failures that this process reports.
 pub(crate) fn use_json(json: bool) {
@@ -108,8 +109,8 @@ impl Failure {
         self.code.into()
     }
 
-    /// Returns the text for standard error. With `--json` that is one line, with the fields of an error of
-    /// the API.
+    /// Returns the text for standard error. With `--json` that is one line, with the fields of an
+    /// error of the API.
     pub(crate) fn render(&self) -> String {
         if JSON.load(Ordering::Relaxed) {
             serde_json::json!({"error": self.message, "hint": self.hint, "code": self.code.number()})
@@ -153,8 +154,9 @@ fn without_controls<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> {
     }
 }
 
-/// Writes to standard output, without control sequences. If the reader has gone away, as with `| head`, the
-/// text is discarded, so that the command finishes its work and exits with its real result.
+/// Writes to standard output, without control sequences. If the reader has gone away, as with
+/// `| head`, the text is discarded, so that the command finishes its work and exits with its real
+/// result.
 pub fn print(text: &str) {
     print_unfiltered(&for_stdout(text));
 }
@@ -178,8 +180,8 @@ pub(crate) fn print_unfiltered(text: &str) {
     }
 }
 
-/// Shows a line on standard error, which must be a terminal, until other text takes its place. An empty `text`
-/// only erases it.
+/// Shows a line on standard error, which must be a terminal, until other text takes its place. An
+/// empty `text` only erases it.
 pub(crate) fn show_progress(text: &str) {
     let mut shown = PROGRESS.locked();
     if *shown != text {
@@ -193,8 +195,10 @@ pub(crate) fn show_progress(text: &str) {
 
 /// Returns whether a write to standard output has failed because its terminal was closed.
 fn is_hangup(error: &std::io::Error) -> bool {
-    let is_device = |output: nix::sys::stat::FileStat| output.st_mode & libc::S_IFMT == libc::S_IFCHR;
-    error.raw_os_error() == Some(libc::EIO) && nix::sys::stat::fstat(std::io::stdout()).is_ok_and(is_device)
+    let is_device =
+        |output: nix::sys::stat::FileStat| output.st_mode & libc::S_IFMT == libc::S_IFCHR;
+    error.raw_os_error() == Some(libc::EIO)
+        && nix::sys::stat::fstat(std::io::stdout()).is_ok_and(is_device)
 }
 
 /// Returns whether [`print()`] has found that the reader of standard output has gone away.
@@ -202,17 +206,17 @@ pub(crate) fn is_output_closed() -> bool {
     OUTPUT_CLOSED.load(Ordering::Relaxed)
 }
 
-/// Exits successfully if the reader of standard output has gone away. This is only for a command that has
-/// nothing left to do but print, such as `logs -f`.
+/// Exits successfully if the reader of standard output has gone away. This is only for a command
+/// that has nothing left to do but print, such as `logs -f`.
 pub(crate) fn exit_if_output_closed() {
     if is_output_closed() {
         std::process::exit(Code::Done.number().into());
     }
 }
 
-/// Writes a line to standard error, without control sequences, and ignores write errors, where `eprintln!`
-/// would panic. The exit code stays meaningful and a daemon still shuts down in order after a broken pipe, a
-/// closed terminal or a full disk.
+/// Writes a line to standard error, without control sequences, and ignores write errors, where
+/// `eprintln!` would panic. The exit code stays meaningful and a daemon still shuts down in order
+/// after a broken pipe, a closed terminal or a full disk.
 pub(crate) fn print_stderr(text: impl fmt::Display) {
     print_stderr_raw(format_args!("{text}\n"));
 }
@@ -226,7 +230,8 @@ pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
     print_stderr_unfiltered(&without_controls(&text, &[]));
 }
 
-/// Like [`print_stderr_raw`], but keeps control characters, such as the carriage return that a raw terminal needs.
+/// Like [`print_stderr_raw`], but keeps control characters, such as the carriage return that a raw
+/// terminal needs.
 pub(crate) fn print_stderr_unfiltered(text: &str) {
     if !background::queue(text) {
         show_progress("");

@@ -1,7 +1,7 @@
 //! Masks secrets in text that is about to be shown.
 //!
-//! A secret is either *known*, because it came from an environment file, a credential or a variable with a
-//! secret name, or it is recognised by its form:
+//! A secret is either *known*, because it came from an environment file, a credential or a variable
+//! with a secret name, or it is recognised by its form:
 //!
 //! | form | example |
 //! |---|---|
@@ -11,11 +11,11 @@
 //! | the value of an option with a secret name | `--password SECRET`, `--token=SECRET` |
 //! | a header | `Authorization: SECRET`, `X-Api-Key: SECRET` |
 //!
-//! Secrets of a recognised form are masked where they are, not wherever the same letters occur. Otherwise the
-//! mask of `postgres://postgres:postgres@db` would give the password away.
+//! Secrets of a recognised form are masked where they are, not wherever the same letters occur.
+//! Otherwise the mask of `postgres://postgres:postgres@db` would give the password away.
 //!
-//! Text from a tree file is masked with the secrets of its plan. Text that a service has printed can contain
-//! any secret, so it also passes through the [`collection`].
+//! Text from a tree file is masked with the secrets of its plan. Text that a service has printed
+//! can contain any secret, so it also passes through the [`collection`].
 
 pub(crate) mod collection;
 
@@ -33,8 +33,8 @@ pub(crate) const HIDDEN: &str = "(not shown)";
 /// A shorter secret would match unrelated text.
 const MIN_LENGTH: usize = 4;
 
-/// The character that delimits a command's arguments while they are searched as one text. No argument can
-/// contain it.
+/// The character that delimits a command's arguments while they are searched as one text. No
+/// argument can contain it.
 const ARGUMENT_QUOTE: char = '\0';
 const QUOTES: [char; 3] = ['"', '\'', ARGUMENT_QUOTE];
 /// The characters that may be between a name and its `=` or `:`.
@@ -45,8 +45,8 @@ pub(crate) fn hide(known: &[String], text: &str) -> String {
     replace(text, [occurrences(known, text), find(text)].concat(), |_| HIDDEN.to_owned())
 }
 
-/// Masks only the `known` secrets, for values that are still to be compared. They pass through [`hide`]
-/// before they are shown.
+/// Masks only the `known` secrets, for values that are still to be compared. They pass through
+/// [`hide`] before they are shown.
 pub(crate) fn hide_known(known: &[String], text: &str) -> String {
     replace(text, occurrences(known, text), |_| HIDDEN.to_owned())
 }
@@ -62,7 +62,8 @@ pub(crate) fn hide_value(name: &str, value: &str) -> String {
     if names_a_secret(name) { HIDDEN.to_owned() } else { hide(&[], value) }
 }
 
-/// Masks the value of a key in a tree file. `credentials` has only names and paths, whatever the names are.
+/// Masks the value of a key in a tree file. `credentials` has only names and paths, whatever the
+/// names are.
 pub(crate) fn hide_key(key: &str, value: &str) -> String {
     match key.strip_prefix("ready.headers.").or_else(|| key.strip_prefix("health.headers.")) {
         Some(name) if is_secret_header(name) => HIDDEN.to_owned(),
@@ -71,8 +72,8 @@ pub(crate) fn hide_key(key: &str, value: &str) -> String {
     }
 }
 
-/// Returns whether the value of a request header is a secret. A server can expect its key in a header of any
-/// name, so only a few common headers are public.
+/// Returns whether the value of a request header is a secret. A server can expect its key in a
+/// header of any name, so only a few common headers are public.
 pub(crate) fn is_secret_header(name: &str) -> bool {
     const PUBLIC: &[&str] = &[
         "accept",
@@ -90,14 +91,15 @@ pub(crate) fn is_secret_header(name: &str) -> bool {
     !PUBLIC.iter().any(|public| name.eq_ignore_ascii_case(public))
 }
 
-/// Returns whether a line of a tree file may contain the value of a request header. `before` is the text of
-/// the file up to a position in that line.
+/// Returns whether a line of a tree file may contain the value of a request header. `before` is the
+/// text of the file up to a position in that line.
 pub(crate) fn may_show_headers(before: &str, line: &str) -> bool {
     let has_key = line.match_indices("headers").any(|(at, key)| {
         (at == 0 || line[..at].ends_with([' ', '\t', '.', ',', '{']))
             && line[at + key.len()..].trim_start().starts_with(['=', '.'])
     });
-    let opens = |line: &str| line.contains(".headers]") || line.ends_with('{') && line.contains("headers");
+    let opens =
+        |line: &str| line.contains(".headers]") || line.ends_with('{') && line.contains("headers");
 
     // Each error makes this search, so it gives up in a very long table and assumes the worst.
     const MAX_LINES: usize = 2000;
@@ -107,8 +109,8 @@ pub(crate) fn may_show_headers(before: &str, line: &str) -> bool {
     has_key || header.map_or_else(|| lines.next().is_some(), opens)
 }
 
-/// Masks all secrets of a recognised form, and does not allocate if there are none. Every event passes
-/// through here.
+/// Masks all secrets of a recognised form, and does not allocate if there are none. Every event
+/// passes through here.
 pub(crate) fn hide_string(text: &mut String) {
     let found = find(text);
     if !found.is_empty() {
@@ -131,7 +133,8 @@ pub(crate) fn hide_in_place(line: &str) -> String {
     replace(line, find(line), |secret| "*".repeat(secret.chars().count()))
 }
 
-/// Masks a URL that is a credential in itself. Chat services put the key into the path or query of a webhook.
+/// Masks a URL that is a credential in itself. Chat services put the key into the path or query of
+/// a webhook.
 pub(crate) fn hide_webhook(url: &str) -> String {
     /// Words in a path are shorter than this, and keys are longer.
     const KEY_LENGTH: usize = 16;
@@ -173,11 +176,13 @@ pub(crate) fn distinct_in_arguments(arguments: &[String]) -> Vec<String> {
     secrets
 }
 
-/// Returns the secrets inside a value, such as the password of a URL, which a service may print on their own.
-/// The mask of a very short one would give it away, and so would that of one which the value repeats.
+/// Returns the secrets inside a value, such as the password of a URL, which a service may print on
+/// their own. The mask of a very short one would give it away, and so would that of one which the
+/// value repeats.
 pub(crate) fn in_value(value: &str) -> Vec<String> {
     let found = find(value).into_iter().map(|range| &value[range]);
-    let is_distinct = |secret: &&str| secret.len() >= MIN_LENGTH && value.matches(*secret).nth(1).is_none();
+    let is_distinct =
+        |secret: &&str| secret.len() >= MIN_LENGTH && value.matches(*secret).nth(1).is_none();
 
     // The limit keeps a huge value from taking quadratic time.
     found.take(100).filter(is_distinct).map(str::to_owned).collect()
@@ -189,8 +194,8 @@ pub(crate) fn are_in(text: &str) -> bool {
     !find(text).is_empty()
 }
 
-/// Returns whether the value of a variable or option of this name is a secret. Only the end of the name
-/// counts, so `--password-file` and `--max-tokens` are not secrets.
+/// Returns whether the value of a variable or option of this name is a secret. Only the end of the
+/// name counts, so `--password-file` and `--max-tokens` are not secrets.
 pub(crate) fn names_a_secret(name: &str) -> bool {
     const ENDINGS: &[&str] = &[
         "_pass",
@@ -214,13 +219,18 @@ pub(crate) fn names_a_secret(name: &str) -> bool {
     ENDINGS.iter().any(|ending| ends_with(name, ending))
 }
 
-/// Returns whether the value of a variable is an absolute path, or a list of them as in `PATH`. A random key or
-/// the path of a URL can begin with a slash too, so the path must begin with a directory of this host, or the
-/// variable must be named like a directory.
+/// Returns whether the value of a variable is an absolute path, or a list of them as in `PATH`. A
+/// random key or the path of a URL can begin with a slash too, so the path must begin with a
+/// directory of this host, or the variable must be named like a directory.
 pub(crate) fn is_path(name: &str, value: &str) -> bool {
     // Unlike a look at the directory itself, the listing cannot hang on a file server.
     static TOP_LEVEL: LazyLock<Vec<OsString>> = LazyLock::new(|| {
-        std::fs::read_dir("/").into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
+        std::fs::read_dir("/")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.file_name())
+            .collect()
     });
 
     let names_directory =
@@ -235,18 +245,22 @@ pub(crate) fn is_path(name: &str, value: &str) -> bool {
         && value.split(':').filter(|path| !["", "."].contains(path)).all(is_one_path)
 }
 
-/// Returns whether the value of a variable is an IP address, a host name under a name such as `DB_HOST`, or a
-/// URL that has no place for a key. The path of a web address can be one, as in a webhook.
+/// Returns whether the value of a variable is an IP address, a host name under a name such as
+/// `DB_HOST`, or a URL that has no place for a key. The path of a web address can be one, as in a
+/// webhook.
 pub(crate) fn is_address(name: &str, value: &str) -> bool {
     let is_host = |text: &str| {
-        let host =
-            text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(text, |it| it.0);
+        let host = text
+            .rsplit_once(':')
+            .filter(|(_, port)| port.parse::<u16>().is_ok())
+            .map_or(text, |it| it.0);
         host.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
     };
 
     if let Some((scheme, rest)) = value.split_once("://") {
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let has_database = ["mongodb", "mysql", "postgres", "postgresql", "redis"].contains(&scheme);
+        let has_database =
+            ["mongodb", "mysql", "postgres", "postgresql", "redis"].contains(&scheme);
         let is_name = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         let is_web = scheme == "http" || scheme == "https";
         return is_host(host) && (is_web && path.is_empty() || has_database && is_name(path));
@@ -256,18 +270,19 @@ pub(crate) fn is_address(name: &str, value: &str) -> bool {
         || (ends_with(name, "host") || ends_with(name, "hostname")) && is_host(value)
 }
 
-/// Returns whether a variable is an ordinary setting, such as `APP_ENV=production` or `DB_NAME=shop`. The value
-/// of an unknown name may be a weak password, so only these names count.
+/// Returns whether a variable is an ordinary setting, such as `APP_ENV=production` or
+/// `DB_NAME=shop`. The value of an unknown name may be a weak password, so only these names count.
 pub(crate) fn is_setting(name: &str, value: &str) -> bool {
     const ENDINGS: &str = "app backend branch bucket database db domain driver engine env environment format \
         group hosts lang lc_all level locale mode module name port prefix profile queue region release role \
         schema service stage tag timezone type tz user version";
 
-    // A key can have such a name too, as in `PUSHOVER_USER`. A release is often named after its commit.
+    // A key can have such a name too, as in `PUSHOVER_USER`. A release is often named after its
+    // commit.
     let names_release = ["release", "tag", "version"].iter().any(|ending| ends_with(name, ending));
-    let is_plain = value
-        .split(['.', '_', '-', '/', ',', ' '])
-        .all(|part| part.chars().all(char::is_alphanumeric) && (names_release || !looks_generated(part)));
+    let is_plain = value.split(['.', '_', '-', '/', ',', ' ']).all(|part| {
+        part.chars().all(char::is_alphanumeric) && (names_release || !looks_generated(part))
+    });
     is_ordinary_word(value) || is_plain && ENDINGS.split(' ').any(|ending| ends_with(name, ending))
 }
 
@@ -276,7 +291,8 @@ pub(crate) fn is_ordinary_word(value: &str) -> bool {
     ["development", "false", "localhost", "production", "staging", "true"].contains(&value)
 }
 
-/// Returns whether letters and digits look like a key or a password, and not like `orders`, `MyShop` or `worker01`.
+/// Returns whether letters and digits look like a key or a password, and not like `orders`,
+/// `MyShop` or `worker01`.
 fn looks_generated(text: &str) -> bool {
     let count = |is_kind: fn(&u8) -> bool| text.bytes().filter(is_kind).count();
     let has_inner_digit = text.trim_end_matches(char::is_numeric).contains(char::is_numeric);
@@ -289,7 +305,8 @@ fn looks_generated(text: &str) -> bool {
     }
 }
 
-/// Returns whether a variable is a count or a duration, such as `MAX_TOKENS=4096` or `TOKEN_TTL=3600`.
+/// Returns whether a variable is a count or a duration, such as `MAX_TOKENS=4096` or
+/// `TOKEN_TTL=3600`.
 pub(crate) fn is_quantity(name: &str, value: &str) -> bool {
     const ENDINGS: &str =
         "count days hours length limit minutes seconds size threads timeout tokens ttl workers";
@@ -299,12 +316,15 @@ pub(crate) fn is_quantity(name: &str, value: &str) -> bool {
 
 /// Compares without regard to case, and takes `-` and `.` for `_`.
 fn ends_with(name: &str, ending: &str) -> bool {
-    let plain = |byte: u8| if matches!(byte, b'-' | b'.') { b'_' } else { byte.to_ascii_lowercase() };
-    name.len() >= ending.len() && name.bytes().rev().zip(ending.bytes().rev()).all(|(a, b)| plain(a) == b)
+    let plain =
+        |byte: u8| if matches!(byte, b'-' | b'.') { b'_' } else { byte.to_ascii_lowercase() };
+    name.len() >= ending.len()
+        && name.bytes().rev().zip(ending.bytes().rev()).all(|(a, b)| plain(a) == b)
 }
 
 fn quote_arguments(arguments: &[impl AsRef<str>]) -> String {
-    let mut text = String::with_capacity(arguments.iter().map(|argument| argument.as_ref().len() + 3).sum());
+    let mut text =
+        String::with_capacity(arguments.iter().map(|argument| argument.as_ref().len() + 3).sum());
     for argument in arguments {
         text.push(ARGUMENT_QUOTE);
         text.push_str(argument.as_ref());
@@ -313,14 +333,16 @@ fn quote_arguments(arguments: &[impl AsRef<str>]) -> String {
     text
 }
 
-/// Returns the lines of a secret. Output is masked line by line, so a private key never occurs as a whole.
+/// Returns the lines of a secret. Output is masked line by line, so a private key never occurs as a
+/// whole.
 fn lines_of(secret: &str) -> impl Iterator<Item = &str> {
     secret.split(['\n', '\r']).map(str::trim).filter(|line| line.len() >= MIN_LENGTH)
 }
 
 fn occurrences(known: &[String], text: &str) -> Vec<Range<usize>> {
     let whole = known.iter().map(String::as_str).filter(|secret| !secret.is_empty());
-    let lines = known.iter().filter(|secret| secret.contains('\n')).flat_map(|secret| lines_of(secret));
+    let lines =
+        known.iter().filter(|secret| secret.contains('\n')).flat_map(|secret| lines_of(secret));
     let matches = whole.chain(lines).flat_map(|secret| text.match_indices(secret));
     matches.map(|(at, secret)| at..at + secret.len()).collect()
 }
@@ -350,8 +372,8 @@ fn find(text: &str) -> Vec<Range<usize>> {
     if may_have_secrets(text) { search(text) } else { Vec::new() }
 }
 
-/// Rules out the text of most events, such as `ended: exit 1`, much faster than [`search`] does. Every form
-/// needs a quote, `=`, `-` or `@`, except for the header `Authorization`.
+/// Rules out the text of most events, such as `ended: exit 1`, much faster than [`search`] does.
+/// Every form needs a quote, `=`, `-` or `@`, except for the header `Authorization`.
 fn may_have_secrets(text: &str) -> bool {
     text.bytes().enumerate().any(|(at, byte)| match byte {
         b'"' | b'\'' | b'\0' | b'=' | b'-' | b'@' => true,
@@ -366,7 +388,9 @@ fn search(text: &str) -> Vec<Range<usize>> {
     let mut at = 0;
     while let Some(start) = next_name(text, at) {
         at = until(text, start, |c| !is_in_name(c));
-        if let Some(value) = named_value(text, start..at).or_else(|| login_password(text, start..at)) {
+        if let Some(value) =
+            named_value(text, start..at).or_else(|| login_password(text, start..at))
+        {
             at = value.end;
             found.push(value);
         }
@@ -382,20 +406,25 @@ fn is_in_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.')
 }
 
-/// Returns the start of the next word from `at` on. It skips words that are neither options nor have a value.
+/// Returns the start of the next word from `at` on. It skips words that are neither options nor
+/// have a value.
 fn next_name(text: &str, at: usize) -> Option<usize> {
     let marker = at + memchr::memchr3(b':', b'=', b'-', &text.as_bytes()[at..])?;
-    let from = at + text[at..marker].trim_end_matches(AFTER_NAME).trim_end_matches(is_in_name).len();
+    let from =
+        at + text[at..marker].trim_end_matches(AFTER_NAME).trim_end_matches(is_in_name).len();
 
     Some(from + text[from..].find(is_in_name)?)
 }
 
-/// Returns where the URLs and DSNs in `text` have passwords or tokens. Each of these is followed by an `@`.
+/// Returns where the URLs and DSNs in `text` have passwords or tokens. Each of these is followed by
+/// an `@`.
 fn logins_in_addresses(text: &str) -> Vec<Range<usize>> {
     let authorities = text.match_indices("://").map(|(at, separator)| at + separator.len());
-    let urls = authorities.filter_map(|start| url_password(text, start).or_else(|| url_token(text, start)));
+    let urls = authorities
+        .filter_map(|start| url_password(text, start).or_else(|| url_token(text, start)));
     let dsns = text.match_indices("@tcp(").filter_map(|(end, _)| dsn_password(text, end));
-    let oracle = text.match_indices("jdbc:oracle:").filter_map(|(start, _)| oracle_password(text, start));
+    let oracle =
+        text.match_indices("jdbc:oracle:").filter_map(|(start, _)| oracle_password(text, start));
     urls.chain(dsns).chain(oracle).collect()
 }
 
@@ -407,13 +436,14 @@ fn is_reference(value: &str) -> bool {
     name.len() < value.len() && (name.starts_with(['{', '(']) || is_variable)
 }
 
-/// Returns the position of the first character from `start` on that `ends` accepts, or the end of the text.
+/// Returns the position of the first character from `start` on that `ends` accepts, or the end of
+/// the text.
 fn until(text: &str, start: usize, ends: impl FnMut(char) -> bool) -> usize {
     text[start..].find(ends).map_or(text.len(), |offset| start + offset)
 }
 
-/// No user name and password together are longer. The bound keeps a text full of URLs from taking quadratic
-/// time.
+/// No user name and password together are longer. The bound keeps a text full of URLs from taking
+/// quadratic time.
 const MAX_USER_INFO: usize = 4096;
 
 /// Finds the password of a URL. `start` is the position after `://`.
@@ -426,8 +456,8 @@ fn url_password(text: &str, start: usize) -> Option<Range<usize>> {
     let authority = &url[..until(url, 0, |c| matches!(c, '/' | '?' | '#'))];
     let colon = authority.find(':').filter(|_| !authority.starts_with('['))?;
     let end = authority.rfind('@').filter(|at| *at > colon).or_else(|| {
-        // People forget to escape `/`, `?` and `#` in a password. A port or a list of hosts would start with
-        // a digit.
+        // People forget to escape `/`, `?` and `#` in a password. A port or a list of hosts would
+        // start with a digit.
         let port = authority[colon + 1..].split([',', ';', ':', '\'']).next().unwrap_or_default();
         let is_port = port.starts_with('$') || port.parse::<u16>().is_ok();
         url[colon..].find('@').map(|offset| colon + offset).filter(|_| !is_port)
@@ -441,13 +471,15 @@ fn url_token(text: &str, start: usize) -> Option<Range<usize>> {
     (text[..start].ends_with("https://") && text[end..].starts_with('@')).then_some(start..end)
 }
 
-/// Finds the password of `-u NAME:PASSWORD` or `--user NAME:PASSWORD`, if `option` is one of these options.
+/// Finds the password of `-u NAME:PASSWORD` or `--user NAME:PASSWORD`, if `option` is one of these
+/// options.
 fn login_password(text: &str, option: Range<usize>) -> Option<Range<usize>> {
     if !matches!(&text[option.clone()], "-u" | "--user") {
         return None;
     }
     let after = &text[option.end..];
-    let rest = after.strip_prefix(QUOTES).unwrap_or(after).strip_prefix([',', ' ', '\t'])?.trim_start();
+    let rest =
+        after.strip_prefix(QUOTES).unwrap_or(after).strip_prefix([',', ' ', '\t'])?.trim_start();
     let start = text.len() - rest.len();
     let login = quoted(text, start).unwrap_or_else(|| bare(text, start, &[]));
     let password = login.start + text[login.clone()].find(':')? + 1..login.end;
@@ -476,7 +508,8 @@ fn oracle_password(text: &str, start: usize) -> Option<Range<usize>> {
     Some(start + slash + 1..start + url.rfind('@')?)
 }
 
-/// Returns whether `word` is the `Pwd` of an ODBC connection string, as opposed to the shell's `PWD`.
+/// Returns whether `word` is the `Pwd` of an ODBC connection string, as opposed to the shell's
+/// `PWD`.
 fn is_odbc_password(before: &str, word: &str, after: &str) -> bool {
     if !word.eq_ignore_ascii_case("pwd") || !after.starts_with('=') {
         return false;
@@ -488,22 +521,26 @@ fn is_odbc_password(before: &str, word: &str, after: &str) -> bool {
 fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     let (before, word, after) = (&text[..name.start], &text[name.clone()], &text[name.end..]);
     let is_option = word.starts_with('-');
-    // Most words of a text have no value, and that is cheaper to see than whether they name a secret.
+    // Most words of a text have no value, and that is cheaper to see than whether they name a
+    // secret.
     if !is_option && !after.trim_start_matches(AFTER_NAME).starts_with(['=', ':']) {
         return None;
     }
 
     let is_authorization = ends_with(word, "authorization");
-    let is_secret = is_authorization || names_a_secret(word) || is_odbc_password(before, word, after);
+    let is_secret =
+        is_authorization || names_a_secret(word) || is_odbc_password(before, word, after);
     if !is_secret || word.starts_with("--no-") {
         return None;
     }
 
     let position = |rest: &str| text.len() - rest.len();
-    // If a quoted string starts with the name, the value extends to its end, unless the string is a script
-    // for a shell.
+    // If a quoted string starts with the name, the value extends to its end, unless the string is a
+    // script for a shell.
     let enclosing = before.chars().next_back().filter(|c| QUOTES.contains(c)).filter(|_| {
-        !before.trim_end_matches(|c: char| QUOTES.contains(&c) || c == ',' || c == ' ').ends_with("-c")
+        !before
+            .trim_end_matches(|c: char| QUOTES.contains(&c) || c == ',' || c == ' ')
+            .ends_with("-c")
     });
     let to_end_of_string = |start: usize| enclosing.map(|quote| start..closing(text, start, quote));
 
@@ -553,12 +590,13 @@ fn quoted(text: &str, start: usize) -> Option<Range<usize>> {
     opens.then(|| start + 1..closing(text, start + 1, quote))
 }
 
-/// Returns the position of the `quote` that closes a string. A string also ends with its argument, and with
-/// its line.
+/// Returns the position of the `quote` that closes a string. A string also ends with its argument,
+/// and with its line.
 fn closing(text: &str, start: usize, quote: char) -> usize {
     let mut escaped = false;
     until(text, start, |c| {
-        let ends = c == ARGUMENT_QUOTE || quote != ARGUMENT_QUOTE && (c == '\n' || c == quote && !escaped);
+        let ends =
+            c == ARGUMENT_QUOTE || quote != ARGUMENT_QUOTE && (c == '\n' || c == quote && !escaped);
         escaped = !escaped && c == '\\' && quote == '"';
         ends
     })
@@ -569,8 +607,13 @@ fn bare(text: &str, start: usize, separators: &[char]) -> Range<usize> {
     if text[start..].starts_with(HIDDEN) {
         return start..start + HIDDEN.len();
     }
-    let end = until(text, start, |c| c.is_whitespace() || c == ARGUMENT_QUOTE || separators.contains(&c));
-    start..start + text[start..end].trim_end_matches(['"', '\'', ',', ';', ':', '|', '&', ')', ']']).len()
+    let end =
+        until(text, start, |c| c.is_whitespace() || c == ARGUMENT_QUOTE || separators.contains(&c));
+    start
+        ..start
+            + text[start..end]
+                .trim_end_matches(['"', '\'', ',', ';', ':', '|', '&', ')', ']'])
+                .len()
 }
 
 #[cfg(test)]
@@ -583,7 +626,8 @@ mod tests {
     #[track_caller]
     fn check(marked: &str) {
         let parts = marked.split(['<', '>']).enumerate();
-        let expected: String = parts.map(|(n, part)| if n % 2 == 1 { HIDDEN } else { part }).collect();
+        let expected: String =
+            parts.map(|(n, part)| if n % 2 == 1 { HIDDEN } else { part }).collect();
         assert_eq!(hide(&[], &marked.replace(['<', '>'], "")), expected);
         assert_eq!(hide(&[], &expected), expected, "masking twice changes nothing");
     }
@@ -620,8 +664,12 @@ mod tests {
 
     #[test]
     fn other_text_is_unchanged() {
-        check("http://ana@h:80/a@b http://h:8080/@ana http://[::1]:80/a@b docker://image@sha256:ab");
-        check("tool --password-file /etc/p --max-tokens=4096 --no-password db --password --verbose");
+        check(
+            "http://ana@h:80/a@b http://h:8080/@ana http://[::1]:80/a@b docker://image@sha256:ab",
+        );
+        check(
+            "tool --password-file /etc/p --max-tokens=4096 --no-password db --password --verbose",
+        );
         check("tool --token $TOKEN --password=${env.PASSWORD} postgres://a:${password}@db");
         check("tool -u ana --user 1000:100 -u http://h/ -u ana:$WORD https://h/@ana");
         check("PWD=/srv tool; PWD=/srv tool; pwd");
@@ -633,7 +681,10 @@ mod tests {
         let arguments =
             ["redis", "--requirepass", "a 'b", "", "--token=c d", "-a", "known"].map(str::to_owned);
         let hidden = hide_arguments(&["known".to_owned()], &arguments);
-        assert_eq!(hidden, ["redis", "--requirepass", HIDDEN, "", "--token=(not shown)", "-a", HIDDEN]);
+        assert_eq!(
+            hidden,
+            ["redis", "--requirepass", HIDDEN, "", "--token=(not shown)", "-a", HIDDEN]
+        );
     }
 
     #[test]
@@ -645,7 +696,10 @@ mod tests {
     #[test]
     fn the_key_in_the_path_of_a_webhook_is_masked() {
         let url = "https://hooks.chat.example.org/services/T01/abcdefghijklmnopqrstuvwx?v=2";
-        assert_eq!(hide_webhook(url), "https://hooks.chat.example.org/services/T01/(not shown)?v=2");
+        assert_eq!(
+            hide_webhook(url),
+            "https://hooks.chat.example.org/services/T01/(not shown)?v=2"
+        );
     }
 
     proptest! {

@@ -1,7 +1,8 @@
 //! Sorts slices with one copy of the sorting code.
 //!
-//! The standard library compiles about 5 kB of code for each call of `sort_by`, and for each place that
-//! collects into a `BTreeMap`. Here it sorts only positions, and the items are then moved into place.
+//! The standard library compiles about 5 kB of code for each call of `sort_by`, and for each place
+//! that collects into a `BTreeMap`. Here it sorts only positions, and the items are then moved into
+//! place.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -84,7 +85,8 @@ mod tests {
     fn every_short_list_is_sorted_as_the_standard_library_sorts_it() {
         for length in 0..=6 {
             for digits in 0..4_usize.pow(length) {
-                let items: Vec<_> = (0..length).map(|at| (digits / 4_usize.pow(at) % 4, at)).collect();
+                let items: Vec<_> =
+                    (0..length).map(|at| (digits / 4_usize.pow(at) % 4, at)).collect();
                 let mut expected = items.clone();
                 expected.sort_by_key(|item| item.0);
 

@@ -1,7 +1,7 @@
 //! Spawns tokio tasks without a copy of tokio's task code for each call.
 //!
-//! tokio compiles about fifty functions for every type of future or closure that it is given. These wrappers
-//! box their argument first, so there is one copy for each type of result.
+//! tokio compiles about fifty functions for every type of future or closure that it is given. These
+//! wrappers box their argument first, so there is one copy for each type of result.
 
 use std::pin::Pin;
 
@@ -16,12 +16,16 @@ pub(crate) fn boxed<T>(future: impl Future<Output = T> + Send + 'static) -> Boxe
 }
 
 /// Like [`tokio::spawn`].
-pub(crate) fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+pub(crate) fn spawn<T: Send + 'static>(
+    future: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
     tokio::spawn(boxed(future))
 }
 
 /// Like [`tokio::task::spawn_blocking`].
-pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     tokio::task::spawn_blocking(work)
 }

@@ -1,9 +1,11 @@
-//! Removes control sequences from text that is about to reach a terminal or a mail. Messages quote services,
-//! operators and other hosts in too many places to check each, so the functions that write them call this.
+//! Removes control sequences from text that is about to reach a terminal or a mail. Messages quote
+//! services, operators and other hosts in too many places to check each, so the functions that
+//! write them call this.
 
 use std::borrow::Cow;
 
-/// Removes escape sequences, and replaces other control characters except tabs and line breaks by `?`.
+/// Removes escape sequences, and replaces other control characters except tabs and line breaks by
+/// `?`.
 pub(crate) fn inert(text: &str) -> Cow<'_, str> {
     inert_except(text, &[])
 }
@@ -11,8 +13,9 @@ pub(crate) fn inert(text: &str) -> Cow<'_, str> {
 /// Like [`inert`], but keeps the colour codes with the parameters in `colours`.
 pub(crate) fn inert_except<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> {
     // This test has no early exit, so that it is vectorized. 0xC2 begins the C1 controls in UTF-8.
-    let is_suspect =
-        |byte: u8| (byte < b' ') & (byte != b'\n') & (byte != b'\t') | (byte == 0x7f) | (byte == 0xc2);
+    let is_suspect = |byte: u8| {
+        (byte < b' ') & (byte != b'\n') & (byte != b'\t') | (byte == 0x7f) | (byte == 0xc2)
+    };
     if !text.bytes().fold(false, |found, byte| found | is_suspect(byte)) {
         return Cow::Borrowed(text);
     }
@@ -45,18 +48,22 @@ pub(crate) fn inert_except<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> 
 /// Returns the parameters of the colour code that `text` begins with, and the text after the code.
 fn split_colour(text: &str) -> Option<(&str, &str)> {
     let code = text.strip_prefix("\x1b[")?;
-    let (parameters, end) = code.split_at(code.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':')?);
+    let (parameters, end) =
+        code.split_at(code.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':')?);
 
     Some((parameters, end.strip_prefix('m')?))
 }
 
-/// Returns the text after the escape sequence that `text` begins with, if that sequence is complete (ECMA-48).
-/// A sequence that carries text, such as a window title, is not skipped, so that it cannot hide that text.
+/// Returns the text after the escape sequence that `text` begins with, if that sequence is complete
+/// (ECMA-48). A sequence that carries text, such as a window title, is not skipped, so that it
+/// cannot hide that text.
 fn skip_sequence(text: &str) -> Option<&str> {
     let sequence = text.strip_prefix('\x1b')?;
 
     if let Some(control) = sequence.strip_prefix('[') {
-        control.trim_start_matches(|c| matches!(c, ' '..='?')).strip_prefix(|c| matches!(c, '@'..='~'))
+        control
+            .trim_start_matches(|c| matches!(c, ' '..='?'))
+            .strip_prefix(|c| matches!(c, '@'..='~'))
     } else if let Some(character_set) = sequence.strip_prefix(['(', ')']) {
         character_set.strip_prefix(|c: char| c.is_ascii_alphanumeric())
     } else {

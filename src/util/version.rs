@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
-/// Sets the commit of the program. `main.rs` passes it in, so that a new commit does not recompile the
-/// library.
+/// Sets the commit of the program. `main.rs` passes it in, so that a new commit does not recompile
+/// the library.
 pub fn set_commit(commit: &'static str) {
     let _ = COMMIT.set(commit);
 }

@@ -1,9 +1,9 @@
-//! Tracks the trees that no daemon answers for. A tree that gave up, or whose woodward has died, must stay
-//! visible.
+//! Tracks the trees that no daemon answers for. A tree that gave up, or whose woodward has died,
+//! must stay visible.
 //!
-//! The history is the first source, because it survives a restart of the console and `woodward forget` clears
-//! it. Where it cannot be found, as with `--socket` but no `--state`, the console relies on the events that
-//! it followed itself.
+//! The history is the first source, because it survives a restart of the console and
+//! `woodward forget` clears it. Where it cannot be found, as with `--socket` but no `--state`, the
+//! console relies on the events that it followed itself.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -111,15 +111,17 @@ impl AbsentTrees {
         }
     }
 
-    /// Returns the trees that are not `running` and should be. If `is_in_doubt` because a daemon is silent or
-    /// none answers, it also returns the other trees that the console has seen.
+    /// Returns the trees that are not `running` and should be. If `is_in_doubt` because a daemon is
+    /// silent or none answers, it also returns the other trees that the console has seen.
     pub(super) async fn report(&self, running: &[String], is_in_doubt: bool) -> Report {
         let recorded = self.read_history(running).await;
-        let id = |report: &Report| report.rows.first().map(|root| root.path.clone()).unwrap_or_default();
+        let id =
+            |report: &Report| report.rows.first().map(|root| root.path.clone()).unwrap_or_default();
         let mut trees: BTreeMap<String, Report> = BTreeMap::new();
         let mut memory = self.memory();
         for (id, tree) in &mut memory.trees {
-            tree.missed_at = (!running.contains(id)).then(|| tree.missed_at.unwrap_or_else(clock::wall));
+            tree.missed_at =
+                (!running.contains(id)).then(|| tree.missed_at.unwrap_or_else(clock::wall));
         }
 
         for (id, tree) in memory.trees.iter().filter(|(id, _)| !running.contains(id)) {
@@ -132,7 +134,8 @@ impl AbsentTrees {
         trees.retain(|_, tree| is_in_doubt || tree.condition() == Condition::Failed);
 
         for Recorded { report, is_lost } in recorded {
-            // The rows that the console has seen are more complete than those that events leave behind.
+            // The rows that the console has seen are more complete than those that events leave
+            // behind.
             let is_seen = trees.get(&id(&report)).map(|seen| seen.rows.len() > 1);
             let is_wanted = match report.condition() {
                 Condition::Failed => true,
@@ -179,10 +182,16 @@ impl Tree {
         let now = clock::wall();
         let mut rows = self.rows.clone();
         if rows.is_empty() {
-            rows.push(ChildState::new(Row { kind: Kind::Supervisor, since: rfc3339(now), ..blank(id) }));
+            rows.push(ChildState::new(Row {
+                kind: Kind::Supervisor,
+                since: rfc3339(now),
+                ..blank(id)
+            }));
         }
         let Some(end) = &self.end else { return Report::of(rows, now).into_unknown() };
-        for row in rows.iter_mut().filter(|row| !matches!(row.state, State::Stopped | State::Parked)) {
+        for row in
+            rows.iter_mut().filter(|row| !matches!(row.state, State::Stopped | State::Parked))
+        {
             (row.state, row.since) = (State::Stopped, rfc3339(end.at));
             (row.pid, row.next, row.health) = (None, None, None);
             *row = ChildState::new(Row { reason: None, ..row.row.clone() });

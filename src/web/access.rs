@@ -13,7 +13,8 @@
 //! * with the key from the link that the console printed;
 //! * through a proxy that names the user and proves itself with a shared secret.
 //!
-//! The user's role is looked up for every request, so a change to an account takes effect immediately.
+//! The user's role is looked up for every request, so a change to an account takes effect
+//! immediately.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
@@ -80,8 +81,8 @@ pub struct Visitor {
     pub name: String,
     /// The user's role.
     pub role: Role,
-    /// Whether the request carried its own credentials. Another site cannot make a browser send those, so no
-    /// CSRF token is needed.
+    /// Whether the request carried its own credentials. Another site cannot make a browser send
+    /// those, so no CSRF token is needed.
     has_credentials: bool,
     session: Option<Session>,
 }
@@ -123,8 +124,8 @@ pub fn refused(status: StatusCode, problem: Problem) -> Refusal {
 }
 
 impl Access {
-    /// Creates the access control. `names` is a comma-separated list of host names to accept besides
-    /// `localhost` and the host's own.
+    /// Creates the access control. `names` is a comma-separated list of host names to accept
+    /// besides `localhost` and the host's own.
     pub fn new(
         login_mode: Entry,
         proxy: Option<Proxy>,
@@ -135,7 +136,8 @@ impl Access {
         let own = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().to_lowercase();
         let short = own.split('.').next().unwrap_or_default().to_owned();
         let named = names.split(',').map(|name| name.trim().to_lowercase());
-        let names = named.chain([own, short, "localhost".to_owned()]).filter(|name| !name.is_empty());
+        let names =
+            named.chain([own, short, "localhost".to_owned()]).filter(|name| !name.is_empty());
         Access {
             login_mode,
             proxy,
@@ -157,9 +159,9 @@ impl Access {
         matches!(self.login_mode, Entry::Accounts(_))
     }
 
-    /// Returns the `WWW-Authenticate` value for a 401 response to this request. A browser is not offered
-    /// basic authentication, because it would cover the login form with its own prompt and could never log
-    /// out.
+    /// Returns the `WWW-Authenticate` value for a 401 response to this request. A browser is not
+    /// offered basic authentication, because it would cover the login form with its own prompt
+    /// and could never log out.
     pub(super) fn challenge(&self, headers: &HeaderMap) -> &'static str {
         match &self.login_mode {
             Entry::Link { .. } => "Bearer realm=\"woodward\"",
@@ -168,13 +170,15 @@ impl Access {
         }
     }
 
-    /// Rejects a request unless it comes from the console's own page or from a client that is not a browser.
+    /// Rejects a request unless it comes from the console's own page or from a client that is not a
+    /// browser.
     pub fn is_ours(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
         if !self.is_allowed_host(strip_port(host)) {
-            let error =
-                format!("cannot serve {host:?}: this host name is not configured for the web console");
+            let error = format!(
+                "cannot serve {host:?}: this host name is not configured for the web console"
+            );
             let hint = "add the name to the setting web_names, or connect by IP address";
             return Err(refused(
                 StatusCode::MISDIRECTED_REQUEST,
@@ -204,26 +208,34 @@ impl Access {
         }
     }
 
-    /// Returns whether the console may be reached under this host name. IP addresses are always allowed,
-    /// because DNS rebinding needs a name.
+    /// Returns whether the console may be reached under this host name. IP addresses are always
+    /// allowed, because DNS rebinding needs a name.
     fn is_allowed_host(&self, name: &str) -> bool {
         let address = name.trim_start_matches('[').trim_end_matches(']');
-        address.parse::<IpAddr>().is_ok() || self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
+        address.parse::<IpAddr>().is_ok()
+            || self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 
     /// Authenticates a request. Returns `None` if the user is unknown.
     pub async fn visitor(&self, headers: &HeaderMap, from: IpAddr) -> Option<Visitor> {
         let by_proxy = self.user_from_proxy(headers).await;
-        let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let authorization =
+            headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let session = self.session_cookie(headers).and_then(|cookie| self.sessions.find(cookie));
-        let session = session.filter(|session| session.mark == self.password_version(&session.name));
-        // A proxy with its own password prompt forwards those credentials, which are not valid here. Checking
-        // them would also delay every request of a logged-in page.
+        let session =
+            session.filter(|session| session.mark == self.password_version(&session.name));
+        // A proxy with its own password prompt forwards those credentials, which are not valid
+        // here. Checking them would also delay every request of a logged-in page.
         let is_known = by_proxy.is_some() || session.is_some() && is_from_browser(headers);
         if let Some(credentials) = authorization.filter(|_| !is_known)
             && let Some(name) = self.user_from_authorization(credentials, from).await
         {
-            return Some(Visitor { role: self.role(&name)?, name, has_credentials: true, session: None });
+            return Some(Visitor {
+                role: self.role(&name)?,
+                name,
+                has_credentials: true,
+                session: None,
+            });
         }
         let name = match by_proxy {
             Some(name) => name,
@@ -233,14 +245,15 @@ impl Access {
         Some(Visitor { role: self.role(&name)?, name, has_credentials: false, session })
     }
 
-    /// Returns whether a user is still authenticated. The account may have been removed, or its password
-    /// changed.
+    /// Returns whether a user is still authenticated. The account may have been removed, or its
+    /// password changed.
     pub fn is_let_in(&self, visitor: &Visitor) -> bool {
         let same = |session: &Session| session.mark == self.password_version(&session.name);
         self.role(&visitor.name).is_some() && visitor.session.as_ref().is_none_or(same)
     }
 
-    /// Checks that the user has at least this role and, for a change, that the request is not forged.
+    /// Checks that the user has at least this role and, for a change, that the request is not
+    /// forged.
     pub fn may(
         &self,
         visitor: &Visitor,
@@ -251,16 +264,20 @@ impl Access {
         if visitor.role < role {
             let name = &visitor.name;
             let own = visitor.role.name();
-            let error = format!("cannot do that with the role {own}: it requires the role {}", role.name());
-            let hint = format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
+            let error =
+                format!("cannot do that with the role {own}: it requires the role {}", role.name());
+            let hint =
+                format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
             return Err(refused(
                 StatusCode::FORBIDDEN,
                 Problem::with_code(Code::NotPermitted, error).hint(hint),
             ));
         }
 
-        let token = headers.get(TOKEN_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let shown = visitor.session.as_ref().is_some_and(|session| constant_time_eq(&session.token, token));
+        let token =
+            headers.get(TOKEN_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let shown =
+            visitor.session.as_ref().is_some_and(|session| constant_time_eq(&session.token, token));
         if changes && !visitor.has_credentials && !shown {
             let problem = Problem::with_code(
                 Code::NotPermitted,
@@ -272,8 +289,8 @@ impl Access {
         Ok(())
     }
 
-    /// Returns the user's session, and creates one if necessary. For a new session, also returns the
-    /// `Set-Cookie` value.
+    /// Returns the user's session, and creates one if necessary. For a new session, also returns
+    /// the `Set-Cookie` value.
     pub fn page(&self, visitor: &Visitor) -> (Session, Option<String>) {
         match &visitor.session {
             Some(session) => (session.clone(), None),
@@ -288,7 +305,9 @@ impl Access {
     /// Checks the credentials and starts a session. Returns the `Set-Cookie` value.
     pub async fn log_in(&self, login: Login, from: IpAddr) -> Result<String, Refusal> {
         let known = match (&self.login_mode, login) {
-            (Entry::Link { key, name }, Login::Key { key: shown }) if constant_time_eq(key, &shown) => {
+            (Entry::Link { key, name }, Login::Key { key: shown })
+                if constant_time_eq(key, &shown) =>
+            {
                 Some(name.clone())
             }
             (Entry::Accounts(_), Login::Password { name, password }) => {
@@ -299,7 +318,8 @@ impl Access {
 
         match known {
             Some(name) => {
-                Ok(self.set_cookie_header(&self.sessions.begin(&name, self.password_version(&name)).0))
+                Ok(self
+                    .set_cookie_header(&self.sessions.begin(&name, self.password_version(&name)).0))
             }
             None if self.has_accounts() => Err(refused(
                 StatusCode::UNAUTHORIZED,
@@ -330,8 +350,10 @@ impl Access {
     }
 
     fn session_cookie<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
-        let all = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-        let mut each = all.flat_map(|line| line.split(';')).filter_map(|part| part.trim().split_once('='));
+        let all =
+            headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+        let mut each =
+            all.flat_map(|line| line.split(';')).filter_map(|part| part.trim().split_once('='));
         each.find(|(name, _)| *name == self.cookie).map(|(_, value)| value)
     }
 
@@ -342,8 +364,8 @@ impl Access {
         }
     }
 
-    /// Returns a value that changes with the account's password, so that a new password ends existing
-    /// sessions.
+    /// Returns a value that changes with the account's password, so that a new password ends
+    /// existing sessions.
     fn password_version(&self, name: &str) -> Option<String> {
         match &self.login_mode {
             Entry::Link { .. } => None,
@@ -390,9 +412,9 @@ pub fn new_key() -> String {
     random_secret()
 }
 
-/// Returns a cookie name that no other console uses. Browsers share cookies between all ports of a host, so
-/// consoles behind SSH tunnels or one proxy would otherwise overwrite each other's. The name survives a
-/// restart of the console, so that old cookies do not pile up.
+/// Returns a cookie name that no other console uses. Browsers share cookies between all ports of a
+/// host, so consoles behind SSH tunnels or one proxy would otherwise overwrite each other's. The
+/// name survives a restart of the console, so that old cookies do not pile up.
 fn cookie_name(listen: SocketAddr) -> String {
     let mut hasher = DefaultHasher::new();
     let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
@@ -400,19 +422,23 @@ fn cookie_name(listen: SocketAddr) -> String {
     format!("woodward_{}_{:08x}", listen.port(), hasher.finish() >> 32)
 }
 
-/// Returns whether a browser sent the request. Browsers omit `Sec-Fetch-Mode` without HTTPS, so the page also
-/// marks its own requests, and its event streams are recognized by their type.
+/// Returns whether a browser sent the request. Browsers omit `Sec-Fetch-Mode` without HTTPS, so the
+/// page also marks its own requests, and its event streams are recognized by their type.
 fn is_from_browser(headers: &HeaderMap) -> bool {
     headers.contains_key("sec-fetch-mode")
         || headers.contains_key("x-requested-with")
         || headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream")
 }
 
-/// Returns whether the client uses HTTPS to reach a proxy in front of the console. A client that lies about
-/// this only restricts its own cookie.
+/// Returns whether the client uses HTTPS to reach a proxy in front of the console. A client that
+/// lies about this only restricts its own cookie.
 pub(super) fn is_behind_tls(headers: &HeaderMap) -> bool {
     let text = |name: &str| {
-        headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase()
+        headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .to_ascii_lowercase()
     };
     text("origin").starts_with("https://")
         || text("x-forwarded-proto").starts_with("https")
@@ -452,7 +478,8 @@ mod tests {
         let login = Login::Password { name: "ana".to_owned(), password: "one".to_owned() };
         let cookie = access.log_in(login, HERE).await.unwrap();
         let cookie = cookie.split(';').next().unwrap();
-        let headers = HeaderMap::from_iter([(header::COOKIE, HeaderValue::from_str(cookie).unwrap())]);
+        let headers =
+            HeaderMap::from_iter([(header::COOKIE, HeaderValue::from_str(cookie).unwrap())]);
         let ana = access.visitor(&headers, HERE).await.expect("she has logged in");
         assert!(access.is_let_in(&ana));
         accounts::add(&file, "ana", Role::Operator, Some("two")).unwrap();
@@ -466,13 +493,20 @@ mod tests {
         let file = dir.path().join("web-accounts");
         accounts::add(&file, "jörg", Role::Viewer, None).unwrap();
         let header = HeaderName::from_static("x-remote-user");
-        let secret =
-            Reloadable::with_initial("s".repeat(16), Vec::new(), |_| (), || Err::<String, _>("no file"));
+        let secret = Reloadable::with_initial(
+            "s".repeat(16),
+            Vec::new(),
+            |_| (),
+            || Err::<String, _>("no file"),
+        );
         let access = access(&file, Some(Proxy { header: header.clone(), secret }));
         let mut headers = HeaderMap::new();
         headers.insert(header, HeaderValue::from_bytes("jörg".as_bytes()).unwrap());
         assert!(access.visitor(&headers, HERE).await.is_none(), "the proxy has not proved itself");
         headers.insert(SECRET_HEADER, HeaderValue::from_str(&"s".repeat(16)).unwrap());
-        assert_eq!(access.visitor(&headers, HERE).await.map(|visitor| visitor.name).as_deref(), Some("jörg"));
+        assert_eq!(
+            access.visitor(&headers, HERE).await.map(|visitor| visitor.name).as_deref(),
+            Some("jörg")
+        );
     }
 }

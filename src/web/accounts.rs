@@ -6,8 +6,8 @@
 //! carl admin    -
 //! ```
 //!
-//! `-` means no password, so that user can only log in through a proxy. The file is reread when it changes.
-//! If it is invalid then, the previous accounts remain in effect.
+//! `-` means no password, so that user can only log in through a proxy. The file is reread when it
+//! changes. If it is invalid then, the previous accounts remain in effect.
 
 use std::fs::{self, File};
 use std::io;
@@ -32,7 +32,8 @@ use crate::util::values::encoding;
 pub enum Role {
     /// May view everything.
     Viewer,
-    /// May also start, stop, restart, hold and release services, move failover groups and drain nodes.
+    /// May also start, stop, restart, hold and release services, move failover groups and drain
+    /// nodes.
     Operator,
     /// May also apply tree files and switch cluster maintenance mode.
     Admin,
@@ -47,7 +48,8 @@ impl Role {
     pub fn read(text: &str) -> Result<Role, String> {
         let found = Role::ALL.into_iter().find(|(name, _)| *name == text);
         found.map(|(_, role)| role).ok_or_else(|| {
-            let near = crate::util::values::nearest(text, Role::ALL.into_iter().map(|(name, _)| name));
+            let near =
+                crate::util::values::nearest(text, Role::ALL.into_iter().map(|(name, _)| name));
             let near = near.map(|name| format!(", did you mean \"{name}\"?")).unwrap_or_default();
             format!("unknown role \"{text}\"{near}; allowed: viewer, operator, admin")
         })
@@ -81,13 +83,13 @@ struct Account {
 #[derive(Debug)]
 pub struct Accounts {
     file: PathBuf,
-    /// The version of the file that was read last, and the accounts in effect. The version is `None` if the
-    /// file was missing or inaccessible.
+    /// The version of the file that was read last, and the accounts in effect. The version is
+    /// `None` if the file was missing or inaccessible.
     cache: Mutex<(Option<FileVersion>, Arc<Vec<Account>>)>,
 }
 
-/// Identifies a version of a file by inode, size and ctime. Unlike mtime, ctime also changes when a file is
-/// restored with its old time or becomes readable.
+/// Identifies a version of a file by inode, size and ctime. Unlike mtime, ctime also changes when a
+/// file is restored with its old time or becomes readable.
 type FileVersion = (u64, u64, i64, i64);
 
 fn file_version(file: &Path) -> io::Result<FileVersion> {
@@ -115,9 +117,9 @@ impl Accounts {
                     warn_if_empty(&self.file, &accounts);
                     known.1 = Arc::new(accounts);
                 }
-                Err(error) => {
-                    print_stderr(format_args!("{error}\nwarning: the previous accounts remain in effect"))
-                }
+                Err(error) => print_stderr(format_args!(
+                    "{error}\nwarning: the previous accounts remain in effect"
+                )),
             }
         }
         known.1.clone()
@@ -128,16 +130,21 @@ impl Accounts {
         self.current().iter().find(|account| account.name == name).map(|account| account.role)
     }
 
-    /// Returns a value that changes whenever the account's password does, or `None` if it has no password.
+    /// Returns a value that changes whenever the account's password does, or `None` if it has no
+    /// password.
     pub fn mark(&self, name: &str) -> Option<String> {
-        self.current().iter().find(|account| account.name == name).and_then(|account| account.hash.clone())
+        self.current()
+            .iter()
+            .find(|account| account.name == name)
+            .and_then(|account| account.hash.clone())
     }
 
-    /// Returns whether the password is correct. This is slow, and takes equally long if the account does not
-    /// exist.
+    /// Returns whether the password is correct. This is slow, and takes equally long if the account
+    /// does not exist.
     pub fn verify(&self, name: &str, password: &str) -> bool {
         let accounts = self.current();
-        let hash = accounts.iter().find(|account| account.name == name).and_then(|a| a.hash.as_deref());
+        let hash =
+            accounts.iter().find(|account| account.name == name).and_then(|a| a.hash.as_deref());
         let parsed = hash.and_then(|hash| PasswordHash::new(hash).ok());
         match parsed {
             Some(parsed) => Argon2::default().verify_password(password.as_bytes(), &parsed).is_ok(),
@@ -149,26 +156,33 @@ impl Accounts {
     }
 }
 
-/// Returns the default path of the accounts file: under `/etc` for root, and in the user's configuration
-/// directory otherwise.
+/// Returns the default path of the accounts file: under `/etc` for root, and in the user's
+/// configuration directory otherwise.
 pub fn usual() -> PathBuf {
-    let own = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let own =
+        |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let home = || own("HOME").map(|home| home.join(".config"));
     if nix::unistd::geteuid().is_root() { None } else { own("XDG_CONFIG_HOME").or_else(home) }
         .unwrap_or_else(|| PathBuf::from("/etc"))
         .join("woodward/web-accounts")
 }
 
-/// Adds an account, or replaces the one with this name. Without a password, the user can only log in through
-/// a proxy.
-pub fn add(file: &Path, name: &str, role: Role, password: Option<&str>) -> Result<(), AccountsError> {
+/// Adds an account, or replaces the one with this name. Without a password, the user can only log
+/// in through a proxy.
+pub fn add(
+    file: &Path,
+    name: &str,
+    role: Role,
+    password: Option<&str>,
+) -> Result<(), AccountsError> {
     if let Some(why) = name_error(name) {
         return Err(AccountsError(format!("cannot add an account: {why}")));
     }
     let hash = match password {
         Some("") => return Err(AccountsError(format!("cannot add {name}: the password is empty"))),
-        Some(password) => hash_password(password)
-            .ok_or_else(|| AccountsError(format!("cannot add {name}: the password cannot be hashed")))?,
+        Some(password) => hash_password(password).ok_or_else(|| {
+            AccountsError(format!("cannot add {name}: the password cannot be hashed"))
+        })?,
         None => "-".to_owned(),
     };
     update_line(file, name, Some(&format!("{name} {} {hash}", role.name()))).map(drop)
@@ -176,7 +190,10 @@ pub fn add(file: &Path, name: &str, role: Role, password: Option<&str>) -> Resul
 
 /// Returns the name and role of every account in the file, and whether it has a password.
 pub(crate) fn list(file: &Path) -> Result<Vec<(String, Role, bool)>, AccountsError> {
-    Ok(load(file)?.into_iter().map(|account| (account.name, account.role, account.hash.is_some())).collect())
+    Ok(load(file)?
+        .into_iter()
+        .map(|account| (account.name, account.role, account.hash.is_some()))
+        .collect())
 }
 
 /// Removes an account. Returns `false` if it did not exist.
@@ -184,22 +201,25 @@ pub fn remove(file: &Path, name: &str) -> Result<bool, AccountsError> {
     update_line(file, name, None)
 }
 
-/// Replaces, adds or removes the line for `name`, and leaves the other lines unchanged. Returns whether the
-/// account existed.
+/// Replaces, adds or removes the line for `name`, and leaves the other lines unchanged. Returns
+/// whether the account existed.
 fn update_line(file: &Path, name: &str, line: Option<&str>) -> Result<bool, AccountsError> {
     // Rewrite the target of a symbolic link, so that the link is preserved.
     let file = &fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory =
+        file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if line.is_some() {
         fs::create_dir_all(directory).map_err(|error| write_error(file, &error))?;
     }
 
-    // Lock the directory to serialize concurrent changes. Errors are ignored, because a network file system
-    // may not support locks.
+    // Lock the directory to serialize concurrent changes. Errors are ignored, because a network
+    // file system may not support locks.
     let _turn = File::open(directory).and_then(|turn| turn.lock().map(|()| turn));
     let text = match file::text(file) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => "# NAME ROLE PASSWORD\n".to_owned(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            "# NAME ROLE PASSWORD\n".to_owned()
+        }
         Err(error) => return Err(read_error(file, &error)),
     };
     parse_accounts(&text).map_err(|faults| syntax_error(file, &faults))?;
@@ -219,8 +239,8 @@ fn update_line(file: &Path, name: &str, line: Option<&str>) -> Result<bool, Acco
     Ok(at.is_some())
 }
 
-/// Replaces the file atomically. A new file is readable only by its owner. An existing file keeps its
-/// permissions, because the console may run as another user.
+/// Replaces the file atomically. A new file is readable only by its owner. An existing file keeps
+/// its permissions, because the console may run as another user.
 fn write_atomically(file: &Path, text: &[u8]) -> io::Result<()> {
     let access = Access::Masked(atomic_file::PRIVATE).unless_existing(file);
     Staged::write(&atomic_file::hidden_temporary(file), file, text, &access)?.commit()
@@ -235,8 +255,8 @@ fn load(file: &Path) -> Result<Vec<Account>, AccountsError> {
     parse_accounts(&text).map_err(|faults| syntax_error(file, &faults))
 }
 
-/// Warns if there are no accounts, as after an editor emptied the file on a full disk. Users would otherwise
-/// only see "wrong name or password".
+/// Warns if there are no accounts, as after an editor emptied the file on a full disk. Users would
+/// otherwise only see "wrong name or password".
 fn warn_if_empty(file: &Path, accounts: &[Account]) {
     if accounts.is_empty() {
         let hint = "woodward web --add-user NAME --role admin";
@@ -259,7 +279,8 @@ fn syntax_error(file: &Path, faults: &[(usize, String)]) -> AccountsError {
     let place = |(line, why): &(usize, String)| format!("{}:{line}: error: {why}", file.display());
     let s = if faults.len() == 1 { "" } else { "s" };
     let lines: Vec<String> = faults.iter().map(place).collect();
-    let text = format!("{}\ncannot use {}: {} error{s}", lines.join("\n"), file.display(), faults.len());
+    let text =
+        format!("{}\ncannot use {}: {} error{s}", lines.join("\n"), file.display(), faults.len());
     AccountsError(text)
 }
 
@@ -286,7 +307,8 @@ fn parse_accounts(text: &str) -> Result<Vec<Account>, Vec<(usize, String)>> {
 fn parse_account(words: &[&str]) -> Result<Account, String> {
     let [name, role, hash] = words else {
         return Err(
-            "this line is not an account; allowed: NAME ROLE PASSWORD, as --add-user writes them".to_owned()
+            "this line is not an account; allowed: NAME ROLE PASSWORD, as --add-user writes them"
+                .to_owned(),
         );
     };
     if let Some(why) = name_error(name) {
@@ -295,13 +317,15 @@ fn parse_account(words: &[&str]) -> Result<Account, String> {
     let role = Role::read(role)?;
     let hash = Some(*hash).filter(|hash| *hash != "-");
     if hash.is_some_and(|hash| PasswordHash::new(hash).is_err()) {
-        return Err(format!("{name} has no hashed password; allowed: what --add-user writes, or -"));
+        return Err(format!(
+            "{name} has no hashed password; allowed: what --add-user writes, or -"
+        ));
     }
     Ok(Account { name: (*name).to_owned(), role, hash: hash.map(str::to_owned) })
 }
 
-/// Returns why a user name is invalid, if it is. Names are restricted because they appear in events and HTTP
-/// headers.
+/// Returns why a user name is invalid, if it is. Names are restricted because they appear in events
+/// and HTTP headers.
 fn name_error(name: &str) -> Option<String> {
     let allowed = |c: char| c.is_alphanumeric() || "._@-".contains(c);
     let good = !name.is_empty() && name.len() <= 64 && name.chars().all(allowed);
@@ -341,7 +365,8 @@ mod tests {
     fn a_file_from_a_windows_editor_can_be_read_and_changed() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web-accounts");
-        fs::write(&file, b"\xef\xbb\xbfana viewer -\r\n# for Mr. M\xfcller\r\nben viewer -\r\n").unwrap();
+        fs::write(&file, b"\xef\xbb\xbfana viewer -\r\n# for Mr. M\xfcller\r\nben viewer -\r\n")
+            .unwrap();
         assert_eq!(Accounts::open(&file).unwrap().role("ana"), Some(Role::Viewer));
         add(&file, "ana", Role::Admin, None).unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"ana admin -\n# for Mr. M\xfcller\nben viewer -\n");
@@ -408,8 +433,10 @@ mod tests {
             "# mine\nana opertor -\nana viewer -\nben\n\nc/d admin -\nana admin -\neve admin x\n",
         )
         .unwrap();
-        let error =
-            Accounts::open(&file).unwrap_err().to_string().replace(&format!("{}", file.display()), "F");
+        let error = Accounts::open(&file)
+            .unwrap_err()
+            .to_string()
+            .replace(&format!("{}", file.display()), "F");
         insta::assert_snapshot!(error, @r#"
         F:2: error: unknown role "opertor", did you mean "operator"?; allowed: viewer, operator, admin
         F:4: error: this line is not an account; allowed: NAME ROLE PASSWORD, as --add-user writes them

@@ -1,8 +1,8 @@
 //! Throttles login attempts.
 //!
-//! Verifying a password takes memory and time, so only two are verified at once. After a wrong password,
-//! further attempts with the same name from the same address wait, even if the first client has disconnected.
-//! Other users are not delayed.
+//! Verifying a password takes memory and time, so only two are verified at once. After a wrong
+//! password, further attempts with the same name from the same address wait, even if the first
+//! client has disconnected. Other users are not delayed.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -55,8 +55,8 @@ impl LoginThrottle {
             let is_right = spawn_blocking(check).await.unwrap_or(false);
             drop(place);
             if !is_right {
-                // This line is for tools that count failed logins. It omits the name, which may be a password
-                // typed into the wrong field.
+                // This line is for tools that count failed logins. It omits the name, which may be
+                // a password typed into the wrong field.
                 print_stderr(format_args!("wrong name or password from {from}"));
                 tokio::time::sleep(FAILURE_DELAY).await;
             }
@@ -97,7 +97,10 @@ mod tests {
         let one = |name: &'static str, right: bool| {
             let attempts = attempts.clone();
             async move {
-                assert_eq!(attempts.check(name, Ipv4Addr::LOCALHOST.into(), move || right).await, right);
+                assert_eq!(
+                    attempts.check(name, Ipv4Addr::LOCALHOST.into(), move || right).await,
+                    right
+                );
                 start.elapsed()
             }
         };
@@ -122,7 +125,10 @@ mod tests {
         });
         tokio::task::yield_now().await;
         for _ in 0..100 {
-            assert!(tokio::time::timeout(Duration::from_millis(1), one(false)).await.is_err(), "it waits");
+            assert!(
+                tokio::time::timeout(Duration::from_millis(1), one(false)).await.is_err(),
+                "it waits"
+            );
         }
         assert!(one(true).await);
         assert!(start.elapsed() < FAILURE_DELAY * 2, "{:?}", start.elapsed());

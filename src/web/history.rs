@@ -1,4 +1,5 @@
-//! Answers queries about trees whose daemon has exited, from the same histories that the command line reads.
+//! Answers queries about trees whose daemon has exited, from the same histories that the command
+//! line reads.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +16,9 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::Line;
 use crate::record::analysis::availability::{self, Asked};
-use crate::record::analysis::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query};
+use crate::record::analysis::incidents::{
+    self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query,
+};
 use crate::record::analysis::why::{Known, explain};
 use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
@@ -25,7 +28,8 @@ use crate::util::report::Code;
 use crate::util::values::shell_quote;
 
 /// The endpoints that a history can answer.
-pub(super) const ENDPOINTS: &[&str] = &["why", "incidents", "events", "availability", "stretches", "strips"];
+pub(super) const ENDPOINTS: &[&str] =
+    &["why", "incidents", "events", "availability", "stretches", "strips"];
 
 /// The location of the histories.
 #[derive(Debug)]
@@ -59,8 +63,8 @@ impl Histories {
         offline::not_running(&self.host, self.state.as_deref(), false, running)
     }
 
-    /// Returns the command that starts `tree` as it was started last. A reboot may have removed that
-    /// information.
+    /// Returns the command that starts `tree` as it was started last. A reboot may have removed
+    /// that information.
     fn start_command(&self, tree: &str) -> Option<String> {
         let kept = self.host.kept(self.state.as_deref());
         let history = kept.get(tree).and_then(|kept| kept.history.as_deref());
@@ -70,16 +74,21 @@ impl Histories {
 
         let runs = kept.into_values().filter_map(|kept| kept.run);
         let read = |run: PathBuf| std::fs::read(run.join("applied.json")).ok();
-        let started = runs.filter_map(read).filter_map(|text| serde_json::from_slice::<Started>(&text).ok());
+        let started =
+            runs.filter_map(read).filter_map(|text| serde_json::from_slice::<Started>(&text).ok());
         let mut sources = started.filter(|run| run.at.is_none()).flat_map(|run| run.sources);
         let source = sources.find(|source| source.id == tree)?;
-        let text = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
-        let mut words = vec!["woodward".to_owned(), "run".to_owned(), "-d".to_owned(), text(&source.file)];
+        let text =
+            |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
+        let mut words =
+            vec!["woodward".to_owned(), "run".to_owned(), "-d".to_owned(), text(&source.file)];
         for (flag, path) in [("--socket", &self.socket), ("--state", &self.state)] {
             words.extend(path.iter().flat_map(|path| [flag.to_owned(), text(path)]));
         }
         // The values of variables may be secrets.
-        words.extend(source.vars.iter().flat_map(|(name, _)| ["--var".to_owned(), format!("{name}=VALUE")]));
+        words.extend(
+            source.vars.iter().flat_map(|(name, _)| ["--var".to_owned(), format!("{name}=VALUE")]),
+        );
         Some(shell_quote(&words))
     }
 }
@@ -102,35 +111,48 @@ impl Stored {
     }
 
     /// Returns what a daemon would answer at one of the [`ENDPOINTS`].
-    pub(super) fn answer(&self, address: &str, params: &[(String, String)]) -> Result<Value, Problem> {
+    pub(super) fn answer(
+        &self,
+        address: &str,
+        params: &[(String, String)],
+    ) -> Result<Value, Problem> {
         let since = number::<u64>(params, "since")?;
         let now = clock::wall();
         if address == "incidents" {
             let until = number::<u64>(params, "until")?;
             let since = since.unwrap_or(until.unwrap_or(now).saturating_sub(DEFAULT_RANGE));
             let count = number::<usize>(params, "n")?.unwrap_or(DEFAULT_COUNT).min(MAX_COUNT);
-            return Ok(json!(self.incidents(&Query { paths: self.paths.clone(), since, until, count })?));
+            return Ok(json!(self.incidents(&Query {
+                paths: self.paths.clone(),
+                since,
+                until,
+                count
+            })?));
         }
 
         let trees = self.trees();
         let mut answers = Vec::new();
         for path in &self.paths {
             let last = trees.iter().find(|last| last.rows.iter().any(|row| row.path == *path));
-            let unknown =
-                || Problem::new(MISSING, format!("cannot find {path}: no such path in the history"));
+            let unknown = || {
+                Problem::new(MISSING, format!("cannot find {path}: no such path in the history"))
+            };
             let last = last.ok_or_else(unknown)?;
 
             let asked = Asked { facts: &[], path, since, now, live: false };
             answers.push(match address {
                 "why" => self.why(last, path, number(params, "zone")?.unwrap_or(0)),
-                "availability" => json!(availability::availability_in(&last.timelines(now), &asked)),
+                "availability" => {
+                    json!(availability::availability_in(&last.timelines(now), &asked))
+                }
                 "stretches" => json!(availability::stretches_in(&last.timelines(now), &asked)),
                 "strips" => {
                     json!(availability::strips::strips(&last.timelines(now), &asked))
                 }
                 _ => {
-                    let is_wanted =
-                        |fact: &&FactLine| is_within(&fact.path, path) && fact.at >= since.unwrap_or(0);
+                    let is_wanted = |fact: &&FactLine| {
+                        is_within(&fact.path, path) && fact.at >= since.unwrap_or(0)
+                    };
                     let events: Vec<&FactLine> = last.all_events.iter().filter(is_wanted).collect();
                     let count = number::<usize>(params, "n")?.unwrap_or(usize::MAX);
                     json!(events[events.len().saturating_sub(count)..])
@@ -142,8 +164,14 @@ impl Stored {
     }
 
     fn why(&self, last: &LastKnown, path: &str, zone: i32) -> Value {
-        let known =
-            Known { path, facts: last.last_run_events(), rows: &[], lines: &[], now: clock::wall(), zone };
+        let known = Known {
+            path,
+            facts: last.last_run_events(),
+            rows: &[],
+            lines: &[],
+            now: clock::wall(),
+            zone,
+        };
         let tree = ChildPath::new(path).tree();
         let mut why = json!(explain(&known));
         why["last_seen"] = json!(last.last_seen);
@@ -153,7 +181,9 @@ impl Stored {
 
     fn incidents(&self, query: &Query) -> Result<Incidents, Problem> {
         let mut found = Incidents { since: query.since, ..Incidents::default() };
-        for (name, kept) in offline::histories(&self.histories.host, self.histories.state.as_deref()) {
+        for (name, kept) in
+            offline::histories(&self.histories.host, self.histories.state.as_deref())
+        {
             if self.running.iter().any(|tree| is_within(tree, &name)) {
                 continue;
             }
@@ -172,7 +202,8 @@ impl Stored {
 
 /// Combines two answers of one endpoint that are about different trees.
 pub(super) fn merge(mut one: Value, other: Value) -> Value {
-    if let (Ok(first), Ok(second)) = (Incidents::deserialize(&one), Incidents::deserialize(&other)) {
+    if let (Ok(first), Ok(second)) = (Incidents::deserialize(&one), Incidents::deserialize(&other))
+    {
         return json!(first.merge(second));
     }
     let list = if one.is_array() { "" } else { "/rows" };
@@ -184,10 +215,17 @@ pub(super) fn merge(mut one: Value, other: Value) -> Value {
     one
 }
 
-fn number<T: std::str::FromStr>(params: &[(String, String)], name: &str) -> Result<Option<T>, Problem> {
-    let text = params.iter().find(|(key, text)| key == name && !text.is_empty()).map(|(_, text)| text);
+fn number<T: std::str::FromStr>(
+    params: &[(String, String)],
+    name: &str,
+) -> Result<Option<T>, Problem> {
+    let text =
+        params.iter().find(|(key, text)| key == name && !text.is_empty()).map(|(_, text)| text);
     let invalid = || {
-        Problem::with_code(Code::Usage, format!("cannot handle the request: `{name}=` is not a valid number"))
+        Problem::with_code(
+            Code::Usage,
+            format!("cannot handle the request: `{name}=` is not a valid number"),
+        )
     };
     text.map(|text| text.parse().map_err(|_| invalid())).transpose()
 }

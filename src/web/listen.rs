@@ -1,7 +1,7 @@
 //! Accepts connections from browsers, with TLS if a certificate is configured.
 //!
-//! Each TLS handshake runs in its own task, so that a silent client does not delay others. Each handshake
-//! uses the current certificate file, because certificates are renewed every few weeks.
+//! Each TLS handshake runs in its own task, so that a silent client does not delay others. Each
+//! handshake uses the current certificate file, because certificates are renewed every few weeks.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -62,14 +62,18 @@ pub struct Certificate {
 
 impl Connections {
     /// Starts listening on this address.
-    pub async fn open(listen: SocketAddr, certificate: Option<&Certificate>) -> Result<Connections, Failure> {
+    pub async fn open(
+        listen: SocketAddr,
+        certificate: Option<&Certificate>,
+    ) -> Result<Connections, Failure> {
         let tls = certificate.map(tls::Tls::open).transpose().map_err(|error| {
             Failure::new(Code::Failed, error)
                 .hint("set web_certificate and web_key to PEM files with a certificate and its private key")
         })?;
         let cannot = |error: io::Error| {
-            Failure::new(Code::Failed, format!("cannot listen on {listen}: {error}"))
-                .hint("choose another address; `woodward web --listen 127.0.0.1:0` picks a free port")
+            Failure::new(Code::Failed, format!("cannot listen on {listen}: {error}")).hint(
+                "choose another address; `woodward web --listen 127.0.0.1:0` picks a free port",
+            )
         };
         let listener = TcpListener::bind(listen).await.map_err(cannot)?;
         let local_address = listener.local_addr().map_err(cannot)?;
@@ -101,20 +105,28 @@ async fn accept(
         let Some(tickets) = own.zip(CONNECTIONS.take(None, limit * 3 / 8)) else { continue };
 
         let _ = stream.set_nodelay(true);
-        // Without keepalive, the connection of a suspended laptop would hold its descriptor forever.
+        // Without keepalive, the connection of a suspended laptop would hold its descriptor
+        // forever.
         let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
 
         let tls = tls.clone();
         let ready = ready.clone();
         spawn(async move {
             let stream: Box<dyn Stream> = match tls {
-                None if tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.readable()).await.is_err() => return,
+                None if tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.readable())
+                    .await
+                    .is_err() =>
+                {
+                    return;
+                }
                 None => Box::new(Counted::new(stream, tickets)),
-                Some(tls) => match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-                    Ok(Ok(stream)) => Box::new(Counted::new(stream, tickets)),
-                    // A client whose handshake fails or times out gets no response.
-                    Ok(Err(_)) | Err(_) => return,
-                },
+                Some(tls) => {
+                    match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+                        Ok(Ok(stream)) => Box::new(Counted::new(stream, tickets)),
+                        // A client whose handshake fails or times out gets no response.
+                        Ok(Err(_)) | Err(_) => return,
+                    }
+                }
             };
             let _ = ready.send((stream, from)).await;
         });
@@ -193,7 +205,8 @@ mod tls {
 
     impl Tls {
         pub(super) fn open(_: &Certificate) -> Result<Tls, String> {
-            Err("cannot use HTTPS: this woodward binary was built without the `tls` feature".to_owned())
+            Err("cannot use HTTPS: this woodward binary was built without the `tls` feature"
+                .to_owned())
         }
 
         pub(super) async fn accept(&self, _: TcpStream) -> io::Result<Box<dyn Stream>> {
@@ -209,8 +222,10 @@ mod tests {
     #[tokio::test]
     async fn the_hint_matches_the_cause_of_the_error() {
         let own = "127.0.0.1:0".parse().expect("an address");
-        let missing = Certificate { certificate: "/nonexistent/cert".into(), key: "/nonexistent/key".into() };
-        let hint = |opened: Result<Connections, Failure>| opened.err().and_then(|failure| failure.hint);
+        let missing =
+            Certificate { certificate: "/nonexistent/cert".into(), key: "/nonexistent/key".into() };
+        let hint =
+            |opened: Result<Connections, Failure>| opened.err().and_then(|failure| failure.hint);
         let hint_of_files = hint(Connections::open(own, Some(&missing)).await).unwrap_or_default();
         assert!(hint_of_files.starts_with("set web_certificate "), "{hint_of_files}");
         let taken = Connections::open(own, None).await.expect("a port is free");

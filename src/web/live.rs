@@ -7,9 +7,9 @@
 //!    └─ none: `away`           └─ an event ─┘ sends `fact`, and a moment later the changed `rows`
 //! ```
 //!
-//! One task queries the daemons for all pages, and only while a page is open. A page gets the full status
-//! when it opens (`state`), and then only changes. It also gets the open `problems`, and the daemons'
-//! `warnings`, such as a failing alert channel.
+//! One task queries the daemons for all pages, and only while a page is open. A page gets the full
+//! status when it opens (`state`), and then only changes. It also gets the open `problems`, and the
+//! daemons' `warnings`, such as a failing alert channel.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,8 @@ use crate::util::task::{boxed, spawn};
 
 /// Events come in bursts, so the status is refreshed only after collecting them for this long.
 const EVENT_BATCH_TIME: Duration = Duration::from_millis(80);
-/// Changes that cause no event, such as a status text or a new daemon, are noticed within this time.
+/// Changes that cause no event, such as a status text or a new daemon, are noticed within this
+/// time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay between searches for a daemon while none is running.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -97,8 +98,8 @@ impl Live {
         })
     }
 
-    /// Returns the rows of trees that failed and that none of the `endpoints` runs. If `is_in_doubt`, trees
-    /// whose condition is unknown or that were stopped are included.
+    /// Returns the rows of trees that failed and that none of the `endpoints` runs. If
+    /// `is_in_doubt`, trees whose condition is unknown or that were stopped are included.
     pub(super) async fn absent_trees(&self, endpoints: &[Endpoint], is_in_doubt: bool) -> Report {
         let running = tree_ids(endpoints);
         let mut absent = self.absent.report(&running, is_in_doubt).await;
@@ -108,9 +109,14 @@ impl Live {
         absent
     }
 
-    /// Returns those of the full `paths` that only a history knows, or `None` if there are none. Without
-    /// paths, it returns the trees that the overview shows although they are not running.
-    pub(super) async fn stored(&self, answers: &Result<Answers, Problem>, paths: &[&str]) -> Option<Stored> {
+    /// Returns those of the full `paths` that only a history knows, or `None` if there are none.
+    /// Without paths, it returns the trees that the overview shows although they are not
+    /// running.
+    pub(super) async fn stored(
+        &self,
+        answers: &Result<Answers, Problem>,
+        paths: &[&str],
+    ) -> Option<Stored> {
         let histories = self.absent.history.clone()?;
         let (running, may_be_running) = match answers {
             Ok(answers) => (tree_ids(&answers.endpoints), answers.silent.is_some()),
@@ -121,7 +127,10 @@ impl Live {
         reports.retain(|tree| !may_be_running || tree.report.condition() != Condition::Unknown);
         let chosen: Vec<String> = if paths.is_empty() {
             let shown = reports.iter().filter(|tree| running.is_empty() || tree.is_lost);
-            shown.filter_map(|tree| tree.report.rows.first()).map(|root| root.path.clone()).collect()
+            shown
+                .filter_map(|tree| tree.report.rows.first())
+                .map(|root| root.path.clone())
+                .collect()
         } else {
             let known = reports.iter().flat_map(|tree| &tree.report.rows).map(|row| &row.path);
             known.filter(|path| paths.contains(&path.as_str())).cloned().collect()
@@ -153,7 +162,8 @@ impl Live {
     /// Like [`Live::endpoints`], but also says why other daemons did not answer.
     pub async fn answers(&self) -> Result<Answers, Problem> {
         let known = self.daemons.locked().clone();
-        // An additional socket may belong to a daemon that was being replaced during the last search.
+        // An additional socket may belong to a daemon that was being replaced during the last
+        // search.
         let is_all = |known: &Answers| {
             self.socket.is_some()
                 || known.silent.is_some()
@@ -183,8 +193,8 @@ impl Live {
                         if answers.endpoints.len() == 1 {
                             self.broadcast_away(&problem).await;
                         }
-                        // Pause, so that a daemon whose responses cannot be parsed is not queried in a busy
-                        // loop.
+                        // Pause, so that a daemon whose responses cannot be parsed is not queried
+                        // in a busy loop.
                         sleep(EVENT_BATCH_TIME).await;
                     }
                 },
@@ -208,8 +218,8 @@ impl Live {
         }
     }
 
-    /// Broadcasts changes until the set of daemons changes. If some stop responding, returns the remaining
-    /// ones.
+    /// Broadcasts changes until the set of daemons changes. If some stop responding, returns the
+    /// remaining ones.
     async fn follow(&self, answers: &Answers) -> Result<Option<Answers>, Problem> {
         let Answers { endpoints, silent } = answers;
         self.absent.note_running(&tree_ids(endpoints));
@@ -222,14 +232,17 @@ impl Live {
             let sender = sender.clone();
             followers.spawn(boxed(async move {
                 let outcome =
-                    client::follow(Method::GET, &socket, "/v1/events?n=0&follow=true", &sender).await;
+                    client::follow(Method::GET, &socket, "/v1/events?n=0&follow=true", &sender)
+                        .await;
                 if outcome.as_ref().is_err_and(is_unsupported) {
-                    // The small build does not stream events. The periodic refresh still picks up its
-                    // changes.
+                    // The small build does not stream events. The periodic refresh still picks up
+                    // its changes.
                     return;
                 }
-                // When one stream ends, all are restarted. A send error means that this has already happened.
-                let _ = sender.send(Err(outcome.err().unwrap_or_else(|| daemon_exited(&socket)))).await;
+                // When one stream ends, all are restarted. A send error means that this has already
+                // happened.
+                let _ =
+                    sender.send(Err(outcome.err().unwrap_or_else(|| daemon_exited(&socket)))).await;
             }));
         }
 
@@ -242,8 +255,10 @@ impl Live {
             } else {
                 let responses = ask_status_and_problems(endpoints).await;
                 if responses.iter().any(Result::is_err) {
-                    // The events of an exiting daemon say why it exits, and may not have been read yet.
-                    while let Ok(Some(Ok(fact))) = tokio::time::timeout(EVENT_BATCH_TIME, facts.recv()).await
+                    // The events of an exiting daemon say why it exits, and may not have been read
+                    // yet.
+                    while let Ok(Some(Ok(fact))) =
+                        tokio::time::timeout(EVENT_BATCH_TIME, facts.recv()).await
                     {
                         self.absent.note_event(&fact);
                         if endpoints.len() > 1 && facts.is_empty() {
@@ -253,14 +268,22 @@ impl Live {
                     return answers.without_silent(responses).map(Some);
                 }
 
-                let (rows, problems) = self.combine(answers, responses.into_iter().flatten().collect()).await;
+                let (rows, problems) =
+                    self.combine(answers, responses.into_iter().flatten().collect()).await;
                 if problems != open {
                     open = problems;
                     self.broadcast_json("problems", &open);
                 }
 
-                let is_due = known.is_none() || warned.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
-                known = Some(self.broadcast_status(endpoints, silent.as_ref(), known.take(), rows, &open));
+                let is_due =
+                    known.is_none() || warned.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
+                known = Some(self.broadcast_status(
+                    endpoints,
+                    silent.as_ref(),
+                    known.take(),
+                    rows,
+                    &open,
+                ));
                 if is_due {
                     self.broadcast_json("warnings", &warnings(endpoints).await);
                     warned = Some(Instant::now());
@@ -293,7 +316,8 @@ impl Live {
         }
     }
 
-    /// Joins the responses of the daemons in `answers` with what is known about the trees without a daemon.
+    /// Joins the responses of the daemons in `answers` with what is known about the trees without a
+    /// daemon.
     async fn combine(
         &self,
         answers: &Answers,
@@ -326,8 +350,8 @@ impl Live {
         }
     }
 
-    /// Returns whether the running daemons differ from these. An unknown socket is probed again, because its
-    /// daemon may have been restarting or frozen during the last search.
+    /// Returns whether the running daemons differ from these. An unknown socket is probed again,
+    /// because its daemon may have been restarting or frozen during the last search.
     async fn have_daemons_changed(&self, Answers { endpoints, silent }: &Answers) -> bool {
         if self.socket.is_some() {
             return false;
@@ -341,13 +365,14 @@ impl Live {
             // If a daemon was unresponsive, its socket has disappeared.
             return silent.is_some();
         }
-        let is_other =
-            |found: Answers| found.endpoints.len() != known || found.silent.is_some() != silent.is_some();
+        let is_other = |found: Answers| {
+            found.endpoints.len() != known || found.silent.is_some() != silent.is_some()
+        };
         client::look(None, &self.host).await.map_or(true, is_other)
     }
 
-    /// Broadcasts the rows that differ from `known`. Broadcasts all of them if `known` is `None` or has
-    /// different paths.
+    /// Broadcasts the rows that differ from `known`. Broadcasts all of them if `known` is `None` or
+    /// has different paths.
     fn broadcast_status(
         &self,
         endpoints: &[Endpoint],
@@ -394,8 +419,8 @@ impl Live {
         let _ = self.frames.send(sse_frame(event, json));
     }
 
-    /// Returns the event stream for one page. `path` is the child that the page shows in detail. The stream
-    /// ends when the user loses access.
+    /// Returns the event stream for one page. `path` is the child that the page shows in detail.
+    /// The stream ends when the user loses access.
     pub fn page(
         self: &Arc<Live>,
         path: Option<String>,
@@ -472,7 +497,9 @@ fn tree_ids(endpoints: &[Endpoint]) -> Vec<String> {
 }
 
 /// Asks each daemon for its status and its list of problems.
-async fn ask_status_and_problems(endpoints: &[Endpoint]) -> Vec<Result<(Report, AllProblems), Problem>> {
+async fn ask_status_and_problems(
+    endpoints: &[Endpoint],
+) -> Vec<Result<(Report, AllProblems), Problem>> {
     let (reports, lists) = tokio::join!(
         client::ask_all::<Report>(endpoints, "/v1/status"),
         client::ask_all::<ProblemList>(endpoints, "/v1/problems"),
@@ -501,13 +528,16 @@ fn daemon_exited(socket: &Path) -> Problem {
         Code::NoDaemon,
         format!("cannot reach the daemon at {}: it has exited", socket.display()),
     )
-    .hint(crate::os::pacemaker::hint_or("start it with `woodward run` or `systemctl start woodward`"))
+    .hint(crate::os::pacemaker::hint_or(
+        "start it with `woodward run` or `systemctl start woodward`",
+    ))
 }
 
-/// Returns the row with its health check counts limited to 1. They change constantly, and only the first
-/// check should trigger an update.
+/// Returns the row with its health check counts limited to 1. They change constantly, and only the
+/// first check should trigger an update.
 fn without_check_counts(row: &Row) -> Row {
-    let limited = |health: Health| Health { good: health.good.min(1), asked: health.asked.min(1), ..health };
+    let limited =
+        |health: Health| Health { good: health.good.min(1), asked: health.asked.min(1), ..health };
     let health = row.health.as_ref().map(|health| limited(health.now()).into());
     Row { health, ..row.clone() }
 }
@@ -535,7 +565,8 @@ async fn stream_usage(socket: Option<PathBuf>, path: String, page: mpsc::Sender<
             let limits = json!({
                 "cpu_max": used.and_then(|used| used.cpu_max), "memory_max": used.and_then(|used| used.memory_max),
             });
-            let frame = sse_frame("samples", &json!({ "samples": [sample], "limits": limits }).to_string());
+            let frame =
+                sse_frame("samples", &json!({ "samples": [sample], "limits": limits }).to_string());
             if page.send(frame).await.is_err() {
                 return;
             }
@@ -567,14 +598,18 @@ mod tests {
                 let mut question = [0; 1024];
                 let length = stream.read(&mut question).await.unwrap_or(0);
                 let question = String::from_utf8_lossy(&question[..length]).into_owned();
-                let (status, body) = match question.split(' ').nth(1).map(|asked| asked.trim_end_matches('?'))
+                let (status, body) = match question
+                    .split(' ')
+                    .nth(1)
+                    .map(|asked| asked.trim_end_matches('?'))
                 {
                     Some("/v1") => (200, daemon.to_string()),
                     Some("/v1/status") => (200, "[]".to_owned()),
                     Some("/v1/up") => (200, r#"{"up":true,"missing":[]}"#.to_owned()),
                     _ => (
                         422,
-                        serde_json::to_string(&Problem::with_code(Code::Usage, "cannot answer")).unwrap(),
+                        serde_json::to_string(&Problem::with_code(Code::Usage, "cannot answer"))
+                            .unwrap(),
                     ),
                 };
                 let head = format!("HTTP/1.1 {status} x\r\ncontent-length: {}\r\n\r\n", body.len());
@@ -649,14 +684,16 @@ mod tests {
             let route = relay::route(&Method::GET, address).unwrap();
             let query = (!path.is_empty()).then(|| ("path".to_owned(), path.to_owned()));
             let answer =
-                relay::relay(route, address, query.into_iter().collect(), answers, "ana", || true).await;
+                relay::relay(route, address, query.into_iter().collect(), answers, "ana", || true)
+                    .await;
             answer.map(|answer| answer.status().as_u16()).map_err(|problem| problem.code)
         };
         assert_eq!(ask("up", "", &answers).await, Ok(200));
 
         let hangs = dir.path().join("two.sock");
         let _listener = UnixListener::bind(&hangs).unwrap();
-        // In `before`, the daemon hung after it was found. In `answers`, it is already known to hang.
+        // In `before`, the daemon hung after it was found. In `answers`, it is already known to
+        // hang.
         let mut before = answers.clone();
         before.endpoints.insert(0, Endpoint { socket: hangs, ..answers.endpoints[0].clone() });
         answers.silent = Some(Problem::with_code(Code::TryAgain, "cannot hear from the daemon"));
@@ -684,7 +721,10 @@ mod tests {
             relay::relay(route, "apply", query, &both, "ana", || true).await.unwrap_err().error
         };
         assert_eq!(apply(None).await, "cannot tell which tree is meant: one, two");
-        assert_eq!(apply(Some("three")).await, "cannot find the tree three: no daemon on this host runs it");
+        assert_eq!(
+            apply(Some("three")).await,
+            "cannot find the tree three: no daemon on this host runs it"
+        );
         assert_eq!(apply(Some("two")).await, "cannot answer", "it was asked");
     }
 
@@ -701,6 +741,8 @@ mod tests {
         let responses = read.expect("the other daemons were not delayed");
         let silent = responses.silent.as_ref().expect("the missing daemon is reported");
         assert!(silent.error.ends_with("two.sock: silent for 5s"), "{}", silent.error);
-        assert!(responses.all.len() == 1 && metrics::text(&responses).contains("\nwoodward_silent 1\n"));
+        assert!(
+            responses.all.len() == 1 && metrics::text(&responses).contains("\nwoodward_silent 1\n")
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! Serves the log view: a search of stored output as in `woodward logs`, optionally followed by new lines.
+//! Serves the log view: a search of stored output as in `woodward logs`, optionally followed by new
+//! lines.
 //!
-//! New lines are sent in a few batches per second, and a batch has a maximum size. However fast a service
-//! prints, the browser therefore has a bounded amount of work. Skipped lines are counted in the stream.
+//! New lines are sent in a few batches per second, and a batch has a maximum size. However fast a
+//! service prints, the browser therefore has a bounded amount of work. Skipped lines are counted in
+//! the stream.
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
@@ -43,7 +45,8 @@ const ALL_LINES: usize = 1_000_000_000;
 const BATCH_TIME: Duration = Duration::from_millis(200);
 /// The most lines in one batch, which allows 10,000 lines per second.
 const MAX_BATCH_LINES: usize = 2000;
-/// An idle stream sends a comment at this interval, because a closed page is only noticed when sending.
+/// An idle stream sends a comment at this interval, because a closed page is only noticed when
+/// sending.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// Limits how many searches read files at the same time.
@@ -113,24 +116,35 @@ impl LogQuery {
     }
 
     /// Returns the daemons to ask. The `stored` paths need none.
-    fn sources<'a>(&self, answers: &'a Answers, stored: &[String]) -> Result<Vec<Source<'a>>, Problem> {
+    fn sources<'a>(
+        &self,
+        answers: &'a Answers,
+        stored: &[String],
+    ) -> Result<Vec<Source<'a>>, Problem> {
         let mut paths = self.paths();
         let is_all = paths.is_empty();
         paths.retain(|path| !stored.iter().any(|other| other == path));
-        let is_unknown = |path: &&&str| !answers.endpoints.iter().any(|endpoint| runs_path(endpoint, path));
+        let is_unknown =
+            |path: &&&str| !answers.endpoints.iter().any(|endpoint| runs_path(endpoint, path));
         if let Some(path) = paths.iter().find(is_unknown) {
-            let unknown = || Problem::new(MISSING, format!("cannot find {path}: no daemon runs it"));
+            let unknown =
+                || Problem::new(MISSING, format!("cannot find {path}: no daemon runs it"));
             return Err(answers.silent.clone().unwrap_or_else(unknown));
         }
         let source = |endpoint: &'a Endpoint| {
-            let own: Vec<&str> = paths.iter().copied().filter(|path| runs_path(endpoint, path)).collect();
+            let own: Vec<&str> =
+                paths.iter().copied().filter(|path| runs_path(endpoint, path)).collect();
             (is_all || !own.is_empty()).then(|| (endpoint, encode(&own.join(","))))
         };
         Ok(answers.endpoints.iter().filter_map(source).collect())
     }
 
     /// Returns the last matching lines from the daemons' memory, the log files and the journal.
-    pub(super) async fn search(&self, answers: &Answers, stored: Option<Stored>) -> Result<Found, Problem> {
+    pub(super) async fn search(
+        &self,
+        answers: &Answers,
+        stored: Option<Stored>,
+    ) -> Result<Found, Problem> {
         let filter = self.filter()?;
         let count = self.n.unwrap_or(DEFAULT_LINES);
         if count > MAX_LINES {
@@ -166,16 +180,24 @@ impl LogQuery {
             if target::redirection().is_some() {
                 continue;
             }
-            match client::ask::<Vec<Store>>(Method::GET, socket, &format!("/v1/logs/stores?path={paths}"))
-                .await
+            match client::ask::<Vec<Store>>(
+                Method::GET,
+                socket,
+                &format!("/v1/logs/stores?path={paths}"),
+            )
+            .await
             {
                 Ok(more) => stores.extend(more),
-                Err(problem) => warnings.push(format!("only recent lines are searched: {}", problem.error)),
+                Err(problem) => {
+                    warnings.push(format!("only recent lines are searched: {}", problem.error))
+                }
             }
 
             let settings = client::ask::<Vec<Setting>>(Method::GET, socket, "/v1/settings").await;
             let history = settings.into_iter().flatten().find(|setting| setting.key == "history");
-            histories.extend(history.map(|setting| setting.value).filter(|directory| !directory.is_empty()));
+            histories.extend(
+                history.map(|setting| setting.value).filter(|directory| !directory.is_empty()),
+            );
         }
 
         if target::redirection().is_some() {
@@ -185,26 +207,29 @@ impl LogQuery {
         let permit = SEARCHES.acquire().await;
         let run = move || {
             let _permit = permit;
-            let (files, lines, mut events) = stored.map(|stored| stored.output()).unwrap_or_default();
+            let (files, lines, mut events) =
+                stored.map(|stored| stored.output()).unwrap_or_default();
             stores.extend(files);
             memory.extend(lines);
             let read_events = move || {
-                let read = |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
+                let read =
+                    |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
                 events.extend(histories.iter().map(read));
                 events
             };
             last_matches(&filter, &stores, memory, read_events, count)
         };
 
-        let mut found = spawn_blocking(run)
-            .await
-            .map_err(|error| Problem::with_code(Code::Failed, format!("cannot search the logs: {error}")))?;
+        let mut found = spawn_blocking(run).await.map_err(|error| {
+            Problem::with_code(Code::Failed, format!("cannot search the logs: {error}"))
+        })?;
         found.warnings.extend(warnings);
         Ok(Found { stored: stored_paths, live: !sources.is_empty(), ..found })
     }
 
-    /// Returns an event stream. It begins with the result of a search (`found`) or an error (`problem`), and
-    /// continues with batches of new lines (`lines`). It ends with a daemon, or when the user loses access.
+    /// Returns an event stream. It begins with the result of a search (`found`) or an error
+    /// (`problem`), and continues with batches of new lines (`lines`). It ends with a daemon,
+    /// or when the user loses access.
     pub(super) fn stream(
         self,
         answers: Result<Answers, Problem>,
@@ -244,18 +269,23 @@ impl LogQuery {
 
         let (sender, mut received) = mpsc::channel(1024);
         let mut followers = JoinSet::new();
-        for (endpoint, paths) in sources.into_iter().filter(|(endpoint, _)| !endpoint.daemon.is_for_units()) {
-            // The stream begins with the lines in memory, so nothing that arrived during the search is
-            // missed.
+        for (endpoint, paths) in
+            sources.into_iter().filter(|(endpoint, _)| !endpoint.daemon.is_for_units())
+        {
+            // The stream begins with the lines in memory, so nothing that arrived during the search
+            // is missed.
             let uri = format!("/v1/logs?path={paths}&n={ALL_LINES}&follow=true");
             let socket = endpoint.socket.clone();
             let sender = sender.clone();
-            followers.spawn(boxed(async move { client::follow(Method::GET, &socket, &uri, &sender).await }));
+            followers.spawn(boxed(async move {
+                client::follow(Method::GET, &socket, &uri, &sender).await
+            }));
         }
 
         let is_wanted = |line: &Line| {
             newest.get(&stream_key(line)).is_none_or(|last| comes_after(line, last))
-                && (self.path.is_empty() || self.path.split(',').any(|top| is_within(&line.path, top)))
+                && (self.path.is_empty()
+                    || self.path.split(',').any(|top| is_within(&line.path, top)))
                 && filter.accepts(line.at, &line.text)
         };
 
@@ -295,7 +325,9 @@ impl Batch {
         match serde_json::from_str::<Line>(text) {
             Ok(line) if is_wanted(&line) => self.lines.push_back(line),
             Ok(_) => {}
-            Err(_) => self.dropped += serde_json::from_str::<Dropped>(text).map_or(0, |note| note.dropped),
+            Err(_) => {
+                self.dropped += serde_json::from_str::<Dropped>(text).map_or(0, |note| note.dropped)
+            }
         }
         if self.lines.len() > MAX_BATCH_LINES {
             self.lines.pop_front();
@@ -312,7 +344,8 @@ fn last_matches(
     events: impl FnOnce() -> Vec<Vec<FactLine>>,
     count: usize,
 ) -> Found {
-    let newest: HashMap<StreamKey, &Line> = memory.iter().map(|line| (stream_key(line), line)).collect();
+    let newest: HashMap<StreamKey, &Line> =
+        memory.iter().map(|line| (stream_key(line), line)).collect();
     let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
 
     memory.stable_sort_by_key(|line| line.at);
@@ -335,7 +368,11 @@ fn last_matches(
         }
     });
 
-    let from = if more { last.front().map_or(u64::MAX, |first| first.sort_time + 1) } else { filter.since };
+    let from = if more {
+        last.front().map_or(u64::MAX, |first| first.sort_time + 1)
+    } else {
+        filter.since
+    };
     let lines = last.into_iter().map(|entry| entry.line).collect();
     Found { lines, more, warnings: warnings.texts(from), stored: Vec::new(), live: true, newest }
 }
@@ -356,9 +393,15 @@ mod tests {
     fn a_full_batch_keeps_the_newest_lines_and_counts_the_rest() {
         let mut batch = Batch::default();
         for seq in 0..MAX_BATCH_LINES + 5 {
-            batch.add(&format!(r#"{{"seq":{seq},"at":1,"path":"t/a","generation":1,"text":""}}"#), |_| true);
+            batch.add(
+                &format!(r#"{{"seq":{seq},"at":1,"path":"t/a","generation":1,"text":""}}"#),
+                |_| true,
+            );
         }
         batch.add(r#"{"dropped":7}"#, |_| true);
-        assert_eq!((batch.lines.len(), batch.lines[0].seq, batch.dropped), (MAX_BATCH_LINES, 5, 12));
+        assert_eq!(
+            (batch.lines.len(), batch.lines[0].seq, batch.dropped),
+            (MAX_BATCH_LINES, 5, 12)
+        );
     }
 }

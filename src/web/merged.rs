@@ -1,7 +1,7 @@
 //! Merges the responses of several daemons into one. Events and output lines are sorted by time.
 //!
-//! To follow a stream, the console first subscribes and then fetches the past items, so that nothing is
-//! missed. Duplicates are recognized by their sequence numbers.
+//! To follow a stream, the console first subscribes and then fetches the past items, so that
+//! nothing is missed. Duplicates are recognized by their sequence numbers.
 
 use std::collections::HashMap;
 
@@ -40,23 +40,27 @@ type TimedItems = Vec<(u64, Value)>;
 impl MergedQuery<'_> {
     fn uri(&self, more: &str) -> String {
         let pairs = self.params.iter().filter(|(name, _)| more.is_empty() || name != "n");
-        let pairs: Vec<String> = pairs.map(|(name, value)| format!("{name}={}", encode(value))).collect();
+        let pairs: Vec<String> =
+            pairs.map(|(name, value)| format!("{name}={}", encode(value))).collect();
         format!("/v1/{}?{}{more}", self.address, pairs.join("&"))
     }
 
     async fn fetch(&self, endpoint: &Endpoint, follow: bool) -> Result<TimedItems, Problem> {
-        let received: Vec<Value> = client::ask(Method::GET, &endpoint.socket, &self.uri("")).await?;
+        let received: Vec<Value> =
+            client::ask(Method::GET, &endpoint.socket, &self.uri("")).await?;
         // Only events and lines have a timestamp. Other items keep their order.
         let at = |value: &Value| value["at"].as_u64().unwrap_or_default();
         let facts = match self.address {
-            "events" => serde_json::from_value::<Vec<FactLine>>(Value::Array(received.clone())).ok(),
+            "events" => {
+                serde_json::from_value::<Vec<FactLine>>(Value::Array(received.clone())).ok()
+            }
             _ => None,
         };
         let Some(facts) = facts else {
             return Ok(received.into_iter().map(|value| (at(&value), value)).collect());
         };
-        // Correct for changes of the clock. A daemon does that for clients that follow, so do the same here.
-        // Other clients get the original timestamps and correct them themselves.
+        // Correct for changes of the clock. A daemon does that for clients that follow, so do the
+        // same here. Other clients get the original timestamps and correct them themselves.
         let right = |(fact, value): (FactLine, Value)| {
             if follow && fact.at != at(&value) {
                 (fact.at, serde_json::to_value(&fact).unwrap_or(value))
@@ -71,7 +75,8 @@ impl MergedQuery<'_> {
     fn merge(&self, received: impl Iterator<Item = TimedItems>) -> Vec<Value> {
         let mut all: TimedItems = received.flatten().collect();
         all.stable_sort_by_key(|(at, _)| *at);
-        let asked = self.params.iter().find(|(name, _)| name == "n").and_then(|(_, n)| n.parse().ok());
+        let asked =
+            self.params.iter().find(|(name, _)| name == "n").and_then(|(_, n)| n.parse().ok());
         let most = asked.unwrap_or(if self.address == "logs" { DEFAULT_LINES } else { usize::MAX });
         let from = all.len().saturating_sub(most);
         all.into_iter().skip(from).map(|(_, value)| value).collect()
@@ -90,7 +95,9 @@ impl MergedQuery<'_> {
     pub async fn availability(&self, there: &[Endpoint]) -> Result<Availability, Problem> {
         let mut received = Vec::new();
         for endpoint in there {
-            received.push(client::ask::<Availability>(Method::GET, &endpoint.socket, &self.uri("")).await);
+            received.push(
+                client::ask::<Availability>(Method::GET, &endpoint.socket, &self.uri("")).await,
+            );
         }
         let around = |one: Availability, other: Availability| Availability {
             records_since: one.records_since.min(other.records_since),
@@ -105,13 +112,14 @@ impl MergedQuery<'_> {
     pub async fn incidents(&self, there: &[Endpoint]) -> Result<Option<Incidents>, Problem> {
         let mut results = Vec::new();
         for endpoint in there {
-            results.push(client::ask::<Incidents>(Method::GET, &endpoint.socket, &self.uri("")).await);
+            results
+                .push(client::ask::<Incidents>(Method::GET, &endpoint.socket, &self.uri("")).await);
         }
         Ok(successes_or_first_error(results)?.into_iter().reduce(Incidents::merge))
     }
 
-    /// Streams the result of [`Self::fetch_all`] and then new items, one per line. The stream ends when a
-    /// daemon's stream does, or when the client disconnects or loses access.
+    /// Streams the result of [`Self::fetch_all`] and then new items, one per line. The stream ends
+    /// when a daemon's stream does, or when the client disconnects or loses access.
     pub async fn follow(
         &self,
         there: &[Endpoint],
@@ -119,7 +127,8 @@ impl MergedQuery<'_> {
     ) -> Result<axum::response::Response, Problem> {
         let mut received = Vec::new();
         for endpoint in there {
-            let answer = client::open(Method::GET, &endpoint.socket, &self.uri("&n=0&follow=true")).await;
+            let answer =
+                client::open(Method::GET, &endpoint.socket, &self.uri("&n=0&follow=true")).await;
             received.push(match answer {
                 Ok(answer) => self.fetch(endpoint, true).await.map(|received| (answer, received)),
                 Err(problem) => Err(problem),
@@ -145,9 +154,10 @@ impl MergedQuery<'_> {
             // Dropping the set when this task ends aborts the followers.
             let _followers = followers;
             while is_let_in() && reader.send(Bytes::from(std::mem::take(&mut text))).await.is_ok() {
-                let line = tokio::select! { line = coming.recv() => line, () = reader.closed() => return };
-                // End the stream when a daemon exits, so that the client reconnects and gets the next daemon
-                // too.
+                let line =
+                    tokio::select! { line = coming.recv() => line, () = reader.closed() => return };
+                // End the stream when a daemon exits, so that the client reconnects and gets the
+                // next daemon too.
                 let Some(Some(line)) = line else { return };
                 text = line + "\n";
             }
@@ -157,7 +167,9 @@ impl MergedQuery<'_> {
 }
 
 /// Returns the successful results, or the first error if there are none.
-pub(super) fn successes_or_first_error<T>(received: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
+pub(super) fn successes_or_first_error<T>(
+    received: Vec<Result<T, Problem>>,
+) -> Result<Vec<T>, Problem> {
     let mut all = Vec::new();
     let mut refused = None;
     for result in received {
@@ -169,7 +181,8 @@ pub(super) fn successes_or_first_error<T>(received: Vec<Result<T, Problem>>) -> 
     refused.filter(|_| all.is_empty()).map_or(Ok(all), Err)
 }
 
-/// Forwards the lines from one daemon that have not been sent already, and then `None` when its stream ends.
+/// Forwards the lines from one daemon that have not been sent already, and then `None` when its
+/// stream ends.
 async fn forward_new_lines(
     answer: Response<Incoming>,
     seen: AlreadySent,
@@ -210,8 +223,8 @@ impl AlreadySent {
         seen
     }
 
-    /// Returns whether an item is new. Anything but an event or a line is a notice about dropped items, and
-    /// always new.
+    /// Returns whether an item is new. Anything but an event or a line is a notice about dropped
+    /// items, and always new.
     fn is_new(&self, text: &str) -> bool {
         if let Ok(fact) = serde_json::from_str::<FactLine>(text) {
             return self.fact.is_none_or(|last| fact.seq > last);

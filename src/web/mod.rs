@@ -1,5 +1,5 @@
-//! The web console and the metrics. Both are clients of this host's daemons, which do not listen on any
-//! network port themselves.
+//! The web console and the metrics. Both are clients of this host's daemons, which do not listen on
+//! any network port themselves.
 //!
 //! ```text
 //! browser ──► listen ──► access ──┬──► page     static files built into the program
@@ -10,13 +10,13 @@
 //! Prometheus ──────────────────►  └──► metrics  OpenMetrics
 //! ```
 //!
-//! The console makes no decisions. It shows what the daemons report, and forwards commands to them in the
-//! name of the logged-in user. [`metrics`] also produces the output of `woodward metrics`.
+//! The console makes no decisions. It shows what the daemons report, and forwards commands to them
+//! in the name of the logged-in user. [`metrics`] also produces the output of `woodward metrics`.
 //!
 //! In the page, `status.js` has the live status, and each view is one module that stops with its
-//! `AbortSignal`. `streams` and `page/stream.js` keep streams alive, and poll them when connections are
-//! scarce. `problems` joins the daemons' lists of problems, and `control/actions.rs` decides which commands
-//! are offered.
+//! `AbortSignal`. `streams` and `page/stream.js` keep streams alive, and poll them when connections
+//! are scarce. `problems` joins the daemons' lists of problems, and `control/actions.rs` decides
+//! which commands are offered.
 
 #[cfg(feature = "web")]
 mod absent;
@@ -54,8 +54,8 @@ mod streams;
 use crate::control::message::Problem;
 use crate::util::report::Code;
 
-/// Returns whether the daemon answered but does not support the request, as an earlier release or the small
-/// build may not.
+/// Returns whether the daemon answered but does not support the request, as an earlier release or
+/// the small build may not.
 fn is_unsupported(problem: &Problem) -> bool {
     let unheard = [Code::NoDaemon, Code::TryAgain, Code::NotPermitted];
     unheard.iter().all(|code| code.number() != problem.code)

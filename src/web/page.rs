@@ -1,5 +1,5 @@
-//! The static files of the web page. They are built into the program, and nothing is loaded from disk or from
-//! other hosts.
+//! The static files of the web page. They are built into the program, and nothing is loaded from
+//! disk or from other hosts.
 //!
 //! `page/vendor` has unchanged files of the npm package `uplot`, in the version that
 //! `tests/beds/web/package.json` names.
@@ -59,7 +59,8 @@ pub fn asset(name: &str, headers: &HeaderMap) -> Option<Response> {
         _ => "text/plain; charset=utf-8",
     };
     let tag = format!("\"{:08x}\"", content_hash(text));
-    let head = [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-cache"), (header::ETAG, &*tag)];
+    let head =
+        [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-cache"), (header::ETAG, &*tag)];
     if headers.get(header::IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes()) {
         return Some((StatusCode::NOT_MODIFIED, head).into_response());
     }

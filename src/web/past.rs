@@ -1,8 +1,8 @@
-//! Keeps the last hour of each child's resource usage, so that a page opened after an incident shows what led
-//! up to it.
+//! Keeps the last hour of each child's resource usage, so that a page opened after an incident
+//! shows what led up to it.
 //!
-//! The counters are stored as the daemon reported them. That takes about seven megabytes for a thousand
-//! services.
+//! The counters are stored as the daemon reported them. That takes about seven megabytes for a
+//! thousand services.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Mutex;
@@ -43,7 +43,13 @@ impl Sample {
     pub fn from_usage(child: &ChildUsage, at: u64) -> Option<Sample> {
         let used = child.used.as_ref()?;
         let ChildUsage { generation, .. } = *child;
-        Some(Sample { at, generation, cpu_us: used.cpu_us, memory: used.memory, pressure: used.pressure })
+        Some(Sample {
+            at,
+            generation,
+            cpu_us: used.cpu_us,
+            memory: used.memory,
+            pressure: used.pressure,
+        })
     }
 }
 
@@ -52,8 +58,9 @@ impl Sample {
 pub struct UsageHistory(Mutex<HashMap<String, VecDeque<Sample>>>);
 
 impl UsageHistory {
-    /// Adds a sample for each child, and forgets the children that were removed. A tree that reports nothing
-    /// is kept, because its daemon is down and operators will want to see the hour before that.
+    /// Adds a sample for each child, and forgets the children that were removed. A tree that
+    /// reports nothing is kept, because its daemon is down and operators will want to see the
+    /// hour before that.
     pub fn add(&self, children: &[ChildUsage], at: u64) {
         let reported: HashSet<&str> =
             children.iter().map(|child| ChildPath::new(&child.path).tree()).collect();
@@ -97,7 +104,10 @@ mod tests {
         (0..=MAX_SAMPLES as u64).for_each(|at| past.add(&[child("t/a"), child("t/b")], at));
         let samples = past.samples("t/a");
         assert_eq!((samples.len(), samples[0].at, samples[0].memory), (MAX_SAMPLES, 1, Some(7)));
-        past.add(&[child("t/b"), ChildUsage { path: "t/c".to_owned(), ..ChildUsage::default() }], 999);
+        past.add(
+            &[child("t/b"), ChildUsage { path: "t/c".to_owned(), ..ChildUsage::default() }],
+            999,
+        );
         assert!(
             past.samples("t/a").is_empty()
                 && past.samples("t/c").is_empty()
@@ -116,7 +126,8 @@ mod tests {
         past.add(&[child("u/a")], 2);
         past.add(&[], 3);
         past.add(&[child("t/a")], 4);
-        let times = |path: &str| past.samples(path).iter().map(|sample| sample.at).collect::<Vec<_>>();
+        let times =
+            |path: &str| past.samples(path).iter().map(|sample| sample.at).collect::<Vec<_>>();
         assert_eq!((times("t/a"), times("u/a")), (vec![1, 4], vec![1, 2]));
         past.add(&[], 4 + MAX_AGE);
         assert!(times("t/a").is_empty() && times("u/a").is_empty());

@@ -1,6 +1,7 @@
 //! Joins the lists of problems of all daemons, for the page and the metrics.
 //!
-//! No list is kept for a tree without a daemon, so the daemon's rules are applied to its last status.
+//! No list is kept for a tree without a daemon, so the daemon's rules are applied to its last
+//! status.
 
 use serde::Serialize;
 
@@ -29,8 +30,8 @@ pub(super) struct InTree<T> {
 }
 
 impl AllProblems {
-    /// Reads a daemon's response to `/v1/problems`. `report` is its status, which serves if the daemon keeps
-    /// no list.
+    /// Reads a daemon's response to `/v1/problems`. `report` is its status, which serves if the
+    /// daemon keeps no list.
     pub(super) fn of_daemon(
         endpoint: &Endpoint,
         response: Result<ProblemList, Problem>,
@@ -54,7 +55,10 @@ impl AllProblems {
 
     fn of_list(list: ProblemList, first_tree: &str) -> AllProblems {
         let tree = |path: &str| {
-            Some(ChildPath::new(path).tree()).filter(|id| !id.is_empty()).unwrap_or(first_tree).to_owned()
+            Some(ChildPath::new(path).tree())
+                .filter(|id| !id.is_empty())
+                .unwrap_or(first_tree)
+                .to_owned()
         };
         AllProblems {
             problems: list

@@ -1,8 +1,9 @@
-//! Forwards `/v1` requests to the daemons: which endpoints are allowed, for which role, and to which daemon
-//! they go.
+//! Forwards `/v1` requests to the daemons: which endpoints are allowed, for which role, and to
+//! which daemon they go.
 //!
-//! Only the endpoints and parameters in [`ROUTES`] are forwarded, so a new endpoint of a later daemon is
-//! unreachable until it is added there. Commands are sent in the name of the logged-in user (`by=`).
+//! Only the endpoints and parameters in [`ROUTES`] are forwarded, so a new endpoint of a later
+//! daemon is unreachable until it is added there. Commands are sent in the name of the logged-in
+//! user (`by=`).
 
 use axum::Json;
 use axum::body::Body;
@@ -34,7 +35,10 @@ pub struct Route {
 impl Route {
     /// Refuses parameters that the route does not allow.
     pub(super) fn check(&self, params: &[(String, String)]) -> Result<(), Problem> {
-        match params.iter().find(|(name, _)| name != "tree" && !self.params.contains(&name.as_str())) {
+        match params
+            .iter()
+            .find(|(name, _)| name != "tree" && !self.params.contains(&name.as_str()))
+        {
             Some((name, _)) => Err(Problem::with_code(
                 Code::Usage,
                 format!("cannot handle the request: unknown `{name}=` in the query"),
@@ -122,8 +126,8 @@ pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
     })
 }
 
-/// Sends a request to the right daemon and streams its response. An endless stream ends when the user loses
-/// access.
+/// Sends a request to the right daemon and streams its response. An endless stream ends when the
+/// user loses access.
 pub async fn relay(
     route: &Route,
     address: &str,
@@ -132,7 +136,8 @@ pub async fn relay(
     visitor: &str,
     is_let_in: impl Fn() -> bool + Send + 'static,
 ) -> Result<Response, Problem> {
-    let (tree, mut params): (Vec<_>, Vec<_>) = query.into_iter().partition(|(name, _)| name == "tree");
+    let (tree, mut params): (Vec<_>, Vec<_>) =
+        query.into_iter().partition(|(name, _)| name == "tree");
     route.check(&params)?;
 
     let below = route.address.ends_with('/').then(|| &address[route.address.len()..]);
@@ -141,10 +146,13 @@ pub async fn relay(
     let needs_tree = matches!(address, "apply" | "rollback" | "silence" | "unsilence");
     let daemons = || endpoints.iter().filter(|endpoint| !endpoint.daemon.is_for_units());
     if needs_tree && about.is_none() && daemons().count() > 1 {
-        let trees: Vec<&str> = daemons().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
+        let trees: Vec<&str> =
+            daemons().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
         let error = format!("cannot tell which tree is meant: {}", trees.join(", "));
-        return Err(Problem::with_code(Code::Usage, error)
-            .hint(format!("name the tree, as in {address}?tree={}", trees.first().unwrap_or(&""))));
+        return Err(Problem::with_code(Code::Usage, error).hint(format!(
+            "name the tree, as in {address}?tree={}",
+            trees.first().unwrap_or(&"")
+        )));
     }
 
     if below.or(path).is_none()
@@ -152,8 +160,12 @@ pub async fn relay(
         && !endpoints.iter().any(|endpoint| runs_path(endpoint, tree))
     {
         // Do not fall back to another daemon, which would apply different files.
-        let unknown =
-            || Problem::new(MISSING, format!("cannot find the tree {tree}: no daemon on this host runs it"));
+        let unknown = || {
+            Problem::new(
+                MISSING,
+                format!("cannot find the tree {tree}: no daemon on this host runs it"),
+            )
+        };
         return Err(silent
             .clone()
             .unwrap_or_else(|| unknown().hint("run `woodward status` to list the running trees")));
@@ -166,17 +178,19 @@ pub async fn relay(
     if route.method == Method::POST {
         params.push(("by".to_owned(), visitor.to_owned()));
     }
-    let pairs: Vec<String> = params.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+    let pairs: Vec<String> =
+        params.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
     let uri = format!("/v1/{}?{}", encode(address), pairs.join("&"));
 
-    // Check first which daemons respond. A hung daemon would execute the request when it resumes, long after
-    // the client gave up.
+    // Check first which daemons respond. A hung daemon would execute the request when it resumes,
+    // long after the client gave up.
     let (there, away) = client::hear(&select_daemons(endpoints, about.as_deref())).await;
     let away = away.or_else(|| silent.clone());
     if address == "actions" && !there.is_empty() {
         let mut results = Vec::new();
         for endpoint in &there {
-            results.push(actions::fetch(&endpoint.socket, about.as_deref().unwrap_or_default()).await);
+            results
+                .push(actions::fetch(&endpoint.socket, about.as_deref().unwrap_or_default()).await);
         }
         return Ok(Json(successes_or_first_error(results)?.concat()).into_response());
     }
@@ -194,7 +208,10 @@ pub async fn relay(
 
     // If no daemon has the resource, an unresponsive one may have it.
     let mut last = away.unwrap_or_else(|| {
-        Problem::with_code(Code::Usage, "cannot handle the request: no daemon provides this resource")
+        Problem::with_code(
+            Code::Usage,
+            "cannot handle the request: no daemon provides this resource",
+        )
     });
     for endpoint in &there {
         match client::open(route.method.clone(), &endpoint.socket, &uri).await {
@@ -215,8 +232,8 @@ pub async fn relay(
     Err(last)
 }
 
-/// Merges the responses of all daemons that answer. While one is unreachable (`away`), it is unknown whether
-/// everything is up.
+/// Merges the responses of all daemons that answer. While one is unreachable (`away`), it is
+/// unknown whether everything is up.
 async fn query_all(
     question: MergedQuery<'_>,
     there: &[Endpoint],
@@ -249,8 +266,8 @@ async fn query_all(
     }
 }
 
-/// Returns the daemons that run `about`, which is a path or the name of a tree. Returns all daemons if none
-/// matches.
+/// Returns the daemons that run `about`, which is a path or the name of a tree. Returns all daemons
+/// if none matches.
 fn select_daemons<'e>(endpoints: &'e [Endpoint], about: Option<&str>) -> Vec<&'e Endpoint> {
     let is_meant = |endpoint: &&Endpoint| about.is_some_and(|about| runs_path(endpoint, about));
     let found: Vec<&Endpoint> = endpoints.iter().filter(is_meant).collect();
@@ -293,7 +310,8 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Problem> {
     let collect = async {
         let mut steps = Vec::new();
         while let Some(line) = lines.recv().await {
-            // A preview can also have events, such as the notice about a tree that is still invalid.
+            // A preview can also have events, such as the notice about a tree that is still
+            // invalid.
             let step = serde_json::from_str::<Value>(&line?).ok();
             steps.extend(step.filter(|step| step["what"] == "forecast"));
         }
@@ -303,7 +321,8 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Problem> {
     read.and(steps)
 }
 
-/// Converts a daemon's error into an HTTP response. The status is never 401, which would prompt for a login.
+/// Converts a daemon's error into an HTTP response. The status is never 401, which would prompt for
+/// a login.
 pub fn error_response(problem: Problem) -> Refusal {
     let status = match problem.code {
         64 => StatusCode::BAD_REQUEST,
@@ -314,8 +333,8 @@ pub fn error_response(problem: Problem) -> Refusal {
     refused(status, strip_source_lines(problem))
 }
 
-/// Removes the quoted source lines from a tree file error, because they may contain secrets. The location is
-/// kept.
+/// Removes the quoted source lines from a tree file error, because they may contain secrets. The
+/// location is kept.
 fn strip_source_lines(problem: Problem) -> Problem {
     let is_line = |line: &&str| {
         let rest = line.trim_start().trim_start_matches(|c: char| c.is_ascii_digit());

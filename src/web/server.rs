@@ -38,7 +38,8 @@ use crate::record::analysis::condition::Report;
 use crate::util::report::Code;
 use crate::util::task::{spawn, spawn_blocking};
 
-/// The content security policy: nothing from other hosts, no inline scripts or styles, and no framing.
+/// The content security policy: nothing from other hosts, no inline scripts or styles, and no
+/// framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -53,7 +54,11 @@ struct Console {
 type HandlerResult = Result<Response, Refusal>;
 
 /// Serves the console until the program exits.
-pub async fn serve(mut connections: Connections, access: Access, live: Arc<Live>) -> std::io::Result<()> {
+pub async fn serve(
+    mut connections: Connections,
+    access: Access,
+    live: Arc<Live>,
+) -> std::io::Result<()> {
     spawn(live.clone().watch());
     spawn(live.clone().remember());
     let console = Console { access: Arc::new(access), live, polled: Arc::default() };
@@ -133,16 +138,19 @@ async fn require_login(
         } else {
             (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started")
         };
-        let problem =
-            Problem::with_code(Code::NotPermitted, "cannot handle the request: you are not logged in")
-                .hint(hint);
+        let problem = Problem::with_code(
+            Code::NotPermitted,
+            "cannot handle the request: you are not logged in",
+        )
+        .hint(hint);
         return refused(status, problem).into_response();
     };
     request.extensions_mut().insert(visitor);
     next.run(request).await
 }
 
-/// Middleware that keeps a streamed response alive, or keeps it for polling if the page asks for that.
+/// Middleware that keeps a streamed response alive, or keeps it for polling if the page asks for
+/// that.
 async fn adapt_stream(
     State(console): State<Console>,
     Extension(visitor): Extension<Visitor>,
@@ -152,13 +160,16 @@ async fn adapt_stream(
     let method = request.method().clone();
     let is_polled = request.headers().contains_key(POLL_HEADER);
     if is_polled && !console.polled.has_room(&visitor.name) {
-        let problem = Problem::with_code(Code::TryAgain, "cannot open another stream: too many are open");
-        return relay::error_response(problem.hint("close some windows of the console")).into_response();
+        let problem =
+            Problem::with_code(Code::TryAgain, "cannot open another stream: too many are open");
+        return relay::error_response(problem.hint("close some windows of the console"))
+            .into_response();
     }
     // A script keeps the status code of a refusal for nearly as long as nginx waits by default.
     let seconds = if request.headers().contains_key("x-requested-with") { 4 } else { 45 };
     let response = if method == Method::POST {
-        streams::begin_within(std::time::Duration::from_secs(seconds), spawn(next.run(request))).await
+        streams::begin_within(std::time::Duration::from_secs(seconds), spawn(next.run(request)))
+            .await
     } else {
         next.run(request).await
     };
@@ -218,7 +229,10 @@ async fn log_out(State(console): State<Console>, headers: HeaderMap) -> Response
     ([(header::SET_COOKIE, console.access.log_out(&headers))], Json(())).into_response()
 }
 
-async fn session(State(console): State<Console>, Extension(visitor): Extension<Visitor>) -> Response {
+async fn session(
+    State(console): State<Console>,
+    Extension(visitor): Extension<Visitor>,
+) -> Response {
     let (session, cookie) = console.access.page(&visitor);
     let body = Json(json!({
         "name": visitor.name, "role": visitor.role, "token": session.token,
@@ -274,7 +288,8 @@ async fn read_daemons(live: &Live) -> (metrics::Told, Report) {
     let readings = metrics::read_all(answers).await;
 
     answering.retain(|endpoint| readings.has_answer_from(endpoint));
-    let absent = live.absent_trees(&answering, readings.all.is_empty() || readings.silent.is_some()).await;
+    let absent =
+        live.absent_trees(&answering, readings.all.is_empty() || readings.silent.is_some()).await;
     (readings, absent)
 }
 
@@ -311,7 +326,9 @@ async fn forward_to_daemon(
     let Some(route) = relay::route(&method, &address) else {
         let problem = Problem::new(
             MISSING,
-            format!("cannot serve {method} /v1/{address}: the web console does not offer this endpoint"),
+            format!(
+                "cannot serve {method} /v1/{address}: the web console does not offer this endpoint"
+            ),
         );
         let hint = "use the command line or the daemon's socket";
         return Err(refused(StatusCode::NOT_FOUND, problem.hint(hint)));
@@ -327,8 +344,9 @@ async fn forward_to_daemon(
     }
 
     let answers = console.live.answers().await;
-    let recorded =
-        ask_history(&console.live, &answers, &address, &query).await.map_err(relay::error_response)?;
+    let recorded = ask_history(&console.live, &answers, &address, &query)
+        .await
+        .map_err(relay::error_response)?;
     let is_about_all = query.iter().all(|(name, path)| name != "path" || path.is_empty());
     if let Some(recorded) = recorded.as_ref().filter(|_| !is_about_all || answers.is_err()) {
         return Ok(Json(recorded).into_response());
@@ -348,17 +366,24 @@ async fn forward_to_daemon(
     Ok(Json(history::merge(live, recorded)).into_response())
 }
 
-/// Returns the answer for the trees in a query that are not running, or `None` if it has no such trees.
+/// Returns the answer for the trees in a query that are not running, or `None` if it has no such
+/// trees.
 async fn ask_history(
     live: &Live,
     answers: &Result<Answers, Problem>,
     address: &str,
     query: &[(String, String)],
 ) -> Result<Option<serde_json::Value>, Problem> {
-    let value = |wanted: &str| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
+    let value = |wanted: &str| {
+        query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+    };
     let path = value("path").filter(|path| !path.is_empty());
-    let can_merge = matches!(address, "incidents" | "availability" | "strips") && value("tree").is_none();
-    if !history::ENDPOINTS.contains(&address) || value("follow").is_some() || path.is_none() && !can_merge {
+    let can_merge =
+        matches!(address, "incidents" | "availability" | "strips") && value("tree").is_none();
+    if !history::ENDPOINTS.contains(&address)
+        || value("follow").is_some()
+        || path.is_none() && !can_merge
+    {
         return Ok(None);
     }
     let Some(stored) = live.stored(answers, path.as_slice()).await else { return Ok(None) };
@@ -366,7 +391,9 @@ async fn ask_history(
     let query = query.to_vec();
     let answer = spawn_blocking(move || stored.answer(&address, &query)).await;
     answer
-        .map_err(|error| Problem::with_code(Code::Failed, format!("cannot read the history: {error}")))?
+        .map_err(|error| {
+            Problem::with_code(Code::Failed, format!("cannot read the history: {error}"))
+        })?
         .map(Some)
 }
 

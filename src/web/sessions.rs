@@ -1,8 +1,9 @@
-//! Login sessions. Each has a cookie for the browser, and a CSRF token that only the page itself can read.
+//! Login sessions. Each has a cookie for the browser, and a CSRF token that only the page itself
+//! can read.
 //!
-//! A session ends when the user logs out, or after twelve hours without a request. Sessions can be stored in
-//! a file, so that they survive a restart of the console. The file has only hashes of the cookies, which
-//! cannot be used to log in.
+//! A session ends when the user logs out, or after twelve hours without a request. Sessions can be
+//! stored in a file, so that they survive a restart of the console. The file has only hashes of the
+//! cookies, which cannot be used to log in.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -19,8 +20,8 @@ use crate::util::sync::Locked;
 
 /// A session expires when it has not been used for this many milliseconds.
 const SESSION_LIFETIME: u64 = 12 * 3_600_000;
-/// The time of a session's last use is only updated when it is this many milliseconds old, which limits the
-/// writes.
+/// The time of a session's last use is only updated when it is this many milliseconds old, which
+/// limits the writes.
 const USE_PRECISION: u64 = 60_000;
 /// The maximum number of sessions. Beyond it, the least recently used one is dropped.
 const MAX_SESSIONS: usize = 1000;
@@ -32,7 +33,8 @@ pub struct Session {
     pub name: String,
     /// The CSRF token that the page sends with every change.
     pub token: String,
-    /// Identifies the password that was valid at login. The session ends when the password changes.
+    /// Identifies the password that was valid at login. The session ends when the password
+    /// changes.
     pub mark: Option<String>,
     /// The time of the last request, in milliseconds since 1970.
     last_used: u64,
@@ -53,10 +55,11 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Reads the sessions from `file`, where changes are stored too. If it is unreadable, users have to log
-    /// in again.
+    /// Reads the sessions from `file`, where changes are stored too. If it is unreadable, users
+    /// have to log in again.
     pub fn stored_in(file: PathBuf) -> Sessions {
-        let read = std::fs::read(&file).and_then(|text| Ok(serde_json::from_slice::<HashMap<_, _>>(&text)?));
+        let read = std::fs::read(&file)
+            .and_then(|text| Ok(serde_json::from_slice::<HashMap<_, _>>(&text)?));
         let all = read.unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
                 print_stderr(format_args!(
@@ -73,7 +76,8 @@ impl Sessions {
     pub fn begin(&self, name: &str, mark: Option<String>) -> (String, Session) {
         let cookie = random_secret();
         let now = clock::wall();
-        let session = Session { name: name.to_owned(), token: random_secret(), mark, last_used: now };
+        let session =
+            Session { name: name.to_owned(), token: random_secret(), mark, last_used: now };
         let mut all = self.all.locked();
         all.retain(|_, session| session.is_valid(now));
         if all.len() >= MAX_SESSIONS
@@ -113,7 +117,10 @@ impl Sessions {
         let text = serde_json::to_vec(all).unwrap_or_default();
         let temporary = atomic_file::hidden_temporary(file);
         if let Err(error) = atomic_file::replace_unsynced_via(&temporary, file, &text, PRIVATE) {
-            print_stderr(format_args!("warning: cannot store the logins in {}: {error}", file.display()));
+            print_stderr(format_args!(
+                "warning: cannot store the logins in {}: {error}",
+                file.display()
+            ));
             // An outdated file would revive sessions that have ended. It may not exist.
             let _ = std::fs::remove_file(file);
         }

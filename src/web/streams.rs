@@ -1,11 +1,11 @@
 //! Adapts streamed responses to the limits of proxies and browsers.
 //!
-//! A proxy closes a response that is silent for too long, so idle streams are filled with bytes that clients
-//! ignore.
+//! A proxy closes a response that is silent for too long, so idle streams are filled with bytes
+//! that clients ignore.
 //!
-//! A browser opens at most six connections to a host, for all its windows together. A page that finds them
-//! scarce sends `X-Woodward-Poll`. The console then keeps the stream itself, answers `202` with an ID, and
-//! the page collects the bytes with short requests to `/poll/ID`.
+//! A browser opens at most six connections to a host, for all its windows together. A page that
+//! finds them scarce sends `X-Woodward-Poll`. The console then keeps the stream itself, answers
+//! `202` with an ID, and the page collects the bytes with short requests to `/poll/ID`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -30,19 +30,20 @@ use crate::util::task::spawn;
 pub(super) const POLL_HEADER: &str = "x-woodward-poll";
 /// The longest silence in a stream. The page gives up on a connection after three times as long.
 const KEEP_ALIVE: Duration = Duration::from_secs(4);
-/// A stream is dropped when it has not been polled for this long. Browsers run the timers of a hidden tab
-/// once a minute.
+/// A stream is dropped when it has not been polled for this long. Browsers run the timers of a
+/// hidden tab once a minute.
 const POLL_TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of chunks that wait for the next poll, before the source has to wait too.
 const MAX_WAITING_CHUNKS: usize = 64;
 /// The most streams that one user may poll at a time.
 const MAX_STREAMS: usize = 200;
 
-/// Returns the response with filler for its idle times, if it is an event stream or the progress of a
-/// command.
+/// Returns the response with filler for its idle times, if it is an event stream or the progress of
+/// a command.
 pub(super) fn keep_alive(method: &Method, response: Response) -> Response {
     let kind = response.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    // A JSON value may begin with spaces, whereas an empty line would break clients that parse each line.
+    // A JSON value may begin with spaces, whereas an empty line would break clients that parse each
+    // line.
     let filler: &'static [u8] = match kind {
         Some("text/event-stream") => b":\n\n",
         Some("application/x-ndjson") if method == Method::POST => b" ",
@@ -59,7 +60,8 @@ pub(super) fn keep_alive(method: &Method, response: Response) -> Response {
                     Ok(Some(Err(error))) => return client.abort(error),
                     Ok(Some(Ok(frame))) => {
                         let data = frame.into_data().unwrap_or_default();
-                        is_between_lines = data.last().map_or(is_between_lines, |byte| *byte == b'\n');
+                        is_between_lines =
+                            data.last().map_or(is_between_lines, |byte| *byte == b'\n');
                         data
                     }
                     Err(_) if is_between_lines => Bytes::from_static(filler),
@@ -74,8 +76,9 @@ pub(super) fn keep_alive(method: &Method, response: Response) -> Response {
     })
 }
 
-/// Returns the response of a command. If that takes longer than `timeout`, as with a slow `before_apply`,
-/// returns a stream that the response continues. A refusal then becomes the outcome.
+/// Returns the response of a command. If that takes longer than `timeout`, as with a slow
+/// `before_apply`, returns a stream that the response continues. A refusal then becomes the
+/// outcome.
 pub(super) async fn begin_within(timeout: Duration, mut command: JoinHandle<Response>) -> Response {
     let lost = |_: JoinError| StatusCode::INTERNAL_SERVER_ERROR.into_response();
     if let Ok(response) = tokio::time::timeout(timeout, &mut command).await {
@@ -146,7 +149,8 @@ impl PolledStreams {
         }
     }
 
-    /// Returns the bytes that have arrived since the last call, or `None` after the end of the stream.
+    /// Returns the bytes that have arrived since the last call, or `None` after the end of the
+    /// stream.
     pub(super) fn poll(&self, user: &str, id: &str) -> Option<Vec<u8>> {
         let mut all = self.0.locked();
         let stream = all.get_mut(id).filter(|stream| stream.user == user)?;

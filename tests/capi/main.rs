@@ -10,18 +10,24 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-/// Runs a script below `tests`. Its argument is a directory with the files that `make library` builds.
+/// Runs a script below `tests`. Its argument is a directory with the files that `make library`
+/// builds.
 fn run_script(script: &str) {
     let keeper = Path::new(env!("CARGO_BIN_EXE_woodward-keeper"));
     let built = tempfile::tempdir().expect("a directory");
     symlink(keeper, built.path().join("woodward-keeper")).expect("a link");
     for library in ["libwoodward_c.so", "libwoodward_c.a"] {
         // For a test, cargo leaves the libraries in `deps`.
-        symlink(keeper.with_file_name("deps").join(library), built.path().join(library)).expect("a link");
+        symlink(keeper.with_file_name("deps").join(library), built.path().join(library))
+            .expect("a link");
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests").join(script);
     let run = Command::new(script).arg(built.path()).output().expect("a script");
-    assert!(run.status.success(), "{}", String::from_utf8_lossy(&[run.stdout, run.stderr].concat()));
+    assert!(
+        run.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[run.stdout, run.stderr].concat())
+    );
 }
 
 #[test]
@@ -42,7 +48,16 @@ fn the_packaged_library_finds_its_packaged_keeper() {
 #[test]
 fn the_library_does_not_depend_on_the_terminal_ui_mail_tls_or_the_web_console() {
     let tree = Command::new(env!("CARGO"))
-        .args(["tree", "--offline", "--package", "woodward-c", "--edges", "normal", "--prefix", "none"])
+        .args([
+            "tree",
+            "--offline",
+            "--package",
+            "woodward-c",
+            "--edges",
+            "normal",
+            "--prefix",
+            "none",
+        ])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .expect("cargo");

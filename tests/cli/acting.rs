@@ -28,7 +28,12 @@ fn a_stopped_service_stays_down_until_it_is_started() {
 fn restart_also_restarts_the_restart_group_unless_only_is_given() {
     let bed = Bed::up(TREE);
     let second = bed.generation("t/pair/second");
-    check(&bed, &["restart", "first"], 0, &["second  restarted, up after", "t/pair/first is up, pid"]);
+    check(
+        &bed,
+        &["restart", "first"],
+        0,
+        &["second  restarted, up after", "t/pair/first is up, pid"],
+    );
     bed.wait_until_up();
     assert!(bed.generation("t/pair/second") > second);
     assert_eq!(bed.row("t/pair")["limit"]["used"], 0);
@@ -47,7 +52,8 @@ fn restart_does_not_name_the_held_siblings_that_it_leaves_alone() {
 
     for held in ["t/pair/second", "t"] {
         check(&bed, &["hold", held], 0, &[]);
-        let preview = check(&bed, &["restart", "first", "--dry-run"], 0, &["would restart t/pair/first"]);
+        let preview =
+            check(&bed, &["restart", "first", "--dry-run"], 0, &["would restart t/pair/first"]);
         let result = check(&bed, &["restart", "first"], 0, &["t/pair/first is up"]);
 
         assert!(!preview.contains("second") && !result.contains("second"), "{preview}{result}");
@@ -80,8 +86,13 @@ fn a_failed_start_shows_the_reason_and_the_last_output() {
            command = [\"sh\", \"-c\", \"echo no database; exit 42\"]\n";
     let bed = Bed::started(&tree);
     bed.wait("it to be parked", |bed| bed.state("t/bad") == "parked");
-    let texts =
-        ["exit 42 before it was ready", "| no database", "t/bad is parked", "cannot start t/bad: ", "hint: "];
+    let texts = [
+        "exit 42 before it was ready",
+        "| no database",
+        "t/bad is parked",
+        "cannot start t/bad: ",
+        "hint: ",
+    ];
     check(&bed, &["start", "bad"], 1, &texts);
     bed.stop();
 }
@@ -105,7 +116,8 @@ fn a_hold_is_shown_and_suspends_restarts() {
 
 #[test]
 fn no_wait_returns_before_the_restart_has_finished() {
-    let slow = "[[child]]\nid = \"slow\"\nready.file = \"ready\"\ncommand = [\"sleep\", \"1000\"]\n";
+    let slow =
+        "[[child]]\nid = \"slow\"\nready.file = \"ready\"\ncommand = [\"sleep\", \"1000\"]\n";
     let bed = Bed::started(&(TREE.to_owned() + slow));
     bed.wait("a first process", |bed| bed.row("t/slow")["pid"].is_number());
     let first = bed.generation("t/slow");
@@ -153,9 +165,15 @@ fn an_instance_of_a_template_is_started_and_stopped() {
                 [child.template]\nid = \"w\"\ncommand = [\"sh\", \"-c\", \"echo I am ${arg.name}; exec sleep 1000\"]\n";
     let bed = Bed::up(tree);
     check(&bed, &["start", "pool"], 0, &["t/pool is up"]);
-    check(&bed, &["start", "pool", "--arg", "nmae=x"], 64, &["cannot start an instance of t/pool", "hint: "]);
+    check(
+        &bed,
+        &["start", "pool", "--arg", "nmae=x"],
+        64,
+        &["cannot start an instance of t/pool", "hint: "],
+    );
     check(&bed, &["start", "pool", "--arg", "name=Ada"], 0, &["t/pool/w#", "is up, pid"]);
-    let path = bed.status().last().expect("there are rows")["path"].as_str().expect("text").to_owned();
+    let path =
+        bed.status().last().expect("there are rows")["path"].as_str().expect("text").to_owned();
     bed.wait("its line", |bed| bed.client_ok(&["logs", &path]).contains("I am Ada"));
     check(&bed, &["stop", &path], 0, &[&path]);
     bed.wait("its end", |bed| bed.status().len() == 2);
@@ -168,7 +186,12 @@ fn stopping_a_service_leaves_its_dependents_running() {
                 [[child]]\nid = \"db\"\ncommand = [\"sleep\", \"1000\"]\n\
                 [[child]]\nid = \"app\"\nafter = [\"db\"]\ncommand = [\"sleep\", \"1000\"]\n";
     let bed = Bed::up(tree);
-    check(&bed, &["stop", "db"], 0, &["dependents of t/db that are not stopped: app", "t/db is stopped"]);
+    check(
+        &bed,
+        &["stop", "db"],
+        0,
+        &["dependents of t/db that are not stopped: app", "t/db is stopped"],
+    );
     assert_eq!(bed.state("t/app"), "up");
     bed.stop();
 }
@@ -195,10 +218,20 @@ fn a_rolling_restart_leaves_the_replicas_of_a_failed_service_running() {
     bed.write("broken", "");
     let texts = ["left t/worker1, t/worker2 running", "t/writer0 is up", "t/writer1 is up"];
     check(&bed, &["restart", "w*"], 1, &texts);
-    check(&bed, &["restart", "worker*", "--json"], 1, &["left t/worker1 running", "left t/worker2 running"]);
+    check(
+        &bed,
+        &["restart", "worker*", "--json"],
+        1,
+        &["left t/worker1 running", "left t/worker2 running"],
+    );
     assert_eq!((bed.state("t/worker0").as_str(), replicas()), ("parked", before));
 
     std::fs::remove_file(bed.path().join("broken")).expect("the file can be removed");
-    check(&bed, &["restart", "worker*"], 0, &["t/worker0 is up", "t/worker1 is up", "t/worker2 is up"]);
+    check(
+        &bed,
+        &["restart", "worker*"],
+        0,
+        &["t/worker0 is up", "t/worker1 is up", "t/worker2 is up"],
+    );
     bed.stop();
 }

@@ -11,12 +11,19 @@ use crate::support::bed::{Bed, kill};
 #[test]
 fn status_shows_the_tree() {
     let bed = Bed::up(TREE);
-    let version = concat!("woodward ", env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
-    let page = check(&bed, &["status"], 0, &["t on ", "running, 3 of 3 up", version, "rest_for_one"]);
+    let version =
+        concat!("woodward ", env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
+    let page =
+        check(&bed, &["status"], 0, &["t on ", "running, 3 of 3 up", version, "rest_for_one"]);
     assert!(page.lines().all(|line| line.chars().count() <= 80), "{page}");
     assert!(page.contains(&bed.pid("t/web").to_string()), "{page}");
     check(&bed, &["status", "pair"], 0, &["t/pair on ", "first", "second"]);
-    let one = check(&bed, &["status", "web"], 0, &["t/web: up for", "command", "sleep 1000", "permanent"]);
+    let one = check(
+        &bed,
+        &["status", "web"],
+        0,
+        &["t/web: up for", "command", "sleep 1000", "permanent"],
+    );
     assert!(
         one.contains("last lines (woodward logs t/web)") && one.contains("listening on port 80"),
         "{one}"
@@ -31,11 +38,13 @@ fn status_json_has_every_key_of_every_row() {
     let paths: Vec<&str> = rows.iter().filter_map(|row| row["path"].as_str()).collect();
     assert_eq!(paths, ["t", "t/web", "t/pair", "t/pair/first", "t/pair/second"]);
     for row in &rows {
-        for key in "path kind state pid generation restarts since reason held next exit".split(' ') {
+        for key in "path kind state pid generation restarts since reason held next exit".split(' ')
+        {
             assert!(row.get(key).is_some(), "no {key} in {row}");
         }
     }
-    let some: Vec<Value> = serde_json::from_str(&bed.client_ok(&["status", "--json", "pair"])).expect("JSON");
+    let some: Vec<Value> =
+        serde_json::from_str(&bed.client_ok(&["status", "--json", "pair"])).expect("JSON");
     assert_eq!(some.len(), 3);
     bed.stop();
 }
@@ -45,7 +54,9 @@ fn a_crash_appears_in_status_events_and_why() {
     let bed = Bed::up(TREE);
     let (pid, before) = (bed.pid("t/pair/first"), bed.generation("t/pair/second"));
     kill(pid, libc::SIGKILL);
-    bed.wait("both again", |bed| bed.generation("t/pair/second") > before && bed.state("t/pair") == "up");
+    bed.wait("both again", |bed| {
+        bed.generation("t/pair/second") > before && bed.state("t/pair") == "up"
+    });
     bed.wait_until_up();
     check(&bed, &["status"], 0, &["killed by SIGKILL", "restarted with first", "1 of "]);
     let killed = format!("pid {pid}");
@@ -114,7 +125,8 @@ fn logs_follow_starts_with_only_the_requested_last_lines() {
     let follower = follower.args(["logs", "-f", "-n", "1"]).stdout(Stdio::piped()).spawn();
     let mut follower = follower.expect("the program can be started");
     let mut lines = BufReader::new(follower.stdout.take().expect("it is piped")).lines();
-    let mut is_of_web = || lines.next().and_then(Result::ok).is_some_and(|line| line.contains(" t/web: "));
+    let mut is_of_web =
+        || lines.next().and_then(Result::ok).is_some_and(|line| line.contains(" t/web: "));
     assert!(is_of_web(), "the last line");
     bed.client_ok(&["restart", "web"]);
     assert!(is_of_web(), "the next line");
@@ -130,7 +142,8 @@ fn logs_follow_continues_after_an_apply_redirects_the_output() {
         format!("id = \"t\"\n[[child]]\nid = \"a\"\n{command}\n{keys}")
     };
     let mut bed = Bed::up(&tree(""));
-    let file = std::fs::File::create(bed.path().join("followed")).expect("a file of the bed can be made");
+    let file =
+        std::fs::File::create(bed.path().join("followed")).expect("a file of the bed can be made");
     let mut follower =
         bed.command().args(["logs", "-f", "a"]).stdout(file).spawn().expect("it can be started");
     let seen = |times| move |bed: &Bed| bed.read("followed").matches("here\n").count() == times;
@@ -160,7 +173,8 @@ fn is_up_reports_through_its_exit_code() {
 fn is_up_waits_for_the_daemon_to_start() {
     let mut bed = Bed::new();
     let file = bed.write("tree.toml", TREE);
-    let mut waits = bed.command().args(["is-up", "--wait", "60s"]).spawn().expect("it can be started");
+    let mut waits =
+        bed.command().args(["is-up", "--wait", "60s"]).spawn().expect("it can be started");
     bed.run(&[file]);
     assert_eq!(waits.wait().expect("it can be waited for").code(), Some(0));
     assert_eq!(bed.state("t/web"), "up");
@@ -182,7 +196,12 @@ fn the_last_known_state_outlives_the_daemon() {
     kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait_for_exit();
     let state = bed.path().join("state").to_str().expect("UTF-8").to_owned();
-    check(&bed, &["status", "--state", &state], 69, &["t: not running", "no processes left", "last seen"]);
+    check(
+        &bed,
+        &["status", "--state", &state],
+        69,
+        &["t: not running", "no processes left", "last seen"],
+    );
     check(&bed, &["events", "--state", &state, "web"], 69, &["t/web", "started", "not running"]);
     check(&bed, &["why", "--state", &state, "web"], 69, &["not running", "t/web"]);
 }
@@ -196,7 +215,9 @@ fn the_history_answers_without_a_hint_although_the_socket_is_in_the_environment(
     bed.client_ok(&["run", "-d", "t.toml"]);
     bed.client_ok(&["shutdown"]);
 
-    for (command, answer) in [(&["why", "a"][..], "t/a was stopped"), (&["incidents"], "1 incident")] {
+    for (command, answer) in
+        [(&["why", "a"][..], "t/a was stopped"), (&["incidents"], "1 incident")]
+    {
         let output = check(&bed, command, 69, &[answer]);
         assert!(!output.contains("hint:"), "{output}");
     }

@@ -1,4 +1,5 @@
-//! `status --json` has typed causes, which survive a crash of the daemon, and `status` lists the problems.
+//! `status --json` has typed causes, which survive a crash of the daemon, and `status` lists the
+//! problems.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +89,8 @@ fn busy_is_a_field() {
 #[test]
 fn status_lists_one_problem_for_a_root_cause_without_any_alert_channel() {
     let bed = outage();
-    let expected = ["1 problem:", "t/db is parked (critical", "also down: t/app", "next: woodward "];
+    let expected =
+        ["1 problem:", "t/db is parked (critical", "also down: t/app", "next: woodward "];
 
     check(&bed, &["status"], 0, &expected);
     check(&bed, &["status", "app"], 0, &expected);
@@ -110,8 +112,18 @@ fn a_tree_whose_woodward_has_died_is_a_critical_problem() {
     // The daemon still answers until it has noticed that its keeper is gone.
     bed.kill_keeper();
     bed.wait("the daemon to exit", |bed| bed.client(&["status"]).status.code() == Some(69));
-    check(&bed, &["status", "--state", &state], 69, &["1 problem:", "(critical", "woodward has died"]);
-    check(&bed, &["status", "t", "--state", &state], 69, &["woodward has died", "next: woodward run FILE"]);
+    check(
+        &bed,
+        &["status", "--state", &state],
+        69,
+        &["1 problem:", "(critical", "woodward has died"],
+    );
+    check(
+        &bed,
+        &["status", "t", "--state", &state],
+        69,
+        &["woodward has died", "next: woodward run FILE"],
+    );
 
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
@@ -120,10 +132,14 @@ fn a_tree_whose_woodward_has_died_is_a_critical_problem() {
 
 #[test]
 fn a_hung_one_shot_keeps_its_age_across_a_crash_of_the_daemon() {
-    let bed =
-        Bed::started("id = 't'\nchild = [{ id = 'migrate', kind = 'oneshot', command = 'sleep 1000' }]");
+    let bed = Bed::started(
+        "id = 't'\nchild = [{ id = 'migrate', kind = 'oneshot', command = 'sleep 1000' }]",
+    );
     let since = |bed: &Bed| -> jiff::Timestamp {
-        bed.row("t/migrate")["since"].as_str().and_then(|text| text.parse().ok()).expect("it is a timestamp")
+        bed.row("t/migrate")["since"]
+            .as_str()
+            .and_then(|text| text.parse().ok())
+            .expect("it is a timestamp")
     };
     bed.wait("the process", |bed| bed.row("t/migrate")["pid"].is_number());
     bed.wait("it to age", |bed| jiff::Timestamp::now().duration_since(since(bed)).as_secs() >= 2);
@@ -139,12 +155,17 @@ fn a_hung_one_shot_keeps_its_age_across_a_crash_of_the_daemon() {
 fn status_as_json_has_the_problems_in_its_top_row() {
     let bed = outage();
 
-    for arguments in [&["status", "--json"][..], &["status", "app", "--json"], &["status", "t/a*", "--json"]]
+    for arguments in
+        [&["status", "--json"][..], &["status", "app", "--json"], &["status", "t/a*", "--json"]]
     {
         let rows: Value = serde_json::from_str(&bed.client_ok(arguments)).expect("it is JSON");
         let problem = &rows[0]["problems"][0];
 
-        assert_eq!((&problem["path"], &problem["kind"]), (&json!("t/db"), &json!("parked")), "{rows}");
+        assert_eq!(
+            (&problem["path"], &problem["kind"]),
+            (&json!("t/db"), &json!("parked")),
+            "{rows}"
+        );
     }
 }
 
@@ -189,11 +210,14 @@ fn status_gives_the_same_causes_once_woodward_is_dead() {
     assert!(!bed.client(&["start", "job"]).status.success());
     kill(bed.pid("t/quitter/culprit"), libc::SIGKILL);
     bed.wait("every service to be down", |bed| {
-        bed.status()[1..].iter().all(|row| ["stopped", "parked", "done"].iter().any(|it| row["state"] == *it))
+        bed.status()[1..]
+            .iter()
+            .all(|row| ["stopped", "parked", "done"].iter().any(|it| row["state"] == *it))
     });
 
     let standings = |rows: &[Value]| -> BTreeMap<String, Value> {
-        let standing = |row: &Value| (row["path"].to_string(), json!([row["cause"], row["wanted"]]));
+        let standing =
+            |row: &Value| (row["path"].to_string(), json!([row["cause"], row["wanted"]]));
         rows.iter().map(standing).collect()
     };
     let live = standings(&bed.status());
@@ -209,7 +233,8 @@ fn status_gives_the_same_causes_once_woodward_is_dead() {
 
 #[test]
 fn without_a_daemon_a_restarted_tree_keeps_its_causes_and_nothing_exits_that_never_had_a_process() {
-    let mut bed = Bed::up(&format!("{TREE}[[child]]\nid = 'far'\nkind = 'external'\nready.exec = 'true'\n"));
+    let mut bed =
+        Bed::up(&format!("{TREE}[[child]]\nid = 'far'\nkind = 'external'\nready.exec = 'true'\n"));
     bed.client_ok(&["restart", "t"]);
     let paths = ["t", "t/far"];
     let expected = paths.map(|path| bed.row(path)["cause"].clone());
@@ -218,8 +243,10 @@ fn without_a_daemon_a_restarted_tree_keeps_its_causes_and_nothing_exits_that_nev
     bed.kill_keeper();
     let state = bed.path().join("state").display().to_string();
     let offline = bed.client(&["status", "--json", "--state", &state, "--socket", "none"]);
-    let rows: Vec<Value> = serde_json::from_slice(&offline.stdout).expect("status --json is an array");
-    let cause = |path: &str| rows.iter().find(|row| row["path"] == path).expect("a row")["cause"].clone();
+    let rows: Vec<Value> =
+        serde_json::from_slice(&offline.stdout).expect("status --json is an array");
+    let cause =
+        |path: &str| rows.iter().find(|row| row["path"] == path).expect("a row")["cause"].clone();
     assert_eq!(paths.map(cause), expected);
 }
 
@@ -306,9 +333,9 @@ fn offline_status_keeps_the_children_whose_events_were_rotated_away() {
     let comment = "x".repeat(2000);
     bed.wait("the rotation", |bed| {
         bed.client_ok(&["restart", "t/busy", "-m", &comment]);
-        ["", ".1"]
-            .iter()
-            .all(|end| !bed.read(&format!("state/t/history/history.jsonl{end}")).contains("new disk"))
+        ["", ".1"].iter().all(|end| {
+            !bed.read(&format!("state/t/history/history.jsonl{end}")).contains("new disk")
+        })
     });
     wait_for_same_causes_offline(&bed);
     bed.stop();
@@ -335,7 +362,9 @@ fn offline_views_explain_a_follower_a_hold_and_a_failed_run() {
     wait_for_same_causes_offline(&bed);
 
     let state = bed.path().join("state").display().to_string();
-    let why = |path, text| check(&bed, &["why", path, "--state", &state, "--socket", "none"], 69, &[text]);
+    let why = |path, text| {
+        check(&bed, &["why", path, "--state", &state, "--socket", "none"], 69, &[text])
+    };
     why("drive", "t/drive is not restarted: held by ");
     why("job", "exit 1; that run was started by ");
 }
@@ -348,7 +377,8 @@ fn a_parked_service_keeps_its_root_cause_once_woodward_is_dead() {
 
     let state = bed.path().join("state").display().to_string();
     let offline = bed.client(&["status", "--json", "--state", &state, "--socket", "none"]);
-    let rows: Vec<Value> = serde_json::from_slice(&offline.stdout).expect("status --json is an array");
+    let rows: Vec<Value> =
+        serde_json::from_slice(&offline.stdout).expect("status --json is an array");
     assert_eq!(live["path"], "t/db");
     assert_eq!(rows.iter().find(|row| row["path"] == "t/db").expect("a row")["root_cause"], live);
 }

@@ -44,7 +44,8 @@ fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
     assert!(!check(&bed, &["status"], 0, &[]).contains("note:"));
     assert_eq!(bed.client_ok(&["apply", "--dry-run", "--json"]).lines().count(), 1);
     let generation = bed.generation("t/a");
-    let text = check(&bed, &["apply"], 0, &["cannot tell whether services without `files` run old code"]);
+    let text =
+        check(&bed, &["apply"], 0, &["cannot tell whether services without `files` run old code"]);
     assert!(!text.contains("app.sh"), "woodward does not guess which files are code:\n{text}");
     assert_eq!(bed.generation("t/a"), generation);
 
@@ -82,13 +83,22 @@ fn no_command_says_up_while_another_process_has_the_port_of_the_probe() {
         ),
     );
 
-    let text =
-        check(&bed, &["restart", "a"], 0, &["warning: the readiness probe of t/a reaches another process"]);
+    let text = check(
+        &bed,
+        &["restart", "a"],
+        0,
+        &["warning: the readiness probe of t/a reaches another process"],
+    );
     assert!(!text.contains("is up"), "{text}");
 
     bed.write("app.sh", &format!("echo Address already in use; {SLEEP}"));
     for command in [&["apply"][..], &["restart", "a"]] {
-        let text = check(&bed, command, 1, &["reaches another process", "printed: Address already in use"]);
+        let text = check(
+            &bed,
+            command,
+            1,
+            &["reaches another process", "printed: Address already in use"],
+        );
         assert!(!text.contains("is up"), "{text}");
     }
 }
@@ -102,7 +112,12 @@ fn a_failed_job_and_a_reload_show_the_output_of_the_service() {
          command = ['sh', '-c', 'echo disk full; exit 3']\n\
          [[child]]\nid = 'a'\ncommand = 'sleep 1000'\nreload.command = ['sh', '-c', 'echo bad directive; exit 1']",
     );
-    check(&bed, &["start", "job"], 1, &["| disk full", "t/job was started, but its last run failed: exit 3"]);
+    check(
+        &bed,
+        &["start", "job"],
+        1,
+        &["| disk full", "t/job was started, but its last run failed: exit 3"],
+    );
     check(&bed, &["reload", "a"], 1, &["bad directive"]);
 }
 
@@ -181,8 +196,7 @@ fn restarting_a_tree_retries_its_parked_service_and_leaves_a_stopped_one_down() 
 fn a_parked_sibling_is_not_an_unapplied_change() {
     let mut bed = Bed::new();
     bed.write("app.sh", SLEEP);
-    let tree =
-        "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n[[child]]\nid = 'b'\ncommand = 'sh app.sh 1'";
+    let tree = "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n[[child]]\nid = 'b'\ncommand = 'sh app.sh 1'";
     start(&mut bed, tree);
     bed.write("app.sh", "exit 1");
     bed.write("tree.toml", &tree.replace("app.sh 1", "app.sh 2"));
@@ -200,8 +214,12 @@ fn run_names_the_services_that_came_up_only_after_a_crash() {
     bed.write("app.sh", "[ -e ran ] && exec sleep 1000; touch ran; exit 3");
     bed.write("tree.toml", "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sh app.sh'");
 
-    let output =
-        check(&bed, &["run", "-d", "tree.toml", "--state", "state"], 0, &["t/a has already been restarted"]);
+    let output = check(
+        &bed,
+        &["run", "-d", "tree.toml", "--state", "state"],
+        0,
+        &["t/a has already been restarted"],
+    );
     assert!(!output.contains("everything is up"), "{output}");
     check(&bed, &["shutdown"], 0, &[]);
 }
@@ -219,7 +237,9 @@ fn a_rollback_passes_over_a_release_that_never_ran_steadily() {
     );
     check(&bed, &["apply", "--var", "release=v2", "--rollback"], 0, &[]);
     bed.write("loaded", "");
-    bed.wait("the crash loop", |bed| bed.client_ok(&["revisions"]).contains("live, in a crash loop"));
+    bed.wait("the crash loop", |bed| {
+        bed.client_ok(&["revisions"]).contains("live, in a crash loop")
+    });
 
     kill_the_daemon(&bed);
     check(&bed, &["apply", "--var", "release=v3", "--rollback"], 1, &["going back to revision 1"]);
@@ -240,7 +260,9 @@ fn status_does_not_claim_a_crash_loop_while_the_service_is_up_again() {
     check(&bed, &["apply", "--var", "release=v2"], 0, &[]);
     bed.write("loaded", "");
     bed.wait("the service to be parked", |bed| bed.state("t/a") == "parked");
-    bed.wait("the crash loop", |bed| bed.client_ok(&["revisions"]).contains("live, in a crash loop"));
+    bed.wait("the crash loop", |bed| {
+        bed.client_ok(&["revisions"]).contains("live, in a crash loop")
+    });
     let status = |bed: &Bed| String::from_utf8_lossy(&bed.client(&["status"]).stdout).into_owned();
     assert!(status(&bed).contains("not yet steady after repeated crashes"), "{}", status(&bed));
 
@@ -254,7 +276,10 @@ fn status_does_not_claim_a_crash_loop_while_the_service_is_up_again() {
 fn an_automatic_rollback_does_not_wait_for_the_work_of_the_failed_release() {
     let mut bed = Bed::new();
     bed.write("camera.sh", "[ $1 = 2 ] && touch exposing || rm -f exposing; exec sleep 1000");
-    bed.write("web.sh", "[ $1 = 1 ] && exec sleep 1000; until [ -e exposing ]; do sleep 0.05; done; exit 1");
+    bed.write(
+        "web.sh",
+        "[ $1 = 1 ] && exec sleep 1000; until [ -e exposing ]; do sleep 0.05; done; exit 1",
+    );
     start(
         &mut bed,
         "id = 't'\nvars.release = '1'\n\
@@ -262,7 +287,12 @@ fn an_automatic_rollback_does_not_wait_for_the_work_of_the_failed_release() {
          [[child]]\nid = 'web'\ncommand = 'sh web.sh ${release}'",
     );
 
-    check(&bed, &["apply", "--var", "release=2", "--rollback", "--timeout", "30s"], 1, &["rolled back"]);
+    check(
+        &bed,
+        &["apply", "--var", "release=2", "--rollback", "--timeout", "30s"],
+        1,
+        &["rolled back"],
+    );
     check(&bed, &["is-up"], 0, &[]);
 }
 
@@ -344,7 +374,8 @@ fn logs_and_events_follow_across_daemons_and_a_search_finds_a_renamed_service() 
     start(&mut bed, tree);
     let mut logs = in_background(&bed, &["logs", "-f"]);
     let events = File::create(bed.path().join("events")).expect("the file can be created");
-    let mut events = bed.command().args(["events", "-f"]).stdout(events).spawn().expect("the client starts");
+    let mut events =
+        bed.command().args(["events", "-f"]).stdout(events).spawn().expect("the client starts");
 
     let mut input = "one\n".to_owned();
     bed.wait("the first lines", |bed| {
@@ -363,7 +394,10 @@ fn logs_and_events_follow_across_daemons_and_a_search_finds_a_renamed_service() 
         bed.wait("the next line", |bed| bed.read("client").contains(word));
     }
     let printed = bed.read("client");
-    assert!(printed.lines().map(|line| line.rsplit(' ').next()).eq(input.lines().map(Some)), "{printed}");
+    assert!(
+        printed.lines().map(|line| line.rsplit(' ').next()).eq(input.lines().map(Some)),
+        "{printed}"
+    );
 
     bed.write("tree.toml", &tree.replace("old", "new").replace("tail -f input", "sleep 1000"));
     check(&bed, &["apply"], 0, &[]);
@@ -388,15 +422,23 @@ fn a_follower_exits_with_75_if_woodward_exits_between_its_requests() {
     let mut bed = Bed::new();
     bed.write("input", &format!("{}\n", "x".repeat(3000)).repeat(20));
     bed.write("last", "the end\n");
-    let child = |id: u8| format!("[[child]]\nid = 'c{id}'\ncommand = 'tail -q -n 20 -f input last'\n");
+    let child =
+        |id: u8| format!("[[child]]\nid = 'c{id}'\ncommand = 'tail -q -n 20 -f input last'\n");
     start(&mut bed, &format!("id = 't'\n{}", (0..4).map(child).collect::<String>()));
     bed.wait("all lines", |bed| {
-        String::from_utf8_lossy(&bed.client(&["logs", "-n", "84"]).stdout).matches("the end").count() == 4
+        String::from_utf8_lossy(&bed.client(&["logs", "-n", "84"]).stdout)
+            .matches("the end")
+            .count()
+            == 4
     });
 
     // The old lines do not fit into the pipe, so the client cannot request the new ones yet.
-    let mut logs =
-        bed.command().args(["logs", "-f", "-n", "84"]).stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut logs = bed
+        .command()
+        .args(["logs", "-f", "-n", "84"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("it starts");
     let mut printed = logs.stdout.take().expect("the output is a pipe");
     printed.read_exact(&mut [0]).expect("the client prints");
     check(&bed, &["shutdown"], 0, &[]);
@@ -426,7 +468,8 @@ fn enable_keeps_the_search_path_and_a_removal_names_the_file_that_undoes_it() {
 
         let mut enable = bed.command();
         enable.env("PATH", format!("{top}/bin:/usr/bin:/bin")).env("GREETING", "hello");
-        let output = enable.args(["enable", &format!("{id}.toml")]).output().expect("the client starts");
+        let output =
+            enable.args(["enable", &format!("{id}.toml")]).output().expect("the client starts");
         assert!(
             output.status.success()
                 && String::from_utf8_lossy(&output.stderr).contains("no unit was enabled"),
@@ -466,7 +509,12 @@ fn enable_says_that_a_reboot_would_undo_a_rollback() {
     bed.write("shop.toml", &tree.replace("sleep 1000", "false"));
     check(&bed, &["apply"], 1, &[]);
     check(&bed, &["rollback"], 0, &["reboot"]);
-    check(&bed, &["enable", "shop.toml"], 0, &["after a reboot, will read", "shop.toml, which differs"]);
+    check(
+        &bed,
+        &["enable", "shop.toml"],
+        0,
+        &["after a reboot, will read", "shop.toml, which differs"],
+    );
     bed.stop();
 }
 
@@ -488,7 +536,8 @@ fn a_removed_tree_was_last_seen_at_its_removal() {
     let earlier = |line: &str| {
         let record: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
         let at = record["fact"]["at"].as_u64().expect("an event has a time");
-        let (_, event) = line[..line.len() - 1].split_once("\"fact\":").expect("a line has an event");
+        let (_, event) =
+            line[..line.len() - 1].split_once("\"fact\":").expect("a line has an event");
 
         let event = event.replacen(&at.to_string(), &(at - 600_000).to_string(), 1);
         format!("{{\"crc\":\"{:08x}\",\"fact\":{event}}}\n", crc32fast::hash(event.as_bytes()))

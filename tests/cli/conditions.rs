@@ -23,7 +23,10 @@ fn failing_health_checks_degrade_a_service_and_its_tree_until_a_check_succeeds()
     let bed = Bed::up(&format!("id = \"t\"\n{SLEEPER}{health}\n"));
     bed.write("broken", "");
     let row = wait_for(&bed, "t/a", "degraded");
-    assert!(row["condition_reason"].as_str().is_some_and(|text| text.contains("health check")), "{row}");
+    assert!(
+        row["condition_reason"].as_str().is_some_and(|text| text.contains("health check")),
+        "{row}"
+    );
     check(&bed, &["status"], 0, &["degraded, 1 of 1 up", "degraded: its last"]);
     check(&bed, &["status", "a"], 0, &["condition   degraded"]);
     check(&bed, &["metrics"], 0, &[&metric("t/a", "degraded"), &metric("t", "degraded")]);
@@ -92,7 +95,12 @@ after    = ["db"]
         69,
         &["t: not running (failed)", "gave up: t/group/web: exit 1"],
     );
-    check(&bed, &["why", "t", "--state", &state], 69, &["t gave up because of t/group/web: exit 1"]);
+    check(
+        &bed,
+        &["why", "t", "--state", &state],
+        69,
+        &["t gave up because of t/group/web: exit 1"],
+    );
     check(&bed, &["metrics", "--state", &state], 69, &["woodward_up 0", &metric("t", "failed")]);
     let json = bed.client(&["status", "--json", "--state", &state]).stdout;
     let rows: Vec<Value> = serde_json::from_slice(&json).expect("the output is JSON");
@@ -135,11 +143,13 @@ fn every_count_leaves_out_services_that_wait_for_a_manual_start() {
 
 #[test]
 fn a_long_reason_stays_with_its_service() {
-    let group = "[[child]]\nid = \"cooling\"\n[[child.child]]\nid = \"fan\"\ncommand = \"sleep 1000\"\n";
+    let group =
+        "[[child]]\nid = \"cooling\"\n[[child.child]]\nid = \"fan\"\ncommand = \"sleep 1000\"\n";
     let bed = Bed::up(&format!("id = \"t\"\n{SLEEPER}{group}"));
     bed.client_ok(&["stop", "t/a", "-m", "broken broken broken broken broken broken"]);
     let page = bed.client_ok(&["status"]);
-    let row = page.lines().find(|line| line.contains(" cooling ")).expect("the supervisor has a row");
+    let row =
+        page.lines().find(|line| line.contains(" cooling ")).expect("the supervisor has a row");
     assert!(page.matches("broken").count() >= 6 && !row.contains("broken"), "{page}");
     bed.stop();
 }
@@ -149,8 +159,9 @@ fn restarts_for_failed_health_checks_are_counted_as_unhealthy() {
     let health = "backoff = false\nhealth = { exec = \"false\", every = \"200ms\", misses = 1 }";
     let bed = Bed::started(&format!("id = \"t\"\nintensity = 1000\n{SLEEPER}{health}\n"));
     bed.wait("two restarts", |bed| bed.row("t/a")["restarts"].as_u64() >= Some(2));
-    let sample =
-        |reason: &str| format!("woodward_restarts_total{{tree=\"t\",path=\"t/a\",reason=\"{reason}\"}} ");
+    let sample = |reason: &str| {
+        format!("woodward_restarts_total{{tree=\"t\",path=\"t/a\",reason=\"{reason}\"}} ")
+    };
     check(
         &bed,
         &["metrics"],
@@ -168,8 +179,15 @@ fn memory_includes_the_processes_that_a_service_has_forked() {
     bed.wait("the memory to be filled", |bed| bed.path().join("filled").exists());
     let figure = |args: &[&str], name: &str| -> f64 {
         let text = bed.client_ok(args);
-        let line = text.lines().find_map(|line| line.trim().strip_prefix(name)).expect("the figure is shown");
-        line.trim().split('M').next().and_then(|number| number.parse().ok()).expect("it is a number")
+        let line = text
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(name))
+            .expect("the figure is shown");
+        line.trim()
+            .split('M')
+            .next()
+            .and_then(|number| number.parse().ok())
+            .expect("it is a number")
     };
     let shown = figure(&["status", "a"], "memory ") * 1024.0 * 1024.0;
     let scraped = figure(&["metrics"], "woodward_child_memory_bytes{tree=\"t\",path=\"t/a\"}");

@@ -20,8 +20,10 @@ fn the_reason_of_a_failure_and_of_a_command_cannot_control_a_terminal() {
 
     let script = "say('READY=1')\nsay('BUSERROR=marker' + chr(27) + ']0;title' + chr(7) + chr(155) + '2J')\ntime.sleep(0.2)\nsys.exit(1)";
     let keys = "ready = { notify = true }\nlimit = { intensity = 0, period = \"1h\", exhausted = \"park\" }";
-    let tree =
-        format!("id = \"t\"\n[[child]]\nid = \"b\"\ncommand = \"sleep 1000\"\n{}", child("a", script, keys));
+    let tree = format!(
+        "id = \"t\"\n[[child]]\nid = \"b\"\ncommand = \"sleep 1000\"\n{}",
+        child("a", script, keys)
+    );
     bed.write("tree.toml", &tree);
     bed.run(&["tree.toml"]);
     bed.wait("the alert", |bed| bed.read("mail").contains("marker"));
@@ -50,8 +52,7 @@ fn the_reason_of_a_failure_and_of_a_command_cannot_control_a_terminal() {
 #[test]
 fn run_filters_the_output_of_a_service_only_on_a_terminal() {
     let mut bed = Bed::new();
-    let service =
-        "id = \"a\"\nrestart = \"temporary\"\nessential = true\ncommand = [\"printf\", 'marker\\033[2J\\n']";
+    let service = "id = \"a\"\nrestart = \"temporary\"\nessential = true\ncommand = [\"printf\", 'marker\\033[2J\\n']";
     bed.write("tree.toml", &format!("id = \"t\"\n[[child]]\n{service}\n"));
     bed.run(&["tree.toml"]);
     bed.wait_for_exit();
@@ -67,8 +68,11 @@ fn run_filters_the_output_of_a_service_only_on_a_terminal() {
         "--state",
         "state",
     ]);
-    let output =
-        command.env("WOODWARD_SETTINGS", "/dev/null").current_dir(bed.path()).output().expect("it runs");
+    let output = command
+        .env("WOODWARD_SETTINGS", "/dev/null")
+        .current_dir(bed.path())
+        .output()
+        .expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("marker") && !text.contains("[2J"), "{text:?}");
 }

@@ -1,4 +1,5 @@
-//! Tests what `run -d` reports about a start that fails or is doubtful, and what `logs` reads from its log file.
+//! Tests what `run -d` reports about a start that fails or is doubtful, and what `logs` reads from
+//! its log file.
 
 use std::net::TcpListener;
 
@@ -23,12 +24,21 @@ fn a_failed_start_names_the_service_the_reason_and_its_last_lines() {
         "ready.log = 'up'",
     );
     let api = |keys| {
-        child("api", "echo settings.ini is missing; exit 3", &format!("ready.log = 'listening'\n{keys}"))
+        child(
+            "api",
+            "echo settings.ini is missing; exit 3",
+            &format!("ready.log = 'listening'\n{keys}"),
+        )
     };
-    let cause = "t/api failed: exit 3 before it was ready\nits last lines:\n  settings.ini is missing\n";
+    let cause =
+        "t/api failed: exit 3 before it was ready\nits last lines:\n  settings.ini is missing\n";
     let bed = Bed::new();
-    let output =
-        run(&bed, &format!("intensity = 0\n{db}{}", api("")), 1, &[cause, "woodward why t/api --state "]);
+    let output = run(
+        &bed,
+        &format!("intensity = 0\n{db}{}", api("")),
+        1,
+        &[cause, "woodward why t/api --state "],
+    );
     assert!(!output.contains("step25"), "{output}");
     let parked = api("limit = { intensity = 0, exhausted = 'park' }");
     run(&bed, &format!("{db}{parked}"), 1, &[cause, "not everything is up: t/api"]);
@@ -41,7 +51,11 @@ fn the_warnings_of_check_are_shown_once() {
     let warning = "sh goes into the background";
     let output = run(
         &bed,
-        &format!("{}{}", child("a", "sleep 1000 &", "kind = 'oneshot'"), child("b", "exec sleep 1000", "")),
+        &format!(
+            "{}{}",
+            child("a", "sleep 1000 &", "kind = 'oneshot'"),
+            child("b", "exec sleep 1000", "")
+        ),
         0,
         &[],
     );
@@ -53,7 +67,8 @@ fn the_warnings_of_check_are_shown_once() {
 #[test]
 fn a_tree_with_the_defaults_starts_with_one_line() {
     let bed = Bed::new();
-    let output = run(&bed, &child("w${n}", "exec sleep 1000", "each.n = 6"), 0, &["everything is up"]);
+    let output =
+        run(&bed, &child("w${n}", "exec sleep 1000", "each.n = 6"), 0, &["everything is up"]);
     check(&bed, &["shutdown"], 0, &[]);
     assert_eq!(output.lines().count(), 1, "{output}");
 }
@@ -79,12 +94,17 @@ fn a_service_that_buffers_its_ready_line_gets_a_hint() {
 fn output_that_arrives_only_during_the_stop_gets_the_hint_about_buffering() {
     let bed = Bed::new();
     let fail = |before: &str, at_stop: &str, texts: &[&str]| {
-        let script = format!("trap 'echo {at_stop}; exit' TERM; {before}; while sleep 0.1; do :; done");
+        let script =
+            format!("trap 'echo {at_stop}; exit' TERM; {before}; while sleep 0.1; do :; done");
         let service = child("a", &script, "ready = { log = 'listening', within = '2s' }");
         run(&bed, &format!("intensity = 0\nenvironment.PYTHONUNBUFFERED = ''\n{service}"), 1, texts)
     };
 
-    fail("echo loading", "listening", &["arrived only when the service was stopped", "PYTHONUNBUFFERED"]);
+    fail(
+        "echo loading",
+        "listening",
+        &["arrived only when the service was stopped", "PYTHONUNBUFFERED"],
+    );
     fail(":", "loading", &["printed nothing until it was stopped", "PYTHONUNBUFFERED"]);
     assert!(!fail("echo loading", "bye", &["bye"]).contains("PYTHONUNBUFFERED"));
 }
@@ -121,11 +141,18 @@ fn a_port_that_is_rightly_held_by_another_process_is_not_reported() {
         "exec python3 -c \"import socket, time; s = socket.create_server(('127.0.0.1', {own})); time.sleep(1000)\""
     );
     let ready = format!("ready.tcp = '{}'\n", proxy.local_addr().expect("it is bound"));
-    let last =
-        child("c", "exec sleep 1000", &format!("ready.exec = ['bash', '-c', ': </dev/tcp/127.0.0.1/{own}']"));
+    let last = child(
+        "c",
+        "exec sleep 1000",
+        &format!("ready.exec = ['bash', '-c', ': </dev/tcp/127.0.0.1/{own}']"),
+    );
     let bed = Bed::new();
-    let output =
-        run(&bed, &format!("{activated}{}{last}", child("b", &server, &ready)), 0, &["everything is up"]);
+    let output = run(
+        &bed,
+        &format!("{activated}{}{last}", child("b", &server, &ready)),
+        0,
+        &["everything is up"],
+    );
     assert!(!output.contains("belongs to"), "{output}");
     check(&bed, &["shutdown"], 0, &[]);
 }
@@ -135,7 +162,8 @@ fn logs_reads_each_line_of_the_background_log_once() {
     let bed = Bed::new();
     let script = "echo payment failed; yes GET | head -n 3000; echo finished; exec sleep 1000";
     run(&bed, &child("a", script, "ready.log = 'finished'\noutput = 'inherit'"), 0, &[]);
-    let output = check(&bed, &["logs", "a", "--since", "1h", "--grep", "payment"], 0, &["payment failed"]);
+    let output =
+        check(&bed, &["logs", "a", "--since", "1h", "--grep", "payment"], 0, &["payment failed"]);
     assert!(!output.contains("warning"), "{output}");
     bed.wait("all lines", |bed| {
         bed.client_ok(&["logs", "a", "--since", "1h"]).matches("GET").count() == 3000

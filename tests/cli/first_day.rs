@@ -1,5 +1,5 @@
-//! Tests what a new user tries first: acting on several services, running in the background, shutting down,
-//! and looking at the past.
+//! Tests what a new user tries first: acting on several services, running in the background,
+//! shutting down, and looking at the past.
 
 use std::process::Output;
 
@@ -70,7 +70,10 @@ fn a_detached_run_returns_when_everything_is_up_or_fails() {
     check(&bed, &["shutdown"], 0, &[]);
     assert_eq!(bed.leftovers(), [] as [String; 0]);
 
-    let out = run_detached(&bed, "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"false\"\n");
+    let out = run_detached(
+        &bed,
+        "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"false\"\n",
+    );
     let output = String::from_utf8_lossy(&out.stderr).into_owned();
     assert_eq!(out.status.code(), Some(1), "{out:?}");
     assert!(output.contains("t/a") && output.contains("exit 1"), "{output}");
@@ -90,13 +93,25 @@ fn only_a_stopped_tree_can_be_forgotten() {
         &["cannot forget t: it is running", "woodward shutdown t"],
     );
     bed.kill_keeper();
-    bed.wait("the daemon to end with its keeper", |bed| bed.client(&["status"]).status.code() == Some(69));
-    check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes are still running", "woodward sweep"]);
+    bed.wait("the daemon to end with its keeper", |bed| {
+        bed.client(&["status"]).status.code() == Some(69)
+    });
+    check(
+        &bed,
+        &["forget", "t", "--state", &state],
+        1,
+        &["3 processes are still running", "woodward sweep"],
+    );
     bed.run(&[bed.path().join("tree.toml")]);
     bed.wait_until_up();
     kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait_for_exit();
-    check(&bed, &["forget", "nobody", "--state", &state], 64, &["no tree of that name has a history"]);
+    check(
+        &bed,
+        &["forget", "nobody", "--state", &state],
+        64,
+        &["no tree of that name has a history"],
+    );
     check(&bed, &["forget", "t", "--state", &state], 0, &["deleted the history of t"]);
     let output = check(&bed, &["status", "--state", &state], 69, &["cannot reach a daemon"]);
     assert!(!output.contains("t: not running"), "{output}");
@@ -107,10 +122,16 @@ fn sweep_finds_leftovers_by_tree_name_without_the_file() {
     let mut bed = Bed::up(TREE);
     let state = state_directory(&bed);
     bed.kill_keeper();
-    bed.wait("the daemon to end with its keeper", |bed| bed.client(&["status"]).status.code() == Some(69));
+    bed.wait("the daemon to end with its keeper", |bed| {
+        bed.client(&["status"]).status.code() == Some(69)
+    });
     std::fs::remove_file(bed.path().join("tree.toml")).expect("a file can be removed");
-    let output = check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes are still running"]);
-    assert!(output.contains(&format!("woodward sweep t --state {state}` to stop them")), "{output}");
+    let output =
+        check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes are still running"]);
+    assert!(
+        output.contains(&format!("woodward sweep t --state {state}` to stop them")),
+        "{output}"
+    );
     check(&bed, &["sweep", "t", "--state", &state], 0, &["3 processes stopped"]);
     check(&bed, &["forget", "t", "--state", &state], 0, &["deleted the history of t"]);
 }
@@ -171,7 +192,11 @@ fn a_service_that_forks_into_the_background_is_reported() {
         &bed,
         &["why", "a"],
         0,
-        &["its background processes were killed", "killed its background processes: ", "foreground"],
+        &[
+            "its background processes were killed",
+            "killed its background processes: ",
+            "foreground",
+        ],
     );
     check(&bed, &["status"], 0, &["went into the background"]);
     let file = bed.path().join("tree.toml").display().to_string();

@@ -26,8 +26,8 @@ strategy = "rest_for_one"
   command = ["sleep", "1000"]
 "#;
 
-/// Runs a client command and asserts its exit code and that its output contains `texts`. Returns stdout
-/// followed by stderr.
+/// Runs a client command and asserts its exit code and that its output contains `texts`. Returns
+/// stdout followed by stderr.
 pub fn check(bed: &Bed, args: &[&str], code: i32, texts: &[&str]) -> String {
     let Output { status, stdout, stderr } = bed.client(args);
     let text = String::from_utf8_lossy(&stdout).into_owned() + &String::from_utf8_lossy(&stderr);

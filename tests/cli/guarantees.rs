@@ -1,4 +1,5 @@
-//! Tests what exit code 0 guarantees and how commands wait, as documented in `docs/reference/exit-codes.md`.
+//! Tests what exit code 0 guarantees and how commands wait, as documented in
+//! `docs/reference/exit-codes.md`.
 
 use std::fs;
 
@@ -17,15 +18,22 @@ reload.signal = "SIGHUP"
 fn spawn(bed: &Bed, args: &[&str]) -> std::process::Child {
     let said = fs::File::create(bed.path().join("said")).expect("a file can be created");
     let mut command = bed.command();
-    command.args(args).stdout(std::process::Stdio::null()).stderr(said).spawn().expect("it can be started")
+    command
+        .args(args)
+        .stdout(std::process::Stdio::null())
+        .stderr(said)
+        .spawn()
+        .expect("it can be started")
 }
 
 #[test]
 fn the_reference_lists_exactly_the_exit_codes_of_the_program() {
     let read = |path: &str| fs::read_to_string(repository(path)).expect("the file can be read");
     let (source, page) = (read("src/util/report.rs"), read("docs/reference/exit-codes.md"));
-    let arms = source.lines().filter_map(|line| line.trim().strip_prefix("Code::")?.split_once(" => "));
-    let codes: Vec<(&str, &str)> = arms.map(|(name, number)| (number.trim_end_matches(','), name)).collect();
+    let arms =
+        source.lines().filter_map(|line| line.trim().strip_prefix("Code::")?.split_once(" => "));
+    let codes: Vec<(&str, &str)> =
+        arms.map(|(name, number)| (number.trim_end_matches(','), name)).collect();
     let documented = page.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| ")?.split(" | ");
         let number = cells.next().filter(|cell| cell.parse::<u8>().is_ok())?;
@@ -37,7 +45,8 @@ fn the_reference_lists_exactly_the_exit_codes_of_the_program() {
 
 #[test]
 fn a_failed_temporary_service_stays_visible_until_it_is_started_or_acknowledged() {
-    let bed = Bed::up("id = 't'\n[[child]]\nid = 'a'\nrestart = 'temporary'\ncommand = 'sleep 1000'");
+    let bed =
+        Bed::up("id = 't'\n[[child]]\nid = 'a'\nrestart = 'temporary'\ncommand = 'sleep 1000'");
     let crash = || {
         kill(bed.pid("t/a"), libc::SIGKILL);
         bed.wait("the failure", |bed| bed.state("t/a") == "parked");
@@ -123,7 +132,8 @@ fn reload_reaches_the_running_services_of_a_subtree() {
         )
     };
     let plain = "[[child]]\nid = 'plain'\ncommand = 'sleep 1000'\n";
-    let bed = Bed::up(&format!("id = 't'\n{plain}[[child]]\nid = 's'\n{}{}", child("a"), child("b")));
+    let bed =
+        Bed::up(&format!("id = 't'\n{plain}[[child]]\nid = 's'\n{}{}", child("a"), child("b")));
     check(&bed, &["reload", "s"], 0, &[]);
     check(&bed, &["stop", "a"], 0, &[]);
     check(&bed, &["reload", "--all"], 0, &[]);
@@ -136,7 +146,12 @@ fn reload_reaches_the_running_services_of_a_subtree() {
 #[test]
 fn commands_time_out_also_when_the_daemon_does_not_answer() {
     let bed = Bed::started(&format!("id = 't'\n[[child]]\nid = 'a'\n{SLOW}"));
-    check(&bed, &["start", "a", "--timeout", "200ms"], 75, &["cannot start a: timed out after 200ms"]);
+    check(
+        &bed,
+        &["start", "a", "--timeout", "200ms"],
+        75,
+        &["cannot start a: timed out after 200ms"],
+    );
     let daemon = daemon_pid(&bed).expect("a daemon runs");
     kill(daemon, libc::SIGSTOP);
     for command in [
@@ -147,7 +162,12 @@ fn commands_time_out_also_when_the_daemon_does_not_answer() {
         &["shutdown"],
         &["upgrade"],
     ] {
-        check(&bed, &[command, &["--timeout", "50ms"]].concat(), 75, &["waiting for the daemon to answer"]);
+        check(
+            &bed,
+            &[command, &["--timeout", "50ms"]].concat(),
+            75,
+            &["waiting for the daemon to answer"],
+        );
     }
     kill(daemon, libc::SIGCONT);
     bed.stop();
@@ -173,12 +193,18 @@ fn a_paused_service_handles_its_stop_signal() {
 fn a_detached_run_uses_the_socket_variable_times_out_and_writes_timestamps() {
     let bed = Bed::new();
     bed.write("tree.toml", &format!("id = 't'\n[[child]]\nid = 'a'\n{SLOW}"));
-    check(&bed, &["run", "-d", "tree.toml", "--state", "state", "--timeout", "200ms"], 75, &["timed out"]);
+    check(
+        &bed,
+        &["run", "-d", "tree.toml", "--state", "state", "--timeout", "200ms"],
+        75,
+        &["timed out"],
+    );
     bed.write("go", "");
     bed.wait("the service", |bed| bed.client(&["is-up"]).status.success());
     check(&bed, &["shutdown"], 0, &[]);
     let log = fs::read_to_string(bed.find("woodward.log")).expect("the log can be read");
-    let line = log.lines().find(|line| line.contains("woodward: t/a")).expect("the service is in the log");
+    let line =
+        log.lines().find(|line| line.contains("woodward: t/a")).expect("the service is in the log");
     assert!(
         line.split(' ').next().is_some_and(|time| time.starts_with("20") && time.ends_with('Z')),
         "{log}"

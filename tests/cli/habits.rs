@@ -1,5 +1,5 @@
-//! Tests the hints for what users of pm2, supervisord, systemd and Compose type. The unit tests of the hint
-//! tables check every row.
+//! Tests the hints for what users of pm2, supervisord, systemd and Compose type. The unit tests of
+//! the hint tables check every row.
 
 use super::{TREE, check};
 use crate::support::bed::Bed;
@@ -35,7 +35,12 @@ fn the_commands_and_options_of_other_tools_get_our_form() {
         assert!(hint.contains(ours), "{line}: {hint}");
     }
     assert!(hint_for(&bed, "enable web", 78).contains("woodward enable FILE"));
-    check(&bed, &["run", "npm", "start"], 78, &["woodward run -- npm start", "woodward init -- npm start"]);
+    check(
+        &bed,
+        &["run", "npm", "start"],
+        78,
+        &["woodward run -- npm start", "woodward init -- npm start"],
+    );
     assert!(!check(&bed, &["run", "missing.toml"], 78, &[]).contains("hint: "));
 }
 
@@ -43,7 +48,10 @@ fn the_commands_and_options_of_other_tools_get_our_form() {
 fn the_hints_for_all_work_when_followed() {
     let bed = Bed::up(TREE);
     for (command, state) in [("restart", "up"), ("stop", "stopped"), ("start", "up")] {
-        assert_eq!(hint_for(&bed, &format!("{command} all"), 64), format!("woodward {command} --all"));
+        assert_eq!(
+            hint_for(&bed, &format!("{command} all"), 64),
+            format!("woodward {command} --all")
+        );
         check(&bed, &[command, "--all"], 0, &[]);
         assert_eq!(bed.state("t/web"), state);
     }
@@ -65,7 +73,9 @@ fn a_service_may_be_named_all() {
 #[test]
 fn the_service_names_of_other_tools_get_our_path() {
     let bed = Bed::up(TREE);
-    for (name, path) in [("web.service", "t/web"), ("pair:first", "t/pair/first"), ("pair:*", "t/pair")] {
+    for (name, path) in
+        [("web.service", "t/web"), ("pair:first", "t/pair/first"), ("pair:*", "t/pair")]
+    {
         assert_eq!(hint_for(&bed, &format!("restart {name}"), 64), format!("did you mean {path}?"));
     }
     assert_eq!(hint_for(&bed, "restart 0", 64), "list all paths with woodward status");

@@ -63,13 +63,19 @@ fn unknown_commands_get_hints() {
 #[test]
 fn help_explains_keys_and_settings() {
     let bed = Bed::new();
-    let within = ["ready.within\n", "Where:   a service, [defaults]\n", "a duration", "Default: 1m\n"];
+    let within =
+        ["ready.within\n", "Where:   a service, [defaults]\n", "a duration", "Default: 1m\n"];
     check(&bed, &["help", "ready.within"], 0, &within);
     check(&bed, &["help", "ready", "within"], 0, &within);
     check(&bed, &["help", "within"], 0, &["ready.within\n", "before_kill.within\n"]);
     check(&bed, &["help", "health"], 0, &["a table", "\n  health.misses\n"]);
     check(&bed, &["help", "command"], 0, &["a change restarts the service"]);
-    check(&bed, &["help", "strategy"], 0, &["the top level, a nested supervisor", "\"rest_for_one\""]);
+    check(
+        &bed,
+        &["help", "strategy"],
+        0,
+        &["the top level, a nested supervisor", "\"rest_for_one\""],
+    );
     check(&bed, &["help", "failover.timing.hold"], 0, &["Where:   the top level\n"]);
     check(&bed, &["help", "history_keep"], 0, &["woodward.toml"]);
 }
@@ -83,7 +89,12 @@ fn the_help_of_a_command_points_to_the_key_of_the_same_name() {
         assert!(first.ends_with(&format!("see: woodward help child.{name}")), "{help}");
     }
     check(&bed, &["help", "child.restart"], 0, &["Default: permanent"]);
-    check(&bed, &["help", "trees"], 0, &["Usage: woodward trees", "see: woodward help settings.trees\n"]);
+    check(
+        &bed,
+        &["help", "trees"],
+        0,
+        &["Usage: woodward trees", "see: woodward help settings.trees\n"],
+    );
     check(&bed, &["help", "settings.trees"], 0, &["woodward.toml"]);
     assert!(!check(&bed, &["help", "status"], 0, &[]).contains("woodward help child."));
 }
@@ -126,7 +137,8 @@ fn help_explains_the_terms_of_the_glossary() {
 fn a_hint_about_a_setting_names_the_file_with_its_directory() {
     let bed = Bed::new();
     let file = bed.write("own.toml", "");
-    let output = bed.command().arg("test-alert").env("WOODWARD_SETTINGS", &file).output().expect("it runs");
+    let output =
+        bed.command().arg("test-alert").env("WOODWARD_SETTINGS", &file).output().expect("it runs");
     assert!(
         String::from_utf8_lossy(&output.stderr).contains(&format!("in {}", file.display())),
         "{output:?}"
@@ -149,7 +161,9 @@ fn the_socket_may_precede_the_command() {
 #[test]
 fn errors_are_json_on_standard_error_with_json() {
     let bed = Bed::new();
-    for (args, code) in [(&["stop", "web", "--json"][..], 69), (&["status", "--json", "--nonsense"], 64)] {
+    for (args, code) in
+        [(&["stop", "web", "--json"][..], 69), (&["status", "--json", "--nonsense"], 64)]
+    {
         let output = bed.client(args);
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         assert!(output.stdout.is_empty(), "{output:?}");
@@ -176,7 +190,9 @@ fn bash_completes_services_and_public_commands() {
             .args(words)
             .env("PROGRAM", program())
             .env("WOODWARD_SOCKET", bed.socket());
-        String::from_utf8_lossy(&bash.output().expect("bash can be started").stdout).trim().to_owned()
+        String::from_utf8_lossy(&bash.output().expect("bash can be started").stdout)
+            .trim()
+            .to_owned()
     };
     assert_eq!(complete(&["restart", "t/pair/"]), "t/pair/first t/pair/second");
     assert_eq!(complete(&["logs", "-f", "w"]), "web");
@@ -193,7 +209,10 @@ fn make_installs_and_removes_manual_pages_and_completions() {
     let root = bed.path().join("root");
     let make = |target: &str| {
         let mut make = Command::new("make");
-        make.arg("-C").arg(repository("")).args([target, "PREFIX=/usr/local"]).env_remove("MAKEFLAGS");
+        make.arg("-C")
+            .arg(repository(""))
+            .args([target, "PREFIX=/usr/local"])
+            .env_remove("MAKEFLAGS");
         make.arg(format!("DESTDIR={}", root.display())).env("PROGRAM", program());
         let output = make.output().expect("make can be started");
         assert!(output.status.success(), "{output:?}");
@@ -209,6 +228,7 @@ fn make_installs_and_removes_manual_pages_and_completions() {
         assert!(root.join("usr/local/share").join(file).is_file(), "{file}");
     }
     make("uninstall");
-    let left = Command::new("find").arg(&root).args(["-type", "f"]).output().expect("find can be started");
+    let left =
+        Command::new("find").arg(&root).args(["-type", "f"]).output().expect("find can be started");
     assert_eq!(String::from_utf8_lossy(&left.stdout), "");
 }

@@ -12,7 +12,9 @@ fn the_first_tree_is_valid_and_parks_a_crash_loop_until_later() {
     let keys = ["[[child]]", "id ", "command ", "after ", "ready "];
     bed.write(
         "more.toml",
-        &keys.iter().fold(text, |text, key| text.replace(&format!("\n# {key}"), &format!("\n{key}"))),
+        &keys
+            .iter()
+            .fold(text, |text, key| text.replace(&format!("\n# {key}"), &format!("\n{key}"))),
     );
     check(&bed, &["check", "--strict", "shop.toml"], 0, &[]);
     check(&bed, &["check", "--strict", "more.toml"], 0, &[]);
@@ -55,7 +57,10 @@ fn a_quoted_command_line_gets_a_shell_only_if_it_needs_one() {
         [("a", "sleep 9", r#""sleep 9""#), ("b", "yes | cat", r#"["sh", "-c", "yes | cat"]"#)]
     {
         check(&bed, &["init", "--id", id, "--", line], 0, &[]);
-        assert!(bed.read(&format!("{id}.toml")).contains(&format!("\ncommand = {written}\n")), "{line}");
+        assert!(
+            bed.read(&format!("{id}.toml")).contains(&format!("\ncommand = {written}\n")),
+            "{line}"
+        );
     }
     check(&bed, &["init", "--id", "c", "--", ""], 64, &["does not name a program"]);
     assert!(!bed.path().join("c.toml").exists());
@@ -65,7 +70,8 @@ fn a_quoted_command_line_gets_a_shell_only_if_it_needs_one() {
 fn init_never_overwrites_a_file() {
     let bed = Bed::new();
     bed.write("shop.toml", "mine");
-    std::os::unix::fs::symlink("elsewhere", bed.path().join("link.toml")).expect("a link can be made");
+    std::os::unix::fs::symlink("elsewhere", bed.path().join("link.toml"))
+        .expect("a link can be made");
     for id in ["shop", "link"] {
         check(&bed, &["init", "--id", id], 1, &["it already exists", "--output"]);
     }

@@ -1,4 +1,5 @@
-//! Tests the verdict on a new instance of a template, and what remains of an instance that has finished.
+//! Tests the verdict on a new instance of a template, and what remains of an instance that has
+//! finished.
 
 use super::check;
 use crate::support::bed::Bed;
@@ -31,7 +32,12 @@ fn start(bed: &Bed, script: &str, code: i32, texts: &[&str]) {
 #[test]
 fn a_finished_instance_can_be_examined_but_not_controlled() {
     let bed = pool("kind = \"oneshot\"\nrestart = \"temporary\"");
-    start(&bed, "echo no flat field >&2; exit 4", 1, &["cannot start t/pool/job#1", "no flat field"]);
+    start(
+        &bed,
+        "echo no flat field >&2; exit 4",
+        1,
+        &["cannot start t/pool/job#1", "no flat field"],
+    );
     start(&bed, "echo reduced", 0, &["t/pool/job#2"]);
 
     check(&bed, &["why", "job#1"], 0, &["exit 4", "no flat field"]);

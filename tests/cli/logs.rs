@@ -9,9 +9,11 @@ use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
 
 /// Prints an error, and then more lines than fit into memory.
-const FLOOD: &str = r"printf '\033[31mfatal\033[0m: no flat field\n'; seq -f 'frame %g' 3000; echo done";
+const FLOOD: &str =
+    r"printf '\033[31mfatal\033[0m: no flat field\n'; seq -f 'frame %g' 3000; echo done";
 
-/// Runs `script` as the service `t/a` until it prints `done`. The journal is off, so that only `keys` decide where output goes.
+/// Runs `script` as the service `t/a` until it prints `done`. The journal is off, so that only
+/// `keys` decide where output goes.
 fn up(script: &str, keys: &str) -> Bed {
     let mut bed = Bed::new();
     bed.settings("journal = \"off\"\n");
@@ -35,14 +37,18 @@ fn search(bed: &Bed, args: &[&str]) -> (Vec<String>, String) {
     let warnings = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{warnings}");
     let lines = String::from_utf8_lossy(&output.stdout).into_owned();
-    let text =
-        |line: &str| line.split_once(':').and_then(|(_, rest)| Some(rest.split_once(' ')?.1.to_owned()));
+    let text = |line: &str| {
+        line.split_once(':').and_then(|(_, rest)| Some(rest.split_once(' ')?.1.to_owned()))
+    };
     (lines.lines().filter_map(text).collect(), warnings)
 }
 
 fn flood() -> Vec<String> {
     let frames = (1..=3000).map(|n| format!("frame {n}"));
-    std::iter::once("fatal: no flat field".to_owned()).chain(frames).chain(["done".to_owned()]).collect()
+    std::iter::once("fatal: no flat field".to_owned())
+        .chain(frames)
+        .chain(["done".to_owned()])
+        .collect()
 }
 
 #[test]
@@ -58,7 +64,12 @@ fn a_search_returns_each_line_of_the_rotated_files_once() {
         assert_eq!(search(&bed, &["--grep", "31m|stdout|^20", "a"]).0, [""; 0], "{stamp}");
         assert_eq!(search(&bed, &["--until", "1h", "a"]).0, [""; 0], "{stamp}");
         assert_eq!(search(&bed, &["--tail", "2000", "a"]).0, flood()[1002..], "{stamp}");
-        check(&bed, &["logs", "--grep", "frame"], 0, &["showing the last 50 of 3000 matching lines"]);
+        check(
+            &bed,
+            &["logs", "--grep", "frame"],
+            0,
+            &["showing the last 50 of 3000 matching lines"],
+        );
         bed.stop();
     }
 }
@@ -66,7 +77,8 @@ fn a_search_returns_each_line_of_the_rotated_files_once() {
 #[test]
 fn a_file_without_timestamps_is_searched_by_time() {
     let script = format!("echo done; until [ -e go ]; do sleep 0.02; done; {FLOOD}");
-    let bed = up(&format!("cd \"$(dirname \"$0\")\"; {script}"), "output = { file = \"${dir}/a.log\" }");
+    let bed =
+        up(&format!("cd \"$(dirname \"$0\")\"; {script}"), "output = { file = \"${dir}/a.log\" }");
     let first = objects(&bed.client_ok(&["logs", "--json"]))[0]["at"].as_u64().expect("a time");
     bed.wait("the clock to advance", |_| woodward::os::clock::wall() > first + 1);
     bed.write("go", "");
@@ -81,8 +93,10 @@ fn a_file_without_timestamps_is_searched_by_time() {
 fn files_of_logrotate_are_searched_with_and_without_a_daemon() {
     let mut bed = up("echo done", "output = { file = \"${dir}/a.log\", stamp = \"time\" }");
     bed.write("a.log.1", "2020-01-03T00:00:00.000+00:00 third\n");
-    let oldest =
-        bed.write("a.log.2", "2020-01-01T00:00:00.000+00:00 first\n2020-01-02T02:00:00.000+02:00 second\n");
+    let oldest = bed.write(
+        "a.log.2",
+        "2020-01-01T00:00:00.000+00:00 first\n2020-01-02T02:00:00.000+02:00 second\n",
+    );
     assert!(Command::new("gzip").arg(oldest).status().expect("gzip runs").success());
     let range = ["--since", "2020-01-01T12:00:00Z", "--until", "2020-01-02T00:00:00Z", "a"];
     assert_eq!(search(&bed, &range).0, ["second"]);
@@ -98,11 +112,20 @@ fn files_of_logrotate_are_searched_with_and_without_a_daemon() {
 fn compressed_lines_without_timestamps_are_not_reported_as_lost() {
     let bed = up("echo done", "output = { file = \"${dir}/a.log\", max_size = \"1M\", keep = 1 }");
     bed.wait("the line", |bed| bed.read("a.log") == "done\n");
-    assert!(Command::new("gzip").arg(bed.write("a.log.1", "first\n")).status().expect("gzip runs").success());
+    assert!(
+        Command::new("gzip")
+            .arg(bed.write("a.log.1", "first\n"))
+            .status()
+            .expect("gzip runs")
+            .success()
+    );
 
     let (lines, warnings) = search(&bed, &["--since", "1h", "a"]);
     assert_eq!(lines, ["first", "done"]);
-    assert!(!warnings.contains("no longer stored") && warnings.contains("how far back"), "{warnings}");
+    assert!(
+        !warnings.contains("no longer stored") && warnings.contains("how far back"),
+        "{warnings}"
+    );
     bed.stop();
 }
 
@@ -140,11 +163,14 @@ fn a_search_warns_about_output_that_is_no_longer_stored() {
 
 #[test]
 fn services_that_have_lost_output_share_one_warning() {
-    let bed =
-        up(FLOOD, "[[child]]\nid = 'b${n}'\neach.n = 2\ncommand = 'sh ${dir}/job.sh'\nready.log = 'done'");
+    let bed = up(
+        FLOOD,
+        "[[child]]\nid = 'b${n}'\neach.n = 2\ncommand = 'sh ${dir}/job.sh'\nready.log = 'done'",
+    );
     let (_, text) = search(&bed, &["--grep", "fatal"]);
     assert!(
-        text.starts_with("warning: output of t/a and 2 more") && text.matches("warning:").count() == 1,
+        text.starts_with("warning: output of t/a and 2 more")
+            && text.matches("warning:").count() == 1,
         "{text}"
     );
     bed.stop();
@@ -224,13 +250,21 @@ fn logs_and_events_take_patterns_several_paths_and_filters() {
     };
     assert_eq!(paths(&["logs", "pair/*"]), ["t/pair/first"]);
     assert_eq!(paths(&["logs", "w?b", "web", "first"]), ["t/web", "t/pair/first"]);
-    assert_eq!(paths(&["events", "--grep", "^started, pid", "web", "sec*"]), ["t/web", "t/pair/second"]);
+    assert_eq!(
+        paths(&["events", "--grep", "^started, pid", "web", "sec*"]),
+        ["t/web", "t/pair/second"]
+    );
     assert_eq!(paths(&["events", "--grep", "^started, pid", "-n", "1"]), ["t/pair/second"]);
     assert_eq!(paths(&["events", "--until", "1h"]), [""; 0]);
     for command in ["logs", "events"] {
         check(&bed, &[command, "x*"], 64, &["no path matches"]);
         check(&bed, &[command, "--grep", "("], 64, &["cannot read --grep (: unclosed group"]);
-        check(&bed, &[command, "--since", "1m", "--until", "1h"], 64, &["--since is later than --until"]);
+        check(
+            &bed,
+            &[command, "--since", "1m", "--until", "1h"],
+            64,
+            &["--since is later than --until"],
+        );
     }
     bed.stop();
 }
@@ -246,7 +280,10 @@ fn a_range_between_two_times_of_day_may_include_the_present() {
     for (command, text) in [("logs", "done"), ("events", "started"), ("incidents", "stopped by")] {
         let args = [command, "--since", since.as_str(), "--until", until.as_str()];
         let out = bed.command().env("TZ", "UTC").args(args).output().expect("woodward starts");
-        assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains(text), "{out:?}");
+        assert!(
+            out.status.success() && String::from_utf8_lossy(&out.stdout).contains(text),
+            "{out:?}"
+        );
     }
     bed.stop();
 }
@@ -258,8 +295,9 @@ fn following_a_range_that_has_ended_returns() {
         let mut follow = bed.command();
         follow.args([command, "-f", "--until", "1h"]).stderr(std::process::Stdio::null());
         let mut follower = follow.spawn().expect("woodward starts");
-        let status =
-            crate::support::wait::until_some(command, || follower.try_wait().expect("it is our child"));
+        let status = crate::support::wait::until_some(command, || {
+            follower.try_wait().expect("it is our child")
+        });
         assert!(status.success());
     }
     bed.stop();
@@ -277,7 +315,8 @@ fn following_ends_at_the_time_of_until() {
 
 #[test]
 fn the_history_of_a_tree_that_gave_up_is_found_by_following_the_hints() {
-    let mut bed = Bed::up("id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    let mut bed =
+        Bed::up("id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     kill(bed.pid("t/a"), libc::SIGKILL);
     bed.wait_for_exit();
     let (run, other) = (bed.path().join("run"), bed.path().join("other"));

@@ -31,7 +31,9 @@ fn the_api_lists_a_changed_program_script_or_directory_and_no_changed_data() {
         fs::rename(bed.write("next", SCRIPT), at("app.sh")).expect("the script is replaced");
         bed.write("data", release);
         fs::create_dir_all(at(release)).expect("the release is created");
-        symlink(release, at("next")).and_then(|()| fs::rename(at("next"), at("current"))).expect("a link");
+        symlink(release, at("next"))
+            .and_then(|()| fs::rename(at("next"), at("current")))
+            .expect("a link");
     };
     deploy(&bed, "v1");
     bed.write(

@@ -10,21 +10,26 @@ fn json_lines(bed: &Bed, args: &[&str], code: i32) -> Vec<Value> {
     let output = bed.client(args);
     assert_eq!(output.status.code(), Some(code), "{args:?}: {output:?}");
     let text = String::from_utf8_lossy(&output.stdout);
-    text.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"))).collect()
+    text.lines()
+        .map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}")))
+        .collect()
 }
 
 #[test]
 fn a_dry_run_of_restart_or_stop_changes_nothing() {
     let tree = TREE.replace("strategy =", "order = \"dependencies\"\nstrategy =");
-    let bed = Bed::up(&tree.replace("id      = \"second\"", "id = \"second\"\nafter = [\"first\"]"));
+    let bed =
+        Bed::up(&tree.replace("id      = \"second\"", "id = \"second\"\nafter = [\"first\"]"));
     let pids = || [bed.pid("t/pair/first"), bed.pid("t/pair/second")];
     let before = pids();
     let text = bed.client_ok(&["restart", "--dry-run", "first", "second"]);
     assert_eq!(text, "would restart t/pair/first\n  would also restart: t/pair/second\n");
-    assert_eq!(bed.client_ok(&["restart", "--dry-run", "--only", "first"]), "would restart t/pair/first\n");
+    assert_eq!(
+        bed.client_ok(&["restart", "--dry-run", "--only", "first"]),
+        "would restart t/pair/first\n"
+    );
     check(&bed, &["stop", "--dry-run", "pair"], 0, &["would stop t/pair\n", "t/pair/second is up"]);
-    let plan =
-        json!({"what": "plan", "path": "t/pair/first", "goes_along": [], "stays_up": ["t/pair/second"]});
+    let plan = json!({"what": "plan", "path": "t/pair/first", "goes_along": [], "stays_up": ["t/pair/second"]});
     assert_eq!(json_lines(&bed, &["stop", "--dry-run", "--json", "first"], 0), [plan]);
     check(&bed, &["stop", "--dry-run", "nothing"], 64, &["cannot find nothing"]);
     assert_eq!(pids(), before);
@@ -50,7 +55,12 @@ fn apply_and_shutdown_record_their_reason() {
 #[test]
 fn signal_explains_the_order_of_its_arguments() {
     let bed = Bed::new();
-    check(&bed, &["signal", "HUP", "ccd"], 64, &["hint: put the service first: woodward signal ccd HUP"]);
+    check(
+        &bed,
+        &["signal", "HUP", "ccd"],
+        64,
+        &["hint: put the service first: woodward signal ccd HUP"],
+    );
     let text = check(&bed, &["signal", "ccd", "nonsense"], 64, &["cannot signal ccd: "]);
     assert!(!text.contains("service first"), "{text}");
 }
@@ -83,7 +93,9 @@ fn check_and_plan_print_json() {
     assert_eq!(plan["children"][2]["crash_restarts"], json!(["t/pair/first", "t/pair/second"]));
     let child = &json_lines(&bed, &["plan", "--json", "good.toml", "web"], 0)[0];
     assert_eq!((&child["path"], &child["keys"][0]["line"]), (&json!("t/web"), &json!(5)));
-    assert!(json_lines(&bed, &["plan", "--json", "--vars", "good.toml"], 0)[0]["variables"].is_array());
+    assert!(
+        json_lines(&bed, &["plan", "--json", "--vars", "good.toml"], 0)[0]["variables"].is_array()
+    );
     assert!(json_lines(&bed, &["plan", "--json", "bad.toml"], 78).is_empty());
 }
 
@@ -92,12 +104,23 @@ fn simulate_and_replay_print_json() {
     let bed = Bed::new();
     bed.write("tree.toml", &format!("exhausted = \"reboot\"\n{TREE}"));
     let lines = json_lines(&bed, &["simulate", "--json", "tree.toml", "--fault", "web*always"], 0);
-    assert!(lines.iter().any(|line| line["what"] == "fact" && line["path"] == "t/web"), "{lines:?}");
+    assert!(
+        lines.iter().any(|line| line["what"] == "fact" && line["path"] == "t/web"),
+        "{lines:?}"
+    );
     assert_eq!(lines.last().expect("an outcome")["ended"], "reboot");
-    check(&bed, &["simulate", "tree.toml", "--fault", "web*always"], 0, &["woodward run would exit with 1"]);
+    check(
+        &bed,
+        &["simulate", "tree.toml", "--fault", "web*always"],
+        0,
+        &["woodward run would exit with 1"],
+    );
 
-    let steps =
-        json_lines(&bed, &["replay", "--json", &repository("tests/cli/trace.txt").to_string_lossy()], 0);
+    let steps = json_lines(
+        &bed,
+        &["replay", "--json", &repository("tests/cli/trace.txt").to_string_lossy()],
+        0,
+    );
     assert_eq!((steps.len(), &steps[4]["at"]), (8, &json!(500)));
     assert_eq!(steps[4]["changes"][1]["to"], json!({"state": "stopping", "generation": 3}));
 }
@@ -119,8 +142,8 @@ fn a_dry_run_reports_the_refusal_of_its_command() {
     bed.client_ok(&["stop", "db", "off", "w0"]);
     bed.client_ok(&["hold", "w2"]);
 
-    let restarts =
-        ["db", "app", "follower", "job", "inner", "t", "w0", "pool/w*"].map(|path| vec!["restart", path]);
+    let restarts = ["db", "app", "follower", "job", "inner", "t", "w0", "pool/w*"]
+        .map(|path| vec!["restart", path]);
     for command in restarts.into_iter().chain([vec!["stop", "--save", "job"]]) {
         let preview = bed.client(&[&command[..], &["--dry-run"]].concat());
         let real = bed.client(&command);

@@ -33,9 +33,15 @@ fn a_command_names_the_other_trees_that_it_affects() {
         &["also stops: wiki\n", "2 processes stopped"],
     );
     bed.wait("the daemon to exit", |bed| bed.leftovers().is_empty());
-    let revisions = || std::fs::read_dir(bed.path().join("state/.revisions")).expect("a directory").count();
+    let revisions =
+        || std::fs::read_dir(bed.path().join("state/.revisions")).expect("a directory").count();
     assert_eq!(revisions(), 2);
-    check(&bed, &["forget", "shop", "--state", "state"], 0, &["also deletes the history of: wiki\n"]);
+    check(
+        &bed,
+        &["forget", "shop", "--state", "state"],
+        0,
+        &["also deletes the history of: wiki\n"],
+    );
     assert_eq!(revisions(), 0);
 }
 
@@ -49,12 +55,22 @@ fn forget_names_the_tree_that_shares_the_history() {
     bed.run(&["wiki.toml"]);
     bed.wait_until_up();
     let forget = ["forget", "shop", "--state", "state"];
-    check(&bed, &forget, 1, &["shares its history with wiki, which is running", "woodward shutdown wiki"]);
+    check(
+        &bed,
+        &forget,
+        1,
+        &["shares its history with wiki, which is running", "woodward shutdown wiki"],
+    );
     check(&bed, &["shutdown", "wiki"], 0, &[]);
     bed.wait_for_exit();
     let forget = ["forget", "wiki", "--state", "state"];
     check(&bed, &forget, 0, &["some events of wiki remain in the history of shop"]);
-    check(&bed, &forget, 64, &["shares its history with shop", "woodward forget shop --state state"]);
+    check(
+        &bed,
+        &forget,
+        64,
+        &["shares its history with shop", "woodward forget shop --state state"],
+    );
     let deleted = "deleted the history of shop\ndeleted the history of wiki";
     check(&bed, &["forget", "wiki", "shop", "--state", "state"], 0, &[deleted]);
 }
@@ -69,7 +85,8 @@ fn projects_run_side_by_side_and_none_starts_twice() {
     ));
     let woodward = |args: &[&str], code: i32| {
         let mut command: Command = bed.command();
-        let out = command.env_remove("WOODWARD_SOCKET").args(args).output().expect("the program starts");
+        let out =
+            command.env_remove("WOODWARD_SOCKET").args(args).output().expect("the program starts");
         assert_eq!(out.status.code(), Some(code), "{args:?}: {out:?}");
         String::from_utf8_lossy(&out.stderr).into_owned()
     };
@@ -85,7 +102,10 @@ fn projects_run_side_by_side_and_none_starts_twice() {
     woodward(&["is-up", "shop"], 0);
     let socket = run.join("shop.sock").display().to_string();
     woodward(&["apply", "wiki.toml", "--socket", &socket], 0);
-    assert!(woodward(&["run", "-d", "wiki.toml"], 75).contains("cannot run wiki: it is already running"));
+    assert!(
+        woodward(&["run", "-d", "wiki.toml"], 75)
+            .contains("cannot run wiki: it is already running")
+    );
     assert_eq!(woodward(&["shutdown", "wiki", "shop"], 0), "");
 }
 
@@ -95,7 +115,9 @@ fn is_up_does_not_take_a_tree_in_another_runtime_directory_for_dead() {
     bed.settings(&format!("state_directory = {:?}\n", bed.path().join("history")));
     let woodward = |runtime: &str, args: &[&str]| {
         let mut command = bed.command();
-        command.env_remove("WOODWARD_SOCKET").env("WOODWARD_RUNTIME_DIRECTORY", bed.path().join(runtime));
+        command
+            .env_remove("WOODWARD_SOCKET")
+            .env("WOODWARD_RUNTIME_DIRECTORY", bed.path().join(runtime));
         let out = command.args(args).output().expect("the program starts");
         assert!(out.status.success(), "{args:?}: {out:?}");
     };
@@ -128,8 +150,10 @@ fn the_hints_lead_to_sweep_after_woodward_was_killed() {
 fn status_in_a_pipe_has_one_whole_line_for_each_service() {
     let long = "a-service-with-a-name-that-is-wider-than-its-column";
     let names: Vec<String> = (0..11).map(|n| format!("w{n}x")).chain([long.to_owned()]).collect();
-    let children: Vec<String> =
-        names.iter().map(|id| format!("[[child]]\nid = '{id}'\ncommand = 'sleep 1000'\n")).collect();
+    let children: Vec<String> = names
+        .iter()
+        .map(|id| format!("[[child]]\nid = '{id}'\ncommand = 'sleep 1000'\n"))
+        .collect();
     let bed = Bed::up(&format!("id = 't'\n{}", children.concat()));
     let reason = "the disk is being replaced, and that will take until the evening";
     bed.client_ok(&["stop", long, "-m", reason]);

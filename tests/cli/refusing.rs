@@ -22,7 +22,12 @@ fn every_command_reports_a_missing_daemon() {
     bed.settings(&format!("runtime_directory = {run:?}\nstate_directory = {state:?}\n"));
 
     for verb in ["status", "is-up", "logs", "events"] {
-        check(&bed, &[verb], 69, &["cannot reach a daemon at ", "no such socket", "woodward run FILE"]);
+        check(
+            &bed,
+            &[verb],
+            69,
+            &["cannot reach a daemon at ", "no such socket", "woodward run FILE"],
+        );
     }
     for verb in ["why", "start", "stop", "restart", "hold", "release"] {
         check(&bed, &[verb, "web"], 69, &["cannot reach a daemon at ", "woodward run FILE"]);
@@ -34,7 +39,12 @@ fn usage_errors_exit_with_64_and_help_with_0() {
     let bed = Bed::new();
     check(&bed, &[], 64, &["Usage: woodward"]);
     check(&bed, &["--help"], 0, &["status", "why", "restart"]);
-    check(&bed, &["import", "acs"], 64, &["unknown command \"acs\"", "hint: woodward import acs-cdb"]);
+    check(
+        &bed,
+        &["import", "acs"],
+        64,
+        &["unknown command \"acs\"", "hint: woodward import acs-cdb"],
+    );
     check(&bed, &["ps"], 64, &["unknown command \"ps\"", "hint: woodward status"]);
     check(&bed, &["stop"], 64, &["cannot read the command line", "hint: woodward stop PATH"]);
     check(&bed, &["hold"], 64, &["cannot read the command line", "hint: woodward hold --help"]);

@@ -73,11 +73,18 @@ fn a_running_tree_shows_no_secret() {
 #[test]
 fn plan_and_check_show_no_secret() {
     let bed = bed_with_tree();
-    assert_masked(&bed, &["plan", "tree.toml", "--var", "db_password=hush-flag"], "exec true (not sho");
+    assert_masked(
+        &bed,
+        &["plan", "tree.toml", "--var", "db_password=hush-flag"],
+        "exec true (not sho",
+    );
     assert_masked(&bed, &["plan", "tree.toml", "t/a"], "redis://:(not shown)@cache");
     assert_masked(&bed, &["plan", "tree.toml", "--vars"], "postgres://app:(not shown)@db/shop");
     assert_masked(&bed, &["plan", "tree.toml", "--svg"], "<svg");
-    bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncomand = \"tool pg://app:hush@db\"\n");
+    bed.write(
+        "tree.toml",
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncomand = \"tool pg://app:hush@db\"\n",
+    );
     assert_masked(&bed, &["check", "tree.toml"], "pg://app:****@db");
 }
 
@@ -108,7 +115,11 @@ fn settings_show_no_secret() {
     bed.wait_until_up();
     assert_masked(&bed, &["settings"], "smtps://ops:(not shown)@localhost");
     assert_masked(&bed, &["settings", "--json"], "/T1/(not shown)");
-    assert_masked(&bed, &["settings", "--set", "etcd=http://root:hush@localhost:1"], "etcd_password_file");
+    assert_masked(
+        &bed,
+        &["settings", "--set", "etcd=http://root:hush@localhost:1"],
+        "etcd_password_file",
+    );
     assert_masked(&bed, &["settings", "--set", "smpt=smtp://ops:hush@localhost"], "unknown key");
     bed.stop();
 }
@@ -116,14 +127,17 @@ fn settings_show_no_secret() {
 #[test]
 fn a_unit_with_a_password_in_a_url_is_readable_only_by_its_owner() {
     let bed = Bed::new();
-    let child = |id: &str, url: &str| format!("[[child]]\nid = \"{id}\"\ncommand = [\"true\", \"{url}\"]\n");
+    let child = |id: &str, url: &str| {
+        format!("[[child]]\nid = \"{id}\"\ncommand = [\"true\", \"{url}\"]\n")
+    };
     bed.write(
         "tree.toml",
         &format!("id = \"t\"\n{}{}", child("a", "pg://app:hush@db"), child("b", "pg://app@db")),
     );
     bed.client_ok(&["units", "generate", "tree.toml", "--output", "units"]);
     let files = fs::read_dir(bed.path().join("units")).expect("the units are there").flatten();
-    let mode = |file: &fs::DirEntry| file.metadata().expect("it exists").permissions().mode() & 0o777;
+    let mode =
+        |file: &fs::DirEntry| file.metadata().expect("it exists").permissions().mode() & 0o777;
     let mut modes: Vec<(bool, u32)> = files
         .filter_map(|file| Some((fs::read_to_string(file.path()).ok()?, mode(&file))))
         .filter(|(text, _)| text.contains("pg://"))
@@ -167,7 +181,8 @@ fn the_key_of_a_webhook_is_private_and_gone_after_a_shutdown() {
     bed.client_ok(&["shutdown"]);
     bed.wait_for_exit();
     let mut grep = std::process::Command::new("grep");
-    let found = grep.args(["-rl", "hush"]).arg(bed.path().join("state")).output().expect("grep runs");
+    let found =
+        grep.args(["-rl", "hush"]).arg(bed.path().join("state")).output().expect("grep runs");
     assert_eq!(found.status.code(), Some(1), "{found:?}");
 }
 
@@ -201,8 +216,12 @@ fn the_output_of_a_reload_is_masked() {
 #[test]
 fn hosts_from_an_environment_file_are_shown() {
     let bed = Bed::new();
-    bed.write("env", "ADDRESS=192.0.2.17\nDB_HOST=db01.example\nMAIL_HOST=ana:hush@mail\nKEY=hush.example");
-    let command = r#"["echo", "${env.ADDRESS}", "${env.DB_HOST}", "${env.MAIL_HOST}", "${env.KEY}"]"#;
+    bed.write(
+        "env",
+        "ADDRESS=192.0.2.17\nDB_HOST=db01.example\nMAIL_HOST=ana:hush@mail\nKEY=hush.example",
+    );
+    let command =
+        r#"["echo", "${env.ADDRESS}", "${env.DB_HOST}", "${env.MAIL_HOST}", "${env.KEY}"]"#;
     bed.write(
         "tree.toml",
         &format!("id = 't'\nenvironment_file = 'env'\n[[child]]\nid = 'a'\ncommand = {command}"),
@@ -217,7 +236,8 @@ fn ordinary_settings_from_an_environment_file_are_not_masked() {
     let mut bed = Bed::new();
     let settings = "N=1\nTARGET=production\nDB_NAME=shop_orders\nDJANGO_SETTINGS_MODULE=shop.settings\n\
         TOKEN_TTL=3600\nCACHE=redis://cache:6379/0\nBIND=127.0.0.1:8000\n";
-    let secrets = "UNLOCK=hushhush\nPASSWORD_DB=hush\nDB=a:hush@db\nPING=https://h/hush\nPIN=hush1\n";
+    let secrets =
+        "UNLOCK=hushhush\nPASSWORD_DB=hush\nDB=a:hush@db\nPING=https://h/hush\nPIN=hush1\n";
     bed.write("env", &format!("{settings}{secrets}"));
     let tree = r#"id = "t"
         environment_file = "env"
@@ -247,7 +267,9 @@ fn a_key_is_masked_under_the_name_of_an_ordinary_setting() {
     let values = names.map(|name| format!("${{env.{name}}}")).join(" ");
     bed.write(
         "tree.toml",
-        &format!("id = 't'\nenvironment_file = 'env'\n[[child]]\nid = 'a'\ncommand = 'echo {values}'"),
+        &format!(
+            "id = 't'\nenvironment_file = 'env'\n[[child]]\nid = 'a'\ncommand = 'echo {values}'"
+        ),
     );
 
     assert_masked(&bed, &["plan", "tree.toml", "t/a"], r#""MyShop_worker01", "9f3a27c41b""#);
@@ -281,7 +303,9 @@ fn paths_from_an_environment_file_are_shown_and_secrets_that_look_like_paths_are
 
     let events = |bed: &Bed| output_without_secrets(bed, &["events", "--json"]);
     bed.wait("the failed start", |bed| events(bed).contains("/not-installed/ACE/bin/tao_ifr"));
-    bed.wait("the last line", |bed| events(bed).contains("/usr/lib/acs:/usr/share/acs: (not shown)"));
+    bed.wait("the last line", |bed| {
+        events(bed).contains("/usr/lib/acs:/usr/share/acs: (not shown)")
+    });
     assert_masked(&bed, &["status", "t/repository"], "/not-installed/ACE/bin/tao_ifr");
     bed.stop();
 }
@@ -344,9 +368,11 @@ fn a_rotated_secret_stays_masked_under_the_next_daemon() {
         bed.write("key", &format!("hush-key-{version}"));
     };
     rotate(&bed, 1);
-    bed.write("app.sh", "echo v$VERSION $DB_PASSWORD $(cat $CREDENTIALS_DIRECTORY/key); exec sleep 1000");
-    let keys =
-        "command = 'sh app.sh'\nready.log = 'v'\nenvironment_file = 'env'\ncredentials.key = '${dir}/key'";
+    bed.write(
+        "app.sh",
+        "echo v$VERSION $DB_PASSWORD $(cat $CREDENTIALS_DIRECTORY/key); exec sleep 1000",
+    );
+    let keys = "command = 'sh app.sh'\nready.log = 'v'\nenvironment_file = 'env'\ncredentials.key = '${dir}/key'";
     let bed = bed.start(&format!("id = 't'\n[[child]]\nid = 'a'\n{keys}"));
     bed.wait_until_up();
 
@@ -363,7 +389,8 @@ fn a_rotated_secret_stays_masked_under_the_next_daemon() {
 #[test]
 fn a_variable_of_an_included_file_is_masked_in_the_output_of_its_service() {
     let bed = Bed::new();
-    let command = "command = ['sh', '-c', 'echo tried ${db_password}; exec sleep 1000']\nready.log = 'tried'";
+    let command =
+        "command = ['sh', '-c', 'echo tried ${db_password}; exec sleep 1000']\nready.log = 'tried'";
     bed.write(
         "part.toml",
         &format!("id = 'part'\nvars.db_password = 'hush-part'\n[[child]]\nid = 'a'\n{command}"),

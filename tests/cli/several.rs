@@ -18,7 +18,8 @@ fn paths(json: &[u8]) -> Vec<String> {
 #[test]
 fn status_takes_several_paths_and_patterns() {
     let mut bed = site();
-    let selected = |args: &[&str]| paths(bed.client_ok(&[&["status", "--json"], args].concat()).as_bytes());
+    let selected =
+        |args: &[&str]| paths(bed.client_ok(&[&["status", "--json"], args].concat()).as_bytes());
     assert_eq!(selected(&["web1", "db"]), ["site/web1", "site/db"]);
     assert_eq!(selected(&["site/web*", "web0"]), ["site/web0", "site/web1"]);
     assert_eq!(selected(&["db", "site"]), ["site", "site/db", "site/web0", "site/web1"]);

@@ -1,5 +1,5 @@
-//! Snapshots of everything that the commands of a working day print. The rollout is in `hosts/apply.rs`, and
-//! the life of a container in `init/beside.rs`.
+//! Snapshots of everything that the commands of a working day print. The rollout is in
+//! `hosts/apply.rs`, and the life of a container in `init/beside.rs`.
 
 use std::fs::File;
 use std::process::Command;
@@ -95,10 +95,15 @@ fn a_terminal_shows_a_wait_in_a_line_that_the_result_replaces() {
     );
     let screen = File::create(bed.path().join("screen")).expect("a file can be made");
     let mut command = Command::new("script");
-    command.args(["-qefc", &format!("{} start a", program().display()), "/dev/null"]).stdout(screen);
+    command
+        .args(["-qefc", &format!("{} start a", program().display()), "/dev/null"])
+        .stdout(screen);
     command.envs(bed.command().get_envs().filter_map(|(name, value)| Some((name, value?))));
-    let mut script =
-        command.env("TERM", "xterm").stdin(std::process::Stdio::piped()).spawn().expect("script is there");
+    let mut script = command
+        .env("TERM", "xterm")
+        .stdin(std::process::Stdio::piped())
+        .spawn()
+        .expect("script is there");
     // `wait` would close the input, and `script` would then type Ctrl-D.
     let _keyboard = script.stdin.take();
 
@@ -108,7 +113,8 @@ fn a_terminal_shows_a_wait_in_a_line_that_the_result_replaces() {
 
     // Each carriage return with an erase removes what the line has shown before.
     let screen = bed.read("screen");
-    let visible: Vec<&str> = screen.lines().filter_map(|line| line.rsplit("\r\x1b[K").next()).collect();
+    let visible: Vec<&str> =
+        screen.lines().filter_map(|line| line.rsplit("\r\x1b[K").next()).collect();
     assert!(matches!(visible[..], [line] if line.starts_with("t/a is up, pid")), "{screen:?}");
     bed.stop();
 }

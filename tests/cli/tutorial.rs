@@ -12,7 +12,8 @@ fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
 
-/// Removes what differs from run to run: numbers, with the spacing and the units of time around them.
+/// Removes what differs from run to run: numbers, with the spacing and the units of time around
+/// them.
 fn normalized(text: &str) -> String {
     let words = text
         .split_whitespace()
@@ -44,17 +45,24 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
     bed.write("service.sh", blocks(&page, "sh")[0]);
     bed.write("shop.toml", blocks(&page, "toml")[0]);
     let session = format!("\n{}", blocks(&page, "console").concat());
-    let steps: Vec<_> =
-        session.split("\n$ ").skip(1).map(|step| step.split_once('\n').unwrap_or((step, ""))).collect();
+    let steps: Vec<_> = session
+        .split("\n$ ")
+        .skip(1)
+        .map(|step| step.split_once('\n').unwrap_or((step, "")))
+        .collect();
     assert!(steps.len() > 15, "the page has only {} commands", steps.len());
     for (line, shown) in steps {
         let mut command = Command::new("sh");
-        command.args(["-c", &format!("woodward() {{ \"$0\" \"$@\"; }}; exec 2>&1; {line}")]).arg(program());
+        command
+            .args(["-c", &format!("woodward() {{ \"$0\" \"$@\"; }}; exec 2>&1; {line}")])
+            .arg(program());
         command.envs(bed.command().get_envs().filter_map(|(name, value)| Some((name, value?))));
         command.env("LC_ALL", "C.UTF-8").current_dir(bed.path());
-        // A reader types more slowly than this test, so commands that only read are repeated until the tree has caught up.
-        let only_reads =
-            ["woodward why", "woodward logs", "woodward is-up"].iter().any(|start| line.starts_with(start));
+        // A reader types more slowly than this test, so commands that only read are repeated until
+        // the tree has caught up.
+        let only_reads = ["woodward why", "woodward logs", "woodward is-up"]
+            .iter()
+            .any(|start| line.starts_with(start));
         let deadline = Deadline::normal();
         loop {
             let output = command.output().expect("sh starts");

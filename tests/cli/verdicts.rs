@@ -106,9 +106,12 @@ impl Release {
         bed.wait_until_up();
 
         let mut answers = Vec::new();
-        for command in
-            [&["apply", "--var", "n=1"][..], &["rollback", "--to", "1"], &["restart", "a"], &["start", "a"]]
-        {
+        for command in [
+            &["apply", "--var", "n=1"][..],
+            &["rollback", "--to", "1"],
+            &["restart", "a"],
+            &["start", "a"],
+        ] {
             bed.write("service", &previous);
             if !answers.is_empty() {
                 bed.client_ok(&["stop", "a"]);
@@ -190,7 +193,8 @@ fn supervisorctl(bed: &Bed, args: &[&str]) -> i32 {
 
 fn outcome_of_last_revision(bed: &Bed) -> Value {
     let last = |bed: &Bed| {
-        let all: Value = serde_json::from_str(&bed.client_ok(&["revisions", "--json"])).expect("JSON");
+        let all: Value =
+            serde_json::from_str(&bed.client_ok(&["revisions", "--json"])).expect("JSON");
         all[0]["state"].clone()
     };
     bed.wait("the outcome", |bed| last(bed).as_str().is_some_and(|state| state != "switching"));
@@ -208,11 +212,23 @@ fn every_route_gives_the_same_answer_for_each_release() {
     std::thread::scope(|scope| {
         for release in &RELEASES {
             scope.spawn(move || {
-                let mut answers =
-                    [release.first_start(), release.commands(), release.supervisorctl(), release.library()]
-                        .concat();
-                answers.retain(|(_, has_succeeded)| *has_succeeded != (release.quality == Quality::Good));
-                assert_eq!(answers, [], "wrong answers for {:?} with {:?}", release.script, release.keys);
+                let mut answers = [
+                    release.first_start(),
+                    release.commands(),
+                    release.supervisorctl(),
+                    release.library(),
+                ]
+                .concat();
+                answers.retain(|(_, has_succeeded)| {
+                    *has_succeeded != (release.quality == Quality::Good)
+                });
+                assert_eq!(
+                    answers,
+                    [],
+                    "wrong answers for {:?} with {:?}",
+                    release.script,
+                    release.keys
+                );
             });
         }
     });
@@ -249,7 +265,9 @@ fn a_program_that_becomes_fatal_after_a_daemon_crash_fails_its_revision() {
     );
     assert_eq!(supervisorctl(&bed, &["update"]), 0);
     bed.wait("the program", |bed| {
-        bed.status().iter().any(|row| row["path"] == "site/priority-999/new" && row["state"] == "up")
+        bed.status()
+            .iter()
+            .any(|row| row["path"] == "site/priority-999/new" && row["state"] == "up")
     });
 
     kill_the_daemon(&bed);
@@ -305,7 +323,9 @@ command = ['sh', '-c', 'trap "" TERM; echo ok; exec sleep 1000']
     let (cut, threads) = (bed.pid("t/cut"), bed.pid("t/threads"));
     let stat = |pid| std::fs::read(format!("/proc/{pid}/stat")).expect("the process exists");
     assert!(String::from_utf8(stat(cut)).is_err());
-    bed.wait("the main thread's exit", |_| String::from_utf8_lossy(&stat(threads)).contains(") Z "));
+    bed.wait("the main thread's exit", |_| {
+        String::from_utf8_lossy(&stat(threads)).contains(") Z ")
+    });
     let mut shutdown = spawn(&bed, &["shutdown"]);
     bed.wait("the message", |bed| bed.read("errors").contains("waiting for t/last to stop"));
 
@@ -326,7 +346,8 @@ async fn the_library_does_not_wait_for_a_stopped_child() {
         "id = 't'\norder = 'dependencies'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n\
          [[child]]\nid = 'web'\nafter = ['db']\ncommand = 'sleep 1000'",
     );
-    let running = Builder::read(file).expect("the tree is valid").start().await.expect("the tree starts");
+    let running =
+        Builder::read(file).expect("the tree is valid").start().await.expect("the tree starts");
     assert!(running.ready().await);
 
     running.stop_child("web").await.expect("it stops");

@@ -1,5 +1,5 @@
-//! Runs `examples/integral/site.toml` on three hosts with shared storage, and injects the faults of its table
-//! in `examples/README.md` while alerts keep arriving.
+//! Runs `examples/integral/site.toml` on three hosts with shared storage, and injects the faults of
+//! its table in `examples/README.md` while alerts keep arriving.
 
 use std::fs;
 
@@ -82,7 +82,9 @@ fn every_acknowledged_alert_is_analysed_under_each_fault() {
         witness.judge(|| analysed_alerts(share.path()));
     };
 
-    for service in ["analysis/workers/worker0", "analysis/queue", "alert-receiver", "archive/mirror"] {
+    for service in
+        ["analysis/workers/worker0", "analysis/queue", "alert-receiver", "archive/mirror"]
+    {
         check(&format!("{service} dies"), &|| {
             site.crash(site.active(), &format!("monitor/integral/{service}"))
         });
@@ -112,7 +114,9 @@ fn every_acknowledged_alert_is_analysed_under_each_fault() {
     for host in HOSTS {
         site.shell(host, "echo socket=/run/no-power > /etc/woodward/ipmi.secret");
     }
-    check("it loses power with its management controller, with fencing", &|| fence_after(&site, "kill"));
+    check("it loses power with its management controller, with fencing", &|| {
+        fence_after(&site, "kill")
+    });
 
     let twice = fs::read_to_string(share.path().join("results-twice")).unwrap_or_default();
     println!("alerts: {} analysed twice and named", twice.lines().count());

@@ -1,11 +1,14 @@
-//! `apply` makes every key of `[failover]` effective, refuses the change, or says what else is needed.
+//! `apply` makes every key of `[failover]` effective, refuses the change, or says what else is
+//! needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use serde_json::{Value, json};
 
-use super::namespace::{cluster_status, events, has_address, in_a_network, node, output, wait_until_on};
+use super::namespace::{
+    cluster_status, events, has_address, in_a_network, node, output, wait_until_on,
+};
 use crate::support::bed::{Bed, repository};
 use crate::support::daemon::kill_the_daemon;
 
@@ -28,7 +31,8 @@ impl Table {
     }
 
     fn tree(&self) -> String {
-        let table: String = self.values.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+        let table: String =
+            self.values.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
         format!("id = \"g\"\n[failover]\n{table}[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n")
     }
 
@@ -85,7 +89,12 @@ fn every_failover_key_takes_effect_or_is_refused_or_explained() {
         assert!(rules.contains("10.9.0.60") && !rules.contains("10.9.0.50"), "{rules}");
         table.apply(&bed, "gate", "false");
         assert!(!output("nft", "list ruleset").contains("10.9.0.60"));
-        table.assert_refused(&bed, "address", r#"["10.9.0.70/24 dev v9"]"#, "no network interface v9");
+        table.assert_refused(
+            &bed,
+            "address",
+            r#"["10.9.0.70/24 dev v9"]"#,
+            "no network interface v9",
+        );
         table.assert_refused(&bed, "address", r#"["10.9.0.1/24 dev v0"]"#, "already on v0");
         table.apply(&bed, "address", "[]");
         assert!(!has_address("10.9.0.60") && has_address("10.9.0.1"));
@@ -94,13 +103,16 @@ fn every_failover_key_takes_effect_or_is_refused_or_explained() {
         assert!(table.apply(&bed, "with", r#"["x"]"#).contains("woodward cluster move g"));
         assert!(table.apply(&bed, "apart", r#"["y"]"#).contains("woodward cluster move g"));
 
-        // These are rules for later decisions. `apply` reports no pending change only if the cluster engine has the new rules.
+        // These are rules for later decisions. `apply` reports no pending change only if the
+        // cluster engine has the new rules.
         table.apply(&bed, "failback", r#""never""#);
         table.apply(&bed, "failure_timeout", r#""1m""#);
         table.apply(&bed, "start_within", r#""5m""#);
         table.apply(&bed, "priority", "5");
         table.apply(&bed, "failsafe", "true");
-        bed.wait("failsafe mode to be shown", |bed| cluster_status(bed)["groups"][0]["failsafe"].is_object());
+        bed.wait("failsafe mode to be shown", |bed| {
+            cluster_status(bed)["groups"][0]["failsafe"].is_object()
+        });
         table.apply(&bed, "failsafe", "false");
         table.apply(&bed, "fencing", r#"{ command = ["true"], policy = "best_effort" }"#);
         let fence = bed.client(&["cluster", "fence", "--test", "n0", "--json"]);
@@ -117,10 +129,17 @@ fn every_failover_key_takes_effect_or_is_refused_or_explained() {
         wait_until_on(&other, "n1");
         assert!(!events(&bed).contains("\"term_over\""));
 
-        let schema = fs::read_to_string(repository("supervisors/schema.json")).expect("the schema exists");
+        let schema =
+            fs::read_to_string(repository("supervisors/schema.json")).expect("the schema exists");
         let schema: Value = serde_json::from_str(&schema).expect("the schema is JSON");
-        let keys = schema["properties"]["failover"]["anyOf"][0]["properties"].as_object().expect("a table");
-        assert_eq!(table.tried, keys.keys().cloned().collect(), "every key of [failover] needs a step here");
+        let keys = schema["properties"]["failover"]["anyOf"][0]["properties"]
+            .as_object()
+            .expect("a table");
+        assert_eq!(
+            table.tried,
+            keys.keys().cloned().collect(),
+            "every key of [failover] needs a step here"
+        );
     });
 }
 

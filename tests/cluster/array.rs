@@ -32,7 +32,10 @@ fn an_array_fails_over_when_its_host_dies() {
     HOSTS.iter().for_each(|host| bed.woodward(host, &trees));
     let all = array.containers.to_string();
     let home_of_all = |hosts: &[&'static str]| {
-        hosts.iter().copied().find(|host| bed.lines(host, &count_logins_command()).first() == Some(&all))
+        hosts
+            .iter()
+            .copied()
+            .find(|host| bed.lines(host, &count_logins_command()).first() == Some(&all))
     };
     let first = bed.wait("all containers to be logged in", |_| home_of_all(&HOSTS));
     let others: Vec<&'static str> = HOSTS.into_iter().filter(|host| *host != first).collect();

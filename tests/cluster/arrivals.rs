@@ -1,11 +1,12 @@
-//! Tests that moves, drains and starts end with the verdict on the services, on whichever node they run.
+//! Tests that moves, drains and starts end with the verdict on the services, on whichever node they
+//! run.
 
 use super::namespace::{cluster_status, node, wait_for_heartbeats, wait_until_on};
 use crate::support::bed::Bed;
 use crate::support::etcd::Etcd;
 
-/// The service `a` exits soon after its start on a node that has the file `broken`. The uptime of `other`
-/// keeps the verdict open until then, even on a busy machine.
+/// The service `a` exits soon after its start on a node that has the file `broken`. The uptime of
+/// `other` keeps the verdict open until then, even on a busy machine.
 const GROUP: &str = r#"id = "g"
 intensity = 1
 period = "10m"
@@ -50,7 +51,10 @@ fn a_drain_that_fails_on_its_target_returns_the_group_until_it_is_repeated() {
     let broken = n1.write("broken", "");
 
     let error = failure(&n0, &["cluster", "drain", "n0"]);
-    assert!(error.contains("cannot drain n0: g is now on n0") && error.contains("why g` on n1"), "{error}");
+    assert!(
+        error.contains("cannot drain n0: g is now on n0") && error.contains("why g` on n1"),
+        "{error}"
+    );
     n0.client_ok(&["is-up", "g"]);
 
     std::fs::remove_file(broken).expect("it exists");
@@ -66,7 +70,10 @@ fn a_move_that_parks_a_service_returns_the_group_and_a_start_there_fails() {
     n1.write("broken", "");
 
     let error = failure(&n0, &["cluster", "move", "g"]);
-    assert!(error.contains("cannot move g: g is now on n0") && error.contains("g/a failed"), "{error}");
+    assert!(
+        error.contains("cannot move g: g is now on n0") && error.contains("g/a failed"),
+        "{error}"
+    );
     n0.client_ok(&["is-up", "g"]);
 
     n0.client_ok(&["cluster", "stop", "g"]);
@@ -98,11 +105,17 @@ fn an_apply_does_not_stop_a_service_for_a_program_that_is_missing() {
     wait_until_on(&n0, "n0");
     let pid = n0.pid("g/other");
 
-    n0.write("g.toml", &n0.read("g.toml").replace("command = \"sleep 1000\"", "command = \"${dir}/new\""));
+    n0.write(
+        "g.toml",
+        &n0.read("g.toml").replace("command = \"sleep 1000\"", "command = \"${dir}/new\""),
+    );
     let output = n0.client(&["apply", "--rollback"]);
 
     assert_eq!(output.status.code(), Some(78), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("new of g/other was not found"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("new of g/other was not found"),
+        "{output:?}"
+    );
     assert_eq!(n0.pid("g/other"), pid);
 
     crate::support::bed::write_program(&n0.path().join("new"), "#!/bin/sh\nexec sleep 1000\n");
@@ -114,8 +127,10 @@ fn an_apply_does_not_stop_a_service_for_a_program_that_is_missing() {
 #[test]
 fn a_plain_stop_lasts_through_a_restart_in_place_and_ends_when_the_group_leaves() {
     let etcd = Etcd::with_members(1);
-    let [n0, n1] =
-        pair(&etcd, &GROUP.replace("limit.min_uptime = \"10s\"", "after_stop = 'test ! -e DIR/busy'"));
+    let [n0, n1] = pair(
+        &etcd,
+        &GROUP.replace("limit.min_uptime = \"10s\"", "after_stop = 'test ! -e DIR/busy'"),
+    );
     n0.client_ok(&["stop", "g/a"]);
 
     let busy = n0.write("busy", "");

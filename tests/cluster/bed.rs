@@ -1,5 +1,5 @@
-//! The test harness for the hosts of `tests/beds/cluster`. Each test gets its own instance, which is torn
-//! down even if the test fails.
+//! The test harness for the hosts of `tests/beds/cluster`. Each test gets its own instance, which
+//! is torn down even if the test fails.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -13,12 +13,12 @@ use crate::sites::examples::is_full_size;
 use crate::support::bed::{program, repository};
 use crate::support::wait;
 
-/// The cluster members. `c1` is a client outside the cluster, through which the witness is connected to the
-/// network.
+/// The cluster members. `c1` is a client outside the cluster, through which the witness is
+/// connected to the network.
 pub const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 
-/// Returns the timing profile: the fastest one when takeover times are measured, and otherwise one that
-/// tolerates a busy machine.
+/// Returns the timing profile: the fastest one when takeover times are measured, and otherwise one
+/// that tolerates a busy machine.
 pub fn timing() -> &'static str {
     if is_full_size() { "\"fast\"" } else { "{ beat = \"1s\", hold = \"10s\", wait = \"12s\" }" }
 }
@@ -37,10 +37,11 @@ pub struct Verdict {
     pub overlaps: u64,
     /// The number of writes with a lower token than one seen before.
     pub stale: u64,
-    /// The number of such writes in the instant of waking from a freeze. They are not counted in `stale`.
+    /// The number of such writes in the instant of waking from a freeze. They are not counted in
+    /// `stale`.
     pub waking: u64,
-    /// Each active period: the host, the token, the first and last write (in seconds since 1970), and the
-    /// number of writes.
+    /// Each active period: the host, the token, the first and last write (in seconds since 1970),
+    /// and the number of writes.
     pub spans: Vec<(String, u64, f64, f64, u64)>,
 }
 
@@ -59,8 +60,10 @@ impl Bed {
         let program = program().canonicalize().expect("the program is built");
         let beside = program.parent().expect("a program is in a directory");
         let share = [repository(""), beside.to_owned()];
-        let share = share.iter().flat_map(|path| ["--share".to_owned(), path.display().to_string()]);
-        let args: Vec<String> = ["up".to_owned(), "--fresh".to_owned()].into_iter().chain(share).collect();
+        let share =
+            share.iter().flat_map(|path| ["--share".to_owned(), path.display().to_string()]);
+        let args: Vec<String> =
+            ["up".to_owned(), "--fresh".to_owned()].into_iter().chain(share).collect();
         bed.run(&args.iter().map(String::as_str).collect::<Vec<_>>());
         bed
     }
@@ -98,7 +101,8 @@ impl Bed {
     pub fn write(&self, host: &str, path: &str, text: &str) {
         let script = "mkdir -p \"$(dirname \"$1\")\" && cat > \"$1\"";
         let mut command = self.command(&["exec", host, "--", "sh", "-c", script, "-", path]);
-        let mut child = command.stdin(Stdio::piped()).spawn().expect("the bed's program can be started");
+        let mut child =
+            command.stdin(Stdio::piped()).spawn().expect("the bed's program can be started");
         child.stdin.take().expect("it has a pipe").write_all(text.as_bytes()).expect("it reads");
         assert!(child.wait_with_output().expect("it ends").status.success(), "{path} of {host}");
     }
@@ -124,9 +128,19 @@ impl Bed {
         self.run(&[&["spawn", host, name, "--"], command].concat());
     }
 
-    /// Starts etcd on all members, with a heartbeat interval of 50 ms and an election timeout of 500 ms.
+    /// Starts etcd on all members, with a heartbeat interval of 50 ms and an election timeout of
+    /// 500 ms.
     pub fn etcd(&self) {
-        self.run(&["etcd", "start", "--heartbeat", "50", "--election", "500", "--quota", "16000000"]);
+        self.run(&[
+            "etcd",
+            "start",
+            "--heartbeat",
+            "50",
+            "--election",
+            "500",
+            "--quota",
+            "16000000",
+        ]);
     }
 
     /// Returns the host that is etcd's leader.
@@ -155,7 +169,8 @@ impl Bed {
     pub fn verdict(&self, since: f64) -> Vec<Verdict> {
         let out = self.command(&["verdict", "--json", "--since", &since.to_string()]).output();
         let out = out.expect("the bed's program can be started");
-        serde_json::from_slice(&out.stdout).unwrap_or_else(|error| panic!("{error}: {}", output(&out)))
+        serde_json::from_slice(&out.stdout)
+            .unwrap_or_else(|error| panic!("{error}: {}", output(&out)))
     }
 
     /// Returns the last write of a group.
@@ -169,7 +184,11 @@ impl Bed {
             let mut words = line.split(' ');
             let at = words.next()?.parse().ok()?;
             (words.next()? == group).then_some(())?;
-            Some(WitnessedWrite { at, host: words.next()?.to_owned(), token: words.next()?.parse().ok()? })
+            Some(WitnessedWrite {
+                at,
+                host: words.next()?.to_owned(),
+                token: words.next()?.parse().ok()?,
+            })
         })
     }
 
@@ -183,8 +202,8 @@ impl Bed {
         fs::read_to_string(self.file("events.jsonl")).unwrap_or_default()
     }
 
-    /// Polls `ask` until it returns true or a value. On timeout, panics with `what` and the logs of all
-    /// hosts.
+    /// Polls `ask` until it returns true or a value. On timeout, panics with `what` and the logs of
+    /// all hosts.
     pub fn wait<A: PollResult>(&self, what: &str, ask: impl Fn(&Bed) -> A) -> A::Value {
         let deadline = wait::Deadline::long();
         loop {

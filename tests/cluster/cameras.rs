@@ -1,4 +1,5 @@
-//! Cameras that take exposures back to back, while the manager that they follow on another host is changed.
+//! Cameras that take exposures back to back, while the manager that they follow on another host is
+//! changed.
 
 use std::fs;
 use std::process::{Child, Stdio};
@@ -122,7 +123,8 @@ fn waits(host: &Bed) -> Value {
     serde_json::from_slice(&host.client(&["waits", "--json"]).stdout).unwrap_or_default()
 }
 
-/// Starts a command, and returns it with the ID of its wait once it waits for this many busy cameras.
+/// Starts a command, and returns it with the ID of its wait once it waits for this many busy
+/// cameras.
 fn begin_waiting(host: &Bed, args: &[&str], cameras: usize) -> (Child, String) {
     let client = host.command().args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let client = client.expect("the program starts");
@@ -187,7 +189,9 @@ fn a_provider_waits_for_cameras_on_other_hosts_unless_it_crashes_or_is_told_not_
         antenna.wait("the camera to follow the crash", |bed| bed.row("dv/camera")["pid"] != camera);
 
         second.client_ok(&["cluster", "stop", "acs", "--now"]);
-        antenna.wait("the stop to count as planned", |bed| bed.row("dv/manager")["condition"] == "stopped");
+        antenna.wait("the stop to count as planned", |bed| {
+            bed.row("dv/manager")["condition"] == "stopped"
+        });
     });
 }
 
@@ -218,7 +222,9 @@ busy = { exec = "true", every = "200ms" }
 
         let (mut client, id) = begin_waiting(&central, &["restart", "acs/manager"], 2);
         antenna.client_ok(&["waits", "--now", &id]);
-        central.wait("the restart to go ahead", |bed| waits(bed).as_array().is_some_and(Vec::is_empty));
+        central.wait("the restart to go ahead", |bed| {
+            waits(bed).as_array().is_some_and(Vec::is_empty)
+        });
         assert!(client.wait().expect("the client exits").success());
     });
 }
@@ -228,9 +234,12 @@ busy = { exec = "true", every = "200ms" }
 fn fifty_random_operations_cut_no_exposure() {
     in_a_network(|etcd| {
         let site = Site::start(etcd);
-        let mut state: u64 = std::env::var("WOODWARD_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+        let mut state: u64 =
+            std::env::var("WOODWARD_SEED").map_or(1, |seed| seed.parse().expect("a number"));
         let mut below = |count: usize| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) as usize % count
         };
 
@@ -246,7 +255,8 @@ fn fifty_random_operations_cut_no_exposure() {
                 _ => (antenna, vec!["apply", "g.toml", "--var", &release], 1),
             };
             let disturbance =
-                ["none", "none", "cancel", "Ctrl-C", "kill its daemon", "kill an antenna's"][below(6)];
+                ["none", "none", "cancel", "Ctrl-C", "kill its daemon", "kill an antenna's"]
+                    [below(6)];
             let takes_place = !matches!(disturbance, "cancel" | "Ctrl-C");
             let camera = antenna.pid("dv/camera");
             println!("{number}: {}, disturbance: {disturbance}", args.join(" "));
@@ -275,7 +285,8 @@ fn fifty_random_operations_cut_no_exposure() {
             assert!(!events(host).contains("\"busy_expired\""));
             assert_eq!(waits(host), serde_json::json!([]));
         }
-        let exposures = site.antennas.each_ref().map(|bed| bed.read("exposures").matches("end").count());
+        let exposures =
+            site.antennas.each_ref().map(|bed| bed.read("exposures").matches("end").count());
         println!("complete exposures: {exposures:?}");
     });
 }
@@ -289,7 +300,10 @@ fn a_provider_records_the_work_that_it_cuts_on_another_host() {
         let (client, _) = begin_waiting(central, &["restart", "acs/manager"], 2);
 
         for (antenna, name) in site.antennas.iter().zip(["dv01", "dv02"]) {
-            antenna.write("g.toml", &antenna.read("g.toml").replace("every =", "max = \"1s\", every ="));
+            antenna.write(
+                "g.toml",
+                &antenna.read("g.toml").replace("every =", "max = \"1s\", every ="),
+            );
             // The result of the apply does not matter, because the restart may overtake it.
             antenna.client(&["apply"]);
 
@@ -318,6 +332,7 @@ fn a_host_that_has_missed_the_restart_of_its_provider_reports_the_cut_work() {
         assert!(restart.status.success(), "{restart:?}");
 
         antenna.wait("the exposure to be cut", |bed| cuts(bed) == 1);
-        antenna.wait("the event", |bed| events(bed).contains("acs/manager went down without waiting"));
+        antenna
+            .wait("the event", |bed| events(bed).contains("acs/manager went down without waiting"));
     });
 }

@@ -1,5 +1,5 @@
-//! Tests of `woodward cluster` with real nodes: several daemons on this machine, each with its own node name,
-//! and one real etcd.
+//! Tests of `woodward cluster` with real nodes: several daemons on this machine, each with its own
+//! node name, and one real etcd.
 
 use std::fs;
 use std::process::Output;
@@ -12,8 +12,8 @@ use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
 use crate::support::wait;
 
-/// Returns a failover tree for `nodes`, in order of preference, that gives up at its second crash. Its lease
-/// outlasts the pauses of a busy machine.
+/// Returns a failover tree for `nodes`, in order of preference, that gives up at its second crash.
+/// Its lease outlasts the pauses of a busy machine.
 fn tree(id: &str, nodes: &[&str]) -> String {
     let nodes: Vec<String> = nodes.iter().map(|node| format!("\"{node}\"")).collect();
     format!(
@@ -34,7 +34,8 @@ struct Site {
 }
 
 impl Site {
-    /// Starts these nodes with these trees, each given with its node list, and waits until all groups are up.
+    /// Starts these nodes with these trees, each given with its node list, and waits until all
+    /// groups are up.
     fn up(nodes: &[&'static str], trees: &[(&'static str, &[&str])]) -> Site {
         Site::with_trees(nodes, trees.iter().map(|(id, nodes)| (*id, tree(id, nodes))).collect())
     }
@@ -62,7 +63,8 @@ impl Site {
         let (url, trees) = (self.etcd.url(0), self.trees.clone());
         let (_, bed) = self.nodes.iter_mut().find(|(name, _)| *name == node).expect("a node");
         bed.settings(&format!("node = \"{node}\"\netcd = [\"{url}\"]\n"));
-        let files: Vec<_> = trees.iter().map(|(id, text)| bed.write(&format!("{id}.toml"), text)).collect();
+        let files: Vec<_> =
+            trees.iter().map(|(id, text)| bed.write(&format!("{id}.toml"), text)).collect();
         bed.run(&files);
     }
 
@@ -99,8 +101,9 @@ impl Site {
         let known = || Some(self.status()).filter(Value::is_object);
         while !known().is_some_and(|sheet| good(&sheet)) {
             let logs = || self.nodes.iter().map(|(name, bed)| format!("{name}:\n{}", bed.output()));
-            deadline
-                .pause(|| format!("waiting for {what}\n{:#}\n{}", self.status(), logs().collect::<String>()));
+            deadline.pause(|| {
+                format!("waiting for {what}\n{:#}\n{}", self.status(), logs().collect::<String>())
+            });
         }
     }
 
@@ -159,7 +162,9 @@ fn groups_are_moved_and_drained_and_the_audit_proves_it() {
     assert!(text.contains("acs is on n2, epoch "), "{text}");
     assert_eq!(site.active_node("acs").as_deref(), Some("n2"));
     // A node that does not run the group reports where it runs.
-    site.wait("the one to hear of it", |_| site.bed("n1").client_ok(&["status"]).contains("acs: on n2 for "));
+    site.wait("the one to hear of it", |_| {
+        site.bed("n1").client_ok(&["status"]).contains("acs: on n2 for ")
+    });
     assert!(site.bed("n1").client_ok(&["status", "acs/web"]).starts_with("acs: on n2 for "));
     let (text, code) = site.output("n1", &["move", "acs", "n2"]);
     assert_eq!((text.contains("acs is on n2 already"), code), (true, Some(1)), "{text}");
@@ -194,20 +199,24 @@ fn groups_are_moved_and_drained_and_the_audit_proves_it() {
     let (text, code) = site.output("n3", &["audit", &one, &two]);
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("no two overlapped") && text.contains("proved by handover"), "{text}");
-    let sockets: Vec<String> = site.nodes.iter().map(|(_, bed)| bed.socket().display().to_string()).collect();
+    let sockets: Vec<String> =
+        site.nodes.iter().map(|(_, bed)| bed.socket().display().to_string()).collect();
     let (live, code) = site.output("n3", &["audit", "--node", &sockets[0], "--node", &sockets[1]]);
     assert_eq!((&live, code), (&text, Some(0)));
-    // It makes no difference if one log is given twice, with timestamps from before the clock was corrected.
+    // It makes no difference if one log is given twice, with timestamps from before the clock was
+    // corrected.
     let late = |line: &str| {
         let mut fact: Value = serde_json::from_str(line).expect("a fact");
         fact["at"] = (fact["at"].as_u64().expect("a time") - 3_600_000).into();
         fact.to_string()
     };
-    let copy: Vec<String> = fs::read_to_string(&one).expect("the record").lines().map(late).collect();
+    let copy: Vec<String> =
+        fs::read_to_string(&one).expect("the record").lines().map(late).collect();
     let copy = site.bed("n1").write("copy.jsonl", &copy.join("\n")).display().to_string();
     let (twice, code) = site.output("n3", &["audit", &copy, &two, "--node", &sockets[0]]);
     assert_eq!((&twice, code), (&text, Some(0)));
-    let history = site.bed("n1").path().join("state/acs/history/history.jsonl").display().to_string();
+    let history =
+        site.bed("n1").path().join("state/acs/history/history.jsonl").display().to_string();
     let (kept, code) = site.output("n3", &["audit", &history, &two, &one]);
     assert_eq!((kept, code), (text, Some(0)));
     let forged: Vec<String> = fs::read_to_string(&one)
@@ -233,14 +242,17 @@ fn groups_are_moved_and_drained_and_the_audit_proves_it() {
 fn jobs_that_survive_a_service_stop_die_with_their_group() {
     let text = tree("acs", &["n1", "n2"]);
     let text = text.replace("echo up;", "setsid sleep 1000 & echo $! >> jobs; echo up;");
-    let site =
-        &mut Site::with_trees(&["n1", "n2"], vec![("acs", format!("{text}stop.kill = \"process\"\n"))]);
+    let site = &mut Site::with_trees(
+        &["n1", "n2"],
+        vec![("acs", format!("{text}stop.kill = \"process\"\n"))],
+    );
     let jobs = |site: &Site, node: &str| -> Vec<i32> {
         site.bed(node).read("jobs").lines().map(|line| line.parse().expect("a process")).collect()
     };
     let all_live = |jobs: &[i32]| jobs.iter().copied().all(is_alive);
     assert_eq!(site.active_node("acs").as_deref(), Some("n1"));
-    // After a restart and a manual stop, only the daemon itself keeps track of the jobs of the earlier runs.
+    // After a restart and a manual stop, only the daemon itself keeps track of the jobs of the
+    // earlier runs.
     site.bed("n1").client_ok(&["restart", "acs/web"]);
     site.wait("the second job", |_| jobs(site, "n1").len() == 2);
     site.bed("n1").client_ok(&["stop", "acs/web"]);
@@ -251,7 +263,8 @@ fn jobs_that_survive_a_service_stop_die_with_their_group() {
         }
         assert!(all_live(&jobs(site, "n1")), "after another daemon came, upgraded: {upgraded}");
     }
-    // A new daemon refuses to start a service of a failover group until it has read the cluster state.
+    // A new daemon refuses to start a service of a failover group until it has read the cluster
+    // state.
     site.wait("the new daemon to read etcd", |_| {
         site.active_node_seen_by("n1", "acs").as_deref() == Some("n1")
     });
@@ -274,7 +287,8 @@ fn jobs_that_survive_a_service_stop_die_with_their_group() {
     bed.wait_for_exit();
     assert!(all_live(&of_n2[..1]), "no keeper was running to kill it");
     site.start("n2");
-    site.bed("n2").wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
+    site.bed("n2")
+        .wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
     assert!(!of_n2.into_iter().any(is_alive), "they were left by another keeper");
     site.nodes.drain(..).for_each(|(_, bed)| bed.stop());
 }
@@ -291,7 +305,10 @@ fn what_if_predicts_the_real_failover() {
         let all = foretold.as_array().expect("an array");
         all.iter().find(|one| one["group"] == group).expect("it is foretold")[key].clone()
     };
-    assert_eq!((of("acs", "to"), of("grid", "to"), of("db", "to")), ("n2".into(), "n3".into(), Value::Null));
+    assert_eq!(
+        (of("acs", "to"), of("grid", "to"), of("db", "to")),
+        ("n2".into(), "n3".into(), Value::Null)
+    );
     assert!(of("acs", "predicted").as_u64().is_some_and(|ms| ms >= 18_000), "{foretold}");
     let (text, _) = site.output("n3", &["what-if", "kill", "n1"]);
     assert!(text.contains("db    n1  stays down"), "{text}");
@@ -307,10 +324,12 @@ fn what_if_predicts_the_real_failover() {
     kill(daemon, libc::SIGKILL);
     bed.wait_for_exit();
     site.wait("the others to have what they were foretold", |_| {
-        site.active_node("acs").as_deref() == Some("n2") && site.active_node("grid").as_deref() == Some("n3")
+        site.active_node("acs").as_deref() == Some("n2")
+            && site.active_node("grid").as_deref() == Some("n3")
     });
     let sheet = site.status();
-    let db = sheet["groups"].as_array().expect("an array").iter().find(|part| part["group"] == "db");
+    let db =
+        sheet["groups"].as_array().expect("an array").iter().find(|part| part["group"] == "db");
     assert_ne!(db.expect("it is known")["phase"], "active");
     // The dead node has logged no stop, so the audit must not report a proof.
     site.start("n1");
@@ -347,8 +366,13 @@ fn a_dead_node_with_more_groups_than_one_transaction_is_removed() {
     let (text, code) = site.output("n2", &["remove", "n1"]);
     assert_eq!((code, owners(&site)), (Some(0), 1), "{text}");
     let keys = site.etcd.ctl(&["get", "", "--prefix", "--keys-only"]);
-    let left: Vec<&str> = keys.lines().filter(|key| key.contains("/old") || key.contains("/n1/")).collect();
-    assert_eq!(left, Vec::<&str>::new(), "the keys of the node, and of trees that no other node has");
+    let left: Vec<&str> =
+        keys.lines().filter(|key| key.contains("/old") || key.contains("/n1/")).collect();
+    assert_eq!(
+        left,
+        Vec::<&str>::new(),
+        "the keys of the node, and of trees that no other node has"
+    );
     site.stop();
 }
 
@@ -374,6 +398,9 @@ fn a_group_that_gave_up_everywhere_waits_for_an_operator() {
     site.wait("the group to have no owner", |sheet| sheet["groups"][0]["node"].is_null());
     let (text, code) = site.output("n2", &["start", "acs"]);
     assert_eq!(code, Some(0), "{text}");
-    assert!(text.contains("acs is on n1, epoch ") || text.contains("acs is on n2, epoch "), "{text}");
+    assert!(
+        text.contains("acs is on n1, epoch ") || text.contains("acs is on n2, epoch "),
+        "{text}"
+    );
     site.stop();
 }

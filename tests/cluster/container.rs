@@ -27,9 +27,11 @@ fn a_container_moves_with_its_tree() {
     let runs = |host: &str| !bed.lines(host, "pgrep -fx 'sleep 4711'").is_empty();
     let first = bed.wait("the container to run", |_| HOSTS.into_iter().find(|host| runs(host)));
     bed.run(&["kill", first]);
-    let second =
-        bed.wait("it to run elsewhere", |_| HOSTS.into_iter().find(|host| *host != first && runs(host)));
-    let other = HOSTS.into_iter().find(|host| *host != first && *host != second).expect("three hosts");
+    let second = bed.wait("it to run elsewhere", |_| {
+        HOSTS.into_iter().find(|host| *host != first && runs(host))
+    });
+    let other =
+        HOSTS.into_iter().find(|host| *host != first && *host != second).expect("three hosts");
     let woodward = program().canonicalize().expect("the program is built").display().to_string();
     bed.wait("it to follow the operator's request", |bed| {
         // Repeating the move is harmless, and may be needed if etcd had no leader.

@@ -1,6 +1,6 @@
-//! Tests the messages of `woodward cluster status` and `why`. Each row of the troubleshooting table in
-//! `docs/guides/failover.md` is produced here by the situation that it describes, with real nodes and a real
-//! etcd on this machine.
+//! Tests the messages of `woodward cluster status` and `why`. Each row of the troubleshooting table
+//! in `docs/guides/failover.md` is produced here by the situation that it describes, with real
+//! nodes and a real etcd on this machine.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -99,7 +99,8 @@ impl TestCluster {
     fn wait_for(&self, at: usize, line: &str) -> String {
         let seen = RefCell::default();
         self.nodes[at].wait(line, |bed| {
-            let text = String::from_utf8_lossy(&bed.client(&["cluster", "status"]).stdout).into_owned();
+            let text =
+                String::from_utf8_lossy(&bed.client(&["cluster", "status"]).stdout).into_owned();
             let found = text.split_whitespace().collect::<Vec<_>>().join(" ").contains(line);
             seen.replace(text);
             found
@@ -117,8 +118,8 @@ impl TestCluster {
         });
     }
 
-    /// Moves the group. It retries if etcd did not respond in time, in which case the move may have happened
-    /// anyway.
+    /// Moves the group. It retries if etcd did not respond in time, in which case the move may have
+    /// happened anyway.
     fn move_group(&self, at: usize, to: &str) {
         self.nodes[at].wait("the tree to be moved", |bed| {
             let moved = || {
@@ -145,7 +146,8 @@ fn cluster_status(bed: &Bed) -> Value {
 
 #[test]
 fn every_troubleshooting_row_is_covered_by_a_test() {
-    let page = fs::read_to_string(repository("docs/guides/failover.md")).expect("the page is there");
+    let page =
+        fs::read_to_string(repository("docs/guides/failover.md")).expect("the page is there");
     let table = page.split("## Troubleshooting").nth(1).expect("the table").split("\n## ").next();
     let rows = table.unwrap_or_default().lines().filter(|line| line.starts_with("| `"));
     let output: BTreeSet<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
@@ -179,19 +181,24 @@ fn a_refused_login_is_not_reported_as_an_etcd_outage() {
 
 #[test]
 fn a_parked_service_degrades_its_group_on_every_node_until_it_is_started() {
-    let tree = long_lease_tree() + "limit = { intensity = 0, period = \"1h\", exhausted = \"park\" }\n";
+    let tree =
+        long_lease_tree() + "limit = { intensity = 0, period = \"1h\", exhausted = \"park\" }\n";
     let mut night = TestCluster::new(Etcd::with_members(1));
     let one = night.add_node("n1", &tree);
     night.wait_until_up(one);
     let two = night.add_node("n2", &tree);
     let wait_for = |condition: &str| {
-        night.nodes[two].wait(condition, |bed| cluster_status(bed)["groups"][0]["condition"] == condition)
+        night.nodes[two]
+            .wait(condition, |bed| cluster_status(bed)["groups"][0]["condition"] == condition)
     };
     wait_for("healthy");
     kill(night.nodes[one].pid("acs/a"), libc::SIGKILL);
     wait_for("degraded");
     let text = night.status(two);
-    assert!(text.contains("on n2: degraded") && text.contains("0 of 1 up: acs/a has failed"), "{text}");
+    assert!(
+        text.contains("on n2: degraded") && text.contains("0 of 1 up: acs/a has failed"),
+        "{text}"
+    );
     night.nodes[one].client_ok(&["start", "acs/a"]);
     wait_for("healthy");
 }
@@ -238,8 +245,9 @@ fn an_etcd_outage_and_a_restore_are_reported_and_confirmed() {
     night.etcd.ctl(&["snapshot", "save", &backup.display().to_string()]);
 
     let before = cluster_status(&night.nodes[one])["revision"].as_u64();
-    night.nodes[one]
-        .wait("beats after that", |bed| cluster_status(bed)["revision"].as_u64() > before.map(|r| r + 5));
+    night.nodes[one].wait("beats after that", |bed| {
+        cluster_status(bed)["revision"].as_u64() > before.map(|r| r + 5)
+    });
     night.etcd.kill(0);
     let text = night.wait_for(one, "no quorum");
     assert!(text.contains("0 of 1 group up"), "{text}");
@@ -247,8 +255,8 @@ fn an_etcd_outage_and_a_restore_are_reported_and_confirmed() {
     night.etcd.restore_as_documented(0, &backup);
     night.wait_for(one, "etcd has lost data");
     assert!(night.status(one).contains("woodward cluster confirm --etcd"));
-    // The confirmation may succeed even if its response times out. A retry then has nothing to confirm, and
-    // the node joins.
+    // The confirmation may succeed even if its response times out. A retry then has nothing to
+    // confirm, and the node joins.
     night.nodes[one].wait("the word to be taken", |bed| {
         bed.client(&["cluster", "confirm", "--etcd"]).status.success()
             || !cluster_status(bed)["term"].is_null()
@@ -258,7 +266,8 @@ fn an_etcd_outage_and_a_restore_are_reported_and_confirmed() {
 
 #[test]
 fn a_full_etcd_is_reported_as_full() {
-    let mut night = TestCluster::new(Etcd::with_flags(1, "http", &["--quota-backend-bytes=1000000"]));
+    let mut night =
+        TestCluster::new(Etcd::with_flags(1, "http", &["--quota-backend-bytes=1000000"]));
     let one = night.add_node("n1", TREE);
     night.wait_until_up(one);
     night.etcd.fill();
@@ -290,8 +299,9 @@ fn the_status_shows_drains_maintenance_pauses_and_differing_trees() {
     let process = night.nodes[one].pid("acs/a");
     night.nodes[one].client_ok(&["cluster", "pause", "--for", "10m", "-m", "etcd"]);
     night.wait_for(two, "paused by");
-    night.nodes[one]
-        .wait("its right to last", |bed| cluster_status(bed)["term"]["left"].as_u64() > Some(60_000));
+    night.nodes[one].wait("its right to last", |bed| {
+        cluster_status(bed)["term"]["left"].as_u64() > Some(60_000)
+    });
     night.etcd.kill(0);
     // Wait for longer than the normal lease.
     crate::support::wait::outlast_lease(&long_lease_tree());
@@ -307,8 +317,9 @@ fn the_status_shows_drains_maintenance_pauses_and_differing_trees() {
         let events = bed.client_ok(&["events"]);
         events.rfind("etcd responds again") > events.rfind("etcd does not respond")
     });
-    night.nodes[one]
-        .wait("the word to be taken", |bed| bed.client(&["cluster", "pause", "off"]).status.success());
+    night.nodes[one].wait("the word to be taken", |bed| {
+        bed.client(&["cluster", "pause", "off"]).status.success()
+    });
     night.nodes[one].wait("its right to be as it was", |bed| {
         cluster_status(bed)["term"]["left"].as_u64().is_some_and(|left| left <= 10_000)
     });
@@ -362,8 +373,9 @@ fn a_clock_step_that_ends_the_lease_is_reported() {
     let one = night.add_node("n1", TREE);
     night.wait_until_up(one);
     night.nodes[one].write("clock", "5000");
-    night.nodes[one]
-        .wait("the end of the term", |bed| bed.client_ok(&["events"]).contains("the clock was set"));
+    night.nodes[one].wait("the end of the term", |bed| {
+        bed.client_ok(&["events"]).contains("the clock was set")
+    });
     night.wait_until_up(one);
     assert_message(&night.nodes[one].client_ok(&["events"]), "the clock was set");
 }
@@ -380,8 +392,11 @@ fn an_address_is_added_when_its_interface_appears_late() {
         };
         ip("link set lo up");
         let mut night = TestCluster::new(Etcd::with_members(1));
-        let tree =
-            long_lease_tree().replacen("gate", "address = [\"10.9.0.50/24 dev a-long-name-0\"]\ngate", 1);
+        let tree = long_lease_tree().replacen(
+            "gate",
+            "address = [\"10.9.0.50/24 dev a-long-name-0\"]\ngate",
+            1,
+        );
         let one = night.add_node("n1", &tree);
         night.nodes[one].wait("its start to fail for now", |bed| {
             bed.client_ok(&["events"]).contains("there is no network interface a-long-name-0")
@@ -391,8 +406,10 @@ fn an_address_is_added_when_its_interface_appears_late() {
         night.wait_until_up(one);
         // On older kernels, only the label identifies the address as woodward's.
         night.nodes[one].wait("its address, with our label", |_| {
-            let shown = Command::new("ip").args(["-o", "addr", "show", "dev", "a-long-name-0"]).output();
-            let shown = String::from_utf8_lossy(&shown.expect("ip is installed").stdout).into_owned();
+            let shown =
+                Command::new("ip").args(["-o", "addr", "show", "dev", "a-long-name-0"]).output();
+            let shown =
+                String::from_utf8_lossy(&shown.expect("ip is installed").stdout).into_owned();
             shown.contains("10.9.0.50/24") && shown.contains("a-long-name-:ww")
         });
     };

@@ -1,8 +1,8 @@
-//! Runs one tree file through the same faults under both cluster backends, etcd and Pacemaker. The outcomes
-//! must be the same, and the tree must never run twice.
+//! Runs one tree file through the same faults under both cluster backends, etcd and Pacemaker. The
+//! outcomes must be the same, and the tree must never run twice.
 //!
-//! The fencing tokens of both backends must work with the guards: a lock on a shared disk, and a proxy in
-//! front of a resource.
+//! The fencing tokens of both backends must work with the guards: a lock on a shared disk, and a
+//! proxy in front of a resource.
 
 use std::path::Path;
 
@@ -96,8 +96,8 @@ impl Trial {
         Trial { engine, bed, program, host, outcomes: Vec::new() }
     }
 
-    /// Injects a fault on the active host and waits until the tree runs again, on another host if `elsewhere`
-    /// is set.
+    /// Injects a fault on the active host and waits until the tree runs again, on another host if
+    /// `elsewhere` is set.
     fn inject(&mut self, fault: &'static str, elsewhere: bool, happens: impl FnOnce(&Trial)) {
         let what = format!("{:?}: {fault}", self.engine);
         let before = self.bed.wait(&format!("work before {what}"), |bed| bed.active("twin")).host;
@@ -116,8 +116,8 @@ impl Trial {
         HOSTS.into_iter().find(|other| *other != self.host).expect("there are three")
     }
 
-    /// Runs a `woodward cluster` command on a host other than the active one. It retries while etcd has no
-    /// leader, and accepts that an attempt which timed out may have succeeded.
+    /// Runs a `woodward cluster` command on a host other than the active one. It retries while etcd
+    /// has no leader, and accepts that an attempt which timed out may have succeeded.
     fn cluster_command(&self, words: &[&str]) {
         let command = [&[&self.program, "cluster"], words].concat();
         self.bed.wait(&format!("{:?} to {words:?}", self.engine), |bed| {
@@ -163,8 +163,8 @@ fn under_pacemaker(bed: &Bed, program: &str) {
         bed.shell(host, &format!("chmod 755 {place}"));
     }
     bed.run(&["pacemaker", "start", "--token", "5000"]);
-    // The harness has its own fence agent, which needs no address. The stop timeout is shortened, so that a
-    // failing stop does not take half a minute.
+    // The harness has its own fence agent, which needs no address. The stop timeout is shortened,
+    // so that a failing stop does not take half a minute.
     let script = format!(
         "{program} pacemaker generate /etc/woodward/trees/twin.toml --var engine=pacemaker \
          | sed 's/ ip=MANAGEMENT.*PASSWORD//; s/\\(op stop interval=0s timeout=\\)[0-9]*s/\\18s/' > /run/twin.crm \
@@ -178,7 +178,8 @@ fn under_pacemaker(bed: &Bed, program: &str) {
 fn run_all_faults(engine: Backend, shared: &Path) -> Vec<(&'static str, &'static str)> {
     let mut trial = Trial::start(engine, shared);
     trial.inject("a crash", false, Trial::kill_the_writer);
-    trial.inject("a crash loop", true, |trial| drop(trial.bed.shell(&trial.host, "touch /run/bad")));
+    trial
+        .inject("a crash loop", true, |trial| drop(trial.bed.shell(&trial.host, "touch /run/bad")));
     HOSTS.iter().for_each(|host| drop(trial.bed.shell(host, "rm -f /run/bad")));
     trial.cluster_command(&["forgive", "twin"]);
     let drained = trial.host.clone();
@@ -216,9 +217,13 @@ fn run_all_faults(engine: Backend, shared: &Path) -> Vec<(&'static str, &'static
         let told = bed.shell("c1", "tail -n 1 /var/log/bed/resource.log");
         String::from_utf8_lossy(&told.stdout).trim() == host
     });
-    let late = format!("echo late | FENCING_TOKEN=1 WOODWARD_GROUP=twin {program} guard connect c1:5000");
+    let late =
+        format!("echo late | FENCING_TOKEN=1 WOODWARD_GROUP=twin {program} guard connect c1:5000");
     let late = bed.shell("c1", &late);
-    assert!(String::from_utf8_lossy(&late.stderr).contains("token 1 of twin is outdated"), "{late:?}");
+    assert!(
+        String::from_utf8_lossy(&late.stderr).contains("token 1 of twin is outdated"),
+        "{late:?}"
+    );
     outcomes.clone()
 }
 

@@ -1,4 +1,5 @@
-//! Installs an example site on the hosts as its page describes, and injects the faults that all sites share.
+//! Installs an example site on the hosts as its page describes, and injects the faults that all
+//! sites share.
 
 use std::process::{Command, Output};
 
@@ -46,11 +47,13 @@ impl Example {
             );
             let layer = format!("[failover]\ntiming = {}\nfailback = \"manual\"\n", timing());
             self.bed.write(host, &format!("{directory}/site.d/test.toml"), &layer);
-            self.bed.woodward(host, &[(self.group, format!("include = \"{directory}/site.toml\"\n"))]);
+            self.bed
+                .woodward(host, &[(self.group, format!("include = \"{directory}/site.toml\"\n"))]);
         }
     }
 
-    /// Adds a line to `/etc/fstab`, and mounts it now and at each boot, unless `/etc/mount-fails` exists.
+    /// Adds a line to `/etc/fstab`, and mounts it now and at each boot, unless `/etc/mount-fails`
+    /// exists.
     pub fn add_mount(&self, host: &str, source: &str, target: &str) {
         self.bed.write(host, "/etc/fstab", &format!("{source} {target} none bind 0 0\n"));
         // The hosts share `/srv` with the machine, so each covers it first.
@@ -72,12 +75,13 @@ impl Example {
         });
     }
 
-    /// Waits until a service on one of these hosts waits for `target`, checks that nothing was written
-    /// there, and mounts it.
+    /// Waits until a service on one of these hosts waits for `target`, checks that nothing was
+    /// written there, and mounts it.
     pub fn mount_late(&self, hosts: &[&str], target: &str) {
         self.bed.wait("a service to wait for its mount", |_| {
             hosts.iter().any(|host| {
-                let status = String::from_utf8_lossy(&self.client(host, &["status"]).stdout).into_owned();
+                let status =
+                    String::from_utf8_lossy(&self.client(host, &["status"]).stdout).into_owned();
                 status.contains(&format!("mount point {target} (not mounted)"))
             })
         });
@@ -114,7 +118,11 @@ impl Example {
     /// Runs a woodward command that must succeed.
     pub fn client_ok(&self, host: &str, args: &[&str]) {
         let out = self.client(host, args);
-        assert!(out.status.success(), "woodward {args:?} on {host}: {out:?}\n{}", self.bed.report());
+        assert!(
+            out.status.success(),
+            "woodward {args:?} on {host}: {out:?}\n{}",
+            self.bed.report()
+        );
     }
 
     /// Returns the status row of a path, if the host has one.
@@ -133,7 +141,9 @@ impl Example {
 
     /// Waits until a host has the virtual address, and returns that host.
     pub fn active(&self) -> &'static str {
-        self.bed.wait("a host to have the address", |_| HOSTS.into_iter().find(|host| self.has_address(host)))
+        self.bed.wait("a host to have the address", |_| {
+            HOSTS.into_iter().find(|host| self.has_address(host))
+        })
     }
 
     /// Waits until a host other than `old` has the virtual address.
@@ -152,7 +162,8 @@ impl Example {
 
     /// Waits until a service is running, and returns its PID.
     pub fn pid(&self, host: &str, path: &str) -> i64 {
-        self.bed.wait(&format!("{path} to run on {host}"), |_| self.row(host, path)?["pid"].as_i64())
+        self.bed
+            .wait(&format!("{path} to run on {host}"), |_| self.row(host, path)?["pid"].as_i64())
     }
 
     /// Waits until the process `pid` of a service has been replaced, and the group is up.

@@ -43,7 +43,9 @@ fn host(etcd: &Etcd, name: &str, tree: &str) -> Bed {
 }
 
 fn wait_for_text(bed: &Bed, field: &str, text: &str) {
-    bed.wait(text, |bed| bed.row("dv/manager")[field].as_str().is_some_and(|found| found.contains(text)));
+    bed.wait(text, |bed| {
+        bed.row("dv/manager")[field].as_str().is_some_and(|found| found.contains(text))
+    });
 }
 
 /// Waits until the containers run with a PID other than `old`, and returns it.
@@ -65,26 +67,34 @@ fn crash_manager(central: &Bed) {
 
 fn events(bed: &Bed, kind: &str) -> Vec<Value> {
     let all = bed.client_ok(&["events", "--json"]);
-    let all = all.lines().map(|line| serde_json::from_str::<Value>(line).expect("an event is JSON"));
+    let all =
+        all.lines().map(|line| serde_json::from_str::<Value>(line).expect("an event is JSON"));
     all.filter(|event| event["kind"] == kind).collect()
 }
 
 fn why(antenna: &Bed) -> String {
-    let why: Value =
-        serde_json::from_str(&antenna.client_ok(&["why", "dv/containers", "--json"])).expect("JSON");
+    let why: Value = serde_json::from_str(&antenna.client_ok(&["why", "dv/containers", "--json"]))
+        .expect("JSON");
     why["answer"].as_str().expect("an answer").to_owned()
 }
 
-/// Waits until this many hosts have reported that they run dependents of the current life on `node`.
+/// Waits until this many hosts have reported that they run dependents of the current life on
+/// `node`.
 fn wait_for_claims(etcd: &Etcd, central: &Bed, node: &str, count: usize) {
     let values = |prefix: &str| {
-        etcd.ctl(&["get", "--prefix", &format!("/woodward/.services/{prefix}"), "--print-value-only"])
+        etcd.ctl(&[
+            "get",
+            "--prefix",
+            &format!("/woodward/.services/{prefix}"),
+            "--print-value-only",
+        ])
     };
     central.wait("the claims", |_| {
         let all = values("");
         let offers = all.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let ready = offers.filter(|offer| offer["state"] == "ready");
-        let claims = ready.map(|offer| all.matches(&format!("[\"{node}\",{}]}}", offer["life"])).count());
+        let claims =
+            ready.map(|offer| all.matches(&format!("[\"{node}\",{}]}}", offer["life"])).count());
         claims.sum::<usize>() == count
     });
 }
@@ -93,9 +103,13 @@ fn wait_for_claims(etcd: &Etcd, central: &Bed, node: &str, count: usize) {
 fn restart_with_follows_a_provider_through_a_crash_a_planned_stop_and_parking() {
     let etcd = Etcd::with_members(1);
     let gated = "before_start = ['sh', '-c', 'while test -e ${dir}/closed; do sleep 0.05; done']\n";
-    let central =
-        host(&etcd, "gas01", &format!("{CENTRAL}{gated}limit = {{ intensity = 1, exhausted = 'park' }}\n"));
-    let following = format!("{}restart_with = ['manager']\n", ANTENNA.replace("rest_for_one", "one_for_one"));
+    let central = host(
+        &etcd,
+        "gas01",
+        &format!("{CENTRAL}{gated}limit = {{ intensity = 1, exhausted = 'park' }}\n"),
+    );
+    let following =
+        format!("{}restart_with = ['manager']\n", ANTENNA.replace("rest_for_one", "one_for_one"));
     let antenna = host(&etcd, "dv01", &following);
     let containers = new_containers(&antenna, 0);
 
@@ -147,7 +161,8 @@ fn dependents_start_after_their_provider_and_restart_with_each_new_life() {
     loose.wait_until_up();
     assert_eq!(loose.pid("dv/containers"), undisturbed);
 
-    // New daemons on either side report and expect the same life, so the next crash is the only further restart.
+    // New daemons on either side report and expect the same life, so the next crash is the only
+    // further restart.
     for bed in [&central, &antenna] {
         kill_the_daemon(bed);
         bed.client_ok(&["upgrade"]);
@@ -161,7 +176,11 @@ fn dependents_start_after_their_provider_and_restart_with_each_new_life() {
 
     // Released nodes warn about every unknown key in the cluster state.
     let keys = || etcd.ctl(&["get", "--prefix", "/", "--keys-only"]);
-    assert!(keys().split_whitespace().all(|key| key.starts_with("/woodward/.services/")), "{}", keys());
+    assert!(
+        keys().split_whitespace().all(|key| key.starts_with("/woodward/.services/")),
+        "{}",
+        keys()
+    );
     [antenna, loose, late].into_iter().for_each(Bed::stop);
     central.stop();
 }
@@ -171,7 +190,8 @@ fn a_lost_etcd_stops_nothing_and_missed_lives_cause_one_restart() {
     let mut etcd = Etcd::with_members(1);
     let (central, antenna) = (host(&etcd, "gas01", CENTRAL), host(&etcd, "dv01", ANTENNA));
     let containers = new_containers(&antenna, 0);
-    let strict = host(&etcd, "dv02", &ANTENNA.replace("ready =", "lost_timeout = \"200ms\"\nready ="));
+    let strict =
+        host(&etcd, "dv02", &ANTENNA.replace("ready =", "lost_timeout = \"200ms\"\nready ="));
     let stopped = new_containers(&strict, 0);
 
     etcd.kill(0);
@@ -228,17 +248,22 @@ fn two_providers_of_one_tree_share_a_watch_and_cause_one_restart() {
 #[test]
 fn a_planned_stop_waits_for_dependents_and_names_silent_hosts() {
     let etcd = Etcd::with_members(1);
-    // The manager has less time to stop than its dependents take, and must get its SIGTERM nevertheless.
+    // The manager has less time to stop than its dependents take, and must get its SIGTERM
+    // nevertheless.
     let central = host(&etcd, "gas01", &format!("{CENTRAL}shutdown = \"2s\"\n"));
     let slow = "shutdown = \"1m\"\nstop = { command = [\"sh\", \"-c\", \"until test -e go; do sleep 0.1; done\"] }\n";
-    let (antenna, silent) = (host(&etcd, "dv01", &format!("{ANTENNA}{slow}")), host(&etcd, "dv02", ANTENNA));
+    let (antenna, silent) =
+        (host(&etcd, "dv01", &format!("{ANTENNA}{slow}")), host(&etcd, "dv02", ANTENNA));
     wait_for_claims(&etcd, &central, "gas01", 2);
-    let (manager, frozen) = (central.pid("acs/manager"), daemon_pid(&silent).expect("a daemon runs"));
+    let (manager, frozen) =
+        (central.pid("acs/manager"), daemon_pid(&silent).expect("a daemon runs"));
     kill(frozen, libc::SIGSTOP);
 
     std::thread::scope(|scope| {
         scope.spawn(|| central.client_ok(&["stop", "acs/manager"]));
-        antenna.wait("the containers to be asked to stop", |bed| bed.state("dv/containers") == "stopping");
+        antenna.wait("the containers to be asked to stop", |bed| {
+            bed.state("dv/containers") == "stopping"
+        });
         assert_eq!(central.pid("acs/manager"), manager);
         antenna.write("go", "");
     });
@@ -251,7 +276,11 @@ fn a_planned_stop_waits_for_dependents_and_names_silent_hosts() {
     silent.wait("the silent host to catch up", |bed| bed.state("dv/containers") == "waiting");
     central.client_ok(&["start", "acs/manager"]);
     new_containers(&antenna, 0);
-    assert!(why(&antenna).contains("because acs/manager was stopped on gas01 by "), "{}", why(&antenna));
+    assert!(
+        why(&antenna).contains("because acs/manager was stopped on gas01 by "),
+        "{}",
+        why(&antenna)
+    );
 }
 
 #[test]
@@ -262,7 +291,8 @@ fn an_outage_is_planned_only_while_the_provider_reports_an_operators_stop() {
     let mut containers = new_containers(&antenna, 0);
 
     let wait_for_root = |kind: &str, planned: bool| {
-        let root = serde_json::json!({"path": "dv/manager", "cause": {"kind": kind}, "planned": planned});
+        let root =
+            serde_json::json!({"path": "dv/manager", "cause": {"kind": kind}, "planned": planned});
         antenna.wait(kind, |bed| bed.row("dv/containers")["root_cause"] == root);
     };
     let interruptions = || {
@@ -379,7 +409,8 @@ fn dependents_follow_a_failover_group_and_explain_its_moves() {
         let first = node(etcd, "gas01", &group);
         wait_until_on(&first, "gas01");
         let mut second = node(etcd, "gas02", &group);
-        // The nodes share a network namespace, so the second one has removed the address as a leftover of its own.
+        // The nodes share a network namespace, so the second one has removed the address as a
+        // leftover of its own.
         first.wait("the address to be restored", |_| has_address("10.9.0.9"));
         let logs_out = "after_stop = [[\"sh\", \"-c\", \"ip -o addr >>addresses\"]]\n";
         let antenna = host(etcd, "dv01", &format!("{ANTENNA}{logs_out}"));
@@ -390,7 +421,10 @@ fn dependents_follow_a_failover_group_and_explain_its_moves() {
         let containers = new_containers(&antenna, containers);
         assert!(has_address("10.9.0.9"));
         assert_eq!(events(&first, "dependents_stopped").len(), 1);
-        assert!(antenna.read("addresses").contains("10.9.0.9"), "the address outlasts the dependents");
+        assert!(
+            antenna.read("addresses").contains("10.9.0.9"),
+            "the address outlasts the dependents"
+        );
         assert!(
             why(&antenna).contains("because acs/manager moved from gas01 to gas02 by "),
             "{}",
@@ -413,9 +447,11 @@ working_directory = "${dir}"
 ready = { log = "up" }
 shutdown = "10m""#;
     let by_strategy = ANTENNA.replace("command = \"sleep 1000\"", slow);
-    let following = by_strategy.replace("rest_for_one", "one_for_one") + "restart_with = ['manager']\n";
+    let following =
+        by_strategy.replace("rest_for_one", "one_for_one") + "restart_with = ['manager']\n";
     // This supervisor stops the external child and the containers at the same time.
-    let unordered = by_strategy.replace("rest_for_one", "one_for_all").replace("after = [\"manager\"]", "");
+    let unordered =
+        by_strategy.replace("rest_for_one", "one_for_all").replace("after = [\"manager\"]", "");
 
     for (tree, is_provider_first) in [
         (&by_strategy, true),
@@ -431,18 +467,24 @@ shutdown = "10m""#;
         wait_for_claims(&etcd, &central, "gas01", 1);
         let manager = central.pid("acs/manager");
 
-        let (first, second) = if is_provider_first { (&central, &antenna) } else { (&antenna, &central) };
+        let (first, second) =
+            if is_provider_first { (&central, &antenna) } else { (&antenna, &central) };
         kill(first.keeper_pid(), libc::SIGTERM);
         antenna.wait("the containers to be signalled", |bed| bed.path().join("stopping").exists());
         kill(second.keeper_pid(), libc::SIGTERM);
         antenna.wait("the external child to stop", |bed| {
-            bed.state("dv") == "stopping" && !["up", "stopping"].contains(&&*bed.state("dv/manager"))
+            bed.state("dv") == "stopping"
+                && !["up", "stopping"].contains(&&*bed.state("dv/manager"))
         });
 
         // No event shows that a provider goes on waiting.
         let waited = wait::Deadline::after(Duration::from_secs(1));
         wait::until("the provider to have had time to react", || waited.has_passed());
-        assert!(is_alive(manager), "provider first: {is_provider_first}\n{tree}\n{}", central.output());
+        assert!(
+            is_alive(manager),
+            "provider first: {is_provider_first}\n{tree}\n{}",
+            central.output()
+        );
 
         antenna.write("go", "");
         assert!(antenna.wait_for_exit().success() && central.wait_for_exit().success());

@@ -1,4 +1,5 @@
-//! Tests that failsafe mode keeps groups running without etcd, and that it never lets two hosts run one.
+//! Tests that failsafe mode keeps groups running without etcd, and that it never lets two hosts run
+//! one.
 
 use serde_json::Value;
 
@@ -57,7 +58,8 @@ fn wait_for_state(nodes: &[Bed], state: &str, condition: &str) {
 #[test]
 fn a_group_keeps_running_without_etcd_and_across_a_daemon_restart() {
     let mut etcd = Etcd::with_members(1);
-    let nodes = ["n0", "n1"].map(|name| node(name, &etcd.url(0), &format!("127.0.0.1:{}", free_port()), KEY));
+    let nodes = ["n0", "n1"]
+        .map(|name| node(name, &etcd.url(0), &format!("127.0.0.1:{}", free_port()), KEY));
     wait_for_state(&nodes, "ready", "healthy");
     let owner = &nodes[usize::from(group(&nodes[0])["node"] == "n1")];
     let (before, crashed) = ((owner.pid("g/a"), group(owner)["epoch"].clone()), owner.pid("g/b"));
@@ -67,7 +69,9 @@ fn a_group_keeps_running_without_etcd_and_across_a_daemon_restart() {
     let status = owner.client(&["cluster", "status"]).stdout;
     assert!(String::from_utf8_lossy(&status).contains("It is running in failsafe mode"));
     assert!(owner.client_ok(&["events"]).contains("is running in failsafe mode"));
-    owner.wait("the alert", |bed| bed.read("mails").contains("its groups keep running in failsafe mode"));
+    owner.wait("the alert", |bed| {
+        bed.read("mails").contains("its groups keep running in failsafe mode")
+    });
     kill(crashed, libc::SIGKILL);
     owner.wait("the crashed service to restart", |bed| {
         let row = bed.row("g/b");
@@ -99,7 +103,8 @@ fn words(bed: &Bed, args: &[&str]) -> String {
 #[test]
 fn a_group_is_stopped_and_started_without_etcd_and_commands_name_the_outage() {
     let mut etcd = Etcd::with_members(1);
-    let nodes = ["n0", "n1"].map(|name| node(name, &etcd.url(0), &format!("127.0.0.1:{}", free_port()), KEY));
+    let nodes = ["n0", "n1"]
+        .map(|name| node(name, &etcd.url(0), &format!("127.0.0.1:{}", free_port()), KEY));
     wait_for_state(&nodes, "ready", "healthy");
     let at = usize::from(group(&nodes[0])["node"] == "n1");
     let owner = &nodes[at];
@@ -125,7 +130,9 @@ fn a_group_is_stopped_and_started_without_etcd_and_commands_name_the_outage() {
     owner.client_ok(&["cluster", "stop", "g"]);
     wait_for_state(&nodes, "active", "stopped");
     etcd.start(0);
-    standby.wait("the stop to be stored", |bed| group(bed)["by"].is_string() && group(bed)["node"].is_null());
+    standby.wait("the stop to be stored", |bed| {
+        group(bed)["by"].is_string() && group(bed)["node"].is_null()
+    });
     assert_eq!(group(standby)["why"], "stopped by an operator");
 }
 
@@ -184,8 +191,7 @@ command = "sleep 77777"
         fault.inject(&site, &owner, "g");
         let until = now() + lasts;
         while now() < until {
-            let script =
-                "import socket; print(socket.create_connection(('10.77.0.200', 7800), 30).recv(99).decode())";
+            let script = "import socket; print(socket.create_connection(('10.77.0.200', 7800), 30).recv(99).decode())";
             let answer = bed.exec("c1", &["python3", "-c", script]);
             assert!(answer.stdout.starts_with(owner.as_bytes()), "{answer:?}\n{}", bed.report());
             sleep(Duration::from_secs(5));
@@ -198,10 +204,14 @@ command = "sleep 77777"
         fault.heal(&site, &owner);
         site.wait_for_failsafe();
         bed.wait("the dependent to see its provider", |bed| {
-            bed.lines("c1", &format!("{program} status --json")).iter().all(|line| !line.contains("degraded"))
+            bed.lines("c1", &format!("{program} status --json"))
+                .iter()
+                .all(|line| !line.contains("degraded"))
         });
         assert_eq!(processes(), before, "{}", bed.report());
-        assert!(bed.verdict(start).iter().all(|found| found.spans.iter().all(|span| span.0 == owner)));
+        assert!(
+            bed.verdict(start).iter().all(|found| found.spans.iter().all(|span| span.0 == owner))
+        );
     }
 
     #[test]

@@ -36,7 +36,8 @@ pub enum Fault {
     NoQuorum,
     /// The host's daemon cannot reach etcd, but it reaches the other nodes.
     StoreCut,
-    /// Like `StoreCut`, and in failsafe mode the host then stops receiving the promises of one standby.
+    /// Like `StoreCut`, and in failsafe mode the host then stops receiving the promises of one
+    /// standby.
     StoreCutThenPromisesLost,
     /// Like `StoreCut`, and then the daemons of the standbys get SIGKILL.
     StoreCutThenStandbysRestart,
@@ -48,7 +49,8 @@ pub enum Fault {
     KeeperKilled,
     /// The keeper gets SIGSTOP.
     KeeperStopped,
-    /// The keeper gets SIGSTOP and then the daemon gets SIGKILL, so only the kernel can enforce the lease.
+    /// The keeper gets SIGSTOP and then the daemon gets SIGKILL, so only the kernel can enforce the
+    /// lease.
     KeeperStoppedDaemonKilled,
     /// A service hangs in `exec` while the host is partitioned.
     ExecHangs,
@@ -92,7 +94,8 @@ impl Fault {
     /// Returns every fault once.
     pub fn all() -> Vec<Fault> {
         let hosts = 0..HOSTS.len();
-        let pairs = hosts.clone().flat_map(|a| hosts.clone().map(move |b| (a, b))).filter(|(a, b)| a != b);
+        let pairs =
+            hosts.clone().flat_map(|a| hosts.clone().map(move |b| (a, b))).filter(|(a, b)| a != b);
         let mut all: Vec<Fault> = pairs.map(|(a, b)| Cut(a, b)).collect();
         all.extend([
             PowerOff,
@@ -155,7 +158,9 @@ impl Fault {
     pub fn outcome(&self, site: &Site) -> Outcome {
         match self {
             // On a busy machine, a promise may be late.
-            StoreDead | StoreStopped | StoreFull | NoQuorum | StoreCut if site.is_failsafe => Outcome::Any,
+            StoreDead | StoreStopped | StoreFull | NoQuorum | StoreCut if site.is_failsafe => {
+                Outcome::Any
+            }
             StoreCutThenStandbysRestart => Outcome::Any,
             StoreCut | StoreCutThenPromisesLost => Outcome::Elsewhere,
             PowerOff | PowerOffOfTheLeader | Freeze | FreezeAndCut | Dumb | Deaf | Minority => {
@@ -164,7 +169,9 @@ impl Fault {
             ExecHangs | ForkBomb | DiskFull | KeeperKilled | GivesUp => Outcome::Elsewhere,
             // The stopped keeper's services keep running, but can no longer reach other hosts.
             KeeperStoppedDaemonKilled => Outcome::Elsewhere,
-            Everybody | StoreDead | StoreStopped | StoreFull | NoQuorum | AllGiveUp => Outcome::Nowhere,
+            Everybody | StoreDead | StoreStopped | StoreFull | NoQuorum | AllGiveUp => {
+                Outcome::Nowhere
+            }
             Majority | Cut(..) | DaemonKilled | DaemonStopped | Starved | Flapping => Outcome::Any,
             // The daemon sends the keeper SIGCONT, and kills it if that does not help.
             KeeperStopped => Outcome::Any,
@@ -226,7 +233,8 @@ impl Fault {
             KeeperKilled => site.signal(h, "KILL", site.keeper(h)),
             KeeperStopped => site.signal(h, "STOP", site.keeper(h)),
             KeeperStoppedDaemonKilled => {
-                // Send both signals in one command, because a daemon resumes a keeper that does not respond.
+                // Send both signals in one command, because a daemon resumes a keeper that does not
+                // respond.
                 let (keeper, daemon) = (site.keeper(h), site.daemon(h).expect("it has a daemon"));
                 bed.shell(h, &format!("kill -STOP {keeper}; kill -KILL {daemon}"));
             }
@@ -280,12 +288,14 @@ impl Fault {
             }
             KeeperKilled => site.start(h),
             KeeperStopped | KeeperStoppedDaemonKilled => {
-                // The daemon may have killed the keeper. In that case woodward is restarted, as an init
-                // system would do.
+                // The daemon may have killed the keeper. In that case woodward is restarted, as an
+                // init system would do.
                 site.signal(h, "CONT", site.keeper(h));
                 site.restart_if_exited(h);
             }
-            ExecHangs => drop(bed.shell(h, "kill $(cat /run/bed/pids/hold); rm -f /var/log/bed/hold.log")),
+            ExecHangs => {
+                drop(bed.shell(h, "kill $(cat /run/bed/pids/hold); rm -f /var/log/bed/hold.log"))
+            }
             ForkBomb => drop(bed.shell(h, "rm -f /run/mischief/*; kill -9 $(pgrep -u nobody)")),
             DiskFull => {
                 bed.run(&["fill", h, "off"]);

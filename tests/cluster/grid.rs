@@ -1,5 +1,5 @@
-//! Runs `examples/grid/site.toml` on three hosts with shared storage, and injects the faults of its table in
-//! `examples/README.md` while jobs keep arriving.
+//! Runs `examples/grid/site.toml` on three hosts with shared storage, and injects the faults of its
+//! table in `examples/README.md` while jobs keep arriving.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,10 @@ fn prepare_client(site: &Example, share: &str) {
     site.add_mount("c1", share, "/srv/grid");
     let config = "ClusterName=mini\nSlurmctldHost=site(10.0.0.70)\nSlurmctldPort=16817\n";
     site.bed.write("c1", "/etc/slurm/slurm.conf", config);
-    site.shell("c1", "install -m 400 /srv/grid/munge/munge.key /etc/munge/munge.key; mkdir -p /run/munge");
+    site.shell(
+        "c1",
+        "install -m 400 /srv/grid/munge/munge.key /etc/munge/munge.key; mkdir -p /run/munge",
+    );
     site.bed.spawn_once("c1", "munge", &["/usr/sbin/munged", "--foreground", "--force"]);
 }
 
@@ -30,7 +33,8 @@ fn judge(site: &Example, witness: &mut Witness, share: &Path) {
         if queue.status.success() && !jobs.split_whitespace().any(|name| judged.contains(name)) {
             break;
         }
-        deadline.pause(|| format!("waiting for the interrupted jobs\n{jobs}\n{}", site.bed.report()));
+        deadline
+            .pause(|| format!("waiting for the interrupted jobs\n{jobs}\n{}", site.bed.report()));
     }
     witness.judge(|| file_names(&share.join("out")));
     println!("grid: the last interrupted job was done {} s later", began.elapsed().as_secs());

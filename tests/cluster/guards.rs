@@ -1,5 +1,5 @@
-//! Tests the guards as real processes: a process with an older fencing token must have no further effect on
-//! the shared resource.
+//! Tests the guards as real processes: a process with an older fencing token must have no further
+//! effect on the shared resource.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,12 +24,19 @@ impl Process {
     fn guard(words: &[&str], node: &str, token: u64) -> Process {
         let mut command = Command::new(program());
         command.arg("guard").args(words).stdin(Stdio::null());
-        command.env("FENCING_TOKEN", token.to_string()).env("WOODWARD_GROUP", "g").env("WOODWARD_NODE", node);
+        command
+            .env("FENCING_TOKEN", token.to_string())
+            .env("WOODWARD_GROUP", "g")
+            .env("WOODWARD_NODE", node);
         Process::spawn(&mut command)
     }
 
     fn spawn(command: &mut Command) -> Process {
-        let child = command.env_remove("FENCING_TOKEN_FILE").stderr(Stdio::piped()).process_group(0).spawn();
+        let child = command
+            .env_remove("FENCING_TOKEN_FILE")
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .spawn();
         Process { child: child.expect("it starts") }
     }
 
@@ -38,10 +45,11 @@ impl Process {
         unsafe { libc::kill(-(self.child.id() as i32), signal) };
     }
 
-    /// Waits for the process to exit. Returns its exit code, or `None` if it was killed, and its standard
-    /// error.
+    /// Waits for the process to exit. Returns its exit code, or `None` if it was killed, and its
+    /// standard error.
     fn wait_for_exit(&mut self) -> (Option<i32>, String) {
-        let status = wait::until_some("the end of a process", || self.child.try_wait().expect("it is ours"));
+        let status =
+            wait::until_some("the end of a process", || self.child.try_wait().expect("it is ours"));
         let mut words = String::new();
         if let Some(mut errors) = self.child.stderr.take() {
             let _ = errors.read_to_string(&mut words);
@@ -57,8 +65,8 @@ impl Drop for Process {
     }
 }
 
-/// A mock shared resource. It accepts lines of the form `TOKEN ...` from any client, and records the tokens
-/// in order of arrival.
+/// A mock shared resource. It accepts lines of the form `TOKEN ...` from any client, and records
+/// the tokens in order of arrival.
 struct Resource {
     listener: TcpListener,
     /// The connections in the order of acceptance, so that older data is read first.
@@ -90,7 +98,8 @@ impl Resource {
             }
             while let Some(end) = rest.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = rest.drain(..=end).collect();
-                let token = String::from_utf8_lossy(&line).split_whitespace().next().map(str::parse);
+                let token =
+                    String::from_utf8_lossy(&line).split_whitespace().next().map(str::parse);
                 self.lines.push(token.expect("a token").expect("a number"));
             }
         }
@@ -129,7 +138,8 @@ impl Proxy {
         let mut errors = BufReader::new(process.child.stderr.take().expect("it was asked for"));
         let mut line = String::new();
         errors.read_line(&mut line).expect("it says where it listens");
-        let address = line.strip_prefix("listening at ").and_then(|l| l.split(',').next()).expect(&line);
+        let address =
+            line.strip_prefix("listening at ").and_then(|l| l.split(',').next()).expect(&line);
         Proxy { process, address: address.to_owned(), errors }
     }
 
@@ -219,7 +229,9 @@ fn a_connection_without_a_valid_preamble_is_refused() {
     let mut proxy = Proxy::new(&resource.address(), &["--group", "g"]);
     let (mut good, answer) = proxy.send(b"WOODWARD/1 g 7\n7 first\n");
     assert_eq!(answer, "WOODWARD/1 ok");
-    for bytes in ["GET / HTTP/1.1\r\n\r\n", "WOODWARD/1 g x\n", "\n", &"x".repeat(5000), "WOODWARD/9 g 8\n"] {
+    for bytes in
+        ["GET / HTTP/1.1\r\n\r\n", "WOODWARD/1 g x\n", "\n", &"x".repeat(5000), "WOODWARD/9 g 8\n"]
+    {
         let answer = proxy.send(bytes.as_bytes()).1;
         assert!(
             answer.starts_with("WOODWARD/1 refused: the connection did not start with"),
@@ -278,11 +290,16 @@ fn concurrent_clients_never_write_out_of_token_order() {
 fn guard_connect_forwards_a_client_that_knows_no_tokens() {
     let mut resource = Resource::new();
     let proxy = Proxy::new(&resource.address(), &[]);
-    let mut connect = Process::guard(&["connect", &proxy.address, "--listen", "127.0.0.1:0"], "h1", 5);
+    let mut connect =
+        Process::guard(&["connect", &proxy.address, "--listen", "127.0.0.1:0"], "h1", 5);
     let mut errors = BufReader::new(connect.child.stderr.take().expect("it was asked for"));
     let mut line = String::new();
     errors.read_line(&mut line).expect("it says where it listens");
-    let local = line.strip_prefix("listening at ").and_then(|l| l.split(',').next()).expect(&line).to_owned();
+    let local = line
+        .strip_prefix("listening at ")
+        .and_then(|l| l.split(',').next())
+        .expect(&line)
+        .to_owned();
     let mut client = TcpStream::connect(&local).expect("it listens");
     client.write_all(b"5 hello\n").expect("it is passed on");
     wait::until_some("what was written", || (resource.count(5) == 1).then_some(()));
@@ -300,7 +317,8 @@ fn guard_connect_forwards_a_client_that_knows_no_tokens() {
     assert!(output.contains("token 5 of g is outdated, 6 has been seen"), "{output}");
 }
 
-/// A directory with a lock file, and a log to which writers append their token every half millisecond.
+/// A directory with a lock file, and a log to which writers append their token every half
+/// millisecond.
 struct Storage {
     dir: tempfile::TempDir,
 }
@@ -335,8 +353,8 @@ impl Storage {
         self.run_with_fuse("3s", token, &["python3", "-c", &text])
     }
 
-    /// Returns the number of writes for each token, and the number of writes with an older token after a
-    /// newer one.
+    /// Returns the number of writes for each token, and the number of writes with an older token
+    /// after a newer one.
     fn log(&self) -> (BTreeMap<u64, usize>, usize) {
         let text = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
         let (mut counts, mut newest, mut old) = (BTreeMap::new(), 0, 0);
@@ -407,8 +425,9 @@ fn a_newer_token_kills_the_command_of_an_older_one() {
     assert!(output.contains("under token 1: h2 holds it with token 2"), "{output}");
     // SAFETY: signal 0 only checks whether the process exists.
     assert_ne!(unsafe { libc::kill(behind, 0) }, 0, "what it has forked is gone too");
-    let (code, output) =
-        storage.run(1, &["touch", &storage.dir.path().join("touched").to_string_lossy()]).wait_for_exit();
+    let (code, output) = storage
+        .run(1, &["touch", &storage.dir.path().join("touched").to_string_lossy()])
+        .wait_for_exit();
     assert_eq!((code, output.contains("h2 holds it with token 2")), (Some(1), true), "{output}");
     assert!(!storage.dir.path().join("touched").exists(), "it never began");
     // The newer guard repairs a lock file that a frozen older guard has overwritten.
@@ -424,7 +443,8 @@ fn a_newer_token_kills_the_command_of_an_older_one() {
 #[test]
 fn only_the_newest_of_many_concurrent_guards_survives() {
     let storage = Storage::new();
-    let mut all: Vec<Process> = (1..=12).map(|n| storage.run(n * 5 % 13, &["sleep", "1000"])).collect();
+    let mut all: Vec<Process> =
+        (1..=12).map(|n| storage.run(n * 5 % 13, &["sleep", "1000"])).collect();
     wait::until_some("one that is left", || {
         let left = all
             .iter_mut()
@@ -442,7 +462,8 @@ fn exit_codes_and_signals_pass_through_the_lock_guard() {
     assert_eq!(storage.run(1, &["sh", "-c", "exit 7"]).wait_for_exit().0, Some(7));
     assert_eq!(storage.run(1, &["sh", "-c", "kill -KILL $$"]).wait_for_exit().0, Some(137));
     let mark = storage.dir.path().join("mark");
-    let text = format!("trap 'exit 3' TERM; touch {}; while :; do sleep 0.01; done", mark.display());
+    let text =
+        format!("trap 'exit 3' TERM; touch {}; while :; do sleep 0.01; done", mark.display());
     let mut told = storage.run(1, &["sh", "-c", &text]);
     wait::until_some("a command that listens", || mark.exists().then_some(()));
     // SAFETY: this only signals a child of the test.

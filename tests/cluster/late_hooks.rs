@@ -2,8 +2,8 @@
 
 use super::namespace::{in_a_network, node, wait_until_on};
 
-/// The hooks log their service, the state of the lease, the token, and whether they can send to another host.
-/// They find the log through a variable that they inherit from woodward.
+/// The hooks log their service, the state of the lease, the token, and whether they can send to
+/// another host. They find the log through a variable that they inherit from woodward.
 const TREE: &str = r#"id = "g"
 [failover]
 nodes = ["n0"]
@@ -36,7 +36,11 @@ fn hooks_run_once_behind_the_gate_before_the_group_starts_again() {
             .args(["-rl", "/dev/pts/"])
             .arg(bed.path().join("state/g/run/after-stop"))
             .output();
-        assert_eq!(stored.expect("grep runs").status.code(), Some(1), "the value of SSH_TTY is not stored");
+        assert_eq!(
+            stored.expect("grep runs").status.code(),
+            Some(1),
+            "the value of SSH_TTY is not stored"
+        );
 
         etcd.freeze(0);
         bed.wait("the hooks, while etcd is away", |bed| bed.read("log").lines().count() == 3);

@@ -1,6 +1,6 @@
 //! Cluster tests with real etcd and real daemons, most of them on the three hosts of the harness in
-//! `tests/beds/cluster`. The tests inject host faults, and a witness with a single clock checks whether two
-//! hosts ever ran a group at once.
+//! `tests/beds/cluster`. The tests inject host faults, and a witness with a single clock checks
+//! whether two hosts ever ran a group at once.
 
 mod alerts;
 mod apply;

@@ -8,13 +8,17 @@ use crate::support::bed::Bed;
 use crate::support::etcd::Etcd;
 use crate::support::wait;
 
-/// Runs a test in a new network namespace that has the device `v0` with the host address 10.9.0.1/24.
+/// Runs a test in a new network namespace that has the device `v0` with the host address
+/// 10.9.0.1/24.
 pub fn in_a_network(test: fn(&Etcd)) {
     let thread = std::thread::spawn(move || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("this test needs root");
-        for command in
-            ["link set lo up", "link add v0 type veth peer name v1", "link set v0 up", "link set v1 up"]
-        {
+        for command in [
+            "link set lo up",
+            "link add v0 type veth peer name v1",
+            "link set v0 up",
+            "link set v1 up",
+        ] {
             ip(command);
         }
         ip("addr add 10.9.0.1/24 dev v0");
@@ -27,7 +31,10 @@ pub fn in_a_network(test: fn(&Etcd)) {
 
 /// Runs a command that must succeed, and returns its output.
 pub fn output(program: &str, arguments: &str) -> String {
-    let out = Command::new(program).args(arguments.split(' ')).output().expect("the program is installed");
+    let out = Command::new(program)
+        .args(arguments.split(' '))
+        .output()
+        .expect("the program is installed");
     assert!(out.status.success(), "{program} {arguments}: {out:?}");
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
@@ -40,7 +47,8 @@ pub fn has_address(address: &str) -> bool {
     ip("-o addr").contains(&format!(" {address}/"))
 }
 
-/// Starts a node with the tree `g.toml`, in which `DIR` stands for the node's directory, and waits until it has joined.
+/// Starts a node with the tree `g.toml`, in which `DIR` stands for the node's directory, and waits
+/// until it has joined.
 pub fn node(etcd: &Etcd, name: &str, tree: &str) -> Bed {
     let mut bed = Bed::new();
     bed.settings(&format!("node = \"{name}\"\netcd = [\"{}\"]\n", etcd.url(0)));
@@ -50,8 +58,8 @@ pub fn node(etcd: &Etcd, name: &str, tree: &str) -> Bed {
     bed
 }
 
-/// Waits until `node`, which runs in `bed`, has seen a new heartbeat from every other node. Until then it does
-/// not place groups on them.
+/// Waits until `node`, which runs in `bed`, has seen a new heartbeat from every other node. Until
+/// then it does not place groups on them.
 pub fn wait_for_heartbeats(bed: &Bed, node: &str) {
     let silent = || -> Vec<(String, Option<u64>)> {
         let nodes = cluster_status(bed)["nodes"].as_array().cloned().unwrap_or_default();
@@ -64,9 +72,10 @@ pub fn wait_for_heartbeats(bed: &Bed, node: &str) {
     while before.iter().any(|(_, silent)| *silent != Some(0)) {
         deadline.pause(|| format!("{node} does not hear {before:?}"));
         for ((_, before), (_, now)) in before.iter_mut().zip(silent()) {
-            // If the silence has become shorter, a heartbeat arrived in between. That is recorded as zero
-            // silence.
-            let heard = *before == Some(0) || before.zip(now).is_some_and(|(before, now)| now < before);
+            // If the silence has become shorter, a heartbeat arrived in between. That is recorded
+            // as zero silence.
+            let heard =
+                *before == Some(0) || before.zip(now).is_some_and(|(before, now)| now < before);
             *before = if heard { Some(0) } else { now.map(|now| now.max(1)) };
         }
     }

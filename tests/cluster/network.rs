@@ -18,7 +18,8 @@ command = "sleep 1000"
 
 const PROMOTE: &str = "/proc/sys/net/ipv4/conf/v0/promote_secondaries";
 
-/// Restores the kernel's default, with which deleting a primary address deletes all others in its subnet.
+/// Restores the kernel's default, with which deleting a primary address deletes all others in its
+/// subnet.
 fn disable_promotion() {
     for file in [PROMOTE, "/proc/sys/net/ipv4/conf/all/promote_secondaries"] {
         fs::write(file, "0").expect("the setting can be written");
@@ -30,7 +31,11 @@ fn is_secondary() -> bool {
 }
 
 fn assert_host_is_intact() {
-    assert!(has_address("10.9.0.1") && ip("route").contains("10.9.0.0/24 dev v0"), "{}", ip("addr"));
+    assert!(
+        has_address("10.9.0.1") && ip("route").contains("10.9.0.0/24 dev v0"),
+        "{}",
+        ip("addr")
+    );
     assert_eq!(fs::read_to_string(PROMOTE).expect("the setting exists"), "0\n");
 }
 

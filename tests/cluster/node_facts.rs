@@ -1,4 +1,5 @@
-//! Tests that an answer about a failover group is true of the group, or says that it is about one node.
+//! Tests that an answer about a failover group is true of the group, or says that it is about one
+//! node.
 
 use serde_json::Value;
 
@@ -124,5 +125,7 @@ fn why_names_the_fuse_after_a_guard_has_stalled() {
     assert!(!events(&bed).contains("not sent by woodward"));
 
     kill(bed.pid("g/a"), libc::SIGKILL);
-    bed.wait("the other kill", |bed| bed.client_ok(&["why", "g/a"]).contains("not sent by woodward"));
+    bed.wait("the other kill", |bed| {
+        bed.client_ok(&["why", "g/a"]).contains("not sent by woodward")
+    });
 }

@@ -1,5 +1,6 @@
-//! Tests cluster nodes as real `woodward run` processes on one machine, each with its own directories, and a
-//! real etcd. Network faults and host failures are tested with the multi-host harness instead.
+//! Tests cluster nodes as real `woodward run` processes on one machine, each with its own
+//! directories, and a real etcd. Network faults and host failures are tested with the multi-host
+//! harness instead.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -16,8 +17,8 @@ use crate::support::bed::{Bed, free_port, is_alive, kill, write_program};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 
-/// A group of two services, the first of which logs its node and token. The lease outlasts the pauses of a
-/// busy machine and the start of a daemon.
+/// A group of two services, the first of which logs its node and token. The lease outlasts the
+/// pauses of a busy machine and the start of a daemon.
 const GROUP: &str = r#"
 id = "g"
 intensity = 1
@@ -63,8 +64,13 @@ impl Nodes {
         let tree = tree.replace("${OUT}", &shared.path().join("out").display().to_string());
         let tree = tree.replace("${DIR}", &shared.path().display().to_string());
         let sendmail = program(shared.path(), "sendmail", "cat >>$dir/mails");
-        let mut nodes =
-            Nodes { etcd: Etcd::with_members(1), nodes: Vec::new(), shared, tree, panic_on_request };
+        let mut nodes = Nodes {
+            etcd: Etcd::with_members(1),
+            nodes: Vec::new(),
+            shared,
+            tree,
+            panic_on_request,
+        };
         for at in 0..count {
             let mut bed = Bed::new();
             let url = nodes.etcd.url(0);
@@ -91,7 +97,8 @@ impl Nodes {
     }
 
     fn wait_until_joined(&self, at: usize) {
-        self.nodes[at].wait("the node to join", |bed| !events_of_kind(bed, "cluster_joined").is_empty());
+        self.nodes[at]
+            .wait("the node to join", |bed| !events_of_kind(bed, "cluster_joined").is_empty());
         if at > 0 {
             let is_it = |node: &Value| node["name"] == format!("n{at}") && node["state"] == "alive";
             self.nodes[0].wait("the first one to know it", |bed| {
@@ -124,8 +131,8 @@ impl Nodes {
         text.lines().map(line).collect()
     }
 
-    /// Waits until the service has started on exactly these nodes in this order, and checks that the token
-    /// increased with each new owner.
+    /// Waits until the service has started on exactly these nodes in this order, and checks that
+    /// the token increased with each new owner.
     fn wait_for_starts(&self, nodes: &[&str]) {
         let names = || self.starts().into_iter().map(|(node, _)| node).collect::<Vec<_>>();
         self.nodes[0].wait("the words of the service", |_| names().len() >= nodes.len());
@@ -146,8 +153,9 @@ fn program(dir: &Path, name: &str, text: &str) -> String {
 fn events_of_kind(bed: &Bed, kind: &str) -> Vec<Value> {
     let output = bed.client(&["events", "--json"]);
     let text = String::from_utf8_lossy(&output.stdout);
-    let all: Vec<Value> = serde_json::from_str(&text)
-        .unwrap_or_else(|_| text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect());
+    let all: Vec<Value> = serde_json::from_str(&text).unwrap_or_else(|_| {
+        text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    });
     all.into_iter().filter(|fact| fact["kind"] == kind).collect()
 }
 
@@ -163,7 +171,8 @@ fn pid(bed: &Bed, path: &str) -> Option<i32> {
 
 /// Returns whether the whole group is up on this node and the cluster task knows it.
 fn is_active(bed: &Bed) -> bool {
-    let last = |kind| events_of_kind(bed, kind).last().and_then(|fact| fact["seq"].as_u64()).unwrap_or(0);
+    let last =
+        |kind| events_of_kind(bed, kind).last().and_then(|fact| fact["seq"].as_u64()).unwrap_or(0);
     let told = last("group_active");
     pid(bed, "g/a").is_some()
         && pid(bed, "g/b").is_some()
@@ -186,15 +195,20 @@ fn pids(bed: &Bed) -> [i32; 2] {
 #[test]
 fn a_group_runs_on_one_node_and_fails_over_when_it_dies() {
     if is_full_size() {
-        let more: String =
-            (0..3).map(|n| format!("[[child]]\nid = \"c{n}\"\ncommand = \"sleep 1000\"\n")).collect();
+        let more: String = (0..3)
+            .map(|n| format!("[[child]]\nid = \"c{n}\"\ncommand = \"sleep 1000\"\n"))
+            .collect();
         let mut nodes = Nodes::with_tree(2, &format!("{}{more}", fast_group()));
         nodes.kill(0);
         let begin = Instant::now();
         nodes.wait_until_up(1);
-        println!("host lost: five services up elsewhere after {:.1} s", begin.elapsed().as_secs_f64());
+        println!(
+            "host lost: five services up elsewhere after {:.1} s",
+            begin.elapsed().as_secs_f64()
+        );
     }
-    let mut nodes = Nodes::with_tree(2, &if is_full_size() { fast_group() } else { GROUP.to_owned() });
+    let mut nodes =
+        Nodes::with_tree(2, &if is_full_size() { fast_group() } else { GROUP.to_owned() });
     nodes.wait_for_starts(&["n0"]);
     assert!(runs_nothing(&nodes.nodes[1]));
     let old = pids(&nodes.nodes[0]);
@@ -202,10 +216,14 @@ fn a_group_runs_on_one_node_and_fails_over_when_it_dies() {
     let begin = Instant::now();
     nodes.wait_until_up(1);
     println!("host lost: two services up elsewhere after {:.1} s", begin.elapsed().as_secs_f64());
-    assert!(!old.iter().any(|pid| is_alive(*pid)), "services of a failover group die with their keeper");
+    assert!(
+        !old.iter().any(|pid| is_alive(*pid)),
+        "services of a failover group die with their keeper"
+    );
     nodes.wait_for_starts(&["n0", "n1"]);
     nodes.run(0);
-    nodes.nodes[0].wait("the node to be back", |bed| events_of_kind(bed, "cluster_joined").len() >= 2);
+    nodes.nodes[0]
+        .wait("the node to be back", |bed| events_of_kind(bed, "cluster_joined").len() >= 2);
     assert!(runs_nothing(&nodes.nodes[0]), "it does not go back by itself");
 
     // `why` presents the group's past on this node as history, not as its current state.
@@ -230,11 +248,14 @@ within = "1m"
     let agent = "options=$(cat)\n[ -e $dir/mended ] || { echo no route with s3cret >&2; exit 1; }\n\
                  echo \"$options\" >>$dir/asked\ncase \"$options\" in *action=status*) exit 2;; esac";
     program(&dir, "agent", agent);
-    fs::write(dir.join("options"), "passwd=s3cret\nplug={node}-ipmi\n").expect("options can be written");
+    fs::write(dir.join("options"), "passwd=s3cret\nplug={node}-ipmi\n")
+        .expect("options can be written");
     nodes.wait_for_starts(&["n0"]);
     nodes.kill(0);
-    let told = |what: &str| fs::read_to_string(dir.join("mails")).unwrap_or_default().contains(what);
-    nodes.nodes[1].wait("the first mail", |_| told("Subject: [woodward woodward] n0 cannot be fenced\n"));
+    let told =
+        |what: &str| fs::read_to_string(dir.join("mails")).unwrap_or_default().contains(what);
+    nodes.nodes[1]
+        .wait("the first mail", |_| told("Subject: [woodward woodward] n0 cannot be fenced\n"));
     assert!(runs_nothing(&nodes.nodes[1]), "it runs though its node was not fenced");
     fs::write(dir.join("mended"), "").expect("the file can be written");
     nodes.wait_until_up(1);
@@ -292,8 +313,10 @@ fn a_group_moves_when_it_gives_up_or_on_request() {
 #[test]
 fn planned_handovers_wait_for_a_busy_service() {
     let tree = GROUP.replace("\"manual\"", "{ steady = \"1s\", quiet = \"1s\" }");
-    let nodes =
-        Nodes::with_tree(2, &format!("{tree}busy = {{ file = \"${{DIR}}/busy\", every = \"50ms\" }}\n"));
+    let nodes = Nodes::with_tree(
+        2,
+        &format!("{tree}busy = {{ file = \"${{DIR}}/busy\", every = \"50ms\" }}\n"),
+    );
     let (file, first) = (nodes.shared.path().join("busy"), &nodes.nodes[0]);
     let is_delayed = |bed: &Bed| {
         String::from_utf8_lossy(&bed.client(&["status", "--json"]).stdout)
@@ -334,7 +357,9 @@ fn a_stopped_node_leaves_cleanly_and_hands_over_its_groups() {
     nodes.wait_for_starts(&["n0", "n1"]);
     let given = events_of_kind(&nodes.nodes[1], "group_given");
     assert!(
-        given.last().expect("it was given")["text"].to_string().contains("its node was shut down cleanly")
+        given.last().expect("it was given")["text"]
+            .to_string()
+            .contains("its node was shut down cleanly")
     );
     assert!(
         events_of_kind(&nodes.nodes[1], "node_dead").is_empty(),
@@ -352,10 +377,12 @@ fn a_killed_daemon_is_replaced_without_restarting_the_group() {
     for n in 2..4 {
         let old = daemon_of(&nodes.nodes[0]);
         kill(old, libc::SIGKILL);
-        nodes.nodes[0].wait("the next daemon", |bed| events_of_kind(bed, "daemon_started").len() == n);
+        nodes.nodes[0]
+            .wait("the next daemon", |bed| events_of_kind(bed, "daemon_started").len() == n);
     }
-    nodes.nodes[0]
-        .wait("the same processes", |bed| ["g/a", "g/b"].iter().all(|path| pid(bed, path).is_some()));
+    nodes.nodes[0].wait("the same processes", |bed| {
+        ["g/a", "g/b"].iter().all(|path| pid(bed, path).is_some())
+    });
     assert_eq!(pids(&nodes.nodes[0]), before);
     // Unless the new daemon sends heartbeats, the lease expires during this wait.
     crate::support::wait::outlast_lease(GROUP);
@@ -372,8 +399,9 @@ fn a_panic_in_the_cluster_task_restarts_only_the_daemon() {
     let before = pids(&nodes.nodes[0]);
     nodes.nodes[0].client(&["cluster", "drain", "n0"]);
     nodes.nodes[0].wait("the next daemon", |bed| events_of_kind(bed, "daemon_started").len() == 2);
-    nodes.nodes[0]
-        .wait("the same processes", |bed| ["g/a", "g/b"].iter().all(|path| pid(bed, path).is_some()));
+    nodes.nodes[0].wait("the same processes", |bed| {
+        ["g/a", "g/b"].iter().all(|path| pid(bed, path).is_some())
+    });
     assert_eq!(pids(&nodes.nodes[0]), before);
     assert!(events_of_kind(&nodes.nodes[0], "term_over").is_empty());
 }
@@ -393,8 +421,9 @@ fn an_etcd_outage_stops_the_group_until_etcd_is_back() {
     let nodes = Nodes::start(1);
     let before = pids(&nodes.nodes[0]);
     nodes.etcd.freeze(0);
-    nodes.nodes[0]
-        .wait("its lease to expire", |bed| runs_nothing(bed) && !before.iter().any(|p| is_alive(*p)));
+    nodes.nodes[0].wait("its lease to expire", |bed| {
+        runs_nothing(bed) && !before.iter().any(|p| is_alive(*p))
+    });
     let node = &nodes.nodes[0];
     assert_eq!(
         (events_of_kind(node, "restart").len(), events_of_kind(node, "limit_exceeded").len()),
@@ -458,7 +487,8 @@ fn a_node_that_never_reached_etcd_can_be_shut_down() {
     let refused = node.client(&["start", "g"]);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
-        refused.status.code() == Some(75) && why.contains("has not read the cluster state from etcd yet"),
+        refused.status.code() == Some(75)
+            && why.contains("has not read the cluster state from etcd yet"),
         "{why}"
     );
     let ended = node.client(&["shutdown"]);
@@ -483,7 +513,10 @@ fn a_frozen_daemon_is_replaced_and_its_group_runs_once() {
         [false, false] => nodes.starts().len() == 2,
         _ => false,
     });
-    assert_eq!((events_of_kind(node, "restart").len(), events_of_kind(node, "limit_exceeded").len()), (0, 0));
+    assert_eq!(
+        (events_of_kind(node, "restart").len(), events_of_kind(node, "limit_exceeded").len()),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -495,7 +528,8 @@ fn an_operator_stops_a_group_clusterwide_and_starts_it_again() {
     assert!(runs_nothing(&nodes.nodes[1]));
     nodes.nodes[1].wait("the other node to know", |bed| {
         let sheet = bed.client(&["cluster", "status", "--json"]).stdout;
-        serde_json::from_slice::<Value>(&sheet).is_ok_and(|sheet| sheet["groups"][0]["node"].is_null())
+        serde_json::from_slice::<Value>(&sheet)
+            .is_ok_and(|sheet| sheet["groups"][0]["node"].is_null())
     });
     nodes.nodes[1].client_ok(&["cluster", "start", "g"]);
     nodes.nodes[0].wait("it to run somewhere", |_| nodes.starts().len() == 2);
@@ -510,12 +544,14 @@ fn an_apply_takes_effect_on_active_and_standby_nodes() {
         let file: PathBuf = node.write("g.toml", &other);
         node.client_ok(&["apply", &file.display().to_string()]);
     }
-    nodes.nodes[0].wait("the other process", |bed| pid(bed, "g/b").is_some_and(|pid| pid != before[1]));
+    nodes.nodes[0]
+        .wait("the other process", |bed| pid(bed, "g/b").is_some_and(|pid| pid != before[1]));
     assert_eq!(pid(&nodes.nodes[0], "g/a"), Some(before[0]));
     nodes.nodes[0].client_ok(&["cluster", "move", "g", "n1"]);
     nodes.wait_until_up(1);
     nodes.nodes[1].wait("the other command", |bed| {
-        let line = fs::read_to_string(format!("/proc/{}/cmdline", pids(bed)[1])).unwrap_or_default();
+        let line =
+            fs::read_to_string(format!("/proc/{}/cmdline", pids(bed)[1])).unwrap_or_default();
         line == "sleep\x002000\0"
     });
 }
@@ -532,13 +568,16 @@ fn a_failover_tree_is_refused_without_etcd_or_with_at() {
     };
     check("", &["g.toml"], "cannot run g: it has [failover], but the `etcd` setting is empty");
     let etcd = "etcd = [\"http://127.0.0.1:1\"]\n";
-    check(etcd, &["g.toml", "--at", "g"], "cannot run g: it has [failover], so it can only run as a whole");
+    check(
+        etcd,
+        &["g.toml", "--at", "g"],
+        "cannot run g: it has [failover], so it can only run as a whole",
+    );
 }
 
 #[test]
 fn each_due_time_of_a_job_runs_on_at_most_one_node() {
-    let job =
-        "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"true\"\nschedule = { every = \"1s\" }\n";
+    let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"true\"\nschedule = { every = \"1s\" }\n";
     let nodes = Nodes::with_tree(2, &format!("{GROUP}{job}"));
     let runs = |at: usize| -> Vec<String> {
         events_of_kind(&nodes.nodes[at], "job_due")
@@ -552,7 +591,8 @@ fn each_due_time_of_a_job_runs_on_at_most_one_node() {
     nodes.nodes[1].wait("a run on the second node", |_| !runs(1).is_empty());
     assert!(runs(0).last() < runs(1).first(), "{:?} {:?}", runs(0), runs(1));
 
-    // A node whose clock is ten minutes ahead has claimed a due time, so this node's claims are refused.
+    // A node whose clock is ten minutes ahead has claimed a due time, so this node's claims are
+    // refused.
     let now = std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs();
     let key = "/woodward/woodward.jobs/g/job";
     assert!(nodes.etcd.ctl(&["get", key]).contains("\"n1 "));

@@ -1,5 +1,6 @@
-//! Tests the generated Pacemaker configuration and the resource agent. Tests with a real Pacemaker cluster
-//! are in `cluster::engines`, and the script `formats` loads the configuration with the real `pcs`.
+//! Tests the generated Pacemaker configuration and the resource agent. Tests with a real Pacemaker
+//! cluster are in `cluster::engines`, and the script `formats` loads the configuration with the
+//! real `pcs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,7 +42,9 @@ fn agent(directory: &Path, action: &str) -> Command {
 #[test]
 fn the_generated_configuration_matches_the_committed_one_and_passes_crm_verify() {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    for tree in ["supervisors/acs.toml", "supervisors/minimal.toml", "examples/failover/observatory.toml"] {
+    for tree in
+        ["supervisors/acs.toml", "supervisors/minimal.toml", "examples/failover/observatory.toml"]
+    {
         let name = PathBuf::from(tree);
         let name = name.file_stem().expect("a name").to_string_lossy().into_owned();
         let committed = repository("units/generated/pacemaker").join(format!("{name}.crm"));
@@ -61,7 +64,8 @@ fn the_generated_configuration_matches_the_committed_one_and_passes_crm_verify()
         fs::write(&file, String::from_utf8_lossy(&cib.stdout).replace("<crm_config/>", site))
             .expect("written");
         let verified = Command::new("crm_verify").args(["--xml-file"]).arg(&file).output();
-        let verified = verified.expect("crm_verify is installed: tests/beds/cluster/install pacemaker");
+        let verified =
+            verified.expect("crm_verify is installed: tests/beds/cluster/install pacemaker");
         assert!(verified.status.success(), "{tree}: {}", text(&verified));
     }
 }
@@ -97,7 +101,8 @@ fn the_pcs_script_creates_missing_resources_and_updates_existing_ones() {
     fs::write(place("t.toml"), tree).expect("written");
     let generated = |words: &[&str]| {
         let mut generate = Command::new(program());
-        let out = generate.args(["pacemaker", "generate"]).args(words).arg(place("t.toml")).output();
+        let out =
+            generate.args(["pacemaker", "generate"]).args(words).arg(place("t.toml")).output();
         let out = out.expect("it starts");
         assert!(out.status.success(), "{}", text(&out));
         String::from_utf8_lossy(&out.stdout).into_owned()
@@ -106,7 +111,10 @@ fn the_pcs_script_creates_missing_resources_and_updates_existing_ones() {
         fs::write(place("cib"), cib).expect("written");
         let path = format!("{}:/usr/bin:/bin", directory.path().display());
         let mut shell = Command::new("sh");
-        shell.args(["-c", &generated(&["--format", "pcs"])]).env("CIB", place("cib")).env("PATH", path);
+        shell
+            .args(["-c", &generated(&["--format", "pcs"])])
+            .env("CIB", place("cib"))
+            .env("PATH", path);
         let out = shell.output().expect("it starts");
         assert!(out.status.success(), "{}", text(&out));
         let told = fs::read_to_string(place("cib.told")).expect("a command was recorded");
@@ -119,15 +127,26 @@ fn the_pcs_script_creates_missing_resources_and_updates_existing_ones() {
     let new = format!("\n{}", told(EMPTY));
     says(
         &new,
-        &["\nstonith create fence-n0 ", "\nresource create t-tree ocf:woodward:tree ", " --group t\n"],
+        &[
+            "\nstonith create fence-n0 ",
+            "\nresource create t-tree ocf:woodward:tree ",
+            " --group t\n",
+        ],
     );
     assert!(!new.contains("delete") && !new.contains("update"), "{new}");
     let again = format!("\n{}", told(&generated(&["--format", "cib", "--var", "a=b"])));
     says(
         &again,
-        &["\nstonith update fence-n0 ", "\nresource update t-tree vars=\n", "\nresource update t-tree tree="],
+        &[
+            "\nstonith update fence-n0 ",
+            "\nresource update t-tree vars=\n",
+            "\nresource update t-tree tree=",
+        ],
     );
-    says(&again, &["\nconstraint delete t-only\n", "rule constraint-id=t-only", "\ncluster cib-push "]);
+    says(
+        &again,
+        &["\nconstraint delete t-only\n", "rule constraint-id=t-only", "\ncluster cib-push "],
+    );
     assert!(!again.contains("create"), "{again}");
 }
 
@@ -150,10 +169,13 @@ fn a_start_increases_the_fencing_token_and_fails_without_one() {
         (out.status.code(), text(&out))
     };
     let (code, said) = act("start", "n0");
-    assert!(code == Some(1) && said.contains("cannot start t: no fencing token: crm_attribute: "), "{said}");
+    assert!(
+        code == Some(1) && said.contains("cannot start t: no fencing token: crm_attribute: "),
+        "{said}"
+    );
     assert!(!place("out").exists());
-    // Create the file first. Otherwise its creation would make the service ready before it has written the
-    // token.
+    // Create the file first. Otherwise its creation would make the service ready before it has
+    // written the token.
     fs::write(place("out"), "").expect("written");
     fs::write(place("cib.xml"), EMPTY).expect("written");
     for node in ["n0", "n1"] {
@@ -171,16 +193,25 @@ fn a_failed_start_reports_its_own_reason() {
     fs::write(place("t.toml"), tree).expect("written");
     fs::write(place("cib.xml"), EMPTY).expect("written");
     // A failure reported through `crm_resource` would replace the start's own reason in `crm_mon`.
-    write_program(&place("crm_resource"), &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()));
+    write_program(
+        &place("crm_resource"),
+        &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()),
+    );
     let mut command = Command::new(program());
     command.args(["ocf", "start"]).env("OCF_RESKEY_tree", place("t.toml"));
     command.env("OCF_RESKEY_crm_feature_set", "3.16.1").env("CIB_file", place("cib.xml"));
     command.env("OCF_RESOURCE_INSTANCE", "t-tree").env("OCF_RESKEY_CRM_meta_on_node", "n0");
     command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/bin", directory.path().display()));
-    command.env("WOODWARD_RUNTIME_DIRECTORY", place("run")).env("WOODWARD_STATE_DIRECTORY", place("state"));
+    command
+        .env("WOODWARD_RUNTIME_DIRECTORY", place("run"))
+        .env("WOODWARD_STATE_DIRECTORY", place("state"));
     let out = command.output().expect("it starts");
     assert!(out.status.code() == Some(1), "{}", text(&out));
-    assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a start failed: exit 3"), "{}", text(&out));
+    assert!(
+        text(&out).contains("ocf-exit-reason:t gave up: t/a start failed: exit 3"),
+        "{}",
+        text(&out)
+    );
     assert!(!place("told").exists());
 }
 
@@ -195,7 +226,10 @@ fn giving_up_is_reported_by_the_monitor_or_else_by_crm_resource() {
     );
     fs::write(place("t.toml"), tree).expect("written");
     fs::write(place("cib.xml"), EMPTY).expect("written");
-    write_program(&place("crm_resource"), &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()));
+    write_program(
+        &place("crm_resource"),
+        &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()),
+    );
     let act = |action: &str| {
         let mut command = agent(directory.path(), action);
         command.env("OCF_RESKEY_CRM_meta_interval", if action == "monitor" { "1000" } else { "0" });
@@ -248,7 +282,10 @@ fn the_exit_reason_is_reported_even_if_the_host_process_is_slow() {
     fs::write(place("t.toml"), tree.replace("DIR", &directory.path().display().to_string()))
         .expect("written");
     fs::write(place("cib.xml"), EMPTY).expect("written");
-    write_program(&place("crm_resource"), &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()));
+    write_program(
+        &place("crm_resource"),
+        &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()),
+    );
     let act = |action: &str| agent(directory.path(), action);
     let wait = |what: &str, is: &dyn Fn() -> bool| {
         let deadline = wait::Deadline::normal();
@@ -261,12 +298,13 @@ fn the_exit_reason_is_reported_even_if_the_host_process_is_slow() {
     };
     // Returns the state and the parent of a process.
     let of = |pid: &str| {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("its parent has not asked for it");
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))
+            .expect("its parent has not asked for it");
         let mut fields = stat.rsplit_once(") ").expect("its name").1.split(' ').map(str::to_owned);
         (fields.next().expect("a state"), fields.next().expect("a parent"))
     };
-    // Makes the tree exit while its host process is stopped. The host resumes after `asked`, which gives the
-    // agent time to respond without it.
+    // Makes the tree exit while its host process is stopped. The host resumes after `asked`, which
+    // gives the agent time to respond without it.
     let end = |asked: &dyn Fn()| {
         let keeper = || fs::read_to_string(place("keeper")).unwrap_or_default().trim().to_owned();
         wait("the service does not run", &|| !keeper().is_empty());
@@ -283,13 +321,19 @@ fn the_exit_reason_is_reported_even_if_the_host_process_is_slow() {
     let starting = act("start").spawn().expect("it starts");
     // The pause must outlast the time after which the agent gives up on an absent daemon.
     let source = include_str!("../../src/tools/pacemaker/agent.rs");
-    let (_, rest) =
-        source.split_once("MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(").expect("the limit");
-    let seconds: u64 = rest.split(')').next().and_then(|number| number.parse().ok()).expect("a number");
+    let (_, rest) = source
+        .split_once("MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(")
+        .expect("the limit");
+    let seconds: u64 =
+        rest.split(')').next().and_then(|number| number.parse().ok()).expect("a number");
     end(&|| std::thread::sleep(Duration::from_secs(seconds + 2)));
     let out = starting.wait_with_output().expect("it ends");
     assert!(out.status.code() == Some(1), "{}", text(&out));
-    assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a start failed: exit 3"), "{}", text(&out));
+    assert!(
+        text(&out).contains("ocf-exit-reason:t gave up: t/a start failed: exit 3"),
+        "{}",
+        text(&out)
+    );
     assert!(act("stop").output().expect("it starts").status.success());
 
     fs::write(place("quick"), "").expect("written");
@@ -396,15 +440,17 @@ fn cluster_commands_show_bans_record_a_stop_and_obey_their_timeout() {
         (out.status.code(), text(&out))
     };
     let each_node = |xml: &str| ["n0", "n1", "vote"].map(|node| xml.replace("NODE", node)).concat();
-    let state =
-        r#"<node_state id="NODE" uname="NODE" in_ccm="true" crmd="online" join="member" expected="member"/>"#;
+    let state = r#"<node_state id="NODE" uname="NODE" in_ccm="true" crmd="online" join="member" expected="member"/>"#;
     let options = r#"<crm_config><cluster_property_set id="site">
         <nvpair id="site-fencing" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>"#;
     let cib = run(&["pacemaker", "generate", "--format", "cib", "t.toml"]).1;
     let cib = cib
         .replace("<cib ", r#"<cib have-quorum="1" dc-uuid="n0" "#)
         .replace("<crm_config/>", options)
-        .replace("<nodes/>", &format!("<nodes>{}</nodes>", each_node(r#"<node id="NODE" uname="NODE"/>"#)))
+        .replace(
+            "<nodes/>",
+            &format!("<nodes>{}</nodes>", each_node(r#"<node id="NODE" uname="NODE"/>"#)),
+        )
         .replace("<status/>", &format!("<status>{}</status>", each_node(state)));
     fs::write(place("cib.xml"), &cib).expect("written");
     let says = |words: &[&str], code: i32, part: &str| {
@@ -416,29 +462,38 @@ fn cluster_commands_show_bans_record_a_stop_and_obey_their_timeout() {
     says(&["cluster", "stop", "t", "-m", "disks"], 0, "t is stopped on all nodes");
     says(&["cluster", "why", "t"], 0, "stopped by ana: \"disks\"");
 
-    let lost =
-        cib.replace(r#""vote" in_ccm="true" crmd="online""#, r#""vote" in_ccm="false" crmd="offline""#);
-    fs::write(place("cib.xml"), lost.replace(r#"value="false""#, r#"value="true""#)).expect("written");
+    let lost = cib.replace(
+        r#""vote" in_ccm="true" crmd="online""#,
+        r#""vote" in_ccm="false" crmd="offline""#,
+    );
+    fs::write(place("cib.xml"), lost.replace(r#"value="false""#, r#"value="true""#))
+        .expect("written");
     says(&["cluster", "move", "t", "n1"], 1, "woodward cluster confirm vote");
 
     // A node without quorum cannot tell whether the other is down.
-    let alone =
-        lost.replace(r#"value="false""#, r#"value="true""#).replace("have-quorum=\"1\"", "have-quorum=\"0\"");
+    let alone = lost
+        .replace(r#"value="false""#, r#"value="true""#)
+        .replace("have-quorum=\"1\"", "have-quorum=\"0\"");
     fs::write(place("cib.xml"), alone).expect("written");
     for (words, code) in [("move t n1", 1), ("why t", 0), ("status", 0)] {
         let words: Vec<&str> = ["cluster"].into_iter().chain(words.split(' ')).collect();
         says(&words, code, "no quorum");
         let said = run(&words).1;
-        assert!(["power off", "lease", "heartbeat"].iter().all(|text| !said.contains(text)), "{said}");
+        assert!(
+            ["power off", "lease", "heartbeat"].iter().all(|text| !said.contains(text)),
+            "{said}"
+        );
     }
 
     // Only the scheduler knows that a ban of one member bars the whole group.
-    let ban = r#"<rsc_location id="repair" rsc="t-tree" node="n1" score="-INFINITY"/></constraints>"#;
+    let ban =
+        r#"<rsc_location id="repair" rsc="t-tree" node="n1" score="-INFINITY"/></constraints>"#;
     fs::write(place("cib.xml"), cib.replace("</constraints>", ban)).expect("written");
     says(&["cluster", "why", "t"], 0, "not on n1: Pacemaker gives this node the score -INFINITY");
     says(&["cluster", "why", "t", "--json"], 0, "the score -INFINITY");
 
-    // This comes last, because a tool that is still running at the timeout writes the file afterwards.
+    // This comes last, because a tool that is still running at the timeout writes the file
+    // afterwards.
     fs::write(place("cib.xml"), &cib).expect("written");
     says(&["cluster", "drain", "n1", "--timeout", "1s"], 75, "woodward cluster status");
 }
@@ -446,7 +501,8 @@ fn cluster_commands_show_bans_record_a_stop_and_obey_their_timeout() {
 #[test]
 fn a_node_that_has_lost_its_tree_leaves_it_to_pacemaker_and_a_manual_run_warns() {
     // Pacemaker is recognized by its socket, which other tests must not see.
-    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root can create a network namespace");
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET)
+        .expect("root can create a network namespace");
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);
     let tree = "id = \"t\"\n[failover]\nengine = \"pacemaker\"\nnodes = [\"n0\", \"n1\"]\n\
@@ -455,7 +511,10 @@ fn a_node_that_has_lost_its_tree_leaves_it_to_pacemaker_and_a_manual_run_warns()
     fs::write(place("cib.xml"), EMPTY).expect("written");
     let run = |words: &[&str]| {
         let mut command = Command::new(program());
-        command.args(words).current_dir(directory.path()).env("WOODWARD_RUNTIME_DIRECTORY", place("run"));
+        command
+            .args(words)
+            .current_dir(directory.path())
+            .env("WOODWARD_RUNTIME_DIRECTORY", place("run"));
         text(&command.env("WOODWARD_STATE_DIRECTORY", place("state")).output().expect("it starts"))
     };
     let act = |action: &str| {
@@ -469,7 +528,13 @@ fn a_node_that_has_lost_its_tree_leaves_it_to_pacemaker_and_a_manual_run_warns()
     let log = fs::read_to_string(place("state/t/woodward.log")).expect("a log");
     // This copy is what the disk of a node has after a power cut.
     assert!(
-        Command::new("cp").arg("-a").arg(place("state")).arg(place("cut")).status().expect("cp").success()
+        Command::new("cp")
+            .arg("-a")
+            .arg(place("state"))
+            .arg(place("cut"))
+            .status()
+            .expect("cp")
+            .success()
     );
     act("stop");
     assert!(applied.contains("copy the new files to the other nodes"), "{applied}");

@@ -69,7 +69,9 @@ fn a_quiet_night_sends_nothing() {
         "cluster undrain n1",
     ] {
         nodes[0].client_ok(&command.split(' ').collect::<Vec<_>>());
-        nodes.iter().for_each(|bed| assert_eq!(list(bed)["problems"], serde_json::json!([]), "{command}"));
+        nodes
+            .iter()
+            .for_each(|bed| assert_eq!(list(bed)["problems"], serde_json::json!([]), "{command}"));
     }
 
     // An exiting daemon sends what it still owes, so no message can be missed here.
@@ -86,7 +88,8 @@ fn start_waits_for_the_cluster_to_place_a_group() {
     let etcd = Etcd::with_members(1);
     let [n0, _n1] = pair(&etcd);
 
-    // A node that has just joined takes the group itself, until it has seen a heartbeat of the preferred node.
+    // A node that has just joined takes the group itself, until it has seen a heartbeat of the
+    // preferred node.
     n0.client_ok(&["cluster", "drain", "n1"]);
     n0.client_ok(&["stop", "g"]);
     assert!(n0.client_ok(&["start", "g"]).contains("g is up"));
@@ -103,7 +106,10 @@ fn start_waits_for_the_cluster_to_place_a_group() {
     n0.client_ok(&["cluster", "drain", "n1"]);
     let refused = n0.client(&["start", "g"]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("no node is able to run it"), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("no node is able to run it"),
+        "{refused:?}"
+    );
 }
 
 #[test]

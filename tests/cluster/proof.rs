@@ -1,4 +1,5 @@
-//! Tests that under any fault at most one host runs a group, and that some host runs it again afterwards.
+//! Tests that under any fault at most one host runs a group, and that some host runs it again
+//! afterwards.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use crate::support::random::Random;
 /// Which writes the witness's verdict is checked for.
 #[derive(Clone, Copy, PartialEq)]
 enum Scope {
-    /// No two hosts were active at once and no write had an old token, either over the network or locally.
-    /// Local writes in the instant of waking from a freeze are exempt.
+    /// No two hosts were active at once and no write had an old token, either over the network or
+    /// locally. Local writes in the instant of waking from a freeze are exempt.
     NetworkAndLocal,
     /// The same check, but only for writes over the network.
     Network,
@@ -32,22 +33,30 @@ fn assert_no_overlap(site: &Site, since: f64, ways: Scope, what: &str) -> Vec<Ve
     judged
 }
 
-/// Returns the scope of the check for a fault. With the keeper stopped and the daemon dead, no process can
-/// kill the group, so the kernel only blocks its network traffic.
+/// Returns the scope of the check for a fault. With the keeper stopped and the daemon dead, no
+/// process can kill the group, so the kernel only blocks its network traffic.
 fn scope_for(fault: &Fault) -> Scope {
     if *fault == Fault::KeeperStoppedDaemonKilled { Scope::Network } else { Scope::NetworkAndLocal }
 }
 
-/// Injects a fault into a healthy cluster, optionally with a second one on another host. Then it heals them
-/// and waits until all groups run again.
-fn run_fault(site: &Site, fault: &Fault, group: &str, lasts: Duration, beside: Option<(&Fault, &str)>) {
+/// Injects a fault into a healthy cluster, optionally with a second one on another host. Then it
+/// heals them and waits until all groups run again.
+fn run_fault(
+    site: &Site,
+    fault: &Fault,
+    group: &str,
+    lasts: Duration,
+    beside: Option<(&Fault, &str)>,
+) {
     let bed = &site.bed;
     bed.wait("etcd on all hosts", |bed| bed.etcd_is_healthy());
     site.wait_until_active();
     let h = site.owner(group);
     let beside = beside.filter(|(_, host)| *host != h);
     let before = now();
-    println!("{before:.3} {fault:?} of {h}, which has {group}, for {lasts:?}; beside it {beside:?}");
+    println!(
+        "{before:.3} {fault:?} of {h}, which has {group}, for {lasts:?}; beside it {beside:?}"
+    );
     fault.inject(site, &h, group);
     if let Some((fault, host)) = beside {
         fault.inject(site, host, group);
@@ -98,7 +107,8 @@ fn faults(more: &[Fault]) -> Vec<Fault> {
     let only = std::env::var("FAILOVER_ONLY").ok();
     let named = |fault: &Fault| {
         let name = format!("{fault:?}");
-        only.as_ref().is_none_or(|only| only.split(',').any(|word| name.split('(').next() == Some(word)))
+        only.as_ref()
+            .is_none_or(|only| only.split(',').any(|word| name.split('(').next() == Some(word)))
     };
     Fault::all().into_iter().chain(more.iter().cloned()).filter(named).collect()
 }
@@ -125,13 +135,14 @@ fn random_faults_never_make_two_hosts_active_at_once() {
     inject_random_faults("nemesis", &Profile::Fast, &[], "FAILOVER_FOR");
 }
 
-/// Injects random faults, with `more` added to the usual ones. `FAILOVER_SEED` sets the seed, and the environment
-/// variable `duration` sets the duration, which is 30 s by default.
+/// Injects random faults, with `more` added to the usual ones. `FAILOVER_SEED` sets the seed, and
+/// the environment variable `duration` sets the duration, which is 30 s by default.
 pub fn inject_random_faults(name: &str, profile: &Profile, more: &[Fault], duration: &str) {
-    let seed =
-        std::env::var("FAILOVER_SEED").map_or(1, |text| text.parse().expect("FAILOVER_SEED is a number"));
+    let seed = std::env::var("FAILOVER_SEED")
+        .map_or(1, |text| text.parse().expect("FAILOVER_SEED is a number"));
     let lasts = std::env::var(duration).unwrap_or("30s".to_owned());
-    let until = now() + seconds(&lasts).unwrap_or_else(|| panic!("{duration}={lasts}: such as 90s, 10m, 1h"));
+    let until = now()
+        + seconds(&lasts).unwrap_or_else(|| panic!("{duration}={lasts}: such as 90s, 10m, 1h"));
     let groups = ["a", "b", "c"];
     let site = Site::up(name, &groups, profile);
     let (all, start, mut random, mut faults) = (faults(more), now(), Random::new(seed), 0);
@@ -139,7 +150,8 @@ pub fn inject_random_faults(name: &str, profile: &Profile, more: &[Fault], durat
     while now() < until {
         let (fault, group) = (random.pick(&all), random.pick(&groups));
         let lasts = Duration::from_millis(300 + random.next() % 6000);
-        let (second, host, both) = (random.pick(&Fault::secondary()), random.pick(&HOSTS), random.chance(25));
+        let (second, host, both) =
+            (random.pick(&Fault::secondary()), random.pick(&HOSTS), random.chance(25));
         run_fault(&site, &fault, group, lasts, both.then_some((&second, host)));
         sleep(Duration::from_millis(random.next() % 2000));
         faults += 1;
@@ -168,7 +180,8 @@ fn a_daemon_restart_within_the_lease_kills_no_process() {
     assert_no_overlap(&site, start, Scope::NetworkAndLocal, "daemons killed");
 }
 
-/// A forward jump may be an undetected suspend, so it ends the lease. A backward jump has no effect.
+/// A forward jump may be an undetected suspend, so it ends the lease. A backward jump has no
+/// effect.
 #[test]
 fn a_wall_clock_jump_never_makes_two_hosts_active() {
     let site = Site::up("clocks", &["g"], &Profile::FastOwnClock);

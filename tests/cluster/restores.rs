@@ -1,4 +1,5 @@
-//! Tests that a restored etcd is noticed and undoes no command, and that clocks do not order releases.
+//! Tests that a restored etcd is noticed and undoes no command, and that clocks do not order
+//! releases.
 
 use serde_json::Value;
 
@@ -9,7 +10,8 @@ use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 use crate::support::wait;
 
-/// A command fails if etcd is silent for one `beat`, so that must outlast the pauses of a busy machine.
+/// A command fails if etcd is silent for one `beat`, so that must outlast the pauses of a busy
+/// machine.
 const GROUP: &str = r#"id = "g"
 vars = { release = "1" }
 [failover]
@@ -37,13 +39,15 @@ fn wait_for_text(bed: &Bed, command: &[&str], text: &str) {
     bed.wait(text, |bed| String::from_utf8_lossy(&bed.client(command).stdout).contains(text));
 }
 
-/// Waits until a file in the state directory contains `text`. An exiting daemon does not wait for a slow disk.
+/// Waits until a file in the state directory contains `text`. An exiting daemon does not wait for a
+/// slow disk.
 fn wait_for_disk(bed: &Bed, name: &str, text: &str) {
     bed.wait(&format!("{text} in {name}"), |bed| bed.read(&format!("state/{name}")).contains(text));
 }
 
 fn revision(etcd: &Etcd) -> u64 {
-    let status: Value = serde_json::from_str(&etcd.ctl(&["get", "/", "-w", "json"])).expect("it is JSON");
+    let status: Value =
+        serde_json::from_str(&etcd.ctl(&["get", "/", "-w", "json"])).expect("it is JSON");
     status["header"]["revision"].as_u64().expect("it has a revision")
 }
 
@@ -79,7 +83,8 @@ fn a_restore_after_a_power_cut_needs_a_confirmation_and_undoes_no_command() {
     wait_for_text(&bed, &["cluster", "status"], "etcd has lost data");
     bed.wait("the confirmation", |bed| {
         bed.client(&["cluster", "confirm", "--etcd"]);
-        String::from_utf8_lossy(&bed.client(&["events"]).stdout).contains("still in effect after the restore")
+        String::from_utf8_lossy(&bed.client(&["events"]).stdout)
+            .contains("still in effect after the restore")
     });
     wait_for_text(&bed, &["cluster", "status"], "unless a heartbeat renews it");
 
@@ -108,12 +113,16 @@ fn shut_down(bed: &mut Bed) {
     assert!(bed.wait_for_exit().success(), "{}", bed.output());
 }
 
-/// Waits for an `order_lost` alert, which may share its message with other problems, and returns its cause.
+/// Waits for an `order_lost` alert, which may share its message with other problems, and returns
+/// its cause.
 fn lost_order(bed: &Bed) -> String {
     wait::until_some("the alert about a lost order", || {
         let messages = messages(bed);
-        let mut problems = messages.iter().filter_map(|message| message["problems"].as_array()).flatten();
-        problems.find(|problem| problem["kind"] == "order_lost").map(|problem| problem["cause"].to_string())
+        let mut problems =
+            messages.iter().filter_map(|message| message["problems"].as_array()).flatten();
+        problems
+            .find(|problem| problem["kind"] == "order_lost")
+            .map(|problem| problem["cause"].to_string())
     })
 }
 
@@ -136,7 +145,8 @@ fn an_order_that_the_confirming_node_did_not_know_is_announced_as_lost() {
     wait_for_text(&n1, &["cluster", "status"], "etcd has lost data");
     n1.wait("the confirmation", |bed| {
         bed.client(&["cluster", "confirm", "--etcd"]);
-        String::from_utf8_lossy(&bed.client(&["events"]).stdout).contains("still in effect after the restore")
+        String::from_utf8_lossy(&bed.client(&["events"]).stdout)
+            .contains("still in effect after the restore")
     });
     n0.run(&["tree.toml"]);
 
@@ -162,7 +172,8 @@ fn a_stop_during_an_outage_that_a_takeover_overrides_is_announced() {
     assert!(!events(&n0).contains("killed: g"), "{}", events(&n0));
 }
 
-/// Returns the key and the value of a node's membership record, and the time of its last deploy there.
+/// Returns the key and the value of a node's membership record, and the time of its last deploy
+/// there.
 fn record(etcd: &Etcd, node: &str) -> (String, String, u64) {
     let key = format!("/woodward/woodward/node/{node}/epoch");
     let record = etcd.ctl(&["get", "--print-value-only", &key]);

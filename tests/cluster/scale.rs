@@ -27,7 +27,10 @@ command = "sleep 1000"
 fn writes_and_events(etcd: &Etcd) -> [f64; 2] {
     let metrics = output("curl", &format!("-s --noproxy * {}/metrics", etcd.url(0)));
     ["etcd_mvcc_put_total ", "etcd_debugging_mvcc_events_total "].map(|name| {
-        metrics.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).expect("etcd has this metric")
+        metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.parse().ok())
+            .expect("etcd has this metric")
     })
 }
 
@@ -35,7 +38,8 @@ fn writes_and_events(etcd: &Etcd) -> [f64; 2] {
 fn a_heartbeat_reaches_few_nodes_and_the_status_still_covers_all() {
     in_a_network(|etcd| {
         let nodes: Vec<Bed> = (0..NODES).map(|n| node(etcd, &format!("n{n}"), &tree(n))).collect();
-        // A heartbeat goes to its node, the partner and two neighbours. One watch of everything would make it ten.
+        // A heartbeat goes to its node, the partner and two neighbours. One watch of everything
+        // would make it ten.
         let mut before = writes_and_events(etcd);
         wait::until("at most four events for each of 40 writes", || {
             let now = writes_and_events(etcd);
@@ -52,7 +56,12 @@ fn a_heartbeat_reaches_few_nodes_and_the_status_still_covers_all() {
         nodes[1].client_ok(&["cluster", "move", "g0", "n1"]);
         let status = cluster_status(&nodes[0]);
         let all = |list: &str, field: &str, value: &str| {
-            status[list].as_array().expect("a list").iter().filter(|one| one[field] == value).count()
+            status[list]
+                .as_array()
+                .expect("a list")
+                .iter()
+                .filter(|one| one[field] == value)
+                .count()
         };
         assert_eq!(
             (all("nodes", "state", "alive"), all("groups", "phase", "active")),

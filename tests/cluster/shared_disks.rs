@@ -48,7 +48,10 @@ fn a_move_is_refused_without_the_mount_and_only_warns_without_the_data() {
     let pid = owner.pid("g/db");
     for command in [&["cluster", "move", "g", "n1"][..], &["cluster", "drain", "n0"]] {
         let output = owner.client(command);
-        assert!(String::from_utf8_lossy(&output.stderr).contains("share is not mounted"), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("share is not mounted"),
+            "{output:?}"
+        );
         assert_eq!((output.status.code(), owner.pid("g/db")), (Some(1), pid));
     }
     owner.client_ok(&["cluster", "undrain", "n0"]);
@@ -61,10 +64,15 @@ fn a_move_is_refused_without_the_mount_and_only_warns_without_the_data() {
 
     share.sh("rmdir share/db");
     wait_for_verdict(&owner, "no", "share/db is missing");
-    wait_for_text(&owner, &["cluster", "what-if", "kill", "n0"], "to n1 n1 would start g without its data");
+    wait_for_text(
+        &owner,
+        &["cluster", "what-if", "kill", "n0"],
+        "to n1 n1 would start g without its data",
+    );
     let moved = owner.client(&["cluster", "move", "g", "n1"]);
     assert!(
-        moved.status.success() && String::from_utf8_lossy(&moved.stderr).contains("without its data"),
+        moved.status.success()
+            && String::from_utf8_lossy(&moved.stderr).contains("without its data"),
         "{moved:?}"
     );
     wait_for_text(&owner, &["status"], "n0 would take over, and last ran this release at 2");
@@ -100,13 +108,19 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
 
     for command in ["stop", "start"] {
         let output = owner.client(&["cluster", command, "g"]);
-        assert!(String::from_utf8_lossy(&output.stderr).contains("after_stop sh: exit 1"), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("after_stop sh: exit 1"),
+            "{output:?}"
+        );
         assert!(!output.status.success() && share.is_untouched());
     }
 
     owner.client_ok(&["cluster", "forgive", "g"]);
     let refused = owner.client(&["cluster", "start", "g"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("share is mounted on n0"), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("share is mounted on n0"),
+        "{refused:?}"
+    );
     assert!(share.is_untouched());
 
     share.sh(&format!("nsenter -m -t {} umount ROOT/share", owner.keeper_pid()));
@@ -115,10 +129,10 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
 }
 
 fn with_disk(share: &Share) -> String {
-    share.fill(
-        &GROUP
-            .replace("[[child]]", "isolate = 'pid'\n[[child]]\nid = 'disk'\nmount = 'ROOT/share'\n[[child]]"),
-    )
+    share.fill(&GROUP.replace(
+        "[[child]]",
+        "isolate = 'pid'\n[[child]]\nid = 'disk'\nmount = 'ROOT/share'\n[[child]]",
+    ))
 }
 
 #[test]
@@ -136,7 +150,8 @@ fn a_group_starts_where_its_disk_is_mounted_but_a_network_share_can_be_anywhere(
     }
 }
 
-/// Links `name` to a new loop device, which lasts as long as the returned file is open or the device is mounted.
+/// Links `name` to a new loop device, which lasts as long as the returned file is open or the
+/// device is mounted.
 fn attach(share: &Share, image: &str, name: &str) -> (String, File) {
     share.sh(&format!("ln -s $(losetup --find --show {image}) {name}"));
     let device = fs::read_link(share.join(name)).unwrap().display().to_string();
@@ -151,8 +166,8 @@ fn a_standby_may_mount_a_disk_with_another_uuid() {
     let share = Share::new("noauto");
     share.sh("truncate -s 8M a b && mkfs.ext4 -q a && mkfs.ext4 -q b");
     // Two devices for one image have separate caches, as two hosts have for a shared disk.
-    let devices =
-        [("a", "first"), ("b", "local"), ("a", "shared")].map(|(image, name)| attach(&share, image, name));
+    let devices = [("a", "first"), ("b", "local"), ("a", "shared")]
+        .map(|(image, name)| attach(&share, image, name));
     let [first, local, shared] = devices.each_ref().map(|(device, _)| device);
 
     let hooks = "before_start = [['sh', '-c', 'mountpoint -q ROOT/share || mount ROOT/share']]
@@ -174,7 +189,8 @@ fn a_standby_may_mount_a_disk_with_another_uuid() {
     owner.client_ok(&["cluster", "move", "g", "n1"]);
     owner.client_ok(&["cluster", "move", "g", "n0"]);
 
-    // The UUID that n0 has published and cached is outdated after this, and must not allow a second mount.
+    // The UUID that n0 has published and cached is outdated after this, and must not allow a second
+    // mount.
     owner.client_ok(&["cluster", "stop", "g"]);
     share.sh(&format!("blkid -p {first} && mkfs.ext4 -qF {shared}"));
     share.sh(&format!("echo {shared} ROOT/share ext4 noauto >other && mount ROOT/share"));
@@ -184,8 +200,9 @@ fn a_standby_may_mount_a_disk_with_another_uuid() {
 
 /// Starts a pair with a `mount` child on these two devices.
 fn pair_on(etcd: &Etcd, share: &Share, [first, second]: [&str; 2]) -> [Bed; 2] {
-    let node =
-        |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &with_disk(share));
+    let node = |name: &str| {
+        start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &with_disk(share))
+    };
     share.sh(&format!("echo {first} ROOT/share ext4 noauto >fstab"));
     let owner = node("n0");
     wait_until_on(&owner, "n0");
@@ -204,7 +221,8 @@ fn a_group_never_starts_on_a_stale_mount_even_after_a_restart_of_its_node() {
     let share = Share::new("noauto");
     share.sh("truncate -s 8M disk.img && mkfs.ext4 -q disk.img");
     let devices = ["first", "second"].map(|name| attach(&share, "disk.img", name));
-    let [owner, mut standby] = pair_on(&etcd, &share, devices.each_ref().map(|(device, _)| device.as_str()));
+    let [owner, mut standby] =
+        pair_on(&etcd, &share, devices.each_ref().map(|(device, _)| device.as_str()));
 
     owner.client_ok(&["cluster", "drain", "n1"]);
     share.sh("mount ROOT/share");
@@ -217,7 +235,9 @@ fn a_group_never_starts_on_a_stale_mount_even_after_a_restart_of_its_node() {
     standby.run(&["tree.toml"]);
     wait_for_heartbeats(&owner, "n0");
     owner.client_ok(&["cluster", "start", "g", "--no-wait"]);
-    owner.wait("the problem", |bed| list(bed).to_string().contains("g is down on all nodes, because"));
+    owner.wait("the problem", |bed| {
+        list(bed).to_string().contains("g is down on all nodes, because")
+    });
     let problems = list(&owner).to_string();
     assert!(problems.contains("mounted on n1, and that mount is stale"), "{problems}");
     assert!(problems.contains("power off n1"), "{problems}");
@@ -240,7 +260,8 @@ fn another_file_system_on_the_standby_does_not_attract_the_group() {
     let share = Share::new("noauto");
     share.sh("truncate -s 8M disk.img old && mkfs.ext4 -q disk.img && mkfs.ext4 -q old");
     let devices = ["first", "second"].map(|name| attach(&share, "disk.img", name));
-    let [owner, _standby] = pair_on(&etcd, &share, devices.each_ref().map(|(device, _)| device.as_str()));
+    let [owner, _standby] =
+        pair_on(&etcd, &share, devices.each_ref().map(|(device, _)| device.as_str()));
 
     share.sh("mount -o loop old share");
     wait_for_verdict(&owner, "no", "share has another file system than /etc/fstab names");
@@ -268,7 +289,9 @@ fn a_restore_of_etcd_does_not_hide_a_mount_on_the_standby() {
     wait_for_text(&owner, &["cluster", "status"], "etcd has lost data");
 
     share.sh("mount ROOT/share");
-    owner.wait("the confirmation", |bed| bed.client(&["cluster", "confirm", "--etcd"]).status.success());
+    owner.wait("the confirmation", |bed| {
+        bed.client(&["cluster", "confirm", "--etcd"]).status.success()
+    });
     wait_until_on(&owner, "n1");
 }
 
@@ -294,7 +317,11 @@ fn neither_the_share_of_a_job_nor_a_removed_hook_prevents_a_move() {
 fn run_postgresql_trial(arguments: &[&str]) {
     let mut trial = std::process::Command::new(repository("tests/sites/postgres-disk"));
     let output = trial.arg(program()).args(arguments).output().expect("it runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+    );
 }
 
 #[test]
@@ -318,8 +345,9 @@ fn a_failed_cleanup_outlasts_a_restart_and_is_a_problem_until_it_is_forgiven() {
     let etcd = Etcd::with_members(1);
     let share = Share::new("nofail");
     share.sh("mount ROOT/share && touch busy");
-    let tree =
-        share.fill(&format!("{GROUP}after_stop = [['true'], ['test', '!', '-e', 'ROOT/busy'], ['true']]"));
+    let tree = share.fill(&format!(
+        "{GROUP}after_stop = [['true'], ['test', '!', '-e', 'ROOT/busy'], ['true']]"
+    ));
     // The agent fails, so the standby cannot take over however long the restart takes.
     let tree = tree.replace("gate =", "fencing = { command = ['false'] }\ngate =");
     let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &tree);
@@ -329,7 +357,10 @@ fn a_failed_cleanup_outlasts_a_restart_and_is_a_problem_until_it_is_forgiven() {
     wait_for_verdict(&owner, "no", "n1 cannot fence n0");
 
     assert!(!owner.client(&["cluster", "drain", "n0"]).status.success());
-    assert_eq!(message(&owner, "the cleanup of g has failed on n0")["kind"], "failover_unavailable");
+    assert_eq!(
+        message(&owner, "the cleanup of g has failed on n0")["kind"],
+        "failover_unavailable"
+    );
 
     owner.client_ok(&["shutdown"]);
     owner.wait_for_exit();
@@ -347,17 +378,22 @@ fn a_failed_cleanup_outlasts_a_restart_and_is_a_problem_until_it_is_forgiven() {
 #[test]
 fn check_warns_that_a_one_shot_is_not_stopped_when_its_group_leaves() {
     let bed = Bed::new();
-    let file = bed.write("g.toml", &format!("{GROUP}kind = 'oneshot'\nstop.command = 'umount /srv'"));
+    let file =
+        bed.write("g.toml", &format!("{GROUP}kind = 'oneshot'\nstop.command = 'umount /srv'"));
     let output = bed.command().arg("check").arg(file).output().expect("it runs");
-    assert!(format!("{output:?}").contains("the `stop.command` of g/db does not run"), "{output:?}");
+    assert!(
+        format!("{output:?}").contains("the `stop.command` of g/db does not run"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn a_group_that_waits_for_its_mount_moves_to_the_node_that_has_it() {
     let etcd = Etcd::with_members(1);
     let share = Share::new("nofail");
-    let node =
-        |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &share.fill(GROUP));
+    let node = |name: &str| {
+        start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &share.fill(GROUP))
+    };
     let first = node("n0");
     wait_for_text(&first, &["why", "g/db"], "(not mounted)");
 
@@ -394,16 +430,18 @@ health            = { exec = "dd if=/dev/zero of=/srv/data/redis/probe count=1 c
 
 /// Returns the tree from a section of the guide.
 fn guide_tree(section: &str) -> String {
-    let guide = fs::read_to_string(repository("docs/guides/failover.md")).expect("the guide is there");
-    let (_, section) = guide.split_once(&format!("### {section}\n")).expect("the guide has the section");
+    let guide =
+        fs::read_to_string(repository("docs/guides/failover.md")).expect("the guide is there");
+    let (_, section) =
+        guide.split_once(&format!("### {section}\n")).expect("the guide has the section");
     let tree = section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
     tree.expect("it has a tree").to_owned()
 }
 
-/// Starts a node with a tree like those of the guide. Only its paths, its timing and its restart limit are changed.
+/// Starts a node with a tree like those of the guide. Only its paths, its timing and its restart
+/// limit are changed.
 fn guide_node(etcd: &Etcd, share: &Share, tree: &str, name: &str) -> Bed {
-    let failover =
-        "intensity = 0\n[failover]\ngate = false\ntiming = { beat = '1s', hold = '14s', wait = '15s' }";
+    let failover = "intensity = 0\n[failover]\ngate = false\ntiming = { beat = '1s', hold = '14s', wait = '15s' }";
     let tree = tree
         .replace("/srv/shared", "ROOT/share")
         .replace("/srv/data", "ROOT/share")
@@ -414,9 +452,11 @@ fn guide_node(etcd: &Etcd, share: &Share, tree: &str, name: &str) -> Bed {
     start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &share.fill(&tree))
 }
 
-/// Starts a pair with such a tree, and has Redis acknowledge one write. The standby lacks the mount.
+/// Starts a pair with such a tree, and has Redis acknowledge one write. The standby lacks the
+/// mount.
 fn guide_pair(etcd: &Etcd, share: &Share, tree: &str, meanwhile: impl FnOnce()) -> [Bed; 2] {
-    let agent = "#!/bin/sh\ngrep -q action=off && touch ROOT/off && exit\n[ ! -e ROOT/off ] || exit 2\n";
+    let agent =
+        "#!/bin/sh\ngrep -q action=off && touch ROOT/off && exit\n[ ! -e ROOT/off ] || exit 2\n";
     write_program(&share.join("agent"), &share.fill(agent));
     // The service's user may be unable to reach the build directory.
     fs::copy(program(), share.join("woodward")).expect("there is room");
@@ -434,7 +474,9 @@ fn guide_pair(etcd: &Etcd, share: &Share, tree: &str, meanwhile: impl FnOnce()) 
 
 /// Increments a counter in Redis, which accepts connections before it has loaded its data.
 fn count(bed: &Bed) -> String {
-    bed.wait("Redis to load its data", |_| output("redis-cli", "info persistence").contains("\nloading:0"));
+    bed.wait("Redis to load its data", |_| {
+        output("redis-cli", "info persistence").contains("\nloading:0")
+    });
     output("redis-cli", "incr writes").trim().to_owned()
 }
 
@@ -461,8 +503,9 @@ fn the_guides_redis_on_a_busy_disk_stays_in_a_move_and_is_fenced_in_a_failover()
     in_a_network(|etcd| {
         let share = Share::new("noauto");
         let mut open = None;
-        let [first, second] =
-            guide_pair(etcd, &share, REDIS_ON_A_DISK, || open = File::open(share.join("share")).ok());
+        let [first, second] = guide_pair(etcd, &share, REDIS_ON_A_DISK, || {
+            open = File::open(share.join("share")).ok()
+        });
         wait_for_verdict(&first, "yes", "gas02 would take over");
         wait_for_heartbeats(&first, "gas01");
 

@@ -29,14 +29,15 @@ pub struct Site {
 }
 
 impl Site {
-    /// Starts a site and waits until all groups run. Every group may run on all hosts; the first prefers h1,
-    /// the second h2, and so on.
+    /// Starts a site and waits until all groups run. Every group may run on all hosts; the first
+    /// prefers h1, the second h2, and so on.
     pub fn up(name: &str, groups: &[&str], profile: &Profile) -> Site {
         let bed = Bed::up(name);
         bed.etcd();
         let groups = groups.iter().map(|group| (*group).to_owned()).collect();
         let is_failsafe = matches!(profile, Profile::Failsafe(_));
-        let site = Site { bed, groups, is_failsafe, own_clock: matches!(profile, Profile::FastOwnClock) };
+        let site =
+            Site { bed, groups, is_failsafe, own_clock: matches!(profile, Profile::FastOwnClock) };
         for host in HOSTS {
             site.write_files(host, profile);
             site.start(host);
@@ -45,7 +46,8 @@ impl Site {
         site
     }
 
-    /// Writes a host's files: the settings, the trees, and the program whose `exec` can be made to hang.
+    /// Writes a host's files: the settings, the trees, and the program whose `exec` can be made to
+    /// hang.
     fn write_files(&self, host: &str, profile: &Profile) {
         let etcd = HOSTS.map(|host| format!("\"http://{host}:2379\"")).join(", ");
         let mut settings = format!("etcd = [{etcd}]\n");
@@ -111,15 +113,20 @@ impl Site {
 
     /// Returns the PID of a host's daemon, if one is running.
     pub fn daemon(&self, host: &str) -> Option<i32> {
-        // The daemon is a child of the keeper, and its command line has the hidden `daemon` command.
+        // The daemon is a child of the keeper, and its command line has the hidden `daemon`
+        // command.
         let script = "pgrep -P $(cat /run/bed/pids/woodward) -f 'woodward daemon'";
         number(&self.bed.shell(host, script))
     }
 
     /// Returns the PIDs of a group's processes on a host that write to the witness.
     pub fn writers(&self, host: &str, group: &str) -> Vec<i32> {
-        let out = self.bed.exec(host, &["pgrep", "-f", &format!("^[^ ]*python3 .*/probe {group}$")]);
-        String::from_utf8_lossy(&out.stdout).split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
+        let out =
+            self.bed.exec(host, &["pgrep", "-f", &format!("^[^ ]*python3 .*/probe {group}$")]);
+        String::from_utf8_lossy(&out.stdout)
+            .split_whitespace()
+            .filter_map(|pid| pid.parse().ok())
+            .collect()
     }
 
     /// Starts woodward again if its keeper has exited.

@@ -1,5 +1,6 @@
-//! Runs `supervisors/storage.toml` on two hosts, and injects the faults of its table in `examples/README.md`
-//! while a data source (the "mission") keeps offering files. The third host only provides etcd's quorum.
+//! Runs `supervisors/storage.toml` on two hosts, and injects the faults of its table in
+//! `examples/README.md` while a data source (the "mission") keeps offering files. The third host
+//! only provides etcd's quorum.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -40,8 +41,9 @@ const RSYNC: &str = "#!/bin/sh\nexec /usr/bin/rsync $(cat /etc/rsync-options) \"
 
 fn start_pair() -> Example {
     let site = Example::new("storage", ADDRESS);
-    let tree =
-        |name: &str| fs::read_to_string(repository(&format!("supervisors/{name}.toml"))).expect("a tree");
+    let tree = |name: &str| {
+        fs::read_to_string(repository(&format!("supervisors/{name}.toml"))).expect("a tree")
+    };
     let script = repository("examples/storage/pair");
     for host in PAIR {
         site.add_mount(host, "/var/disk", DISK);
@@ -88,7 +90,8 @@ fn wait_for_failback(site: &Example) {
     site.bed.wait("the tree to return to h1", |_| site.has_address("h1"));
 }
 
-/// Cuts the power of the active host during a client's download, and lets the tree return to that host.
+/// Cuts the power of the active host during a client's download, and lets the tree return to that
+/// host.
 fn cut_power_during_download(site: &Example, witness: &Witness) {
     let bed = &site.bed;
     bed.spawn_once(
@@ -163,7 +166,9 @@ fn inject_faults(site: &Example, witness: &mut Witness) {
         judge(site, witness);
     };
 
-    check("the active host loses power, and returns", &|witness| cut_power_during_download(site, witness));
+    check("the active host loses power, and returns", &|witness| {
+        cut_power_during_download(site, witness)
+    });
     for (host, service) in [
         ("h1", "storage/download"),
         ("h1", "storage/copy"),
@@ -179,7 +184,9 @@ fn inject_faults(site: &Example, witness: &mut Witness) {
         });
         site.bed.run(&["heal"]);
     });
-    check("the standby's disk is emptied, and fill dies", &|witness| empty_the_standby(site, witness));
+    check("the standby's disk is emptied, and fill dies", &|witness| {
+        empty_the_standby(site, witness)
+    });
     check("the active host's disk is emptied", &|_| {
         empty_disk(site, "h1");
         let read = format!("curl -sfm 5 -o /dev/null -r 0-100 http://{ADDRESS}:8080/large");
@@ -227,7 +234,8 @@ impl Drop for StopOnDrop<'_> {
 fn count_duplicate_addresses(site: &Example, stop: &AtomicBool) -> usize {
     let mut both = 0;
     while !stop.load(Ordering::Relaxed) {
-        both += usize::from(site.has_address("h1") && site.has_address("h2") && site.has_address("h1"));
+        both +=
+            usize::from(site.has_address("h1") && site.has_address("h2") && site.has_address("h1"));
         thread::sleep(Duration::from_millis(50));
     }
     both
@@ -238,9 +246,13 @@ fn both_hosts_keep_every_acknowledged_file_under_each_fault() {
     let site = start_pair();
     let mut witness = Witness::new("storage", || site.bed.report());
     let mission = witness.directory().to_owned();
-    site.shell("c1", &format!("cd {mission:?}; mkdir new; head -c 40000000 /dev/urandom >new/large"));
+    site.shell(
+        "c1",
+        &format!("cd {mission:?}; mkdir new; head -c 40000000 /dev/urandom >new/large"),
+    );
     site.start_sender(&witness, &[], &["files", "0.0.0.0", "8730"]);
-    site.bed.wait("the large file to be acknowledged", |_| mission.join("withdrawn/large").exists());
+    site.bed
+        .wait("the large file to be acknowledged", |_| mission.join("withdrawn/large").exists());
     wait_for_failback(&site);
     let stranger = site.bed.shell("c1", "rsync /etc/hostname rsync://h2:18731/archive/");
     assert!(!stranger.status.success(), "only the other machine may bring copies");

@@ -45,7 +45,8 @@ fn put(conditions: &[(&Key, u64)], key: &Key, n: u64) -> Transaction {
     Transaction { conditions, writes: vec![Write::Put(key.clone(), Value::Beat(n))] }
 }
 
-/// Retries a write until it is confirmed, and returns its revision. The write may be applied more than once.
+/// Retries a write until it is confirmed, and returns its revision. The write may be applied more
+/// than once.
 async fn put_until_done(store: &dyn Store, key: &Key, n: u64, beat: bool) -> u64 {
     let tried = async {
         loop {
@@ -56,7 +57,9 @@ async fn put_until_done(store: &dyn Store, key: &Key, n: u64, beat: bool) -> u64
             }
         }
     };
-    timeout(wait::timeout(), tried).await.unwrap_or_else(|_| panic!("never done: {:?}", store.members()))
+    timeout(wait::timeout(), tried)
+        .await
+        .unwrap_or_else(|_| panic!("never done: {:?}", store.members()))
 }
 
 /// Reads until it succeeds.
@@ -69,7 +72,9 @@ async fn read(store: &dyn Store) -> Snapshot {
             }
         }
     };
-    timeout(wait::timeout(), tried).await.unwrap_or_else(|_| panic!("never read: {:?}", store.members()))
+    timeout(wait::timeout(), tried)
+        .await
+        .unwrap_or_else(|_| panic!("never read: {:?}", store.members()))
 }
 
 async fn next(watch: &mut UnboundedReceiver<Watched>) -> Watched {
@@ -99,8 +104,8 @@ fn fault(store: &Client) -> String {
     store.members().into_iter().find_map(|seat| seat.fault).unwrap_or_default()
 }
 
-/// Returns the error of a read that must fail. Timeouts are retried, because a login alone can take seconds
-/// on a busy machine.
+/// Returns the error of a read that must fail. Timeouts are retried, because a login alone can take
+/// seconds on a busy machine.
 async fn refusal(store: &dyn Store) -> String {
     let tried = async {
         loop {
@@ -134,8 +139,11 @@ fn the_memory_store_behaves_like_etcd() {
             let mut transaction = Transaction::default();
             for _ in 0..random.below(3) {
                 let key = random.pick(&keys);
-                let stands =
-                    snapshot.entries.iter().find(|(k, ..)| *k == key).map_or(0, |(_, revision, _)| *revision);
+                let stands = snapshot
+                    .entries
+                    .iter()
+                    .find(|(k, ..)| *k == key)
+                    .map_or(0, |(_, revision, _)| *revision);
                 let revision = if random.chance(25) { random.next() % (round + 2) } else { stands };
                 transaction.conditions.push(Condition::At(key, revision));
             }
@@ -162,7 +170,11 @@ fn the_memory_store_behaves_like_etcd() {
                 last = revision;
             }
             if round % 50 == 0 {
-                assert_eq!(read(&real).await, memory.read().await.expect("memory answers"), "round {round}");
+                assert_eq!(
+                    read(&real).await,
+                    memory.read().await.expect("memory answers"),
+                    "round {round}"
+                );
             }
         }
         assert!(last > 100, "{last} revisions are too few to say anything");
@@ -174,8 +186,10 @@ fn the_memory_store_behaves_like_etcd() {
             }
             all
         };
-        let (real_told, memory_told) =
-            (changes_until(&mut real_news, last).await, changes_until(&mut memory_news, last).await);
+        let (real_told, memory_told) = (
+            changes_until(&mut real_news, last).await,
+            changes_until(&mut memory_news, last).await,
+        );
         assert_eq!(sorted(real_told), sorted(memory_told));
     });
 }
@@ -204,7 +218,9 @@ fn heartbeats_and_watches_survive_a_dead_or_frozen_member() {
                 n += 1;
                 let done = put_until_done(&store, &key, n, beat).await;
                 for news in changes_until(&mut watch, done).await {
-                    let Watched::Changed { revision, changes } = news else { panic!("a gap: {news:?}") };
+                    let Watched::Changed { revision, changes } = news else {
+                        panic!("a gap: {news:?}")
+                    };
                     assert!(revision > seen, "{revision} after {seen}");
                     seen = revision;
                     assert_eq!(changes[0].0, key);
@@ -214,7 +230,10 @@ fn heartbeats_and_watches_survive_a_dead_or_frozen_member() {
             assert_eq!(stands, key, "{harm} leader: {leader}");
             // A slow member may have applied an earlier write again, late.
             let late = revision > seen && matches!(value, Value::Beat(before) if before < n);
-            assert!(value == Value::Beat(n) || late, "{value:?} is not {n}: {harm} leader: {leader}");
+            assert!(
+                value == Value::Beat(n) || late,
+                "{value:?} is not {n}: {harm} leader: {leader}"
+            );
             assert!(revision >= seen, "{revision} before {seen}");
         });
         match harm {
@@ -242,7 +261,8 @@ fn store_watch(runtime: &Runtime, store: &Client, after: u64) -> UnboundedReceiv
     runtime.block_on(async { store.watch(after) })
 }
 
-/// The watch's member may keep its stream open while it is cut off from the others, and send nothing.
+/// The watch's member may keep its stream open while it is cut off from the others, and send
+/// nothing.
 #[test]
 fn requests_fail_without_a_quorum_and_resume_with_one() {
     let etcd = Etcd::with_members(3);
@@ -283,7 +303,9 @@ fn a_watch_from_a_compacted_revision_reports_a_gap() {
         etcd.ctl(&["compact", &now.to_string()]);
         assert_eq!(next(&mut store.watch(first)).await, Watched::Lost);
         let mut later = store.watch(now - 1);
-        assert!(matches!(next(&mut later).await, Watched::Changed { revision, .. } if revision == now));
+        assert!(
+            matches!(next(&mut later).await, Watched::Changed { revision, .. } if revision == now)
+        );
     });
 }
 
@@ -337,8 +359,8 @@ fn wrong_logins_are_refused_and_a_lost_token_is_renewed() {
     });
 }
 
-/// Creates the user with `examples/failover/etcd-access`, which may access only the cluster state, and
-/// enables authentication.
+/// Creates the user with `examples/failover/etcd-access`, which may access only the cluster state,
+/// and enables authentication.
 fn enable_auth(etcd: &Etcd) {
     etcd.ctl(&["user", "add", "root:secret"]);
     etcd.ctl(&["user", "grant-role", "root", "root"]);
@@ -362,10 +384,12 @@ fn with_login(urls: Vec<String>) -> Settings {
     Settings { user, ..long_timeouts(urls) }
 }
 
-/// A change of roles makes etcd reject all earlier tokens, with a different message in each release.
+/// A change of roles makes etcd reject all earlier tokens, with a different message in each
+/// release.
 #[test]
 fn an_unrelated_role_change_in_etcd_does_not_lock_the_client_out() {
-    let tokens = "--auth-token=jwt,pub-key={dir}/jwt.pub,priv-key={dir}/jwt.key,sign-method=RS256,ttl=10m";
+    let tokens =
+        "--auth-token=jwt,pub-key={dir}/jwt.pub,priv-key={dir}/jwt.key,sign-method=RS256,ttl=10m";
     let keys = |dir: &Path| {
         openssl(dir, &["genrsa", "-out", "jwt.key", "2048"]);
         openssl(dir, &["rsa", "-in", "jwt.key", "-pubout", "-out", "jwt.pub"]);
@@ -416,7 +440,10 @@ fn a_restored_or_replaced_etcd_continues_after_one_confirmation() {
             let raised = other.raise(seen).await;
             assert!(matches!(raised, Answer::Done(revision) if revision > seen), "{raised:?}");
             // A client that has not reread the state is refused until it does.
-            assert!(!matches!(one.commit(put(&[(&key, before)], &key, 1), true).await, Answer::Done(_)));
+            assert!(!matches!(
+                one.commit(put(&[(&key, before)], &key, 1), true).await,
+                Answer::Done(_)
+            ));
             let now = read(&one).await;
             assert!(now.revision > seen, "{now:?} after {seen}");
             let (_, at, value) = now.entries[0].clone();
@@ -449,29 +476,35 @@ fn no_heartbeat_hides_a_restore_that_has_raised_the_revision() {
             assert_eq!(store.commit(put(&[], &key, 3), is_beat).await, Answer::Unknown);
         }
         let restored = read(&store).await;
-        assert!(restored.revision > seen && restored.entries[0].2 == Value::Beat(1), "{restored:?}");
+        assert!(
+            restored.revision > seen && restored.entries[0].2 == Value::Beat(1),
+            "{restored:?}"
+        );
     });
 }
 
 fn openssl(dir: &Path, args: &[&str]) {
-    let made = Command::new("openssl").current_dir(dir).args(args).output().expect("openssl is installed");
+    let made =
+        Command::new("openssl").current_dir(dir).args(args).output().expect("openssl is installed");
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
 }
 
 /// Creates test certificates with openssl:
 ///
 /// * two CAs, and a server certificate for 127.0.0.1;
-/// * a client certificate with a common name, as most tools create it, one without, and one of X.509 version
-///   1;
+/// * a client certificate with a common name, as most tools create it, one without, and one of
+///   X.509 version 1;
 /// * a self-signed server certificate.
 fn certificates(dir: &Path) {
     let openssl = |args: &[&str]| openssl(dir, args);
-    let key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "30"];
+    let key =
+        ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "30"];
     for authority in ["ca", "other"] {
         let (out, secret) = (format!("{authority}.pem"), format!("{authority}.key"));
         let subject = format!("/CN={authority}");
         openssl(
-            &[&["req", "-x509"], &key[..], &["-subj", &subject, "-out", &out, "-keyout", &secret]].concat(),
+            &[&["req", "-x509"], &key[..], &["-subj", &subject, "-out", &out, "-keyout", &secret]]
+                .concat(),
         );
     }
     for (name, extension) in [
@@ -482,9 +515,14 @@ fn certificates(dir: &Path) {
         let extensions = format!("{name}.ext");
         std::fs::write(dir.join(&extensions), format!("basicConstraints=CA:FALSE\n{extension}\n"))
             .expect("a file can be written");
-        let (asked, secret, out) = (format!("{name}.csr"), format!("{name}.key"), format!("{name}.pem"));
-        let subject = if name == "nameless" { "/O=woodward".to_owned() } else { format!("/CN={name}") };
-        openssl(&[&["req"], &key[..5], &["-subj", &subject, "-out", &asked, "-keyout", &secret]].concat());
+        let (asked, secret, out) =
+            (format!("{name}.csr"), format!("{name}.key"), format!("{name}.pem"));
+        let subject =
+            if name == "nameless" { "/O=woodward".to_owned() } else { format!("/CN={name}") };
+        openssl(
+            &[&["req"], &key[..5], &["-subj", &subject, "-out", &asked, "-keyout", &secret]]
+                .concat(),
+        );
         openssl(&[
             "x509",
             "-req",
@@ -547,11 +585,18 @@ fn a_common_name_in_a_certificate_used_with_a_login_is_explained() {
     let etcd = Etcd::prepared(1, "https", &flags, certificates);
     enable_auth(&etcd);
     runtime().block_on(async {
-        let named = open_with_tls(&etcd, ["ca.pem", "client.pem", "client.key"], with_login(etcd.urls()));
+        let named =
+            open_with_tls(&etcd, ["ca.pem", "client.pem", "client.key"], with_login(etcd.urls()));
         let error = refusal(&named).await;
-        assert!(error.contains("CommonName") && error.contains("must have no common name"), "{error}");
-        let nameless =
-            open_with_tls(&etcd, ["ca.pem", "nameless.pem", "nameless.key"], with_login(etcd.urls()));
+        assert!(
+            error.contains("CommonName") && error.contains("must have no common name"),
+            "{error}"
+        );
+        let nameless = open_with_tls(
+            &etcd,
+            ["ca.pem", "nameless.pem", "nameless.key"],
+            with_login(etcd.urls()),
+        );
         first_write(&nameless, &beat_of("h1")).await;
         put_until_done(&nameless, &beat_of("h1"), 2, true).await;
     });
@@ -570,7 +615,8 @@ fn certificates_and_passwords_are_rotated_at_run_time() {
         certificates(dir);
         std::fs::copy(dir.join("ca.pem"), dir.join("clients.pem")).expect("a file can be copied");
         for name in ["client", "nameless"] {
-            let [asked, extensions, out] = [".csr", ".ext", ".moved"].map(|end| format!("{name}{end}"));
+            let [asked, extensions, out] =
+                [".csr", ".ext", ".moved"].map(|end| format!("{name}{end}"));
             let by = ["x509", "-req", "-in", &asked, "-CA", "other.pem", "-CAkey", "other.key"];
             openssl(dir, &[&by[..], &sign, &[&extensions, "-out", &out]].concat());
         }
@@ -586,7 +632,8 @@ fn certificates_and_passwords_are_rotated_at_run_time() {
     renew(&etcd, "nameless.pem", "nameless.key");
     let files = ["ca.pem", "shown.pem", "shown.key"].map(|name| Some(etcd.file(name)));
     let [ca, certificate, key] = files;
-    let settings = Settings { tls: Some(tls::Files { ca, certificate, key }), ..with_login(etcd.urls()) };
+    let settings =
+        Settings { tls: Some(tls::Files { ca, certificate, key }), ..with_login(etcd.urls()) };
     let store = Client::open_with_password_file(settings, Some(etcd.file("password")));
     let (store, runtime) = (store.expect("the settings are in order"), runtime());
     let node = beat_of("h1");
@@ -599,11 +646,11 @@ fn certificates_and_passwords_are_rotated_at_run_time() {
     etcd.start(0);
     runtime.block_on(put_until_done(&store, &node, 2, true));
 
-    // Switch to another CA, which etcd trusts after its next start. etcd is also its own client, so its
-    // certificate is trusted too.
+    // Switch to another CA, which etcd trusts after its next start. etcd is also its own client, so
+    // its certificate is trusted too.
     renew(&etcd, "nameless.moved", "nameless.key");
-    let trusted =
-        ["other.pem", "server.pem"].map(|name| std::fs::read(etcd.file(name)).expect("a certificate"));
+    let trusted = ["other.pem", "server.pem"]
+        .map(|name| std::fs::read(etcd.file(name)).expect("a certificate"));
     std::fs::write(etcd.file("clients.pem"), trusted.concat()).expect("a file can be written");
     copy(&etcd, "client.moved", "client.pem");
     etcd.kill(0);
@@ -633,16 +680,23 @@ fn self_signed_and_version_1_certificates_are_accepted() {
     let etcd = Etcd::prepared(1, "https", &flags, |dir| {
         certificates(dir);
         // `ca.pem` is what etcdctl trusts.
-        std::fs::rename(dir.join("ca.pem"), dir.join("authority.pem")).expect("a file can be renamed");
-        let both = ["self.pem", "authority.pem"].map(|name| std::fs::read_to_string(dir.join(name)));
+        std::fs::rename(dir.join("ca.pem"), dir.join("authority.pem"))
+            .expect("a file can be renamed");
+        let both =
+            ["self.pem", "authority.pem"].map(|name| std::fs::read_to_string(dir.join(name)));
         let both: String = both.into_iter().map(|text| text.expect("a certificate")).collect();
         std::fs::write(dir.join("ca.pem"), both).expect("a file can be written");
     });
     runtime().block_on(async {
         // Use a self-signed server certificate, and a client certificate without extensions.
-        let store = open_with_tls(&etcd, ["self.pem", "old.pem", "client.key"], long_timeouts(etcd.urls()));
+        let store =
+            open_with_tls(&etcd, ["self.pem", "old.pem", "client.key"], long_timeouts(etcd.urls()));
         first_write(&store, &beat_of("h1")).await;
-        let other = open_with_tls(&etcd, ["other.pem", "old.pem", "client.key"], long_timeouts(etcd.urls()));
+        let other = open_with_tls(
+            &etcd,
+            ["other.pem", "old.pem", "client.key"],
+            long_timeouts(etcd.urls()),
+        );
         assert!(refusal(&other).await.contains("certificate"));
     });
     let files = tls::Files {
@@ -675,9 +729,14 @@ fn tls_authenticates_both_sides() {
         let mut watch = store.watch(first);
         let done = put_until_done(&store, &beat_of("h1"), 2, true).await;
         changes_until(&mut watch, done).await;
-        for (wrong, why) in [(files("other.pem", true), "certificate"), (files("ca.pem", false), "")] {
+        for (wrong, why) in
+            [(files("other.pem", true), "certificate"), (files("ca.pem", false), "")]
+        {
             let error = refusal(&with(wrong)).await;
-            assert!(error.starts_with("cannot reach etcd at https://") && error.contains(why), "{error}");
+            assert!(
+                error.starts_with("cannot reach etcd at https://") && error.contains(why),
+                "{error}"
+            );
         }
     });
 }
@@ -731,7 +790,8 @@ fn a_member_of_another_etcd_cluster_is_rejected() {
 #[test]
 fn the_leader_is_tracked_and_can_be_transferred() {
     // Long timeouts keep a busy machine from causing an election.
-    let etcd = Etcd::with_flags(3, "http", &["--heartbeat-interval=500", "--election-timeout=5000"]);
+    let etcd =
+        Etcd::with_flags(3, "http", &["--heartbeat-interval=500", "--election-timeout=5000"]);
     runtime().block_on(async {
         let store = open(long_timeouts(etcd.urls()));
         first_write(&store, &beat_of("h1")).await;
@@ -760,8 +820,8 @@ fn the_leader_is_tracked_and_can_be_transferred() {
     });
 }
 
-/// With three nodes, each heartbeat is a single write as long as it is answered within a quarter of the
-/// interval.
+/// With three nodes, each heartbeat is a single write as long as it is answered within a quarter of
+/// the interval.
 #[test]
 fn a_heartbeat_is_one_write_when_etcd_is_healthy() {
     let etcd = Etcd::with_members(3);
@@ -786,13 +846,15 @@ fn a_heartbeat_is_one_write_when_etcd_is_healthy() {
                         put_until_done(store, &beat_of(&format!("h{node}")), n, true).await;
                     }
                 }
-                // A busy machine delays some heartbeats, which are then hedged. Sending every heartbeat to
-                // all members would triple the count.
+                // A busy machine delays some heartbeats, which are then hedged. Sending every
+                // heartbeat to all members would triple the count.
                 if asked() - before < BEATS * 3 * 2 {
                     return;
                 }
             }
         };
-        timeout(wait::timeout(), one_each).await.expect("a calm time in which a beat is one request");
+        timeout(wait::timeout(), one_each)
+            .await
+            .expect("a calm time in which a beat is one request");
     });
 }

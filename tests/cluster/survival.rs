@@ -1,4 +1,5 @@
-//! Tests the verdict on whether a group would survive the loss of its host, with real nodes and a real etcd.
+//! Tests the verdict on whether a group would survive the loss of its host, with real nodes and a
+//! real etcd.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +11,8 @@ use crate::support::bed::{Bed, kill, write_program};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 
-/// The nodes have the names of the first two etcd members, which therefore count as running on their hosts.
+/// The nodes have the names of the first two etcd members, which therefore count as running on
+/// their hosts.
 const GROUP: &str = r#"id = "g"
 [failover]
 nodes = ["m0", "m1"]
@@ -35,7 +37,10 @@ fn pair(etcd: &Etcd) -> [Bed; 2] {
 
 /// Returns the output of a command as one line.
 fn line(bed: &Bed, command: &[&str]) -> String {
-    String::from_utf8_lossy(&bed.client(command).stdout).split_whitespace().collect::<Vec<_>>().join(" ")
+    String::from_utf8_lossy(&bed.client(command).stdout)
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 pub(super) fn wait_for_verdict(bed: &Bed, verdict: &str, reason: &str) {
@@ -116,13 +121,20 @@ fn a_standby_that_dies_with_its_etcd_member_is_announced_once() {
 
 #[test]
 fn separate_etcds_with_the_same_ids_are_refused() {
-    // Two etcds that were first started with the same configuration have the same IDs, as a copy has.
+    // Two etcds that were first started with the same configuration have the same IDs, as a copy
+    // has.
     let [mut one, mut other] = [(); 2].map(|()| Etcd::with_members(1));
     one.kill(0);
     other.kill(0);
     std::fs::remove_dir_all(other.file("m0")).expect("its data can be removed");
     assert!(
-        Command::new("cp").arg("-a").arg(one.file("m0")).arg(other.file("m0")).status().unwrap().success()
+        Command::new("cp")
+            .arg("-a")
+            .arg(one.file("m0"))
+            .arg(other.file("m0"))
+            .status()
+            .unwrap()
+            .success()
     );
     for etcd in [&mut one, &mut other] {
         etcd.start(0);
@@ -143,7 +155,8 @@ fn certificates(directory: &Path) {
             openssl req $key -keyout ${it%:*}.key -subj /O=${it%:*} |
                 openssl x509 -req -CA ca.pem -CAkey ca.key -CAcreateserial -days ${it#*:} -extfile uses -out ${it%:*}.pem
         done";
-    let made = Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("sh runs");
+    let made =
+        Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("sh runs");
     assert!(made.status.success(), "{made:?}");
 }
 
@@ -160,13 +173,21 @@ fn an_intermediate_certificate_of_etcd_is_reported_before_it_expires() {
             issue middle ca 2 basicConstraints=critical,CA:TRUE 0x$(printf '7f%.0s' $(seq 24))
             issue server middle 100 subjectAltName=IP:127.0.0.1 1
             cat middle.pem >>server.pem; cp server.pem client.pem; cp server.key client.key";
-        let made = Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("sh runs");
+        let made = Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(directory)
+            .output()
+            .expect("sh runs");
         assert!(made.status.success(), "{made:?}");
     }
 
     // A serial number of more than 20 bytes occurs in private CAs, and a strict parser rejects it.
-    let etcd =
-        Etcd::prepared(1, "https", &["--cert-file={dir}/server.pem", "--key-file={dir}/server.key"], chain);
+    let etcd = Etcd::prepared(
+        1,
+        "https",
+        &["--cert-file={dir}/server.pem", "--key-file={dir}/server.key"],
+        chain,
+    );
     let bed = node("m0", &etcd, &format!("etcd_ca = {:?}\n", etcd.file("ca.pem")));
     assert_eq!(message(&bed, "the certificate chain of")["kind"], "failover_unavailable");
 }
@@ -181,12 +202,20 @@ fn a_new_ca_with_the_same_name_does_not_hide_the_expiry_of_the_old_one() {
             openssl req $key -keyout server.key -subj /CN=server |
                 openssl x509 -req -CA old.pem -CAkey old.key -set_serial 1 -days 100 -extfile uses -out server.pem
             cat old.pem new.pem >ca.pem; cp server.pem client.pem; cp server.key client.key";
-        let made = Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("sh runs");
+        let made = Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(directory)
+            .output()
+            .expect("sh runs");
         assert!(made.status.success(), "{made:?}");
     }
 
-    let etcd =
-        Etcd::prepared(1, "https", &["--cert-file={dir}/server.pem", "--key-file={dir}/server.key"], chain);
+    let etcd = Etcd::prepared(
+        1,
+        "https",
+        &["--cert-file={dir}/server.pem", "--key-file={dir}/server.key"],
+        chain,
+    );
     let bed = node("m0", &etcd, &format!("etcd_ca = {:?}\n", etcd.file("ca.pem")));
     assert_eq!(message(&bed, "the certificate chain of")["kind"], "failover_unavailable");
 }
@@ -221,8 +250,8 @@ fn a_certificate_and_a_quota_are_reported_before_they_run_out() {
             serde_json::from_str(&etcd.ctl(&["endpoint", "status", "-w", "json"])).expect("JSON");
         status[0]["Status"]["dbSize"].as_u64().expect("a size")
     };
-    // etcd reports its size late and grows in jumps of over a megabyte. A small quota would be exceeded, and that is
-    // another problem.
+    // etcd reports its size late and grows in jumps of over a megabyte. A small quota would be
+    // exceeded, and that is another problem.
     while size() < 20_000_000 {
         (0..4).for_each(|_| drop(etcd.ctl(&["put", "/filler", &"x".repeat(120_000)])));
     }

@@ -24,9 +24,15 @@ fn an_upgrade_refuses_settings_that_would_cost_the_lease_but_not_an_outage() {
 
     let good = format!("node = \"n0\"\netcd = [\"{}\"]\n", etcd.url(0));
     for (settings, cause) in [
-        (format!("node = \"n0\"\netcd = [\"http://127.0.0.1:{}\"]\n", free_port()), "cannot reach etcd"),
+        (
+            format!("node = \"n0\"\netcd = [\"http://127.0.0.1:{}\"]\n", free_port()),
+            "cannot reach etcd",
+        ),
         (format!("{good}cluster = \"other\"\n"), "does not have this node's lease"),
-        (format!("{good}etcd_user = \"w\"\netcd_password_file = \"/no/such/file\"\n"), "/no/such/file"),
+        (
+            format!("{good}etcd_user = \"w\"\netcd_password_file = \"/no/such/file\"\n"),
+            "/no/such/file",
+        ),
     ] {
         bed.settings(&settings);
         let output = bed.client(&["upgrade"]);

@@ -40,7 +40,11 @@ fn a_value_from_a_flag_or_the_environment_must_be_allowed() {
         plan(&bed, &["t.toml", "camera", "--var", flag], environment)
     };
     assert!(with("gain=4", &[]).expect("a plan").contains("\"day/40\""));
-    assert!(with("mode=night", &[("WOODWARD_VAR_MODE", "nigth")]).expect("a plan").contains("\"night/10\""));
+    assert!(
+        with("mode=night", &[("WOODWARD_VAR_MODE", "nigth")])
+            .expect("a plan")
+            .contains("\"night/10\"")
+    );
     assert!(with("bands=g r", &[]).is_ok());
 
     assert_typo(with("mode=nigth", &[]), "--var mode: ");
@@ -61,7 +65,10 @@ fn a_value_from_a_flag_or_the_environment_must_be_allowed() {
 fn a_value_from_a_layer_or_an_including_file_must_be_allowed() {
     let bed = Bed::new();
     bed.write("t.toml", TREE);
-    bed.write("outer.toml", "id = 'o'\n[[child]]\nid = 't'\ninclude = 't.toml'\nvars.mode = 'nigth'\n");
+    bed.write(
+        "outer.toml",
+        "id = 'o'\n[[child]]\nid = 't'\ninclude = 't.toml'\nvars.mode = 'nigth'\n",
+    );
     assert_typo(plan(&bed, &["outer.toml"], &[]), "outer.toml:5:");
 
     std::fs::create_dir(bed.path().join("t.d")).expect("a directory for layers");

@@ -1,7 +1,8 @@
-//! Walks the table of keys and checks that `apply` notices a change of each one, with the documented effect.
+//! Walks the table of keys and checks that `apply` notices a change of each one, with the
+//! documented effect.
 //!
-//! The keys of a service bring their own samples. A new key of a supervisor fails this test until it has a row in [`CHANGES`].
-//! The keys of `[failover]` are walked by the cluster's tests.
+//! The keys of a service bring their own samples. A new key of a supervisor fails this test until
+//! it has a row in [`CHANGES`]. The keys of `[failover]` are walked by the cluster's tests.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +11,11 @@ use serde_json::Value;
 use super::key_table::{Apply, samples};
 use crate::support::bed::Bed;
 
-/// One change per line: the place, the key, what `apply` reports, the text before and the text after.
+/// One change per line: the place, the key, what `apply` reports, the text before and the text
+/// after.
 ///
-/// The report is the most disruptive effect (`restart`, `next_start`, `now`), `children` if children start or stop, or
-/// `refused`. A `;` stands for a line break.
+/// The report is the most disruptive effect (`restart`, `next_start`, `now`), `children` if
+/// children start or stop, or `refused`. A `;` stands for a line break.
 const CHANGES: &str = r#"
 root | id | refused | id = "t" | id = "renamed"
 root | description | now | | description = "x"
@@ -95,15 +97,19 @@ fn keys(table: &Value) -> BTreeSet<String> {
 /// Returns a tree with `text` at `place`.
 fn tree(place: &str, text: &str) -> String {
     let text = text.replace("; ", "\n") + "\n";
-    let has =
-        |keys: &[&str]| text.lines().any(|line| keys.iter().any(|key| line.starts_with(&format!("{key} ="))));
-    let unless = |keys: &[&str], line: &str| if has(keys) { String::new() } else { format!("{line}\n") };
+    let has = |keys: &[&str]| {
+        text.lines().any(|line| keys.iter().any(|key| line.starts_with(&format!("{key} ="))))
+    };
+    let unless =
+        |keys: &[&str], line: &str| if has(keys) { String::new() } else { format!("{line}\n") };
     let first = "[[child]]\nid = \"first\"\ncommand = \"sleep 1000\"\n";
     if place == "root" {
         return unless(&["id"], "id = \"t\"") + &text + first;
     }
-    let runs =
-        unless(&["child", "include", "template"], "child = [{ id = \"a\", command = \"sleep 1000\" }]");
+    let runs = unless(
+        &["child", "include", "template"],
+        "child = [{ id = \"a\", command = \"sleep 1000\" }]",
+    );
     let id = unless(&["id"], "id = \"x\"");
     format!(
         "id = \"t\"\norder = \"dependencies\"\nauto_shutdown = \"any_significant\"\n{first}[[child]]\n{id}{runs}{text}"
@@ -118,12 +124,16 @@ fn dry_run_effect(bed: &Bed) -> String {
     }
     let forecast: Value = serde_json::from_slice(&out.stdout).expect("a forecast");
     let paths = forecast["paths"].as_array().expect("paths");
-    let effects =
-        paths.iter().flat_map(|path| path["changed"].as_array().expect("keys")).map(|key| &key["effect"]);
+    let effects = paths
+        .iter()
+        .flat_map(|path| path["changed"].as_array().expect("keys"))
+        .map(|key| &key["effect"]);
     let effects: Vec<&Value> = effects.collect();
     let has = |effect: &&str| effects.iter().any(|found| found == effect);
     match ["restart", "next_start", "now"].into_iter().find(has) {
-        _ if paths.iter().any(|path| path["what"] == "start" || path["what"] == "stop") => "children",
+        _ if paths.iter().any(|path| path["what"] == "start" || path["what"] == "stop") => {
+            "children"
+        }
         Some(effect) => effect,
         // A key that only `apply` itself reads is shown with its values.
         None if paths.iter().any(|path| path.get("values").is_some())
@@ -138,7 +148,8 @@ fn dry_run_effect(bed: &Bed) -> String {
 
 #[test]
 fn apply_reports_a_change_of_every_key() {
-    let schema: Value = serde_json::from_str(&woodward::tree::schema::schema()).expect("the schema is JSON");
+    let schema: Value =
+        serde_json::from_str(&woodward::tree::schema::schema()).expect("the schema is JSON");
     let rows: Vec<Vec<&str>> =
         CHANGES.trim().lines().map(|line| line.split('|').map(str::trim).collect()).collect();
     let mut changes = Vec::new();
@@ -163,8 +174,10 @@ fn apply_reports_a_change_of_every_key() {
             Apply::Limit => "limit",
             Apply::Children => "children",
         };
-        // The images, addresses and remote services of the samples do not exist, so nothing may start or probe them.
-        let is_unreal = ["container", "127.0.0.1", "external"].iter().any(|text| before.contains(text));
+        // The images, addresses and remote services of the samples do not exist, so nothing may
+        // start or probe them.
+        let is_unreal =
+            ["container", "127.0.0.1", "external"].iter().any(|text| before.contains(text));
         let stopped = if is_unreal { "autostart = false\n" } else { "" };
         let [before, after] = [before, after].map(|lines| samples::tree(&(lines + stopped)));
         changes.push((before, after, expected, key.to_string()));

@@ -1,4 +1,5 @@
-//! Tests that the Compose import drops nothing silently. JSON is valid YAML, so a sample can be edited at every position.
+//! Tests that the Compose import drops nothing silently. JSON is valid YAML, so a sample can be
+//! edited at every position.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +73,8 @@ fn project() -> Bed {
 
 fn import(bed: &Bed, text: &str, runtime: &str) -> Result<Imported, Vec<String>> {
     let (file, tree) = (bed.write("compose.yaml", text), Some(bed.path().to_owned()));
-    let request = Asked { file, id: None, tree, environment: BTreeMap::new(), host: "here".to_owned() };
+    let request =
+        Asked { file, id: None, tree, environment: BTreeMap::new(), host: "here".to_owned() };
     woodward::import::compose::import(&request, runtime)
 }
 
@@ -80,14 +82,18 @@ fn import(bed: &Bed, text: &str, runtime: &str) -> Result<Imported, Vec<String>>
 fn pointers(value: &Value, pointer: String) -> Vec<String> {
     let children: Vec<(String, &Value)> = match value {
         Value::Object(pairs) => pairs.iter().map(|(key, value)| (key.clone(), value)).collect(),
-        Value::Array(items) => items.iter().enumerate().map(|(at, value)| (at.to_string(), value)).collect(),
+        Value::Array(items) => {
+            items.iter().enumerate().map(|(at, value)| (at.to_string(), value)).collect()
+        }
         _ => Vec::new(),
     };
-    let below = children.into_iter().flat_map(|(key, value)| pointers(value, format!("{pointer}/{key}")));
+    let below =
+        children.into_iter().flat_map(|(key, value)| pointers(value, format!("{pointer}/{key}")));
     below.chain([pointer.clone()]).collect()
 }
 
-/// Edits the sample at each position where `edit` returns true, and fails unless `is_noticed` accepts the result of the import.
+/// Edits the sample at each position where `edit` returns true, and fails unless `is_noticed`
+/// accepts the result of the import.
 fn edit_everywhere(
     runtime: &str,
     edit: impl Fn(&mut Value) -> bool,
@@ -101,7 +107,9 @@ fn edit_everywhere(
         let mut edited = sample.clone();
         if edit(edited.pointer_mut(&pointer).expect("it was found")) {
             count += 1;
-            if import(&bed, &edited.to_string(), runtime).is_ok_and(|after| !is_noticed(&before, &after)) {
+            if import(&bed, &edited.to_string(), runtime)
+                .is_ok_and(|after| !is_noticed(&before, &after))
+            {
                 silent.push(pointer);
             }
         }
@@ -149,12 +157,13 @@ fn a_remark_names_the_file_that_contains_the_key() {
     bed.write("base.yaml", "services:\n  base:\n    image: a\n\n    in_base: 1\n");
     bed.write("compose.override.yml", "services:\n  web:\n    in_override: {a: 1}\n");
     bed.write("more/compose.yaml", "\n\n\nservices:\n  extra: {image: a, deploy: {included: 1}}\n");
-    let main =
-        "include: [more/compose.yaml]\nservices:\n  web:\n    extends: {file: base.yaml, service: base}\n";
+    let main = "include: [more/compose.yaml]\nservices:\n  web:\n    extends: {file: base.yaml, service: base}\n";
     let left = import(&bed, main, "docker").expect("it is valid").left;
     let directory = format!("{}/", bed.path().display());
-    let left: Vec<String> =
-        left.iter().map(|item| format!("{} {}", item.place.replace(&directory, ""), item.what)).collect();
+    let left: Vec<String> = left
+        .iter()
+        .map(|item| format!("{} {}", item.place.replace(&directory, ""), item.what))
+        .collect();
     let expected = [
         "base.yaml:5 services.web.in_base",
         "compose.override.yml:3 services.web.in_override",
@@ -185,7 +194,10 @@ fn neither_a_failed_health_check_nor_a_slow_start_stops_a_service() {
              b: {{image: b, depends_on: {{a: {{condition: service_healthy}}}}}}\n"
         );
         let tree = import(&project(), &text, "docker").expect("it is valid").text;
-        assert!(tree.contains("action = \"report\"") && tree.contains("within = \"infinity\""), "{tree}");
+        assert!(
+            tree.contains("action = \"report\"") && tree.contains("within = \"infinity\""),
+            "{tree}"
+        );
     }
 }
 
@@ -222,7 +234,8 @@ fn a_dependency_that_is_not_required_only_orders_unless_it_is_a_one_shot() {
 fn a_service_with_the_name_of_its_project_gets_a_note() {
     let bed = Bed::new();
     bed.write("compose.yaml", "name: wiki\nservices:\n  wiki: {image: wiki}\n  db: {image: db}\n");
-    let output = bed.client(&["import", "compose", "compose.yaml", "--engine", "docker", "-o", "t.toml"]);
+    let output =
+        bed.client(&["import", "compose", "compose.yaml", "--engine", "docker", "-o", "t.toml"]);
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(text.contains("wiki/wiki"), "{text}");
 }

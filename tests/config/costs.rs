@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::limits::{lines, shell};
 use crate::support::bed::Bed;
 
-/// Runs a command on a tree with the ID `t`, and returns its output. `FILE` stands for the tree file.
+/// Runs a command on a tree with the ID `t`, and returns its output. `FILE` stands for the tree
+/// file.
 #[track_caller]
 fn run(command: &str, tree: &str, code: i32) -> String {
     let bed = Bed::new();
@@ -23,13 +24,15 @@ fn pool(size: usize) -> String {
 /// Returns services that each name the previous one in all of `keys`.
 fn chain(length: usize, keys: &[&str]) -> String {
     let links = lines(length - 1, |n| {
-        let named: Vec<String> = keys.iter().map(|key| format!("{key} = [\"w{}\"]", n - 1)).collect();
+        let named: Vec<String> =
+            keys.iter().map(|key| format!("{key} = [\"w{}\"]", n - 1)).collect();
         format!("[[child]]\nid = \"w{n}\"\ncommand = \"true\"\n{}", named.join("\n"))
     });
     format!("order = \"dependencies\"\n[[child]]\nid = \"w0\"\ncommand = \"true\"\n{links}")
 }
 
-/// Returns the words of a text with single spaces between them, so that its line breaks do not matter.
+/// Returns the words of a text with single spaces between them, so that its line breaks do not
+/// matter.
 fn unwrapped(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -58,11 +61,20 @@ fn plan_describes_a_large_restart_group_instead_of_listing_it() {
 fn plan_mentions_the_temporary_members_and_supervisors_of_a_large_group() {
     let others = "[[child]]\nid = \"once\"\ncommand = \"true\"\nrestart = \"temporary\"\n\
                   [[child]]\nid = \"s\"\n[[child.child]]\nid = \"a\"\ncommand = \"true\"\n";
-    let text = unwrapped(&run("plan FILE", &format!("strategy = \"one_for_all\"\n{}{others}", pool(40)), 0));
+    let text = unwrapped(&run(
+        "plan FILE",
+        &format!("strategy = \"one_for_all\"\n{}{others}", pool(40)),
+        0,
+    ));
 
-    assert_eq!(text.matches("itself and all siblings; only stops the temporary ones").count(), 40, "{text}");
+    assert_eq!(
+        text.matches("itself and all siblings; only stops the temporary ones").count(),
+        40,
+        "{text}"
+    );
     assert!(
-        text.contains("once executed nothing") && text.contains("then t restarts it and all siblings"),
+        text.contains("once executed nothing")
+            && text.contains("then t restarts it and all siblings"),
         "{text}"
     );
 }
@@ -81,8 +93,14 @@ fn plan_as_json_lists_whole_groups_up_to_its_limit() {
     assert!(start.contains("\"crash_restarts\":[\"t/w0\",\"t/w1\","), "{start}");
 
     let refusal = run("plan --json FILE", &tree(10_001), 78);
-    assert!(refusal.contains("the limit on restart list entries (") && refusal.contains("leave out --json"));
-    assert_eq!(unwrapped(&run("plan FILE", &tree(10_001), 0)).matches("executed all ").count(), 10_001);
+    assert!(
+        refusal.contains("the limit on restart list entries (")
+            && refusal.contains("leave out --json")
+    );
+    assert_eq!(
+        unwrapped(&run("plan FILE", &tree(10_001), 0)).matches("executed all ").count(),
+        10_001
+    );
 }
 
 #[test]
@@ -118,7 +136,10 @@ fn an_error_in_a_very_long_line_has_its_column_and_no_excerpt() {
     let before = format!("vars.v = [{}", "\"é\",".repeat(20_000));
     let text = run("check FILE", &format!("{before}1]\n{}", pool(1)), 78);
 
-    assert!(text.starts_with(&format!("t.toml:2:{}: error: ", before.chars().count() + 1)), "{text}");
+    assert!(
+        text.starts_with(&format!("t.toml:2:{}: error: ", before.chars().count() + 1)),
+        "{text}"
+    );
     assert!(!text.contains('é'), "{text}");
 }
 

@@ -1,4 +1,5 @@
-//! Tests that a `supervisord.conf` and a Procfile run without an import, and how their programs start.
+//! Tests that a `supervisord.conf` and a Procfile run without an import, and how their programs
+//! start.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -17,14 +18,18 @@ fn output_of(bed: &Bed, args: &[&str]) -> (i32, String) {
 }
 
 fn row(bed: &Bed, name: &str) -> Value {
-    let is_it = |row: &Value| row["path"].as_str().is_some_and(|path| path.ends_with(&format!("/{name}")));
+    let is_it =
+        |row: &Value| row["path"].as_str().is_some_and(|path| path.ends_with(&format!("/{name}")));
     bed.status().into_iter().find(is_it).unwrap_or_default()
 }
 
 #[test]
 fn a_supervisord_conf_is_run_and_applied_without_an_import() {
     let mut bed = Bed::new();
-    bed.write("site.conf", "[supervisord]\n[include]\nfiles=*.ini\n[program:web]\ncommand=sleep 1000\n");
+    bed.write(
+        "site.conf",
+        "[supervisord]\n[include]\nfiles=*.ini\n[program:web]\ncommand=sleep 1000\n",
+    );
     assert!(output_of(&bed, &["plan", "site.conf"]).1.contains("web"));
     bed.run(&["site.conf"]);
     bed.wait_until_up();
@@ -55,7 +60,10 @@ fn supervisord_creates_a_revision_only_after_an_edit_and_suggests_no_rollback() 
     // The `supervisord` command passes these variables, with a new suffix at each start.
     for (start, version) in [1, 1, 2].into_iter().enumerate() {
         let suffix = format!("childlog_suffix=_{start}");
-        bed.write("site.conf", &format!("[program:web]\ncommand=sleep 100{version}\nstartsecs=0\n"));
+        bed.write(
+            "site.conf",
+            &format!("[program:web]\ncommand=sleep 100{version}\nstartsecs=0\n"),
+        );
         bed.run(&["site.conf", "--var", "supervisord=site", "--var", &logs, "--var", &suffix]);
         bed.wait_until_up();
         bed.wait("a live revision", |bed| {
@@ -93,7 +101,8 @@ fn supervisorctl_removes_and_updates_a_program_that_a_layer_names() {
     };
     write_conf(&bed, 1);
     std::fs::create_dir(bed.path().join("site.d")).expect("a directory can be made");
-    let layer = "[[child]]\nid = 'priority-999'\n[[child.child]]\nid = 'web'\nhealth = { exec = 'true' }\n";
+    let layer =
+        "[[child]]\nid = 'priority-999'\n[[child.child]]\nid = 'web'\nhealth = { exec = 'true' }\n";
     bed.write("site.d/health.toml", layer);
     bed.run(&["site.conf"]);
     bed.wait_until_up();
@@ -142,7 +151,9 @@ fn groups_of_one_priority_stop_in_turn_and_before_their_dependencies() {
     bed.wait("the handlers", |bed| bed.read("started").len() == 4);
 
     kill(bed.keeper_pid(), libc::SIGTERM);
-    bed.wait("the first stop", |bed| !bed.read("stops").is_empty() && row(bed, "d")["state"] == "stopping");
+    bed.wait("the first stop", |bed| {
+        !bed.read("stops").is_empty() && row(bed, "d")["state"] == "stopping"
+    });
     bed.write("go", "");
     assert!(bed.wait_for_exit().success(), "{}", bed.output());
     assert_eq!(bed.read("stops").replace('\n', ""), "ddccaabb");
@@ -188,7 +199,8 @@ fn supervisord_continues_the_rotation_of_its_predecessor_without_further_files()
     for name in ["web.log.1", "web.log.2", "web.log.2025"] {
         bed.write(&format!("logs/{name}"), name);
     }
-    let log = "stdout_logfile=%(here)s/logs/web.log\nstdout_logfile_maxbytes=8\nstdout_logfile_backups=2";
+    let log =
+        "stdout_logfile=%(here)s/logs/web.log\nstdout_logfile_maxbytes=8\nstdout_logfile_backups=2";
     let command = "command=sh -c 'echo first; echo second; exec sleep 1000'";
     bed.write("site.conf", &format!("[supervisord]\n[program:web]\n{command}\n{log}\n"));
     bed.run(&["site.conf"]);
@@ -204,13 +216,18 @@ fn supervisord_continues_the_rotation_of_its_predecessor_without_further_files()
 fn a_new_supervisord_takes_over_programs_with_their_automatic_logs() {
     let bed = Bed::new();
     let program = "[program:web]\ncommand=sh -c 'echo hello; exec sleep 1000'\nstartsecs=0\n";
-    bed.write("site.conf", &format!("[supervisord]\nnodaemon=true\nchildlogdir=%(here)s\n{program}"));
+    bed.write(
+        "site.conf",
+        &format!("[supervisord]\nnodaemon=true\nchildlogdir=%(here)s\n{program}"),
+    );
 
     let start = |earlier_daemons: usize| -> Child {
         let mut command = under_name(&bed, "supervisord");
-        let supervisord = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
+        let supervisord =
+            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
         bed.wait("the new daemon", |bed| {
-            let events = String::from_utf8_lossy(&bed.client(&["events", "--json"]).stdout).into_owned();
+            let events =
+                String::from_utf8_lossy(&bed.client(&["events", "--json"]).stdout).into_owned();
             events.matches("\"daemon_started\"").count() > earlier_daemons
         });
         bed.client_ok(&["is-up", "--wait", "10m"]);
@@ -218,8 +235,12 @@ fn a_new_supervisord_takes_over_programs_with_their_automatic_logs() {
     };
     let log = || {
         let mut files = std::fs::read_dir(bed.path()).expect("the directory exists").flatten();
-        let log = files.find(|file| file.file_name().to_string_lossy().starts_with("web-stdout"))?;
-        Some((log.path(), std::fs::read_to_string(log.path()).ok().filter(|text| !text.is_empty())?))
+        let log =
+            files.find(|file| file.file_name().to_string_lossy().starts_with("web-stdout"))?;
+        Some((
+            log.path(),
+            std::fs::read_to_string(log.path()).ok().filter(|text| !text.is_empty())?,
+        ))
     };
 
     let mut first = start(0);
@@ -248,8 +269,11 @@ fn a_priority_waits_for_nothing_and_messages_name_the_programs_and_their_lines()
          [rpcinterface:supervisor]\nsupervisor.rpcinterface_factory=supervisor.rpcinterface:make_main_rpcinterface\n",
     );
     let errors = std::fs::File::create(bed.path().join("errors")).expect("a file can be made");
-    let mut supervisord =
-        under_name(&bed, "supervisord").stdout(Stdio::null()).stderr(errors).spawn().expect("it starts");
+    let mut supervisord = under_name(&bed, "supervisord")
+        .stdout(Stdio::null())
+        .stderr(errors)
+        .spawn()
+        .expect("it starts");
 
     bed.wait("the later program", |bed| bed.read("supervisord.log").contains("exited: forks"));
     bed.write("go", "");
@@ -298,7 +322,10 @@ fn a_procfile_is_run_without_an_import() {
     bed.run(&["Procfile"]);
     bed.wait("the variables", |bed| bed.read("seen") == "7000 live\n");
     let (code, output) = output_of(&bed, &["import", "procfile"]);
-    assert!(code == 0 && output.contains(".env:3: EMPTY=: ") && output.contains("honcho"), "{output}");
+    assert!(
+        code == 0 && output.contains(".env:3: EMPTY=: ") && output.contains("honcho"),
+        "{output}"
+    );
     bed.stop();
 }
 
@@ -319,7 +346,9 @@ fn what_cannot_be_converted_is_an_error_and_a_remote_interface_is_one_warning() 
         ),
         (
             "s.conf",
-            format!("{program}[eventlistener:l]\ncommand=cat\nevents=TICK\nresult_handler=own:handler\n"),
+            format!(
+                "{program}[eventlistener:l]\ncommand=cat\nevents=TICK\nresult_handler=own:handler\n"
+            ),
             "s.conf:6: result_handler=",
         ),
         ("s.conf", format!("{program}numprocs=%(ENV_NOT_SET)s\n"), "s.conf:3: numprocs="),
@@ -341,7 +370,10 @@ fn what_cannot_be_converted_is_an_error_and_a_remote_interface_is_one_warning() 
         &format!("{program}[inet_http_server]\nport=:9001\n[rpcinterface:supervisor]\nfactory=x\n"),
     );
     let (code, output) = output_of(&bed, &["check", "s.conf"]);
-    assert!(code == 0 && output.contains("1 warning") && output.contains("[inet_http_server]"), "{output}");
+    assert!(
+        code == 0 && output.contains("1 warning") && output.contains("[inet_http_server]"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -362,7 +394,11 @@ fn a_program_has_started_only_after_its_startsecs() {
     let first = row(&bed, "web")["pid"].clone();
     bed.write("crash", "");
     bed.wait("the second run", |bed| runs_after(bed, &first));
-    assert_eq!(bed.client(&["is-up"]).status.code(), Some(1), "a program in a crash loop is not up");
+    assert_eq!(
+        bed.client(&["is-up"]).status.code(),
+        Some(1),
+        "a program in a crash loop is not up"
+    );
 
     let second = row(&bed, "web")["pid"].clone();
     let restart = std::thread::scope(|scope| {
@@ -372,7 +408,8 @@ fn a_program_has_started_only_after_its_startsecs() {
         bed.wait("the third run", |bed| runs_after(bed, &second));
         // The run outlasts the second after which a restart of any other service has succeeded.
         bed.wait("two seconds of uptime", |bed| {
-            let since = row(bed, "web")["since"].as_str().and_then(woodward::record::format::from_rfc3339);
+            let since =
+                row(bed, "web")["since"].as_str().and_then(woodward::record::format::from_rfc3339);
             since.is_some_and(|since| woodward::os::clock::wall() > since + 2000)
         });
         bed.write("crash", "");
@@ -387,7 +424,10 @@ fn minfds_raises_the_limit_that_programs_inherit_and_never_lowers_it() {
     for (least, expected) in [(1100, "1500 2000\n"), (1800, "1800 2000\n")] {
         let mut bed = Bed::new();
         let command = "sh -c 'echo $(ulimit -Sn) $(ulimit -Hn) >%(here)s/limits; exec sleep 1000'";
-        bed.write("site.conf", &format!("[supervisord]\nminfds={least}\n[program:a]\ncommand={command}\n"));
+        bed.write(
+            "site.conf",
+            &format!("[supervisord]\nminfds={least}\n[program:a]\ncommand={command}\n"),
+        );
         // SAFETY: setrlimit(2) is safe between fork and exec.
         bed.run_with(&["site.conf"], |command| unsafe {
             command.pre_exec(|| Ok(setrlimit(Resource::RLIMIT_NOFILE, 1500, 2000)?))
@@ -403,7 +443,9 @@ fn minfds_raises_the_limit_that_programs_inherit_and_never_lowers_it() {
 fn the_processes_that_an_update_stops_can_be_seen_and_signalled() {
     let mut bed = Bed::new();
     let conf = |command: &str| {
-        format!("[program:w]\ncommand={command}\nnumprocs=2\nprocess_name=w%(process_num)d\nstartsecs=0\n")
+        format!(
+            "[program:w]\ncommand={command}\nnumprocs=2\nprocess_name=w%(process_num)d\nstartsecs=0\n"
+        )
     };
     bed.write("site.conf", &(conf("sleep 1000") + "stopsignal=WINCH\nstopwaitsecs=900\n"));
     bed.run(&["site.conf"]);
@@ -415,7 +457,9 @@ fn the_processes_that_an_update_stops_can_be_seen_and_signalled() {
 
     bed.write("site.conf", &conf("sleep 1001"));
     let update = under_name(&bed, "supervisorctl").arg("update").stdout(Stdio::piped()).spawn();
-    bed.wait("both to be stopping", |_| supervisorctl(&["status"]).matches("STOPPING").count() == 2);
+    bed.wait("both to be stopping", |_| {
+        supervisorctl(&["status"]).matches("STOPPING").count() == 2
+    });
     assert_eq!(supervisorctl(&["signal", "TERM", "w:*"]), "w:w0: signalled\nw:w1: signalled\n");
 
     let output = update.and_then(Child::wait_with_output).expect("it runs");

@@ -9,9 +9,16 @@ fn plan(argument: &str) -> (bool, String) {
         "t.toml",
         &format!("id = \"t\"\n[[child]]\nid = \"web\"\ncommand = [\"echo\", \"{argument}\"]\n"),
     );
-    let output =
-        bed.command().args(["plan", "t.toml", "web"]).env("PORT", "").output().expect("the program runs");
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    let output = bed
+        .command()
+        .args(["plan", "t.toml", "web"])
+        .env("PORT", "")
+        .output()
+        .expect("the program runs");
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    )
 }
 
 #[test]

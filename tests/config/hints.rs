@@ -1,5 +1,5 @@
-//! Tests that hints work. Each test follows a hint as a user would, by replacing the underlined text with the
-//! suggestion, and checks the file again.
+//! Tests that hints work. Each test follows a hint as a user would, by replacing the underlined
+//! text with the suggestion, and checks the file again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,20 +20,25 @@ fn options() -> Options {
 /// Returns the errors in `text`, read as if it were in the same directory as `file`.
 fn errors(file: &Path, text: &str) -> Vec<Diagnostic> {
     let dir = file.parent().expect("a sample is in a directory");
-    let beside =
-        tempfile::Builder::new().prefix(".followed").suffix(".toml").tempfile_in(dir).expect("a file");
+    let beside = tempfile::Builder::new()
+        .prefix(".followed")
+        .suffix(".toml")
+        .tempfile_in(dir)
+        .expect("a file");
     fs::write(beside.path(), text).expect("a file can be written");
-    let diagnostics =
-        tree::load(beside.path(), &options()).map_or_else(|diagnostic| diagnostic, |(_, warnings)| warnings);
+    let diagnostics = tree::load(beside.path(), &options())
+        .map_or_else(|diagnostic| diagnostic, |(_, warnings)| warnings);
     let name = beside.path().display().to_string();
-    let here = |diagnostic: &Diagnostic| diagnostic.place.as_ref().is_none_or(|place| place.file == name);
+    let here =
+        |diagnostic: &Diagnostic| diagnostic.place.as_ref().is_none_or(|place| place.file == name);
     diagnostics
         .into_iter()
         .filter(|diagnostic| diagnostic.severity == Severity::Error && here(diagnostic))
         .collect()
 }
 
-/// Returns the replacement text that a hint suggests, or `None` if the hint only explains what to do.
+/// Returns the replacement text that a hint suggests, or `None` if the hint only explains what to
+/// do.
 fn suggested_text(hint: &str) -> Option<String> {
     if let Some(rest) = hint.strip_prefix("did you mean ") {
         let word = rest.strip_suffix('?')?;
@@ -43,8 +48,11 @@ fn suggested_text(hint: &str) -> Option<String> {
         return Some(String::new());
     }
     let rest = hint.strip_prefix("write ")?;
-    let end =
-        [", or $${", " for a shell"].iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
+    let end = [", or $${", " for a shell"]
+        .iter()
+        .filter_map(|end| rest.find(end))
+        .min()
+        .unwrap_or(rest.len());
     Some(rest[..end].to_owned())
 }
 
@@ -58,12 +66,14 @@ fn apply_hint(text: &str, diagnostic: &Diagnostic, instead: &str) -> String {
     let (start, end) = (byte(place.column as usize - 1), byte((place.column + width) as usize - 1));
     let key = line[..start].trim_end().strip_suffix('=').map(str::trim_end);
     let key = key.map(|before| before.rfind([' ', '{', ',', '.']).map_or(0, |at| at + 1));
-    let is_entry =
-        instead.split_once(" = ").is_some_and(|(key, _)| key.chars().all(|c| c.is_ascii_lowercase()));
+    let is_entry = instead
+        .split_once(" = ")
+        .is_some_and(|(key, _)| key.chars().all(|c| c.is_ascii_lowercase()));
     let range = match key {
         // The suggestion is a different key with its value.
         Some(key) if is_entry => key..end,
-        // The underlined text is part of a string, and the suggested list replaces the whole string.
+        // The underlined text is part of a string, and the suggested list replaces the whole
+        // string.
         None if instead.starts_with('[') => line.find('=').map_or(start, |at| at + 2)..line.len(),
         _ if instead.is_empty() => 0..line.len(),
         _ => start..end,
@@ -72,7 +82,8 @@ fn apply_hint(text: &str, diagnostic: &Diagnostic, instead: &str) -> String {
     lines.join("\n")
 }
 
-/// Applies hints until no remaining hint suggests a replacement. Returns the final text and its errors.
+/// Applies hints until no remaining hint suggests a replacement. Returns the final text and its
+/// errors.
 fn apply_all_hints(file: &Path, text: &str) -> (String, Vec<Diagnostic>) {
     let mut text = text.to_owned();
     for _ in 0..40 {
@@ -89,20 +100,29 @@ fn apply_all_hints(file: &Path, text: &str) -> (String, Vec<Diagnostic>) {
     panic!("{}: the hints lead in a circle\n{text}", file.display());
 }
 
-/// The edits that a user would make for hints that only explain: the sample, the old text and the new text.
+/// The edits that a user would make for hints that only explain: the sample, the old text and the
+/// new text.
 const MANUAL_EDITS: &[(&str, &str, &str)] = &[
     ("after_elsewhere", "after = [\"db\"]\n", ""),
     ("after_elsewhere", "id = \"s\"\n", "id = \"s\"\nafter = [\"db\"]\n"),
     ("after_under_listed", "id = \"t\"\n", "id = \"t\"\norder = \"dependencies\"\n"),
     ("command_and_children", "command = \"sleep 1\"\nstrategy", "strategy"),
     ("command_missing", "restart = \"permanent\"", "command = \"true\""),
-    ("console_conflicts", "stop = { input = \"exit\\n\" }", "console = true\nstop.input = \"exit\\n\""),
+    (
+        "console_conflicts",
+        "stop = { input = \"exit\\n\" }",
+        "console = true\nstop.input = \"exit\\n\"",
+    ),
     ("console_conflicts", "stdin = \"open\"\n", ""),
     ("console_conflicts", ", command = \"true\", kill = \"process\"", ""),
     ("console_conflicts", "unit = \"c.service\"\nconsole = true", "unit = \"c.service\""),
     ("container", "{ engine = \"podman\" }", "{ engine = \"podman\", image = \"x\" }"),
     ("container", "image = \"x\", rootfs = \"/r\"", "image = \"x\""),
-    ("container", "container = { rootfs = \"/r\" }", "command = \"x\"\ncontainer = { rootfs = \"/r\" }"),
+    (
+        "container",
+        "container = { rootfs = \"/r\" }",
+        "command = \"x\"\ncontainer = { rootfs = \"/r\" }",
+    ),
     ("container", "engine = \"runc\", ports", "engine = \"podman\", ports"),
     ("container", "engine = \"docker\"", "engine = \"podman\""),
     ("container", "read_only_paths = [\"/srv\"]\nready = { fd = 3 }\n", ""),
@@ -115,7 +135,11 @@ const MANUAL_EDITS: &[(&str, &str, &str)] = &[
     ("each_two_names", "${y}", ""),
     ("environment_file", "parts/no.env", "-parts/no.env"),
     ("failover_address", "\"10.0.0.50\", ", "\"10.0.0.50/24 dev eth0\", "),
-    ("failover_address", "\"127.0.0.1/8 dev lo\", \"fd00::1/129 dev eth0\"", "\"fd00::50/64 dev eth0\""),
+    (
+        "failover_address",
+        "\"127.0.0.1/8 dev lo\", \"fd00::1/129 dev eth0\"",
+        "\"fd00::50/64 dev eth0\"",
+    ),
     ("failover_container_of_docker", "engine = \"docker\"", "engine = \"podman\""),
     ("failover_failback", "\"manual\"", "\"earned\""),
     (
@@ -123,7 +147,11 @@ const MANUAL_EDITS: &[(&str, &str, &str)] = &[
         "options_file = \"x\", policy = \"best_effort\"",
         "options_file = \"x\", command = [\"fence_ipmilan\"]",
     ),
-    ("failover_fencing_forgets_a_node", "nodes = [\"a\"] }", "nodes = [\"a\"], policy = \"best_effort\" }"),
+    (
+        "failover_fencing_forgets_a_node",
+        "nodes = [\"a\"] }",
+        "nodes = [\"a\"], policy = \"best_effort\" }",
+    ),
     ("failover_keys_of_others", "\"10.0.0.50/24\"", "\"10.0.0.50/24 dev eth0\""),
     ("failover_keys_of_others", "fencing = {}", "fencing = { command = [\"fence_ipmilan\"] }"),
     ("failover_keys_of_others", "failback = 100", "failback = \"manual\""),
@@ -154,11 +182,23 @@ const MANUAL_EDITS: &[(&str, &str, &str)] = &[
     ("listen_address", "\"b:c\"", "\"b-c\""),
     ("listen_shape", ", unix = \"/run/a\" }", " }, { name = \"ctl\", unix = \"/run/a\" }"),
     ("listen_shape", "{ stream = \"*:7\" }", "{ name = \"web\", stream = \"*:7\" }"),
-    ("listen_twice", "{ stream = \"127.0.0.1:80\" }", "{ name = \"web\", stream = \"127.0.0.1:80\" }"),
+    (
+        "listen_twice",
+        "{ stream = \"127.0.0.1:80\" }",
+        "{ name = \"web\", stream = \"127.0.0.1:80\" }",
+    ),
     ("listen_twice", "{ unix = \"b\" }", "{ name = \"ctl\", unix = \"b\" }"),
     ("many_at_once", "after = [\"c\"]\n", ""),
-    ("no_children", "strategy = \"one_for_one\"", "[[child.child]]\nid = \"a\"\ncommand = \"true\""),
-    ("significant_under_never", "id = \"t\"\n", "id = \"t\"\nauto_shutdown = \"any_significant\"\n"),
+    (
+        "no_children",
+        "strategy = \"one_for_one\"",
+        "[[child.child]]\nid = \"a\"\ncommand = \"true\"",
+    ),
+    (
+        "significant_under_never",
+        "id = \"t\"\n",
+        "id = \"t\"\nauto_shutdown = \"any_significant\"\n",
+    ),
     ("template_missing", "[[child.child]]", "[child.template]"),
     ("toml_inline_table_over_lines", "{\n  log = \"up\",\n}", "{ log = \"up\" }"),
     ("unit", "command = \"sleep 1\"\n", ""),
@@ -242,10 +282,14 @@ fn hints_turn_the_syntax_of_other_tools_into_a_valid_tree() {
         let (text, left) = apply_all_hints(file, &text);
         assert!(left.is_empty(), "{line} led to {text}\n{}", left[0]);
     }
-    for taken in
-        ["ready.tcp = 80", "ready.tcp = \"*:80\"", "user = \"www-data:adm\"", "stop.signal = \"QUIT\""]
-    {
-        let text = format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n{taken}\n");
+    for taken in [
+        "ready.tcp = 80",
+        "ready.tcp = \"*:80\"",
+        "user = \"www-data:adm\"",
+        "stop.signal = \"QUIT\"",
+    ] {
+        let text =
+            format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n{taken}\n");
         assert_eq!(errors(file, &text), [], "{taken}");
     }
     let each = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\neach = 3\n";

@@ -1,5 +1,6 @@
-//! Tests of `woodward import acs-cdb`: the trees for databases of every layout, the errors for malformed
-//! files, and imports over existing trees. `WOODWARD_UPDATE=1` regenerates the expected files.
+//! Tests of `woodward import acs-cdb`: the trees for databases of every layout, the errors for
+//! malformed files, and imports over existing trees. `WOODWARD_UPDATE=1` regenerates the expected
+//! files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,8 +20,8 @@ fn compare(expected: &Path, actual: &str, wrong: &mut Vec<String>) {
     }
 }
 
-/// Runs `woodward import acs-cdb` in `dir`. Returns its exit code and its output, with the output directory
-/// replaced by `OUT`.
+/// Runs `woodward import acs-cdb` in `dir`. Returns its exit code and its output, with the output
+/// directory replaced by `OUT`.
 fn import(dir: &Path, out: &Path, args: &[&str]) -> (i32, String) {
     let run = Command::new(env!("CARGO_BIN_EXE_woodward"))
         .args(["import", "acs-cdb", "."])
@@ -64,7 +65,8 @@ fn each_sample_database_produces_its_expected_trees() {
         let hosts = hosts(out.path());
         let expected = fs::read_dir(dir.join("expected")).map_or(0, Iterator::count);
         if expected != hosts.len() + 1 {
-            wrong.push(format!("{case} has trees for {hosts:?}, and {expected} files are expected"));
+            wrong
+                .push(format!("{case} has trees for {hosts:?}, and {expected} files are expected"));
         }
         for host in hosts {
             let tree = out.path().join(&host).join("acs.toml");
@@ -77,12 +79,13 @@ fn each_sample_database_produces_its_expected_trees() {
     assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 regenerates it:\n{}", wrong.join("\n"));
 }
 
-/// Returns an input that contains one file from `damaged/`. The part of its name before the first `-`
-/// determines its role.
+/// Returns an input that contains one file from `damaged/`. The part of its name before the first
+/// `-` determines its role.
 fn input_with_damaged_file(path: &Path) -> Input {
     let name = path.file_name().expect("a name").to_string_lossy().into_owned();
     let kind = name.split('-').next().unwrap_or_default();
-    let file = |path: &str, bytes: Vec<u8>| File { path: path.to_owned(), shown: path.to_owned(), bytes };
+    let file =
+        |path: &str, bytes: Vec<u8>| File { path: path.to_owned(), shown: path.to_owned(), bytes };
     let manager = file("Managers/Manager/Manager.xml", b"<Manager/>".to_vec());
     let bytes = fs::read(path).expect("a damaged file");
     let at = match kind {
@@ -223,7 +226,8 @@ fn with_includes(root: &str, body: &str) -> String {
 #[test]
 fn includes_are_followed_in_every_record_and_repeated_components_count_once() {
     let site = Site::new(&[]);
-    let component = |name: &str| format!("<_ Name='{name}' Container='a' ImplLang='py' Autostart='true'/>");
+    let component =
+        |name: &str| format!("<_ Name='{name}' Container='a' ImplLang='py' Autostart='true'/>");
     let includes = "<xi:include href='parts/Two.xml' xpointer='element(/1/2)'/><xi:include href='Whole.xml'/>\
                     <xi:include href='Gone.xml'/>";
     site.write(
@@ -235,11 +239,17 @@ fn includes_are_followed_in_every_record_and_repeated_components_count_once() {
         &with_includes("Components", &(component("NO") + &component("B"))),
     );
     site.write("Components/Whole.xml", &with_includes("Components", &component("C")));
-    site.write("Containers/a/a.xml", &with_includes("Container", "<xi:include href='../Dome.xml'/>"));
+    site.write(
+        "Containers/a/a.xml",
+        &with_includes("Container", "<xi:include href='../Dome.xml'/>"),
+    );
     site.write("Containers/Dome.xml", "<DeployInfo Host='dome'/>");
 
-    let output =
-        site.import(&[], 0, &["warning: the component A is defined twice", "is ignored: \"Gone.xml\""]);
+    let output = site.import(
+        &[],
+        0,
+        &["warning: the component A is defined twice", "is ignored: \"Gone.xml\""],
+    );
     assert!(!output.contains("Dome.xml"), "an included file is not a stray copy: {output}");
     assert!(site.text("dome").contains("Python, 3 components, A and B and C started at startup"));
 }
@@ -247,7 +257,8 @@ fn includes_are_followed_in_every_record_and_repeated_components_count_once() {
 #[test]
 fn includes_that_loop_or_multiply_are_refused() {
     let site = Site::new(&["a"]);
-    let include = |n: u32| with_includes("Components", &format!("<xi:include href='{n}.xml'/>").repeat(2));
+    let include =
+        |n: u32| with_includes("Components", &format!("<xi:include href='{n}.xml'/>").repeat(2));
     site.write("Components/Components.xml", &include(0));
     site.write("Components/0.xml", &include(0));
     site.import(&[], 78, &["cannot include 0.xml: the includes form a loop"]);
@@ -285,7 +296,8 @@ fn an_import_shows_its_changes_and_containers_keep_their_ports() {
     site.import(&[], 0, &changes);
     let ports = |name: &str| {
         let text = site.text("gas01");
-        let stanza = text.split("[[child.child]]").find(|text| text.contains(&format!("= \"{name}\"")));
+        let stanza =
+            text.split("[[child.child]]").find(|text| text.contains(&format!("= \"{name}\"")));
         registered_ports(stanza.expect("a container"))[0].to_owned()
     };
     // `b` keeps its port, `a` takes the one that `d` freed, and `e` takes the next.
@@ -320,7 +332,8 @@ fn layers_are_kept_and_checked_against_the_new_tree() {
     site.import(&[], 0, &[]);
     let layers = site.tree("gas01").with_extension("d");
     fs::create_dir(&layers).expect("layers");
-    let layer = "[[child]]\nid = \"containers-ifr\"\n[[child.child]]\nid = \"b\"\nshutdown = \"7s\"\n";
+    let layer =
+        "[[child]]\nid = \"containers-ifr\"\n[[child.child]]\nid = \"b\"\nshutdown = \"7s\"\n";
     fs::write(layers.join("site.toml"), layer).expect("a layer");
     site.import(&[], 0, &["no tree changes"]);
     fs::remove_dir_all(site.dir.path().join("CDB/MACI/Containers/b")).expect("a container goes");
@@ -344,15 +357,21 @@ fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
     let hosts = ["--host", "a=dv01", "--host", "manager=dv02"];
     site.import(&hosts, 0, &[]);
     assert!(site.text("dv01").contains("{ corbaloc = \"corbaloc::gas01:${base}/Manager\" }"));
-    assert!(site.text("dv01").contains("after        = [\"manager\", \"notify\", \"interface-repository\"]"));
+    assert!(
+        site.text("dv01")
+            .contains("after        = [\"manager\", \"notify\", \"interface-repository\"]")
+    );
     assert!(
         site.text("dv02").contains("restart_with = [\"acs-manager\", \"notify\"]"),
         "a container has the usual ID"
     );
     ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
 
-    let output =
-        site.import(&[&hosts[..], &["--etcd"]].concat(), 0, &["  ~ containers/manager: health, ready\n"]);
+    let output = site.import(
+        &[&hosts[..], &["--etcd"]].concat(),
+        0,
+        &["  ~ containers/manager: health, ready\n"],
+    );
     assert!(!output.contains("gas01/acs.toml"), "{output}");
     assert!(site.text("dv01").contains("{ service = \"${tree}/manager\" }"));
     ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
@@ -368,7 +387,8 @@ fn a_damaged_record_writes_nothing() {
     ];
     site.import(&[], 78, &output);
     assert!(!site.out.exists());
-    let (code, output) = import(site.out.parent().expect("a directory"), &site.out, &["--instance", "10"]);
+    let (code, output) =
+        import(site.out.parent().expect("a directory"), &site.out, &["--instance", "10"]);
     assert_eq!(code, 64, "{output}");
 }
 

@@ -103,7 +103,9 @@ stdout_logfile_maxbytes=0|1";
 /// Returns the lines of a sample, with the second value in line `changed`.
 fn lines(sample: &str, changed: Option<usize>) -> Vec<String> {
     let line = |(at, line): (usize, &str)| match (line.split_once('|'), line.find(['=', ':'])) {
-        (Some((_, second)), Some(end)) if changed == Some(at) => format!("{}{second}", &line[..=end]),
+        (Some((_, second)), Some(end)) if changed == Some(at) => {
+            format!("{}{second}", &line[..=end])
+        }
         _ => line.split('|').next().unwrap_or_default().to_owned(),
     };
     sample.lines().enumerate().map(line).collect()
@@ -119,7 +121,8 @@ fn assert_every_value_matters(kind: &str, sample: &str) {
     }
 }
 
-/// Inserts `unknown(N)` after every line at once, and expects the result to contain `trace(N, its line number)`.
+/// Inserts `unknown(N)` after every line at once, and expects the result to contain
+/// `trace(N, its line number)`.
 fn assert_every_insertion_shows(
     kind: &str,
     sample: &str,
@@ -149,8 +152,7 @@ fn every_line_of_a_supervisord_file_changes_the_tree_or_the_report() {
 
 #[test]
 fn every_line_of_a_procfile_changes_the_tree_or_the_report() {
-    let sample =
-        "web: replaced| superseded\nrelease: migrate| seed\nweb: serve| exec serve\njob: work $A| work $B";
+    let sample = "web: replaced| superseded\nrelease: migrate| seed\nweb: serve| exec serve\njob: work $A| work $B";
     assert_every_value_matters("procfile", sample);
     assert_every_insertion_shows(
         "procfile",
@@ -170,7 +172,12 @@ fn every_line_of_a_crontab_changes_the_tree_or_the_report() {
     let sample = "MAILTO=a|b\nSHELL=/bin/sh|/bin/bash\nHOME=/a|/b\nRANDOM_DELAY=1|2\nCRON_TZ=UTC|Europe/Berlin\n\
                   0 1 * * * job --day=1|2\n@daily job%input=1|2";
     assert_every_value_matters("crontab", sample);
-    assert_every_insertion_shows("crontab", sample, |n| format!("ODD{n}=x"), |n, _| format!("ODD{n}"));
+    assert_every_insertion_shows(
+        "crontab",
+        sample,
+        |n| format!("ODD{n}=x"),
+        |n, _| format!("ODD{n}"),
+    );
     let (_, output) = import(&Bed::new(), "crontab", "A=1\nA=2\n@daily job\n");
     assert!(output.contains("input:1: A: no job uses") && !output.contains("input:2"), "{output}");
 }
@@ -178,7 +185,8 @@ fn every_line_of_a_crontab_changes_the_tree_or_the_report() {
 #[test]
 fn a_note_that_applies_to_several_services_is_printed_once() {
     let service = "{ image: redis, logging: { driver: local } }";
-    let (_, output) = import(&Bed::new(), "compose", &format!("services:\n  a: {service}\n  b: {service}\n"));
+    let (_, output) =
+        import(&Bed::new(), "compose", &format!("services:\n  a: {service}\n  b: {service}\n"));
     assert!(output.contains("services.a.logging, services.b.logging: "), "{output}");
 }
 
@@ -187,9 +195,11 @@ fn what_supervisord_ignores_is_only_a_note() {
     let text = "[group:g]\n[programs:x]\n[program:a]\ncommand=sleep 1\nauto_restart=true\n[DEFAULT]\ncommand=unused\n";
     let (code, output) = import(&Bed::new(), "supervisord", text);
     assert_eq!(code, 0, "{output}");
-    for note in
-        ["note: input:1: [group:g]", "note: input:2: [programs:x]", "note: input:5: auto_restart=true"]
-    {
+    for note in [
+        "note: input:1: [group:g]",
+        "note: input:2: [programs:x]",
+        "note: input:5: auto_restart=true",
+    ] {
         assert!(output.contains(note), "{output}");
     }
 }
@@ -217,7 +227,8 @@ fn variables_that_are_not_set_at_the_import_are_required_by_the_tree() {
     bed.write("s.conf", "[program:a]\ncommand=sleep %(ENV_WORDS)s\nautostart=%(ENV_WANTED)s\n");
     bed.client_ok(&["import", "supervisord", "s.conf", "-o", "t.toml"]);
     let check = |variables: &[(&str, &str)]| {
-        let output = bed.command().args(["check", "t.toml"]).envs(variables.iter().copied()).output();
+        let output =
+            bed.command().args(["check", "t.toml"]).envs(variables.iter().copied()).output();
         output.expect("the program can be started").status.success()
     };
     assert!(check(&[("WORDS", "1 '2 3'"), ("WANTED", "No")]));
@@ -232,7 +243,12 @@ fn enabled_accepts_the_usual_spellings_of_a_switch() {
     let child = |id: &str| format!("[[child]]\nid = \"{id}\"\ncommand = \"true\"\n");
     bed.write(
         "t.toml",
-        &format!("id = \"t\"\n{}{}{}enabled = \"${{env.SWITCH}}\"\n", child("a"), child("b"), child("c")),
+        &format!(
+            "id = \"t\"\n{}{}{}enabled = \"${{env.SWITCH}}\"\n",
+            child("a"),
+            child("b"),
+            child("c")
+        ),
     );
     for (value, services) in [("1", 3), ("yes", 3), ("On", 3), ("0", 2), ("no", 2), ("FALSE", 2)] {
         let output = bed
@@ -254,13 +270,16 @@ fn native_units_refuse_a_minimum_uptime() {
         "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"/bin/true\"\nlimit.min_uptime = \"1s\"\n",
     );
     let generate = |mode: &str| {
-        let output =
-            bed.command().args(["units", "generate", "t.toml", "--mode", mode, "--output", mode]).output();
+        let output = bed
+            .command()
+            .args(["units", "generate", "t.toml", "--mode", mode, "--output", mode])
+            .output();
         output.expect("the program can be started")
     };
     let native = generate("native");
     assert!(
-        !native.status.success() && String::from_utf8_lossy(&native.stderr).contains("limit.min_uptime"),
+        !native.status.success()
+            && String::from_utf8_lossy(&native.stderr).contains("limit.min_uptime"),
         "{native:?}"
     );
     assert!(generate("auto").status.success());

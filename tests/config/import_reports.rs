@@ -1,4 +1,5 @@
-//! Tests that an import keeps or reports what the old tool did implicitly, and reports nothing else.
+//! Tests that an import keeps or reports what the old tool did implicitly, and reports nothing
+//! else.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,13 +11,16 @@ const ONE_SHOT: &str = "[Service]\nType=oneshot\nExecStart=/bin/true\n";
 
 /// Returns the exit code, the standard output and the standard error of a command.
 fn run(bed: &Bed, command: &str) -> (i32, String, String) {
-    let output = bed.command().args(command.split(' ')).output().expect("the program can be started");
-    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let output =
+        bed.command().args(command.split(' ')).output().expect("the program can be started");
+    let [out, err] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     (output.status.code().expect("it exits"), out, err)
 }
 
 fn write(bed: &Bed, name: &str, text: &str) {
-    fs::create_dir_all(bed.path().join(name).parent().expect("a directory")).expect("it can be made");
+    fs::create_dir_all(bed.path().join(name).parent().expect("a directory"))
+        .expect("it can be made");
     bed.write(name, text);
 }
 
@@ -43,7 +47,9 @@ fn a_lost_trigger_keeps_no_enabled_service_from_starting() {
                 ("scan.path", &format!("[Path]\nPathModified=/etc/ups.conf\n{ENABLED}")),
                 (
                     "server.service",
-                    &format!("[Unit]\nAfter=scan.service\n[Service]\nExecStart=/bin/sleep 1000\n{ENABLED}"),
+                    &format!(
+                        "[Unit]\nAfter=scan.service\n[Service]\nExecStart=/bin/sleep 1000\n{ENABLED}"
+                    ),
                 ),
             ],
         );
@@ -62,8 +68,14 @@ fn an_import_names_the_services_that_would_never_start() {
         &Bed::new(),
         &[
             ("a.service", "[Service]\nExecStart=/bin/true\n"),
-            ("b.service", &format!("[Unit]\nRequisite=a.service\nAfter=a.service\n{ONE_SHOT}{ENABLED}")),
-            ("c.service", &format!("[Unit]\nRequires=b.service\nAfter=b.service\n{ONE_SHOT}{ENABLED}")),
+            (
+                "b.service",
+                &format!("[Unit]\nRequisite=a.service\nAfter=a.service\n{ONE_SHOT}{ENABLED}"),
+            ),
+            (
+                "c.service",
+                &format!("[Unit]\nRequires=b.service\nAfter=b.service\n{ONE_SHOT}{ENABLED}"),
+            ),
         ],
     );
     assert_eq!(
@@ -93,7 +105,10 @@ fn an_order_without_a_requirement_does_not_become_a_need() {
             ("weather.service", &weather),
         ],
     );
-    assert!(tree.contains("\nafter = [\"db\", \"setup\"]\noptional_after = [\"camera\"]\n"), "{tree}");
+    assert!(
+        tree.contains("\nafter = [\"db\", \"setup\"]\noptional_after = [\"camera\"]\n"),
+        "{tree}"
+    );
     assert!(!report.contains("in any case"), "{report}");
 
     bed.run(&["t.toml"]);
@@ -145,7 +160,8 @@ fn a_private_tmp_is_reported_only_for_the_units_own_hooks() {
 #[test]
 fn a_first_run_that_moves_by_days_is_reported() {
     let timer = "[Timer]\nOnBootSec=15min\nOnUnitActiveSec=1w\n";
-    let (code, tree, report) = import_units(&Bed::new(), &[("a.service", ONE_SHOT), ("a.timer", timer)]);
+    let (code, tree, report) =
+        import_units(&Bed::new(), &[("a.service", ONE_SHOT), ("a.timer", timer)]);
 
     assert!(code == 0 && report.contains("note: OnBootSec=15min: the first run"), "{report}");
     assert!(tree.contains("late = \"infinity\""), "{tree}");
@@ -155,19 +171,25 @@ fn a_first_run_that_moves_by_days_is_reported() {
 fn a_one_shot_that_remains_is_not_undone_when_it_has_finished() {
     let unit = format!("{ONE_SHOT}RemainAfterExit=yes\nExecStopPost=/bin/undo\n");
     let (_, tree, report) = import_units(&Bed::new(), &[("a.service", &unit)]);
-    assert!(report.contains("left: ExecStopPost=") && !tree.contains("\nafter_stop"), "{report}{tree}");
+    assert!(
+        report.contains("left: ExecStopPost=") && !tree.contains("\nafter_stop"),
+        "{report}{tree}"
+    );
 }
 
 #[test]
 fn a_stop_reaches_the_program_that_a_running_start_script_waits_for() {
     for import in ["units import ./a.service", "import crontab jobs"] {
         let mut bed = Bed::new();
-        let server =
-            "trap 'sleep 0.3; echo saved >seen; exit' TERM\necho up >seen\nwhile :; do sleep 0.1; done\n";
+        let server = "trap 'sleep 0.3; echo saved >seen; exit' TERM\necho up >seen\nwhile :; do sleep 0.1; done\n";
         bed.write("server", server);
-        let script = bed.write("start", &format!("cd {}\nsh server\necho over\n", bed.path().display()));
+        let script =
+            bed.write("start", &format!("cd {}\nsh server\necho over\n", bed.path().display()));
         let command = format!("/bin/sh {}\n", script.display());
-        bed.write("a.service", &format!("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={command}"));
+        bed.write(
+            "a.service",
+            &format!("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={command}"),
+        );
         bed.write("jobs", &format!("@reboot {command}"));
         assert_eq!(run(&bed, &format!("{import} -o t.toml")).0, 0);
 
@@ -181,9 +203,13 @@ fn a_stop_reaches_the_program_that_a_running_start_script_waits_for() {
 
 #[test]
 fn an_environment_file_that_a_hook_may_write_is_reported() {
-    let unit = format!("{ONE_SHOT}ExecStartPre=/bin/test -r /no/such.env\nEnvironmentFile=/no/such.env\n");
+    let unit =
+        format!("{ONE_SHOT}ExecStartPre=/bin/test -r /no/such.env\nEnvironmentFile=/no/such.env\n");
     let (code, _, report) = import_units(&Bed::new(), &[("a.service", &unit)]);
-    assert!(code == 0 && report.contains("note: EnvironmentFile=/no/such.env: systemd reads"), "{report}");
+    assert!(
+        code == 0 && report.contains("note: EnvironmentFile=/no/such.env: systemd reads"),
+        "{report}"
+    );
 }
 
 #[test]
@@ -195,7 +221,8 @@ fn values_that_are_copied_from_an_environment_file_stay_private() {
 
     assert!(report.contains("KEY") && !report.contains("hidden"), "{report}");
     assert_eq!(tree.matches("hidden").count(), 1, "{tree}");
-    let mode = fs::metadata(bed.path().join("t.toml")).expect("it was written").permissions().mode();
+    let mode =
+        fs::metadata(bed.path().join("t.toml")).expect("it was written").permissions().mode();
     assert_eq!((mode & 0o777, run(&bed, "check t.toml").0), (0o600, 0));
 
     // An earlier import has left a world-readable file, or an operator has given a group access.
@@ -203,7 +230,10 @@ fn values_that_are_copied_from_an_environment_file_stay_private() {
     for (before, after) in [(0o644, 0o600), (0o640, 0o640)] {
         fs::set_permissions(&output, fs::Permissions::from_mode(before)).expect("the test owns it");
         import_units(&bed, &[("a.service", &unit)]);
-        assert_eq!(fs::metadata(&output).expect("it was written").permissions().mode() & 0o777, after);
+        assert_eq!(
+            fs::metadata(&output).expect("it was written").permissions().mode() & 0o777,
+            after
+        );
     }
 }
 
@@ -261,7 +291,11 @@ fn each_difference_from_honcho_is_one_note_without_values() {
 fn a_local_acs_project_starts_only_its_own_containers_on_the_managers_host() {
     let bed = Bed::new();
     for name in ["A", "B"] {
-        write(&bed, &format!("CDB/MACI/Containers/{name}/{name}.xml"), "<Container ImplLang='py'/>");
+        write(
+            &bed,
+            &format!("CDB/MACI/Containers/{name}/{name}.xml"),
+            "<Container ImplLang='py'/>",
+        );
     }
     write(&bed, "CDB/MACI/Channels/weather/weather.xml", "<EventChannel/>");
     bed.write(
@@ -272,8 +306,10 @@ fn a_local_acs_project_starts_only_its_own_containers_on_the_managers_host() {
 
     // Once a tree starts the omitted container, a later import does not take that back.
     for (flag, manual) in [("", 1), ("", 1), (" --host B=main", 0), ("", 0)] {
-        let (code, out, err) =
-            run(&bed, &format!("import acs-cdb . --project p.xml --manager-host main -o trees{flag}"));
+        let (code, out, err) = run(
+            &bed,
+            &format!("import acs-cdb . --project p.xml --manager-host main -o trees{flag}"),
+        );
         let report = out + &err;
         assert!(code == 0 && !report.contains("unused") && !report.contains("weather"), "{report}");
         assert_eq!(
@@ -301,7 +337,11 @@ fn sigpipe_is_reported_once_for_all_services() {
     let unit = "[Service]\nExecStart=/bin/true\n";
     let (_, tree, report) = import_units(&Bed::new(), &[("a.service", unit), ("b.service", unit)]);
 
-    assert_eq!([&tree, &report].map(|text| text.matches("SIGPIPE").count()), [1, 1], "{tree}{report}");
+    assert_eq!(
+        [&tree, &report].map(|text| text.matches("SIGPIPE").count()),
+        [1, 1],
+        "{tree}{report}"
+    );
     assert!(report.contains("systemd: note: systemd ignores SIGPIPE"), "{report}");
 }
 
@@ -310,12 +350,17 @@ fn an_import_follows_the_release_of_systemd() {
     let bed = Bed::new();
     let home = bed.path().display().to_string();
     bed.write("a.service", "[Service]\nExecStart=/bin/echo %S/a %L/a %E/a\n");
-    write(&bed, ".config/systemd/user.conf", "[Manager]\nDefaultEnvironment=TOOLS=%h/tools SHARE=5%%\n");
+    write(
+        &bed,
+        ".config/systemd/user.conf",
+        "[Manager]\nDefaultEnvironment=TOOLS=%h/tools SHARE=5%%\n",
+    );
 
     let import = |flags: &str| {
         let mut command = bed.command();
         command.env("HOME", &home).env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME");
-        let output = command.args(["units", "import", "./a.service"]).args(flags.split(' ')).output();
+        let output =
+            command.args(["units", "import", "./a.service"]).args(flags.split(' ')).output();
         let output = output.expect("the program can be started");
 
         assert!(output.status.success(), "{output:?}");
@@ -358,6 +403,10 @@ fn the_jobs_of_debians_packages_are_named_after_their_programs() {
     );
 
     let (_, tree, _) = run(&bed, "import crontab --system jobs");
-    let ids: Vec<&str> = tree.lines().filter_map(|line| line.trim().strip_prefix("id = ")).collect();
-    assert_eq!(ids.join(" ").replace('"', ""), "jobs certbot checkarray sessionclean run-parts backup");
+    let ids: Vec<&str> =
+        tree.lines().filter_map(|line| line.trim().strip_prefix("id = ")).collect();
+    assert_eq!(
+        ids.join(" ").replace('"', ""),
+        "jobs certbot checkarray sessionclean run-parts backup"
+    );
 }

@@ -1,5 +1,6 @@
-//! Checks the row of each service key against what woodward does with the key's sample, so that a new key cannot be left half
-//! done. [`super::apply_keys`] checks the column for an apply, and a unit test in `src/units/service` checks the unit lines.
+//! Checks the row of each service key against what woodward does with the key's sample, so that a
+//! new key cannot be left half done. [`super::apply_keys`] checks the column for an apply, and a
+//! unit test in `src/units/service` checks the unit lines.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +17,9 @@ fn load(bed: &Bed, text: &str) -> Result<Plan, String> {
     let options = Options { environment, ..Options::default() };
     bed.write("env", "A=1\n");
     let loaded = tree::load(&bed.write("tree.toml", text), &options);
-    loaded.map(|(plan, _)| plan).map_err(|errors| errors.iter().map(|error| format!("{error}\n")).collect())
+    loaded
+        .map(|(plan, _)| plan)
+        .map_err(|errors| errors.iter().map(|error| format!("{error}\n")).collect())
 }
 
 /// Returns everything that is planned for a service with these lines, as text.
@@ -27,7 +30,8 @@ fn planned(bed: &Bed, lines: &str) -> Result<String, String> {
 /// Fails with every key for which `check` returns a complaint.
 fn check_each_key(check: impl Fn(&Bed, &Change) -> Result<(), String>) {
     let bed = Bed::new();
-    let complaint = |change: Change| check(&bed, &change).err().map(|why| format!("{}: {why}", change.key));
+    let complaint =
+        |change: Change| check(&bed, &change).err().map(|why| format!("{}: {why}", change.key));
     let wrong: Vec<String> = samples::changes().into_iter().filter_map(complaint).collect();
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
@@ -55,7 +59,9 @@ fn every_key_means_with_unit_what_its_row_says() {
         }
         let with_unit = |lines: &str| planned(bed, &format!("{lines}unit = 'x.service'\n"));
         match key.meaning.unit {
-            Unit::Allowed => require(with_unit(before)? != with_unit(after)?, "it is silently ignored"),
+            Unit::Allowed => {
+                require(with_unit(before)? != with_unit(after)?, "it is silently ignored")
+            }
             _ => require(with_unit(after).is_err(), "it is not refused"),
         }
     });
@@ -63,14 +69,21 @@ fn every_key_means_with_unit_what_its_row_says() {
 
 /// Returns the commands in a plan that run woodward's container wrapper.
 fn wrapper_commands(planned: &str) -> Vec<&str> {
-    planned.split("[\"/proc/self/exe\"").skip(1).filter_map(|rest| rest.split("\"]").next()).collect()
+    planned
+        .split("[\"/proc/self/exe\"")
+        .skip(1)
+        .filter_map(|rest| rest.split("\"]").next())
+        .collect()
 }
 
 #[test]
 fn every_key_means_with_container_what_its_row_says() {
     check_each_key(|bed, Change { key, before, after }| {
         let with = |engine: &str, lines: &str| {
-            planned(bed, &format!("{lines}container = {{ image = 'absent', engine = '{engine}' }}\n"))
+            planned(
+                bed,
+                &format!("{lines}container = {{ image = 'absent', engine = '{engine}' }}\n"),
+            )
         };
         match key.meaning.container {
             Container::Configures => Ok(()),
@@ -79,13 +92,21 @@ fn every_key_means_with_container_what_its_row_says() {
             }
             meaning @ (Container::OnHost | Container::Inside | Container::NotDocker) => {
                 let is_refused = with("docker", after).is_err();
-                require(is_refused == (meaning == Container::NotDocker), "its row is wrong about docker")?;
+                require(
+                    is_refused == (meaning == Container::NotDocker),
+                    "its row is wrong about docker",
+                )?;
                 let (before, after) = (with("podman", before)?, with("podman", after)?);
                 require(before != after, "it is silently ignored")?;
                 let is_passed_on = wrapper_commands(&before) != wrapper_commands(&after);
                 match meaning {
-                    Container::Inside => require(is_passed_on, "plan/container.rs does not pass it on"),
-                    _ => require(!(is_passed_on && key.key.kind.is_command()), "it runs in the container"),
+                    Container::Inside => {
+                        require(is_passed_on, "plan/container.rs does not pass it on")
+                    }
+                    _ => require(
+                        !(is_passed_on && key.key.kind.is_command()),
+                        "it runs in the container",
+                    ),
                 }
             }
         }
@@ -126,13 +147,20 @@ fn every_probe_has_the_role_that_it_plays() {
         match key.table.map(|table| table.name) {
             Some("ready") if !["service", "device"].contains(&key.key.name) => {
                 let added = probe(after)?.filter(|_| probe(before) == Ok(None));
-                require(added.is_some() == is_probe, "its role is wrong about whether it is a probe")?;
+                require(
+                    added.is_some() == is_probe,
+                    "its role is wrong about whether it is a probe",
+                )?;
                 let repeats = added.is_some_and(|probe| probe.repeats());
-                require(repeats == (key.key.role == Role::Repeatable), "its role contradicts Probe::repeats")
+                require(
+                    repeats == (key.key.role == Role::Repeatable),
+                    "its role contradicts Probe::repeats",
+                )
             }
-            Some("health") => {
-                require(key.key.role == key_table::role(key.key.name), "it has another role in `ready`")
-            }
+            Some("health") => require(
+                key.key.role == key_table::role(key.key.name),
+                "it has another role in `ready`",
+            ),
             _ => Ok(()),
         }
     });
@@ -152,7 +180,8 @@ fn the_reference_lists_what_an_apply_does_with_each_key() {
     ] {
         let keys = key_table::column(|meaning| meaning.apply).filter(|(_, own)| *own == apply);
         let names: Vec<String> = keys.map(|(key, _)| format!("`{key}`")).collect();
-        let end = current.find(effect).unwrap_or_else(|| panic!("the reference has no row with{effect}"));
+        let end =
+            current.find(effect).unwrap_or_else(|| panic!("the reference has no row with{effect}"));
         let start = current[..end].rfind("\n| ").expect("the start of the row");
         current.replace_range(start..end, &format!("\n| {}", names.join(", ")));
     }

@@ -1,4 +1,5 @@
-//! Every reader refuses input that is over a limit, names the limit, and stays within a bounded amount of memory.
+//! Every reader refuses input that is over a limit, names the limit, and stays within a bounded
+//! amount of memory.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -39,7 +40,10 @@ const SERVICE: &str = "[[child]]\nid = \"w\"\ncommand = \"true\"\n";
 fn every_reader_refuses_an_endless_file() {
     let bed = Bed::new();
     bed.write("include.toml", "id = \"t\"\n[[child]]\nid = \"i\"\ninclude = \"/dev/zero\"\n");
-    bed.write("environment.toml", &format!("id = \"t\"\n{SERVICE}environment_file = \"/dev/zero\"\n"));
+    bed.write(
+        "environment.toml",
+        &format!("id = \"t\"\n{SERVICE}environment_file = \"/dev/zero\"\n"),
+    );
     bed.write("layered.toml", &format!("id = \"t\"\n{SERVICE}"));
     let links = "mkdir -p layered.d cdb/MACI && for f in layered.d/a.toml cdb/MACI/a.xml a.service; do ln -s /dev/zero $f; done";
     assert_eq!(shell(&bed, links).0, Some(0));
@@ -95,7 +99,11 @@ fn values_that_double_are_refused() {
     refuses_text("check", &tree(format!("v0 = \"x\"\n{strings}")), "value size");
     let lists = lines(40, |n| format!("v{n} = [\"${{v{0}}}\", \"${{v{0}}}\"]", n - 1));
     refuses_text("check", &tree(format!("v0 = [\"xxxxxxxxxx\"]\n{lists}")), "value size");
-    refuses_text("import supervisord", "[program:a]\ncommand=%(program_name)9999999999s\n", "value size");
+    refuses_text(
+        "import supervisord",
+        "[program:a]\ncommand=%(program_name)9999999999s\n",
+        "value size",
+    );
 
     let bed = Bed::new();
     bed.write(".env", &format!("V0=x\n{}", lines(40, |n| format!("V{n}=$V{0}$V{0}", n - 1))));
@@ -107,8 +115,13 @@ fn values_that_double_are_refused() {
 fn many_copies_of_a_large_value_are_refused() {
     let large = "x".repeat(500_000);
     let pool = "[[child]]\nid = \"w${n}\"\neach.n = 9000\ncommand = \"true\"\n";
-    refuses_text("check", &format!("id = \"t\"\n{pool}description = \"{large}\"\n"), "expanded size");
-    let shared = format!("id = \"t\"\nenvironment.LARGE = \"{large}\"\n{pool}environment.N = \"${{n}}\"\n");
+    refuses_text(
+        "check",
+        &format!("id = \"t\"\n{pool}description = \"{large}\"\n"),
+        "expanded size",
+    );
+    let shared =
+        format!("id = \"t\"\nenvironment.LARGE = \"{large}\"\n{pool}environment.N = \"${{n}}\"\n");
     refuses_text("check", &shared, "expanded size");
     let aliases = format!("x-a: &a {large}\nx-b: [{}]\n", "*a,".repeat(9000));
     refuses_text("import compose", &aliases, "total file size");
@@ -131,7 +144,8 @@ fn refuses_record(xml: &str, limit: &str) {
 
 #[test]
 fn deep_nesting_is_refused() {
-    let nest = |open: &str, close: &str| format!("{}1{}", open.repeat(20_000), close.repeat(20_000));
+    let nest =
+        |open: &str, close: &str| format!("{}1{}", open.repeat(20_000), close.repeat(20_000));
     let described = |text: String| format!("id = \"t\"\n{SERVICE}description = \"{text}\"\n");
     refuses_text("check", &described(nest("${env.UNSET:-", "}")), "nesting");
     refuses_text("check", &described(format!("${{{}}}", nest("1+", ""))), "nesting");
@@ -178,7 +192,11 @@ fn reading_stops_after_too_many_errors() {
 #[test]
 fn long_lists_are_refused() {
     let list = |count: usize| format!("[{}]", "\"a\",".repeat(count));
-    refuses_text("check", &format!("id = \"t\"\n{SERVICE}files = {}\n", list(500_001)), "paths per key");
+    refuses_text(
+        "check",
+        &format!("id = \"t\"\n{SERVICE}files = {}\n", list(500_001)),
+        "paths per key",
+    );
 
     let bed = Bed::new();
     bed.write("long.toml", &format!("id = \"t\"\nvars.v = {}\n", list(4_000_001)));
@@ -196,14 +214,22 @@ fn long_lists_are_refused() {
 #[test]
 fn large_pools_are_within_the_limits_and_complete() {
     let bed = Bed::new();
-    bed.write("t.toml", "id = \"t\"\n[[child]]\nid = \"w${n}\"\neach.n = 10000\ncommand = \"true\"\n");
+    bed.write(
+        "t.toml",
+        "id = \"t\"\n[[child]]\nid = \"w${n}\"\neach.n = 10000\ncommand = \"true\"\n",
+    );
     assert!(shell(&bed, "$W check t.toml").1.contains("10000 services, no errors"));
-    bed.write("s.conf", "[program:a]\ncommand=true\nprocess_name=p%(process_num)d\nnumprocs=1001\n");
+    bed.write(
+        "s.conf",
+        "[program:a]\ncommand=true\nprocess_name=p%(process_num)d\nnumprocs=1001\n",
+    );
     assert!(shell(&bed, "$W import supervisord s.conf").1.contains("id = \"p1000\""));
     let services = lines(120, |n| format!("  s{n}: {{<<: *common}}"));
     bed.write(
         "c.yaml",
-        &format!("x-common: &common {{image: a}}\nservices:\n  a: {{image: a, scale: 101}}\n{services}"),
+        &format!(
+            "x-common: &common {{image: a}}\nservices:\n  a: {{image: a, scale: 101}}\n{services}"
+        ),
     );
     let (_, text) = shell(&bed, "$W import compose c.yaml");
     assert!(text.contains("id = \"a-101\"") && text.contains("id = \"s120\""), "{text}");
@@ -225,7 +251,11 @@ fn the_daemon_refuses_oversized_requests_and_trees_and_keeps_running() {
     let chunk = "x".repeat(0x10_0001);
     for (request, status, limit) in [
         (format!("{post}content-length: 9999999999\r\n\r\n"), 413, "request body size"),
-        (format!("{post}transfer-encoding: chunked\r\n\r\n100001\r\n{chunk}\r\n"), 413, "request body size"),
+        (
+            format!("{post}transfer-encoding: chunked\r\n\r\n100001\r\n{chunk}\r\n"),
+            413,
+            "request body size",
+        ),
         (format!("{post}x-large: {}\r\n\r\n", "x".repeat(70_000)), 431, "request header size"),
         (format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(65_534)), 414, ""),
     ] {
@@ -235,12 +265,16 @@ fn the_daemon_refuses_oversized_requests_and_trees_and_keeps_running() {
             "{response}"
         );
     }
-    for (args, limit) in
-        [(["apply", "/dev/zero"], "file size"), (["restart", &"x".repeat(70_000)], "request URL size")]
-    {
+    for (args, limit) in [
+        (["apply", "/dev/zero"], "file size"),
+        (["restart", &"x".repeat(70_000)], "request URL size"),
+    ] {
         let output = bed.client(&args);
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(!output.status.success() && text.contains(&format!("the limit on {limit}")), "{text}");
+        assert!(
+            !output.status.success() && text.contains(&format!("the limit on {limit}")),
+            "{text}"
+        );
     }
     assert_eq!(bed.pid("t/w"), pid);
     bed.stop();

@@ -1,4 +1,5 @@
-//! The manual agrees with the program: the reference names every key, and the example trees are valid.
+//! The manual agrees with the program: the reference names every key, and the example trees are
+//! valid.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,7 +23,8 @@ const PAGES_WITH_TREES: [&str; 10] = [
 ];
 
 fn read(path: &str) -> String {
-    fs::read_to_string(repository(path)).unwrap_or_else(|error| panic!("cannot read {path}: {error}"))
+    fs::read_to_string(repository(path))
+        .unwrap_or_else(|error| panic!("cannot read {path}: {error}"))
 }
 
 /// Returns the name of every property in a JSON Schema, at any depth.
@@ -30,7 +32,9 @@ fn property_names(schema: &Value) -> BTreeSet<&str> {
     match schema {
         Value::Object(fields) => {
             let own = fields.get("properties").and_then(Value::as_object).into_iter().flatten();
-            own.map(|(name, _)| name.as_str()).chain(fields.values().flat_map(property_names)).collect()
+            own.map(|(name, _)| name.as_str())
+                .chain(fields.values().flat_map(property_names))
+                .collect()
         }
         Value::Array(items) => items.iter().flat_map(property_names).collect(),
         _ => BTreeSet::new(),
@@ -39,17 +43,25 @@ fn property_names(schema: &Value) -> BTreeSet<&str> {
 
 #[test]
 fn the_reference_names_every_key_of_a_tree_file() {
-    let schema: Value = serde_json::from_str(&read("supervisors/schema.json")).expect("the schema is JSON");
+    let schema: Value =
+        serde_json::from_str(&read("supervisors/schema.json")).expect("the schema is JSON");
     let keys = property_names(&schema);
-    assert!(keys.contains("strategy") && keys.contains("misses"), "no keys were found in the schema");
+    assert!(
+        keys.contains("strategy") && keys.contains("misses"),
+        "no keys were found in the schema"
+    );
 
     // Only code counts, because many keys are also ordinary words.
     let page = read("docs/reference/tree-files.md");
     let code = page.split('`').skip(1).step_by(2);
-    let named: BTreeSet<&str> =
-        code.flat_map(|code| code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect();
+    let named: BTreeSet<&str> = code
+        .flat_map(|code| code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'))
+        .collect();
     let missing: Vec<_> = keys.difference(&named).collect();
-    assert!(missing.is_empty(), "docs/reference/tree-files.md does not name these keys: {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "docs/reference/tree-files.md does not name these keys: {missing:?}"
+    );
 }
 
 /// Returns each complete tree with its page.
@@ -59,7 +71,9 @@ fn example_trees() -> Vec<(&'static str, String)> {
         let text = read(page);
         let blocks = text.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
         let before = trees.len();
-        trees.extend(blocks.filter(|block| block.starts_with("id ")).map(|tree| (page, tree.to_owned())));
+        trees.extend(
+            blocks.filter(|block| block.starts_with("id ")).map(|tree| (page, tree.to_owned())),
+        );
         assert!(trees.len() > before, "{page} shows no complete tree");
     }
     trees
@@ -73,7 +87,11 @@ fn the_example_trees_pass_check() {
         // `check` would miss the disk in this host's fstab. `plan` finds all other errors.
         let command = if tree.contains("\nmount ") { "plan" } else { "check" };
         let output = bed.command().arg(command).arg(file).output().expect("woodward starts");
-        assert!(output.status.success(), "{page}:\n{tree}\n{}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{page}:\n{tree}\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 }
 
@@ -81,11 +99,13 @@ fn the_example_trees_pass_check() {
 fn no_crash_loop_stops_an_example_tree() {
     let bed = Bed::new();
     // A failover group is meant to give up, so that it moves.
-    for (page, tree) in example_trees().into_iter().filter(|(_, tree)| !tree.contains("[failover]")) {
+    for (page, tree) in example_trees().into_iter().filter(|(_, tree)| !tree.contains("[failover]"))
+    {
         bed.write("example.toml", &tree);
         let last_line = |args: &[&str]| -> Value {
             let output = String::from_utf8(bed.client(args).stdout).expect("JSON is text");
-            serde_json::from_str(output.lines().last().expect("there is output")).expect("it is JSON")
+            serde_json::from_str(output.lines().last().expect("there is output"))
+                .expect("it is JSON")
         };
         let plan = last_line(&["plan", "example.toml", "--json"]);
         let children = plan["children"].as_array().expect("the plan has children");
@@ -94,7 +114,10 @@ fn no_crash_loop_stops_an_example_tree() {
         for service in services {
             let fault = format!("{}*8", service["path"].as_str().expect("a path"));
             let outcome = last_line(&["simulate", "example.toml", "--json", "--fault", &fault]);
-            assert!(outcome["what"] == "outcome" && outcome["ended"].is_null(), "{page}, {fault}: {outcome}");
+            assert!(
+                outcome["what"] == "outcome" && outcome["ended"].is_null(),
+                "{page}, {fault}: {outcome}"
+            );
         }
     }
 }
@@ -103,19 +126,29 @@ fn no_crash_loop_stops_an_example_tree() {
 fn a_crash_in_the_readmes_tree_leaves_an_added_service_alone() {
     let bed = Bed::new();
     let (_, tree) = example_trees().into_iter().find(|(page, _)| *page == "README.md").unwrap();
-    bed.write("example.toml", &format!("{tree}\n[[child]]\nid = 'added'\ncommand = 'sleep infinity'\n"));
+    bed.write(
+        "example.toml",
+        &format!("{tree}\n[[child]]\nid = 'added'\ncommand = 'sleep infinity'\n"),
+    );
     let [once, thrice] = ["site/web", "site/web*3"]
         .map(|fault| bed.client_ok(&["simulate", "example.toml", "--json", "--fault", fault]));
 
     assert!(thrice.matches("site/feed").count() > once.matches("site/feed").count(), "{thrice}");
-    assert_eq!(thrice.matches("site/added").count(), once.matches("site/added").count(), "{thrice}");
+    assert_eq!(
+        thrice.matches("site/added").count(),
+        once.matches("site/added").count(),
+        "{thrice}"
+    );
 }
 
 #[test]
 fn postgresql_stops_cleanly_in_the_example_trees() {
     for (page, tree) in example_trees() {
         for service in tree.split("[[child]]").filter(|service| service.contains("postgres -D")) {
-            assert!(service.contains("\"SIGINT\""), "{page}: SIGTERM waits for the clients:\n{service}");
+            assert!(
+                service.contains("\"SIGINT\""),
+                "{page}: SIGTERM waits for the clients:\n{service}"
+            );
         }
     }
 }

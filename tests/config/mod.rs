@@ -11,7 +11,11 @@ mod import;
 mod import_lines;
 mod import_reports;
 #[path = "../../src/tree/keys/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "the table is private, and the tests need only a part of it")]
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "the table is private, and the tests need only a part of it"
+)]
 pub(crate) mod key_table;
 mod keys;
 mod limits;

@@ -5,17 +5,18 @@ use std::process::Command;
 
 use crate::support::bed::{Bed, program, write_program};
 
-/// Runs `woodward import ARGS`. Returns its exit code, and its standard output followed by its standard
-/// error.
+/// Runs `woodward import ARGS`. Returns its exit code, and its standard output followed by its
+/// standard error.
 fn import(bed: &Bed, args: &[&str]) -> (i32, String) {
     run_command(bed, &[&["import"], args].concat())
 }
 
-/// Runs any woodward command. Returns its exit code, and its standard output followed by its standard error.
+/// Runs any woodward command. Returns its exit code, and its standard output followed by its
+/// standard error.
 fn run_command(bed: &Bed, args: &[&str]) -> (i32, String) {
     let output = bed.command().args(args).output().expect("the program can be started");
-    let text =
-        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    let text = String::from_utf8_lossy(&output.stdout).into_owned()
+        + &String::from_utf8_lossy(&output.stderr);
     (output.status.code().expect("it exits"), text)
 }
 
@@ -65,8 +66,11 @@ fn a_supervisord_conf_becomes_a_tree_that_runs() {
     bed.run(&["site.toml"]);
     bed.wait_until_up();
     let rows = bed.status();
-    let paths: Vec<&str> =
-        rows.iter().filter_map(|row| row["path"].as_str()).filter(|path| !path.ends_with("later")).collect();
+    let paths: Vec<&str> = rows
+        .iter()
+        .filter_map(|row| row["path"].as_str())
+        .filter(|path| !path.ends_with("later"))
+        .collect();
     let expected = [
         "site",
         "site/priority-5",
@@ -93,8 +97,10 @@ fn a_procfile_becomes_a_tree_that_runs() {
         "# all of it\nweb: echo \"$PORT $MODE\" > web.$PS; exec sleep 1000\njob: sleep 1001\nno such line\n",
     );
     bed.write(".env", "MODE=te$t # it\nPORT=7000\n");
-    let (code, output) =
-        import(&bed, &["procfile", "Procfile", "-m", "all=1,web=2", "--id", "app", "-o", "app.toml"]);
+    let (code, output) = import(
+        &bed,
+        &["procfile", "Procfile", "-m", "all=1,web=2", "--id", "app", "-o", "app.toml"],
+    );
     assert_eq!(code, 1, "{output}");
     assert_contains_all(&output, &["Procfile:4: no such line: "]);
     bed.run(&["app.toml"]);
@@ -102,7 +108,11 @@ fn a_procfile_becomes_a_tree_that_runs() {
     bed.wait("the ports", |bed| {
         bed.read("web.web.1") == "7000 te$t # it\n" && bed.read("web.web.2") == "7001 te$t # it\n"
     });
-    assert!(bed.read("app.toml").contains("PORT = \"7100\", PS = \"job.1\""), "{}", bed.read("app.toml"));
+    assert!(
+        bed.read("app.toml").contains("PORT = \"7100\", PS = \"job.1\""),
+        "{}",
+        bed.read("app.toml")
+    );
     bed.stop();
 }
 
@@ -162,7 +172,8 @@ fn a_compose_file_becomes_a_tree_that_runs() {
     fs::create_dir(bed.path().join("bin")).expect("a folder can be made");
     write_program(&bed.path().join("bin/docker"), DOCKER);
     bed.write("compose.yaml", COMPOSE);
-    let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
+    let (code, output) =
+        import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
     assert_eq!(code, 1, "{output}");
     assert_contains_all(
         &output,
@@ -173,7 +184,11 @@ fn a_compose_file_becomes_a_tree_that_runs() {
             "1 item was not imported",
         ],
     );
-    let path = format!("{}:{}", bed.path().join("bin").display(), std::env::var("PATH").unwrap_or_default());
+    let path = format!(
+        "{}:{}",
+        bed.path().join("bin").display(),
+        std::env::var("PATH").unwrap_or_default()
+    );
     bed.run_with(&["shop.toml"], |command| command.env("PATH", &path));
     bed.wait_until_up();
     assert_eq!(bed.read("migrated").trim(), bed.path().display().to_string());
@@ -183,7 +198,9 @@ fn a_compose_file_becomes_a_tree_that_runs() {
         asked.find(text).unwrap_or_else(|| panic!("docker was not asked for {text:?}:\n{asked}"))
     };
     let network = at("network create shop_default");
-    let db = at("run --name=shop-db-1 --log-driver=none --network=shop_default --network-alias db postgres");
+    let db = at(
+        "run --name=shop-db-1 --log-driver=none --network=shop_default --network-alias db postgres",
+    );
     at("exec shop-db-1 pg_isready");
     let here = bed.path().display();
     let web = at(&format!(
@@ -195,8 +212,9 @@ fn a_compose_file_becomes_a_tree_that_runs() {
     let asked = bed.read("bin/asked");
     let tool = asked.lines().find(|line| line.contains("--name=shop-tool-1")).unwrap_or_default();
     assert!(
-        tool.contains("--network=host --volume=woodward_shop-tool-1_app-modules_fbb9f41d:/app/modules tool")
-            && !tool.contains("9000"),
+        tool.contains(
+            "--network=host --volume=woodward_shop-tool-1_app-modules_fbb9f41d:/app/modules tool"
+        ) && !tool.contains("9000"),
         "{tool}"
     );
     bed.client_ok(&["stop", "web"]);
@@ -212,7 +230,8 @@ fn a_compose_import_keeps_links_variables_and_image_options() {
         "services:\n  web: {image: w, command: ./serve, links: [\"db:sql\"], volumes_from: [\"db:ro\", \"container:old\"]}\n  \
          db: {image: d, command: [\"--init=SET NAMES utf8\"], environment: [DB_PASSWORD, NOWHERE]}\n",
     );
-    let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
+    let (code, output) =
+        import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
     assert_eq!(code, 0, "{output}");
     let tree = bed.read("shop.toml");
     assert_contains_all(
@@ -240,11 +259,15 @@ fn env_files_give_a_service_the_same_values_as_under_compose() {
         "services:\n  web:\n    command: sh -c 'echo \"$$URL $$KEY $$OLD $$RAW\" > web; exec sleep 1000'\n    \
          restart: always\n    env_file: [a.env, {path: b.env, format: raw}]\n",
     );
-    let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
+    let (code, output) =
+        import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
     assert_eq!(code, 0, "{output}");
     assert_contains_all(
         &output,
-        &["a.env: woodward would parse URL, OLD differently", "b.env: woodward would parse RAW differently"],
+        &[
+            "a.env: woodward would parse URL, OLD differently",
+            "b.env: woodward would parse RAW differently",
+        ],
     );
     assert!(!bed.read("shop.toml").contains("s3c"), "the secret is not copied into the tree");
     bed.run(&["shop.toml"]);
@@ -258,7 +281,9 @@ fn limits_that_supervisord_raises_are_never_lowered() {
     let limits = |least: &str| {
         bed.write(
             "site.conf",
-            &format!("[supervisord]\nminfds={least}\nminprocs=200\n[program:a]\ncommand=sleep 1000\n"),
+            &format!(
+                "[supervisord]\nminfds={least}\nminprocs=200\n[program:a]\ncommand=sleep 1000\n"
+            ),
         );
         let mut command = Command::new("prlimit");
         command.arg("--nofile=1500:2000").arg(program());
@@ -291,7 +316,8 @@ fn an_invalid_file_is_rejected_with_the_position_of_every_error() {
         b"[program:a]\ncommand=caf\xe9\n",
         &["file: line 2: byte 0xe9 is not UTF-8", "iconv -f latin1"],
     );
-    let wrong = b"[program:a]\ncommand=date +%d\nstopsignal=LOUD\n[program:b]\n[group:c]\nprograms=d\n";
+    let wrong =
+        b"[program:a]\ncommand=date +%d\nstopsignal=LOUD\n[program:b]\n[group:c]\nprograms=d\n";
     check(
         "supervisord",
         wrong,
@@ -315,7 +341,10 @@ fn an_edited_tree_is_not_overwritten_without_force() {
     assert_eq!(import(&bed, &args).0, 0, "the same again");
     bed.write("a.toml", "id = \"mine\"\n");
     let (code, output) = import(&bed, &args);
-    assert!(code == 1 && output.contains("--force") && bed.read("a.toml").contains("mine"), "{output}");
+    assert!(
+        code == 1 && output.contains("--force") && bed.read("a.toml").contains("mine"),
+        "{output}"
+    );
     assert_eq!(import(&bed, &[&args[..], &["--force"]].concat()).0, 0);
 }
 

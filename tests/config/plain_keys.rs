@@ -13,8 +13,9 @@ use crate::support::bed::{Bed, repository};
 fn export(bed: &Bed, tree: &str, flags: &[&str]) -> Result<Value, String> {
     bed.write("env", "A=1\n");
     bed.write("t.toml", tree);
-    let output =
-        bed.client(&[&["units", "generate", "--plain", "--json", "--systemd=257", "t.toml"], flags].concat());
+    let output = bed.client(
+        &[&["units", "generate", "--plain", "--json", "--systemd=257", "t.toml"], flags].concat(),
+    );
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into_owned());
     }
@@ -32,7 +33,9 @@ fn check(cases: Vec<(String, Option<Plain>, String, String)>) {
         let plain = plain.unwrap_or(Plain::Refused);
         let report = match export(&bed, &after, &[]) {
             Ok(report) => report,
-            Err(error) if plain == Plain::Refused && error.contains("leave out --plain") => continue,
+            Err(error) if plain == Plain::Refused && error.contains("leave out --plain") => {
+                continue;
+            }
             Err(error) => panic!("{key}: {error}"),
         };
 
@@ -41,15 +44,17 @@ fn check(cases: Vec<(String, Option<Plain>, String, String)>) {
         let is_right = match plain {
             Plain::Refused => false,
             Plain::Rendered | Plain::RenderedIfSet => {
-                *baselines.entry(before).or_insert_with_key(|tree| export(&bed, tree, &[]).expect(&key))
+                *baselines
+                    .entry(before)
+                    .or_insert_with_key(|tree| export(&bed, tree, &[]).expect(&key))
                     != report
             }
             Plain::Differs(name) => {
                 deviations.iter().any(|found| found["name"] == name && found["text"] != name)
             }
-            Plain::Ignored => deviations
-                .iter()
-                .any(|found| found["name"] == "ignored-key" && found["text"].to_string().contains(&outer)),
+            Plain::Ignored => deviations.iter().any(|found| {
+                found["name"] == "ignored-key" && found["text"].to_string().contains(&outer)
+            }),
         };
         if !is_right {
             wrong.push(format!("{key} is not {plain:?}"));
@@ -60,11 +65,15 @@ fn check(cases: Vec<(String, Option<Plain>, String, String)>) {
             !units.contains("=+") && !units.contains("=-+") && !units.contains(" units "),
             "{key}: {units}"
         );
-        names.extend(deviations.iter().map(|found| found["name"].as_str().expect("a name").to_owned()));
+        names.extend(
+            deviations.iter().map(|found| found["name"].as_str().expect("a name").to_owned()),
+        );
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 
-    let page = |name| fs::read_to_string(repository("docs/reference").join(name)).expect("the page is there");
+    let page = |name| {
+        fs::read_to_string(repository("docs/reference").join(name)).expect("the page is there")
+    };
     let pages = page("unit-deviations.md") + &page("plain-units.md");
     for name in &names {
         assert!(pages.contains(&format!("`{name}`")), "the reference lacks {name}");
@@ -108,7 +117,9 @@ fn every_key_of_a_supervisor_is_rendered_reported_or_refused() {
             }
             ("description", _) => ("description = 'words'", ""),
             ("before_apply", _) => ("before_apply = 'true'", ""),
-            ("failover" | "before_move", _) => ("failover.nodes = ['a', 'b']\nbefore_move = 'true'", ""),
+            ("failover" | "before_move", _) => {
+                ("failover.nodes = ['a', 'b']\nbefore_move = 'true'", "")
+            }
             ("shutdown", _) => ("shutdown = '70s'", "shutdown = '30s'"),
             ("exhausted", _) => ("", "exhausted = 'park'"),
             ("retry_after", _) => ("", "exhausted = 'park'\nretry_after = '7s'"),

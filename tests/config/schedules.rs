@@ -7,7 +7,8 @@ use crate::support::bed::Bed;
 /// Runs a command, and returns its exit code, its standard output and all of its output.
 fn run(bed: &Bed, args: &[&str]) -> (Option<i32>, String, String) {
     let output = bed.command().env("TZ", "UTC").args(args).output().expect("it can be run");
-    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let [out, err] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     (output.status.code(), out.clone(), out + &err)
 }
 
@@ -26,14 +27,16 @@ fn plan_lists_the_next_five_runs() {
     );
     let (_, text, all) = run(&bed, &["plan", "t.toml"]);
     assert!(text.contains("2190-01-05 03:00:00 +0545\n") && !text.contains("2190-01-06"), "{all}");
-    let json: Value = serde_json::from_str(&run(&bed, &["plan", "--json", "t.toml"]).1).expect("it is JSON");
+    let json: Value =
+        serde_json::from_str(&run(&bed, &["plan", "--json", "t.toml"]).1).expect("it is JSON");
     assert_eq!(json["children"][0]["next_runs"][0], "2189-12-31T21:15:00.000Z");
 }
 
 #[test]
 fn an_invalid_schedule_is_refused_with_its_cause() {
     let bed = Bed::new();
-    let waiter = "schedule = \"daily\"\n[[child]]\nid = \"b\"\ncommand = \"true\"\nafter = [\"job\"]";
+    let waiter =
+        "schedule = \"daily\"\n[[child]]\nid = \"b\"\ncommand = \"true\"\nafter = [\"job\"]";
     for (keys, cause) in [
         ("schedule = \"61 * * * *\"", "\"61\" is not a valid minute"),
         ("schedule = \"*-02-30\"", "matches no date"),
@@ -55,19 +58,23 @@ fn an_invalid_schedule_is_refused_with_its_cause() {
 #[test]
 fn a_generated_timer_is_imported_as_the_same_schedule() {
     let bed = Bed::new();
-    let schedule =
-        "schedule = { at = \"0 3 13 * 5\", zone = \"America/Santiago\", late = \"6h\", spread = \"10m\" }";
+    let schedule = "schedule = { at = \"0 3 13 * 5\", zone = \"America/Santiago\", late = \"6h\", spread = \"10m\" }";
     bed.write("t.toml", &tree(&format!("kind = \"oneshot\"\n{schedule}")));
-    let (code, _, all) = run(&bed, &["units", "generate", "t.toml", "-o", "units", "--accept=timer-rules"]);
+    let (code, _, all) =
+        run(&bed, &["units", "generate", "t.toml", "-o", "units", "--accept=timer-rules"]);
     assert_eq!(code, Some(0), "{all}");
     let timer = bed.read("units/t-job.timer");
     let days = ["*-*-13 03:00:00 America/Santiago", "Fri *-*-* 03:00:00 America/Santiago"];
     assert!(days.iter().all(|days| timer.contains(&format!("\nOnCalendar={days}\n"))), "{timer}");
     assert!(bed.read("units/t.service").contains("Wants=t-job.timer\n"));
-    let (_, text, all) =
-        run(&bed, &["units", "import", "./units/t.service", "./units/t-job.service", "./units/t-job.timer"]);
+    let (_, text, all) = run(
+        &bed,
+        &["units", "import", "./units/t.service", "./units/t-job.service", "./units/t-job.timer"],
+    );
     assert!(
-        text.contains(&format!("schedule = {{ at = {days:?}, late = \"infinity\", spread = \"10m\"")),
+        text.contains(&format!(
+            "schedule = {{ at = {days:?}, late = \"infinity\", spread = \"10m\""
+        )),
         "{all}"
     );
 }

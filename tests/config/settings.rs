@@ -21,9 +21,13 @@ fn start_with_settings(settings: &str) -> Bed {
 }
 
 fn setting(bed: &Bed, key: &str) -> (String, String) {
-    let sheets: Value = serde_json::from_str(&bed.client_ok(&["settings", "--json"])).expect("it is JSON");
+    let sheets: Value =
+        serde_json::from_str(&bed.client_ok(&["settings", "--json"])).expect("it is JSON");
     let lines = sheets[0]["settings"].as_array().expect("an array");
-    let line = lines.iter().find(|line| line["key"] == key).unwrap_or_else(|| panic!("no {key} in {sheets}"));
+    let line = lines
+        .iter()
+        .find(|line| line["key"] == key)
+        .unwrap_or_else(|| panic!("no {key} in {sheets}"));
     let text = |name: &str| line[name].as_str().expect("a text").to_owned();
     (text("value"), text("origin"))
 }
@@ -50,9 +54,9 @@ fn an_invalid_setting_prevents_the_start_and_is_reported_with_its_position() {
     bed.run(&[file.as_os_str()]);
     assert_eq!(bed.wait_for_exit().code(), Some(78));
     let output = bed.output();
-    assert!(
-        output.contains("woodward.toml:1:1: error: unknown key `histry_keep`, did you mean `history_keep`?")
-    );
+    assert!(output.contains(
+        "woodward.toml:1:1: error: unknown key `histry_keep`, did you mean `history_keep`?"
+    ));
     assert!(output.contains("1 error in the settings; nothing was started"), "{output}");
 }
 
@@ -65,7 +69,8 @@ fn read_only_commands_report_invalid_settings_without_mentioning_a_start() {
         let said = String::from_utf8_lossy(&out.stderr);
         assert_eq!(out.status.code(), Some(78), "{verb}: {said}");
         assert!(
-            said.contains("woodward.toml:1:1: error: ") && said.contains("cannot read the settings: 1 error"),
+            said.contains("woodward.toml:1:1: error: ")
+                && said.contains("cannot read the settings: 1 error"),
             "{verb}: {said}"
         );
         assert!(!said.contains("started"), "{verb}: {said}");
@@ -100,7 +105,8 @@ fn members_of_the_socket_group_can_connect_as_root() {
         let word = "GET /v1/status HTTP/1.0\r\nHost: w\r\n\r\n";
         let script = "import socket,sys\ns=socket.socket(socket.AF_UNIX)\ns.connect(sys.argv[1])\n\
                       s.sendall(sys.argv[2].encode())\nprint(s.recv(99).decode())";
-        let output = command.args(["/usr/bin/python3", "-c", script]).arg(bed.socket()).arg(word).output();
+        let output =
+            command.args(["/usr/bin/python3", "-c", script]).arg(bed.socket()).arg(word).output();
         String::from_utf8_lossy(&output.expect("setpriv is there").stdout).into_owned()
     };
     fs::set_permissions(bed.path(), fs::Permissions::from_mode(0o711)).expect("it is ours");
@@ -125,7 +131,15 @@ fn a_numeric_socket_group_admits_a_process_with_that_supplementary_group_as_root
                       try: s.sendall(b'GET /v1/status HTTP/1.0\\r\\nHost: w\\r\\n\\r\\n')\n\
                       finally: print(s.recv(99))";
         let mut command = std::process::Command::new("setpriv");
-        command.args(["--reuid=4700", "--regid=4700", "--groups", groups, "/usr/bin/python3", "-c", script]);
+        command.args([
+            "--reuid=4700",
+            "--regid=4700",
+            "--groups",
+            groups,
+            "/usr/bin/python3",
+            "-c",
+            script,
+        ]);
         let output = command.arg(bed.socket()).output().expect("setpriv is there");
         assert!(String::from_utf8_lossy(&output.stdout).contains(status), "{output:?}");
     }
@@ -137,14 +151,16 @@ fn log_files_and_saved_layers_follow_the_umask_as_root() {
     for (mask, expected) in [(0o077, [0o600, 0o700, 0o600]), (0o002, [0o640, 0o775, 0o664])] {
         let mut bed = Bed::new();
         bed.set_umask(mask);
-        let keys = "command = ['sh', '-c', 'echo hello; exec sleep 1000']\noutput.file = '${dir}/a.log'";
+        let keys =
+            "command = ['sh', '-c', 'echo hello; exec sleep 1000']\noutput.file = '${dir}/a.log'";
         let bed = bed.start(&format!("id = 't'\n[[child]]\nid = 'a'\n{keys}"));
         bed.wait_until_up();
         bed.wait("the log", |bed| bed.read("a.log").contains("hello"));
         bed.client_ok(&["set", "t/a", "memory_max=64M", "--save"]);
 
-        let modes = ["a.log", "tree.d", "tree.d/99-set.toml"]
-            .map(|name| bed.path().join(name).metadata().expect("it exists").permissions().mode() & 0o777);
+        let modes = ["a.log", "tree.d", "tree.d/99-set.toml"].map(|name| {
+            bed.path().join(name).metadata().expect("it exists").permissions().mode() & 0o777
+        });
         assert_eq!(modes, expected);
         bed.stop();
     }

@@ -25,16 +25,20 @@ fn check(args: &[&str], code: i32, expected: &str) {
 #[test]
 fn every_service_of_the_example_trees_recovers_from_a_simulated_crash() {
     for file in ["supervisors/acs.toml", "supervisors/minimal.toml"] {
-        let (plan, _) = tree::load(Path::new(file), &Options::of_this_process()).expect("the tree is valid");
+        let (plan, _) =
+            tree::load(Path::new(file), &Options::of_this_process()).expect("the tree is valid");
         assert!(!plan.workers.is_empty(), "{file} has no services");
         for worker in &plan.workers {
             let output = woodward(&["simulate", file, "--fault", &worker.path]);
             let text = String::from_utf8_lossy(&output.stdout);
             assert_eq!(output.status.code(), Some(0), "{}: {text}", worker.path);
             let id = worker.path.rsplit('/').next().expect("a path has an end");
-            let ended = text.lines().position(|line| line.contains(id) && line.ends_with("ended: exit 1"));
-            let again =
-                text.lines().enumerate().filter(|(_, line)| line.contains(id) && line.ends_with("started"));
+            let ended =
+                text.lines().position(|line| line.contains(id) && line.ends_with("ended: exit 1"));
+            let again = text
+                .lines()
+                .enumerate()
+                .filter(|(_, line)| line.contains(id) && line.ends_with("started"));
             let again = again.map(|(n, _)| n).last();
             assert!(ended.is_some() && ended < again, "{} did not come back:\n{text}", worker.path);
             assert!(!text.contains("never settles"), "{}:\n{text}", worker.path);
@@ -88,7 +92,8 @@ fn a_simulation_without_faults_is_a_start_and_a_stop() {
 
 #[test]
 fn a_hanging_start_gives_up_after_six_tries() {
-    let output = woodward(&["simulate", "tests/cli/one.toml", "--fault", "web=hangs_in_start*always"]);
+    let output =
+        woodward(&["simulate", "tests/cli/one.toml", "--fault", "web=hangs_in_start*always"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("the tree gave up"), "{text}");
     assert_eq!(text.matches("start failed: not ready within 1m").count(), 5, "{text}");
@@ -149,7 +154,10 @@ tests/cli/site.toml:6:1: error: unknown key `comand` in t/a
 #[test]
 fn warnings_are_errors_when_strict() {
     assert_eq!(woodward(&["check", "tests/config/valid/warnings.toml"]).status.code(), Some(0));
-    assert_eq!(woodward(&["check", "--strict", "tests/config/valid/warnings.toml"]).status.code(), Some(78));
+    assert_eq!(
+        woodward(&["check", "--strict", "tests/config/valid/warnings.toml"]).status.code(),
+        Some(78)
+    );
 }
 
 #[test]
@@ -221,21 +229,28 @@ fn check_notes_a_shared_restart_limit_and_its_hint_works() {
         assert_eq!(output.status.code(), Some(0), "a remark is not a warning");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
-    let children =
-        "[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n[[child]]\nid = \"b\"\ncommand = \"sleep 1\"\n";
+    let children = "[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n[[child]]\nid = \"b\"\ncommand = \"sleep 1\"\n";
     let output = check(&format!("id = \"t\"\n{children}"));
     let hint = output.split_once("the first [[child]]:\n").unwrap_or_else(|| panic!("{output}")).1;
-    assert!(output.contains("note: if any service of t keeps crashing, t gives up after"), "{output}");
+    assert!(
+        output.contains("note: if any service of t keeps crashing, t gives up after"),
+        "{output}"
+    );
     assert!(!check(&format!("id = \"t\"\n{hint}{children}")).contains("note:"), "the hint works");
     let exempt = "limit = { exhausted = \"park\" }\n";
     assert!(check(&format!("id = \"t\"\n{children}{exempt}")).contains("note:"));
     assert!(check(&format!("id = \"t\"\nintensity = 10\n{children}")).contains("note:"));
     assert!(!check(&format!("id = \"t\"\nintensity = 10\n{children}{exempt}")).contains("note:"));
-    for (open, close) in [("defaults = { stdin = \"null\"", " }"), ("defaults.stdin = \"null\"", "")] {
+    for (open, close) in
+        [("defaults = { stdin = \"null\"", " }"), ("defaults.stdin = \"null\"", "")]
+    {
         let output = check(&format!("id = \"t\"\n{open}{close}\n{children}"));
         let hint = output.split_once("`defaults`:\n").and_then(|(_, rest)| rest.lines().next());
         let hint = hint.unwrap_or_else(|| panic!("{output}"));
         let separator = if close.is_empty() { "\n" } else { ", " };
-        assert!(!check(&format!("id = \"t\"\n{open}{separator}{hint}{close}\n{children}")).contains("note:"));
+        assert!(
+            !check(&format!("id = \"t\"\n{open}{separator}{hint}{close}\n{children}"))
+                .contains("note:")
+        );
     }
 }

@@ -45,7 +45,11 @@ fn assert_prints(arguments: &[&str], code: i32, expected: &[&str]) {
 #[test]
 fn check_plan_and_simulate_accept_tasks() {
     let summary = "site.toml: 1 service, 1 task, no errors\n";
-    assert_prints(&["check", "--strict", "site.toml"], 0, &[summary, "only a program that embeds this tree"]);
+    assert_prints(
+        &["check", "--strict", "site.toml"],
+        0,
+        &[summary, "only a program that embeds this tree"],
+    );
     assert_prints(&["check", "--json", "site.toml"], 0, &[r#""tasks":1"#, r#""services":1"#]);
     assert_prints(&["plan", "site.toml"], 0, &["task: notify"]);
     assert_prints(&["plan", "--json", "site.toml"], 0, &[r#""kind":"task""#]);

@@ -1,6 +1,6 @@
-//! Tests of tree files. Every rule has an invalid sample with its expected messages next to it, and every
-//! form of syntax has a valid sample with its expected plan. `WOODWARD_UPDATE=1` regenerates the expected
-//! files.
+//! Tests of tree files. Every rule has an invalid sample with its expected messages next to it, and
+//! every form of syntax has a valid sample with its expected plan. `WOODWARD_UPDATE=1` regenerates
+//! the expected files.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,10 +10,15 @@ use std::path::{Path, PathBuf};
 use woodward::tree::container::Engine;
 use woodward::tree::{self, Diagnostic, Options, Plan, Severity};
 
-/// Returns options with a fixed host name and environment, so that the results are the same on every machine.
+/// Returns options with a fixed host name and environment, so that the results are the same on
+/// every machine.
 fn options() -> Options {
-    let environment =
-        [("PATH", "/usr/bin:/bin"), ("HOME", "/home/ana"), ("NOTIFY_SOCKET", "/run/x"), ("LISTEN_FDS", "1")];
+    let environment = [
+        ("PATH", "/usr/bin:/bin"),
+        ("HOME", "/home/ana"),
+        ("NOTIFY_SOCKET", "/run/x"),
+        ("LISTEN_FDS", "1"),
+    ];
     Options {
         vars: Vec::new(),
         environment: environment
@@ -31,8 +36,9 @@ pub(super) fn samples(dir: &str) -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> =
         entries.map(|entry| entry.expect("a sample can be listed").path()).collect();
     // Hidden files are temporary files of the hints test, and may disappear at any moment.
-    let hidden =
-        |path: &PathBuf| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    let hidden = |path: &PathBuf| {
+        path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
+    };
     files.retain(|path| path.extension().is_some_and(|end| end == "toml") && !hidden(path));
     files.sort();
     assert!(!files.is_empty(), "no samples in {dir}");
@@ -52,7 +58,8 @@ fn compare(beside: &Path, actual: &str, wrong: &mut Vec<String>) {
     }
 }
 
-/// Returns false for warnings that depend on the cgroup controllers, the container runtimes or the user of this host.
+/// Returns false for warnings that depend on the cgroup controllers, the container runtimes or the
+/// user of this host.
 fn is_host_independent(diagnostic: &Diagnostic) -> bool {
     let engine = Engine::ALL.map(|engine| format!("program {} was not found", engine.name()));
     let host = ["controller", "without root", "only root", "CAP_SYS_ADMIN"];
@@ -71,7 +78,11 @@ fn every_invalid_file_is_refused_with_its_message() {
         match tree::load(&file, &options()) {
             Err(mut diagnostics) => {
                 diagnostics.retain(is_host_independent);
-                compare(&file.with_extension("expected"), &format_diagnostics(&diagnostics), &mut wrong);
+                compare(
+                    &file.with_extension("expected"),
+                    &format_diagnostics(&diagnostics),
+                    &mut wrong,
+                );
             }
             Ok(_) => wrong.push(format!("{} was taken", file.display())),
         }
@@ -82,8 +93,11 @@ fn every_invalid_file_is_refused_with_its_message() {
 #[test]
 fn conflicting_failover_groups_on_one_node_are_rejected() {
     let told = |parts: [&str; 2]| {
-        let plans: Vec<Plan> =
-            parts.iter().enumerate().map(|(n, part)| failover_plan(&format!("g{n}"), part)).collect();
+        let plans: Vec<Plan> = parts
+            .iter()
+            .enumerate()
+            .map(|(n, part)| failover_plan(&format!("g{n}"), part))
+            .collect();
         tree::together::contradictions(&plans)
     };
     let check = |parts, expected: &[&str]| assert_eq!(told(parts), expected, "{parts:?}");
@@ -110,8 +124,9 @@ fn conflicting_failover_groups_on_one_node_are_rejected() {
 /// Returns the plan of a tree that has one service and these keys in `[failover]`.
 fn failover_plan(id: &str, failover: &str) -> Plan {
     let path = Path::new("tests/grouped.toml");
-    let text =
-        format!("id = \"{id}\"\n[failover]\n{failover}\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n");
+    let text = format!(
+        "id = \"{id}\"\n[failover]\n{failover}\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n"
+    );
     let options = Options { files: tree::Files::of(path, &text), ..options() };
     tree::load(path, &options).unwrap_or_else(|given| panic!("{}", format_diagnostics(&given))).0
 }
@@ -126,9 +141,11 @@ fn every_valid_file_produces_its_expected_plan() {
                 let text = format!("{}{}", describe_plan(&plan), format_diagnostics(&warnings));
                 compare(&file.with_extension("expected"), &text, &mut wrong);
             }
-            Err(diagnostics) => {
-                wrong.push(format!("{} was refused:\n{}", file.display(), format_diagnostics(&diagnostics)))
-            }
+            Err(diagnostics) => wrong.push(format!(
+                "{} was refused:\n{}",
+                file.display(),
+                format_diagnostics(&diagnostics)
+            )),
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
@@ -141,7 +158,8 @@ fn describe_plan(plan: &Plan) -> String {
         let environment: BTreeMap<&String, &String> =
             worker.environment.iter().map(|(n, v)| (n, v)).collect();
         let _ = writeln!(text, "{}: {:?}", worker.path, worker.command);
-        let _ = writeln!(text, "  environment {environment:?}, not shown {:?}", worker.secret_names);
+        let _ =
+            writeln!(text, "  environment {environment:?}, not shown {:?}", worker.secret_names);
         let _ = writeln!(text, "  ready {:?}, {:?}", worker.ready, worker.stop);
         let _ = writeln!(
             text,
@@ -166,7 +184,8 @@ fn describe_plan(plan: &Plan) -> String {
             let _ = writeln!(text, "  {:?}", worker.sandbox);
         }
         for listen in &worker.listen {
-            let _ = writeln!(text, "  listens {listen:?}, lazy {} {:?}", worker.lazy, worker.calm_ends);
+            let _ =
+                writeln!(text, "  listens {listen:?}, lazy {} {:?}", worker.lazy, worker.calm_ends);
         }
     }
     if let Some(failover) = &plan.failover {
@@ -183,7 +202,8 @@ fn the_trees_that_come_with_woodward_are_valid() {
     for file in samples("supervisors") {
         let result = tree::load(&file, &Options::of_this_process());
         let diagnostics = result.map_or_else(|diagnostics| diagnostics, |(_, warnings)| warnings);
-        let errors: Vec<_> = diagnostics.iter().filter(|d| d.severity == Severity::Error).cloned().collect();
+        let errors: Vec<_> =
+            diagnostics.iter().filter(|d| d.severity == Severity::Error).cloned().collect();
         assert!(errors.is_empty(), "\n{}", format_diagnostics(&errors));
     }
 }
@@ -205,7 +225,10 @@ fn a_flag_overrides_the_environment_which_overrides_the_file() {
         known.map(|known| (known.value, known.origin)).expect("the variable is there")
     };
     let mut options = options();
-    assert_eq!(origin(&options), ("2".to_owned(), "tests/config/valid/variables.toml:5".to_owned()));
+    assert_eq!(
+        origin(&options),
+        ("2".to_owned(), "tests/config/valid/variables.toml:5".to_owned())
+    );
     options.environment.insert("WOODWARD_VAR_INSTANCE".to_owned(), "3".to_owned());
     assert_eq!(origin(&options), ("3".to_owned(), "WOODWARD_VAR_INSTANCE".to_owned()));
     options.vars.push(("instance".to_owned(), "4".to_owned()));
@@ -240,18 +263,23 @@ fn values_of_environment_files_are_never_shown() {
     assert!(!shown.contains("hidden") && !shown.contains("Paranal"), "{shown}");
     assert!(given.contains(&"(not shown)"), "{given:?}");
     let plan = reading.plan.expect("the sample is valid");
-    assert!(plan.workers[0].command.contains(&"Paranal".to_owned()), "{:?}", plan.workers[0].command);
+    assert!(
+        plan.workers[0].command.contains(&"Paranal".to_owned()),
+        "{:?}",
+        plan.workers[0].command
+    );
 }
 
 #[test]
 fn an_instance_needs_exactly_the_arguments_of_its_template() {
-    let (plan, _) =
-        tree::load(Path::new("tests/config/valid/template.toml"), &options()).expect("the sample is valid");
+    let (plan, _) = tree::load(Path::new("tests/config/valid/template.toml"), &options())
+        .expect("the sample is valid");
     let template = &plan.workers[0];
     let args = |names: &[&str]| {
         names.iter().map(|name| ((*name).to_owned(), format!("<{name}>"))).collect::<Vec<_>>()
     };
-    let instance = tree::instantiate(template, &args(&["job", "size"])).expect("all arguments are there");
+    let instance =
+        tree::instantiate(template, &args(&["job", "size"])).expect("all arguments are there");
     assert_eq!(instance.command, ["convert", "--size=<size>", "<job>", "${HOME}"]);
     assert_eq!(
         tree::instantiate(template, &args(&["job"])).unwrap_err(),
@@ -263,8 +291,7 @@ fn an_instance_needs_exactly_the_arguments_of_its_template() {
 
 #[test]
 fn tree_files_are_read_in_common_encodings_and_line_endings() {
-    let text =
-        "id = \"t\"\n\n# gr\u{fc}n\n[[child]]\nid\t= \"a\"\ncommand = \"sleep 1000\"\ndescription = \"x\"\n";
+    let text = "id = \"t\"\n\n# gr\u{fc}n\n[[child]]\nid\t= \"a\"\ncommand = \"sleep 1000\"\ndescription = \"x\"\n";
     let dir = tempfile::tempdir().expect("a directory for the files");
     let file = dir.path().join("t.toml");
     let read = |bytes: &[u8]| {
@@ -274,9 +301,11 @@ fn tree_files_are_read_in_common_encodings_and_line_endings() {
             .map_err(|given| format_diagnostics(&given))
     };
     let plain = read(text.as_bytes()).expect("it is valid");
-    let wide = |number: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(number).collect::<Vec<u8>>();
-    let latin1 =
-        |text: &str| text.chars().map(|c| u8::try_from(c as u32).expect("Latin-1")).collect::<Vec<u8>>();
+    let wide =
+        |number: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(number).collect::<Vec<u8>>();
+    let latin1 = |text: &str| {
+        text.chars().map(|c| u8::try_from(c as u32).expect("Latin-1")).collect::<Vec<u8>>()
+    };
     for (what, bytes) in [
         ("a byte order mark", ["\u{feff}", text].concat().into_bytes()),
         ("CRLF", text.replace('\n', "\r\n").into_bytes()),
@@ -287,15 +316,19 @@ fn tree_files_are_read_in_common_encodings_and_line_endings() {
     ] {
         assert_eq!(read(&bytes).as_deref(), Ok(plain.as_str()), "{what}");
     }
-    let given = read(&latin1(&text.replace("\"x\"", "\"gr\u{fc}n\""))).expect_err("it would be another word");
-    assert!(given.contains("t.toml:7:15") && given.contains("0xFC") && given.contains("UTF-8"), "{given}");
-    let given =
-        read(text.replace("\"x\"", "\u{201c}x\u{201d}").as_bytes()).expect_err("these are not valid quotes");
+    let given = read(&latin1(&text.replace("\"x\"", "\"gr\u{fc}n\"")))
+        .expect_err("it would be another word");
+    assert!(
+        given.contains("t.toml:7:15") && given.contains("0xFC") && given.contains("UTF-8"),
+        "{given}"
+    );
+    let given = read(text.replace("\"x\"", "\u{201c}x\u{201d}").as_bytes())
+        .expect_err("these are not valid quotes");
     assert!(given.contains("write \"x\""), "{given}");
 }
 
-/// Mutates every sample with a seeded random generator. Each result must be accepted or rejected without a
-/// panic.
+/// Mutates every sample with a seeded random generator. Each result must be accepted or rejected
+/// without a panic.
 #[test]
 fn no_input_panics() {
     let dir = tempfile::tempdir().expect("a directory for the changed files");
@@ -325,7 +358,8 @@ fn no_input_panics() {
     ];
     let mut state = 0x5eed_u64;
     let mut random = |below: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state =
+            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         usize::try_from(state >> 33).unwrap_or(0) % below.max(1)
     };
     let mut files = samples("tests/config/valid");
@@ -346,7 +380,8 @@ fn no_input_panics() {
                 bytes.push(b'\n');
             }
             fs::write(&changed, &bytes).expect("a changed sample can be written");
-            let _ = tree::load(&changed, &options()).map_err(|diagnostics| format_diagnostics(&diagnostics));
+            let _ = tree::load(&changed, &options())
+                .map_err(|diagnostics| format_diagnostics(&diagnostics));
         }
     }
 }

@@ -2,10 +2,14 @@
 
 use crate::support::bed::{Bed, repository};
 
-/// Returns what `check` prints for a tree with these `keys` and a service that has the keys `service`.
+/// Returns what `check` prints for a tree with these `keys` and a service that has the keys
+/// `service`.
 fn check(bed: &Bed, keys: &str, service: &str) -> String {
     let root = "id = 't'\ndefaults.limit.exhausted = 'park'";
-    bed.write("t.toml", &format!("{root}\n{keys}\n[[child]]\nid = 'a${{n}}'\neach.n = 6\n{service}\n"));
+    bed.write(
+        "t.toml",
+        &format!("{root}\n{keys}\n[[child]]\nid = 'a${{n}}'\neach.n = 6\n{service}\n"),
+    );
     String::from_utf8_lossy(&bed.client(&["check", "t.toml"]).stdout).into_owned()
 }
 
@@ -20,7 +24,10 @@ fn a_correct_tree_gets_no_warning() {
     for (keys, service) in [
         ("environment_file = 'app.env'", sleep),
         ("shutdown = '8s'", sleep),
-        ("environment = { MAX_TOKENS = '9', DB_PASSWORD = '${env.PW:-}', PASSWORD_FILE = '/p' }", sleep),
+        (
+            "environment = { MAX_TOKENS = '9', DB_PASSWORD = '${env.PW:-}', PASSWORD_FILE = '/p' }",
+            sleep,
+        ),
         ("", "command = 'sleep 1'\nlimit.intensity = 1"),
         ("", "command = 'sleep 1'\nlimit.intensity = 1000000"),
         ("", "command = ['sh', '-c', 'date && date']\nkind = 'init'"),
@@ -63,14 +70,21 @@ fn a_wildcard_in_a_value_only_needs_quotes() {
 #[test]
 fn a_supervisord_program_that_retries_for_ever_gets_no_warning() {
     let bed = Bed::new();
-    bed.write("supervisord.conf", "[program:a]\ncommand=sh -c 'date; sleep 1'\nstartretries=99999999\n");
-    assert_eq!(bed.client_ok(&["check", "supervisord.conf"]), "supervisord.conf: 1 service, no errors\n");
+    bed.write(
+        "supervisord.conf",
+        "[program:a]\ncommand=sh -c 'date; sleep 1'\nstartretries=99999999\n",
+    );
+    assert_eq!(
+        bed.client_ok(&["check", "supervisord.conf"]),
+        "supervisord.conf: 1 service, no errors\n"
+    );
 }
 
 #[test]
 fn a_layer_for_a_one_shot_still_loads_when_that_has_become_a_service() {
     let bed = Bed::new();
-    std::fs::copy(repository("supervisors/acs-real.toml"), bed.path().join("acs.toml")).expect("a copy");
+    std::fs::copy(repository("supervisors/acs-real.toml"), bed.path().join("acs.toml"))
+        .expect("a copy");
     std::fs::create_dir(bed.path().join("acs.d")).expect("a directory for layers");
     bed.write("acs.d/site.toml", "[[child]]\nid = 'idl-loader'\nruntime_max = '20m'\n");
 
@@ -79,5 +93,8 @@ fn a_layer_for_a_one_shot_still_loads_when_that_has_become_a_service() {
     assert!(output.status.success(), "{errors}");
     let checked = bed.client(&["check", "acs.toml"]);
     let report = String::from_utf8([checked.stdout, checked.stderr].concat()).expect("text");
-    assert!(report.contains("warning: acs/idl-loader: `runtime_max` is for one-shots only"), "{report}");
+    assert!(
+        report.contains("warning: acs/idl-loader: `runtime_max` is for one-shots only"),
+        "{report}"
+    );
 }

@@ -15,8 +15,13 @@ fn apply(host: &Host, args: &[&str], code: i32) -> String {
     text
 }
 
-/// Serves `layer.tar` as an image, which takes `seconds`. Returns the process and the lines that it prints.
-fn start_registry(host: &Host, port: u16, seconds: u32) -> (Child, impl Iterator<Item = String> + use<>) {
+/// Serves `layer.tar` as an image, which takes `seconds`. Returns the process and the lines that it
+/// prints.
+fn start_registry(
+    host: &Host,
+    port: u16,
+    seconds: u32,
+) -> (Child, impl Iterator<Item = String> + use<>) {
     let mut registry = Command::new("python3")
         .arg(repository("tests/containers/registry.py"))
         .args([&port.to_string(), "layer.tar", &seconds.to_string()])
@@ -107,7 +112,9 @@ after   = ["web"]
     host.bed.wait_until_up();
     let pid = host.bed.pid("t/web");
 
-    for args in [&["--var", "image=localhost/typo", "--dry-run"][..], &["--var", "image=localhost/typo"]] {
+    for args in
+        [&["--var", "image=localhost/typo", "--dry-run"][..], &["--var", "image=localhost/typo"]]
+    {
         assert!(apply(&host, args, 1).contains("of t/migrate is not available"));
     }
 
@@ -138,7 +145,8 @@ container = { engine = "ENGINE", image = "${image}", options = ['--tls-verify=fa
 
     let mut slow = host.bed.command();
     slow.args(["apply", "--var", &format!("image=127.0.0.1:{port}/new")]);
-    let slow = slow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");
+    let slow =
+        slow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");
     assert_eq!(lines.next().as_deref(), Some("transfer"));
     assert_eq!(host.bed.pid("t/s"), pid);
 

@@ -1,12 +1,14 @@
-//! Tests that a Docker container gets its stop signal and its time once, whatever happens to its client, its wrapper
-//! and its engine. The release check also runs these tests with other releases of Docker.
+//! Tests that a Docker container gets its stop signal and its time once, whatever happens to its
+//! client, its wrapper and its engine. The release check also runs these tests with other releases
+//! of Docker.
 
 use super::engines::wait_for_answer;
 use super::host::Host;
 use super::podman::children;
 use crate::support::bed::kill;
 
-/// The service logs its starts and signals. After its stop signal, it exits when the file `may-exit` exists.
+/// The service logs its starts and signals. After its stop signal, it exits when the file
+/// `may-exit` exists.
 const TREE: &str = r#"
 id        = "t"
 intensity = 20
@@ -37,7 +39,12 @@ impl Host {
     fn expect_log(&self, expected: &str) {
         let count = expected.split(' ').count();
         self.bed.wait(expected, |bed| bed.read("log").lines().count() >= count);
-        assert_eq!(self.bed.read("log").replace('\n', " ").trim(), expected, "{}", self.bed.output());
+        assert_eq!(
+            self.bed.read("log").replace('\n', " ").trim(),
+            expected,
+            "{}",
+            self.bed.output()
+        );
     }
 
     fn inspect(&self, expression: &str) -> String {
@@ -47,7 +54,8 @@ impl Host {
     /// Returns the PID of a client of the service that has this argument.
     fn client_with(&self, argument: &str) -> Option<i32> {
         let has_argument = |pid: &i32| {
-            let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let command =
+                std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             command.split('\0').any(|word| word == argument)
         };
         children(self.bed.pid("t/db")).into_iter().find(has_argument)
@@ -92,10 +100,14 @@ fn a_container_outlives_its_client_and_every_stop_is_clean() {
 
 #[test]
 fn a_kept_container_survives_changes_of_its_stop_signal() {
-    let tree = TREE.replace("shutdown  = \"5m\"", "shutdown = \"infinity\"\nstop.signal = \"SIGINT\"");
+    let tree =
+        TREE.replace("shutdown  = \"5m\"", "shutdown = \"infinity\"\nstop.signal = \"SIGINT\"");
     let mut host = Host::docker().with_networks().with_database(&tree);
     let container = host.inspect(".ID");
-    assert_eq!([".Config.StopSignal", "json .Config.StopTimeout"].map(|it| host.inspect(it)), ["2", "3600"]);
+    assert_eq!(
+        [".Config.StopSignal", "json .Config.StopTimeout"].map(|it| host.inspect(it)),
+        ["2", "3600"]
+    );
     host.bed.write("may-exit", "");
 
     host.edit("SIGINT", "SIGRTMIN+3");
@@ -136,8 +148,9 @@ fn a_container_whose_wrapper_has_gone_is_stopped_once_unless_it_is_to_be_killed(
     host.expect_log("start TERM clean start start TERM");
     is_waiting(&host);
     kill(host.bed.keeper_pid(), libc::SIGTERM);
-    host.bed
-        .wait("the shutdown", |bed| bed.output().contains("t/other ended") || bed.state("t/other") != "up");
+    host.bed.wait("the shutdown", |bed| {
+        bed.output().contains("t/other ended") || bed.state("t/other") != "up"
+    });
     kill(host.bed.keeper_pid(), libc::SIGTERM);
     host.bed.wait_for_exit();
     host.expect_log("start TERM clean start start TERM");

@@ -1,5 +1,5 @@
-//! Tests that a Docker Engine which restarts, hangs or is gone costs no working service, and that a stop
-//! claims no more than it has seen.
+//! Tests that a Docker Engine which restarts, hangs or is gone costs no working service, and that a
+//! stop claims no more than it has seen.
 
 use std::process::Output;
 
@@ -7,7 +7,8 @@ use super::engines::wait_for_answer;
 use super::host::Host;
 use crate::support::bed::{Bed, write_program};
 
-/// The root gives up at its first counted restart. A container crashes when the file `crash` exists.
+/// The root gives up at its first counted restart. A container crashes when the file `crash`
+/// exists.
 const TREE: &str = r#"
 id        = "t"
 intensity = 0
@@ -115,7 +116,10 @@ fn a_stop_and_a_shutdown_fail_if_a_hung_engine_keeps_the_container() {
     expect_exit(&host.bed.client(&["shutdown"]), 1, SURVIVES);
     host.bed.wait_for_exit();
     let status = host.bed.client(&["status", "--state", "state"]);
-    assert!(String::from_utf8_lossy(&status.stdout).contains("1 process still alive"), "{status:?}");
+    assert!(
+        String::from_utf8_lossy(&status.stdout).contains("1 process still alive"),
+        "{status:?}"
+    );
     host.signal_engine("CONT");
 }
 
@@ -160,8 +164,12 @@ fn check_notes_a_container_that_podman_takes_from_docker() {
             "t.toml",
             &format!("id = 't'\n[[child]]\nid = 'db'\ncontainer = {{ image = 'db'{engine} }}\n"),
         );
-        let output =
-            bed.command().args(["check", "t.toml"]).env("PATH", bed.path()).output().expect("it runs");
+        let output = bed
+            .command()
+            .args(["check", "t.toml"])
+            .env("PATH", bed.path())
+            .output()
+            .expect("it runs");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).contains("podman and docker are both installed")
     };

@@ -1,4 +1,5 @@
-//! Tests what must be the same under podman and docker: readiness, pulls, limits, usage, terminals and networks.
+//! Tests what must be the same under podman and docker: readiness, pulls, limits, usage, terminals
+//! and networks.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -31,7 +32,11 @@ under_both!(
 pub(super) fn wait_for_answer(host: &Host, arguments: &[&str], text: &str) {
     host.bed.wait(text, |bed| {
         let output = bed.client(arguments).stdout;
-        String::from_utf8_lossy(&output).split_whitespace().collect::<Vec<_>>().join(" ").contains(text)
+        String::from_utf8_lossy(&output)
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+            .contains(text)
     });
 }
 
@@ -76,15 +81,18 @@ container = false
     host.wait_for_output("on the host");
     host.wait_for_output("it has worked");
     let get = |route: &str| {
-        let text =
-            host.sh(&format!("curl -sf --unix-socket {:?} http://localhost/v1/{route}", host.bed.socket()));
+        let text = host.sh(&format!(
+            "curl -sf --unix-socket {:?} http://localhost/v1/{route}",
+            host.bed.socket()
+        ));
         serde_json::from_str::<Value>(&text).expect("it is JSON")
     };
     let usage = |path: &str| get(&format!("usage?path={path}"))[0]["used"].clone();
     wait::until("the container's usage", || usage("t/busy")["tasks"] == 2);
     let used = usage("t/busy");
-    let is_held =
-        |bytes: &Value| bytes.as_u64().is_some_and(|bytes| (60_000_000..72_000_000).contains(&bytes));
+    let is_held = |bytes: &Value| {
+        bytes.as_u64().is_some_and(|bytes| (60_000_000..72_000_000).contains(&bytes))
+    };
     assert!(is_held(&used["memory"]), "{used}");
     assert!(used["cpu_us"].as_u64() >= Some(450_000) && used["tasks_max"] == 40, "{used}");
     let shown = get("show/t/busy")["memory"].clone();
@@ -92,9 +100,10 @@ container = false
     wait::until("the container's limit", || usage("t/option")["memory_max"] == 30 << 20);
 
     host.bed.write("grow", "");
-    for (path, cause) in
-        [("t/hog", "out of memory, memory_max 80M"), ("t/option", "out of memory, in its container")]
-    {
+    for (path, cause) in [
+        ("t/hog", "out of memory, memory_max 80M"),
+        ("t/option", "out of memory, in its container"),
+    ] {
         wait_for_answer(&host, &["why", path], cause);
     }
     host.shut_down();
@@ -164,7 +173,9 @@ fn a_foreign_container_with_the_same_name_does_not_make_a_service_ready() {
     let mut host = Host::docker().with_networks();
     let names = ["t.plain", "t.probed"];
     for name in names {
-        host.sh(&format!("docker run --detach --network none --name {name} localhost/small sleep 1000"));
+        host.sh(&format!(
+            "docker run --detach --network none --name {name} localhost/small sleep 1000"
+        ));
     }
     host.start(
         r#"
@@ -187,7 +198,9 @@ container = false
 "#,
     );
     for name in names {
-        host.wait_for_output(&format!("the container {name}: docker: a running container with that name"));
+        host.wait_for_output(&format!(
+            "the container {name}: docker: a running container with that name"
+        ));
     }
     for path in ["t/plain", "t/probed"] {
         wait_for_answer(&host, &["events", path], "exit 1");
@@ -234,8 +247,10 @@ fn a_compose_project_has_its_networks_terminals_and_ports(mut host: Host) {
     host.wait_for_output("shop/first: on /dev/");
     host.wait_for_output("shop/proxy: it waits");
 
-    // docker's proxy accepts connections at once, whereas podman forwards them to a port that refuses.
-    let refusal = if host.runtime == "docker" { "nothing listens on port 80" } else { "connection refused" };
+    // docker's proxy accepts connections at once, whereas podman forwards them to a port that
+    // refuses.
+    let refusal =
+        if host.runtime == "docker" { "nothing listens on port 80" } else { "connection refused" };
     host.bed.wait("the container to start", |bed| bed.path().join("new/data").is_dir());
     wait_for_answer(&host, &["status", "shop/api"], refusal);
     assert_eq!(host.bed.state("shop/api"), "starting");

@@ -12,7 +12,8 @@ use crate::support::bed::{Bed, kill, repository};
 pub(super) struct Host {
     pub runtime: &'static str,
     pub environment: Vec<(&'static str, String)>,
-    /// The process of `tests/beds/docker/run`, which runs the lines of its standard input and exits when that is closed.
+    /// The process of `tests/beds/docker/run`, which runs the lines of its standard input and
+    /// exits when that is closed.
     dockerd: Option<Child>,
     pub bed: Bed,
     /// The network namespace that the thread of the test has left.
@@ -22,7 +23,11 @@ pub(super) struct Host {
 fn start_dockerd(bed: &Bed) -> Child {
     let mut dockerd = Command::new(repository("tests/beds/docker/run"))
         .arg(bed.path())
-        .args(["sh", "-c", r#"echo ready; while read -r line; do eval "$line" >&2; echo "$?"; done"#])
+        .args([
+            "sh",
+            "-c",
+            r#"echo ready; while read -r line; do eval "$line" >&2; echo "$?"; done"#,
+        ])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -34,7 +39,9 @@ fn start_dockerd(bed: &Bed) -> Child {
 /// Reads the one line that is due from the process of `tests/beds/docker/run`.
 fn next_line(dockerd: &mut Child) -> String {
     let mut line = String::new();
-    BufReader::new(dockerd.stdout.as_mut().expect("it is piped")).read_line(&mut line).expect("a line");
+    BufReader::new(dockerd.stdout.as_mut().expect("it is piped"))
+        .read_line(&mut line)
+        .expect("a line");
     line
 }
 
@@ -42,7 +49,8 @@ impl Host {
     pub fn podman() -> Host {
         let bed = Bed::new();
         let environment = super::podman::private_storage(&bed);
-        Host { runtime: "podman", environment, dockerd: None, bed, former_network: None }.with_root()
+        Host { runtime: "podman", environment, dockerd: None, bed, former_network: None }
+            .with_root()
     }
 
     pub fn docker() -> Host {
@@ -60,10 +68,12 @@ impl Host {
             ("DOCKER_HOST", format!("unix://{directory}/docker.sock")),
             ("DOCKER_CONFIG", format!("{directory}/client")),
         ];
-        Host { runtime: "docker", environment, dockerd: Some(dockerd), bed, former_network: None }.with_root()
+        Host { runtime: "docker", environment, dockerd: Some(dockerd), bed, former_network: None }
+            .with_root()
     }
 
-    /// Kills the Docker Engine with its containers and its `/run`, as a reboot does, and starts it again. podman has no engine.
+    /// Kills the Docker Engine with its containers and its `/run`, as a reboot does, and starts it
+    /// again. podman has no engine.
     pub fn restart_engine(&mut self) {
         if let Some(mut dockerd) = self.dockerd.take() {
             dockerd.wait().expect("it exits when its input is closed");
@@ -102,7 +112,8 @@ impl Host {
         self
     }
 
-    /// Creates the image `localhost/small`, and moves the test into a network namespace in which the runtime can create networks.
+    /// Creates the image `localhost/small`, and moves the test into a network namespace in which
+    /// the runtime can create networks.
     pub fn with_networks(mut self) -> Host {
         self.former_network = Some(File::open("/proc/thread-self/ns/net").expect("it is there"));
         match &self.dockerd {

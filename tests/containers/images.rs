@@ -1,4 +1,5 @@
-//! Tests what woodward reads from local images: whether a name has moved, and the image's own health check.
+//! Tests what woodward reads from local images: whether a name has moved, and the image's own
+//! health check.
 
 use super::engines::wait_for_answer;
 use super::host::Host;
@@ -77,16 +78,25 @@ fn an_import_converts_the_health_check_of_a_local_docker_image() {
     host.sh("tar -C root -c . | docker import -c 'HEALTHCHECK --interval=7s --retries=2 CMD cat /ok' - localhost/checked");
     host.bed.write("compose.yaml", PROJECT);
 
-    let report =
-        host.sh(&format!("{:?} import compose compose.yaml --engine docker -o tree.toml 2>&1", program()));
+    let report = host.sh(&format!(
+        "{:?} import compose compose.yaml --engine docker -o tree.toml 2>&1",
+        program()
+    ));
     let tree = host.bed.read("tree.toml");
     let probe = r#"exec = ["/bin/sh", "-c", "cat /ok"]"#;
     for misses in [9, 2] {
-        let health = format!(r#"health = {{ {probe}, every = "7s", timeout = "30s", misses = {misses},"#);
+        let health =
+            format!(r#"health = {{ {probe}, every = "7s", timeout = "30s", misses = {misses},"#);
         assert!(tree.contains(&health), "{tree}");
     }
-    assert!(tree.contains(&format!("ready = {{ {probe}")) && tree.matches("health =").count() == 2, "{tree}");
+    assert!(
+        tree.contains(&format!("ready = {{ {probe}")) && tree.matches("health =").count() == 2,
+        "{tree}"
+    );
     assert!(report.contains(" services.absent: the image cannot be read on this host"), "{report}");
     // docker creates the directory, but not the file.
-    assert!(report.contains("/key does not exist") && report.contains("fix 1 problem "), "{report}");
+    assert!(
+        report.contains("/key does not exist") && report.contains("fix 1 problem "),
+        "{report}"
+    );
 }

@@ -1,5 +1,6 @@
 //! Puts a Compose project through a slow start, a crash, a reboot and a change.
-//! `compose-live` installs Docker Compose, and runs the test in which it has to pass the same steps.
+//! `compose-live` installs Docker Compose, and runs the test in which it has to pass the same
+//! steps.
 
 use super::host::Host;
 use crate::support::bed::{program, write_program};
@@ -32,7 +33,8 @@ services:
     network_mode: service:app
 "#;
 
-/// Runs podman, but fails the first query for the PID of `app`, and answers the second only when that process is gone.
+/// Runs podman, but fails the first query for the PID of `app`, and answers the second only when
+/// that process is gone.
 const LATE_PODMAN: &str = r#"#!/bin/sh
 case $* in *'{{.State.Pid}} shop-app-1')
   mkdir "$0.failed" 2>/dev/null && { echo 'Error: database is locked' >&2; exit 125; }
@@ -45,7 +47,9 @@ exec /usr/bin/podman "$@"
 
 fn expect_starts(host: &Host, service: &str, count: u32) {
     let file = format!("out/{service}");
-    host.bed.wait(&format!("start {count} of {service}"), |bed| bed.read(&file).trim() == count.to_string());
+    host.bed.wait(&format!("start {count} of {service}"), |bed| {
+        bed.read(&file).trim() == count.to_string()
+    });
 }
 
 /// Runs the steps under `compose`, or under woodward if it is `None`.
@@ -96,7 +100,8 @@ fn live_through(mut host: Host, compose: Option<&str>) {
 
 #[test]
 fn the_real_compose_passes_the_same_steps() {
-    let compose = std::env::var("REAL_COMPOSE").expect("tests/containers/compose-live sets REAL_COMPOSE");
+    let compose =
+        std::env::var("REAL_COMPOSE").expect("tests/containers/compose-live sets REAL_COMPOSE");
     live_through(Host::docker(), Some(&compose));
 }
 
@@ -114,12 +119,16 @@ fn a_project_behaves_as_under_compose_with_podman() {
 fn a_client_notices_that_the_owner_of_its_network_exited_during_a_query() {
     let mut host = Host::podman();
     host.bed.write("compose.yaml", PROJECT);
-    host.sh("mkdir out late; tar -C root -c . | podman import -c 'ENV PATH=/bin' - localhost/small");
+    host.sh(
+        "mkdir out late; tar -C root -c . | podman import -c 'ENV PATH=/bin' - localhost/small",
+    );
     host.sh(&format!("{:?} import compose compose.yaml --engine podman -o tree.toml", program()));
     let late = host.bed.path().join("late");
     write_program(&late.join("podman"), LATE_PODMAN);
-    host.environment
-        .push(("PATH", format!("{}:{}", late.display(), std::env::var("PATH").unwrap_or_default())));
+    host.environment.push((
+        "PATH",
+        format!("{}:{}", late.display(), std::env::var("PATH").unwrap_or_default()),
+    ));
     host.run();
     expect_starts(&host, "client", 1);
     host.bed.wait("the second query", |_| late.join("podman.asked").exists());

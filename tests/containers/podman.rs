@@ -1,7 +1,8 @@
-//! Tests containers as services under a real podman, including those of `supervisors/containers.toml`.
+//! Tests containers as services under a real podman, including those of
+//! `supervisors/containers.toml`.
 //!
-//! The tests need what `examples/analysis/install` installs. Images and containers are stored in the test's
-//! directory, and no registry is contacted.
+//! The tests need what `examples/analysis/install` installs. Images and containers are stored in
+//! the test's directory, and no registry is contacted.
 
 use std::cell::Cell;
 use std::fs;
@@ -10,8 +11,8 @@ use std::sync::Once;
 
 use crate::support::bed::{Bed, free_port, kill, repository, write_program};
 
-/// A tree with a container that prints a line when its SIGTERM handler is installed, and another when it
-/// runs.
+/// A tree with a container that prints a line when its SIGTERM handler is installed, and another
+/// when it runs.
 const TRAPS_SIGTERM: &str = r#"
 id = "t"
 shutdown = "55s"
@@ -22,7 +23,8 @@ command = ["sh", "-c", "trap 'echo it was asked; exit 0' TERM; echo it listens; 
 container = { image = "analysis", engine = "podman" }
 "#;
 
-/// Makes podman keep its files in the directory of the test, and returns the environment that it needs for that.
+/// Makes podman keep its files in the directory of the test, and returns the environment that it
+/// needs for that.
 pub(super) fn private_storage(bed: &Bed) -> Vec<(&'static str, String)> {
     let [images, run, tmp] = ["images", "run", "tmp"].map(|name| path_in(bed, name));
     bed.write(
@@ -31,7 +33,8 @@ pub(super) fn private_storage(bed: &Bed) -> Vec<(&'static str, String)> {
     );
     let engine = "[engine]\nruntime = \"runc\"\nevents_logger = \"none\"\n";
     bed.write("containers.conf", &format!("{engine}tmp_dir = {tmp:?}\n"));
-    // The first podman of a machine creates the locks that all share, and another one fails meanwhile.
+    // The first podman of a machine creates the locks that all share, and another one fails
+    // meanwhile.
     static FIRST: Once = Once::new();
     FIRST.call_once(|| drop(stdout_of(Command::new("podman").arg("ps").envs(environment(bed)))));
     environment(bed)
@@ -44,9 +47,14 @@ fn environment(bed: &Bed) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Removes the containers of a test, and the mount that podman leaves on the directory of its images.
+/// Removes the containers of a test, and the mount that podman leaves on the directory of its
+/// images.
 pub(super) fn remove_containers(bed: &Bed) {
-    Command::new("podman").args(["rm", "--all", "--force", "--time=0"]).envs(environment(bed)).output().ok();
+    Command::new("podman")
+        .args(["rm", "--all", "--force", "--time=0"])
+        .envs(environment(bed))
+        .output()
+        .ok();
     Command::new("umount").arg("-l").arg(bed.path().join("images/overlay")).output().ok();
 }
 
@@ -92,7 +100,8 @@ impl Site {
     /// Returns the names of all containers, including stopped ones.
     fn containers(&self) -> Vec<String> {
         let mut podman = Command::new("podman");
-        let said = stdout_of(self.with_podman_env(podman.args(["ps", "--all", "--format={{.Names}}"])));
+        let said =
+            stdout_of(self.with_podman_env(podman.args(["ps", "--all", "--format={{.Names}}"])));
         said.lines().map(str::to_owned).collect()
     }
 }
@@ -109,7 +118,8 @@ impl Drop for Site {
 
 /// Runs a command that must succeed, and returns its output.
 fn stdout_of(command: &mut Command) -> String {
-    let Output { status, stdout, stderr } = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
+    let Output { status, stdout, stderr } =
+        command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     assert!(status.success(), "{command:?}: {}", String::from_utf8_lossy(&stderr));
     String::from_utf8_lossy(&stdout).into_owned()
 }
@@ -119,9 +129,9 @@ pub(super) fn children(pid: i32) -> Vec<i32> {
     text.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
-/// Returns the PIDs of the runtime's monitor and the container's first process, below woodward's wrapper
-/// process `own`. Returns `None` while the wrapper also has a podman client as a child, as it does during the
-/// start.
+/// Returns the PIDs of the runtime's monitor and the container's first process, below woodward's
+/// wrapper process `own`. Returns `None` while the wrapper also has a podman client as a child, as
+/// it does during the start.
 fn container_pids(own: i32) -> Option<(i32, i32)> {
     let [monitor] = children(own)[..] else { return None };
     Some((monitor, *children(monitor).first()?))
@@ -135,7 +145,8 @@ fn exec_runs_inside_the_container_with_input_and_exit_code() {
     site.0.wait_until_up();
     let input = fs::File::open(site.0.write("input", "from outside\n")).expect("it is there");
     let script = "read line; test -e /run/.containerenv && echo $line; exit 7";
-    let output = site.0.command().args(["exec", "s", "--", "sh", "-c", script]).stdin(input).output();
+    let output =
+        site.0.command().args(["exec", "s", "--", "sh", "-c", script]).stdin(input).output();
     let Output { status, stdout, stderr } = output.expect("the program can be started");
     let errors = String::from_utf8_lossy(&stderr);
     assert_eq!((status.code(), stdout.as_slice()), (Some(7), &b"from outside\n"[..]), "{errors}");
@@ -175,10 +186,14 @@ fn a_container_restarts_whichever_of_its_processes_dies() {
             _ => first,
         };
         kill(victim, libc::SIGKILL);
-        site.0
-            .wait(&format!("a new container after the end of {target}"), |bed| bed.generation(page) > before);
+        site.0.wait(&format!("a new container after the end of {target}"), |bed| {
+            bed.generation(page) > before
+        });
         site.0.wait_until_up();
-        assert!(!crate::support::bed::is_alive(first), "the old one lives on after the end of {target}");
+        assert!(
+            !crate::support::bed::is_alive(first),
+            "the old one lives on after the end of {target}"
+        );
         assert_eq!(site.containers(), ["analysis.page"], "after the end of {target}");
     }
 
@@ -248,7 +263,8 @@ container = { image = "localhost/nothing", engine = "podman", options = ["--pull
     let root = site.0.path().join("root/bin");
     fs::create_dir_all(&root).expect("a directory can be made");
     for name in ["sh", "busybox"] {
-        fs::copy("/bin/busybox", root.join(name)).expect("busybox is there: examples/analysis/install");
+        fs::copy("/bin/busybox", root.join(name))
+            .expect("busybox is there: examples/analysis/install");
     }
     site.run(&[tree.display().to_string()]);
     let ended = |bed: &Bed, path: &str| bed.client(&["why", path]);
@@ -283,8 +299,8 @@ fn a_slow_runtime_leaves_no_dead_container_despite_a_short_timeout() {
     assert_eq!(site.containers(), [] as [String; 0], "{}", site.0.output());
 }
 
-/// Kills a container's wrapper and shuts down, while podman fails `times` times to report the container's
-/// monitor. Returns the remaining containers and woodward's output.
+/// Kills a container's wrapper and shuts down, while podman fails `times` times to report the
+/// container's monitor. Returns the remaining containers and woodward's output.
 fn shut_down_while_podman_fails(times: usize) -> (Vec<String>, String) {
     let mut site = Site::new();
     let failed = path_in(&site.0, "failed");
@@ -292,9 +308,10 @@ fn shut_down_while_podman_fails(times: usize) -> (Vec<String>, String) {
         "case $* in *ConmonPid*) echo >> {failed}\n\
          [ $(wc -l < {failed}) -gt {times} ] || {{ echo 'Error: database is locked' >&2; exit 125; }} ;; esac"
     ));
-    let tree = site
-        .0
-        .write("tree.toml", &TRAPS_SIGTERM.replace("id = \"s\"", "id = \"s\"\nrestart = \"temporary\""));
+    let tree = site.0.write(
+        "tree.toml",
+        &TRAPS_SIGTERM.replace("id = \"s\"", "id = \"s\"\nrestart = \"temporary\""),
+    );
     site.run(&[tree.display().to_string()]);
     site.0.wait_until_up();
     kill(site.0.pid("t/s"), libc::SIGKILL);
@@ -313,7 +330,10 @@ fn a_briefly_failing_runtime_leaves_no_dead_container() {
 fn the_runtime_error_is_reported_if_cleanup_keeps_failing() {
     let (left, said) = shut_down_while_podman_fails(1000);
     assert_eq!(left, ["t.s"], "a container whose owner is unknown is not removed");
-    assert!(said.contains("cannot remove the container t.s: podman: Error: database is locked"), "{said}");
+    assert!(
+        said.contains("cannot remove the container t.s: podman: Error: database is locked"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -353,7 +373,8 @@ fn a_short_lived_runtime_helper_is_not_mistaken_for_the_container() {
     let mut bed = Bed::new();
     let bin = bed.path().join("bin");
     fs::create_dir(&bin).expect("a directory can be made");
-    // crun leaves behind a process that exits a moment later. This one starts last and lives longer.
+    // crun leaves behind a process that exits a moment later. This one starts last and lives
+    // longer.
     write_program(
         &bin.join("runc"),
         "#!/bin/sh\n/usr/sbin/runc \"$@\" || exit\ncase \" $* \" in *' run '*) sleep 0.5 & ;; esac\n",
@@ -361,7 +382,8 @@ fn a_short_lived_runtime_helper_is_not_mistaken_for_the_container() {
     let root = bed.path().join("root/bin");
     fs::create_dir_all(&root).expect("a directory can be made");
     for name in ["sh", "busybox"] {
-        fs::copy("/bin/busybox", root.join(name)).expect("busybox is there: examples/analysis/install");
+        fs::copy("/bin/busybox", root.join(name))
+            .expect("busybox is there: examples/analysis/install");
     }
     let tree = bed.write(
         "tree.toml",

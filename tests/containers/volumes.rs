@@ -1,12 +1,13 @@
-//! Tests that a container's data survives whatever woodward does to it, under podman and under a real Docker
-//! Engine.
+//! Tests that a container's data survives whatever woodward does to it, under podman and under a
+//! real Docker Engine.
 
 use std::fs;
 
 use super::host::Host;
 use crate::support::bed::kill;
 
-/// Each start adds a mark to a file in each of four volumes, and prints the files. The image declares `/image` and `/bound`.
+/// Each start adds a mark to a file in each of four volumes, and prints the files. The image
+/// declares `/image` and `/bound`.
 const TREE: &str = r#"
 id        = "t"
 intensity = 10
@@ -32,10 +33,12 @@ impl Host {
         self
     }
 
-    /// Waits for a start that finds the marks of `kept - 1` earlier starts in its volumes, and those of all starts on the host.
+    /// Waits for a start that finds the marks of `kept - 1` earlier starts in its volumes, and
+    /// those of all starts on the host.
     fn expect_start(&self, number: usize, kept: usize) {
         let (kept, all) = ("x".repeat(kept), "x".repeat(number));
-        self.bed.wait(&format!("start {number}"), |bed| bed.output().contains(&format!(" {all}.\n")));
+        self.bed
+            .wait(&format!("start {number}"), |bed| bed.output().contains(&format!(" {all}.\n")));
         let output = self.bed.output();
         assert!(output.contains(&format!("marks: {kept} {kept} {kept} {all}.\n")), "{output}");
         self.bed.wait_until_up();
@@ -55,8 +58,10 @@ fn data_survives(mut host: Host) {
 
     host.bed.kill_keeper();
     let mut sweep = host.bed.command();
-    let sweep =
-        sweep.args(["sweep", "tree.toml", "--state", "state"]).envs(host.environment.clone()).output();
+    let sweep = sweep
+        .args(["sweep", "tree.toml", "--state", "state"])
+        .envs(host.environment.clone())
+        .output();
     assert!(sweep.as_ref().is_ok_and(|sweep| sweep.status.success()), "{sweep:?}");
     host.run();
     host.expect_start(5, 5);
@@ -103,10 +108,12 @@ fn an_image_that_is_pulled_gets_named_volumes_and_no_limit_of_zero_processes() {
     host.bed.write("tree.toml", &host.bed.read("tree.toml").replace("localhost/store", &image));
     host.run();
     host.expect_start(1, 1);
-    let mounts = host.sh("podman inspect --format '{{range .Mounts}}{{println .Name}}{{end}}' t.db");
+    let mounts =
+        host.sh("podman inspect --format '{{range .Mounts}}{{println .Name}}{{end}}' t.db");
     assert!(mounts.contains("woodward_t.db_image_"), "{mounts}");
     let config = host.sh("podman inspect --format '{{.OCIConfigPath}}' t.db");
-    let config = fs::read_to_string(config.trim()).expect("podman has written the runtime's configuration");
+    let config =
+        fs::read_to_string(config.trim()).expect("podman has written the runtime's configuration");
     let config: serde_json::Value = serde_json::from_str(&config).expect("it is JSON");
     assert!(config["linux"]["resources"]["pids"]["limit"].as_i64() >= Some(32768), "{config}");
     host.shut_down();

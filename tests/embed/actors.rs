@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, registry};
 use woodward::embed::{
-    ActorError, ActorHandle, Builder, Context, Events, Kind, Outcome, Restart, Running, Shutdown, State,
-    Strategy, Supervisor, Task,
+    ActorError, ActorHandle, Builder, Context, Events, Kind, Outcome, Restart, Running, Shutdown,
+    State, Strategy, Supervisor, Task,
 };
 
 use crate::harness::{idle_task, next_event, row_when, tests};
@@ -86,7 +86,11 @@ impl Actor for Mount {
     type State = Device;
     type Arguments = Start;
 
-    async fn pre_start(&self, _: ActorRef<Message>, start: Start) -> Result<Device, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        _: ActorRef<Message>,
+        start: Start,
+    ) -> Result<Device, ActorProcessingErr> {
         match start {
             Start::Now => {}
             Start::When(mut allowed) => {
@@ -125,7 +129,9 @@ fn mount_with(
     start: impl Fn() -> Start + Send + Sync + 'static,
 ) -> Task {
     let log = log.clone();
-    Task::actor("mount", handle, move |task| (Mount { task: task.clone(), log: log.clone() }, start()))
+    Task::actor("mount", handle, move |task| {
+        (Mount { task: task.clone(), log: log.clone() }, start())
+    })
 }
 
 fn mount(handle: &ActorHandle<Message>, log: &Log) -> Task {
@@ -148,9 +154,11 @@ async fn an_actor_that_fails_panics_or_is_killed_has_crashed_with_its_cause() {
     let (handle, log) = (ActorHandle::named("crashing"), Log::default());
     // A transient child comes back only after a crash.
     let (running, mut events) = start(mount(&handle, &log).restart(Restart::Transient)).await;
-    for cause in
-        ["cannot slew: the serial line is gone", "panicked: a fault on purpose", "the actor was killed"]
-    {
+    for cause in [
+        "cannot slew: the serial line is gone",
+        "panicked: a fault on purpose",
+        "the actor was killed",
+    ] {
         let before = generation(&handle).await;
         match cause {
             "panicked: a fault on purpose" => {
@@ -159,10 +167,14 @@ async fn an_actor_that_fails_panics_or_is_killed_has_crashed_with_its_cause() {
             "the actor was killed" => handle.get().expect("it is running").kill(),
             _ => assert_eq!(handle.call(Message::Fail, timeout()).await, Err(ActorError::NoReply)),
         }
-        assert_eq!(next_event(&mut events, "t/mount", "ended").await.text, format!("ended: crash, {cause}"));
+        assert_eq!(
+            next_event(&mut events, "t/mount", "ended").await.text,
+            format!("ended: crash, {cause}")
+        );
         assert!(generation(&handle).await > before, "{cause}");
         let row =
-            row_when(&running, "t/mount", |row| row.generation > before && row.state == State::Up).await;
+            row_when(&running, "t/mount", |row| row.generation > before && row.state == State::Up)
+                .await;
         assert_eq!((row.kind, row.reason.as_deref()), (Kind::Task, Some(cause)));
     }
     assert_eq!(log.take(), ["open", "close", "open", "close", "open", "close", "open"]);
@@ -226,8 +238,7 @@ async fn a_signal_to_an_actor_is_refused() {
     let running = Builder::new(tree).socket(&socket).start().await.expect("the tree starts");
     assert!(running.ready().await);
     // Without default features, the program has no `signal` command.
-    let request =
-        "POST /v1/signal?path=mount&signal=HUP HTTP/1.1\r\nHost: woodward\r\nConnection: close\r\n\r\n";
+    let request = "POST /v1/signal?path=mount&signal=HUP HTTP/1.1\r\nHost: woodward\r\nConnection: close\r\n\r\n";
     let mut client = tokio::net::UnixStream::connect(&socket).await.expect("the tree listens");
     client.write_all(request.as_bytes()).await.expect("the tree reads");
     let mut response = String::new();
@@ -249,7 +260,8 @@ async fn an_actor_is_ready_when_it_has_started() {
     let slow = mount_with(&handle, &Log::default(), move || Start::When(allowed.clone()));
     let tree = Supervisor::new("t").child(slow).child(idle_task("next"));
     let running = Builder::new(tree).start().await.expect("the tree starts");
-    let row = row_when(&running, "t/mount", |row| row.status_text.as_deref() == Some("homing")).await;
+    let row =
+        row_when(&running, "t/mount", |row| row.status_text.as_deref() == Some("homing")).await;
     assert_eq!(row.state, State::Starting);
     assert_eq!(running.status().row("t/next").map(|row| row.state), Some(State::Waiting));
     assert!(handle.get().is_none());
@@ -279,7 +291,8 @@ async fn a_hung_actor_is_restarted_by_its_watchdog_or_health_check() {
         let child = mount(&handle, &Log::default()).shutdown(Shutdown::BrutalKill);
         let child = match by_watchdog {
             true => child.watchdog(short),
-            false => child.health(handle.check(Message::Generation).every(short).timeout(short).misses(1)),
+            false => child
+                .health(handle.check(Message::Generation).every(short).timeout(short).misses(1)),
         };
         let (running, mut events) = start(child).await;
         // On a slow machine, the actor may be restarted for being late before it hangs.
@@ -294,16 +307,23 @@ async fn a_hung_actor_is_restarted_by_its_watchdog_or_health_check() {
 
 async fn each_instance_of_an_actor_has_a_handle_and_a_name() {
     let handle = ActorHandle::named("axis");
-    let tree =
-        Supervisor::new("t").strategy(Strategy::SimpleOneForOne).child(mount(&handle, &Log::default()));
+    let tree = Supervisor::new("t")
+        .strategy(Strategy::SimpleOneForOne)
+        .child(mount(&handle, &Log::default()));
     let running = Builder::new(tree).start().await.expect("the tree starts");
     let mut generations = Vec::new();
     for _ in 0..2 {
         let path = running.start_instance("t", &[]).await.expect("the instance starts");
         let instance = handle.instance(&path);
         let answer = generation(&instance).await;
-        assert_eq!(row_when(&running, &path, |row| row.state == State::Up).await.generation, answer);
-        assert_eq!(instance.get().and_then(|actor| actor.get_name()), Some(path.replace("t/mount", "axis")));
+        assert_eq!(
+            row_when(&running, &path, |row| row.state == State::Up).await.generation,
+            answer
+        );
+        assert_eq!(
+            instance.get().and_then(|actor| actor.get_name()),
+            Some(path.replace("t/mount", "axis"))
+        );
         generations.push(answer);
     }
     assert_ne!(generations[0], generations[1]);
@@ -316,7 +336,8 @@ async fn a_tree_file_can_have_an_actor() {
     std::fs::write(file.path(), text).expect("the file is writable");
     let handle = ActorHandle::new();
     let create = |task: &Context| (Mount { task: task.clone(), log: Log::default() }, Start::Now);
-    let builder = Builder::read(file.path()).expect("the tree is valid").actor("mount", &handle, create);
+    let builder =
+        Builder::read(file.path()).expect("the tree is valid").actor("mount", &handle, create);
     let running = builder.start().await.expect("the tree starts");
     assert!(running.ready().await && handle.get().is_some());
     running.stop().await.expect("the tree stops");
@@ -325,12 +346,16 @@ async fn a_tree_file_can_have_an_actor() {
 async fn the_telescope_example_survives_a_crash_and_a_restart_during_an_exposure() {
     let mut example = Command::new(std::env::current_exe().expect("this program"));
     example.arg("telescope");
-    let output = tokio::process::Command::from(example).kill_on_drop(true).output().await.expect("it runs");
+    let output =
+        tokio::process::Command::from(example).kill_on_drop(true).output().await.expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
     let observed: Vec<&str> = text.lines().filter(|line| line.starts_with("observed")).collect();
     // The frame numbers start again, so the camera was restarted, but only after the long exposure.
-    assert_eq!(observed, ["observed M31 in frame 1", "observed M42 in frame 2", "observed M57 in frame 1"]);
+    assert_eq!(
+        observed,
+        ["observed M31 in frame 1", "observed M42 in frame 2", "observed M57 in frame 1"]
+    );
     assert_eq!(text.matches("the shutter is open").count(), 3, "{text}");
     assert!(text.contains("the mount is parked"), "{text}");
     assert!(text.contains("the slew to M42 failed, trying again"), "{text}");

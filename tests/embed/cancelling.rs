@@ -1,5 +1,5 @@
-//! Every call is one request: cancelling it leaves it done or not begun, and its failure affects nothing else.
-//! `WOODWARD_SEQUENCES` sets the number of seeds of the property test.
+//! Every call is one request: cancelling it leaves it done or not begun, and its failure affects
+//! nothing else. `WOODWARD_SEQUENCES` sets the number of seeds of the property test.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -11,9 +11,13 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use woodward::embed::details::{JobError, TreeEnd};
-use woodward::embed::{Builder, Control, Job, Running, Service, Shutdown, State, Strategy, Supervisor, Task};
+use woodward::embed::{
+    Builder, Control, Job, Running, Service, Shutdown, State, Strategy, Supervisor, Task,
+};
 
-use crate::harness::{HOUR, finish, idle_task, multi_thread_tests, next_event, random, row_when, start};
+use crate::harness::{
+    HOUR, finish, idle_task, multi_thread_tests, next_event, random, row_when, start,
+};
 use crate::wait;
 
 multi_thread_tests![
@@ -30,8 +34,12 @@ struct LiveRun(Live, String);
 
 impl LiveRun {
     fn begin(live: &Live, path: &str) -> LiveRun {
-        let count =
-            *live.lock().expect("no panic").entry(path.to_owned()).and_modify(|n| *n += 1).or_insert(1);
+        let count = *live
+            .lock()
+            .expect("no panic")
+            .entry(path.to_owned())
+            .and_modify(|n| *n += 1)
+            .or_insert(1);
         assert_eq!(count, 1, "{path} runs twice");
         LiveRun(live.clone(), path.to_owned())
     }
@@ -80,21 +88,26 @@ async fn cancel<T>(call: impl Future<Output = T>, polls: usize, pause: Duration)
 /// What can be seen of one child: nothing, or whether it is up and whether it is held.
 type Seen = Option<(bool, bool)>;
 
-/// Waits until the tree has carried out all requests, and checks that its status agrees with what runs.
+/// Waits until the tree has carried out all requests, and checks that its status agrees with what
+/// runs.
 async fn settle(control: &Control, live: &Live) -> BTreeMap<String, (bool, bool)> {
     let deadline = wait::Deadline::normal();
     loop {
         // A supervisor answers in order, so this follows the earlier requests.
         for supervisor in ["t/group", "t/pool"] {
-            control.remove_child(&format!("{supervisor}/none#0")).await.expect_err("there is no such child");
+            control
+                .remove_child(&format!("{supervisor}/none#0"))
+                .await
+                .expect_err("there is no such child");
         }
 
         let view = control.status();
         let rows = || view.rows().filter(|row| row.path.matches('/').count() == 2);
         let up: BTreeMap<String, u32> =
             rows().filter(|row| row.state == State::Up).map(|row| (row.path.clone(), 1)).collect();
-        let is_settled =
-            rows().all(|row| matches!(row.state, State::Up | State::Stopped) && !row.path.ends_with("job"));
+        let is_settled = rows().all(|row| {
+            matches!(row.state, State::Up | State::Stopped) && !row.path.ends_with("job")
+        });
         if is_settled && up == *live.lock().expect("no panic") {
             return rows()
                 .map(|row| (row.path.clone(), (row.state == State::Up, row.held.is_some())))
@@ -120,21 +133,24 @@ async fn a_cancelled_call_is_done_or_not_begun() {
         "job",
         "abort",
     ];
-    let seeds = std::env::var("WOODWARD_SEQUENCES").map_or(6, |count| count.parse().expect("a number"));
+    let seeds =
+        std::env::var("WOODWARD_SEQUENCES").map_or(6, |count| count.parse().expect("a number"));
 
     for seed in 0..seeds {
         let mut below = random(seed);
         let live = Live::default();
         let tree = || {
             let group = Supervisor::new("group").intensity(0, HOUR).child(device("a", &live));
-            let pool =
-                Supervisor::new("pool").strategy(Strategy::SimpleOneForOne).child(device("camera", &live));
+            let pool = Supervisor::new("pool")
+                .strategy(Strategy::SimpleOneForOne)
+                .child(device("camera", &live));
             Builder::new(Supervisor::new("t").intensity(0, HOUR).child(group).child(pool))
         };
 
         // `device` panics if two trees overlap, which the restart limit of 0 makes an error.
-        let cancelled =
-            async { tree().start().await.expect("the tree starts").finish_after(async { Ok(()) }).await };
+        let cancelled = async {
+            tree().start().await.expect("the tree starts").finish_after(async { Ok(()) }).await
+        };
         cancel(cancelled, 1 + below(6), Duration::from_millis(below(10) as u64)).await;
         let running = tree().start().await.expect("the tree starts");
         assert!(running.ready().await);
@@ -155,7 +171,9 @@ async fn a_cancelled_call_is_done_or_not_begun() {
 
             let (call, done): (Pin<Box<dyn Future<Output = bool>>>, Seen) = match name {
                 "add" => (
-                    Box::pin(async { running.start_child("group", device(id, &live)).await.is_ok() }),
+                    Box::pin(async {
+                        running.start_child("group", device(id, &live)).await.is_ok()
+                    }),
                     was.or(Some((true, false))),
                 ),
                 "remove" => (Box::pin(async { running.remove_child(path).await.is_ok() }), None),
@@ -181,16 +199,22 @@ async fn a_cancelled_call_is_done_or_not_begun() {
                     Box::pin(async { running.hold(path, None).await.is_ok() }),
                     was.map(|(is_up, _)| (is_up, true)),
                 ),
-                "instance" => (Box::pin(async { running.start_instance("pool", &[]).await.is_ok() }), was),
+                "instance" => {
+                    (Box::pin(async { running.start_instance("pool", &[]).await.is_ok() }), was)
+                }
                 _ => (
                     Box::pin(async {
-                        running.run_job("group", Job::new("job", |_| async { Ok(()) })).await.is_ok()
+                        running
+                            .run_job("group", Job::new("job", |_| async { Ok(()) }))
+                            .await
+                            .is_ok()
                     }),
                     was,
                 ),
             };
 
-            let result = cancel(call, 1 + below(5), Duration::from_micros(below(2000) as u64)).await;
+            let result =
+                cancel(call, 1 + below(5), Duration::from_micros(below(2000) as u64)).await;
             let after = settle(&running, &live).await;
             let now = after.get(path).copied();
             let is_allowed = match result {
@@ -203,8 +227,12 @@ async fn a_cancelled_call_is_done_or_not_begun() {
                 "seed {seed}, step {step}: {name} {id} gave {result:?}, from {was:?} to {now:?}"
             );
 
-            let is_kept = |(other, seen): (&String, _)| other == path || after.get(other) == Some(seen);
-            assert!(before.iter().all(is_kept), "seed {seed}, step {step}: {before:?} became {after:?}");
+            let is_kept =
+                |(other, seen): (&String, _)| other == path || after.get(other) == Some(seen);
+            assert!(
+                before.iter().all(is_kept),
+                "seed {seed}, step {step}: {before:?} became {after:?}"
+            );
             before = after;
         }
 
@@ -217,7 +245,8 @@ async fn a_cancelled_call_is_done_or_not_begun() {
     }
 }
 
-/// Stops a job with a call that may be cancelled. The job returns a value, fails or has to be killed.
+/// Stops a job with a call that may be cancelled. The job returns a value, fails or has to be
+/// killed.
 async fn abort_a_job(control: &Control, below: &mut impl FnMut(usize) -> usize) {
     let reaction = below(3);
     let (begin, begun) = oneshot::channel();
@@ -230,7 +259,8 @@ async fn abort_a_job(control: &Control, below: &mut impl FnMut(usize) -> usize) 
             _ => std::future::pending().await,
         }
     });
-    let shutdown = if reaction == 2 { Shutdown::Time(Duration::from_millis(1)) } else { Shutdown::Infinity };
+    let shutdown =
+        if reaction == 2 { Shutdown::Time(Duration::from_millis(1)) } else { Shutdown::Infinity };
 
     let abort = async {
         begun.await.expect("the job begins");
@@ -263,7 +293,11 @@ async fn give_up_and_stop(running: Running, below: &mut impl FnMut(usize) -> usi
     if below(3) == 0 {
         return assert_eq!(running.stop().await, Ok(TreeEnd::GaveUp));
     }
-    let error = running.finish_after(async { Ok(()) }).await.expect_err("the tree has given up").to_string();
+    let error = running
+        .finish_after(async { Ok(()) })
+        .await
+        .expect_err("the tree has given up")
+        .to_string();
     assert!(error.starts_with("t gave up: t/group/fuse: blown"), "{error}");
 }
 
@@ -283,7 +317,8 @@ async fn a_removal_that_is_cancelled_during_the_stop_frees_the_id() {
         result = running.remove_child("slow") => panic!("it has not stopped: {result:?}"),
         _ = row_when(&running, "t/slow", |row| row.state == State::Stopping) => {}
     }
-    let (added, _) = tokio::join!(running.start_child("t", idle_task("slow")), async { allow.send(true) });
+    let (added, _) =
+        tokio::join!(running.start_child("t", idle_task("slow")), async { allow.send(true) });
 
     added.expect("the ID is free");
     assert!(running.ready().await);
@@ -293,15 +328,16 @@ async fn a_removal_that_is_cancelled_during_the_stop_frees_the_id() {
 async fn a_start_after_a_cancelled_start_waits_for_its_services() {
     let directory = tempfile::tempdir().expect("a directory");
     let log = || crate::ending::log(&directory);
-    let script =
-        "trap 'sleep 0.5; echo close >>log; exit 0' TERM; echo open >>log; while :; do sleep 1 & wait; done";
+    let script = "trap 'sleep 0.5; echo close >>log; exit 0' TERM; echo open >>log; while :; do sleep 1 & wait; done";
     let tree = || {
-        let driver = Service::new("driver", ["sh", "-c", script]).working_directory(directory.path());
+        let driver =
+            Service::new("driver", ["sh", "-c", script]).working_directory(directory.path());
         Builder::new(Supervisor::new("t").child(driver.shutdown(Shutdown::Infinity)))
     };
 
     let mut first = Box::pin(tree().start());
-    // If this thread is delayed, one poll completes the start. Dropping its tree then has the same effect.
+    // If this thread is delayed, one poll completes the start. Dropping its tree then has the same
+    // effect.
     let polled = poll_fn(|context| Poll::Ready(first.as_mut().poll(context))).await;
     wait::until("the first driver", || log() == "open");
     drop((first, polled));
@@ -326,7 +362,8 @@ async fn a_failed_manual_start_is_an_error_and_nothing_else() {
     });
     let cameras = Supervisor::new("cameras").intensity(0, HOUR).child(camera.notifies(HOUR));
     let running =
-        start(Supervisor::new("t").intensity(0, HOUR).child(idle_task("mount")).child(cameras)).await;
+        start(Supervisor::new("t").intensity(0, HOUR).child(idle_task("mount")).child(cameras))
+            .await;
     let mount = || running.status().row("t/mount").map(|row| (row.state, row.generation));
     let before = mount();
 

@@ -1,4 +1,5 @@
-//! Tests of the children that are added at run time. `otp.rs` has the rules that Erlang/OTP defines.
+//! Tests of the children that are added at run time. `otp.rs` has the rules that Erlang/OTP
+//! defines.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -6,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::{Barrier, Notify};
 use woodward::embed::details::Order;
 use woodward::embed::{
-    Builder, ChildError, Job, Probe, Restart, Running, Service, Shutdown, State, Strategy, Supervisor, Task,
-    TreeEnd,
+    Builder, ChildError, Job, Probe, Restart, Running, Service, Shutdown, State, Strategy,
+    Supervisor, Task, TreeEnd,
 };
 
 use crate::harness::{HOUR, finish, idle_task, row_when, start, tests};
@@ -47,7 +48,8 @@ async fn a_dynamic_childs_result_belongs_to_it_after_its_id_is_reused() {
     let task = running.spawn_child("t", task).await.expect("the id is free");
     assert_eq!(task.wait().await.expect_err("it fails").to_string(), "t/job failed: clouds");
 
-    let removed = running.spawn_child("t", script("exec sleep 1000")).await.expect("the id is free");
+    let removed =
+        running.spawn_child("t", script("exec sleep 1000")).await.expect("the id is free");
     running.remove_child("job").await.expect("a temporary child can be removed");
     let last = running.spawn_child("t", idle_task("job")).await.expect("the id is free");
     running.stop().await.expect("the tree stops");
@@ -73,25 +75,39 @@ async fn a_dynamic_child_has_its_result_only_when_it_stays_down() {
     running.stop_child("idle").await.expect("it stops");
     assert!(matches!(stopped.wait().await, Err(ChildError::Stopped { .. })));
 
-    let hopeless = running.spawn_child("t", Service::new("hopeless", ["false"])).await.expect("it starts");
+    let hopeless =
+        running.spawn_child("t", Service::new("hopeless", ["false"])).await.expect("it starts");
     assert!(matches!(hopeless.wait().await, Err(ChildError::Failed { code: Some(1), .. })));
     assert_eq!(running.stop().await, Ok(TreeEnd::GaveUp));
 }
 
 async fn a_dynamic_child_that_is_late_is_not_added_and_not_counted() {
-    let late = Service::new("guider", ["sleep", "1000"]).ready(Probe::Notify, Duration::from_millis(20));
-    let pool =
-        Supervisor::new("pool").strategy(Strategy::SimpleOneForOne).intensity(0, HOUR).child(late.clone());
-    let running =
-        start(Supervisor::new("t").intensity(0, HOUR).child(idle_task("mount")).child(pool.after(["mount"])))
-            .await;
+    let late =
+        Service::new("guider", ["sleep", "1000"]).ready(Probe::Notify, Duration::from_millis(20));
+    let pool = Supervisor::new("pool")
+        .strategy(Strategy::SimpleOneForOne)
+        .intensity(0, HOUR)
+        .child(late.clone());
+    let running = start(
+        Supervisor::new("t")
+            .intensity(0, HOUR)
+            .child(idle_task("mount"))
+            .child(pool.after(["mount"])),
+    )
+    .await;
 
-    running.start_child("t", Supervisor::new("nested").child(late.clone())).await.expect_err("it is late");
+    running
+        .start_child("t", Supervisor::new("nested").child(late.clone()))
+        .await
+        .expect_err("it is late");
     for _ in ["not held", "held"] {
         let refused = running.start_child("t", late.clone()).await.expect_err("it is late");
         assert!(refused.to_string().starts_with("cannot start t/guider: not ready"), "{refused}");
         running.start_instance("pool", &[]).await.expect_err("it is late");
-        running.start_child("t", script("exit 1").ready(Probe::Notify, HOUR)).await.expect_err("it exits");
+        running
+            .start_child("t", script("exit 1").ready(Probe::Notify, HOUR))
+            .await
+            .expect_err("it exits");
 
         assert_eq!(paths(&running), ["t", "t/mount", "t/pool"]);
         running.hold("t", None).await.expect("it can be held");
@@ -100,19 +116,24 @@ async fn a_dynamic_child_that_is_late_is_not_added_and_not_counted() {
 }
 
 async fn a_dynamic_start_that_cannot_finish_is_an_error() {
-    let running =
-        start(Supervisor::new("t").child(idle_task("mount")).child(idle_task("dome").after(["mount"]))).await;
+    let running = start(
+        Supervisor::new("t").child(idle_task("mount")).child(idle_task("dome").after(["mount"])),
+    )
+    .await;
 
     let cancel = async {
         row_when(&running, "t/slow", |row| row.state == State::Starting).await;
         running.remove_child("slow").await.expect("it can be removed");
     };
-    let (started, ()) = tokio::join!(running.start_child("t", idle_task("slow").notifies(HOUR)), cancel);
+    let (started, ()) =
+        tokio::join!(running.start_child("t", idle_task("slow").notifies(HOUR)), cancel);
     started.expect_err("it was never ready");
 
     running.stop_child("mount").await.expect("it stops");
-    let refused =
-        running.start_child("t", idle_task("guider").after(["mount"])).await.expect_err("it cannot start");
+    let refused = running
+        .start_child("t", idle_task("guider").after(["mount"]))
+        .await
+        .expect_err("it cannot start");
     assert!(refused.why.contains("t/mount is stopped"), "{refused}");
     assert_eq!(paths(&running), ["t", "t/mount", "t/dome"]);
     running.stop().await.expect("the tree stops");
@@ -124,13 +145,21 @@ async fn a_dynamic_subtree_can_replace_a_declared_one() {
     running.stop_child("job").await.expect("it stops");
     running.remove_child("work").await.expect("it can be removed");
 
-    let pool = Supervisor::new("work").strategy(Strategy::SimpleOneForOne).child(script("exit ${arg.code}"));
+    let pool = Supervisor::new("work")
+        .strategy(Strategy::SimpleOneForOne)
+        .child(script("exit ${arg.code}"));
     running.start_child("s", pool).await.expect("the id is free");
-    let job = running.spawn_instance("work", &[("code", "7")]).await.expect("the new pool has a template");
+    let job = running
+        .spawn_instance("work", &[("code", "7")])
+        .await
+        .expect("the new pool has a template");
     assert!(matches!(job.wait().await, Err(ChildError::Failed { code: Some(7), .. })));
 
     running.restart("s").await.expect("the declared children return");
-    assert_eq!(running.status().row("t/s/work/job").map(|row| (row.state, row.pid)), Some((State::Up, None)));
+    assert_eq!(
+        running.status().row("t/s/work/job").map(|row| (row.state, row.pid)),
+        Some((State::Up, None))
+    );
     running.start_instance("work", &[("code", "7")]).await.expect_err("it is no longer a pool");
     running.stop().await.expect("the tree stops");
 }
@@ -154,9 +183,11 @@ async fn a_dynamic_child_takes_the_place_of_the_declared_one() {
                 }
             })
         };
-        let after = |task: Task, id: &str| if order == Order::Listed { task } else { task.after([id]) };
+        let after =
+            |task: Task, id: &str| if order == Order::Listed { task } else { task.after([id]) };
         let tree = Supervisor::new("t").strategy(strategy).order(order).child(device("a"));
-        let running = start(tree.child(after(device("b"), "a")).child(after(device("c"), "b"))).await;
+        let running =
+            start(tree.child(after(device("b"), "a")).child(after(device("c"), "b"))).await;
 
         running.remove_child("b").await.expect("it is removed");
         running
@@ -177,7 +208,8 @@ async fn dynamic_replacements_stop_in_declared_order_unless_they_depend_on_a_sib
         (idle_task("a"), ["t/c", "t/b", "t/a", "t"]),
         (idle_task("a").after(["b"]), ["t/c", "t/a", "t/b", "t"]),
     ] {
-        let tree = Supervisor::new("t").child(idle_task("a")).child(idle_task("b")).child(idle_task("c"));
+        let tree =
+            Supervisor::new("t").child(idle_task("a")).child(idle_task("b")).child(idle_task("c"));
         let running = start(tree).await;
         for (id, task) in [("b", idle_task("b")), ("a", first)] {
             running.remove_child(id).await.expect("it is removed");
@@ -201,9 +233,11 @@ async fn a_dynamic_job_that_has_ended_is_gone_in_the_history() {
     }
     let history = tempfile::tempdir().expect("a directory");
     let tree = Supervisor::new("t").child(idle_task("mount"));
-    let running = Builder::new(tree).history(history.path()).start().await.expect("the tree starts");
+    let running =
+        Builder::new(tree).history(history.path()).start().await.expect("the tree starts");
 
-    let fail = |id: &str| running.run_job("t", Job::<()>::new(id, |_| async { Err("clouds".into()) }));
+    let fail =
+        |id: &str| running.run_job("t", Job::<()>::new(id, |_| async { Err("clouds".into()) }));
     let (one, other) = tokio::join!(fail("one"), fail("other"));
     assert!(one.is_err() && other.is_err());
     running
@@ -216,14 +250,24 @@ async fn a_dynamic_job_that_has_ended_is_gone_in_the_history() {
     let query = |verb: &str| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_woodward"));
         command.args([verb, "--json", "--state"]).arg(history.path());
-        command.env("WOODWARD_SOCKET", history.path().join("none")).env("WOODWARD_SETTINGS", "/dev/null");
+        command
+            .env("WOODWARD_SOCKET", history.path().join("none"))
+            .env("WOODWARD_SETTINGS", "/dev/null");
         let output = command.output().expect("woodward runs");
         serde_json::from_slice::<serde_json::Value>(&output.stdout).expect("JSON")
     };
     let incidents = query("incidents");
-    let outcomes: Vec<_> =
-        incidents["incidents"].as_array().expect("a list").iter().map(|it| &it["outcome"]).collect();
-    assert_eq!(outcomes, ["not_restarted", "not_restarted", "not_restarted", "done"], "{incidents}");
+    let outcomes: Vec<_> = incidents["incidents"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|it| &it["outcome"])
+        .collect();
+    assert_eq!(
+        outcomes,
+        ["not_restarted", "not_restarted", "not_restarted", "done"],
+        "{incidents}"
+    );
 
     let availability = query("availability");
     let rows = availability[0]["rows"].as_array().expect("a list");
@@ -279,10 +323,12 @@ async fn finished_dynamic_children_can_be_examined() {
         let output = command.output().await.expect("woodward runs");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };
-    let builder = Builder::new(Supervisor::new("t")).socket(&socket).history(directory.path().join("night"));
+    let builder =
+        Builder::new(Supervisor::new("t")).socket(&socket).history(directory.path().join("night"));
     let running = builder.start().await.expect("the tree starts");
 
-    let job = running.spawn_child("t", script("echo no flat field; exit 4")).await.expect("it starts");
+    let job =
+        running.spawn_child("t", script("echo no flat field; exit 4")).await.expect("it starts");
     job.wait().await.expect_err("it fails");
     for verb in ["why", "logs"] {
         let text = woodward(&[verb, "job"]).await;

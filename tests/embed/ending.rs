@@ -43,8 +43,8 @@ pub async fn program(way: &str) -> Outcome {
         note("park");
         Ok(())
     });
-    let homing =
-        Supervisor::new("t").child(mount.notifies(wait::long_timeout()).shutdown(Shutdown::Infinity));
+    let homing = Supervisor::new("t")
+        .child(mount.notifies(wait::long_timeout()).shutdown(Shutdown::Infinity));
 
     match way {
         "starting" => {
@@ -64,7 +64,8 @@ pub async fn program(way: &str) -> Outcome {
                 task.status("open");
                 std::future::pending().await
             });
-            let running = Builder::new(Supervisor::new("t").child(dome).child(homing)).start().await?;
+            let running =
+                Builder::new(Supervisor::new("t").child(dome).child(homing)).start().await?;
             for path in ["t/dome", "t/t/mount"] {
                 crate::harness::row_when(&running, path, |row| row.status_text.is_some()).await;
             }
@@ -88,7 +89,8 @@ pub async fn program(way: &str) -> Outcome {
                 plan.after_stop =
                     vec![shell("echo $SERVICE_RESULT >>${TMPDIR:?}/log"), shell("echo $WOODWARD_PATH >>log")];
             });
-            let tree = Supervisor::new("t").child(Service::new("plain", ["sleep", "1000"])).child(driver);
+            let tree =
+                Supervisor::new("t").child(Service::new("plain", ["sleep", "1000"])).child(driver);
             let builder = Builder::new(tree).handle_signals();
             let builder = if way == "directory" { builder.directory("run") } else { builder };
             Ok(builder.start().await?.finish().await?)
@@ -113,7 +115,9 @@ impl Program {
     }
 
     pub fn terminate(&mut self) -> Option<i32> {
-        assert!(Command::new("kill").arg(self.0.id().to_string()).status().expect("kill").success());
+        assert!(
+            Command::new("kill").arg(self.0.id().to_string()).status().expect("kill").success()
+        );
         self.exit_code()
     }
 }
@@ -140,13 +144,16 @@ async fn ending_names_each_child_that_did_not_stop_cleanly() {
         .child(service("shell", 143))
         .child(service("failing", 3))
         .child(service("hooked", 0).plan(|plan| plan.after_stop = vec![shell("exit 4")]))
-        .child(Supervisor::new("s").child(deaf.shutdown(Shutdown::Time(Duration::from_millis(10)))));
+        .child(
+            Supervisor::new("s").child(deaf.shutdown(Shutdown::Time(Duration::from_millis(10)))),
+        );
     let running = Builder::new(tree).start().await.expect("started");
     assert!(running.ready().await);
 
     let error = running.finish_after(async { Err("clouds".into()) }).await.expect_err("it fails");
     assert!(error.to_string().starts_with("clouds; t/s/deaf did not stop cleanly"), "{error}");
-    let failures: Vec<_> = error.failed_stops.iter().map(|it| (it.path.as_str(), it.cause.clone())).collect();
+    let failures: Vec<_> =
+        error.failed_stops.iter().map(|it| (it.path.as_str(), it.cause.clone())).collect();
     assert_eq!(
         failures,
         [
@@ -160,7 +167,8 @@ async fn ending_names_each_child_that_did_not_stop_cleanly() {
 async fn ending_by_an_early_return_warns_about_a_dropped_task() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(std::env::current_exe().expect("this program"));
-    let output = command.args(["ending", "dropped"]).current_dir(&directory).output().expect("it runs");
+    let output =
+        command.args(["ending", "dropped"]).current_dir(&directory).output().expect("it runs");
 
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(errors.starts_with("warning: t/dome was dropped without its cleanup"), "{errors}");
@@ -180,7 +188,8 @@ async fn ending_because_a_task_keeps_returning_suggests_a_remedy() {
 async fn ending_makes_later_calls_return() {
     for way in ["ended", "cleaned up", "lost"] {
         let directory = tempfile::tempdir().expect("a directory");
-        let builder = Builder::new(Supervisor::new("t").child(idle_task("a"))).directory(directory.path());
+        let builder =
+            Builder::new(Supervisor::new("t").child(idle_task("a"))).directory(directory.path());
         let mut running = builder.start().await.expect("started");
         let control = running.control();
 
@@ -256,7 +265,8 @@ async fn ending_together_with_the_keeper_makes_the_next_run_kill_the_services() 
     let keeper = fs::read_to_string(state.join("keeper.pid")).expect("a PID");
     let location = fs::read_to_string(state.join("cgroup")).expect("a cgroup");
     let events = format!("{}/cgroup.events", location.lines().next().expect("a path"));
-    let has_processes = || fs::read_to_string(&events).is_ok_and(|text| text.contains("populated 1"));
+    let has_processes =
+        || fs::read_to_string(&events).is_ok_and(|text| text.contains("populated 1"));
     assert!(has_processes());
 
     // A suspended program cannot react to the death of its keeper.

@@ -8,7 +8,9 @@ use tokio::sync::{Barrier, Notify};
 use tracing::span::{Attributes, Id, Record};
 use woodward::embed::details::{ChildError, Exhausted, JobError, Order};
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef};
-use woodward::embed::{ActorHandle, Builder, Job, Probe, Restart, Service, State, Supervisor, Task};
+use woodward::embed::{
+    ActorHandle, Builder, Job, Probe, Restart, Service, State, Supervisor, Task,
+};
 
 use crate::harness::{HOUR, finish, idle_task, multi_thread_tests, next_event, row_when, start};
 
@@ -25,9 +27,11 @@ multi_thread_tests![
 async fn a_child_with_its_own_limit_is_parked_and_retried() {
     let camera = |id| Task::new(id, |_| async { Err("no such device".into()) });
     let soon = Duration::from_millis(50);
-    let dome = Supervisor::new("dome").exhausted(Exhausted::Park).retry_after(soon).child(camera("motor"));
-    let tree =
-        Supervisor::new("t").intensity(0, HOUR).child(camera("camera").limit(1, HOUR).retry_after(soon));
+    let dome =
+        Supervisor::new("dome").exhausted(Exhausted::Park).retry_after(soon).child(camera("motor"));
+    let tree = Supervisor::new("t")
+        .intensity(0, HOUR)
+        .child(camera("camera").limit(1, HOUR).retry_after(soon));
 
     let running = Builder::new(tree.child(dome)).start().await.expect("the tree starts");
     for path in ["t/camera", "t/dome"] {
@@ -36,10 +40,15 @@ async fn a_child_with_its_own_limit_is_parked_and_retried() {
         next_event(&mut events, path, "starting").await;
     }
 
-    let refused =
-        running.start_child("t", idle_task("b").retry_after(soon)).await.expect_err("it is invalid");
+    let refused = running
+        .start_child("t", idle_task("b").retry_after(soon))
+        .await
+        .expect_err("it is invalid");
     assert_eq!(refused.why, "it has `retry_after` but no `limit`");
-    running.start_child("t", Supervisor::new("s").retry_after(soon)).await.expect_err("it is never parked");
+    running
+        .start_child("t", Supervisor::new("s").retry_after(soon))
+        .await
+        .expect_err("it is never parked");
     assert_eq!(running.stop().await, Ok(woodward::embed::TreeEnd::Stopped));
 }
 
@@ -59,19 +68,22 @@ async fn children_in_dependency_order_start_together() {
         task.notifies(HOUR)
     };
     finish(
-        start(Supervisor::new("t").order(Order::Dependencies).child(camera("a")).child(camera("b"))).await,
+        start(
+            Supervisor::new("t").order(Order::Dependencies).child(camera("a")).child(camera("b")),
+        )
+        .await,
     )
     .await;
 }
 
 async fn a_service_runs_as_its_user_and_gets_its_stop_signal() {
-    let script =
-        "trap 'exit 0' USR1; trap 'exit 1' TERM; echo $(id -un) $USER; while :; do sleep 1 & wait; done";
+    let script = "trap 'exit 0' USR1; trap 'exit 1' TERM; echo $(id -un) $USER; while :; do sleep 1 & wait; done";
     let service = Service::new("camera", ["sh", "-c", script]).working_directory("/");
     let service = service.user("nobody").stop_signal(libc::SIGUSR1);
 
     let ready = Probe::Log("nobody nobody".to_owned());
-    finish(start(Supervisor::new("t").child(service.ready(ready, crate::wait::timeout()))).await).await;
+    finish(start(Supervisor::new("t").child(service.ready(ready, crate::wait::timeout()))).await)
+        .await;
 }
 
 async fn a_task_can_control_its_tree_from_its_first_line() {
@@ -82,7 +94,8 @@ async fn a_task_can_control_its_tree_from_its_first_line() {
         task.stopped().await;
         Ok(())
     });
-    let running = Builder::new(Supervisor::new("t").child(night)).start().await.expect("the tree starts");
+    let running =
+        Builder::new(Supervisor::new("t").child(night)).start().await.expect("the tree starts");
     running.finish().await.expect("the task has stopped the tree");
 }
 
@@ -108,8 +121,10 @@ async fn a_job_returns_its_value_or_its_error() {
         row_when(&running, "t/job", |row| row.state == State::Up).await;
         running.remove_child("job").await.expect("it is removed");
     };
-    let (result, ()) =
-        tokio::join!(running.run_job("t", interrupted.with(|task| task.description("M57"))), remove);
+    let (result, ()) = tokio::join!(
+        running.run_job("t", interrupted.with(|task| task.description("M57"))),
+        remove
+    );
     assert!(
         matches!(result, Err(JobError::Child(ChildError::Stopped { .. }) | JobError::Refused(_))),
         "{result:?}"
@@ -167,7 +182,8 @@ async fn subtasks_end_with_their_task_and_fail_it_when_they_panic() {
             }),
         };
         let running =
-            start(Supervisor::new("t").intensity(1, HOUR).child(child.restart(Restart::Transient))).await;
+            start(Supervisor::new("t").intensity(1, HOUR).child(child.restart(Restart::Transient)))
+                .await;
         running.restart("a").await.expect("it restarts");
 
         let mut events = running.events();
@@ -210,7 +226,8 @@ impl tracing::Subscriber for Collector {
     }
 
     fn event(&self, event: &tracing::Event<'_>) {
-        let span = ENTERED.with_borrow(|entered| entered.last().map(|id| id.into_u64() as usize - 1));
+        let span =
+            ENTERED.with_borrow(|entered| entered.last().map(|id| id.into_u64() as usize - 1));
         let path = span.map(|at| SPANS.lock().expect("no panic")[at].clone()).unwrap_or_default();
         event.record(&mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| {
             LINES.lock().expect("no panic").push(format!("{path}: {value:?}"));
@@ -247,7 +264,11 @@ async fn the_log_lines_of_a_task_carry_its_path() {
     let actor = Task::actor("actor", &ActorHandle::new(), |_| (Idle, ()));
     finish(start(Supervisor::new("t").child(task.notifies(HOUR)).child(actor)).await).await;
 
-    let expected =
-        ["t/task: in the task", "t/task: in a thread", "t/task: in a subtask", "t/actor: in the actor"];
+    let expected = [
+        "t/task: in the task",
+        "t/task: in a thread",
+        "t/task: in a subtask",
+        "t/actor: in the actor",
+    ];
     assert_eq!(*LINES.lock().expect("no panic"), expected);
 }

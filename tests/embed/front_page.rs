@@ -23,6 +23,7 @@ async fn run() -> Outcome {
         .child(poller);
 
     let running = Builder::new(tree).handle_signals().start().await?;
-    // Run until SIGTERM or Ctrl-C. This fails if the tree gives up or a child does not stop cleanly.
+    // Run until SIGTERM or Ctrl-C. This fails if the tree gives up or a child does not stop
+    // cleanly.
     Ok(running.finish().await?)
 }

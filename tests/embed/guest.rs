@@ -1,4 +1,5 @@
-//! The library shares its process: the signals, the environment, the temporary directory and the systemd unit.
+//! The library shares its process: the signals, the environment, the temporary directory and the
+//! systemd unit.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -53,7 +54,8 @@ pub async fn program(way: &str) -> Outcome {
         .child(driver.shutdown(Shutdown::Infinity))
         .child(mount.notifies(HOUR).shutdown(Shutdown::Infinity));
 
-    let kind = if way.starts_with("reload") { SignalKind::hangup() } else { SignalKind::terminate() };
+    let kind =
+        if way.starts_with("reload") { SignalKind::hangup() } else { SignalKind::terminate() };
     let earlier = way.ends_with("before").then(|| signal(kind)).transpose()?;
     let running = Builder::new(tree).handle_signals().report_readiness().start().await?;
     let later = way.ends_with("after").then(|| signal(kind)).transpose()?;
@@ -116,7 +118,9 @@ const RUN_WITH_RESTART: &str = "open home park home park close";
 fn command(way: &str, directory: &TempDir) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
     command.args(["guest", way]).current_dir(directory).env("TMPDIR", temporary(directory));
-    command.env("WOODWARD_SETTINGS", "/dev/null").env("WOODWARD_RUNTIME_DIRECTORY", directory.path());
+    command
+        .env("WOODWARD_SETTINGS", "/dev/null")
+        .env("WOODWARD_RUNTIME_DIRECTORY", directory.path());
     command
 }
 
@@ -208,13 +212,23 @@ async fn a_doubled_signal_stops_the_tree_in_order() {
 async fn services_do_not_inherit_what_is_addressed_to_the_program() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut command = command("plain", &directory);
-    let addressed =
-        ["NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID", "WATCHDOG_USEC", "INVOCATION_ID", "JOURNAL_STREAM"];
+    let addressed = [
+        "NOTIFY_SOCKET",
+        "LISTEN_FDS",
+        "LISTEN_PID",
+        "WATCHDOG_USEC",
+        "INVOCATION_ID",
+        "JOURNAL_STREAM",
+    ];
     command.envs(addressed.map(|name| (name, "/nowhere"))).env("SITE", "Paranal");
 
     let mut program = spawn_until_ready(command, &directory);
-    let environment = fs::read_to_string(directory.path().join("environment")).expect("it is written");
-    assert!(environment.contains("SITE=Paranal") && !environment.contains("=/nowhere"), "{environment}");
+    let environment =
+        fs::read_to_string(directory.path().join("environment")).expect("it is written");
+    assert!(
+        environment.contains("SITE=Paranal") && !environment.contains("=/nowhere"),
+        "{environment}"
+    );
     assert_eq!(program.terminate(), Some(0));
 }
 
@@ -250,8 +264,10 @@ async fn a_killed_program_leaves_nothing_in_the_temporary_directory() {
 
     // The setting `runtime_directory` keeps root out of /run/woodward.
     let sockets = fs::read_to_string("/proc/net/unix").expect("the table of sockets");
-    let descriptors = fs::read_dir(format!("/proc/{}/fd", program.0.id())).expect("it runs").flatten();
-    let targets: Vec<PathBuf> = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
+    let descriptors =
+        fs::read_dir(format!("/proc/{}/fd", program.0.id())).expect("it runs").flatten();
+    let targets: Vec<PathBuf> =
+        descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
     for line in sockets.lines().filter(|line| line.contains(" /run/woodward/")) {
         let inode = line.split_whitespace().nth(6).expect("an inode");
         assert!(!targets.contains(&format!("socket:[{inode}]").into()), "{line}");
@@ -270,8 +286,9 @@ async fn a_directory_in_use_is_refused_unless_its_tree_is_stopping() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         Ok(())
     });
-    let first =
-        start(Supervisor::new("t").child(dome.shutdown(Shutdown::Infinity))).await.expect("it starts");
+    let first = start(Supervisor::new("t").child(dome.shutdown(Shutdown::Infinity)))
+        .await
+        .expect("it starts");
 
     let refused = start(Supervisor::new("t")).await.map(drop);
     assert!(matches!(refused, Err(StartError::Taken(_))), "{refused:?}");
@@ -291,15 +308,17 @@ async fn the_unit_of_the_guide_starts_when_the_tree_is_ready_and_stops_in_order(
         guide.split_once("```ini\n").and_then(|(_, rest)| rest.split_once("```")).expect("a unit");
 
     let units = tempfile::tempdir().expect("a directory");
-    let unit =
-        unit.replace("/usr/local/bin/controller", "/opt/controller guest plain\nWorkingDirectory=/mnt");
+    let unit = unit
+        .replace("/usr/local/bin/controller", "/opt/controller guest plain\nWorkingDirectory=/mnt");
     fs::write(units.path().join("controller.service"), unit).expect("written");
 
-    let program = format!("{}:/opt/controller", std::env::current_exe().expect("this program").display());
+    let program =
+        format!("{}:/opt/controller", std::env::current_exe().expect("this program").display());
     let script = "systemctl start controller && echo started >>/mnt/log && systemctl stop controller && \
                   xargs </mnt/log && systemctl show -P Result controller";
     let mut bed = Command::new(repository.join("tests/beds/systemd/systemd-bed"));
-    bed.args(["run", "-n", &format!("woodward-embed-{}", std::process::id()), "-u"]).arg(units.path());
+    bed.args(["run", "-n", &format!("woodward-embed-{}", std::process::id()), "-u"])
+        .arg(units.path());
     bed.args(["-b", &program, "--", "sh", "-c", script]).env("SYSTEMD_BED_QUIET", "1");
 
     let output = bed.output().expect("the harness runs");

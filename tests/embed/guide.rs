@@ -40,8 +40,10 @@ async fn the_guide_shows_the_first_program() {
 
 async fn the_front_page_reports_a_driver_that_fails_or_hangs() {
     let example = include_str!("../../src/lib.rs").split("//! ```\n").nth(1).expect("an example");
-    let shown =
-        example.lines().map(|line| line.get(4..).unwrap_or("")).filter(|line| !line.starts_with("# "));
+    let shown = example
+        .lines()
+        .map(|line| line.get(4..).unwrap_or(""))
+        .filter(|line| !line.starts_with("# "));
     assert!(shown.eq(include_str!("front_page.rs").lines().skip(2)));
 
     for (driver, is_stopped, error) in [
@@ -61,24 +63,41 @@ async fn the_front_page_reports_a_driver_that_fails_or_hangs() {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.arg("front-page").current_dir(&directory).env("PATH", directory.path());
         command.stderr(File::create(directory.path().join("output")).expect("a file"));
-        let mut controller = Controller { program: Program(command.spawn().expect("a program")), directory };
+        let mut controller =
+            Controller { program: Program(command.spawn().expect("a program")), directory };
         if is_stopped {
-            wait::until("the driver has started", || controller.directory.path().join("started").exists());
-            kill(Pid::from_raw(controller.program.0.id().cast_signed()), Signal::SIGTERM).expect("it runs");
+            wait::until("the driver has started", || {
+                controller.directory.path().join("started").exists()
+            });
+            kill(Pid::from_raw(controller.program.0.id().cast_signed()), Signal::SIGTERM)
+                .expect("it runs");
         }
 
-        assert_eq!(controller.program.exit_code(), Some(error.is_some().into()), "{}", controller.output());
-        assert!(error.is_none_or(|error| controller.output().contains(error)), "{}", controller.output());
+        assert_eq!(
+            controller.program.exit_code(),
+            Some(error.is_some().into()),
+            "{}",
+            controller.output()
+        );
+        assert!(
+            error.is_none_or(|error| controller.output().contains(error)),
+            "{}",
+            controller.output()
+        );
     }
 }
 
 async fn an_added_child_needs_its_named_check() {
-    let builder = Builder::new(Supervisor::new("site")).check("ping", || async { Ok::<(), String>(()) });
+    let builder =
+        Builder::new(Supervisor::new("site")).check("ping", || async { Ok::<(), String>(()) });
     let running = builder.start().await.expect("the tree starts");
-    let mount =
-        |name: &str| Service::new("mount", ["sleep", "1000"]).health(Probe::Exec(vec![name.to_owned()]));
+    let mount = |name: &str| {
+        Service::new("mount", ["sleep", "1000"]).health(Probe::Exec(vec![name.to_owned()]))
+    };
 
-    let Err(refused) = running.spawn_child("site", mount("@pnig")).await else { panic!("it was accepted") };
+    let Err(refused) = running.spawn_child("site", mount("@pnig")).await else {
+        panic!("it was accepted")
+    };
     assert!(refused.to_string().contains("@pnig"), "{refused}");
     running.spawn_child("site", mount("@ping")).await.expect("its check is registered");
     crate::harness::finish(running).await;
@@ -91,7 +110,8 @@ struct Controller {
 }
 
 impl Controller {
-    /// Starts the example with its camera off. `launcher` is a command that executes its last arguments.
+    /// Starts the example with its camera off. `launcher` is a command that executes its last
+    /// arguments.
     fn start(launcher: &[&str]) -> Controller {
         let directory = tempfile::tempdir().expect("a directory");
         let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
@@ -100,8 +120,14 @@ impl Controller {
 
         let output = File::create(directory.path().join("output")).expect("a file");
         let mut command = Command::new(launcher[0]);
-        command.args(&launcher[1..]).arg(std::env::current_exe().expect("this program")).arg("example");
-        command.current_dir(&directory).stdout(output.try_clone().expect("a descriptor")).stderr(output);
+        command
+            .args(&launcher[1..])
+            .arg(std::env::current_exe().expect("this program"))
+            .arg("example");
+        command
+            .current_dir(&directory)
+            .stdout(output.try_clone().expect("a descriptor"))
+            .stderr(output);
         Controller { program: Program(command.spawn().expect("a program")), directory }
     }
 
@@ -109,7 +135,8 @@ impl Controller {
         fs::read_to_string(self.directory.path().join("output")).expect("the output")
     }
 
-    /// Waits until `text` appears after the first `from` bytes of the output, and returns where it ends.
+    /// Waits until `text` appears after the first `from` bytes of the output, and returns where it
+    /// ends.
     fn wait_for(&self, from: usize, text: &str) -> usize {
         let deadline = wait::Deadline::long();
         loop {
@@ -135,7 +162,8 @@ async fn the_first_program_survives_a_camera_that_is_off_and_a_frozen_driver() {
     let working = controller.wait_for(parked, "saved frame");
 
     let output = controller.output();
-    let pid = output.rsplit("started, pid ").next().and_then(|rest| rest.split(',').next()?.parse().ok());
+    let pid =
+        output.rsplit("started, pid ").next().and_then(|rest| rest.split(',').next()?.parse().ok());
     kill(Pid::from_raw(pid.expect("the driver's PID")), Signal::SIGSTOP).expect("the driver runs");
     let unhealthy = controller.wait_for(working, "its health check failed");
     let replaced = controller.wait_for(unhealthy, "started, pid");
@@ -143,7 +171,11 @@ async fn the_first_program_survives_a_camera_that_is_off_and_a_frozen_driver() {
     // The next exposure begins when a frame has been saved.
     controller.wait_for(replaced, "saved frame");
     controller.interrupt();
-    assert!(!controller.output().contains("was stopped before it completed"), "{}", controller.output());
+    assert!(
+        !controller.output().contains("was stopped before it completed"),
+        "{}",
+        controller.output()
+    );
 }
 
 async fn the_first_program_prints_to_its_console_beside_a_journal() {
@@ -165,12 +197,15 @@ async fn the_first_program_prints_to_its_console_beside_a_journal() {
 }
 
 async fn the_first_program_fails_if_its_driver_is_parked_for_good() {
-    let driver = Service::new("driver", ["false"]).ready(Probe::Log("open".to_owned()), HOUR).limit(1, HOUR);
+    let driver =
+        Service::new("driver", ["false"]).ready(Probe::Log("open".to_owned()), HOUR).limit(1, HOUR);
     let tree = Supervisor::new("site").initial_start(InitialStart::Retry).child(driver);
-    let running = Builder::new(tree.child(Supervisor::new("exposures"))).start().await.expect("it starts");
+    let running =
+        Builder::new(tree.child(Supervisor::new("exposures"))).start().await.expect("it starts");
 
     let control = running.control();
-    let error = running.finish_after(crate::example::observe(&control)).await.expect_err("it is parked");
+    let error =
+        running.finish_after(crate::example::observe(&control)).await.expect_err("it is parked");
     assert_eq!(error.to_string(), "the driver is down and will not be retried");
 }
 
@@ -187,16 +222,23 @@ async fn the_first_program_saves_its_last_frame_behind_a_closed_pipe() {
     controller.interrupt();
 
     let output = controller.output();
-    let exposures =
-        output.lines().filter(|line| line.contains("exposures/exposure") && line.contains("started"));
-    assert_eq!(frames(controller.directory.path()), vec!["the pixels"; exposures.count()], "{output}");
+    let exposures = output
+        .lines()
+        .filter(|line| line.contains("exposures/exposure") && line.contains("started"));
+    assert_eq!(
+        frames(controller.directory.path()),
+        vec!["the pixels"; exposures.count()],
+        "{output}"
+    );
     assert!(!output.contains("panicked") && !output.contains("cut off"), "{output}");
 }
 
 /// Runs the example's loop in a tree with more devices. It uses the working directory.
 pub async fn extended_program() {
-    let driver =
-        Service::new("driver", [concat!(env!("CARGO_MANIFEST_DIR"), "/examples/camerad.py"), "camera.sock"]);
+    let driver = Service::new(
+        "driver",
+        [concat!(env!("CARGO_MANIFEST_DIR"), "/examples/camerad.py"), "camera.sock"],
+    );
     let tree = Supervisor::new("site")
         .initial_start(InitialStart::Retry)
         .child(driver.ready(Probe::Unix("camera.sock".into()), HOUR))
@@ -221,7 +263,8 @@ pub async fn extended_program() {
         more_frames().await;
         control.shut_down();
     };
-    let (result, ()) = tokio::join!(running.finish_after(crate::example::observe(&control)), operator);
+    let (result, ()) =
+        tokio::join!(running.finish_after(crate::example::observe(&control)), operator);
     result.expect("the tree stops cleanly");
 }
 
@@ -258,13 +301,18 @@ async fn the_check_of_an_actor_replaces_its_frozen_driver() {
     let directory = tempfile::tempdir().expect("a directory");
     let socket = directory.path().join("sock");
     let soon = Duration::from_millis(200);
+    let driver = Service::program(
+        "driver",
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/camerad.py"),
+    );
     let driver =
-        Service::program("driver", Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/camerad.py"));
-    let driver = driver.arg(&socket).ready(Probe::Unix(socket.clone()), HOUR).shutdown(Shutdown::Time(soon));
+        driver.arg(&socket).ready(Probe::Unix(socket.clone()), HOUR).shutdown(Shutdown::Time(soon));
 
     let handle = ActorHandle::new();
     let actor = Task::actor("actor", &handle, move |_| (Pinger(socket.clone()), ()));
-    let actor = actor.health(handle.check(Ping).every(soon).timeout(5 * soon)).shutdown(Shutdown::Time(soon));
+    let actor = actor
+        .health(handle.check(Ping).every(soon).timeout(5 * soon))
+        .shutdown(Shutdown::Time(soon));
     let tree = Supervisor::new("t").strategy(Strategy::OneForAll).intensity(1000, HOUR);
     let running = start(tree.child(driver).child(actor)).await;
 

@@ -44,7 +44,8 @@ pub fn multi_thread_runtime() -> Runtime {
 /// Like [`run`], on the multi-thread runtime. The test itself occupies none of its threads.
 pub fn run_multi_thread(test: impl Future<Output = ()>) {
     let runtime = multi_thread_runtime();
-    let finished = runtime.block_on(async { tokio::time::timeout(wait::long_timeout(), test).await });
+    let finished =
+        runtime.block_on(async { tokio::time::timeout(wait::long_timeout(), test).await });
     // A failed test may have left a thread blocked.
     runtime.shutdown_background();
     finished.expect("the test finishes in time");
@@ -74,8 +75,10 @@ pub fn random(seed: usize) -> impl FnMut(usize) -> usize {
 
 /// Runs a test on a runtime of its own, and fails it if it hangs.
 pub fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let finished = runtime.block_on(async { tokio::time::timeout(wait::long_timeout(), test).await });
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let finished =
+        runtime.block_on(async { tokio::time::timeout(wait::long_timeout(), test).await });
     finished.expect("the test finishes in time");
 }
 

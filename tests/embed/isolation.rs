@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Barrier, mpsc};
 use std::time::Duration;
 
-use woodward::embed::{Builder, ChildError, Restart, Running, Service, State, Supervisor, Task, check};
+use woodward::embed::{
+    Builder, ChildError, Restart, Running, Service, State, Supervisor, Task, check,
+};
 
 use crate::harness::{HOUR, WORKERS, finish, idle_task, multi_thread_tests, row_when, start};
 use crate::wait;
@@ -30,7 +32,8 @@ impl Drop for Guard {
     }
 }
 
-/// Returns a temporary task that exits at once, and whose function calls `on_drop` when it is dropped.
+/// Returns a temporary task that exits at once, and whose function calls `on_drop` when it is
+/// dropped.
 fn job(id: &str, on_drop: impl Fn() + Send + Sync + 'static) -> Task {
     let guard = Guard(Box::new(on_drop));
     let task = Task::new(id, move |_| {
@@ -46,7 +49,8 @@ fn driver() -> Service {
 
 async fn crash_driver(running: &Running) {
     let pid = running.status().row("t/driver").and_then(|row| row.pid).expect("it runs");
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).expect("it runs");
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL)
+        .expect("it runs");
     row_when(running, "t/driver", |row| row.state == State::Up && row.pid != Some(pid)).await;
 }
 
@@ -69,7 +73,10 @@ async fn a_panic_in_a_destructor_affects_no_other_child() {
     let other = running.spawn_child("t", idle_task("other")).await.expect("it starts");
     let broken = |id| job(id, || panic!("a fault on purpose"));
 
-    assert_eq!(running.spawn_child("t", broken("job")).await.expect("it starts").wait().await, Ok(()));
+    assert_eq!(
+        running.spawn_child("t", broken("job")).await.expect("it starts").wait().await,
+        Ok(())
+    );
     running.start_child("t", broken("other")).await.expect_err("the ID is taken");
 
     let guard = Guard(Box::new(|| panic!("a fault on purpose")));
@@ -96,7 +103,10 @@ async fn a_slow_destructor_delays_only_the_result_of_its_child() {
     let result = tokio::spawn(async move { slow.wait().await });
 
     crash_driver(&running).await;
-    assert_eq!(running.spawn_child("t", job("next", || ())).await.expect("it starts").wait().await, Ok(()));
+    assert_eq!(
+        running.spawn_child("t", job("next", || ())).await.expect("it starts").wait().await,
+        Ok(())
+    );
     assert!(!result.is_finished());
 
     shutter.wait();
@@ -111,8 +121,10 @@ async fn the_destructors_of_a_tree_have_run_when_it_has_finished() {
         std::thread::sleep(Duration::from_millis(200));
         closed.store(true, SeqCst);
     });
-    let running =
-        start(Supervisor::new("t").child(slow).child(job("broken", || panic!("a fault on purpose")))).await;
+    let running = start(
+        Supervisor::new("t").child(slow).child(job("broken", || panic!("a fault on purpose"))),
+    )
+    .await;
 
     let _control = running.control();
     finish(running).await;
@@ -131,7 +143,8 @@ async fn an_error_that_panics_when_it_is_shown_is_a_crash() {
 
     let running = start(Supervisor::new("t")).await;
     let job = Task::new("job", |_| async { Err(Broken.into()) }).restart(Restart::Temporary);
-    let error = running.spawn_child("t", job).await.expect("it starts").wait().await.expect_err("it fails");
+    let error =
+        running.spawn_child("t", job).await.expect("it starts").wait().await.expect_err("it fails");
     assert_eq!(error.to_string(), "t/job failed: panicked: a fault on purpose");
     finish(running).await;
 }
@@ -151,21 +164,25 @@ async fn a_blocked_runtime_does_not_fail_a_health_check() {
     let mut times = std::collections::HashSet::new();
     wait::until("six checks without an answer", || {
         let failure = health().and_then(|health| health.now().last_failure);
-        let unanswered =
-            failure.filter(|it| it.text == "not checked: the async runtime of this program is blocked");
+        let unanswered = failure
+            .filter(|it| it.text == "not checked: the async runtime of this program is blocked");
         times.extend(unanswered.map(|failure| failure.at));
         times.len() >= 6
     });
     unblock();
 
-    assert_eq!(running.status().row("t/driver").map(|row| (row.state, row.restarts)), Some((State::Up, 0)));
+    assert_eq!(
+        running.status().row("t/driver").map(|row| (row.state, row.restarts)),
+        Some((State::Up, 0))
+    );
     finish(running).await;
 }
 
 async fn a_blocked_runtime_does_not_fail_a_start() {
     // The service must be launched in this time, even on a busy machine.
     let within = Duration::from_secs(5);
-    let tree = Supervisor::new("t").child(driver().ready(check(|| async { Ok::<(), String>(()) }), within));
+    let tree = Supervisor::new("t")
+        .child(driver().ready(check(|| async { Ok::<(), String>(()) }), within));
 
     let unblock = block_runtime();
     let running = Builder::new(tree).start().await.expect("the tree starts");
@@ -185,7 +202,8 @@ async fn a_check_that_blocks_the_runtime_itself_fails() {
     });
     let short = Duration::from_millis(100);
     let checked = driver().health(ping.every(short).timeout(short).misses(WORKERS as u32 + 2));
-    let running = Builder::new(Supervisor::new("t").intensity(1000, HOUR).child(checked)).start().await;
+    let running =
+        Builder::new(Supervisor::new("t").intensity(1000, HOUR).child(checked)).start().await;
     let running = running.expect("the tree starts");
 
     row_when(&running, "t/driver", |row| row.restarts > 0).await;
@@ -209,7 +227,8 @@ async fn a_flood_of_notifications_does_not_delay_a_restart() {
         Ok(())
     });
     let running =
-        start(Supervisor::new("t").child(driver()).child(flood.notifies(HOUR).watchdog(HOUR))).await;
+        start(Supervisor::new("t").child(driver()).child(flood.notifies(HOUR).watchdog(HOUR)))
+            .await;
 
     wait::until("the flood", || FRAMES.load(SeqCst) > 100_000);
     crash_driver(&running).await;

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef};
-use woodward::embed::{ActorHandle, Context, Outcome, Running, Shutdown, StopFailure, Supervisor, Task};
+use woodward::embed::{
+    ActorHandle, Context, Outcome, Running, Shutdown, StopFailure, Supervisor, Task,
+};
 
 use crate::harness::{HOUR, finish, multi_thread_tests, random, start};
 use crate::wait;
@@ -35,7 +37,12 @@ impl Actor for Writer {
         Ok(())
     }
 
-    async fn handle(&self, myself: ActorRef<Self::Msg>, message: Self::Msg, (): &mut ()) -> Outcome {
+    async fn handle(
+        &self,
+        myself: ActorRef<Self::Msg>,
+        message: Self::Msg,
+        (): &mut (),
+    ) -> Outcome {
         self.log.lock().expect("no panic").push(message);
         self.begun.send_modify(|count| *count += 1);
 
@@ -65,8 +72,9 @@ async fn queue(
     let log = Log::default();
     let (begun, mut has_begun) = watch::channel(0);
     let own = log.clone();
-    let create =
-        move |task: &Context| (Writer { task: task.clone(), log: own.clone(), begun: begun.clone() }, ());
+    let create = move |task: &Context| {
+        (Writer { task: task.clone(), log: own.clone(), begun: begun.clone() }, ())
+    };
     let writer = Task::actor("writer", handle, create).shutdown(shutdown);
     let running = start(Supervisor::new("t").intensity(0, HOUR).child(writer)).await;
 
@@ -86,8 +94,9 @@ async fn queued_messages_are_handled_as_in_erlang() {
     let mut mailboxes: Vec<Vec<&str>> =
         vec![vec![], vec!["a"; 20], vec!["a", "echo", "b"], vec!["a", "hang", "b", "c"]];
     let mut below = random(0);
-    mailboxes
-        .extend((0..8).map(|_| (0..1 + below(6)).map(|_| KINDS[below(KINDS.len())]).collect::<Vec<_>>()));
+    mailboxes.extend(
+        (0..8).map(|_| (0..1 + below(6)).map(|_| KINDS[below(KINDS.len())]).collect::<Vec<_>>()),
+    );
 
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/oracle/mailbox.escript");
     let lines = mailboxes.iter().map(|messages| messages.join(" "));
@@ -107,7 +116,8 @@ async fn queued_messages_are_handled_as_in_erlang() {
         running.stop().await.expect("the tree stops");
 
         assert_eq!(text(&log), expected, "{messages:?}");
-        let handled = expected.split(' ').filter(|word| !["await_stop", "terminate"].contains(word)).count();
+        let handled =
+            expected.split(' ').filter(|word| !["await_stop", "terminate"].contains(word)).count();
         assert_eq!(handle.dropped_messages(), (messages.len() - handled) as u64, "{messages:?}");
     }
 }
@@ -123,7 +133,10 @@ async fn dropped_messages_are_an_error_of_finish() {
 
         let error = running.finish().await.expect_err("messages are lost");
         assert_eq!(error.to_string(), format!("t/writer did not stop cleanly: {cause}"));
-        assert_eq!(error.failed_stops[0].cause == StopFailure::Killed, shutdown == Shutdown::BrutalKill);
+        assert_eq!(
+            error.failed_stops[0].cause == StopFailure::Killed,
+            shutdown == Shutdown::BrutalKill
+        );
     }
 }
 
@@ -133,7 +146,8 @@ async fn a_restart_finishes_the_mailbox_unless_it_is_discarded() {
     assert_eq!(text(&log), "await_stop a b terminate");
     finish(running).await;
 
-    let (running, log) = queue(&ActorHandle::new().discard_mailbox(), Shutdown::Infinity, &["a", "b"]).await;
+    let (running, log) =
+        queue(&ActorHandle::new().discard_mailbox(), Shutdown::Infinity, &["a", "b"]).await;
     finish(running).await;
     assert_eq!(text(&log), "await_stop terminate");
 }

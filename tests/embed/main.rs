@@ -1,8 +1,10 @@
-//! Tests of a program that embeds a tree. This file tests what happens to the tree when the program exits.
+//! Tests of a program that embeds a tree. This file tests what happens to the tree when the program
+//! exits.
 //!
-//! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
-//! service has a background process. With `telescope`, `driver`, `example` or `front-page`, it is an example. With
-//! `ending WAY`, it is the program of `ending.rs`, and likewise with `guest WAY`, `work WAY` and `outliving WAY`.
+//! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program,
+//! whose service has a background process. With `telescope`, `driver`, `example` or `front-page`,
+//! it is an example. With `ending WAY`, it is the program of `ending.rs`, and likewise with
+//! `guest WAY`, `work WAY` and `outliving WAY`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -90,13 +92,19 @@ fn main() -> Outcome {
             "services_that_outlive_the_program_are_taken_over",
             services_that_outlive_the_program_are_taken_over,
         ),
-        ("a_tree_taken_over_during_its_stop_starts_again", a_tree_taken_over_during_its_stop_starts_again),
+        (
+            "a_tree_taken_over_during_its_stop_starts_again",
+            a_tree_taken_over_during_its_stop_starts_again,
+        ),
         (
             "surviving_services_do_not_keep_the_programs_output_open",
             surviving_services_do_not_keep_the_programs_output_open,
         ),
         ("killing_the_keeper_terminates_the_tree", killing_the_keeper_terminates_the_tree),
-        ("the_program_can_still_wait_for_its_own_children", the_program_can_still_wait_for_its_own_children),
+        (
+            "the_program_can_still_wait_for_its_own_children",
+            the_program_can_still_wait_for_its_own_children,
+        ),
     ];
     let filter = args.get(1).filter(|arg| !arg.starts_with('-'));
     let tests = tests
@@ -116,7 +124,8 @@ fn main() -> Outcome {
         .chain(mailbox::TESTS)
         .chain(everyday::TESTS)
         .chain(outliving::TESTS);
-    for (name, test) in tests.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
+    for (name, test) in tests.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter)))
+    {
         println!("test {name} ...");
         test();
     }
@@ -134,20 +143,23 @@ async fn host(way: &str, dir: &str) -> Outcome {
     if way == "slow-stop" {
         return stop_slowly(Path::new(dir)).await;
     }
-    let command =
-        if way == "changed" { "sleep 1001 & exec sleep 1000" } else { "sleep 1000 & exec sleep 1000" };
-    let tree = Supervisor::new("t").child(Service::new("service", ["sh", "-c", command])).child(Task::new(
-        "task",
-        |task| async move {
+    let command = if way == "changed" {
+        "sleep 1001 & exec sleep 1000"
+    } else {
+        "sleep 1000 & exec sleep 1000"
+    };
+    let tree = Supervisor::new("t").child(Service::new("service", ["sh", "-c", command])).child(
+        Task::new("task", |task| async move {
             task.stopped().await;
             Ok(())
-        },
-    ));
+        }),
+    );
     let builder = Builder::new(tree);
     let running = match way {
         "outlived" | "changed" | "stop" => builder.outlive(dir),
         "socket" => {
-            // SAFETY: restores the default action, which a program in C has; no handler is involved.
+            // SAFETY: restores the default action, which a program in C has; no handler is
+            // involved.
             unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
             builder.directory(dir).socket(Path::new(dir).join("sock"))
         }
@@ -157,7 +169,10 @@ async fn host(way: &str, dir: &str) -> Outcome {
     if !running.ready().await {
         return Err("never ready".into());
     }
-    println!("{}", running.status().row("t/service").and_then(|row| row.pid).ok_or("it has no process")?);
+    println!(
+        "{}",
+        running.status().row("t/service").and_then(|row| row.pid).ok_or("it has no process")?
+    );
     match way {
         "return" => Err("no configuration".into()),
         "exit" => std::process::exit(3),
@@ -171,18 +186,20 @@ async fn host(way: &str, dir: &str) -> Outcome {
     }
 }
 
-/// Starts a service that outlives the program and ignores SIGTERM, prints its PID, and stops the tree.
+/// Starts a service that outlives the program and ignores SIGTERM, prints its PID, and stops the
+/// tree.
 async fn stop_slowly(dir: &Path) -> Outcome {
     let script = "trap 'touch \"$0/signalled\"' TERM; touch \"$0/$$\"; while :; do sleep 0.1; done";
     let service = Service::new("service", ["sh", "-c", script, &dir.to_string_lossy()]);
-    let tree =
-        Supervisor::new("t").child(service.shutdown(woodward::embed::Shutdown::Time(Duration::from_secs(2))));
+    let tree = Supervisor::new("t")
+        .child(service.shutdown(woodward::embed::Shutdown::Time(Duration::from_secs(2))));
     let running = Builder::new(tree).outlive(dir).start().await?;
     if !running.ready().await {
         return Err("never ready".into());
     }
 
-    let pid = running.status().row("t/service").and_then(|row| row.pid).ok_or("it has no process")?;
+    let pid =
+        running.status().row("t/service").and_then(|row| row.pid).ok_or("it has no process")?;
     wait::until("the service ignores SIGTERM", || dir.join(pid.to_string()).exists());
     println!("{pid}");
     Ok(running.stop().await.map(drop)?)
@@ -253,7 +270,8 @@ fn services_stop_however_the_program_exits() {
         }
         let family = session(service);
         if is_signal {
-            let sent = Command::new("kill").args([&format!("-{way}"), &host.id().to_string()]).status();
+            let sent =
+                Command::new("kill").args([&format!("-{way}"), &host.id().to_string()]).status();
             assert!(sent.is_ok_and(|status| status.success()));
         }
         wait::until(&format!("{way}: services end"), || {
@@ -284,7 +302,8 @@ fn services_that_outlive_the_program_are_taken_over() {
     let (mut host, _) = start("stop", dir.path());
     assert!(host.wait().expect("it ends").success());
     assert!(!is_alive(third), "stopped");
-    // The keeper removes the cgroups as it exits, and the program waits only a limited time for that.
+    // The keeper removes the cgroups as it exits, and the program waits only a limited time for
+    // that.
     wait::until("no cgroup is left", || cgroups(dir.path()).is_empty());
 }
 
@@ -320,13 +339,15 @@ fn surviving_services_do_not_keep_the_programs_output_open() {
 }
 
 fn killing_the_keeper_terminates_the_tree() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let dir = tempfile::tempdir().expect("a directory");
     let tree = Supervisor::new("t").child(Service::new("service", ["sleep", "1000"]));
     runtime.block_on(async {
         let running = Builder::new(tree).directory(dir.path()).start().await.expect("started");
         assert!(running.ready().await);
-        let service = running.status().row("t/service").and_then(|row| row.pid).expect("its process");
+        let service =
+            running.status().row("t/service").and_then(|row| row.pid).expect("its process");
         let mut events = running.events();
         let keeper = fs::read_to_string(dir.path().join("keeper.pid")).expect("its number");
         let sent = Command::new("kill").args(["-KILL", keeper.trim()]).status();
@@ -343,7 +364,8 @@ fn killing_the_keeper_terminates_the_tree() {
 }
 
 fn the_program_can_still_wait_for_its_own_children() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let crashes = Service::new("crashes", ["false"]);
         let tree = Supervisor::new("t").intensity(1_000_000, Duration::from_secs(1)).child(crashes);
@@ -356,7 +378,9 @@ fn the_program_can_still_wait_for_its_own_children() {
             assert_eq!(status.expect("its end").code(), Some(n));
         }
         let restarts = || running.status().row("t/crashes").map(|row| row.restarts);
-        wait::until("beside a service that crashes", || restarts().is_some_and(|restarts| restarts > 0));
+        wait::until("beside a service that crashes", || {
+            restarts().is_some_and(|restarts| restarts > 0)
+        });
         running.stop().await.expect("stopped");
     });
 }

@@ -1,5 +1,5 @@
-//! Runs seeded sequences of adding, stopping and removing children through `Control`, and compares each step
-//! with Erlang/OTP. `WOODWARD_SEQUENCES` sets the number of seeds.
+//! Runs seeded sequences of adding, stopping and removing children through `Control`, and compares
+//! each step with Erlang/OTP. `WOODWARD_SEQUENCES` sets the number of seeds.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use woodward::embed::{
-    AnyChild, Builder, Context, Outcome, Probe, Restart, Running, Service, State, Strategy, Supervisor, Task,
-    TreeEnd,
+    AnyChild, Builder, Context, Outcome, Probe, Restart, Running, Service, State, Strategy,
+    Supervisor, Task, TreeEnd,
 };
 
 use crate::harness::{multi_thread_tests, random};
@@ -21,7 +21,8 @@ const STEPS: usize = 40;
 const BRIEFLY: Duration = Duration::from_millis(10);
 
 async fn dynamic_children_behave_as_in_erlang() {
-    let count = std::env::var("WOODWARD_SEQUENCES").map_or(12, |count| count.parse().expect("a number"));
+    let count =
+        std::env::var("WOODWARD_SEQUENCES").map_or(12, |count| count.parse().expect("a number"));
     let sequences: Vec<Vec<String>> = (0..count).map(generate).collect();
     let expected = run_in_erlang(&sequences.concat());
 
@@ -31,7 +32,8 @@ async fn dynamic_children_behave_as_in_erlang() {
             let result = if tree.take_step(step).await { "ok" } else { "error" };
             let actual = || format!("{result}{}", tree.children());
 
-            // A call must have had its whole effect when it returns, but the reaction to an exit comes later.
+            // A call must have had its whole effect when it returns, but the reaction to an exit
+            // comes later.
             let began = Instant::now();
             while step.starts_with("exit") && actual() != *expected && began.elapsed() < timeout() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -46,16 +48,27 @@ fn generate(seed: usize) -> Vec<String> {
     let mut below = random(seed);
     let mut pick = |words: &[&'static str]| words[below(words.len())];
 
-    // Unlike `terminate_child`, `stop_child` outlasts restarts, so no sequence has both stops and restarts.
+    // Unlike `terminate_child`, `stop_child` outlasts restarts, so no sequence has both stops and
+    // restarts.
     let own: [&[&str]; 2] = [
         &["stop", "stop", "stop", "again", "again_unplugged", "again_unplugged"],
         &["exit", "exit", "exit", "restart_group"],
     ];
-    let common =
-        ["add", "add", "add", "add", "remove", "stop_and_remove", "again", "instance", "remove_instance"];
+    let common = [
+        "add",
+        "add",
+        "add",
+        "add",
+        "remove",
+        "stop_and_remove",
+        "again",
+        "instance",
+        "remove_instance",
+    ];
     let verbs = [own[seed % 2], &common].concat();
 
-    let mut steps = vec![format!("tree {}", ["one_for_one", "rest_for_one", "one_for_all"][seed % 3])];
+    let mut steps =
+        vec![format!("tree {}", ["one_for_one", "rest_for_one", "one_for_all"][seed % 3])];
     for tag in 1..STEPS {
         let id = pick(&["a", "b", "c"]);
         steps.push(match pick(&verbs) {
@@ -84,7 +97,8 @@ fn run_in_erlang(steps: &[String]) -> Vec<String> {
     let output = std::process::Command::new("escript").arg(script).arg(file.path()).output();
     let output = output.expect("Erlang is installed; run `make needs`");
 
-    let lines: Vec<String> = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
+    let lines: Vec<String> =
+        String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
     assert!(output.status.success() && lines.len() == steps.len(), "{output:?}");
     lines
 }
@@ -95,7 +109,8 @@ struct Runs {
     starts_by_tag: HashMap<String, u32>,
     /// Whether every start fails.
     is_unplugged: bool,
-    /// For each path, the label and generation of the running function, and the way to make it exit.
+    /// For each path, the label and generation of the running function, and the way to make it
+    /// exit.
     live: HashMap<String, (String, u64, oneshot::Sender<Outcome>)>,
 }
 
@@ -111,8 +126,12 @@ async fn work(task: Context, runs: SharedRuns, start: String, tag: String) -> Ou
         "late" => {}
         _ => {
             let mut runs = runs.lock().expect("no panic");
-            let starts = *runs.starts_by_tag.entry(tag.to_owned()).and_modify(|n| *n += 1).or_insert(1);
-            runs.live.insert(task.path().to_owned(), (format!("{tag}/{starts}"), task.generation(), exit));
+            let starts =
+                *runs.starts_by_tag.entry(tag.to_owned()).and_modify(|n| *n += 1).or_insert(1);
+            runs.live.insert(
+                task.path().to_owned(),
+                (format!("{tag}/{starts}"), task.generation(), exit),
+            );
             task.ready();
         }
     }
@@ -213,13 +232,17 @@ impl Tree {
             ["remove_instance"] => {
                 let view = running.status();
                 let oldest = view.rows().find(|row| row.path.contains('#'));
-                running.remove_child(oldest.map_or("root/pool/job#0", |row| &row.path)).await.is_ok()
+                running
+                    .remove_child(oldest.map_or("root/pool/job#0", |row| &row.path))
+                    .await
+                    .is_ok()
             }
             _ => panic!("unknown step {step}"),
         }
     }
 
-    /// Describes the children as `dynamic.escript` does, provided that the status agrees with what runs.
+    /// Describes the children as `dynamic.escript` does, provided that the status agrees with what
+    /// runs.
     fn children(&self) -> String {
         let view = self.running.status();
         let runs = self.runs.lock().expect("no panic");

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
 use woodward::embed::details::{ChildError, Exhausted, JobError, Output, TreeEnd};
-use woodward::embed::{Builder, Job, Probe, Restart, Service, Shutdown, State, Supervisor, Task, check};
+use woodward::embed::{
+    Builder, Job, Probe, Restart, Service, Shutdown, State, Supervisor, Task, check,
+};
 
 use crate::ending::shell;
 use crate::harness::{HOUR, finish, idle_task, multi_thread_tests, next_event, row_when, start};
@@ -25,7 +27,8 @@ multi_thread_tests![
 
 async fn outcome_of_a_tree_that_gives_up_survives_every_way_of_ending_it() {
     for way in ["finish", "finish_after", "wait", "stop", "stop_child"] {
-        for (is_nested, is_at_start) in [(false, false), (false, true), (true, false), (true, true)] {
+        for (is_nested, is_at_start) in [(false, false), (false, true), (true, false), (true, true)]
+        {
             let (fault, close) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
             let (fails, closes) = (fault.clone(), close.clone());
             let dome = Task::new("dome", move |task| {
@@ -46,9 +49,13 @@ async fn outcome_of_a_tree_that_gives_up_survives_every_way_of_ending_it() {
 
             let driver = if is_at_start { driver.notifies(HOUR) } else { driver };
             let supervisor = |id| Supervisor::new(id).intensity(0, HOUR);
-            let devices = |id| supervisor(id).child(dome.shutdown(Shutdown::Infinity)).child(driver);
-            let (tree, path) =
-                if is_nested { (supervisor("t").child(devices("s")), "t/s") } else { (devices("t"), "t") };
+            let devices =
+                |id| supervisor(id).child(dome.shutdown(Shutdown::Infinity)).child(driver);
+            let (tree, path) = if is_nested {
+                (supervisor("t").child(devices("s")), "t/s")
+            } else {
+                (devices("t"), "t")
+            };
 
             let running = Builder::new(tree).start().await.expect("the tree starts");
             let (control, mut events) = (running.control(), running.events());
@@ -70,12 +77,19 @@ async fn outcome_of_a_tree_that_gives_up_survives_every_way_of_ending_it() {
                 let error = match way {
                     "wait" => running.wait().await.err().map(|error| error.to_string()),
                     "finish" => running.finish().await.err().map(|error| error.to_string()),
-                    _ => running.finish_after(async { Ok(()) }).await.err().map(|error| error.to_string()),
+                    _ => running
+                        .finish_after(async { Ok(()) })
+                        .await
+                        .err()
+                        .map(|error| error.to_string()),
                 };
 
                 let error = error.unwrap_or_default();
                 let is_named = error.starts_with(&format!("t gave up: {path}/driver: "));
-                assert!(is_named && error.contains("stalled"), "{way}, {is_nested}, {is_at_start}: {error}");
+                assert!(
+                    is_named && error.contains("stalled"),
+                    "{way}, {is_nested}, {is_at_start}: {error}"
+                );
             };
             tokio::join!(close, end);
         }
@@ -108,14 +122,18 @@ async fn outcome_of_a_job_reaches_its_caller_during_a_stop() {
     for notifies in [false, true] {
         let running = start(Supervisor::new("t")).await;
         let control = running.control();
-        let job = interrupted_job(Ok(17)).with(|task| if notifies { task.notifies(HOUR) } else { task });
+        let job =
+            interrupted_job(Ok(17)).with(|task| if notifies { task.notifies(HOUR) } else { task });
 
         let mut result = None;
         let work = async {
             result = Some(control.run_job("t", job).await);
             // Work that ignores the end of its tree must not keep the program from exiting.
             loop {
-                control.run_job("t", Job::new("late", |_| async { Ok(()) })).await.expect_err("too late");
+                control
+                    .run_job("t", Job::new("late", |_| async { Ok(()) }))
+                    .await
+                    .expect_err("too late");
             }
         };
         running.finish_after(work).await.expect("the tree stops cleanly");
@@ -133,7 +151,8 @@ async fn outcome_of_the_work_is_a_failure_unless_the_stop_has_interrupted_it() {
         let running = start(Supervisor::new("t")).await;
         let control = running.control();
         let work = async {
-            let error = control.run_job("t", interrupted_job(Err("no frame"))).await.expect_err("it fails");
+            let error =
+                control.run_job("t", interrupted_job(Err("no frame"))).await.expect_err("it fails");
             assert_eq!(error.to_string(), "t/job was stopped before it completed: no frame");
             Err(if is_own_error { "the disk is full".into() } else { error.into() })
         };
@@ -153,8 +172,8 @@ async fn outcome_of_an_aborted_temporary_child_does_not_fail_the_tree() {
         [(Restart::Temporary, true), (Restart::Temporary, false), (Restart::Permanent, true)]
     {
         let running = start(Supervisor::new("t")).await;
-        let deaf =
-            Task::new("deaf", |_| std::future::pending()).shutdown(Shutdown::Time(Duration::from_millis(1)));
+        let deaf = Task::new("deaf", |_| std::future::pending())
+            .shutdown(Shutdown::Time(Duration::from_millis(1)));
         running.spawn_child("t", deaf.restart(restart)).await.expect("it starts");
         if is_removed {
             running.remove_child("deaf").await.expect("it is removed");
@@ -191,11 +210,13 @@ async fn outcome_of_a_job_that_leaves_a_thread_counts_until_the_thread_returns()
 
 async fn outcome_of_a_failed_process_has_its_last_output() {
     const OUTPUT: &str = "; last output: homing | no such device";
-    let driver = || Service::new("driver", shell("echo homing; echo; echo no such device >&2; exit 3"));
+    let driver =
+        || Service::new("driver", shell("echo homing; echo; echo no such device >&2; exit 3"));
     let unready = || driver().ready(Probe::Log("homed".to_owned()), HOUR);
 
     for (driver, kind) in [(driver(), "ended"), (unready(), "start_failed")] {
-        let mut builder = Builder::new(Supervisor::new("t").child(Supervisor::new("s").child(driver)));
+        let mut builder =
+            Builder::new(Supervisor::new("t").child(Supervisor::new("s").child(driver)));
         let mut events = builder.events();
         let error = match builder.start().await {
             Ok(running) => running.finish().await.expect_err("the tree gives up").to_string(),
@@ -214,14 +235,20 @@ async fn outcome_of_a_failed_process_has_its_last_output() {
     for (output, expected) in [(Output::Auto, OUTPUT), (Output::Null, "")] {
         let driver = driver().restart(Restart::Temporary).plan(|plan| plan.output = output);
         let error = running.spawn_child("t", driver).await.expect("it starts").wait().await;
-        assert_eq!(error.expect_err("it fails").to_string(), format!("t/driver failed: exit 3{expected}"));
+        assert_eq!(
+            error.expect_err("it fails").to_string(),
+            format!("t/driver failed: exit 3{expected}")
+        );
     }
 
     let script = "trap 'echo jammed; exit 3' TERM; echo open; while :; do sleep 1 & wait; done";
     let dome = Service::new("dome", shell(script)).ready(Probe::Log("open".to_owned()), HOUR);
     running.spawn_child("t", dome.shutdown(Shutdown::Infinity)).await.expect("it starts");
     let error = running.finish_after(async { Ok(()) }).await.expect_err("the dome is jammed");
-    assert_eq!(error.to_string(), "t/dome did not stop cleanly: exit 3; last output: open | jammed");
+    assert_eq!(
+        error.to_string(),
+        "t/dome did not stop cleanly: exit 3; last output: open | jammed"
+    );
 }
 
 async fn outcome_of_an_unhealthy_or_killed_process_has_its_last_output() {
@@ -234,7 +261,9 @@ async fn outcome_of_an_unhealthy_or_killed_process_has_its_last_output() {
 
     let unhealthy = driver("").health(check(|| async { Err("no answer") }).every(soon).misses(1));
     let deaf = driver("trap '' TERM;").shutdown(Shutdown::Time(soon));
-    for (driver, is_stopped, cause) in [(unhealthy, false, "health: "), (deaf, true, "it was killed")] {
+    for (driver, is_stopped, cause) in
+        [(unhealthy, false, "health: "), (deaf, true, "it was killed")]
+    {
         let mut builder = Builder::new(Supervisor::new("t").intensity(0, HOUR).child(driver));
         let mut events = builder.events();
         let running = builder.start().await.expect("the tree starts");
@@ -260,7 +289,11 @@ async fn outcome_of_a_stopped_child_names_its_panic_or_its_timeout() {
     let running = start(Supervisor::new("t")).await;
     for (task, shutdown, why) in [
         (panics, Shutdown::Infinity, "the shutter is jammed"),
-        (deaf, Shutdown::Time(Duration::from_millis(1)), "it was killed (its shutdown timeout is 1ms)"),
+        (
+            deaf,
+            Shutdown::Time(Duration::from_millis(1)),
+            "it was killed (its shutdown timeout is 1ms)",
+        ),
     ] {
         let task = task.restart(Restart::Temporary).shutdown(shutdown);
         let child = running.spawn_child("t", task).await.expect("it starts");
@@ -281,14 +314,18 @@ async fn outcome_of_a_clean_stop_is_no_open_incident() {
         return;
     }
     let history = tempfile::tempdir().expect("a directory");
-    let tree = Supervisor::new("t").child(Service::new("a", ["sleep", "1000"])).child(idle_task("b"));
-    let running = Builder::new(tree).history(history.path()).start().await.expect("the tree starts");
+    let tree =
+        Supervisor::new("t").child(Service::new("a", ["sleep", "1000"])).child(idle_task("b"));
+    let running =
+        Builder::new(tree).history(history.path()).start().await.expect("the tree starts");
     assert!(running.ready().await);
     finish(running).await;
 
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_woodward"));
     command.args(["incidents", "--json", "--state"]).arg(history.path());
-    command.env("WOODWARD_SOCKET", history.path().join("none")).env("WOODWARD_SETTINGS", "/dev/null");
+    command
+        .env("WOODWARD_SOCKET", history.path().join("none"))
+        .env("WOODWARD_SETTINGS", "/dev/null");
     let output = command.output().expect("woodward runs");
 
     let answer: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");

@@ -1,4 +1,5 @@
-//! What becomes of tasks when a program takes over the services that have outlived the previous one.
+//! What becomes of tasks when a program takes over the services that have outlived the previous
+//! one.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::process::Command;
 use tracing::span::{Attributes, Id, Record};
 use woodward::embed::{
-    AutoShutdown, Backoff, Builder, Context, Probe, Restart, Service, Shutdown, State, Supervisor, Task,
-    TreeEnd, TreeError, check,
+    AutoShutdown, Backoff, Builder, Context, Probe, Restart, Service, Shutdown, State, Supervisor,
+    Task, TreeEnd, TreeError, check,
 };
 
 use crate::harness::{finish, idle_task, next_event, row_when, start, tests};
@@ -77,9 +77,13 @@ async fn a_tree_that_gives_up_is_an_error_and_is_logged() {
     let inner = Supervisor::new("s").intensity(0, timeout()).child(Task::from_fn("mount", slew));
     let mut builder = Builder::new(Supervisor::new("t").intensity(0, timeout()).child(inner));
     let mut events = builder.events();
-    let error = builder.start().await.expect("the tree starts").wait().await.expect_err("it gives up");
+    let error =
+        builder.start().await.expect("the tree starts").wait().await.expect_err("it gives up");
     let cause = "cannot slew: the serial line is gone";
-    assert_eq!(error.to_string(), format!("t gave up: t/s/mount: {cause}, and the restart limit is 0"));
+    assert_eq!(
+        error.to_string(),
+        format!("t gave up: t/s/mount: {cause}, and the restart limit is 0")
+    );
     assert!(matches!(error, TreeError::GaveUp { end: TreeEnd::GaveUp, .. }));
 
     let first = events.next().await.expect("an event");
@@ -92,7 +96,9 @@ async fn a_tree_that_gives_up_is_an_error_and_is_logged() {
     let log = collector.0.lock().expect("the log is intact").clone();
     for line in [
         "\nDEBUG message=starting path=\"t\"".to_owned(),
-        format!("\nWARN message=ended: crash, {cause} path=\"t/s/mount\" kind=\"ended\" generation="),
+        format!(
+            "\nWARN message=ended: crash, {cause} path=\"t/s/mount\" kind=\"ended\" generation="
+        ),
         "\nERROR message=tree ended: it gave up".to_owned(),
     ] {
         assert!(log.contains(&line), "{line} is not in {log}");
@@ -113,7 +119,10 @@ async fn a_failed_cleanup_is_logged_as_a_warning() {
     assert_eq!(running.wait().await, Ok(()));
 
     let log = collector.0.lock().expect("the log is intact").clone();
-    assert!(log.contains("\nWARN message=ended: crash, the shutter is jammed path=\"t/dome\""), "{log}");
+    assert!(
+        log.contains("\nWARN message=ended: crash, the shutter is jammed path=\"t/dome\""),
+        "{log}"
+    );
 }
 
 async fn a_start_is_logged_as_one_line_for_each_child() {
@@ -126,10 +135,14 @@ async fn a_start_is_logged_as_one_line_for_each_child() {
         Ok(())
     });
     let inner = Supervisor::new("s").child(checked).child(notifying.notifies(timeout()));
-    finish(start(Supervisor::new("t").child(Service::new("a", ["sleep", "1000"])).child(inner)).await).await;
+    finish(
+        start(Supervisor::new("t").child(Service::new("a", ["sleep", "1000"])).child(inner)).await,
+    )
+    .await;
 
     let log = collector.0.lock().expect("the log is intact").clone();
-    let shown = log.lines().filter_map(|line| line.strip_prefix("INFO message=")?.split(" kind=").next());
+    let shown =
+        log.lines().filter_map(|line| line.strip_prefix("INFO message=")?.split(" kind=").next());
     let lines: Vec<&str> = shown.take_while(|line| !line.starts_with("asked to stop")).collect();
     let expected = [
         r#"ready path="t/a""#,
@@ -143,10 +156,14 @@ async fn a_start_is_logged_as_one_line_for_each_child() {
 
 async fn a_task_is_described_in_its_own_words() {
     let soon = Duration::from_millis(10);
-    let failing = check(|| async { Err::<(), _>("the motor has stalled") }).every(soon).timeout(timeout());
+    let failing =
+        check(|| async { Err::<(), _>("the motor has stalled") }).every(soon).timeout(timeout());
     for (task, expected) in [
         (idle_task("a").watchdog(soon), "its health check failed: no call of alive() within 10ms"),
-        (idle_task("a").health(failing.misses(1)), "its health check failed: the motor has stalled"),
+        (
+            idle_task("a").health(failing.misses(1)),
+            "its health check failed: the motor has stalled",
+        ),
     ] {
         let mut builder = Builder::new(Supervisor::new("t").child(task));
         let mut events = builder.events();
@@ -159,7 +176,8 @@ async fn a_task_is_described_in_its_own_words() {
 }
 
 async fn waiting_succeeds_only_if_nothing_failed() {
-    let running = Builder::new(Supervisor::new("t").child(idle_task("a"))).start().await.expect("it starts");
+    let running =
+        Builder::new(Supervisor::new("t").child(idle_task("a"))).start().await.expect("it starts");
     let control = running.control();
     assert_eq!(tokio::join!(running.wait(), async { control.shut_down() }).0, Ok(()));
 
@@ -168,7 +186,8 @@ async fn waiting_succeeds_only_if_nothing_failed() {
     assert_eq!(Builder::new(tree).start().await.expect("it starts").wait().await, Ok(()));
 
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let text = "id = 't'\n[[child]]\nid = 'job'\nkind = 'task'\nrestart = 'temporary'\nessential = true\n";
+    let text =
+        "id = 't'\n[[child]]\nid = 'job'\nkind = 'task'\nrestart = 'temporary'\nessential = true\n";
     std::fs::write(file.path(), text).expect("the file is writable");
     let read = || Builder::read(file.path()).expect("the tree is valid");
     let running = read().task("job", |_| async { Ok(()) }).start().await.expect("it starts");
@@ -179,7 +198,8 @@ async fn waiting_succeeds_only_if_nothing_failed() {
 }
 
 async fn a_subscription_before_the_start_ends_if_the_start_fails() {
-    let mut builder = Builder::new(Supervisor::new("t").child(Service::new("a", ["no-such-program"])));
+    let mut builder =
+        Builder::new(Supervisor::new("t").child(Service::new("a", ["no-such-program"])));
     let mut events = builder.events();
     assert!(builder.start().await.is_err());
     assert!(next_event(&mut events, "t/a", "start_failed").await.text.contains("not found"));
@@ -192,7 +212,8 @@ async fn a_subscription_before_the_start_ends_if_the_start_fails() {
 }
 
 async fn a_slow_consumer_learns_how_many_events_it_missed() {
-    let tree = (0..400).fold(Supervisor::new("t"), |tree, n| tree.child(idle_task(&format!("a{n}"))));
+    let tree =
+        (0..400).fold(Supervisor::new("t"), |tree, n| tree.child(idle_task(&format!("a{n}"))));
     let running = Builder::new(tree).start().await.expect("the tree starts");
     assert!(running.ready().await);
     let mut events = running.events();
@@ -209,8 +230,8 @@ async fn a_slow_consumer_learns_how_many_events_it_missed() {
 }
 
 async fn a_stopped_or_dropped_task_is_reported_as_such() {
-    let deaf =
-        Task::new("deaf", |_| std::future::pending()).shutdown(Shutdown::Time(Duration::from_millis(10)));
+    let deaf = Task::new("deaf", |_| std::future::pending())
+        .shutdown(Shutdown::Time(Duration::from_millis(10)));
     let polite = idle_task("polite").shutdown(Shutdown::Infinity);
     let mut builder = Builder::new(Supervisor::new("t").child(polite).child(deaf));
     let mut events = builder.events();
@@ -269,13 +290,19 @@ async fn the_socket_answers_why_logs_events_and_restart() {
         (&["restart", "driver"], "driver"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_woodward"));
-        command.args(arguments).env("WOODWARD_SOCKET", &socket).env("WOODWARD_SETTINGS", "/dev/null");
+        command
+            .args(arguments)
+            .env("WOODWARD_SOCKET", &socket)
+            .env("WOODWARD_SETTINGS", "/dev/null");
         let output = command.output().await.expect("woodward runs");
         let text = String::from_utf8_lossy(&output.stdout);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(text.contains(expected), "{arguments:?}: {text}{errors}");
         // `status` reports the crashed task in its exit code.
-        assert!(output.status.success() || arguments == ["status"], "{arguments:?}: {text}{errors}");
+        assert!(
+            output.status.success() || arguments == ["status"],
+            "{arguments:?}: {text}{errors}"
+        );
     }
     // Without default features, the program has no `apply` command.
     if cfg!(feature = "full") {
@@ -283,7 +310,8 @@ async fn the_socket_answers_why_logs_events_and_restart() {
         apply.arg("apply").env("WOODWARD_SOCKET", &socket).env("WOODWARD_SETTINGS", "/dev/null");
         let output = apply.output().await.expect("woodward runs");
         assert!(
-            String::from_utf8_lossy(&output.stderr).contains("the program that embeds woodward defines it")
+            String::from_utf8_lossy(&output.stderr)
+                .contains("the program that embeds woodward defines it")
         );
         assert_eq!(output.status.code(), Some(64));
     }
@@ -311,19 +339,24 @@ async fn a_failover_group_is_refused() {
 }
 
 async fn a_probe_can_be_a_health_check() {
-    let start = |probe| Builder::new(Supervisor::new("t").child(idle_task("a").health(probe))).start();
+    let start =
+        |probe| Builder::new(Supervisor::new("t").child(idle_task("a").health(probe))).start();
     let running = start(Probe::Exec(vec!["true".to_owned()])).await.expect("the tree starts");
-    let health = running.handle().plans()[0].workers[0].health.clone().expect("it has a health check");
+    let health =
+        running.handle().plans()[0].workers[0].health.clone().expect("it has a health check");
     assert_eq!((health.every.as_secs(), health.timeout.as_secs(), health.misses), (10, 3, 3));
     running.stop().await.expect("the tree stops");
     let error = start(Probe::Notify).await.map(drop).expect_err("the tree is refused").to_string();
-    assert!(error.starts_with("cannot build t/a: its health check must be a probe that can be"), "{error}");
+    assert!(
+        error.starts_with("cannot build t/a: its health check must be a probe that can be"),
+        "{error}"
+    );
 }
 
 const LATIN_1: &[u8] = b"M\xfcnchen";
 
-/// The program of the next test. Its service writes an inherited variable, a variable of its own and an
-/// argument to a file in its working directory.
+/// The program of the next test. Its service writes an inherited variable, a variable of its own
+/// and an argument to a file in its working directory.
 pub async fn copy_bytes(directory: &Path) -> crate::Outcome {
     let service = Service::program("copy", Path::new("/bin/sh"))
         .args(["-c", r#"printf '%s %s %s' "$INHERITED" "$OWN" "$0" >copy"#])

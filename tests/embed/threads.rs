@@ -17,7 +17,8 @@ tests![
 
 async fn start(child: Task) -> Running {
     let tree = Supervisor::new("t").intensity(1, Duration::from_secs(3600));
-    let running = Builder::new(tree.child(child.notifies(wait::timeout()))).start().await.expect("started");
+    let running =
+        Builder::new(tree.child(child.notifies(wait::timeout()))).start().await.expect("started");
     assert!(running.ready().await);
     running
 }
@@ -47,11 +48,13 @@ async fn a_hung_thread_escalates_and_its_device_is_opened_once() {
             std::thread::park();
         }
     });
-    let encoder =
-        encoder.watchdog(Duration::from_secs(1)).shutdown(Shutdown::Time(Duration::from_millis(10)));
+    let encoder = encoder
+        .watchdog(Duration::from_secs(1))
+        .shutdown(Shutdown::Time(Duration::from_millis(10)));
     let tree = Supervisor::new("t").intensity(1, Duration::from_secs(3600)).child(encoder);
 
-    let error = Builder::new(tree).start().await.expect("started").finish().await.expect_err("it gives up");
+    let error =
+        Builder::new(tree).start().await.expect("started").finish().await.expect_err("it gives up");
     let cause = error.tree.expect("it gives up").to_string();
     assert!(cause.contains("the thread of its previous run has not returned"), "{cause}");
     assert_eq!(error.failed_stops[0].cause, StopFailure::Abandoned);

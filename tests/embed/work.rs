@@ -107,7 +107,9 @@ async fn work_that_panics_leaves_outliving_services_running() {
 
     let running = start().await.expect("it starts");
     let before = row_when(&running, "t/a", |row| row.pid.is_some()).await.pid;
-    tokio::spawn(running.finish_after(async { panic!("on purpose") })).await.expect_err("it panics");
+    tokio::spawn(running.finish_after(async { panic!("on purpose") }))
+        .await
+        .expect_err("it panics");
 
     let running = start().await.expect("it takes over");
     let after = row_when(&running, "t/a", |row| row.pid.is_some()).await.pid;
@@ -151,14 +153,16 @@ async fn work_that_has_moved_on_is_dropped_without_a_warning() {
 
 async fn work_that_fails_or_hangs_after_the_stop_causes_only_a_warning() {
     for (way, what) in [("error", "failed: the disk is full"), ("hang", "was cut off")] {
-        let expected =
-            format!("warning: t has stopped, and the work that had received a job's result {what}\n");
+        let expected = format!(
+            "warning: t has stopped, and the work that had received a job's result {what}\n"
+        );
         assert_eq!(errors_of_program(way), expected);
     }
 }
 
 async fn work_may_hide_the_type_of_an_interruption() {
-    /// Like a boxed `anyhow::Error`, this has the inner error neither as its type nor as its source.
+    /// Like a boxed `anyhow::Error`, this has the inner error neither as its type nor as its
+    /// source.
     #[derive(Debug, thiserror::Error)]
     #[error(transparent)]
     struct Opaque(Box<dyn std::error::Error + Send + Sync>);
@@ -185,7 +189,11 @@ async fn work_may_hide_the_type_of_an_interruption() {
             let error = Opaque(match way {
                 "job" => stopped.into(),
                 "hold" => control.hold("t/s/none", None).await.expect_err("it is refused").into(),
-                _ => control.spawn_child("s", idle_task("late")).await.expect_err("it is refused").into(),
+                _ => control
+                    .spawn_child("s", idle_task("late"))
+                    .await
+                    .expect_err("it is refused")
+                    .into(),
             });
             Err(error.into())
         };

@@ -1,5 +1,5 @@
-//! Limits a fuzz target by CPU time. libFuzzer's own limits use the wall clock, so on a busy machine they end a run
-//! early and report hangs that are none.
+//! Limits a fuzz target by CPU time. libFuzzer's own limits use the wall clock, so on a busy
+//! machine they end a run early and report hangs that are none.
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,16 +24,21 @@ pub fn run(target: fn(&[u8]), data: &[u8]) {
 /// Aborts on a slow input, and ends the run after `FUZZ_CPU_SECONDS`.
 fn watch() {
     let budget = std::env::var("FUZZ_CPU_SECONDS").ok();
-    let budget = budget.map(|seconds| Duration::from_secs(seconds.parse().expect("a number of seconds")));
+    let budget =
+        budget.map(|seconds| Duration::from_secs(seconds.parse().expect("a number of seconds")));
     let (mut input, mut since) = (0, Duration::ZERO);
     loop {
         std::thread::sleep(Duration::from_secs(1));
-        let used = Duration::from(clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).expect("a CPU clock"));
+        let used =
+            Duration::from(clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).expect("a CPU clock"));
         let current = INPUTS.load(Ordering::Relaxed);
         if current != input {
             (input, since) = (current, used);
         }
-        assert!(used - since < INPUT_LIMIT, "one input has taken more than {INPUT_LIMIT:?} of CPU time");
+        assert!(
+            used - since < INPUT_LIMIT,
+            "one input has taken more than {INPUT_LIMIT:?} of CPU time"
+        );
         if budget.is_some_and(|budget| used >= budget) {
             // libFuzzer prints its statistics and exits after the current input.
             raise(Signal::SIGUSR1).expect("a process can signal itself");

@@ -9,10 +9,8 @@ use super::ssh::{Operator, Ran};
 use crate::support::bed::{Bed, kill};
 use crate::support::transcript::assert_transcript;
 
-const OLD: &str =
-    "id = \"t\"\n[[child]]\nid = \"web\"\ncommand = \"sleep 1000\"\nenvironment = { HOME = \"${dir}\" }\n";
-const PART: &str =
-    "id = \"part\"\n[[child]]\nid = \"db\"\ncommand = \"sleep 1001\"\nenvironment_file = \"../db.env\"\n";
+const OLD: &str = "id = \"t\"\n[[child]]\nid = \"web\"\ncommand = \"sleep 1000\"\nenvironment = { HOME = \"${dir}\" }\n";
+const PART: &str = "id = \"part\"\n[[child]]\nid = \"db\"\ncommand = \"sleep 1001\"\nenvironment_file = \"../db.env\"\n";
 
 fn write(bed: &Bed, name: &str, text: &str) {
     fs::create_dir_all(bed.path().join(name).parent().unwrap()).expect("a directory can be made");
@@ -27,7 +25,11 @@ fn a_file_is_copied_with_its_includes_and_layers_after_every_host_has_checked_it
     let new = format!("{OLD}[[child]]\nid = \"part\"\ninclude = \"parts/part.toml\"\n");
     write(&operator.bed, "site.toml", &new);
     write(&operator.bed, "parts/part.toml", PART);
-    write(&operator.bed, "site.d/extra.toml", "[[child]]\nid = \"extra\"\ncommand = \"sleep 1002\"\n");
+    write(
+        &operator.bed,
+        "site.d/extra.toml",
+        "[[child]]\nid = \"extra\"\ncommand = \"sleep 1002\"\n",
+    );
     write(&operator.bed, "db.env", "SECRET=operator\n");
     write(&hosts[0], "db.env", "NAME=a\n");
     write(&hosts[0], "tree.d/own.toml", "intensity = 9\n");
@@ -35,7 +37,11 @@ fn a_file_is_copied_with_its_includes_and_layers_after_every_host_has_checked_it
     // Environment files belong to the host, and the second host has none.
     let ran = operator.run(78, &["apply", "site.toml", "-H", "all", "--json"]);
     assert_eq!(ran.shows("db.env").results(), "a skipped, b failed");
-    assert!(hosts.iter().all(|host| host.read("tree.toml") == OLD && !host.path().join("parts").exists()));
+    assert!(
+        hosts
+            .iter()
+            .all(|host| host.read("tree.toml") == OLD && !host.path().join("parts").exists())
+    );
 
     write(&hosts[1], "db.env", "NAME=b\n");
     operator.run(0, &["apply", "site.toml", "-H", "a", "--dry-run"]).shows("a: add t/part/db");
@@ -48,7 +54,10 @@ fn a_file_is_copied_with_its_includes_and_layers_after_every_host_has_checked_it
     assert_eq!((hosts[0].pid("t/web"), hosts[0].read("db.env")), (web, "NAME=a\n".to_owned()));
 
     fs::remove_file(operator.bed.path().join("site.d/extra.toml")).expect("it is there");
-    operator.run(0, &["apply", "site.toml", "-H", "a"]).shows("a: t/extra stopped").shows("(removed)");
+    operator
+        .run(0, &["apply", "site.toml", "-H", "a"])
+        .shows("a: t/extra stopped")
+        .shows("(removed)");
     assert!(
         !hosts[0].path().join("tree.d/extra.toml").exists()
             && hosts[0].path().join("tree.d/own.toml").exists()
@@ -77,9 +86,14 @@ fn a_directory_has_a_file_for_each_host_and_a_rollback_restores_the_old_file() {
     assert_eq!(hosts.each_ref().map(|host| host.read("tree.toml")), [OLD; 3]);
     assert_eq!(hosts[0].row("t")["revision"], 3);
 
-    // Without `--rollback`, the operator decides. The third host was not reached, and must not go back.
-    operator.run(1, &["apply", "trees", "-H", "all"]).shows("go back with woodward rollback -H all");
-    operator.run(0, &["status", "-H", "all"]).shows("the last rollout is live on a, but has failed on b");
+    // Without `--rollback`, the operator decides. The third host was not reached, and must not go
+    // back.
+    operator
+        .run(1, &["apply", "trees", "-H", "all"])
+        .shows("go back with woodward rollback -H all");
+    operator
+        .run(0, &["status", "-H", "all"])
+        .shows("the last rollout is live on a, but has failed on b");
     assert_eq!(
         operator.run(0, &["apply", "--undo", "-H", "all", "--json"]).results(),
         "a done, b done, c skipped"
@@ -113,13 +127,16 @@ fn the_transcript_of_a_rollout_to_three_hosts() {
     );
 }
 
-/// Returns a tree whose migration waits for the file `RELEASE.go`, and whose service waits for `RELEASE.ready` or `RELEASE.crash`.
+/// Returns a tree whose migration waits for the file `RELEASE.go`, and whose service waits for
+/// `RELEASE.ready` or `RELEASE.crash`.
 fn release(name: &str) -> String {
-    let wait = |files: &str| format!("until ls {files} 2>/dev/null | grep -q .; do sleep 0.05; done");
+    let wait =
+        |files: &str| format!("until ls {files} 2>/dev/null | grep -q .; do sleep 0.05; done");
     let migrate = format!("touch {name}.began; {}", wait(&format!("{name}.go")));
     let start = wait(&format!("{name}.ready {name}.crash"));
-    let web =
-        format!("echo {name} >>served; {start}; rm {name}.crash || {{ echo listening; exec sleep 1000; }}");
+    let web = format!(
+        "echo {name} >>served; {start}; rm {name}.crash || {{ echo listening; exec sleep 1000; }}"
+    );
     format!(
         "id = \"t\"\n[[child]]\nid = \"migrate\"\nkind = \"oneshot\"\napply_first = true\ncommand = [\"sh\", \"-c\", {migrate:?}]\n\
          [[child]]\nid = \"web\"\nready = {{ log = \"listening\", within = \"1h\" }}\ncommand = [\"sh\", \"-c\", {web:?}]\n"
@@ -162,14 +179,18 @@ fn a_host_restores_its_files_after_ctrl_c_or_a_timeout() {
     kill(i32::try_from(apply.id()).expect("a pid"), libc::SIGINT);
     let ran = finish(apply);
     assert_eq!(ran.code, -libc::SIGINT);
-    ran.shows("a unknown the command was interrupted").shows("b skipped").shows("woodward revisions -H a");
+    ran.shows("a unknown the command was interrupted")
+        .shows("b skipped")
+        .shows("woodward revisions -H a");
     touch(&a, &["bad.crash"]);
     a.wait("the previous file", |a| a.read("tree.toml") == OLD);
 
     // The migration fails only after the command has given up.
     let failing = release("late").replace("touch late.began;", "trap 'exit 1' EXIT;");
     write(&operator.bed, "late.toml", &failing);
-    operator.run(75, &["apply", "late.toml", "-H", "b", "--timeout", "100ms"]).shows("timed out after 100ms");
+    operator
+        .run(75, &["apply", "late.toml", "-H", "b", "--timeout", "100ms"])
+        .shows("timed out after 100ms");
     b.wait("the files", |b| b.read("tree.toml") == failing);
     touch(&b, &["late.go"]);
     b.wait("the previous file", |b| b.read("tree.toml") == OLD);
@@ -188,7 +209,8 @@ fn overlapping_deploys_apply_their_own_files_and_leave_those_of_the_live_revisio
     assert_eq!(finish(first).shows("superseded").shows("b skipped").code, 75);
     assert_eq!([a.read("tree.toml"), b.read("tree.toml")], [OLD, OLD]);
 
-    // Two releases queue behind a migration. Each must run its own migration, although they share the file's place.
+    // Two releases queue behind a migration. Each must run its own migration, although they share
+    // the file's place.
     touch(&b, &["v1.ready", "v2.go", "v2.ready", "v3.go", "v3.ready"]);
     let [v1, v2] = ["v1", "v2"].map(|name| begin(&operator, &b, name, &["-H", "b"]));
     write(&operator.bed, "v3.toml", &release("v3"));
@@ -204,7 +226,10 @@ fn overlapping_deploys_apply_their_own_files_and_leave_those_of_the_live_revisio
     let codes = [v1, v2, v3].map(|apply| finish(apply).code);
     for (name, code) in ["v1", "v2", "v3"].into_iter().zip(codes) {
         assert!(b.path().join(format!("{name}.began")).exists(), "{name}");
-        assert!(code == 75 && name != "v3" || code == 0 && b.read("served").contains(name), "{codes:?}");
+        assert!(
+            code == 75 && name != "v3" || code == 0 && b.read("served").contains(name),
+            "{codes:?}"
+        );
     }
     assert_eq!(b.read("tree.toml"), release("v3"));
 }
@@ -225,20 +250,30 @@ fn a_rollback_compares_hosts_by_digest() {
     });
     let served = || hosts.each_ref().map(|host| host.read("served").trim().to_owned());
     let deploy = |release: &str, hosts: &str| {
-        operator.run(0, &["apply", "--var", &format!("release={release}"), "-H", hosts, "--parallel=2"]);
+        operator.run(
+            0,
+            &["apply", "--var", &format!("release={release}"), "-H", hosts, "--parallel=2"],
+        );
     };
     deploy("v2", "all");
     let listed = operator.run(0, &["revisions", "t", "-H", "all", "--json"]).json();
     let digest = listed[1]["revisions"][0]["digest"].as_str().expect("a digest");
-    operator.run(0, &["revisions", "-H", "all"]).shows(&format!("t: digest {digest} is in effect on a, b"));
+    operator
+        .run(0, &["revisions", "-H", "all"])
+        .shows(&format!("t: digest {digest} is in effect on a, b"));
 
     // The rollout of v3 has reached only the first host, so the second must not go back to v1.
     deploy("v3", "a");
-    operator.run(0, &["status", "-H", "all"]).shows("t differs between hosts that had the same revision");
+    operator
+        .run(0, &["status", "-H", "all"])
+        .shows("t differs between hosts that had the same revision");
     let plan = operator.run(0, &["rollback", "-H", "all", "--dry-run"]);
-    plan.shows("a skipped the check passed").shows("b skipped the last rollout did not change this host");
+    plan.shows("a skipped the check passed")
+        .shows("b skipped the last rollout did not change this host");
     operator.run(64, &["rollback", "-H", "all", "--to", "2"]).shows("--digest");
-    operator.run(64, &["rollback", "-H", "all", "--digest", "0123456789abcdef"]).shows("no revision");
+    operator
+        .run(64, &["rollback", "-H", "all", "--digest", "0123456789abcdef"])
+        .shows("no revision");
     operator.run(64, &["rollback", "other", "-H", "all"]).shows("none of the hosts runs this tree");
     assert_eq!(served(), ["v3", "v2"]);
     let web = hosts[1].pid("t/web");

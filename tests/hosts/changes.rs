@@ -29,9 +29,11 @@ fn a_change_stops_at_the_first_failure_unless_told_to_keep_going() {
 #[test]
 fn arguments_reach_the_host_unchanged_and_its_history_names_the_operator() {
     let operator = Operator::new("");
-    let (a, _other) = (operator.host("a", TREE), operator.host("other", &TREE.replace("web", "db")));
+    let (a, _other) =
+        (operator.host("a", TREE), operator.host("other", &TREE.replace("web", "db")));
     let reason = "it's $(touch x); \"now\" -H b";
-    let ran = operator.run(0, &["hold", "web", "-H", "a,other", "--parallel", "2", "-m", reason, "--json"]);
+    let ran = operator
+        .run(0, &["hold", "web", "-H", "a,other", "--parallel", "2", "-m", reason, "--json"]);
     assert_eq!(ran.results(), "a done, other skipped");
     let machine = nix::unistd::gethostname().expect("a host name").to_string_lossy().into_owned();
     let by = format!("root@{} through root", machine.split('.').next().unwrap());
@@ -63,7 +65,8 @@ fn upgrade_and_shutdown_reach_every_host_and_can_be_repeated() {
 #[test]
 fn a_host_that_is_lost_during_a_change_is_unknown() {
     let operator = Operator::new("");
-    let tree = format!("{TREE}autostart = false\nready = {{ log = \"never\", within = \"10m\" }}\n");
+    let tree =
+        format!("{TREE}autostart = false\nready = {{ log = \"never\", within = \"10m\" }}\n");
     let hosts = ["a", "b"].map(|name| operator.host(name, &tree));
     let ran = std::thread::scope(|scope| {
         let command = scope.spawn(|| operator.run(75, &["start", "web", "-H", "a,b", "--json"]));

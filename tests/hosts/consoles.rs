@@ -34,7 +34,8 @@ fn top_shows_every_host_and_restarts_a_service_on_one() {
     let operator = Operator::new("site = [\"a\", \"b\"]");
     let (a, b) = (operator.host("a", TREE), operator.host("b", TREE));
     let before = [a.pid("t/web"), b.pid("t/web")];
-    // The server has the operator's environment, so it is killed with the operator's other processes.
+    // The server has the operator's environment, so it is killed with the operator's other
+    // processes.
     let tmux = |args: &[&str]| {
         let template = operator.command(&[]);
         let variables = template.get_envs().filter_map(|(name, value)| Some((name, value?)));
@@ -62,7 +63,9 @@ fn top_shows_every_host_and_restarts_a_service_on_one() {
     tmux(&["send-keys", "End", "r"]);
     shows("restart b:t/web? y/n");
     tmux(&["send-keys", "y"]);
-    b.wait("the restart", |b| b.row("t/web")["state"] == "up" && b.row("t/web")["pid"] != before[1]);
+    b.wait("the restart", |b| {
+        b.row("t/web")["state"] == "up" && b.row("t/web")["pid"] != before[1]
+    });
     assert_eq!(a.pid("t/web"), before[0]);
     assert!(b.client_ok(&["events"]).contains(" through root"));
 }
@@ -75,8 +78,8 @@ fn attach_and_exec_reach_a_service_on_another_host() {
     console::wait_for(&a, &["logs", "ioc"], "got [dbl]");
     console::wait_for(&a, &["events", "ioc"], "through root typed: dbl");
     // This is more output than the connection buffers.
-    let ran =
-        operator.run(7, &["exec", "plain", "-H", "a", "--", "sh", "-c", "yes | head -c 3000000; exit 7"]);
+    let ran = operator
+        .run(7, &["exec", "plain", "-H", "a", "--", "sh", "-c", "yes | head -c 3000000; exit 7"]);
     assert!(ran.stdout == "y\n".repeat(1_500_000), "{} bytes", ran.stdout.len());
     assert_eq!(operator.logins(), 2);
 }

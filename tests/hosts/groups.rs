@@ -30,10 +30,12 @@ fn nodes_do_not_differ_by_an_environment_file_of_their_own() {
 
 #[test]
 fn a_site_is_operated_from_one_terminal() {
-    let (operator, etcd) = (Operator::new("site = [\"dv01\", \"gas02\", \"gas01\"]"), Etcd::with_members(1));
-    let central = CENTRAL
-        .replace("gate = false", "gate = false\nfailback = \"manual\"")
-        .replace("\"sleep 1000\"", "[\"sh\", \"-c\", \"echo running on $WOODWARD_NODE; exec sleep 1000\"]");
+    let (operator, etcd) =
+        (Operator::new("site = [\"dv01\", \"gas02\", \"gas01\"]"), Etcd::with_members(1));
+    let central = CENTRAL.replace("gate = false", "gate = false\nfailback = \"manual\"").replace(
+        "\"sleep 1000\"",
+        "[\"sh\", \"-c\", \"echo running on $WOODWARD_NODE; exec sleep 1000\"]",
+    );
     let central = central
         + "[[child]]\nid = \"backup\"\nkind = \"oneshot\"\ncommand = \"sleep 1000\"\nschedule = \"0 3 29 2 *\"\n";
     let gas01 = node(&operator, &etcd, "gas01", &central);
@@ -46,7 +48,8 @@ fn a_site_is_operated_from_one_terminal() {
     let with_archive = format!("{central}[[child]]\nid = \"archive\"\ncommand = \"sleep 1000\"\n");
     let dependent = ANTENNA.replace("acs/manager", "acs/archive");
     for (name, tree) in [("gas01", &with_archive), ("gas02", &with_archive), ("dv01", &dependent)] {
-        std::fs::create_dir_all(operator.bed.path().join("new").join(name)).expect("a directory can be made");
+        std::fs::create_dir_all(operator.bed.path().join("new").join(name))
+            .expect("a directory can be made");
         operator.bed.write(&format!("new/{name}/t.toml"), tree);
     }
     assert_eq!(
@@ -59,7 +62,10 @@ fn a_site_is_operated_from_one_terminal() {
         operator.run(0, &["rollback", "-H", "all", "--json"]).plan(),
         "1 dv01 rollback antenna --to 1, 2 gas01 rollback acs --to 1"
     );
-    assert_eq!([&gas01, &gas02, &dv01].map(|host| host.read("acs.toml")), [&central, &central, ANTENNA]);
+    assert_eq!(
+        [&gas01, &gas02, &dv01].map(|host| host.read("acs.toml")),
+        [&central, &central, ANTENNA]
+    );
 
     let manager = gas01.pid("acs/manager");
     operator.run(1, &["restart", "manager", "-H", "all,!gas01"]).shows("it runs on gas01");
@@ -68,7 +74,8 @@ fn a_site_is_operated_from_one_terminal() {
     assert_eq!(plan, "1 gas01 restart acs/manager");
 
     // The standby gets the silence too, and the host that only follows the service does not.
-    let silences = || [&gas01, &gas02, &dv01].map(|host| list(host)["silences"][0]["path"] == "acs/manager");
+    let silences =
+        || [&gas01, &gas02, &dv01].map(|host| list(host)["silences"][0]["path"] == "acs/manager");
     operator.run(0, &["silence", "manager", "--for", "1h", "-H", "all"]);
     assert_eq!(silences(), [true, true, false]);
     operator.run(0, &["silence", "acs", "--end", "-H", "all"]);
@@ -83,7 +90,9 @@ fn a_site_is_operated_from_one_terminal() {
         operator.run(0, &["cluster", "status", "--json", "-H", "all"]).json()["groups"][0]["node"],
         "gas02"
     );
-    operator.run(64, &["cluster", "drain", "gas03", "-H", "gas01"]).shows("gas01: cannot find gas03");
+    operator
+        .run(64, &["cluster", "drain", "gas03", "-H", "gas01"])
+        .shows("gas01: cannot find gas03");
     operator.run(0, &["logs", "acs/manager", "-H", "gas01"]).shows("running on gas01");
     operator.run(0, &["events", "backup", "-H", "all"]).shows("its failover group left this node");
 
@@ -99,7 +108,8 @@ fn a_former_owner_is_up_as_a_standby_and_its_log_is_needed_for_an_audit() {
     let central = CENTRAL.replace("gate = false", "gate = false\nfailback = \"manual\"");
     let mut gas01 = Bed::new();
     gas01.settings(&format!("node = \"gas01\"\netcd = \"{}\"\n", etcd.url(0)));
-    let own = gas01.write("own.toml", "id = 'own'\n[[child]]\nid = 'agent'\ncommand = 'sleep 1000'\n");
+    let own =
+        gas01.write("own.toml", "id = 'own'\n[[child]]\nid = 'agent'\ncommand = 'sleep 1000'\n");
     gas01.run(&[gas01.write("acs.toml", &central), own]);
     gas01.wait("the group to run", |host| host.client(&["is-up", "acs"]).status.success());
     operator.add("gas01", &gas01);
@@ -107,7 +117,9 @@ fn a_former_owner_is_up_as_a_standby_and_its_log_is_needed_for_an_audit() {
     let wait = format!("{}s", wait::timeout().as_secs());
     operator.run(0, &["is-up", "-H", "all", "--wait", &wait]);
 
-    gas01.wait("the move", |host| host.client(&["cluster", "move", "acs", "gas02"]).status.success());
+    gas01.wait("the move", |host| {
+        host.client(&["cluster", "move", "acs", "gas02"]).status.success()
+    });
     operator.run(0, &["is-up", "-H", "all", "--wait", &wait]);
     operator.run(0, &["is-up", "-H", "all"]);
 
@@ -125,10 +137,14 @@ fn a_former_owner_is_up_as_a_standby_and_its_log_is_needed_for_an_audit() {
 #[test]
 fn a_deploy_is_not_live_unchecked_after_a_daemon_crash() {
     let (operator, etcd) = (Operator::new(""), Etcd::with_members(1));
-    let tree = CENTRAL.replace(r#""2s", hold = "15s", wait = "18s""#, r#""500ms", hold = "6s", wait = "7s""#);
+    let tree = CENTRAL
+        .replace(r#""2s", hold = "15s", wait = "18s""#, r#""500ms", hold = "6s", wait = "7s""#);
     let mut gas01 = node(&operator, &etcd, "gas01", &tree);
     gas01.wait("the group to run", |host| is_up(host, "acs/manager"));
-    gas01.write("acs.toml", &format!("{tree}ready = {{ log = \"never\", within = \"1h\" }}\nnice = 1\n"));
+    gas01.write(
+        "acs.toml",
+        &format!("{tree}ready = {{ log = \"never\", within = \"1h\" }}\nnice = 1\n"),
+    );
     let mut apply = gas01.command();
     let mut apply = apply
         .args(["apply", "--rollback"])
@@ -141,7 +157,8 @@ fn a_deploy_is_not_live_unchecked_after_a_daemon_crash() {
     });
     let state = |host: &crate::support::bed::Bed| {
         let listed: serde_json::Value =
-            serde_json::from_str(&host.client_ok(&["revisions", "acs", "2", "--json"])).expect("it is JSON");
+            serde_json::from_str(&host.client_ok(&["revisions", "acs", "2", "--json"]))
+                .expect("it is JSON");
         listed[0]["state"].as_str().expect("a state").to_owned()
     };
     let service = gas01.pid("acs/manager");
@@ -195,32 +212,42 @@ fn a_second_failover_group_is_rolled_out_but_a_first_one_is_refused() {
 #[test]
 fn is_up_follows_a_group_that_moves_during_the_wait() {
     let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
-    let tree =
-        format!("{CENTRAL}ready = {{ exec = [\"test\", \"-e\", \"${{dir}}/ready\"], within = \"1h\" }}\n");
+    let tree = format!(
+        "{CENTRAL}ready = {{ exec = [\"test\", \"-e\", \"${{dir}}/ready\"], within = \"1h\" }}\n"
+    );
     let [gas01, gas02] = ["gas01", "gas02"].map(|name| node(&operator, &etcd, name, &tree));
     gas02.write("ready", "");
-    gas01.wait("the group to start", |host| host.status().iter().any(|row| row["state"] == "starting"));
+    gas01.wait("the group to start", |host| {
+        host.status().iter().any(|row| row["state"] == "starting")
+    });
     gas01.wait("the standby", |host| {
         let preview = host.client(&["cluster", "what-if", "kill", "gas01", "--json"]).stdout;
         String::from_utf8_lossy(&preview).contains("\"to\": \"gas02\"")
     });
 
-    let mut waiting =
-        operator.command(&["is-up", "acs", "-H", "all", "--wait", "1h"]).spawn().expect("it starts");
+    let mut waiting = operator
+        .command(&["is-up", "acs", "-H", "all", "--wait", "1h"])
+        .spawn()
+        .expect("it starts");
     wait::until("both logins", || operator.logins() >= 2);
     gas01.client_ok(&["cluster", "move", "acs", "gas02"]);
 
-    assert!(wait::until_some("is-up to exit", || waiting.try_wait().expect("it is a child")).success());
+    assert!(
+        wait::until_some("is-up to exit", || waiting.try_wait().expect("it is a child")).success()
+    );
 }
 
 #[test]
 fn a_rollout_that_moves_a_group_fails_if_the_group_fails_on_its_new_node() {
     let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
-    let command = r#"["sh", "-c", "[ $WOODWARD_NODE = gas01 ] && exec sleep 1000; sleep 0.2; exit 3"]"#;
+    let command =
+        r#"["sh", "-c", "[ $WOODWARD_NODE = gas01 ] && exec sleep 1000; sleep 0.2; exit 3"]"#;
     // Its uptime keeps the verdict open until the manager has failed, even on a busy machine.
     let other = "[[child]]\nid = \"other\"\ncommand = \"sleep 1000\"\nlimit.min_uptime = \"10s\"\n";
-    let tree =
-        format!("intensity = 1\n{}backoff = false\n{other}", CENTRAL.replace("\"sleep 1000\"", command));
+    let tree = format!(
+        "intensity = 1\n{}backoff = false\n{other}",
+        CENTRAL.replace("\"sleep 1000\"", command)
+    );
     let _nodes = ["gas01", "gas02"].map(|name| node(&operator, &etcd, name, &tree));
     operator.run(0, &["is-up", "-H", "all", "--wait", &format!("{}s", wait::timeout().as_secs())]);
 
@@ -232,7 +259,9 @@ fn a_rollout_that_moves_a_group_fails_if_the_group_fails_on_its_new_node() {
 fn a_rollout_warns_if_it_leaves_a_standby_that_cannot_start() {
     let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
     let [gas01, _gas02] = ["gas01", "gas02"].map(|name| node(&operator, &etcd, name, CENTRAL));
-    gas01.wait("a standby", |host| cluster_status(host)["groups"][0]["survival"]["verdict"] == "yes");
+    gas01.wait("a standby", |host| {
+        cluster_status(host)["groups"][0]["survival"]["verdict"] == "yes"
+    });
 
     write_program(&gas01.path().join("new"), "#!/bin/sh\nexec sleep 1000\n");
     operator.bed.write("new.toml", &CENTRAL.replace("sleep 1000", "${dir}/new"));
@@ -242,5 +271,6 @@ fn a_rollout_warns_if_it_leaves_a_standby_that_cannot_start() {
 }
 
 fn cluster_status(host: &Bed) -> serde_json::Value {
-    serde_json::from_slice(&host.client(&["cluster", "status", "--json"]).stdout).unwrap_or_default()
+    serde_json::from_slice(&host.client(&["cluster", "status", "--json"]).stdout)
+        .unwrap_or_default()
 }

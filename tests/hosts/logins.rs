@@ -17,7 +17,10 @@ fn hosts_are_reached_through_a_jump_host_with_default_limits() {
     let jump = format!(
         "HostName 127.0.0.1\nPort {port}\nIdentityFile {dir}/user_key\nIdentitiesOnly yes\nKexAlgorithms curve25519-sha256"
     );
-    operator.configure("jump", &format!("{jump}\nHostKeyAlias site\nUserKnownHostsFile {dir}/known_hosts"));
+    operator.configure(
+        "jump",
+        &format!("{jump}\nHostKeyAlias site\nUserKnownHostsFile {dir}/known_hosts"),
+    );
     operator.configure("stranger", &format!("{jump}\nUserKnownHostsFile {dir}/none"));
     // These options are meant for interactive logins. The forward's port is taken.
     let interactive = format!(
@@ -35,9 +38,15 @@ fn hosts_are_reached_through_a_jump_host_with_default_limits() {
     let prompt = operator.bed.path().join("prompt");
     write_program(&prompt, &format!("#!/bin/sh\ntouch {dir}/prompted\n"));
     let mut command = operator.command(&["status", "-H", "behind"]);
-    let out =
-        command.env("SSH_ASKPASS", prompt).env("SSH_ASKPASS_REQUIRE", "force").output().expect("it starts");
-    assert!(String::from_utf8_lossy(&out.stderr).contains("Host key verification failed"), "{out:?}");
+    let out = command
+        .env("SSH_ASKPASS", prompt)
+        .env("SSH_ASKPASS_REQUIRE", "force")
+        .output()
+        .expect("it starts");
+    assert!(
+        String::from_utf8_lossy(&out.stderr).contains("Host key verification failed"),
+        "{out:?}"
+    );
     assert!(!operator.bed.path().join("prompted").exists());
 
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
@@ -59,8 +68,10 @@ fn a_change_connects_to_no_more_hosts_at_a_time_than_it_may() {
             "#!/bin/sh\nmkdir busy || exit 255\nsleep 0.2\nrmdir busy\nshift\nWOODWARD_SOCKET={socket} exec \"$@\"\n"
         ),
     );
-    let settings =
-        format!("ssh_command = {login:?}\nremote_program = {:?}\nhost_timeout = \"1h\"\n", program());
+    let settings = format!(
+        "ssh_command = {login:?}\nremote_program = {:?}\nhost_timeout = \"1h\"\n",
+        program()
+    );
     operator.settings(&settings);
     operator.client_ok(&["apply", "--dry-run", "-H", "a,b,c", "--parallel", "1"]);
 }
@@ -73,7 +84,8 @@ fn a_daemon_that_the_login_cannot_access_is_not_taken_for_stopped() {
     host.settings(&format!("runtime_directory = \"{dir}/run\"\nstate_directory = \"{dir}/lib\"\n"));
     host.write("t.toml", &TREE.replace("\"t\"", "\"hosts-access\""));
     let local = |args: &[&str]| {
-        let out = host.command().env_remove("WOODWARD_SOCKET").args(args).output().expect("it starts");
+        let out =
+            host.command().env_remove("WOODWARD_SOCKET").args(args).output().expect("it starts");
         assert!(out.status.success(), "{out:?}");
     };
     local(&["run", "-d", "t.toml"]);
@@ -84,7 +96,11 @@ fn a_daemon_that_the_login_cannot_access_is_not_taken_for_stopped() {
         program().display()
     );
     write_program(&host.path().join("bin/woodward"), &script);
-    operator.add_with("h", &host.path().join("bin"), &format!("WOODWARD_SETTINGS={dir}/woodward.toml"));
+    operator.add_with(
+        "h",
+        &host.path().join("bin"),
+        &format!("WOODWARD_SETTINGS={dir}/woodward.toml"),
+    );
     let outputs = [&["stop", "-H", "h"][..], &["status", "-H", "h", "--json"]]
         .map(|args| operator.command(args).output().expect("it starts"));
     local(&["shutdown", "hosts-access"]);

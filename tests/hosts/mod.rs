@@ -13,5 +13,4 @@ pub mod ssh;
 mod waits;
 
 /// A tree with one service that prints a line.
-const TREE: &str =
-    "id = \"t\"\n[[child]]\nid = \"web\"\ncommand = [\"sh\", \"-c\", \"echo started $$; exec sleep 1000\"]\n";
+const TREE: &str = "id = \"t\"\n[[child]]\nid = \"web\"\ncommand = [\"sh\", \"-c\", \"echo started $$; exec sleep 1000\"]\n";

@@ -26,7 +26,8 @@ fn write(bed: &Bed, name: &str, text: &str) {
     bed.write(name, text);
 }
 
-/// Gives the operator a release of two files. It does not start on a host that has the file `rejects-NAME`.
+/// Gives the operator a release of two files. It does not start on a host that has the file
+/// `rejects-NAME`.
 fn write_release(operator: &Operator, name: &str) {
     write(&operator.bed, "app/name", name);
     let script = format!(
@@ -54,7 +55,8 @@ fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() 
         write(&operator.bed, name, "the operator's");
     }
     let private = fs::Permissions::from_mode(0o640);
-    fs::set_permissions(operator.bed.path().join("app/lib/key"), private).expect("a mode can be set");
+    fs::set_permissions(operator.bed.path().join("app/lib/key"), private)
+        .expect("a mode can be set");
 
     operator.run(0, &["apply", "t.toml", "-H", "a", "--dry-run"]).shows("app/serve");
     assert!(!host.path().join("app").exists());
@@ -116,10 +118,16 @@ fn a_failed_rollout_and_a_rollback_bring_the_previous_files_back() {
     let directory = || hosts[0].path().join("app").metadata().expect("a directory").ino();
     let before = (hosts[0].pid("t/web"), directory());
     assert_eq!(apply(1, "refused").results(), "a failed, b skipped");
-    assert_eq!(((hosts[0].pid("t/web"), directory()), release_of(&hosts[0])), (before, both("one")));
+    assert_eq!(
+        ((hosts[0].pid("t/web"), directory()), release_of(&hosts[0])),
+        (before, both("one"))
+    );
 
     hosts[1].write("rejects-two", "");
-    assert_eq!(apply(1, "two").shows("rolled back to the previous files").results(), "a undone, b failed");
+    assert_eq!(
+        apply(1, "two").shows("rolled back to the previous files").results(),
+        "a undone, b failed"
+    );
     assert_eq!(hosts.each_ref().map(release_of), [both("one"), both("one")]);
 
     apply(0, "three");
@@ -127,7 +135,10 @@ fn a_failed_rollout_and_a_rollback_bring_the_previous_files_back() {
     operator.run(0, &["rollback", "-H", "all"]);
     assert_eq!(hosts.each_ref().map(release_of), [both("one"), both("one")]);
 
-    let names = fs::read_dir(hosts[0].path()).expect("a directory").flatten().map(|entry| entry.file_name());
+    let names = fs::read_dir(hosts[0].path())
+        .expect("a directory")
+        .flatten()
+        .map(|entry| entry.file_name());
     assert_eq!(names.filter(|name| name.to_string_lossy().starts_with(".woodward-new")).count(), 0);
 }
 
@@ -150,7 +161,8 @@ fn a_copy_leaves_unchanged_files_alone_and_a_rollback_leaves_new_data() {
     set_mode(&host, "app/key", 0o600);
     set_mode(&host, "app/name", 0o600);
     set_mode(&operator.bed, "app/name", 0o644);
-    let key = || host.path().join("app/key").metadata().map(|it| (it.ino(), it.mode())).expect("a file");
+    let key =
+        || host.path().join("app/key").metadata().map(|it| (it.ino(), it.mode())).expect("a file");
     let before = key();
     write(&host, "app/cache.json", "{}");
     write(&host, "app/name", "rewritten by the service");
@@ -188,7 +200,8 @@ fn a_copy_into_the_directory_of_the_tree_file_removes_only_what_was_copied() {
     fs::remove_file(operator.bed.path().join("site/second")).expect("it is there");
     operator.run(0, &["apply", "site/t.toml", "-H", "a"]);
 
-    let exists = ["notes", "first", "second", "env"].map(|name| host.path().join("site").join(name).exists());
+    let exists = ["notes", "first", "second", "env"]
+        .map(|name| host.path().join("site").join(name).exists());
     assert_eq!(exists, [true, true, false, false]);
     operator.run(0, &["apply", "site/t.toml", "-H", "a", "--dry-run"]).shows("is up to date");
 }
@@ -226,7 +239,9 @@ fn a_rollback_restores_the_owner_the_mode_and_the_capabilities_of_a_file() {
     operator.run(0, &["apply", "t.toml", "-H", "a"]);
 
     // With the cache, the replaced state has another digest than the revision.
-    on_host("cd app; chown 7:8 serve; chmod 2750 serve; setcap cap_net_bind_service=ep serve; echo x >cache");
+    on_host(
+        "cd app; chown 7:8 serve; chmod 2750 serve; setcap cap_net_bind_service=ep serve; echo x >cache",
+    );
     write_release(&operator, "two");
     operator.run(0, &["apply", "t.toml", "-H", "a"]);
     operator.run(0, &["rollback", "-H", "a"]);

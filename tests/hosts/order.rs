@@ -48,8 +48,10 @@ pub(super) fn is_up(host: &Bed, path: &str) -> bool {
 
 #[test]
 fn paths_follow_their_group_and_a_site_stops_and_starts_in_dependency_order() {
-    let (operator, etcd) =
-        (Operator::new("central = [\"gas01\", \"gas02\"]\nantennas = [\"dv01\"]"), Etcd::with_members(1));
+    let (operator, etcd) = (
+        Operator::new("central = [\"gas01\", \"gas02\"]\nantennas = [\"dv01\"]"),
+        Etcd::with_members(1),
+    );
     let gas01 = node(&operator, &etcd, "gas01", CENTRAL);
     let gas02 = node(&operator, &etcd, "gas02", CENTRAL);
     let dv01 = node(&operator, &etcd, "dv01", ANTENNA);
@@ -75,7 +77,8 @@ fn paths_follow_their_group_and_a_site_stops_and_starts_in_dependency_order() {
     operator.run(0, &["start", "-H", "central"]).shows("gas01 done");
 
     // The standby is named first, but must not keep a file that fails on the group's node.
-    let bad = format!("{CENTRAL}[[child]]\nid = \"bad\"\nkind = \"oneshot\"\ncommand = \"false\"\n");
+    let bad =
+        format!("{CENTRAL}[[child]]\nid = \"bad\"\nkind = \"oneshot\"\ncommand = \"false\"\n");
     operator.bed.write("bad.toml", &bad);
     let ran = operator.run(1, &["apply", "bad.toml", "-H", "gas02,gas01", "--rollback", "--json"]);
     assert_eq!(ran.results(), "gas02 skipped, gas01 failed");
@@ -97,8 +100,10 @@ fn paths_follow_their_group_and_a_site_stops_and_starts_in_dependency_order() {
 
 #[test]
 fn a_standby_detaches_and_reports_lost_quorum() {
-    let (operator, mut etcd) = (Operator::new("central = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
-    let tree = CENTRAL.replace(r#""2s", hold = "15s", wait = "18s""#, r#""500ms", hold = "6s", wait = "7s""#);
+    let (operator, mut etcd) =
+        (Operator::new("central = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
+    let tree = CENTRAL
+        .replace(r#""2s", hold = "15s", wait = "18s""#, r#""500ms", hold = "6s", wait = "7s""#);
     let gas01 = node(&operator, &etcd, "gas01", &tree);
     gas01.wait("the group to run", |host| is_up(host, "acs/manager"));
 
@@ -106,7 +111,8 @@ fn a_standby_detaches_and_reports_lost_quorum() {
     gas02.settings(&format!("node = \"gas02\"\netcd = \"{}\"\n", etcd.url(0)));
     gas02.write("acs.toml", &tree);
     let timeout = format!("--timeout={}s", wait::timeout().as_secs());
-    let out = gas02.command().args(["run", "-d", "acs.toml", "--state", "state", &timeout]).output();
+    let out =
+        gas02.command().args(["run", "-d", "acs.toml", "--state", "state", &timeout]).output();
     let out = out.expect("it starts");
     let text = String::from_utf8_lossy(&out.stdout);
     assert!(out.status.success() && text.contains("standby: acs runs on gas01"), "{out:?}");
@@ -115,7 +121,8 @@ fn a_standby_detaches_and_reports_lost_quorum() {
     etcd.kill(0);
     for host in [&gas01, &gas02] {
         host.wait("the lease to expire", |host| {
-            String::from_utf8_lossy(&host.client(&["cluster", "status"]).stdout).contains("no quorum")
+            String::from_utf8_lossy(&host.client(&["cluster", "status"]).stdout)
+                .contains("no quorum")
         });
     }
     let ran = operator.run(0, &["status", "-H", "central"]);
@@ -123,7 +130,10 @@ fn a_standby_detaches_and_reports_lost_quorum() {
     gas01.wait("the service to be killed", |host| host.state("acs") == "stopped");
     for path in ["acs", "acs/manager"] {
         let why = operator.run(0, &["why", path, "-H", "gas01"]);
-        assert!(!why.shows("because this node lost its lease").stdout.contains("on request"), "{why:?}");
+        assert!(
+            !why.shows("because this node lost its lease").stdout.contains("on request"),
+            "{why:?}"
+        );
     }
     operator.run(1, &["start", "-H", "central"]).shows("gas01 failed cannot start acs: no quorum");
     gas02.client_ok(&["shutdown"]);

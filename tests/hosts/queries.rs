@@ -18,8 +18,13 @@ fn status_has_a_line_per_host_with_problems_first() {
     b.client_ok(&["stop", "web"]);
 
     let ran = operator.run(69, &["status", "-H", "all"]);
-    let starts: Vec<Vec<&str>> =
-        ran.stdout.lines().skip(1).take(3).map(|line| line.split_whitespace().take(3).collect()).collect();
+    let starts: Vec<Vec<&str>> = ran
+        .stdout
+        .lines()
+        .skip(1)
+        .take(3)
+        .map(|line| line.split_whitespace().take(3).collect())
+        .collect();
     let stopped = b.row("t")["condition"].as_str().expect("a condition").to_owned();
     assert_eq!(
         starts,
@@ -29,7 +34,8 @@ fn status_has_a_line_per_host_with_problems_first() {
     );
     ran.shows("Connection refused");
 
-    let hosts = operator.run(0, &["status", "web", "-H", "[ab]", "--json", "--parallel", "1"]).json();
+    let hosts =
+        operator.run(0, &["status", "web", "-H", "[ab]", "--json", "--parallel", "1"]).json();
     assert_eq!((&hosts[0]["host"], &hosts[0]["condition"]), (&"b".into(), &"stopped".into()));
     assert_eq!(
         (&hosts[1]["rows"][0]["path"], &hosts[1]["rows"][0]["state"]),
@@ -49,7 +55,8 @@ fn status_has_a_line_per_host_with_problems_first() {
 #[test]
 fn status_lists_the_open_problems_of_each_host() {
     let operator = Operator::new("antennas = [\"a\", \"b\"]");
-    let tree = "id = 't'\nchild = [{ id = 'web', command = 'sleep 1000', limit = { intensity = 0 } }]";
+    let tree =
+        "id = 't'\nchild = [{ id = 'web', command = 'sleep 1000', limit = { intensity = 0 } }]";
     let _a = operator.host("a", tree);
     let b = operator.host("b", tree);
 
@@ -70,21 +77,31 @@ fn a_host_without_a_usable_woodward_gets_a_clear_message() {
         operator.bed.path().join(name)
     };
     operator.add_with("bare", &dir("empty"), "");
-    operator.run(69, &["status", "-H", "bare"]).shows("cannot reach bare: woodward is not installed there");
+    operator
+        .run(69, &["status", "-H", "bare"])
+        .shows("cannot reach bare: woodward is not installed there");
     // To an earlier release, the bridge is an unknown command.
     let old = dir("old");
-    write_program(&old.join("woodward"), &format!("#!/bin/sh\nexec {} unknown-$1\n", program().display()));
+    write_program(
+        &old.join("woodward"),
+        &format!("#!/bin/sh\nexec {} unknown-$1\n", program().display()),
+    );
     operator.add_with("old", &old, "");
     operator
         .run(69, &["upgrade", "-H", "old"])
         .shows("old unknown cannot reach old: its woodward is too old");
     let idle = Bed::new();
     operator.add("idle", &idle);
-    operator.run(69, &["status", "-H", "idle,bare"]).shows("idle stopped - - woodward is not running");
+    operator
+        .run(69, &["status", "-H", "idle,bare"])
+        .shows("idle stopped - - woodward is not running");
 
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    operator.configure("silent", &format!("Port {}", silent.local_addr().expect("it is bound").port()));
-    operator.run(75, &["status", "-H", "silent", "--host-timeout", "200ms"]).shows("no answer within");
+    operator
+        .configure("silent", &format!("Port {}", silent.local_addr().expect("it is bound").port()));
+    operator
+        .run(75, &["status", "-H", "silent", "--host-timeout", "200ms"])
+        .shows("no answer within");
     assert_eq!(operator.bed.leftovers().iter().filter(|line| line.contains(" silent ")).count(), 0);
 }
 
@@ -93,13 +110,18 @@ fn invalid_host_names_are_refused_before_ssh_runs() {
     let mut operator = Bed::new();
     operator.settings("ssh_command = \"sh -c 'touch ran'\"\n");
     for name in ["-oProxyCommand=x", "a;b", "$(id)", "a b", "u@-x", "all", "x*"] {
-        assert_eq!(operator.client(&["status", &format!("--host={name}")]).status.code(), Some(64), "{name}");
+        assert_eq!(
+            operator.client(&["status", &format!("--host={name}")]).status.code(),
+            Some(64),
+            "{name}"
+        );
     }
     operator.settings("ssh_command = \"sh -c 'touch ran'\"\n[hosts]\nantennas = [\"-v\"]\n");
     let out = operator.client(&["status", "-H", "antennas"]);
     let stderr = String::from_utf8_lossy(&out.stderr);
     assert!(
-        out.status.code() == Some(78) && stderr.contains("woodward.toml:3:1: error: hosts.antennas"),
+        out.status.code() == Some(78)
+            && stderr.contains("woodward.toml:3:1: error: hosts.antennas"),
         "{stderr}"
     );
     assert!(!operator.path().join("ran").exists());
@@ -116,8 +138,9 @@ fn logs_and_events_are_merged_by_time_and_followed() {
     };
     let (a, b) = (operator.host("a", TREE), operator.host("b", TREE));
     let expected = [("a", restart(&a)), ("b", restart(&b)), ("a", restart(&a))];
-    let lines =
-        operator.run(0, &["logs", "-n", "3", "--grep", "started", "--json", "-H", "all"]).json_lines();
+    let lines = operator
+        .run(0, &["logs", "-n", "3", "--grep", "started", "--json", "-H", "all"])
+        .json_lines();
     let found: Vec<(&str, String)> = lines
         .iter()
         .map(|line| (line["host"].as_str().unwrap(), line["text"].as_str().unwrap().to_owned()))
@@ -143,7 +166,8 @@ fn logs_and_events_are_merged_by_time_and_followed() {
     wait::until("the command on the host to exit", || !follows_on(&b));
 }
 
-/// Returns whether a `logs` command that the bridge started is still connected to the host's daemon.
+/// Returns whether a `logs` command that the bridge started is still connected to the host's
+/// daemon.
 fn follows_on(host: &Bed) -> bool {
     let socket = format!("WOODWARD_SOCKET={}", host.socket().display());
     fs::read_dir("/proc").expect("/proc is there").flatten().any(|process| {
@@ -160,7 +184,8 @@ fn all_daemons_of_a_host_are_reached_through_one_connection() {
     let dir = host.path().display().to_string();
     host.settings(&format!("runtime_directory = \"{dir}/run\"\nstate_directory = \"{dir}/lib\"\n"));
     let local = |args: &[&str]| {
-        let out = host.command().env_remove("WOODWARD_SOCKET").args(args).output().expect("it starts");
+        let out =
+            host.command().env_remove("WOODWARD_SOCKET").args(args).output().expect("it starts");
         assert!(out.status.success(), "{out:?}");
     };
     let trees = ["hosts-one", "hosts-two"];

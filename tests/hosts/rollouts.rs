@@ -29,7 +29,10 @@ fn a_repeated_rollout_continues_and_is_undone_as_one() {
     fs::create_dir(operator.bed.path().join("t.d")).expect("a directory can be made");
     operator.bed.write("t.d/extra.toml", "[[child]]\nid = \"extra\"\ncommand = \"sleep 1000\"\n");
     hosts[0].write("trees/allowed", "");
-    assert_eq!(operator.run(1, &["apply", "t.toml", "-H", "all", "--json"]).results(), "a done, b failed");
+    assert_eq!(
+        operator.run(1, &["apply", "t.toml", "-H", "all", "--json"]).results(),
+        "a done, b failed"
+    );
 
     hosts[1].write("trees/allowed", "");
     operator.run(0, &["apply", "t.toml", "-H", "b,a"]);
@@ -48,7 +51,10 @@ fn a_repeated_rollout_continues_and_is_undone_as_one() {
     assert_eq!(hosts.each_ref().map(|host| host.read("trees/t.toml")), [TREE, &edited]);
     assert!(!hosts[0].path().join("trees/t.d/extra.toml").exists());
     assert!(hosts.iter().all(|host| host.status().iter().all(|row| row["path"] != "t/extra")));
-    assert_eq!(operator.run(0, &["rollback", "-H", "all", "--json"]).results(), "a skipped, b skipped");
+    assert_eq!(
+        operator.run(0, &["rollback", "-H", "all", "--json"]).results(),
+        "a skipped, b skipped"
+    );
 }
 
 #[test]
@@ -82,7 +88,8 @@ fn a_release_is_undone_as_one_however_it_has_reached_the_hosts() {
 
     for (release, waves) in [(2, ["a", "all"]), (3, ["a,b", "c"])] {
         for name in names {
-            fs::create_dir_all(operator.bed.path().join("new").join(name)).expect("a directory can be made");
+            fs::create_dir_all(operator.bed.path().join("new").join(name))
+                .expect("a directory can be made");
             operator.bed.write(&format!("new/{name}/t.toml"), &own_tree(name, release));
         }
         for wave in waves {

@@ -1,7 +1,8 @@
-//! A real sshd on loopback, with its own keys and configuration, and hosts that are reached through it.
+//! A real sshd on loopback, with its own keys and configuration, and hosts that are reached through
+//! it.
 //!
-//! Every host name leads to the same sshd. The client's configuration sends the host's socket, settings and `PATH` with the
-//! session, so the bridge finds only that host's daemon.
+//! Every host name leads to the same sshd. The client's configuration sends the host's socket,
+//! settings and `PATH` with the session, so the bridge finds only that host's daemon.
 
 use std::fs;
 use std::net::TcpStream;
@@ -51,13 +52,16 @@ impl Operator {
         bed.write("known_hosts", &format!("site {}", bed.read("host_key.pub")));
         bed.write("ssh_config", "");
         fs::create_dir_all(bed.path().join("bin")).expect("a directory can be made");
-        std::os::unix::fs::symlink(program(), bed.path().join("bin/woodward")).expect("a link can be made");
+        std::os::unix::fs::symlink(program(), bed.path().join("bin/woodward"))
+            .expect("a link can be made");
         let ssh = format!(
             "ssh -T -F {dir}/ssh_config -i {dir}/user_key -o HostName=127.0.0.1 -o HostKeyAlias=site -o BatchMode=yes \
              -o UserKnownHostsFile={dir}/known_hosts -o IdentitiesOnly=yes -o KexAlgorithms=curve25519-sha256"
         );
         let timeout = wait::timeout().as_secs().max(1);
-        bed.settings(&format!("ssh_command = \"{ssh}\"\nhost_timeout = \"{timeout}s\"\n[hosts]\n{groups}\n"));
+        bed.settings(&format!(
+            "ssh_command = \"{ssh}\"\nhost_timeout = \"{timeout}s\"\n[hosts]\n{groups}\n"
+        ));
         fs::create_dir_all("/run/sshd").expect("the tests run as root");
         let sshd = Command::new("/usr/sbin/sshd")
             .arg("-Df")
@@ -72,18 +76,25 @@ impl Operator {
 
     /// Makes `name` lead to the daemon of `host`.
     pub fn add(&self, name: &str, host: &Bed) {
-        let variables = format!("WOODWARD_SOCKET={} WOODWARD_SETTINGS=/dev/null", host.socket().display());
+        let variables =
+            format!("WOODWARD_SOCKET={} WOODWARD_SETTINGS=/dev/null", host.socket().display());
         self.add_with(name, &self.bed.path().join("bin"), &variables);
     }
 
     /// Makes `name` a host that has these variables, and only the programs in `path`.
     pub fn add_with(&self, name: &str, path: &Path, variables: &str) {
-        self.configure(name, &format!("Port {}\nSetEnv HOST_PATH={} {variables}", self.port, path.display()));
+        self.configure(
+            name,
+            &format!("Port {}\nSetEnv HOST_PATH={} {variables}", self.port, path.display()),
+        );
     }
 
     /// Adds a block to the ssh client's configuration.
     pub fn configure(&self, name: &str, options: &str) {
-        self.bed.write("ssh_config", &format!("{}Host {name}\n{options}\n", self.bed.read("ssh_config")));
+        self.bed.write(
+            "ssh_config",
+            &format!("{}Host {name}\n{options}\n", self.bed.read("ssh_config")),
+        );
     }
 
     /// Runs `tree` on a new host.
@@ -129,13 +140,16 @@ impl Drop for Operator {
 
 impl Ran {
     pub fn json(&self) -> Value {
-        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {}", self.stdout))
+        serde_json::from_str(&self.stdout)
+            .unwrap_or_else(|error| panic!("{error}: {}", self.stdout))
     }
 
     pub fn json_lines(&self) -> Vec<Value> {
         self.stdout
             .lines()
-            .map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}")))
+            .map(|line| {
+                serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))
+            })
             .collect()
     }
 
@@ -153,8 +167,15 @@ impl Ran {
         let step = |step: &Value| {
             format!("{} {} {}", step["stage"], step["host"], step["commands"][0]).replace('"', "")
         };
-        let plan = self.json_lines().into_iter().find(|line| line["what"] == "hosts").expect("a plan");
-        plan["plan"].as_array().expect("it has steps").iter().map(step).collect::<Vec<_>>().join(", ")
+        let plan =
+            self.json_lines().into_iter().find(|line| line["what"] == "hosts").expect("a plan");
+        plan["plan"]
+            .as_array()
+            .expect("it has steps")
+            .iter()
+            .map(step)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// Asserts that the output contains `text`, with any amount of space between its words.

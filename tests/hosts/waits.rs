@@ -21,9 +21,13 @@ fn a_wait_on_another_host_is_shown_and_can_be_ended() {
     operator.bed.write("tree.toml", &CAMERA.replace("1000", "2000"));
 
     for args in [["apply", "tree.toml", "-H", "a"], ["restart", "camera", "-H", "a"]] {
-        let mut client = operator.command(&args).stdout(Stdio::null()).spawn().expect("the program starts");
+        let mut client =
+            operator.command(&args).stdout(Stdio::null()).spawn().expect("the program starts");
         wait_for_operation(true);
-        operator.run(0, &["status", "-H", "all"]).shows("t/camera").shows("woodward waits --cancel");
+        operator
+            .run(0, &["status", "-H", "all"])
+            .shows("t/camera")
+            .shows("woodward waits --cancel");
 
         kill(client.id() as i32, libc::SIGINT);
         client.wait().expect("the client exits");
@@ -35,6 +39,9 @@ fn a_wait_on_another_host_is_shown_and_can_be_ended() {
     host.client_ok(&["stop", "camera", "--no-wait"]);
     wait_for_operation(true);
     let listed = operator.run(0, &["waits", "-H", "all", "--json"]).json();
-    operator.run(0, &["waits", "-H", "all", "--now", listed[0]["waits"][0]["id"].as_str().expect("an ID")]);
+    operator.run(
+        0,
+        &["waits", "-H", "all", "--now", listed[0]["waits"][0]["id"].as_str().expect("an ID")],
+    );
     host.wait("the stop", |bed| bed.state("t/camera") == "stopped");
 }

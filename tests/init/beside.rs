@@ -4,8 +4,7 @@ use super::*;
 use crate::support::transcript::assert_transcript;
 
 /// A service that notes its start and its stop.
-const SERVICE: &str =
-    "trap 'echo stopped >> log; exit' TERM; echo started >> log; echo ready; while :; do sleep 0.01; done";
+const SERVICE: &str = "trap 'echo stopped >> log; exit' TERM; echo started >> log; echo ready; while :; do sleep 0.01; done";
 
 /// Returns a tree with the service `side`, and before it a step with these keys.
 fn tree(step: &str) -> String {
@@ -35,7 +34,11 @@ fn the_command_runs_with_the_input_between_the_start_and_the_stop_of_the_tree() 
         let mut init = run(how, &tree(GOOD_STEP), &[], "cat >> log; exit 7");
         assert_eq!(init.exit_code(), 7, "{}", init.output());
         assert_eq!(init.read("log"), "started\ntyped\nstopped\n");
-        assert!(init.output().contains("sh failed with status 7; stopping the tree"), "{}", init.output());
+        assert!(
+            init.output().contains("sh failed with status 7; stopping the tree"),
+            "{}",
+            init.output()
+        );
     }
 }
 
@@ -75,12 +78,16 @@ fn the_log_reports_a_failed_step_and_no_command_that_never_ran() {
         log.contains("box/step start failed: exit 1") && log.contains("box/step is not retried"),
         "{log}"
     );
-    assert!(["manually", "with status", "essential"].iter().all(|text| !log.contains(text)), "{log}");
+    assert!(
+        ["manually", "with status", "essential"].iter().all(|text| !log.contains(text)),
+        "{log}"
+    );
 }
 
 #[test]
 fn the_log_reports_a_crash_and_its_recovery_and_routine_events_only_on_request() {
-    let script = "until [ -s pid ] && grep -q 'box ready' errors; do sleep 0.01; done; kill -KILL $(cat pid)
+    let script =
+        "until [ -s pid ] && grep -q 'box ready' errors; do sleep 0.01; done; kill -KILL $(cat pid)
         until sed 1,/SIGKILL/d errors | grep -q 'box/side ready'; do sleep 0.01; done";
 
     for (options, is_verbose) in [(&[][..], false), (&["--set", "log_level=info"], true)] {
@@ -102,7 +109,12 @@ fn the_command_runs_only_if_the_steps_that_must_succeed_have() {
     ] {
         let tree = tree(&format!("{keys}\ncommand = ['sh', '-c', 'exit 3']"));
         let mut init = run(InitMode::Pid1, &tree, &[], "echo ran >> log");
-        assert_eq!((init.exit_code(), init.read("log").as_str()), (code, log), "{keys}: {}", init.output());
+        assert_eq!(
+            (init.exit_code(), init.read("log").as_str()),
+            (code, log),
+            "{keys}: {}",
+            init.output()
+        );
     }
 }
 
@@ -139,12 +151,17 @@ fn a_step_that_fails_at_once_leaves_no_data_unwritten() {
     let begun = std::time::Instant::now();
     let mut init = run(InitMode::Pid1, &tree("kind = 'init'\ncommand = 'false'"), &[], "true");
     assert_eq!(init.exit_code(), 1, "{}", init.output());
-    assert!(!init.output().contains("unwritten") || begun.elapsed() >= DISK_TIMEOUT, "{}", init.output());
+    assert!(
+        !init.output().contains("unwritten") || begun.elapsed() >= DISK_TIMEOUT,
+        "{}",
+        init.output()
+    );
 }
 
 #[test]
 fn a_stop_signal_reaches_the_command_before_the_services() {
-    let script = "trap 'echo command >> log; exit 5' TERM; echo waiting; while :; do sleep 0.01; done";
+    let script =
+        "trap 'echo command >> log; exit 5' TERM; echo waiting; while :; do sleep 0.01; done";
     let mut init = run(InitMode::Pid1, &tree(GOOD_STEP), &["--grace", "10m"], script);
     init.wait_for_output("waiting\n");
 
@@ -155,7 +172,8 @@ fn a_stop_signal_reaches_the_command_before_the_services() {
 
 #[test]
 fn with_the_lines_of_the_guide_a_worker_finishes_its_job_in_a_child_process() {
-    let guide = fs::read_to_string(bed::repository("docs/guides/containers.md")).expect("the guide is there");
+    let guide = fs::read_to_string(bed::repository("docs/guides/containers.md"))
+        .expect("the guide is there");
     let lines: Vec<Vec<String>> = guide
         .lines()
         .filter_map(|line| serde_json::from_str(line.strip_prefix("ENTRYPOINT ")?).ok())
@@ -170,12 +188,15 @@ fn with_the_lines_of_the_guide_a_worker_finishes_its_job_in_a_child_process() {
         let mut args = Vec::new();
         for word in &line[1..] {
             match word.as_str() {
-                "/app/tree.toml" => args.extend(["tree.toml", "--socket", "sock", "--state", "state"]),
+                "/app/tree.toml" => {
+                    args.extend(["tree.toml", "--socket", "sock", "--state", "state"])
+                }
                 word => args.push(word),
             }
         }
 
-        let mut init = Init::run_in(InitMode::Pid1, dir, &[&args[..], &["sh", "-c", worker]].concat());
+        let mut init =
+            Init::run_in(InitMode::Pid1, dir, &[&args[..], &["sh", "-c", worker]].concat());
         init.wait_for_output("working\n");
         init.signal(libc::SIGTERM);
         assert_eq!(init.exit_code(), 0, "{line:?}: {}", init.output());
@@ -184,7 +205,8 @@ fn with_the_lines_of_the_guide_a_worker_finishes_its_job_in_a_child_process() {
 
 #[test]
 fn the_services_stop_even_if_the_command_ignores_the_stop_signal() {
-    let script = "trap '' TERM; echo ignoring; until grep -q stopped log; do sleep 0.01; done; exit 6";
+    let script =
+        "trap '' TERM; echo ignoring; until grep -q stopped log; do sleep 0.01; done; exit 6";
     let mut init = run(InitMode::Pid1, &tree(GOOD_STEP), &["--grace", "50ms"], script);
     init.wait_for_output("ignoring");
 
@@ -197,14 +219,21 @@ fn the_hook_of_an_idle_service_runs_last_like_a_script_in_cont_finish_d() {
     let finish = "command = 'sleep infinity'\nafter_stop = [['sh', '-c', 'echo finished >> log']]";
     let tree = format!("order = 'dependencies'\n{}after = ['step']\n", tree(finish));
     let mut init = run(InitMode::Pid1, &tree, &[], "echo ran >> log");
-    assert_eq!((init.exit_code(), init.read("log").as_str()), (0, "started\nran\nstopped\nfinished\n"));
+    assert_eq!(
+        (init.exit_code(), init.read("log").as_str()),
+        (0, "started\nran\nstopped\nfinished\n")
+    );
 }
 
 #[test]
 fn a_tree_that_fails_stops_the_command_and_sets_the_exit_code() {
     let service = "essential = true\nrestart = 'temporary'\ncommand = ['sh', '-c', 'until [ -e go ]; do sleep 0.01; done; exit 9']";
-    let mut init =
-        run(InitMode::Pid1, &tree(service), &["--grace", "50ms"], "trap '' TERM; touch go; sleep 1000");
+    let mut init = run(
+        InitMode::Pid1,
+        &tree(service),
+        &["--grace", "50ms"],
+        "trap '' TERM; touch go; sleep 1000",
+    );
     assert_eq!(init.exit_code(), 9, "{}", init.output());
 }
 
@@ -221,14 +250,18 @@ fn the_example_outlasts_a_crashing_service_and_stops_within_the_time_of_docker()
         bed::write_program(&dir.path().join(name), &format!("#!/bin/sh\n{script}\n"));
     }
 
-    let script =
-        "until [ -s key ] && [ -e crashes ] && [ $(wc -l < crashes) -gt 1 ]; do sleep 0.01; done; exit 4";
+    let script = "until [ -s key ] && [ -e crashes ] && [ $(wc -l < crashes) -gt 1 ]; do sleep 0.01; done; exit 4";
     let mut init = run_in(InitMode::Pid1, dir, &[], script);
-    assert_eq!((init.exit_code(), init.read("key").as_str()), (4, "generated\n"), "{}", init.output());
+    assert_eq!(
+        (init.exit_code(), init.read("key").as_str()),
+        (4, "generated\n"),
+        "{}",
+        init.output()
+    );
     assert!(!init.output().contains("warning"), "{}", init.output());
 
-    let (plan, _) =
-        woodward::tree::load(&init.path().join("tree.toml"), &Default::default()).expect("it is valid");
+    let (plan, _) = woodward::tree::load(&init.path().join("tree.toml"), &Default::default())
+        .expect("it is valid");
     let longest = woodward::tree::outline::longest_stop(&plan).expect("the stop has a limit");
     assert!(woodward_keeper::init::GRACE + longest < std::time::Duration::from_secs(10));
 }

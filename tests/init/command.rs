@@ -1,4 +1,5 @@
-//! Tests `run -- COMMAND`: exit codes, signals, orphans, and the environment that the command inherits.
+//! Tests `run -- COMMAND`: exit codes, signals, orphans, and the environment that the command
+//! inherits.
 
 use super::*;
 
@@ -21,9 +22,15 @@ fn every_exit_code_is_passed_on() {
 fn an_exit_code_can_be_mapped_to_success() {
     for code in (0..=255).step_by(5) {
         let option = format!("--success={code}");
-        assert_eq!(Init::script(InitMode::Process, &[&option], &format!("exit {code}")).exit_code(), 0);
+        assert_eq!(
+            Init::script(InitMode::Process, &[&option], &format!("exit {code}")).exit_code(),
+            0
+        );
         let other = (code + 1) % 256;
-        assert_eq!(Init::script(InitMode::Process, &[&option], &format!("exit {other}")).exit_code(), other);
+        assert_eq!(
+            Init::script(InitMode::Process, &[&option], &format!("exit {other}")).exit_code(),
+            other
+        );
     }
     assert_eq!(Init::script(InitMode::Process, &["--success=143"], "kill -TERM $$").exit_code(), 0);
 }
@@ -56,15 +63,21 @@ fn a_missing_command_exits_127_and_a_non_executable_one_126() {
 #[test]
 fn tree_options_and_command_options_cannot_be_combined() {
     assert_eq!(Init::run(InitMode::Process, &["run", "--init", "--", "true"]).exit_code(), 64);
-    assert_eq!(Init::run(InitMode::Process, &["run", "--grace", "1s", "tree.toml"]).exit_code(), 64);
-    assert_eq!(Init::run(InitMode::Process, &["run", "--rewrite", "15", "--", "true"]).exit_code(), 64);
+    assert_eq!(
+        Init::run(InitMode::Process, &["run", "--grace", "1s", "tree.toml"]).exit_code(),
+        64
+    );
+    assert_eq!(
+        Init::run(InitMode::Process, &["run", "--rewrite", "15", "--", "true"]).exit_code(),
+        64
+    );
 }
 
 // ---- signals
 
 /// A program that prints each signal it receives, such as `got 15.`. It blocks the signals and uses
-/// `sigwait`, because a handled signal that arrives just before pause(2) would be reported only with the next
-/// one.
+/// `sigwait`, because a handled signal that arrives just before pause(2) would be reported only
+/// with the next one.
 const LISTENER: &str = r#"
 import os, signal
 all = set(range(1, 65)) - {9, 17, 19, 32, 33}
@@ -75,7 +88,8 @@ while True:
 "#;
 
 fn listener(how: InitMode, options: &[&str]) -> Init {
-    let init = Init::run(how, &[&["run"], options, &["--", "python3", "-S", "-c", LISTENER]].concat());
+    let init =
+        Init::run(how, &[&["run"], options, &["--", "python3", "-S", "-c", LISTENER]].concat());
     init.wait_for_output("ready");
     init
 }
@@ -97,7 +111,8 @@ fn every_ordinary_signal_reaches_the_command() {
 fn a_signal_can_be_rewritten_to_another() {
     for how in BOTH_MODES {
         // The rewrites cover a swap and the lowest and highest signal numbers.
-        let options = ["--rewrite=15:3", "--rewrite=QUIT:TERM", "--rewrite=1:64", "--rewrite=64:SIGHUP"];
+        let options =
+            ["--rewrite=15:3", "--rewrite=QUIT:TERM", "--rewrite=1:64", "--rewrite=64:SIGHUP"];
         let init = listener(how, &options);
         for (sent, got) in [(15, 3), (3, 15), (1, 64), (64, 1), (12, 12)] {
             init.signal(sent);
@@ -150,16 +165,19 @@ fn sigterm_ends_a_whole_pipeline() {
     for how in BOTH_MODES {
         let mut init = Init::script(how, &[], "echo ready; sleep 1000 | sleep 1000 | sleep 1000");
         init.wait_for_output("ready");
-        let below =
-            until("the pipeline to run", || Some(descendants(init.pid())).filter(|all| all.len() == 4));
+        let below = until("the pipeline to run", || {
+            Some(descendants(init.pid())).filter(|all| all.len() == 4)
+        });
         init.signal(libc::SIGTERM);
         assert_eq!(init.exit_code(), 143);
-        until("the pipeline to end", || below.iter().all(|pid| state(*pid).is_none()).then_some(()));
+        until("the pipeline to end", || {
+            below.iter().all(|pid| state(*pid).is_none()).then_some(())
+        });
     }
 }
 
-/// Three processes that each report SIGTERM: the command, a child in its process group, and a child in its
-/// own session.
+/// Three processes that each report SIGTERM: the command, a child in its process group, and a child
+/// in its own session.
 const TREE: &str = "
     told='echo told $0 >> out; exit 0'
     sh -c \"trap '$told' TERM; echo up group; while :; do sleep 0.01; done\" group &
@@ -199,8 +217,11 @@ fn in_process_mode_only_the_command_receives_signals() {
 #[test]
 fn a_stopped_command_is_continued_so_it_can_handle_sigterm() {
     for how in BOTH_MODES {
-        let mut init =
-            Init::script(how, &[], "trap 'echo told; exit 3' TERM; echo ready; kill -STOP $$; sleep 1000");
+        let mut init = Init::script(
+            how,
+            &[],
+            "trap 'echo told; exit 3' TERM; echo ready; kill -STOP $$; sleep 1000",
+        );
         init.wait_for_output("ready");
         let command = children(init.pid())[0];
         until("the command to stop", || (state(command) == Some('T')).then_some(()));
@@ -231,8 +252,8 @@ fn job_control_stops_and_continues_both_init_and_command() {
 
 // ---- orphans
 
-/// A program that creates twenty short-lived orphans, and then prints how many zombies and live children
-/// woodward has.
+/// A program that creates twenty short-lived orphans, and then prints how many zombies and live
+/// children woodward has.
 const ORPHANS: &str = r#"
 import os, time
 for n in range(20):
@@ -281,18 +302,23 @@ fn orphans_of_a_nested_subreaper_are_reaped_after_it_exits() {
 #[test]
 fn verbose_mode_reports_reaped_processes() {
     for how in BOTH_MODES {
-        let script = "(sh -c 'exit 3' & ); until grep -q 'exit code 3' errors; do sleep 0.01; done; exit 0";
+        let script =
+            "(sh -c 'exit 3' & ); until grep -q 'exit code 3' errors; do sleep 0.01; done; exit 0";
         let mut init = Init::script(how, &["--verbose"], script);
         assert_eq!(init.exit_code(), 0);
         let output = init.read("errors");
-        assert!(output.contains("exit code 3") && output.contains("sh exited with code 0"), "{output}");
+        assert!(
+            output.contains("exit code 3") && output.contains("sh exited with code 0"),
+            "{output}"
+        );
     }
 }
 
 #[test]
 fn leftover_processes_get_sigterm_and_are_waited_for() {
     for how in BOTH_MODES {
-        let script = "setsid sh -c \"trap 'echo told >> out; sleep 0.3; echo done >> out; exit' TERM
+        let script =
+            "setsid sh -c \"trap 'echo told >> out; sleep 0.3; echo done >> out; exit' TERM
             echo up; while :; do sleep 0.01; done\" &
             until grep -q up out; do sleep 0.01; done; exit 9";
         let mut init = Init::script(how, &["--grace=50s"], script);
@@ -317,7 +343,8 @@ fn a_process_that_ignores_sigterm_is_killed_after_the_grace_period() {
 
 #[test]
 fn a_second_sigint_ends_the_grace_period() {
-    let script = "trap 'exit 4' INT; setsid sh -c \"trap '' TERM; echo up; while :; do sleep 0.01; done\" &
+    let script =
+        "trap 'exit 4' INT; setsid sh -c \"trap '' TERM; echo up; while :; do sleep 0.01; done\" &
         until grep -q up out; do sleep 0.01; done; echo ready; while :; do sleep 0.01; done";
     let mut init = Init::script(InitMode::Process, &["--grace=1h"], script);
     init.wait_for_output("ready");
@@ -413,8 +440,12 @@ os.execv(sys.argv[1], sys.argv[1:])
 #[test]
 fn the_init_keeps_no_descriptor_open() {
     let script = "while ls /proc/$PPID/fd | grep -q '[3-9]'; do sleep 0.01; done; echo none";
-    let mut init =
-        Init::shell(InitMode::Process, directory(), "exec 7<>pipe", &["run", "--", "sh", "-c", script]);
+    let mut init = Init::shell(
+        InitMode::Process,
+        directory(),
+        "exec 7<>pipe",
+        &["run", "--", "sh", "-c", script],
+    );
     assert_eq!(init.exit_code(), 0);
     assert_eq!(init.read("out"), "none\n");
 }
@@ -422,8 +453,11 @@ fn the_init_keeps_no_descriptor_open() {
 #[test]
 fn the_command_keeps_the_working_directory_and_the_init_leaves_it() {
     for how in BOTH_MODES {
-        let mut init =
-            Init::script(how, &[], "until [ $(readlink /proc/$PPID/cwd) = / ]; do sleep 0.01; done; pwd");
+        let mut init = Init::script(
+            how,
+            &[],
+            "until [ $(readlink /proc/$PPID/cwd) = / ]; do sleep 0.01; done; pwd",
+        );
         assert_eq!(init.exit_code(), 0);
         assert_eq!(init.read("out"), format!("{}\n", init.path().display()));
     }
@@ -440,8 +474,10 @@ fn the_command_leads_a_process_group_of_its_own() {
 
 #[test]
 fn arguments_are_passed_unchanged() {
-    let mut init =
-        Init::run(InitMode::Process, &["run", "--", "printf", "<%s>", "a b", "", "--", "--init", "$HOME"]);
+    let mut init = Init::run(
+        InitMode::Process,
+        &["run", "--", "printf", "<%s>", "a b", "", "--", "--init", "$HOME"],
+    );
     assert_eq!(init.exit_code(), 0);
     assert_eq!(init.read("out"), "<a b><><--><--init><$HOME>");
 }
@@ -449,7 +485,8 @@ fn arguments_are_passed_unchanged() {
 #[test]
 fn the_death_of_the_parent_can_send_a_signal() {
     // When the shell exits, woodward loses its parent and receives SIGTERM.
-    let script = "\"$0\" run --parent-death TERM -- sh -c 'trap \"echo told >> out; exit\" TERM; echo ready
+    let script =
+        "\"$0\" run --parent-death TERM -- sh -c 'trap \"echo told >> out; exit\" TERM; echo ready
         while :; do sleep 0.01; done' & until grep -q ready out; do sleep 0.01; done; exit 0";
     let dir = directory();
     let out = fs::File::create(dir.path().join("out")).expect("a file can be made");

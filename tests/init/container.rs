@@ -1,4 +1,5 @@
-//! Tests the archive of `make image` and the image of `examples/container` without a container runtime.
+//! Tests the archive of `make image` and the image of `examples/container` without a container
+//! runtime.
 
 use super::*;
 
@@ -10,23 +11,31 @@ fn the_image_starts_recovers_and_exits_with_the_essential_code() {
         .expect("the script can be started");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(tried.status.success(), "{}{}", text(&tried.stdout), text(&tried.stderr));
-    assert!(text(&tried.stdout).ends_with("stopped in order, exit code 3 of the essential service\n"));
+    assert!(
+        text(&tried.stdout).ends_with("stopped in order, exit code 3 of the essential service\n")
+    );
 }
 
 #[test]
 fn the_tree_of_the_image_has_no_errors() {
     let tree = bed::repository("examples/container/tree.toml");
-    let out = Command::new(bed::program()).args(["check", "--init"]).arg(tree).output().expect("it starts");
+    let out = Command::new(bed::program())
+        .args(["check", "--init"])
+        .arg(tree)
+        .output()
+        .expect("it starts");
     let text = String::from_utf8_lossy(&out.stdout).into_owned();
     // The programs exist only in the image, so warnings about this host are expected.
-    let other = text.lines().filter(|line| line.contains(": warning:") && !line.contains("on this host"));
+    let other =
+        text.lines().filter(|line| line.contains(": warning:") && !line.contains("on this host"));
     assert_eq!(other.count(), 0, "{text}");
     assert!(out.status.success(), "{text}");
 }
 
 #[test]
 fn the_archive_is_reproducible_and_names_the_architecture_of_its_program() {
-    // Only the ELF header of the program is read, so a small one with another machine type stands in for it.
+    // Only the ELF header of the program is read, so a small one with another machine type stands
+    // in for it.
     let script = r#"
         cp /bin/true program
         printf "$1\\000" | dd of=program bs=1 seek=18 conv=notrunc status=none
@@ -54,7 +63,10 @@ fn the_archive_is_reproducible_and_names_the_architecture_of_its_program() {
         command.args(["-ec", script]).arg(bed::repository("units/package/image")).arg(machine);
         let out = command.current_dir(dir.path()).output().expect("the shell can be started");
         assert!(out.status.success(), "{out:?}");
-        assert_eq!(String::from_utf8_lossy(&out.stdout), format!("woodward-{version}-{arch}.oci.tar\n"));
+        assert_eq!(
+            String::from_utf8_lossy(&out.stdout),
+            format!("woodward-{version}-{arch}.oci.tar\n")
+        );
 
         let read = |name: &str| -> serde_json::Value {
             serde_json::from_slice(&fs::read(dir.path().join(name)).expect("a file")).expect("JSON")
@@ -83,9 +95,17 @@ fn the_install_line_replaces_a_supervisord_that_comes_first() {
     "#;
     let dir = directory();
     let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-ec", script]).arg(bed::repository("examples/supervisord/package"));
+    command
+        .args(["--mount", "sh", "-ec", script])
+        .arg(bed::repository("examples/supervisord/package"));
     let out = command.current_dir(dir.path()).output().expect("the shell can be started");
 
-    assert!(out.status.success() && out.stdout == b"/usr/bin/woodward\n/usr/bin/woodward\n", "{out:?}");
-    assert!(String::from_utf8_lossy(&out.stderr).contains("venv/supervisord, which comes first"), "{out:?}");
+    assert!(
+        out.status.success() && out.stdout == b"/usr/bin/woodward\n/usr/bin/woodward\n",
+        "{out:?}"
+    );
+    assert!(
+        String::from_utf8_lossy(&out.stderr).contains("venv/supervisord, which comes first"),
+        "{out:?}"
+    );
 }

@@ -1,5 +1,6 @@
-//! Tests the image of `examples/container` under podman with runc, which `tests/beds/container/install`
-//! installs. Images, containers and mounts are in a temporary directory, and no registry or network is used.
+//! Tests the image of `examples/container` under podman with runc, which
+//! `tests/beds/container/install` installs. Images, containers and mounts are in a temporary
+//! directory, and no registry or network is used.
 
 use super::*;
 
@@ -9,8 +10,8 @@ struct Podman {
 }
 
 impl Podman {
-    /// Loads the archive of `make image`, and builds the unchanged Containerfile. Its base image is replaced by one
-    /// that has only a shell and `sleep`.
+    /// Loads the archive of `make image`, and builds the unchanged Containerfile. Its base image is
+    /// replaced by one that has only a shell and `sleep`.
     fn with_the_image() -> Podman {
         let engine = Podman { dir: directory() };
         let at = |name: &str| engine.dir.path().join(name);
@@ -21,15 +22,29 @@ impl Podman {
         pack.arg(at("stripped/woodward")).arg(at("packages")).env("COMPRESS", "none");
         let packed = pack.output().expect("the script can be started");
         assert!(packed.status.success(), "{packed:?}");
-        engine.podman_ok(&["load", "--quiet", "--input", String::from_utf8_lossy(&packed.stdout).trim()]);
+        engine.podman_ok(&[
+            "load",
+            "--quiet",
+            "--input",
+            String::from_utf8_lossy(&packed.stdout).trim(),
+        ]);
 
         for name in ["sh", "sleep"] {
-            install_binary(Path::new("/bin").join(name).as_path(), &at("base"), &format!("bin/{name}"));
+            install_binary(
+                Path::new("/bin").join(name).as_path(),
+                &at("base"),
+                &format!("bin/{name}"),
+            );
         }
         // A dynamically linked woodward also needs its libraries.
         install_libraries(&bed::program(), &at("base"));
-        let archived =
-            Command::new("tar").arg("-cf").arg(at("base.tar")).arg("-C").arg(at("base")).arg(".").status();
+        let archived = Command::new("tar")
+            .arg("-cf")
+            .arg(at("base.tar"))
+            .arg("-C")
+            .arg(at("base"))
+            .arg(".")
+            .status();
         assert!(archived.is_ok_and(|status| status.success()));
         let base = "docker.io/library/debian:bookworm-slim";
         engine.podman_ok(&[
@@ -44,7 +59,8 @@ impl Podman {
         let recipe = bed::repository("examples/container");
         let copied = Command::new("cp").arg("-r").arg(&recipe).arg(at("context")).status();
         assert!(copied.is_ok_and(|status| status.success()));
-        // The timeouts are chosen for Docker's ten seconds, which may be too short on a busy machine.
+        // The timeouts are chosen for Docker's ten seconds, which may be too short on a busy
+        // machine.
         let tree = fs::read_to_string(recipe.join("tree.toml")).expect("the tree");
         let tree = tree.replace("\"8s\"", "\"50s\"").replace("\"3s\"", "\"25s\"");
         fs::write(at("context/tree.toml"), tree).expect("written");
@@ -90,8 +106,8 @@ impl Podman {
 
     /// Starts a container and waits until `woodward is-up` succeeds in it.
     fn run(&self, name: &str, options: &[&str]) {
-        // The ulimits must not exceed the host's hard limits, and podman's periodic health check would need
-        // systemd.
+        // The ulimits must not exceed the host's hard limits, and podman's periodic health check
+        // would need systemd.
         let fixed = ["run", "--detach", "--name", name, "--no-healthcheck", "--network", "none"];
         let limits = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024"];
         self.podman_ok(&[fixed.as_slice(), &limits, options, &["web"]].concat());
@@ -100,7 +116,11 @@ impl Podman {
 
     fn wait_until_up(&self, name: &str) {
         let output = self.podman(&["exec", name, "/usr/bin/woodward", "is-up", "--wait", "60s"]);
-        assert!(output.status.success(), "{name} does not come up: {output:?}{}", self.output(name));
+        assert!(
+            output.status.success(),
+            "{name} does not come up: {output:?}{}",
+            self.output(name)
+        );
     }
 
     /// Returns the container's output so far.
@@ -159,7 +179,8 @@ fn install_libraries(file: &Path, root: &Path) {
 fn under_podman_the_image_runs_stops_and_starts_again() {
     let engine = Podman::with_the_image();
 
-    // Registries and clusters that forbid root expect a numeric user, a stop signal and a health check.
+    // Registries and clusters that forbid root expect a numeric user, a stop signal and a health
+    // check.
     let says = "{{.Config.User}} {{.Config.StopSignal}} {{.HealthCheck.Test}}";
     let said = engine.podman_ok(&["image", "inspect", "web", "--format", says]);
     assert_eq!(said.trim(), "65532:65532 SIGTERM [CMD /usr/bin/woodward is-up]");
@@ -171,20 +192,23 @@ fn under_podman_the_image_runs_stops_and_starts_again() {
     let shell = [options.as_slice(), &limits, &["web", "sh", "-c", script]].concat();
     assert_eq!(engine.podman_ok(&shell), "shell 1\n");
 
-    // With a read-only root, as the Containerfile recommends, a graceful stop exits with the essential
-    // service's code.
+    // With a read-only root, as the Containerfile recommends, a graceful stop exits with the
+    // essential service's code.
     engine.run("web", &["--read-only", "--env", "FAREWELL=3"]);
     engine.podman_ok(&["stop", "--time", "60", "web"]);
     assert_eq!(engine.exit_code("web"), 3, "{}", engine.output("web"));
     assert!(engine.output("web").contains("web/server: finishing"));
 
     // The same works with another image's stop signal, and as an arbitrary unnamed user in group 0.
-    engine.run("quit", &["--user", "1000620000:0", "--stop-signal", "SIGQUIT", "--env", "FAREWELL=4"]);
+    engine.run(
+        "quit",
+        &["--user", "1000620000:0", "--stop-signal", "SIGQUIT", "--env", "FAREWELL=4"],
+    );
     engine.podman_ok(&["stop", "--time", "60", "quit"]);
     assert_eq!(engine.exit_code("quit"), 4, "{}", engine.output("quit"));
 
-    // A container that is killed and restarted with its files starts afresh, rather than as if all services
-    // had crashed.
+    // A container that is killed and restarted with its files starts afresh, rather than as if all
+    // services had crashed.
     engine.run("again", &[]);
     engine.wait_for_output("again", "web ready", 1);
     engine.podman_ok(&["kill", "again"]);
@@ -193,17 +217,23 @@ fn under_podman_the_image_runs_stops_and_starts_again() {
     engine.wait_until_up("again");
     engine.wait_for_output("again", "web ready", 2);
     let output = engine.output("again");
-    assert!(!output.contains("previous keeper") && output.matches("web ready").count() == 2, "{output}");
+    assert!(
+        !output.contains("previous keeper") && output.matches("web ready").count() == 2,
+        "{output}"
+    );
 
-    // Two containers in one pod share /dev/shm, which is their only writable directory. It is a volume,
-    // because podman 5 makes its own /dev/shm read-only with these options.
+    // Two containers in one pod share /dev/shm, which is their only writable directory. It is a
+    // volume, because podman 5 makes its own /dev/shm read-only with these options.
     let shared = tempfile::tempdir_in("/dev/shm").expect("a directory can be made");
     let for_all = std::os::unix::fs::PermissionsExt::from_mode(0o1777);
     fs::set_permissions(shared.path(), for_all).expect("its mode can be set");
     let volume = format!("--volume={}:/dev/shm", shared.path().display());
     let read_only = ["--read-only", "--read-only-tmpfs=false", &volume];
     engine.run("one", &[read_only.as_slice(), &["--ipc", "shareable", "--user", "1000"]].concat());
-    engine.run("two", &[read_only.as_slice(), &["--ipc", "container:one", "--user", "1000"]].concat());
+    engine.run(
+        "two",
+        &[read_only.as_slice(), &["--ipc", "container:one", "--user", "1000"]].concat(),
+    );
     engine.podman_ok(&["stop", "--time", "60", "one"]);
     engine.wait_until_up("two");
 }

@@ -25,7 +25,8 @@ fn a_service_inherits_a_strict_umask_and_can_read_its_credential() {
         credentials.db = "${dir}/password"
         command = ["sh", "-c", 'echo $(umask) $(stat -c %a /run/woodward) $(cat $CREDENTIALS_DIRECTORY/db)']"#;
 
-    for (image, expected) in [("", "0077 755 example"), ("mkdir /run/woodward", "0077 700 example")] {
+    for (image, expected) in [("", "0077 755 example"), ("mkdir /run/woodward", "0077 700 example")]
+    {
         let dir = directory();
         fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
         let before = format!("umask 077; echo example >password; {image}");
@@ -38,9 +39,11 @@ fn a_service_inherits_a_strict_umask_and_can_read_its_credential() {
 
 #[test]
 fn a_stop_signal_does_not_wait_for_an_open_shell() {
-    for start in
-        ["\"$0\" run site.conf", "\"$0\" run site.conf -- sleep 1000", "./supervisord -n -c site.conf"]
-    {
+    for start in [
+        "\"$0\" run site.conf",
+        "\"$0\" run site.conf -- sleep 1000",
+        "./supervisord -n -c site.conf",
+    ] {
         // An init that waits never exits this early, so one attempt that does is proof.
         wait::until(start, || exits_before_the_wait_for_hooks_is_over(start));
     }
@@ -48,7 +51,8 @@ fn a_stop_signal_does_not_wait_for_an_open_shell() {
 
 fn exits_before_the_wait_for_hooks_is_over(start: &str) -> bool {
     let dir = directory();
-    let program = "[program:web]\ncommand=sh -c 'touch %(here)s/up; exec sleep 1000'\nstartsecs=0\n";
+    let program =
+        "[program:web]\ncommand=sh -c 'touch %(here)s/up; exec sleep 1000'\nstartsecs=0\n";
     fs::write(dir.path().join("site.conf"), program).expect("a file can be written");
     let mut init = start_container(dir, "", start);
     wait::until("the program", || init.path().join("up").exists());

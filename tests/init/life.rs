@@ -1,5 +1,5 @@
-//! Tests containers that are killed and restarted, and several containers in one pod. State files left by
-//! another container must not affect them.
+//! Tests containers that are killed and restarted, and several containers in one pod. State files
+//! left by another container must not affect them.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -19,10 +19,12 @@ fn a_container_restarted_with_its_old_files_starts_afresh() {
         let dir = directory();
         fs::write(dir.path().join("tree.toml"), TREE).expect("a file can be written");
         let args = ["run", "tree.toml", "--socket", "sock", "--state", state];
-        let mut init = Init::shell(InitMode::Pid1, dir, "until [ -e go ]; do sleep 0.01; done", &args);
+        let mut init =
+            Init::shell(InitMode::Pid1, dir, "until [ -e go ]; do sleep 0.01; done", &args);
         if is_restart {
             // Linux reuses the number of a namespace at once, but another test could take it first.
-            let namespace = fs::metadata(format!("/proc/{}/ns/pid", init.pid())).expect("the shell runs");
+            let namespace =
+                fs::metadata(format!("/proc/{}/ns/pid", init.pid())).expect("the shell runs");
             run_state::move_to_namespace(&files.path().join("box/run"), namespace.ino());
         }
         init.write("go", "");
@@ -35,7 +37,8 @@ fn a_container_restarted_with_its_old_files_starts_afresh() {
     }
 }
 
-/// Starts a container with a read-only root, so that its socket and run state are in the shared `/dev/shm`.
+/// Starts a container with a read-only root, so that its socket and run state are in the shared
+/// `/dev/shm`.
 fn in_a_pod(shm: &Path, tree: &str) -> Init {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
@@ -51,7 +54,10 @@ fn in_a_pod(shm: &Path, tree: &str) -> Init {
 fn is_up(init: &Init) -> bool {
     let target = init.pid().to_string();
     let mut command = Command::new("nsenter");
-    command.args(["--target", &target, "--mount", "--pid", "--wd=/"]).arg(bed::program()).arg("is-up");
+    command
+        .args(["--target", &target, "--mount", "--pid", "--wd=/"])
+        .arg(bed::program())
+        .arg("is-up");
     command.env_remove("WOODWARD_SOCKET").output().expect("util-linux is there").status.success()
 }
 
@@ -60,7 +66,8 @@ fn containers_that_share_dev_shm_have_their_own_trees_and_clients() {
     let pod = directory();
     let one = in_a_pod(pod.path(), TREE);
     one.wait_for_output("box ready");
-    let slow = in_a_pod(pod.path(), &TREE.replace("box", "slow").replace("\"serving\"\n", "\"never\"\n"));
+    let slow =
+        in_a_pod(pod.path(), &TREE.replace("box", "slow").replace("\"serving\"\n", "\"never\"\n"));
     slow.wait_for_output("slow/server: serving");
     // The log line appears slightly before the status reflects it.
     until("the first to be up", || is_up(&one).then_some(()));

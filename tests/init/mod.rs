@@ -1,5 +1,6 @@
-//! Tests woodward as an init process, with `run -- COMMAND` and with a tree as PID 1. They cover the test
-//! suites of tini and dumb-init, and more. They use real namespaces, so they need root and util-linux.
+//! Tests woodward as an init process, with `run -- COMMAND` and with a tree as PID 1. They cover
+//! the test suites of tini and dumb-init, and more. They use real namespaces, so they need root and
+//! util-linux.
 
 mod beside;
 mod command;
@@ -40,7 +41,8 @@ pub struct Init {
 }
 
 impl Init {
-    /// Runs `woodward run OPTIONS -- sh -c SCRIPT` in a new directory, which the script sees as `$D`.
+    /// Runs `woodward run OPTIONS -- sh -c SCRIPT` in a new directory, which the script sees as
+    /// `$D`.
     pub fn script(how: InitMode, options: &[&str], script: &str) -> Init {
         Init::run(how, &[&["run"], options, &["--", "sh", "-c", script]].concat())
     }
@@ -75,7 +77,8 @@ impl Init {
             }
             InitMode::Process => Command::new("sh"),
         };
-        let file = |name: &str| fs::File::create(dir.path().join(name)).expect("a file can be made");
+        let file =
+            |name: &str| fs::File::create(dir.path().join(name)).expect("a file can be made");
         command
             .args(["-c", &format!("{before}\nexec \"$0\" \"$@\"")])
             .arg(bed::program())
@@ -107,8 +110,8 @@ impl Init {
         send_signal(self.pid(), signal);
     }
 
-    /// Returns the contents of a file in the directory. Standard output is in `out`, and standard error in
-    /// `errors`.
+    /// Returns the contents of a file in the directory. Standard output is in `out`, and standard
+    /// error in `errors`.
     pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path().join(name)).unwrap_or_default()
     }
@@ -164,7 +167,10 @@ impl Drop for Init {
 }
 
 pub fn directory() -> tempfile::TempDir {
-    tempfile::Builder::new().prefix("woodward-init").tempdir().expect("a temporary directory can be made")
+    tempfile::Builder::new()
+        .prefix("woodward-init")
+        .tempdir()
+        .expect("a temporary directory can be made")
 }
 
 /// Sends any signal, including real-time signals.

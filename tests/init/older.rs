@@ -1,5 +1,6 @@
-//! Runs the whole program under a seccomp filter that imitates Linux 5.4, or a container runtime that forbids
-//! system calls it does not know. The fallbacks of individual calls are tested where the calls are made.
+//! Runs the whole program under a seccomp filter that imitates Linux 5.4, or a container runtime
+//! that forbids system calls it does not know. The fallbacks of individual calls are tested where
+//! the calls are made.
 
 use super::*;
 
@@ -25,7 +26,10 @@ fn run_with_filter(errno: i32, tree: &str) -> Init {
         .into_iter()
         .chain(DIRECT_SYSCALLS.map(|call| (call, errno)));
     for (call, errno) in calls {
-        filter.extend([step(0x15, 1, call as u32), step(0x06, 0, libc::SECCOMP_RET_ERRNO | errno as u32)]);
+        filter.extend([
+            step(0x15, 1, call as u32),
+            step(0x06, 0, libc::SECCOMP_RET_ERRNO | errno as u32),
+        ]);
     }
     filter.push(step(0x06, 0, libc::SECCOMP_RET_ALLOW));
     let dir = directory();
@@ -33,29 +37,37 @@ fn run_with_filter(errno: i32, tree: &str) -> Init {
     let refuse = move || {
         let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
         // SAFETY: `prctl` only reads `program` and the filter that it points to.
-        match unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) } {
+        match unsafe {
+            libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program)
+        } {
             0 => Ok(()),
             _ => Err(std::io::Error::last_os_error()),
         }
     };
     let args = ["run", "tree.toml", "--socket", "sock", "--state", "state"];
     // SAFETY: between fork and exec, the closure makes only one system call.
-    Init::shell_with(InitMode::Process, dir, "", &args, |command| unsafe { command.pre_exec(refuse) })
+    Init::shell_with(InitMode::Process, dir, "", &args, |command| unsafe {
+        command.pre_exec(refuse)
+    })
 }
 
 #[test]
 fn on_an_older_kernel_services_start_restart_and_stop() {
-    let script = "echo serving as $(id -u); [ -e $D/again ] && exec sleep 1000; : > $D/again; exit 3";
+    let script =
+        "echo serving as $(id -u); [ -e $D/again ] && exec sleep 1000; : > $D/again; exit 3";
     let tree = format!(
         "id = \"box\"\nshutdown = \"5s\"\n[[child]]\nid = \"server\"\nuser = \"nobody\"\ntasks_max = 50\n\
          harden = \"strict\"\ndirectories = [\"$D\"]\ncommand = [\"sh\", \"-c\", '''{script}''']\n"
     );
     for errno in [libc::ENOSYS, libc::EPERM] {
-        let outside =
-            tempfile::Builder::new().prefix("woodward-older").tempdir_in("/var").expect("a directory");
+        let outside = tempfile::Builder::new()
+            .prefix("woodward-older")
+            .tempdir_in("/var")
+            .expect("a directory");
         fs::set_permissions(outside.path(), std::os::unix::fs::PermissionsExt::from_mode(0o777))
             .expect("it is ours");
-        let mut init = run_with_filter(errno, &tree.replace("$D", outside.path().to_str().expect("a path")));
+        let mut init =
+            run_with_filter(errno, &tree.replace("$D", outside.path().to_str().expect("a path")));
         init.wait_for_output_count("serving as 65534", 2);
         init.signal(libc::SIGTERM);
         assert_eq!(init.exit_code(), 0, "{}", init.read("errors"));

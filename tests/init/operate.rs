@@ -1,5 +1,5 @@
-//! Tests the commands that operate a running init. `make small-check` runs them with the small build as the daemon, and with both
-//! builds as the client.
+//! Tests the commands that operate a running init. `make small-check` runs them with the small
+//! build as the daemon, and with both builds as the client.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -27,8 +27,11 @@ command = ["sh", "-c", "echo no database; exit 3"]
 fn start() -> Init {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), TREE).expect("a file can be written");
-    let init =
-        Init::run_in(InitMode::Pid1, dir, &["run", "tree.toml", "--socket", "sock", "--state", "state"]);
+    let init = Init::run_in(
+        InitMode::Pid1,
+        dir,
+        &["run", "tree.toml", "--socket", "sock", "--state", "state"],
+    );
     Client { program: bed::program(), init: &init }.ok(&["is-up", "--wait", "60s", "web"]);
     init
 }
@@ -63,7 +66,8 @@ impl Client<'_> {
     }
 
     fn web(&self) -> Value {
-        serde_json::from_str::<Value>(&self.ok(&["status", "--json", "web"])).expect("JSON")[0].clone()
+        serde_json::from_str::<Value>(&self.ok(&["status", "--json", "web"])).expect("JSON")[0]
+            .clone()
     }
 }
 
@@ -94,9 +98,14 @@ fn services_of_an_init_can_be_controlled_and_explained() {
         assert!(client.ok(&["events", "--json", "web"]).contains("\"stopped_by_hand\""));
 
         let followed = fs::File::create(init.path().join("followed")).expect("a file can be made");
-        let mut follower =
-            client.command(&["logs", "-fn", "1", "web"]).stdout(followed).spawn().expect("a follower");
-        until("the follower to print the last line", || init.read("followed").contains(&last).then_some(()));
+        let mut follower = client
+            .command(&["logs", "-fn", "1", "web"])
+            .stdout(followed)
+            .spawn()
+            .expect("a follower");
+        until("the follower to print the last line", || {
+            init.read("followed").contains(&last).then_some(())
+        });
         client.ok(&["reload", "web"]);
         until("the follower to print a new line", || {
             init.read("followed").contains("reloaded").then_some(())
@@ -112,7 +121,10 @@ fn services_of_an_init_can_be_controlled_and_explained() {
             fs::read(format!("/proc/{pid}/cmdline"))
                 .is_ok_and(|line| line.split(|byte| *byte == 0).nth(1) == Some(b"daemon"))
         };
-        send_signal(children(init.pid()).into_iter().find(is_daemon).expect("a daemon"), libc::SIGKILL);
+        send_signal(
+            children(init.pid()).into_iter().find(is_daemon).expect("a daemon"),
+            libc::SIGKILL,
+        );
         client.ok(&["is-up", "--wait", "60s", "web"]);
         assert_eq!(client.web()["generation"], generation);
         client.ok(&["restart", "web"]);

@@ -1,4 +1,5 @@
-//! Tests `log_overflow = "wait"` behind a reader of standard output that stalls, as a log driver can.
+//! Tests `log_overflow = "wait"` behind a reader of standard output that stalls, as a log driver
+//! can.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -38,10 +39,27 @@ impl Run {
 
         let errors = File::create(bed.path().join("err")).expect("a file can be made");
         let mut command = bed.command();
-        command.args(["run", "tree.toml", "--socket", "sock", "--state", "state", "--set", "journal=off"]);
-        command.args(["--set", "memory_queue=64K", "--set", &format!("flush_within={flush_within}")]);
-        let keeper =
-            command.stdout(Stdio::piped()).stderr(errors).spawn().expect("the program can be started");
+        command.args([
+            "run",
+            "tree.toml",
+            "--socket",
+            "sock",
+            "--state",
+            "state",
+            "--set",
+            "journal=off",
+        ]);
+        command.args([
+            "--set",
+            "memory_queue=64K",
+            "--set",
+            &format!("flush_within={flush_within}"),
+        ]);
+        let keeper = command
+            .stdout(Stdio::piped())
+            .stderr(errors)
+            .spawn()
+            .expect("the program can be started");
         Run { bed, keeper }
     }
 
@@ -55,10 +73,21 @@ impl Run {
 
     fn assert_all_arrive(&mut self, lines: usize) {
         let mut output = String::new();
-        self.keeper.stdout.take().expect("a pipe").read_to_string(&mut output).expect("the output is text");
+        self.keeper
+            .stdout
+            .take()
+            .expect("a pipe")
+            .read_to_string(&mut output)
+            .expect("the output is text");
 
-        let numbers = output.lines().map(|line| line.trim_start_matches("t/flood: ").parse().unwrap_or(0));
-        assert!(numbers.eq(1..=lines), "{} lines: {}", output.lines().count(), self.bed.read("err"));
+        let numbers =
+            output.lines().map(|line| line.trim_start_matches("t/flood: ").parse().unwrap_or(0));
+        assert!(
+            numbers.eq(1..=lines),
+            "{} lines: {}",
+            output.lines().count(),
+            self.bed.read("err")
+        );
     }
 }
 
@@ -95,8 +124,8 @@ fn waiting_output_is_delivered_after_its_tree_has_ended() {
 fn a_stalled_reader_does_not_prevent_the_exit_and_the_loss_is_reported() {
     let mut run = Run::start(FLOOD, "'raw'", "1s");
     wait::until("more lines than the pipe takes", || {
-        let last =
-            String::from_utf8(run.bed.client(&["logs", "-n", "2", "flood"]).stdout).unwrap_or_default();
+        let last = String::from_utf8(run.bed.client(&["logs", "-n", "2", "flood"]).stdout)
+            .unwrap_or_default();
         last.split_whitespace().any(|word| word.parse().is_ok_and(|number: usize| number > 1000))
     });
 

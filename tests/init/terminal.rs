@@ -16,7 +16,10 @@ impl Terminal {
         let out = fs::File::create(dir.path().join("screen")).expect("a file can be made");
         let line = line.replace("WOODWARD", &bed::program().display().to_string());
         let mut command = Command::new("script");
-        command.args(["-q", "-e", "-f", "-c", &line, "/dev/null"]).current_dir(dir.path()).env("PS1", "$ ");
+        command
+            .args(["-q", "-e", "-f", "-c", &line, "/dev/null"])
+            .current_dir(dir.path())
+            .env("PS1", "$ ");
         command.stdin(Stdio::piped()).stdout(out).stderr(Stdio::null());
         Terminal { script: command.spawn().expect("script is there"), dir }
     }
@@ -40,22 +43,25 @@ impl Terminal {
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        let ended =
-            until("the command to end", || self.script.try_wait().expect("a child can be waited for"));
+        let ended = until("the command to end", || {
+            self.script.try_wait().expect("a child can be waited for")
+        });
         ended.code()
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        descendants(self.script.id() as i32).into_iter().for_each(|pid| send_signal(pid, libc::SIGKILL));
+        descendants(self.script.id() as i32)
+            .into_iter()
+            .for_each(|pid| send_signal(pid, libc::SIGKILL));
         self.script.kill().ok();
         self.script.wait().ok();
     }
 }
 
-/// Command prefixes that run woodward as an ordinary process, as PID 1 on an inherited terminal, and as PID 1
-/// with its own controlling terminal.
+/// Command prefixes that run woodward as an ordinary process, as PID 1 on an inherited terminal,
+/// and as PID 1 with its own controlling terminal.
 const LAUNCHERS: [&str; 3] = [
     "exec WOODWARD run -- ",
     "exec unshare --pid --fork --mount-proc WOODWARD run -- ",
@@ -110,7 +116,10 @@ fn handing_the_terminal_over_sends_no_signal() {
 fn a_shell_can_suspend_and_resume_the_init() {
     let mut terminal = Terminal::new("exec bash --norc -i");
     let program = bed::program();
-    terminal.type_text(&format!("{} run -- sh -c 'echo rea''dy; exec sleep 1000'\n", program.display()));
+    terminal.type_text(&format!(
+        "{} run -- sh -c 'echo rea''dy; exec sleep 1000'\n",
+        program.display()
+    ));
     terminal.wait_for_text("ready");
     terminal.type_text("\x1a");
     terminal.wait_for_text("Stopped");
@@ -130,7 +139,10 @@ fn a_shell_can_suspend_and_resume_the_init() {
 fn a_background_init_leaves_the_terminal_alone() {
     let mut terminal = Terminal::new("exec bash --norc -i");
     let program = bed::program();
-    terminal.type_text(&format!("{} run -- sh -c 'echo rea''dy; exec sleep 1000' &\n", program.display()));
+    terminal.type_text(&format!(
+        "{} run -- sh -c 'echo rea''dy; exec sleep 1000' &\n",
+        program.display()
+    ));
     terminal.wait_for_text("ready");
     // The shell still reads what is typed.
     terminal.type_text("echo st''ill here; kill %1; wait %1; echo code $?; exit\n");

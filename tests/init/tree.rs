@@ -3,7 +3,8 @@
 use super::*;
 
 /// A service that exits with code 5 on SIGTERM.
-const GRACEFUL_SERVICE: &str = "trap 'exit 5' TERM; echo service is up; while :; do sleep 0.01; done";
+const GRACEFUL_SERVICE: &str =
+    "trap 'exit 5' TERM; echo service is up; while :; do sleep 0.01; done";
 
 /// A tree with one essential service.
 fn tree(script: &str) -> String {
@@ -18,7 +19,11 @@ fn run(how: InitMode, tree: &str) -> Init {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
     let init: &[&str] = if how == InitMode::Process { &["--init"] } else { &[] };
-    Init::run_in(how, dir, &[&["run", "tree.toml", "--socket", "sock", "--state", "state"], init].concat())
+    Init::run_in(
+        how,
+        dir,
+        &[&["run", "tree.toml", "--socket", "sock", "--state", "state"], init].concat(),
+    )
 }
 
 /// Runs a client command against the init's control socket.
@@ -55,8 +60,10 @@ fn a_stop_signal_stops_gracefully_with_the_essential_exit_code() {
 
 #[test]
 fn a_graceful_stop_without_an_essential_service_exits_0() {
-    let mut init =
-        run(InitMode::Pid1, &tree(GRACEFUL_SERVICE).replace("essential = true", "essential = false"));
+    let mut init = run(
+        InitMode::Pid1,
+        &tree(GRACEFUL_SERVICE).replace("essential = true", "essential = false"),
+    );
     init.wait_for_output("service is up");
     init.signal(libc::SIGTERM);
     assert_eq!(init.exit_code(), 0);
@@ -69,7 +76,8 @@ fn other_signals_go_to_the_essential_service() {
     for how in BOTH_MODES {
         let init = run(how, &tree(script).replace("[\"sh\"", "[\"bash\""));
         init.wait_for_output("service is up");
-        let signals = [("USR1", 10), ("USR2", 12), ("WINCH", 28), ("QUIT", 3), ("ALRM", 14), ("RTMIN", 34)];
+        let signals =
+            [("USR1", 10), ("USR2", 12), ("WINCH", 28), ("QUIT", 3), ("ALRM", 14), ("RTMIN", 34)];
         for (name, number) in signals {
             init.signal(number);
             init.wait_for_output(&format!("got {name}."));
@@ -110,13 +118,19 @@ fn an_unhandled_sigquit_stops_the_tree_gracefully() {
 
 #[test]
 fn a_forwarded_signal_that_ends_the_essential_service_ends_the_container() {
-    // The images of nginx, httpd and haproxy use these stop signals. The last case does not handle its
-    // signal.
+    // The images of nginx, httpd and haproxy use these stop signals. The last case does not handle
+    // its signal.
     let ends = |signal: &str| {
-        format!("trap 'echo ending; exit 0' {signal}; echo service is up; while :; do sleep 0.01; done")
+        format!(
+            "trap 'echo ending; exit 0' {signal}; echo service is up; while :; do sleep 0.01; done"
+        )
     };
-    let cases =
-        [(3, ends("QUIT"), 0), (28, ends("WINCH"), 0), (10, ends("USR1"), 0), (12, ends("USR1"), 140)];
+    let cases = [
+        (3, ends("QUIT"), 0),
+        (28, ends("WINCH"), 0),
+        (10, ends("USR1"), 0),
+        (12, ends("USR1"), 140),
+    ];
     for (signal, script, code) in cases {
         let mut init = run(InitMode::Pid1, &two_service_tree(&script));
         init.wait_for_output("box ready");
@@ -124,7 +138,10 @@ fn a_forwarded_signal_that_ends_the_essential_service_ends_the_container() {
         init.signal(signal);
         assert_eq!(init.exit_code(), code, "signal {signal}: {}", init.read("errors"));
         let output = init.output();
-        assert!(output.contains("other told") && output.matches("service is up").count() == 1, "{output}");
+        assert!(
+            output.contains("other told") && output.matches("service is up").count() == 1,
+            "{output}"
+        );
     }
 }
 
@@ -133,7 +150,9 @@ fn sighup_applies_the_tree_and_reaches_a_service_that_handles_it() {
     for how in BOTH_MODES {
         let mut init = run(
             how,
-            &two_service_tree("trap 'echo read anew' HUP; echo service is up; while :; do sleep 0.01; done"),
+            &two_service_tree(
+                "trap 'echo read anew' HUP; echo service is up; while :; do sleep 0.01; done",
+            ),
         );
         init.wait_for_output("box ready");
         init.wait_for_output("service is up");
@@ -141,7 +160,8 @@ fn sighup_applies_the_tree_and_reaches_a_service_that_handles_it() {
         init.wait_for_output("read anew");
         init.wait_for_output("applied box");
         stop(&mut init);
-        // SIGHUP is not forwarded to a service without a handler, because it would kill the service.
+        // SIGHUP is not forwarded to a service without a handler, because it would kill the
+        // service.
         let mut init = run(how, &two_service_tree(GRACEFUL_SERVICE));
         init.wait_for_output("box ready");
         init.wait_for_output("service is up");
@@ -155,9 +175,9 @@ fn sighup_applies_the_tree_and_reaches_a_service_that_handles_it() {
 
 #[test]
 fn dev_stdout_and_dev_stderr_can_be_opened_by_every_user() {
-    let script =
-        "echo one > /dev/stdout; echo two > /dev/stderr; echo three >> /proc/self/fd/1; exec sleep 1000";
-    for keys in ["user = \"nobody\"", "user = \"12345\"", "user = \"nobody\"\nharden = \"strict\""] {
+    let script = "echo one > /dev/stdout; echo two > /dev/stderr; echo three >> /proc/self/fd/1; exec sleep 1000";
+    for keys in ["user = \"nobody\"", "user = \"12345\"", "user = \"nobody\"\nharden = \"strict\""]
+    {
         let init = run(InitMode::Process, &format!("{}{keys}\n", tree(script)));
         ["web: one", "web: two", "web: three"].iter().for_each(|line| init.wait_for_output(line));
     }
@@ -168,7 +188,9 @@ fn every_orphan_is_reaped_below_a_tree() {
     for how in BOTH_MODES {
         let init = run(
             how,
-            &tree("for n in 1 2 3 4 5 6 7 8; do (sleep 0.02 & ); done; echo service is up; exec sleep 1000"),
+            &tree(
+                "for n in 1 2 3 4 5 6 7 8; do (sleep 0.02 & ); done; echo service is up; exec sleep 1000",
+            ),
         );
         init.wait_for_output("service is up");
         until("no zombie and no orphan", || {
@@ -181,9 +203,10 @@ fn every_orphan_is_reaped_below_a_tree() {
 
 #[test]
 fn orphans_of_services_get_sigterm_before_the_init_exits() {
-    // With kill = "process", stopping the service leaves its other processes alone until the init itself
-    // exits.
-    let script = "setsid sh -c \"trap 'echo told > $D/orphan; sleep 0.2; echo done >> $D/orphan; exit' TERM
+    // With kill = "process", stopping the service leaves its other processes alone until the init
+    // itself exits.
+    let script =
+        "setsid sh -c \"trap 'echo told > $D/orphan; sleep 0.2; echo done >> $D/orphan; exit' TERM
         echo orphan is up; while :; do sleep 0.01; done\" &
         echo service is up; exec sleep 1000";
     for how in BOTH_MODES {
@@ -200,8 +223,7 @@ fn orphans_of_services_get_sigterm_before_the_init_exits() {
 fn a_process_that_entered_the_container_also_gets_sigterm() {
     let mut init = run(InitMode::Pid1, &tree(GRACEFUL_SERVICE));
     init.wait_for_output("service is up");
-    let script =
-        "trap 'echo told > $D/entered; exit' TERM; echo in > $D/entered; while :; do sleep 0.01; done";
+    let script = "trap 'echo told > $D/entered; exit' TERM; echo in > $D/entered; while :; do sleep 0.01; done";
     let mut entered = Command::new("nsenter")
         .args(["--target", &init.pid().to_string(), "--pid", "--mount", "sh", "-c", script])
         .env("D", init.path())
@@ -216,14 +238,17 @@ fn a_process_that_entered_the_container_also_gets_sigterm() {
 
 #[test]
 fn a_hook_that_requests_the_shutdown_gets_its_answer() {
-    for start in
-        ["\"$0\" run site.conf", "\"$0\" run site.conf -- sleep 1000", "./supervisord -n -c site.conf"]
-    {
+    for start in [
+        "\"$0\" run site.conf",
+        "\"$0\" run site.conf -- sleep 1000",
+        "./supervisord -n -c site.conf",
+    ] {
         wait::until(start, || is_hook_answered(start));
     }
 }
 
-/// Shuts an init down from inside its container. The hook may fail only if it was slower than PID 1 allows.
+/// Shuts an init down from inside its container. The hook may fail only if it was slower than PID 1
+/// allows.
 fn is_hook_answered(start: &str) -> bool {
     let before = format!(
         "printf '[program:web]\\ncommand=sleep 1000\\n' > site.conf; ln -s \"$0\" supervisord; ln -s \"$0\" supervisorctl
@@ -271,7 +296,8 @@ fn with_the_json_format_warnings_and_results_are_json_too() {
 
 #[test]
 fn an_entry_point_without_a_command_names_the_option_that_needs_one() {
-    let mut init = Init::run(InitMode::Process, &["run", "tree.toml", "--signals", "process", "--"]);
+    let mut init =
+        Init::run(InitMode::Process, &["run", "tree.toml", "--signals", "process", "--"]);
     assert_eq!(init.exit_code(), 64);
     assert!(init.output().contains("remove --signals"), "{}", init.output());
 }
@@ -285,7 +311,8 @@ fn a_root_without_shutdown_causes_a_warning_as_pid_1() {
     let file = init.write("endless.toml", &endless);
     let file = file.to_str().expect("a path");
     let says = |args: &[&str]| {
-        let out = Command::new(bed::program()).args(args).output().expect("the program can be started");
+        let out =
+            Command::new(bed::program()).args(args).output().expect("the program can be started");
         String::from_utf8_lossy(&out.stdout).contains("box has no `shutdown`")
     };
     assert!(says(&["check", "--init", file]));
@@ -308,7 +335,8 @@ fn on_a_read_only_root_the_socket_is_in_dev_shm() {
     init.wait_for_output("service is up");
     let root = format!("/proc/{}/root", init.pid());
     let socket = format!("{root}/dev/shm/woodward-0/box.sock");
-    let out = Command::new(bed::program()).args(["is-up", "--wait", "60s", "--socket", &socket]).output();
+    let out =
+        Command::new(bed::program()).args(["is-up", "--wait", "60s", "--socket", &socket]).output();
     assert!(out.expect("the program can be started").status.success());
     let output = "woodward: the socket is /dev/shm/woodward-0/box.sock\n";
     assert_eq!(init.read("errors").matches(output).count(), 1, "{}", init.read("errors"));
@@ -320,7 +348,10 @@ fn on_a_read_only_root_the_socket_is_in_dev_shm() {
 fn root_finds_an_init_that_runs_as_another_user() {
     for (session, socket) in [("", "woodward-4711/box.sock"), ("/tmp", "woodward/box.sock")] {
         let out = as_root_beside(&init_of_another_user(session, socket), &["status"]);
-        assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains("box on "), "{out:?}");
+        assert!(
+            out.status.success() && String::from_utf8_lossy(&out.stdout).contains("box on "),
+            "{out:?}"
+        );
     }
 }
 
@@ -331,7 +362,8 @@ fn root_sends_no_request_through_a_link_of_the_inits_user() {
     of_root.set_nonblocking(true).unwrap();
     // The owner of the file does not show who listens on it.
     std::os::unix::fs::chown(init.path().join("root.sock"), Some(4711), None).unwrap();
-    std::os::unix::fs::symlink("/tmp/root.sock", init.path().join("woodward-4711/other.sock")).unwrap();
+    std::os::unix::fs::symlink("/tmp/root.sock", init.path().join("woodward-4711/other.sock"))
+        .unwrap();
 
     let out = as_root_beside(&init, &["status", "--socket", "/tmp/woodward-4711/other.sock"]);
     assert_eq!(out.status.code(), Some(69), "{out:?}");
@@ -353,10 +385,13 @@ fn root_finds_no_other_daemon_through_a_link_of_the_inits_user() {
         "id = 'other'\n[[child]]\nid = 'b'\ncommand = '/bin/sleep 1000'\n",
     )
     .unwrap();
-    // The small build has neither `run --detach` nor `shutdown`, so this daemon exits with the init's namespace.
+    // The small build has neither `run --detach` nor `shutdown`, so this daemon exits with the
+    // init's namespace.
     let run = ["run", "/tmp/other.toml", "--socket", "/run/other.sock", "--state", "/run/state"];
-    let mut other = command_beside(&init, &run).stderr(std::process::Stdio::null()).spawn().unwrap();
-    let is_up = || as_root_beside(&init, &["status", "--socket", "/run/other.sock"]).status.success();
+    let mut other =
+        command_beside(&init, &run).stderr(std::process::Stdio::null()).spawn().unwrap();
+    let is_up =
+        || as_root_beside(&init, &["status", "--socket", "/run/other.sock"]).status.success();
     until("the other daemon", || is_up().then_some(()));
     fs::create_dir(init.path().join("woodward-4711/other")).unwrap();
     for link in ["woodward-4711/other/socket", "woodward-4711/other.sock"] {
@@ -372,8 +407,11 @@ fn root_finds_no_other_daemon_through_a_link_of_the_inits_user() {
 
 fn init_of_another_user(session: &str, socket: &str) -> Init {
     let dir = directory();
-    fs::write(dir.path().join("tree.toml"), "id = 'box'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n")
-        .expect("a file can be written");
+    fs::write(
+        dir.path().join("tree.toml"),
+        "id = 'box'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n",
+    )
+    .expect("a file can be written");
     let before = "chmod 1777 . && touch w && mount --bind \"$0\" w && mount --rbind \"$D\" /tmp && mount -t tmpfs run /run && cd /tmp || exit 99
         exec setpriv --reuid 4711 --regid 4711 --clear-groups env -i PATH=/usr/bin:/bin ${1:+XDG_RUNTIME_DIR=$1} /tmp/w run tree.toml";
     let init = Init::shell(InitMode::Pid1, dir, before, &[session]);
@@ -397,7 +435,8 @@ fn no_events_are_lost_when_the_disk_is_full_at_startup() {
     // Each exit and restart of the service produces new events.
     let again = dir.path().join("again");
     let script = format!("until rm {} 2>/dev/null; do sleep 0.01; done", again.display());
-    let tree = format!("id = \"box\"\n[[child]]\nid = \"web\"\ncommand = [\"sh\", \"-c\", '{script}']\n");
+    let tree =
+        format!("id = \"box\"\n[[child]]\nid = \"web\"\ncommand = [\"sh\", \"-c\", '{script}']\n");
     fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
     // The file system has an inode only for its own root directory.
     let before = "mkdir small; mount -t tmpfs -o nr_inodes=1 none small || exit 99
@@ -421,11 +460,14 @@ fn sigterm_in_the_first_milliseconds_ends_a_tree_too() {
         let mut init = run(InitMode::Process, &tree(GRACEFUL_SERVICE));
         let program = bed::program();
         let link = format!("/proc/{}/exe", init.pid());
-        until("the program to be executed", || (fs::read_link(&link).ok()? == program).then_some(()));
+        until("the program to be executed", || {
+            (fs::read_link(&link).ok()? == program).then_some(())
+        });
         std::thread::sleep(std::time::Duration::from_micros(400 * delay));
         init.signal(libc::SIGTERM);
-        // Until its first instructions have blocked signals, woodward dies of SIGTERM like any process. After
-        // that, the exit code depends on whether the service has installed its handler.
+        // Until its first instructions have blocked signals, woodward dies of SIGTERM like any
+        // process. After that, the exit code depends on whether the service has installed
+        // its handler.
         let code = init.exit_code();
         assert!([0, 5, 143].contains(&code), "{code}: {}", init.read("errors"));
     }

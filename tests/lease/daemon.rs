@@ -31,19 +31,23 @@ fn log(dir: &Path, line: &str) {
 
 pub fn run(dir: &Path) -> ExitCode {
     woodward_keeper::first::unblock();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let os = Os::connect(os::channel().expect("a keeper"), dir).await.expect("connected");
         let lease = os.lease();
         let mut events = lease.events();
         let log_fired = dir.to_path_buf();
         lease.on_fired(move |term| log(&log_fired, &format!("on_fired {}", term.0)));
-        let (mut daemon, found) =
-            (Daemon { dir: dir.to_path_buf(), os, lease, term: Term(0), hold: None, number: 0 }, "found by");
+        let (mut daemon, found) = (
+            Daemon { dir: dir.to_path_buf(), os, lease, term: Term(0), hold: None, number: 0 },
+            "found by",
+        );
         daemon.log(&format!("{found} {}: {:?}", std::process::id(), daemon.lease.found()));
         let root = daemon.os.tree_group("db").expect("cgroups").directory().to_path_buf();
         daemon.log(&format!("root {}", root.parent().expect("a root").display()));
-        if let (Some(held), Ok(hold)) = (daemon.lease.found(), fs::read_to_string(dir.join("beat"))) {
+        if let (Some(held), Ok(hold)) = (daemon.lease.found(), fs::read_to_string(dir.join("beat")))
+        {
             let hold = Duration::from_millis(hold.parse().expect("a number"));
             (daemon.term, daemon.hold, daemon.number) = (held.term, Some(hold), held.armed);
             daemon.lease.resume(hold);
@@ -73,7 +77,8 @@ impl Daemon {
         let mut next = tokio::time::Instant::now();
         loop {
             tokio::select! {
-                // Lease events have priority, because the signal channel closes only after the last of them.
+                // Lease events have priority, because the signal channel closes only after the last
+                // of them.
                 biased;
                 Some(event) = events.recv() => match event {
                     LeaseEvent::Armed { number, .. } => {
@@ -144,8 +149,11 @@ impl Daemon {
             "kill" => self.os.kill(words[1], 1),
             "owns" => {
                 let processes = self.os.processes().expect("cgroups");
-                let pids: Vec<i32> =
-                    processes.iter().filter(|m| *m.path == *words[1]).flat_map(|m| m.pids.clone()).collect();
+                let pids: Vec<i32> = processes
+                    .iter()
+                    .filter(|m| *m.path == *words[1])
+                    .flat_map(|m| m.pids.clone())
+                    .collect();
                 let owns = pids.iter().map(|&pid| self.os.owns(words[1], 1, pid).to_string());
                 self.log(&format!("owns {} {}", words[1], owns.collect::<Vec<_>>().join(" ")));
             }

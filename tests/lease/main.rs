@@ -1,5 +1,6 @@
-//! Tests how the keeper and the daemon enforce the lease and monitor each other. The keeper is real. The
-//! daemon is minimal: it arms a deadline, and arms the next one when the keeper has responded.
+//! Tests how the keeper and the daemon enforce the lease and monitor each other. The keeper is
+//! real. The daemon is minimal: it arms a deadline, and arms the next one when the keeper has
+//! responded.
 //!
 //! The arguments select the program's role:
 //!
@@ -8,8 +9,8 @@
 //! * `daemon DIR`: the daemon;
 //! * `stage ...`: the helper that sets up an isolated service.
 //!
-//! The test writes commands to the file `orders`. The daemon runs them and writes the resulting events to
-//! `log`.
+//! The test writes commands to the file `orders`. The daemon runs them and writes the resulting
+//! events to `log`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -81,7 +82,8 @@ fn keeper(dir: &str) -> ExitCode {
     let words = [exe.to_str().expect("a path"), "daemon", dir];
     let daemon = words.iter().map(|w| CString::new(*w).expect("no zero byte")).collect();
     let members = woodward::os::members;
-    let config = woodward_keeper::Config { daemon, state: dir.into(), notify: None, init: false, members };
+    let config =
+        woodward_keeper::Config { daemon, state: dir.into(), notify: None, init: false, members };
     woodward_keeper::run(config).into()
 }
 
@@ -94,7 +96,8 @@ struct Bed {
 
 impl Bed {
     fn new(name: &str) -> Bed {
-        let dir = std::env::temp_dir().join(format!("woodward-guard-{}-{name}", std::process::id()));
+        let dir =
+            std::env::temp_dir().join(format!("woodward-guard-{}-{name}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir(&dir).expect("a directory");
         let keeper = Bed::start(&dir);
@@ -104,7 +107,8 @@ impl Bed {
     }
 
     fn start(dir: &Path) -> Child {
-        let errors = File::options().create(true).append(true).open(dir.join("errors")).expect("a file");
+        let errors =
+            File::options().create(true).append(true).open(dir.join("errors")).expect("a file");
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.arg("keeper").arg(dir).stderr(errors).spawn().expect("a keeper")
     }
@@ -112,7 +116,10 @@ impl Bed {
     /// Returns the complete lines of the log. The last line may still be being written.
     fn lines(&self) -> Vec<String> {
         let text = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
-        text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).map(str::to_owned).collect()
+        text.split_inclusive('\n')
+            .filter_map(|line| line.strip_suffix('\n'))
+            .map(str::to_owned)
+            .collect()
     }
 
     fn wait<T>(&self, what: &str, mut condition: impl FnMut(&[String]) -> Option<T>) -> T {
@@ -128,8 +135,8 @@ impl Bed {
         }
     }
 
-    /// Waits for a line that begins with `start` and contains `with`. Returns the rest of the line after
-    /// `start`.
+    /// Waits for a line that begins with `start` and contains `with`. Returns the rest of the line
+    /// after `start`.
     fn wait_for_line(&self, start: &str, with: &str) -> String {
         self.wait(&format!("{start}...{with}"), |lines| {
             let mut found = lines.iter().filter(|line| line.contains(with));
@@ -159,8 +166,8 @@ impl Bed {
         last.and_then(|pid| pid.parse().ok()).expect("a process id")
     }
 
-    /// Returns the group's `sleep` processes, which exit only when they are killed. The shells that start
-    /// them may exit by themselves.
+    /// Returns the group's `sleep` processes, which exit only when they are killed. The shells that
+    /// start them may exit by themselves.
     fn sleepers(&self) -> Vec<i32> {
         let name = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         self.processes().into_iter().filter(|pid| name(pid) == "sleep\n").collect()
@@ -173,9 +180,13 @@ impl Bed {
         let mut all = Vec::new();
         while let Some(dir) = todo.pop() {
             let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-            all.extend(text.lines().filter_map(|pid| pid.parse().ok()).filter(|&pid| is_alive(pid)));
+            all.extend(
+                text.lines().filter_map(|pid| pid.parse().ok()).filter(|&pid| is_alive(pid)),
+            );
             let below = fs::read_dir(dir).into_iter().flatten().flatten();
-            todo.extend(below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+            todo.extend(
+                below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()),
+            );
         }
         all
     }
@@ -208,8 +219,8 @@ fn kill(pid: i32, signal: i32) {
     unsafe { libc::kill(pid, signal) };
 }
 
-/// Returns whether a process exists and is neither a zombie nor exiting. Its cgroup may count as empty before
-/// it has become a zombie.
+/// Returns whether a process exists and is neither a zombie nor exiting. Its cgroup may count as
+/// empty before it has become a zombie.
 fn is_alive(pid: i32) -> bool {
     const PF_EXITING: u64 = 4;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -219,8 +230,7 @@ fn is_alive(pid: i32) -> bool {
 }
 
 /// A script that forks children into their own sessions and ignores SIGTERM and SIGHUP.
-const CLINGS: &str =
-    "trap '' TERM HUP; (setsid sh -c 'setsid sleep 1000 & sleep 1000' &); while :; do sleep 1000; done";
+const CLINGS: &str = "trap '' TERM HUP; (setsid sh -c 'setsid sleep 1000 & sleep 1000' &); while :; do sleep 1000; done";
 
 // The tests.
 
@@ -400,7 +410,8 @@ fn binding_too_many_groups_is_refused_with_the_limit() {
     let bed = Bed::new("full");
     let binds: String = (1..=257).map(|n| format!("bind g{n}\n")).collect();
     bed.send(&format!("begin 1 60000\n{binds}bind g1\nunbind g7\nbind h\nbind i"));
-    let refused: Vec<String> = bed.lines().into_iter().filter(|line| line.starts_with("cannot ")).collect();
+    let refused: Vec<String> =
+        bed.lines().into_iter().filter(|line| line.starts_with("cannot ")).collect();
     let full = "this node already has the maximum of 256 failover groups";
     assert_eq!(
         refused,

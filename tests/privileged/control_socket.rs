@@ -9,7 +9,8 @@ use std::process::{Child, Command, Output, Stdio};
 
 use crate::support::bed::{Bed, kill, program};
 
-/// The user and group IDs of a member of the group `daemon`, and of a user without any group in common.
+/// The user and group IDs of a member of the group `daemon`, and of a user without any group in
+/// common.
 const MEMBER: (u32, u32) = (4711, 1);
 const STRANGER: (u32, u32) = (4712, 4712);
 
@@ -39,7 +40,12 @@ impl Supervisord {
         fs::set_permissions(&dir, Permissions::from_mode(0o755)).expect("it is ours");
         // Other users may not have access to the original binary. `cp` avoids ETXTBSY.
         assert!(
-            Command::new("cp").arg(program()).arg(dir.join("woodward")).status().expect("cp runs").success()
+            Command::new("cp")
+                .arg(program())
+                .arg(dir.join("woodward"))
+                .status()
+                .expect("cp runs")
+                .success()
         );
         for name in ["supervisord", "supervisorctl"] {
             symlink("woodward", dir.join(name)).expect("a link can be made");
@@ -58,7 +64,8 @@ impl Supervisord {
             ),
         );
         bed.set_program(&dir.join("supervisord"));
-        let process = bed.command().args(["-n", "-s", "-c", "app.conf"]).spawn().expect("it starts");
+        let process =
+            bed.command().args(["-n", "-s", "-c", "app.conf"]).spawn().expect("it starts");
         bed.set_program(&dir.join("woodward"));
 
         let supervisord = Supervisord { process, bed };
@@ -92,12 +99,14 @@ impl Supervisord {
             method,
         ]);
         curl.arg(format!("http://localhost{target}")).current_dir(self.bed.path());
-        String::from_utf8_lossy(&curl.uid(uid).gid(gid).output().expect("curl runs").stdout).into_owned()
+        String::from_utf8_lossy(&curl.uid(uid).gid(gid).output().expect("curl runs").stdout)
+            .into_owned()
     }
 
     fn web(&self) -> serde_json::Value {
-        let is_web =
-            |row: &serde_json::Value| row["path"].as_str().is_some_and(|path| path.ends_with("/web"));
+        let is_web = |row: &serde_json::Value| {
+            row["path"].as_str().is_some_and(|path| path.ends_with("/web"))
+        };
         self.bed.status().into_iter().rfind(is_web).expect("the program has a row")
     }
 
@@ -130,7 +139,9 @@ impl Supervisord {
             .expect("it starts");
 
         let mut line = String::new();
-        BufReader::new(client.stdout.take().expect("it is piped")).read_line(&mut line).expect("a line");
+        BufReader::new(client.stdout.take().expect("it is piped"))
+            .read_line(&mut line)
+            .expect("a line");
         assert_eq!(line, "connected\n");
         client
     }
@@ -151,13 +162,15 @@ impl Drop for Supervisord {
 
 #[test]
 fn the_group_of_the_supervisorctl_socket_gets_only_its_actions() {
-    let with_password = Supervisord::start("chmod=0770\nchown=root:daemon\nusername=admin\npassword=example");
+    let with_password =
+        Supervisord::start("chmod=0770\nchown=root:daemon\nusername=admin\npassword=example");
     let refused = with_password.control(MEMBER, "stop web");
     assert!(refused.stdout.starts_with(b"ERROR: Server requires authentication"), "{refused:?}");
     assert!(with_password.control((0, 0), "status web").status.success());
 
     let supervisord = Supervisord::start("chmod=0770\nchown=root:daemon");
-    for action in ["status", "restart web", "signal CONT web", "tail web", "pid", "reread", "update", "avail"]
+    for action in
+        ["status", "restart web", "signal CONT web", "tail web", "pid", "reread", "update", "avail"]
     {
         let output = supervisord.control(MEMBER, action);
         assert!(output.status.success(), "{action}: {output:?}");
@@ -165,7 +178,8 @@ fn the_group_of_the_supervisorctl_socket_gets_only_its_actions() {
 
     for socket in ["ctl.sock".into(), supervisord.bed.socket()] {
         let socket = socket.to_str().expect("UTF-8");
-        let output = supervisord.run(MEMBER, "woodward", &["exec", "--socket", socket, "web", "--", "id"]);
+        let output =
+            supervisord.run(MEMBER, "woodward", &["exec", "--socket", socket, "web", "--", "id"]);
         assert_eq!(output.status.code(), Some(77), "{output:?}");
     }
 
@@ -191,8 +205,10 @@ fn another_user_sees_and_shuts_down_only_the_programs_of_the_file() {
     bed.write("other.conf", "[supervisord]\n[program:db]\ncommand=sleep 1000\nstartsecs=0\n");
     bed.client_ok(&["apply", "other.conf"]);
     let states = |name: &str| {
-        let rows =
-            bed.status().into_iter().filter(|row| row["path"].as_str().is_some_and(|it| it.ends_with(name)));
+        let rows = bed
+            .status()
+            .into_iter()
+            .filter(|row| row["path"].as_str().is_some_and(|it| it.ends_with(name)));
         rows.map(|row| row["state"].clone()).collect::<Vec<_>>()
     };
 
@@ -205,9 +221,25 @@ fn another_user_sees_and_shuts_down_only_the_programs_of_the_file() {
     assert!(supervisord.control(STRANGER, "reload").status.success());
     bed.wait("the program", |_| states("/web") == ["up"]);
     let mut curl = Command::new("curl");
-    curl.args(["-qsf", "--noproxy", "*", "--unix-socket", "ctl.sock", "http://localhost/RPC2", "-d"]);
+    curl.args([
+        "-qsf",
+        "--noproxy",
+        "*",
+        "--unix-socket",
+        "ctl.sock",
+        "http://localhost/RPC2",
+        "-d",
+    ]);
     curl.arg("<methodCall><methodName>supervisor.shutdown</methodName></methodCall>");
-    assert!(curl.current_dir(bed.path()).uid(STRANGER.0).gid(STRANGER.1).output().unwrap().status.success());
+    assert!(
+        curl.current_dir(bed.path())
+            .uid(STRANGER.0)
+            .gid(STRANGER.1)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
     assert_eq!((states("/web"), states("/db")), (vec![], vec!["up".into()]));
 }
 
@@ -215,14 +247,17 @@ fn another_user_sees_and_shuts_down_only_the_programs_of_the_file() {
 fn a_reloaded_password_outlasts_the_daemon_and_a_failed_reload_changes_nothing() {
     let supervisord = Supervisord::start("chmod=0777");
     let bed = &supervisord.bed;
-    let edit = |old: &str, new: &str| bed.write("app.conf", &bed.read("app.conf").replace(old, new));
+    let edit =
+        |old: &str, new: &str| bed.write("app.conf", &bed.read("app.conf").replace(old, new));
     let status = || supervisord.status_of(STRANGER, "GET", "/v1");
 
     edit("chmod=0777", "chmod=0777\nusername=admin\npassword=example\npasswd=typo");
     edit("[supervisord]", "[supervisord]\nloglevel=warn");
     assert!(supervisord.control(STRANGER, "reload").status.success());
     assert_eq!(status(), "403");
-    for warning in ["passwd in [unix_http_server] has no effect", "loglevel in [supervisord] has no effect"] {
+    for warning in
+        ["passwd in [unix_http_server] has no effect", "loglevel in [supervisord] has no effect"]
+    {
         bed.wait(warning, |bed| bed.read("supervisord.log").contains(warning));
     }
 
@@ -234,7 +269,9 @@ fn a_reloaded_password_outlasts_the_daemon_and_a_failed_reload_changes_nothing()
     edit("ctl.sock", "missing/ctl.sock");
     assert!(!supervisord.control((0, 0), "reload").status.success());
     kill(supervisord.process.id().cast_signed(), libc::SIGHUP);
-    bed.wait("the error of the signal", |bed| bed.read("supervisord.log").contains("CRIT cannot reload"));
+    bed.wait("the error of the signal", |bed| {
+        bed.read("supervisord.log").contains("CRIT cannot reload")
+    });
     assert_eq!((status().as_str(), &supervisord.web()["pid"]), ("403", &pid));
 }
 
@@ -259,8 +296,12 @@ fn the_password_gives_another_user_only_the_actions_of_supervisorctl() {
         "ctl.sock",
         "http://localhost/v1/settings",
     ]);
-    let output =
-        curl.current_dir(supervisord.bed.path()).uid(STRANGER.0).gid(STRANGER.1).output().expect("curl runs");
+    let output = curl
+        .current_dir(supervisord.bed.path())
+        .uid(STRANGER.0)
+        .gid(STRANGER.1)
+        .output()
+        .expect("curl runs");
     assert!(
         String::from_utf8_lossy(&output.stdout).contains("only the actions of supervisorctl"),
         "{output:?}"
@@ -290,7 +331,10 @@ fn supervisord_reloads_while_its_run_state_is_on_a_full_disk() {
         .expect("it starts");
 
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.lines().any(|line| line.starts_with("new ") && line.contains("in use")), "{output:?}");
+    assert!(
+        text.lines().any(|line| line.starts_with("new ") && line.contains("in use")),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -300,9 +344,13 @@ fn supervisord_reads_no_personal_settings() {
     fs::create_dir_all(dir.join("woodward")).expect("a directory can be made");
     fs::set_permissions(&dir, Permissions::from_mode(0o777)).expect("it is ours");
     fs::write(dir.join("woodward/woodward.toml"), "invalid").expect("a file can be written");
-    let program = "[program:once]\ncommand=sh -c 'touch %(here)s/ran; kill $PPID; exec sleep 1000'\n";
-    fs::write(dir.join("own.conf"), format!("[supervisord]\nuser=daemon\nchildlogdir=%(here)s\n{program}"))
-        .expect("written");
+    let program =
+        "[program:once]\ncommand=sh -c 'touch %(here)s/ran; kill $PPID; exec sleep 1000'\n";
+    fs::write(
+        dir.join("own.conf"),
+        format!("[supervisord]\nuser=daemon\nchildlogdir=%(here)s\n{program}"),
+    )
+    .expect("written");
 
     let mut command = Command::new(supervisord.bed.path().join("supervisord"));
     command
@@ -326,9 +374,9 @@ fn a_user_without_rights_keeps_no_connection() {
     let mut client = supervisord.leak_connections(STRANGER);
     supervisord.assert_crash_is_handled();
     // The user is below the limit again, although the client has closed nothing.
-    supervisord
-        .bed
-        .wait("the connections to close", |_| supervisord.status_of(STRANGER, "GET", "/v1") == "403");
+    supervisord.bed.wait("the connections to close", |_| {
+        supervisord.status_of(STRANGER, "GET", "/v1") == "403"
+    });
     client.wait().expect("it exits when its input is closed");
 }
 
@@ -347,7 +395,7 @@ fn leaked_connections_stop_neither_supervision_nor_other_clients() {
     for client in [&mut of_user, &mut of_root] {
         client.wait().expect("it exits when its input is closed");
     }
-    supervisord
-        .bed
-        .wait("the user to be admitted", |_| supervisord.control(STRANGER, "status").status.success());
+    supervisord.bed.wait("the user to be admitted", |_| {
+        supervisord.control(STRANGER, "status").status.success()
+    });
 }

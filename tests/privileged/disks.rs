@@ -1,5 +1,5 @@
-//! What woodward is asked to keep survives a power cut, and a disk that is full or read-only is reported. The disk is a
-//! real ext4 file system on a loop device.
+//! What woodward is asked to keep survives a power cut, and a disk that is full or read-only is
+//! reported. The disk is a real ext4 file system on a loop device.
 
 use std::cell::Cell;
 use std::ffi::OsStr;
@@ -29,7 +29,8 @@ command = ["sleep", "100${speed}"]
 memory_max = "200M"
 "#;
 
-/// A disk with the tree file and the state directory. It is visible only to the calling thread and its child processes.
+/// A disk with the tree file and the state directory. It is visible only to the calling thread and
+/// its child processes.
 struct Disk(tempfile::TempDir);
 
 impl Disk {
@@ -51,7 +52,12 @@ impl Disk {
     }
 
     fn succeeds(&self, script: &str) -> bool {
-        Command::new("sh").args(["-c", script]).current_dir(self.0.path()).status().unwrap().success()
+        Command::new("sh")
+            .args(["-c", script])
+            .current_dir(self.0.path())
+            .status()
+            .unwrap()
+            .success()
     }
 
     fn must(&self, script: &str) {
@@ -75,7 +81,10 @@ impl Disk {
         const WITHOUT_FLUSHING: u32 = 2;
         let root = File::open(self.join("")).unwrap();
         // SAFETY: the request reads one `u32`, which outlives the call.
-        assert_eq!(unsafe { libc::ioctl(root.as_raw_fd(), EXT4_IOC_SHUTDOWN as _, &WITHOUT_FLUSHING) }, 0);
+        assert_eq!(
+            unsafe { libc::ioctl(root.as_raw_fd(), EXT4_IOC_SHUTDOWN as _, &WITHOUT_FLUSHING) },
+            0
+        );
     }
 
     /// Returns `woodward run` with its state directory on this disk, and its run state elsewhere.
@@ -125,7 +134,8 @@ fn each_saved_value_survives_a_power_cut() {
     let disk = Disk::new();
     let mut bed = Bed::new();
     disk.boot(&mut bed);
-    // Each command has its own power cut, because a sync would also write what earlier commands have changed.
+    // Each command has its own power cut, because a sync would also write what earlier commands
+    // have changed.
     let mut cut_after = |command: &[&str], path: &str, expected: &str, is_shown: bool| {
         bed.client_ok(command);
         disk.cut_power();
@@ -148,7 +158,9 @@ fn a_read_only_disk_is_read_and_reported() {
     disk.boot(&mut bed);
     bed.client_ok(&["stop", "--save", "motor"]);
     assert!(!bed.client(&["start", "job"]).status.success());
-    bed.wait("the job's result to be on disk", |_| disk.succeeds("grep -qrs 'exit 3' disk/state/t/jobs"));
+    bed.wait("the job's result to be on disk", |_| {
+        disk.succeeds("grep -qrs 'exit 3' disk/state/t/jobs")
+    });
     disk.power_off(&mut bed, "ro");
 
     let run = disk.run_command(&mut bed).arg("-d").output().unwrap();
@@ -157,7 +169,10 @@ fn a_read_only_disk_is_read_and_reported() {
     assert_eq!(bed.state("t/motor"), "stopped");
     assert!(bed.row("t/job")["reason"].to_string().contains("exit 3"));
     assert!(bed.client_ok(&["status"]).contains("Read-only file system"));
-    assert!(!bed.client(&["start", "motor"]).status.success(), "the stop would return after a reboot");
+    assert!(
+        !bed.client(&["start", "motor"]).status.success(),
+        "the stop would return after a reboot"
+    );
     assert_eq!(bed.state("t/motor"), "stopped");
     bed.client_ok(&["shutdown"]);
 }
@@ -203,7 +218,8 @@ fn what_was_changed_on_a_full_disk_is_stored_later_even_by_the_next_daemon() {
     let risks = ["a rollback to them is impossible", "silences may end early"];
     kill_the_daemon(&bed);
     bed.wait("a problem with both risks", |bed| {
-        risks.iter().all(|risk| status(bed).contains(risk)) && has_event(bed, "problem_opened", "not_kept")
+        risks.iter().all(|risk| status(bed).contains(risk))
+            && has_event(bed, "problem_opened", "not_kept")
     });
 
     filler.set_len(0).and_then(|()| filler.sync_all()).unwrap();
@@ -231,7 +247,8 @@ fn status_shows_a_full_disk_once() {
     });
     bed.wait("one entry without a warning", |bed| {
         let text = status(bed);
-        text.contains("1 problem:\n  Several kinds of data cannot be written") && !text.contains("warning:")
+        text.contains("1 problem:\n  Several kinds of data cannot be written")
+            && !text.contains("warning:")
     });
     bed.stop();
 }
@@ -307,7 +324,9 @@ fn events_that_overflow_the_queue_of_the_history_are_a_problem() {
 
     drop(frozen);
     bed.wait("the loss to be in the history", |_| {
-        disk.succeeds("grep -q 'overflowed, so [0-9]* events are missing' disk/state/t/history.jsonl")
+        disk.succeeds(
+            "grep -q 'overflowed, so [0-9]* events are missing' disk/state/t/history.jsonl",
+        )
     });
     bed.stop();
 }
@@ -350,7 +369,10 @@ fn a_disk_that_is_mounted_again_gets_what_it_has_missed() {
         bed.wait("the disk to be up to date", |bed| !is_reported(bed) && disk.succeeds(is_stored));
     };
     while_unmounted(&[&["stop", "--save", "motor"]], "grep -q motor spare/state/t.saved.json");
-    while_unmounted(&[&["start", "motor"], &["start", "web"]], "test ! -e spare/state/t.saved.json");
+    while_unmounted(
+        &[&["start", "motor"], &["start", "web"]],
+        "test ! -e spare/state/t.saved.json",
+    );
     disk.must("umount -l spare");
     bed.stop();
 }
@@ -418,7 +440,8 @@ fn output_that_the_log_of_a_detached_woodward_cannot_take_is_counted() {
     });
     let incidents: serde_json::Value =
         serde_json::from_str(&bed.client_ok(&["incidents", "--json"])).unwrap();
-    let of_host = incidents["incidents"].as_array().unwrap().iter().filter(|it| it["kind"] == "host");
+    let of_host =
+        incidents["incidents"].as_array().unwrap().iter().filter(|it| it["kind"] == "host");
     assert_eq!(of_host.count(), 1, "{incidents}");
 
     filler.set_len(0).and_then(|()| filler.sync_all()).unwrap();
@@ -447,8 +470,10 @@ fn the_subject_of_an_alert_names_the_full_disk() {
     let disk = Disk::new();
     let _filler = disk.fill();
     let command = format!("['sh', '-c', 'cat /dev/zero >{}']", disk.join("data").display());
-    let bed =
-        start("", &format!("id = 't'\n[[child]]\nid = 'writer'\ncommand = {command}\nlimit.intensity = 0\n"));
+    let bed = start(
+        "",
+        &format!("id = 't'\n[[child]]\nid = 'writer'\ncommand = {command}\nlimit.intensity = 0\n"),
+    );
 
     let subject = message(&bed, "no space left on")["subject"].to_string();
     assert!(subject.contains(&format!("{}/disk", disk.0.path().display())), "{subject}");
@@ -485,7 +510,8 @@ fn a_daemon_does_not_trust_copies_that_its_predecessor_could_not_update() {
     let mut bed = Bed::new();
     let job = TREE.replace("{ at = \"2199-01-01\", zone = \"UTC\" }", "{ every = \"2s\" }");
     let runs = bed.path().join("runs");
-    fs::write(disk.join("t.toml"), job.replace("exit 3", &format!("echo >>{}", runs.display()))).unwrap();
+    fs::write(disk.join("t.toml"), job.replace("exit 3", &format!("echo >>{}", runs.display())))
+        .unwrap();
     disk.boot(&mut bed);
 
     // A file system with open files cannot become read-only, but these mounts of the copies can.
@@ -495,10 +521,16 @@ fn a_daemon_does_not_trust_copies_that_its_predecessor_could_not_update() {
     bed.client_ok(&["stop", "--save", "motor"]);
     let before = bed.read("runs").len();
     bed.wait("three more runs", |bed| bed.read("runs").len() >= before + 3);
-    assert!(status(&bed).contains("cannot save the progress of scheduled jobs for the next daemon"));
+    assert!(
+        status(&bed).contains("cannot save the progress of scheduled jobs for the next daemon")
+    );
     let events = bed.client_ok(&["events", "--json"]);
     let due = |line: &str| {
-        Some(serde_json::from_str::<serde_json::Value>(line).ok()?["fields"]["due"].as_str()?.to_owned())
+        Some(
+            serde_json::from_str::<serde_json::Value>(line).ok()?["fields"]["due"]
+                .as_str()?
+                .to_owned(),
+        )
     };
     let done = events.lines().filter_map(due).nth_back(1).unwrap();
 
@@ -506,8 +538,9 @@ fn a_daemon_does_not_trust_copies_that_its_predecessor_could_not_update() {
     let before = bed.read("runs").len();
     bed.wait("the next runs", |bed| bed.read("runs").len() >= before + 2);
     let missed = bed.client_ok(&["events", "--json"]);
-    let is_false =
-        |line: &&str| line.contains("job_missed") && (line.contains("runs due from") || line.contains(&done));
+    let is_false = |line: &&str| {
+        line.contains("job_missed") && (line.contains("runs due from") || line.contains(&done))
+    };
     assert_eq!(missed.lines().find(is_false), None);
     bed.wait("the saved stop", |bed| bed.client_ok(&["status", "motor"]).contains("(saved)"));
 

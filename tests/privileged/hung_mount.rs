@@ -14,7 +14,8 @@ use super::mount_points;
 use crate::support::bed::{Bed, kill, write_program};
 use crate::support::daemon::daemon_pid;
 
-/// A directory that can be made to hang. The mounts are visible only to the calling thread and its child processes.
+/// A directory that can be made to hang. The mounts are visible only to the calling thread and its
+/// child processes.
 struct Share {
     directory: tempfile::TempDir,
     /// The server's end of a FUSE connection, which is never read.
@@ -27,7 +28,12 @@ fn c_path(path: &Path) -> CString {
 
 #[track_caller]
 fn succeeds(result: libc::c_int) {
-    assert_eq!(result, 0, "this test needs root and /dev/fuse: {}", std::io::Error::last_os_error());
+    assert_eq!(
+        result,
+        0,
+        "this test needs root and /dev/fuse: {}",
+        std::io::Error::last_os_error()
+    );
 }
 
 impl Share {
@@ -52,12 +58,19 @@ impl Share {
     }
 
     fn hang(&mut self) {
-        let server = File::options().read(true).write(true).open("/dev/fuse").expect("this test needs FUSE");
+        let server =
+            File::options().read(true).write(true).open("/dev/fuse").expect("this test needs FUSE");
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", server.as_raw_fd());
         let (options, path) = (CString::new(options).unwrap(), c_path(self.directory.path()));
         // SAFETY: the strings outlive the call.
         succeeds(unsafe {
-            libc::mount(c"hung".as_ptr(), path.as_ptr(), c"fuse".as_ptr(), 0, options.as_ptr().cast())
+            libc::mount(
+                c"hung".as_ptr(),
+                path.as_ptr(),
+                c"fuse".as_ptr(),
+                0,
+                options.as_ptr().cast(),
+            )
         });
         self.server = Some(server);
     }
@@ -74,7 +87,8 @@ impl Share {
         self.server.as_ref().unwrap().write_all(&reply).unwrap();
     }
 
-    /// Reads the next request. Not even SIGKILL ends the wait for its answer, as with some calls on NFS.
+    /// Reads the next request. Not even SIGKILL ends the wait for its answer, as with some calls on
+    /// NFS.
     fn accept_request(&self) -> Vec<u8> {
         let mut server = self.server.as_ref().unwrap();
         let mut ready = libc::pollfd { fd: server.as_raw_fd(), events: libc::POLLIN, revents: 0 };
@@ -161,7 +175,9 @@ fn every_kind_of_path_delays_only_its_own_service() {
     for path in &paths {
         let pid = bed.pid(path);
         kill(pid, libc::SIGKILL);
-        bed.wait("the waiting start", |bed| bed.state(path) == "starting" && bed.row(path)["pid"] != pid);
+        bed.wait("the waiting start", |bed| {
+            bed.state(path) == "starting" && bed.row(path)["pid"] != pid
+        });
     }
     crash_and_wait(&bed, "t/logger");
     crash_and_wait(&bed, "t/other");
@@ -180,7 +196,8 @@ fn every_kind_of_path_delays_only_its_own_service() {
     bed.stop();
 }
 
-/// Starts a tree with a service that logs to the share whenever it starts, and then makes the share hang.
+/// Starts a tree with a service that logs to the share whenever it starts, and then makes the share
+/// hang.
 fn with_a_hung_log(share: &mut Share) -> Bed {
     let logger = "[[child]]\nid = \"logger\"\noutput.file = \"SHARE/log\"\n\
                   command = [\"sh\", \"-c\", \"echo started; exec sleep 1000\"]\n";
@@ -263,7 +280,8 @@ fn a_start_that_times_out_on_a_hung_file_system_says_so() {
                  ready = { exec = \"true\", within = \"1s\" }\n";
     share.hang();
     let bed = Bed::started(&share.fill_in(&format!("{BASE_TREE}{child}")));
-    let text = "not ready within 1s: a file system with its program or directories has not responded";
+    let text =
+        "not ready within 1s: a file system with its program or directories has not responded";
     bed.wait("the reason", |bed| bed.client_ok(&["events", "--json"]).contains(text));
     bed.stop();
 }
@@ -273,10 +291,11 @@ fn check_warns_about_hung_paths_and_apply_refuses_a_hung_file() {
     let mut share = Share::new();
     let bed = Bed::up(BASE_TREE);
     share.hang();
-    let keys =
-        "command = \"SHARE/serve\"\nworking_directory = \"SHARE/cwd\"\ndirectories = [\"SHARE/spool\"]";
-    let file =
-        bed.write("new.toml", &share.fill_in(&format!("{BASE_TREE}[[child]]\nid = \"new\"\n{keys}\n")));
+    let keys = "command = \"SHARE/serve\"\nworking_directory = \"SHARE/cwd\"\ndirectories = [\"SHARE/spool\"]";
+    let file = bed.write(
+        "new.toml",
+        &share.fill_in(&format!("{BASE_TREE}[[child]]\nid = \"new\"\n{keys}\n")),
+    );
     let checked = bed.command().arg("check").arg(&file).output().unwrap();
     let text = String::from_utf8_lossy(&checked.stdout);
     assert!(checked.status.success(), "{text}");
@@ -303,7 +322,8 @@ fn a_failed_unmount_names_a_process_that_also_has_a_file_on_a_hung_mount() {
     let bed = Bed::up(&disk.fill("id = 't'\n[[child]]\nid = 'disk'\nmount = 'ROOT/share'\n"));
 
     share.hang();
-    let hung = File::options().read(true).custom_flags(libc::O_PATH).open(share.directory.path()).unwrap();
+    let hung =
+        File::options().read(true).custom_flags(libc::O_PATH).open(share.directory.path()).unwrap();
     let log = File::create(disk.join("share/log")).unwrap();
     let mut user = Command::new("sleep").arg("100").stdin(hung).stdout(log).spawn().unwrap();
     disk.sh("umount -l share");
@@ -323,10 +343,14 @@ fn check_warns_about_an_existing_directory_that_the_user_cannot_write_to() {
     let data = bed.path().join("data");
     let tree = format!("{BASE_TREE}user = \"nobody\"\ndirectories = [\"{}\"]\n", data.display());
     let file = bed.write("t.toml", &tree);
-    let check = || String::from_utf8(bed.command().arg("check").arg(&file).output().unwrap().stdout).unwrap();
+    let check = || {
+        String::from_utf8(bed.command().arg("check").arg(&file).output().unwrap().stdout).unwrap()
+    };
     assert!(!check().contains("belongs to"), "{}", check());
     fs::create_dir(&data).unwrap();
     assert!(check().contains("belongs to root, and user nobody cannot write to it"), "{}", check());
-    assert!(std::process::Command::new("chown").arg("nobody").arg(&data).status().unwrap().success());
+    assert!(
+        std::process::Command::new("chown").arg("nobody").arg(&data).status().unwrap().success()
+    );
     assert!(!check().contains("belongs to"), "{}", check());
 }

@@ -1,11 +1,12 @@
-//! `examples/packages` with the real apt and dpkg, on throw-away overlays of the system directories.
+//! `examples/packages` with the real apt and dpkg, on throw-away overlays of the system
+//! directories.
 
 use std::process::Command;
 
 use crate::support::bed::{Bed, repository};
 
-/// Builds a repository of three packages: `ww-service` enables and starts a service, `ww-rival` conflicts with it, and `ww-plain`
-/// does nothing.
+/// Builds a repository of three packages: `ww-service` enables and starts a service, `ww-rival`
+/// conflicts with it, and `ww-plain` does nothing.
 const SETUP: &str = r#"
 set -e
 mount -t tmpfs layers layers

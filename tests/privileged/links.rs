@@ -1,5 +1,5 @@
-//! Links and FIFOs that another account puts in the place of a configured path, and the ordinary links that
-//! must keep working.
+//! Links and FIFOs that another account puts in the place of a configured path, and the ordinary
+//! links that must keep working.
 
 use std::fs;
 use std::net::TcpListener;
@@ -73,9 +73,11 @@ fn printed(bed: &Bed, args: &[&str]) -> String {
 fn wait_for_reports(bed: &Bed, expected: &[String]) {
     let deadline = wait::Deadline::long();
     loop {
-        let reports =
-            printed(bed, &["status", "--json"]) + &printed(bed, &["events", "--json"]) + &bed.output();
-        let missing: Vec<&String> = expected.iter().filter(|text| !reports.contains(*text)).collect();
+        let reports = printed(bed, &["status", "--json"])
+            + &printed(bed, &["events", "--json"])
+            + &bed.output();
+        let missing: Vec<&String> =
+            expected.iter().filter(|text| !reports.contains(*text)).collect();
         if missing.is_empty() {
             return;
         }
@@ -120,7 +122,8 @@ impl Trap {
         let own = directory(base.join("own"), NOBODY, 0o755);
 
         let marker = private.join("x");
-        let listener = (target == Target::Socket).then(|| UnixListener::bind(&marker).expect("a socket"));
+        let listener =
+            (target == Target::Socket).then(|| UnixListener::bind(&marker).expect("a socket"));
         match target {
             Target::Socket => set_mode(&marker, 0o600),
             Target::NewDirectory if trick != Trick::HardLink => {}
@@ -133,7 +136,8 @@ impl Trap {
             Trick::MiddleLink => link(&private, &planted, NOBODY),
             Trick::HardLink => fs::hard_link(&marker, &planted).expect("a hard link can be made"),
             Trick::Fifo => {
-                nix::unistd::mkfifo(&planted, nix::sys::stat::Mode::S_IRWXU).expect("a FIFO can be made");
+                nix::unistd::mkfifo(&planted, nix::sys::stat::Mode::S_IRWXU)
+                    .expect("a FIFO can be made");
                 give(&planted, NOBODY);
             }
         }
@@ -173,12 +177,20 @@ impl Trap {
 fn describe(directory: &Path) -> String {
     let describe = |entry: fs::DirEntry| {
         let file = entry.metadata().expect("it is there");
-        format!("{:?} {}:{} {:o} {}\n", entry.file_name(), file.uid(), file.gid(), file.mode(), file.len())
+        format!(
+            "{:?} {}:{} {:o} {}\n",
+            entry.file_name(),
+            file.uid(),
+            file.gid(),
+            file.mode(),
+            file.len()
+        )
     };
     fs::read_dir(directory).expect("it is there").flatten().map(describe).collect()
 }
 
-/// Returns the lines of a service that uses `path` in a key, and does so at once. `server` is a TCP address.
+/// Returns the lines of a service that uses `path` in a key, and does so at once. `server` is a TCP
+/// address.
 fn lines(key: ServiceKey, path: &str, server: &str) -> String {
     let value = match key.key.kind {
         Kind::PathList => format!("['{path}']"),
@@ -194,14 +206,17 @@ fn lines(key: ServiceKey, path: &str, server: &str) -> String {
         (Some("listen"), _) => "user = 'nobody', ",
         _ => "",
     };
-    samples::lines(key, &value).replacen("{ ", &format!("{{ {options}"), 1).replace("127.0.0.1:7", server)
+    samples::lines(key, &value)
+        .replacen("{ ", &format!("{{ {options}"), 1)
+        .replace("127.0.0.1:7", server)
 }
 
 #[test]
 fn every_key_with_a_path_says_how_it_is_used() {
     fn check(keys: Keys) {
         for key in keys.iter().copied().flatten() {
-            let has_path = matches!(key.kind, Kind::Path | Kind::PathList) || key.name.ends_with("_file");
+            let has_path =
+                matches!(key.kind, Kind::Path | Kind::PathList) || key.name.ends_with("_file");
             assert!(!has_path || key.path.is_some(), "the row of `{}` needs `path`", key.name);
             check(key.kind.inner_keys());
         }
@@ -216,7 +231,9 @@ fn no_key_leads_through_a_link_or_fifo_of_another_account() {
     let server = server.local_addr().expect("its address").to_string();
     let service = |id: &str, lines: &str| {
         let command = "command = ['sh', '-c', 'seq 1000; seq 1000 >&2; exec sleep 1000']";
-        format!("[[child]]\nid = '{id}'\nuser = 'nobody'\nrestart = 'temporary'\n{command}\n{lines}")
+        format!(
+            "[[child]]\nid = '{id}'\nuser = 'nobody'\nrestart = 'temporary'\n{command}\n{lines}"
+        )
     };
 
     let mut children = service("bystander", "output = { file = '${dir}/bystander.log' }\n");
@@ -234,7 +251,8 @@ fn no_key_leads_through_a_link_or_fifo_of_another_account() {
             let trap = Trap::new(&bed, &name, trick, target);
             let mut child = service(&format!("{name}-{trick:?}"), &lines(key, &trap.path, &server));
             if name == "ready.file" && matches!(trick, Trick::HardLink | Trick::Fifo) {
-                // The probe reads only a file that has changed since the start, and a rename counts as that.
+                // The probe reads only a file that has changed since the start, and a rename counts
+                // as that.
                 let rename = format!("mv {0} {0}.new; mv {0}.new {0}; exec sleep", trap.path);
                 child = child.replace("exec sleep", &rename);
             }
@@ -244,7 +262,8 @@ fn no_key_leads_through_a_link_or_fifo_of_another_account() {
                 ("health.file" | "busy.file", Trick::HardLink | Trick::Fifo) => {}
                 // A link is never followed as the last component of a listening socket.
                 ("listen.unix", Trick::LastLink) => {
-                    expected.push(format!("{} is a symbolic link that belongs to nobody", trap.path));
+                    expected
+                        .push(format!("{} is a symbolic link that belongs to nobody", trap.path));
                 }
                 _ => expected.push(trap.refusal.clone()),
             }
@@ -279,7 +298,10 @@ fn the_helpers_of_generated_units_refuse_links_and_fifos_of_another_account() {
         }
 
         let variables = Trap::new(&bed, "environment", trick, Target::File);
-        variables.assert_refused_by(&bed, &["units", "environment", "./copy", "--file", &variables.path]);
+        variables.assert_refused_by(
+            &bed,
+            &["units", "environment", "./copy", "--file", &variables.path],
+        );
         assert_eq!(bed.read("copy"), "");
     }
 }
@@ -306,7 +328,14 @@ fn a_native_unit_has_its_credentials_checked_before_each_start() {
     }
     private_file(&readable.join("key"));
     link(directory(own.join("release"), 0, 0o755), &own.join("current"), NOBODY);
-    bed.client_ok(&["units", "credentials", "--", "readable/key", "own/current", "own/current/missing"]);
+    bed.client_ok(&[
+        "units",
+        "credentials",
+        "--",
+        "readable/key",
+        "own/current",
+        "own/current/missing",
+    ]);
 }
 
 #[test]
@@ -406,7 +435,9 @@ fn the_loader_variables_of_a_service_have_no_effect_before_it_has_its_user() {
     bed.wait("the environment", |_| traces.join("env").exists());
 
     let variables = bed.read("traces/env");
-    for expected in ["LD_DEBUG=files", "LD_LIBRARY_PATH=/absent", "USER=nobody", "WOODWARD_PATH=t/a"] {
+    for expected in
+        ["LD_DEBUG=files", "LD_LIBRARY_PATH=/absent", "USER=nobody", "WOODWARD_PATH=t/a"]
+    {
         assert!(variables.lines().any(|line| line == expected), "{expected} is not in {variables}");
     }
     assert!(!variables.contains("WOODWARD_STAGED_"), "{variables}");
@@ -421,12 +452,16 @@ fn the_activity_log_of_supervisord_has_no_control_sequences() {
     let at = bed.path().display().to_string();
     bed.write("text", "before\x1b]0;title\x07after\n");
     let own = format!("[supervisord]\nlogfile={at}/activity\npidfile={at}/pid\nloglevel=debug\n");
-    bed.write("supervisord.conf", &format!("{own}[program:a]\ncommand=sh -c 'cat text; exec sleep 1000'\n"));
+    bed.write(
+        "supervisord.conf",
+        &format!("{own}[program:a]\ncommand=sh -c 'cat text; exec sleep 1000'\n"),
+    );
     bed.settings(&format!("runtime_directory = '{at}/run'\nstate_directory = '{at}/state'\n"));
 
     let mut command = bed.command();
     command.arg0("supervisord").args(["-n", "-c", "supervisord.conf"]).env("TMPDIR", bed.path());
-    let mut process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
+    let mut process =
+        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
     bed.wait("the output", |bed| bed.read("activity").contains("after"));
     kill(process.id().cast_signed(), libc::SIGTERM);
     process.wait().expect("it exits");
@@ -443,8 +478,10 @@ fn supervisord_writes_no_pid_or_log_through_a_link_of_another_account() {
             "supervisord.conf",
             &format!("{own}[program:a]\ncommand=sh -c 'touch ran; exec sleep 1000'\n"),
         );
-        let places =
-            format!("runtime_directory = '{0}/run'\nstate_directory = '{0}/state'\n", bed.path().display());
+        let places = format!(
+            "runtime_directory = '{0}/run'\nstate_directory = '{0}/state'\n",
+            bed.path().display()
+        );
         bed.settings(&places);
         let supervisord = |bed: &Bed| {
             let mut command = bed.command();
@@ -457,8 +494,12 @@ fn supervisord_writes_no_pid_or_log_through_a_link_of_another_account() {
         assert!(!in_background.status.success() && errors.contains(&log.refusal), "{errors}");
 
         let output = fs::File::create(bed.path().join("output")).expect("a file can be made");
-        let mut process =
-            supervisord(&bed).arg("-n").stdout(Stdio::null()).stderr(output).spawn().expect("it starts");
+        let mut process = supervisord(&bed)
+            .arg("-n")
+            .stdout(Stdio::null())
+            .stderr(output)
+            .spawn()
+            .expect("it starts");
         bed.wait("the program to run", |bed| bed.path().join("ran").exists());
         kill(process.id().cast_signed(), libc::SIGTERM);
         process.wait().expect("it exits");
@@ -480,7 +521,9 @@ fn links_that_appear_while_a_service_runs_are_refused() {
     let listen = "listen = [{ unix = '${dir}/own/socket', user = 'nobody' }]";
     run(
         &mut bed,
-        &format!("[[child]]\nid = 'log'\n{PRINTS}\n{log}\n[[child]]\nid = 'socket'\n{PRINTS}\n{listen}\n"),
+        &format!(
+            "[[child]]\nid = 'log'\n{PRINTS}\n{log}\n[[child]]\nid = 'socket'\n{PRINTS}\n{listen}\n"
+        ),
     );
     bed.wait_until_up();
     bed.wait("the last line", |bed| bed.read("own/log").ends_with("1000\n"));
@@ -488,14 +531,20 @@ fn links_that_appear_while_a_service_runs_are_refused() {
     link(&marker, &own.join("log.7"), NOBODY);
     fs::hard_link(&marker, own.join("log.8")).expect("a hard link can be made");
     let shown = printed(&bed, &["logs", "t/log", "--grep", "MARKER|^1$"]);
-    assert!(!shown.contains("private-text") && shown.contains("log.7 belongs to nobody"), "{shown}");
+    assert!(
+        !shown.contains("private-text") && shown.contains("log.7 belongs to nobody"),
+        "{shown}"
+    );
 
     for name in ["log", "socket"] {
         fs::rename(own.join(name), own.join(format!("old-{name}"))).expect("it can be moved");
         link(&marker, &own.join(name), NOBODY);
         bed.client(&["restart", &format!("t/{name}")]);
     }
-    wait_for_reports(&bed, &["own/log belongs to nobody".into(), "own/socket is a symbolic link".into()]);
+    wait_for_reports(
+        &bed,
+        &["own/log belongs to nobody".into(), "own/socket is a symbolic link".into()],
+    );
     shut_down(&mut bed);
     assert_eq!(describe(&private), before);
 }
@@ -513,12 +562,15 @@ fn an_account_gains_nothing_by_renaming_files_of_root_in_its_directory() {
     assert!(text.contains("belongs to root but is in a directory of nobody"), "{text}");
     bed.client_ok(&["units", "log-file", "--user=nobody", "own/renamed"]);
     for file in [marker, own.join("renamed")] {
-        assert_eq!(file.metadata().map(|file| (file.uid(), file.mode() & 0o777)).ok(), Some((0, 0o600)));
+        assert_eq!(
+            file.metadata().map(|file| (file.uid(), file.mode() & 0o777)).ok(),
+            Some((0, 0o600))
+        );
     }
 }
 
-/// Runs a service of `nobody` that has its log, socket, data, variables and credential below `base`, and checks
-/// that all of them work, also after a restart.
+/// Runs a service of `nobody` that has its log, socket, data, variables and credential below
+/// `base`, and checks that all of them work, also after a restart.
 fn assert_usable(mut bed: Bed, base: &str, user: Option<u32>) {
     let base = bed.path().join(base);
     let at = base.display();
@@ -547,7 +599,8 @@ fn assert_usable(mut bed: Bed, base: &str, user: Option<u32>) {
     let has_runs = |bed: &Bed, runs: usize| {
         let files = fs::read_dir(base.join("log/new")).into_iter().flatten().flatten();
         let text: String = files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
-        text.matches("private-text MARKER=private-text").count() == runs && !bed.output().contains("cannot")
+        text.matches("private-text MARKER=private-text").count() == runs
+            && !bed.output().contains("cannot")
     };
     // The service is ready as soon as its socket exists, which is before it has printed anything.
     bed.wait("the output of the first run", |bed| has_runs(bed, 1));
@@ -557,9 +610,13 @@ fn assert_usable(mut bed: Bed, base: &str, user: Option<u32>) {
     assert_eq!(printed(&bed, &["logs", "a", "--grep", "^999$"]).matches("999").count(), 2);
 
     let socket = base.join("log/socket");
-    let peer = UnixStream::connect(&socket).and_then(|stream| stream.peer_addr()).expect("it listens");
+    let peer =
+        UnixStream::connect(&socket).and_then(|stream| stream.peer_addr()).expect("it listens");
     assert_eq!(peer.as_pathname(), Some(socket.as_path()));
-    assert_eq!(socket.metadata().map(|file| (file.uid(), file.mode() & 0o777)).ok(), Some((NOBODY, 0o660)));
+    assert_eq!(
+        socket.metadata().map(|file| (file.uid(), file.mode() & 0o777)).ok(),
+        Some((NOBODY, 0o660))
+    );
     assert_eq!(base.join("log/data/a").metadata().map(|made| made.uid()).ok(), Some(NOBODY));
     bed.stop();
 }
@@ -610,7 +667,9 @@ fn all_links_work_if_woodward_and_the_service_are_one_user() {
     give(bed.path(), NOBODY);
     // The user may not have access to the original binary.
     let copy = bed.path().join("woodward");
-    assert!(Command::new("cp").arg(program()).arg(&copy).status().is_ok_and(|status| status.success()));
+    assert!(
+        Command::new("cp").arg(program()).arg(&copy).status().is_ok_and(|status| status.success())
+    );
     bed.set_program(&copy);
 
     let [real, logs] = ["real", "logs"].map(|name| directory(bed.path().join(name), NOBODY, 0o700));
@@ -641,7 +700,8 @@ fn a_log_that_is_a_link_to_dev_stdout_works() {
     // A container runtime gives woodward a pipe.
     let mut command = bed.command();
     command.args(["run", "tree.toml", "--socket", "sock", "--state", "state"]);
-    let mut process = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
+    let mut process =
+        command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
     let copy = fs::File::create(bed.path().join("output")).expect("a file can be made");
     let pipe = process.stdout.take().expect("a pipe");
     let mut reader = Command::new("cat").stdin(pipe).stdout(copy).spawn().expect("cat is there");
@@ -715,8 +775,11 @@ fn a_link_does_not_lead_into_a_private_directory_beside_it_unless_an_acl_allows_
         entries = [(1, 7, -1), (2, int(sys.argv[2]), 65534), (4, 0, -1), (16, 7, -1), (32, int(sys.argv[3]), -1)]\n\
         os.setxattr(sys.argv[1], 'system.posix_acl_access', struct.pack('<I', 2) + b''.join(struct.pack('<HHi', *it) for it in entries))";
     let set_list = |rights: &str, others: &str| {
-        let status =
-            Command::new("python3").args(["-c", script]).arg(&private).args([rights, others]).status();
+        let status = Command::new("python3")
+            .args(["-c", script])
+            .arg(&private)
+            .args([rights, others])
+            .status();
         assert!(status.is_ok_and(|it| it.success()));
     };
     set_list("0", "5");

@@ -35,7 +35,8 @@ fn assert_fails(bed: &Bed, command: &[&str], expected: &str) {
 #[test]
 fn a_stop_of_a_disk_follows_its_dependents_and_fails_while_the_disk_stays_mounted() {
     let share = Share::new("noauto");
-    let tree = format!("id = 't'\norder = 'dependencies'\n{DISK}{SHORT_STOP}{SERVICE}after = ['disk']");
+    let tree =
+        format!("id = 't'\norder = 'dependencies'\n{DISK}{SHORT_STOP}{SERVICE}after = ['disk']");
     let bed = Bed::up(&share.fill(&tree));
 
     bed.client_ok(&["stop", "t/disk"]);
@@ -48,7 +49,9 @@ fn a_stop_of_a_disk_follows_its_dependents_and_fails_while_the_disk_stays_mounte
     assert!(!has_passed && text.contains("target is busy; it is used by"), "{text}");
     assert!(text.contains(&own_pid()), "{text}");
     assert_fails(&bed, &["stop", "t/disk"], "is still mounted");
-    bed.wait("the row to show the failure", |bed| run(bed, &["status"]).1.contains("its unmount failed"));
+    bed.wait("the row to show the failure", |bed| {
+        run(bed, &["status"]).1.contains("its unmount failed")
+    });
     bed.client_ok(&["start", "t/disk"]);
     assert!(!run(&bed, &["status"]).1.contains("its unmount failed"));
     assert_fails(&bed, &["shutdown"], "target is busy");
@@ -69,7 +72,9 @@ fn a_disk_is_mounted_between_its_hooks_and_outlasts_the_daemon_and_its_proxy() {
     assert_eq!((pids(), &*hooks(&share)), (before, "open\n"));
 
     kill(before[0], libc::SIGKILL);
-    bed.wait("a new proxy", |bed| bed.row("t/disk")["pid"] != before[0] && bed.state("t/disk") == "up");
+    bed.wait("a new proxy", |bed| {
+        bed.row("t/disk")["pid"] != before[0] && bed.state("t/disk") == "up"
+    });
     assert!(!run(&bed, &["events"]).1.contains("cannot unmount"));
 
     assert_fails(&bed, &["stop", "--dry-run", "t/disk"], "first run woodward stop t/a");
@@ -164,14 +169,17 @@ fn a_lost_disk_is_mounted_again_although_its_service_has_failed_first() {
 
     for (child, path) in [(recorder, "t/a"), (&nested, "t/s/a")] {
         let share = Share::new("noauto");
-        let bed =
-            Bed::up(&share.fill(&format!("id = 't'\nstrategy = 'rest_for_one'\n{DISK}[[child]]\n{child}")));
+        let bed = Bed::up(
+            &share.fill(&format!("id = 't'\nstrategy = 'rest_for_one'\n{DISK}[[child]]\n{child}")),
+        );
         let proxy = bed.pid("t/disk");
 
         kill(proxy, libc::SIGSTOP);
         share.sh("umount share");
         kill(bed.pid(path), libc::SIGKILL);
-        bed.wait("the wait for the mount", |bed| bed.row(path)["cause"]["kind"] == "device_missing");
+        bed.wait("the wait for the mount", |bed| {
+            bed.row(path)["cause"]["kind"] == "device_missing"
+        });
         kill(proxy, libc::SIGCONT);
 
         bed.wait("the service", |bed| bed.state(path) == "up");
@@ -242,7 +250,12 @@ fn check_names_what_is_wrong_with_a_disk_and_suggests_the_key() {
         "mount = \"ROOT/share\"",
     );
     check(&format!("{SERVICE}{DISK}"), &[], true, "does not start after t/disk");
-    check(&format!("{DISK}{SERVICE}working_directory = 'ROOT/share/app'"), &["--strict"], true, "no errors");
+    check(
+        &format!("{DISK}{SERVICE}working_directory = 'ROOT/share/app'"),
+        &["--strict"],
+        true,
+        "no errors",
+    );
     let step = format!("{DISK}{SERVICE}kind = 'oneshot'\nafter_ready = 'true'");
     check(&step, &["--strict"], true, "does not run `after_ready` for a one-shot");
     check(&group, &[], true, "without `fencing`");

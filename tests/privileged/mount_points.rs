@@ -8,7 +8,8 @@ use crate::supervision::problems::start;
 use crate::support::bed::{Bed, write_program};
 use crate::support::daemon::kill_the_daemon;
 
-/// A directory `disk` that fstab mounts on `share`. Only the calling thread and its children see that fstab.
+/// A directory `disk` that fstab mounts on `share`. Only the calling thread and its children see
+/// that fstab.
 pub(crate) struct Share(tempfile::TempDir);
 
 impl Share {
@@ -36,7 +37,8 @@ impl Share {
     }
 
     pub(crate) fn sh(&self, script: &str) {
-        let output = Command::new("sh").args(["-c", &self.fill(script)]).current_dir(self.0.path()).output();
+        let output =
+            Command::new("sh").args(["-c", &self.fill(script)]).current_dir(self.0.path()).output();
         assert!(output.as_ref().unwrap().status.success(), "{script}: {output:?}");
     }
 
@@ -71,8 +73,10 @@ fn a_service_waits_for_the_mount_above_its_directories() {
     ] {
         let share = Share::new("nofail");
         share.sh("ln -s share link");
-        let bed =
-            start("", &share.fill(&format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n{keys}")));
+        let bed = start(
+            "",
+            &share.fill(&format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n{keys}")),
+        );
         wait_for_the_wait(&bed);
 
         let row = bed.row("t/a");
@@ -131,15 +135,20 @@ fn wait_for_log(bed: &Bed, share: &Share, file: &str, text: &str) {
 /// Returns whether a command succeeded, and everything that it printed.
 pub(super) fn run(bed: &Bed, arguments: &[&str]) -> (bool, String) {
     let output = bed.client(arguments);
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    )
 }
 
 #[test]
 fn a_disk_below_an_unused_line_is_used() {
     let share = Share::new("nofail");
     share.sh("mkdir share/data disk/app && mount --bind disk share/data");
-    let bed =
-        Bed::up(&tree(&share, "working_directory = 'ROOT/share/data/app'\nbefore_start = 'touch here'"));
+    let bed = Bed::up(&tree(
+        &share,
+        "working_directory = 'ROOT/share/data/app'\nbefore_start = 'touch here'",
+    ));
 
     bed.stop();
     share.sh("umount share/data && test -e disk/app/here");
@@ -149,7 +158,9 @@ fn a_disk_below_an_unused_line_is_used() {
 fn a_log_file_holds_nothing_back_and_is_written_once_its_disk_is_there() {
     let share = Share::new("nofail");
     let bed = Bed::up(&tree(&share, "output.file = 'ROOT/share/log'"));
-    bed.wait("the loss to be reported", |bed| run(bed, &["events"]).1.contains("line 1 of /etc/fstab"));
+    bed.wait("the loss to be reported", |bed| {
+        run(bed, &["events"]).1.contains("line 1 of /etc/fstab")
+    });
     assert!(share.is_untouched());
 
     share.sh("mount ROOT/share");
@@ -196,7 +207,10 @@ fn an_apply_announces_the_wait_and_is_rolled_back_at_the_start_timeout() {
     bed.wait_until_up();
     bed.write(
         "tree.toml",
-        &tree(&share, "directories = ['ROOT/share/db']\nready.within = '1s'\nenvironment.WHO = 'me'"),
+        &tree(
+            &share,
+            "directories = ['ROOT/share/db']\nready.within = '1s'\nenvironment.WHO = 'me'",
+        ),
     );
 
     for arguments in [&["check", "tree.toml"][..], &["apply", "--dry-run"]] {
@@ -216,8 +230,10 @@ fn a_service_waits_for_the_disk_of_its_environment_file() {
     {
         let share = Share::new("nofail");
         share.sh("echo WHO=you >disk/env");
-        let bed =
-            start("", &(share.fill(of_root) + &tree(&share, &format!("output.file = 'ROOT/log'\n{own}"))));
+        let bed = start(
+            "",
+            &(share.fill(of_root) + &tree(&share, &format!("output.file = 'ROOT/log'\n{own}"))),
+        );
         wait_for_the_wait(&bed);
 
         share.sh("mount ROOT/share");
@@ -246,9 +262,10 @@ fn neither_a_log_nor_the_directory_of_a_hook_keeps_a_disk_busy() {
         after_stop = [['touch', 'cleaned'], ['sh', '-c', 'seq 10000; umount ROOT/share && echo unmounted']]";
     let user = "[[child]]\nid = 'b'\ncommand = ['sh', '-c', 'echo hello; exec sleep 1000']";
 
-    for keys in
-        [format!("{hooks}\n{data}"), format!("{hooks}\nworking_directory = 'ROOT/share'\n{user}\n{data}")]
-    {
+    for keys in [
+        format!("{hooks}\n{data}"),
+        format!("{hooks}\nworking_directory = 'ROOT/share'\n{user}\n{data}"),
+    ] {
         let share = Share::new("noauto");
         let bed = Bed::up(&tree(&share, &keys));
         wait_for_log(&bed, &share, "disk/log", "hello");
@@ -257,7 +274,11 @@ fn neither_a_log_nor_the_directory_of_a_hook_keeps_a_disk_busy() {
             bed.client_ok(&["stop", "t/b"]);
         }
         bed.client_ok(&["stop", "t/a"]);
-        assert!(share.is_untouched() && share.join("disk/cleaned").exists(), "{keys}: {}", bed.output());
+        assert!(
+            share.is_untouched() && share.join("disk/cleaned").exists(),
+            "{keys}: {}",
+            bed.output()
+        );
 
         if !keys.contains(user) {
             bed.client_ok(&["start", "t/a"]);
@@ -330,7 +351,8 @@ fn a_mount_is_found_in_a_subcommand_and_in_quotes() {
             &share.fill(&format!("#!/bin/sh\n{script}\ntouch ROOT/share/x\n")),
         );
 
-        let _bed = Bed::up(&tree(&share, "directories = ['ROOT/share/db']\nbefore_start = 'ROOT/hook'"));
+        let _bed =
+            Bed::up(&tree(&share, "directories = ['ROOT/share/db']\nbefore_start = 'ROOT/hook'"));
         assert!(share.join("disk/x").exists(), "{script}");
     }
 }

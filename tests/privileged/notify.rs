@@ -11,11 +11,20 @@ fn sd_notify_works_for_any_user_and_sandbox() {
     let ready = "ready = { notify = true }";
     let mut tree = "id = \"t\"\n".to_owned();
     tree += &child("plain", "say('READY=1')\ntime.sleep(1000)", ready);
-    tree += &child("private", "say('READY=1')\ntime.sleep(1000)", &format!("private_tmp = true\n{ready}"));
+    tree += &child(
+        "private",
+        "say('READY=1')\ntime.sleep(1000)",
+        &format!("private_tmp = true\n{ready}"),
+    );
     let other = format!("user = \"nobody\"\nworking_directory = \"/\"\n{ready}");
     tree += &child("other", "say('READY=1')\ntime.sleep(1000)", &other);
-    tree += &child("strict", "say('READY=1')\ntime.sleep(1000)", &format!("harden = \"strict\"\n{other}"));
-    // This service drops root before it connects, like a daemon that needs root only to open its port.
+    tree += &child(
+        "strict",
+        "say('READY=1')\ntime.sleep(1000)",
+        &format!("harden = \"strict\"\n{other}"),
+    );
+    // This service drops root before it connects, like a daemon that needs root only to open its
+    // port.
     let became = "os.setgid(65534); os.setuid(65534)\nt = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
                       t.sendto(b'READY=1', '\\0' + a[1:] if a[0] == '@' else a)\ntime.sleep(1000)";
     tree += &child("becomes", became, ready);
@@ -48,7 +57,8 @@ fn the_notify_socket_is_restored_after_it_is_deleted() {
     let before: Vec<_> = paths.iter().map(|path| bed.pid(path)).collect();
     for removed in ["state/t/run", "state", "state/t/run/notify", "state"] {
         let path = bed.path().join(removed);
-        let remove = || if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        let remove =
+            || if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         bed.wait("it to be removed", |_| remove().is_ok());
         bed.write("word", removed);
         for path in &paths {

@@ -7,11 +7,14 @@ use crate::support::bed::{Bed, is_alive, kill};
 
 /// Creates a directory that a private `/tmp` does not hide.
 fn directory_outside_tmp() -> tempfile::TempDir {
-    tempfile::Builder::new().prefix("woodward-outside").tempdir_in("/var").expect("/var can be written")
+    tempfile::Builder::new()
+        .prefix("woodward-outside")
+        .tempdir_in("/var")
+        .expect("/var can be written")
 }
 
-/// Returns a tree with one service, `t/s`, that has these keys, runs the script and then sleeps. Its output
-/// goes to the harness's output.
+/// Returns a tree with one service, `t/s`, that has these keys, runs the script and then sleeps.
+/// Its output goes to the harness's output.
 fn script_tree(keys: &str, script: &str) -> String {
     format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\noutput = \"inherit\"\nready.log = \"that is all\"\n{keys}\n\
@@ -94,7 +97,10 @@ fn an_oom_kill_that_the_main_process_survives_is_reported_once_and_restarts_noth
     bed.client_ok(&["is-up"]);
 
     bed.client_ok(&["stop", "t/s"]);
-    assert_eq!(bed.client_ok(&["events", "--json"]).matches("\"kind\":\"out_of_memory\"").count(), 1);
+    assert_eq!(
+        bed.client_ok(&["events", "--json"]).matches("\"kind\":\"out_of_memory\"").count(),
+        1
+    );
     bed.stop();
 }
 
@@ -118,7 +124,8 @@ fn limits_are_set_on_cgroups_that_are_removed_on_exit() {
         "memory_max = \"64M\"\nmemory_high = \"48M\"\ncpu_weight = 200\ncpu_quota = \"150%\"\ntasks_max = 20\nio_weight = 50",
         "cat /proc/self/cgroup",
     ));
-    let groups = fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/s"))).expect("the process runs");
+    let groups =
+        fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/s"))).expect("the process runs");
     let mut found = Vec::new();
     for (controller, file, value) in [
         ("memory", "memory.limit_in_bytes", "67108864"),
@@ -131,9 +138,11 @@ fn limits_are_set_on_cgroups_that_are_removed_on_exit() {
         for dir in ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new) {
             for line in groups.lines() {
                 let mut fields = line.splitn(3, ':').skip(1);
-                let (names, path) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
+                let (names, path) =
+                    (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
                 let base = if names.is_empty() { dir.to_path_buf() } else { dir.join(controller) };
-                // The limits may be set on the cgroup of the service, one level above that of the generation.
+                // The limits may be set on the cgroup of the service, one level above that of the
+                // generation.
                 for place in [path, path.rsplit_once('/').map_or("", |(above, _)| above)] {
                     let file = base.join(place.trim_start_matches('/')).join(file);
                     if file.components().any(|c| c.as_os_str() == "t")
@@ -146,7 +155,10 @@ fn limits_are_set_on_cgroups_that_are_removed_on_exit() {
         }
     }
     for controller in ["memory", "cpu", "pids"] {
-        assert!(found.iter().any(|(of, _)| *of == controller), "no {controller} in {found:?}\n{groups}");
+        assert!(
+            found.iter().any(|(of, _)| *of == controller),
+            "no {controller} in {found:?}\n{groups}"
+        );
     }
     bed.stop();
     assert!(found.iter().all(|(_, file)| !file.exists()), "{found:?} are left");
@@ -160,13 +172,15 @@ const INSPECT_SANDBOX: &str = "grep -E \"^(NoNewPrivs|Cap(Inh|Prm|Eff|Bnd|Amb)|S
                     echo in dev: $(ls /dev | tr \"\\n\" \" \")\n\
                     if ( : > /proc/sys/kernel/hostname ) 2>/dev/null; then echo can set the kernel; fi";
 
-/// Returns this process's mounts at the paths that a sandbox changes and below `dir`. Other mounts are
-/// ignored, because the containers of other tests add and remove them.
+/// Returns this process's mounts at the paths that a sandbox changes and below `dir`. Other mounts
+/// are ignored, because the containers of other tests add and remove them.
 fn mounts(dir: &Path) -> Vec<String> {
     let is_ours = |line: &&str| {
         let at = Path::new(line.split(' ').nth(4).expect("where it is mounted"));
         ["/", "/tmp", "/var/tmp"].iter().any(|place| at == Path::new(place))
-            || [Path::new("/dev"), Path::new("/proc"), dir].iter().any(|above| at.starts_with(above))
+            || [Path::new("/dev"), Path::new("/proc"), dir]
+                .iter()
+                .any(|above| at.starts_with(above))
     };
     let all = fs::read_to_string("/proc/self/mountinfo").expect("/proc is there");
     all.lines().filter(is_ours).map(str::to_owned).collect()
@@ -252,7 +266,10 @@ fn a_user_has_exactly_the_capabilities_that_are_listed() {
     for set in ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"] {
         assert_eq!(field(&status, set), "0000008000000400", "{set}");
     }
-    assert_eq!((field(&status, "NoNewPrivs"), field(&status, "Seccomp")), ("0".to_owned(), "0".to_owned()));
+    assert_eq!(
+        (field(&status, "NoNewPrivs"), field(&status, "Seccomp")),
+        ("0".to_owned(), "0".to_owned())
+    );
     bed.stop();
     let bed = Bed::up(&script_tree("capabilities = [\"CAP_CHOWN\"]\nno_new_privileges = true", ""));
     let status = status_of(bed.pid("t/s"));
@@ -296,11 +313,19 @@ fn a_sandbox_setup_error_is_a_failed_start_with_its_reason() {
         ));
         bed.wait("the failed start", |bed| bed.state("t/s") == "backoff");
         let row = bed.row("t/s");
-        assert!(row["reason"].as_str().is_some_and(|reason| reason.contains(why)), "{row}\n{}", bed.output());
+        assert!(
+            row["reason"].as_str().is_some_and(|reason| reason.contains(why)),
+            "{row}\n{}",
+            bed.output()
+        );
         bed.wait("the failure to be reported", |bed| bed.output().contains("start failed: "));
         bed.stop();
     };
-    check("read_only_paths = [\"/no/such\"]", "\"sleep\", \"9\"", "read-only path /no/such: No such file");
+    check(
+        "read_only_paths = [\"/no/such\"]",
+        "\"sleep\", \"9\"",
+        "read-only path /no/such: No such file",
+    );
     check("no_new_privileges = true", "\"/no/such/program\"", "/no/such/program: not found");
     check("no_new_privileges = true", "\"/etc/passwd\"", "/etc/passwd: not executable");
     check(
@@ -350,7 +375,10 @@ fn set_names_the_missing_controller_without_root() {
     bed.wait_until_up();
     let out = bed.client(&["set", "t/a", "memory_max=1G"]);
     assert_eq!(out.status.code(), Some(64), "{out:?}");
-    assert!(String::from_utf8_lossy(&out.stderr).contains("the cgroup controller for this limit"), "{out:?}");
+    assert!(
+        String::from_utf8_lossy(&out.stderr).contains("the cgroup controller for this limit"),
+        "{out:?}"
+    );
     bed.stop();
 }
 
@@ -361,8 +389,11 @@ fn without_root_the_sandbox_uses_landlock_and_user_namespaces() {
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o777);
     for name in ["ro", "rw"] {
         fs::create_dir(dir.path().join(name)).expect("a directory can be made");
-        fs::set_permissions(dir.path().join(name), std::os::unix::fs::PermissionsExt::from_mode(0o777))
-            .expect("it is ours");
+        fs::set_permissions(
+            dir.path().join(name),
+            std::os::unix::fs::PermissionsExt::from_mode(0o777),
+        )
+        .expect("it is ours");
     }
     fs::set_permissions(dir.path(), mode).expect("it is ours");
     // The PID keeps concurrent test runs on this machine from sharing the file.
@@ -370,17 +401,24 @@ fn without_root_the_sandbox_uses_landlock_and_user_namespaces() {
     let script = format!(
         "( : > {path}/ro/x ) 2>/dev/null && echo wrote it\n: > {path}/rw/x && echo beside\n: > {seen}"
     );
-    let bed =
-        unprivileged(&script_tree(&format!("read_only_paths = [\"{path}/ro\"]\ncapabilities = []"), &script));
+    let bed = unprivileged(&script_tree(
+        &format!("read_only_paths = [\"{path}/ro\"]\ncapabilities = []"),
+        &script,
+    ));
     wait_for_script(&bed);
     assert_eq!(field(&status_of(bed.pid("t/s")), "NoNewPrivs"), "1");
-    assert!(bed.output().contains("beside") && !bed.output().contains("wrote it"), "{}", bed.output());
+    assert!(
+        bed.output().contains("beside") && !bed.output().contains("wrote it"),
+        "{}",
+        bed.output()
+    );
     assert!(bed.output().contains("without root this is enforced by Landlock"), "{}", bed.output());
     assert!(fs::remove_file(&seen).is_ok());
     bed.stop();
 
-    let keys =
-        format!("read_only_paths = [\"{path}/ro\"]\nharden = \"strict\"\ndirectories = [\"{path}/rw\"]");
+    let keys = format!(
+        "read_only_paths = [\"{path}/ro\"]\nharden = \"strict\"\ndirectories = [\"{path}/rw\"]"
+    );
     let bed = unprivileged(&script_tree(&keys, &format!("{script}\n{INSPECT_SANDBOX}")));
     wait_for_script(&bed);
     let output = bed.output();
@@ -407,18 +445,25 @@ fn without_root_the_sandbox_uses_landlock_and_user_namespaces() {
 
 /// Returns the memory limit of a service's cgroup.
 fn memory_limit(bed: &Bed, path: &str) -> String {
-    let groups = fs::read_to_string(format!("/proc/{}/cgroup", bed.pid(path))).expect("the process runs");
+    let groups =
+        fs::read_to_string(format!("/proc/{}/cgroup", bed.pid(path))).expect("the process runs");
     let v1 = groups.lines().find_map(|line| line.split_once(":memory:/"));
     let file = match v1 {
-        Some((_, group)) => Path::new("/sys/fs/cgroup/memory").join(group).join("memory.limit_in_bytes"),
+        Some((_, group)) => {
+            Path::new("/sys/fs/cgroup/memory").join(group).join("memory.limit_in_bytes")
+        }
         None => bed.cgroup_dir(path).join("memory.max"),
     };
-    fs::read_to_string(&file).unwrap_or_else(|e| panic!("{}: {e}", file.display())).trim().to_owned()
+    fs::read_to_string(&file)
+        .unwrap_or_else(|e| panic!("{}: {e}", file.display()))
+        .trim()
+        .to_owned()
 }
 
 #[test]
 fn a_changed_limit_survives_a_reload_command() {
-    let child = "command = \"sleep 1000\"\nmemory_max = \"64M\"\nreload = { command = \"touch reloaded\" }";
+    let child =
+        "command = \"sleep 1000\"\nmemory_max = \"64M\"\nreload = { command = \"touch reloaded\" }";
     let bed = Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"s\"\n{child}\n"));
     assert_eq!(memory_limit(&bed, "t/s"), "67108864");
     bed.client_ok(&["set", "t/s", "memory_max=128M"]);
@@ -439,7 +484,8 @@ fn status_has_one_note_about_the_limits_that_are_not_enforced() {
             "#!/bin/sh\nexec unshare --mount --propagation private sh -c 'umount -l /sys/fs/cgroup && exec \"$@\"' sh {program:?} \"$@\"\n"
         ),
     );
-    let child = |id: &str, keys: &str| format!("[[child]]\nid = '{id}'\ncommand = 'sleep 1000'\n{keys}\n");
+    let child =
+        |id: &str, keys: &str| format!("[[child]]\nid = '{id}'\ncommand = 'sleep 1000'\n{keys}\n");
     let children = [child("a", "cpu_weight = 50"), child("b", "io_weight = 50"), child("c", "")];
     bed.write("tree.toml", &format!("id = 't'\n{}", children.concat()));
     bed.set_program(&without_cgroups);
@@ -450,7 +496,9 @@ fn status_has_one_note_about_the_limits_that_are_not_enforced() {
     let status = bed.client_ok(&["status"]);
     assert_eq!(status.matches("not enforced").count(), 1, "{status}");
     assert!(
-        status.contains("note: resource limits are not enforced for t/a (cpu_weight), t/b (io_weight): "),
+        status.contains(
+            "note: resource limits are not enforced for t/a (cpu_weight), t/b (io_weight): "
+        ),
         "{status}"
     );
 

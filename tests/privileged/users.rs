@@ -37,13 +37,20 @@ fn the_control_socket_refuses_other_users() {
     open(bed.path(), 0o755);
     // The other user may not have access to the original binary.
     let copy = bed.path().join("woodward");
-    // Use `cp`, because a process that another test forks could inherit our open file and make `exec` fail
-    // with ETXTBSY.
-    assert!(Command::new("cp").arg(program()).arg(&copy).status().is_ok_and(|status| status.success()));
+    // Use `cp`, because a process that another test forks could inherit our open file and make
+    // `exec` fail with ETXTBSY.
+    assert!(
+        Command::new("cp").arg(program()).arg(&copy).status().is_ok_and(|status| status.success())
+    );
     let stranger = || {
         let mut command = Command::new("setpriv");
         command.args(["--reuid=65534", "--regid=65534", "--clear-groups"]).arg(&copy);
-        let out = command.arg("status").arg("--socket").arg(bed.socket()).output().expect("setpriv is there");
+        let out = command
+            .arg("status")
+            .arg("--socket")
+            .arg(bed.socket())
+            .output()
+            .expect("setpriv is there");
         (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
     };
     let (code, text) = stranger();

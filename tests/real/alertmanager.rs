@@ -26,7 +26,8 @@ struct Alertmanager {
 
 impl Alertmanager {
     fn start(bed: &Bed, port: u16) -> Alertmanager {
-        let file = bed.write("alertmanager.yml", "route: {receiver: none}\nreceivers: [{name: none}]\n");
+        let file =
+            bed.write("alertmanager.yml", "route: {receiver: none}\nreceivers: [{name: none}]\n");
         let address = format!("127.0.0.1:{port}");
         let process = Command::new("prometheus-alertmanager")
             .arg(format!("--config.file={}", file.display()))
@@ -43,7 +44,8 @@ impl Alertmanager {
     /// Returns the alert with this name, if it is firing.
     fn firing(&self, name: &str) -> Option<Value> {
         let url = format!("http://{}/api/v2/alerts", self.address);
-        let answer = Command::new("curl").args(["-sS", "--noproxy", "*", &url]).output().expect("curl runs");
+        let answer =
+            Command::new("curl").args(["-sS", "--noproxy", "*", &url]).output().expect("curl runs");
         let all: Vec<Value> = serde_json::from_slice(&answer.stdout).expect("a list of alerts");
         all.into_iter().find(|alert| alert["labels"]["alertname"] == name)
     }
@@ -69,7 +71,10 @@ fn a_parked_service_fires_until_it_is_up_again() {
     for (label, value) in [("node", "gas01"), ("path", "t/pump"), ("severity", "critical")] {
         assert_eq!(alert["labels"][label], value, "{alert}");
     }
-    assert!(alert["annotations"]["description"].to_string().contains("woodward start t/pump"), "{alert}");
+    assert!(
+        alert["annotations"]["description"].to_string().contains("woodward start t/pump"),
+        "{alert}"
+    );
     assert!(bed.client_ok(&["test-alert"]).contains("200 OK"));
     assert!(server.firing("woodward_test").is_some());
 

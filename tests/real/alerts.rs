@@ -31,8 +31,11 @@ impl Servers {
 
     fn with_certificates(mode: &str, script: &str) -> Servers {
         let bed = Bed::new();
-        let made =
-            Command::new("sh").args(["-ec", script]).current_dir(bed.path()).output().expect("sh runs");
+        let made = Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(bed.path())
+            .output()
+            .expect("sh runs");
         assert!(made.status.success(), "{made:?}");
         bed.write("tree.toml", TREE);
         bed.write("password", "from file\n");
@@ -45,15 +48,21 @@ impl Servers {
             .spawn()
             .expect("Python is installed");
         let mut line = String::new();
-        BufReader::new(process.stdout.take().expect("it is piped")).read_line(&mut line).expect("a line");
-        let servers = Servers { process, ports: line.split_whitespace().map(str::to_owned).collect(), bed };
+        BufReader::new(process.stdout.take().expect("it is piped"))
+            .read_line(&mut line)
+            .expect("a line");
+        let servers =
+            Servers { process, ports: line.split_whitespace().map(str::to_owned).collect(), bed };
         assert_eq!(servers.ports.len(), 2, "run make needs: {}", servers.bed.read("servers.log"));
         servers
     }
 
-    /// Runs the tree with this mail server, trusting the CA in the file `ca`, and returns what the server has received.
+    /// Runs the tree with this mail server, trusting the CA in the file `ca`, and returns what the
+    /// server has received.
     fn mail(&mut self, url: &str, ca: &str) -> String {
-        let url = url.replace("PORT", &self.ports[0]).replace("DIR", &self.bed.path().display().to_string());
+        let url = url
+            .replace("PORT", &self.ports[0])
+            .replace("DIR", &self.bed.path().display().to_string());
         self.bed.settings(&format!("mail_to = \"ops@site.test\"\nsmtp = \"{url}\"\n"));
         self.alert(ca)
     }
@@ -110,20 +119,28 @@ fn the_name_in_a_certificate_matters_only_if_the_certificate_is_verified() {
 #[test]
 fn smtps_is_encrypted_from_the_start() {
     let mut servers = Servers::start("smtps");
-    assert_eq!(servers.mail("smtps://ops:word@localhost:PORT", "ca.pem"), "tls login ops word\ntls mail\n");
+    assert_eq!(
+        servers.mail("smtps://ops:word@localhost:PORT", "ca.pem"),
+        "tls login ops word\ntls mail\n"
+    );
 }
 
 #[test]
 fn smtps_to_a_starttls_port_is_explained() {
     let mut servers = Servers::start("plain");
     assert_eq!(servers.mail("smtps://localhost:PORT", "ca.pem"), "");
-    assert!(servers.bed.output().contains("write smtp:// and ?tls=required"), "{}", servers.bed.output());
+    assert!(
+        servers.bed.output().contains("write smtp:// and ?tls=required"),
+        "{}",
+        servers.bed.output()
+    );
 }
 
 #[test]
 fn a_login_without_tls_is_refused_except_on_loopback_or_by_request() {
     let mut servers = Servers::start("plain");
-    // woodward takes `127.1` for the name of another host, but the resolver keeps the traffic on loopback.
+    // woodward takes `127.1` for the name of another host, but the resolver keeps the traffic on
+    // loopback.
     assert_eq!(servers.mail("smtp://ops:word@127.1:PORT", "ca.pem"), "");
     assert!(servers.bed.output().contains("does not offer STARTTLS"), "{}", servers.bed.output());
     for url in ["smtp://ops:word@127.1:PORT?tls=off", "smtp://ops:word@127.0.0.1:PORT"] {
@@ -135,7 +152,9 @@ fn a_login_without_tls_is_refused_except_on_loopback_or_by_request() {
 fn an_unusual_webhook_url_is_used_as_written() {
     let mut servers = Servers::start("plain");
     let port = &servers.ports[1];
-    servers.bed.settings(&format!("webhook = \"HTTPS://ops:word@localhost:{port}/a@b/hook?to=x,y#note\"\n"));
+    servers.bed.settings(&format!(
+        "webhook = \"HTTPS://ops:word@localhost:{port}/a@b/hook?to=x,y#note\"\n"
+    ));
     assert_eq!(servers.alert("ca.pem"), "post /a@b/hook?to=x,y Basic b3BzOndvcmQ=\n");
 }
 
@@ -150,15 +169,19 @@ fn an_https_webhook_is_reached_through_a_proxy_that_needs_a_login() {
     }
 
     let (mut servers, port) = (Servers::start("plain"), free_port());
-    let file =
-        servers.bed.write("proxy.conf", &format!("Port {port}\nListen 127.0.0.1\nBasicAuth ana word\n"));
+    let file = servers
+        .bed
+        .write("proxy.conf", &format!("Port {port}\nListen 127.0.0.1\nBasicAuth ana word\n"));
     let mut command = Command::new("tinyproxy");
-    let _proxy =
-        Tinyproxy(command.arg("-dc").arg(file).stdout(Stdio::null()).spawn().expect("run make needs"));
+    let _proxy = Tinyproxy(
+        command.arg("-dc").arg(file).stdout(Stdio::null()).spawn().expect("run make needs"),
+    );
     wait::until("the proxy", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
     let mut post = |login: &str| {
         let webhook = format!("webhook = \"https://127.0.0.1:{}/hook\"\n", servers.ports[1]);
-        servers.bed.settings(&format!("{webhook}webhook_proxy = \"http://{login}127.0.0.1:{port}\"\n"));
+        servers
+            .bed
+            .settings(&format!("{webhook}webhook_proxy = \"http://{login}127.0.0.1:{port}\"\n"));
         (servers.alert("ca.pem"), servers.bed.output())
     };
     assert_eq!(post("ana:word@").0, "post /hook None\n");
@@ -179,10 +202,17 @@ fn ca_certificates_are_found_where_other_distributions_keep_them() {
     for file in ["/etc/ssl/ca-bundle.pem", "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"] {
         servers.bed.write("received", "");
         let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation=private", "sh", "-ec", script]).arg(program()).arg(file);
-        command.env_remove("SSL_CERT_FILE").env_remove("SSL_CERT_DIR").env("WOODWARD_SETTINGS", "/dev/null");
+        command
+            .args(["--mount", "--propagation=private", "sh", "-ec", script])
+            .arg(program())
+            .arg(file);
+        command
+            .env_remove("SSL_CERT_FILE")
+            .env_remove("SSL_CERT_DIR")
+            .env("WOODWARD_SETTINGS", "/dev/null");
         command.env("WOODWARD_WEBHOOK", format!("https://localhost:{}/hook", servers.ports[1]));
-        let output = command.current_dir(servers.bed.path()).output().expect("unshare is installed");
+        let output =
+            command.current_dir(servers.bed.path()).output().expect("unshare is installed");
         assert_eq!(servers.bed.read("received"), "post /hook None\n", "{file}: {output:?}");
     }
 }

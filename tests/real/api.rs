@@ -1,6 +1,6 @@
-//! Checks the socket's API against its contract. `docs/openapi.json` must describe exactly the daemon's
-//! endpoints, and real responses must match it without extra fields. The clients in `examples/clients` are
-//! tested too.
+//! Checks the socket's API against its contract. `docs/openapi.json` must describe exactly the
+//! daemon's endpoints, and real responses must match it without extra fields. The clients in
+//! `examples/clients` are tested too.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,11 +32,14 @@ command = ["sleep", "1000"]
 
 /// Returns the router's endpoints and methods, in the notation of the OpenAPI description.
 fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
-    let source = fs::read_to_string(repository("src/control/server/router.rs")).expect("the router is there");
+    let source = fs::read_to_string(repository("src/control/server/router.rs"))
+        .expect("the router is there");
     let mut routes = BTreeSet::new();
     for line in source.lines().filter_map(|line| line.trim().strip_prefix(".route(\"")) {
         let (address, handlers) = line.split_once("\", ").expect("an address and its handlers");
-        for method in ["get", "post"].into_iter().filter(|method| handlers.contains(&format!("{method}("))) {
+        for method in
+            ["get", "post"].into_iter().filter(|method| handlers.contains(&format!("{method}(")))
+        {
             if address == "/v1/{verb}" {
                 // The daemon lists its commands in the hint for an unknown one.
                 let (_, answer) = request(bed, "POST", "/v1/nonsense?path=web");
@@ -55,7 +58,12 @@ fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
 fn every_endpoint_is_documented_and_matches_its_schema() {
     let mut bed = Bed::new();
     let file = bed.write("site.toml", TREE);
-    bed.run(&[file.as_os_str(), "--set".as_ref(), "chaos=on".as_ref(), "--set=alert_command=true".as_ref()]);
+    bed.run(&[
+        file.as_os_str(),
+        "--set".as_ref(),
+        "chaos=on".as_ref(),
+        "--set=alert_command=true".as_ref(),
+    ]);
     bed.wait_until_up();
     let description = OpenApi::read();
     let operations = description.operations();
@@ -68,10 +76,12 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
         if method == "get" {
             let may_refuse = operation["tags"][0] == "cluster";
             description.check(&bed, "get", &address, operation, may_refuse);
-        } else if !["shutdown", "testAlert", "saveVariables"].iter().any(|id| operation["operationId"] == *id)
+        } else if !["shutdown", "testAlert", "saveVariables"]
+            .iter()
+            .any(|id| operation["operationId"] == *id)
         {
-            // Use a path that does not exist, so that nothing happens. The daemon still validates every
-            // parameter first.
+            // Use a path that does not exist, so that nothing happens. The daemon still validates
+            // every parameter first.
             let (_, answer) = request(&bed, "POST", &address);
             let answer: Value = serde_json::from_str(&answer).expect("a problem is JSON");
             let error = answer["error"].as_str().unwrap_or_default();
@@ -114,7 +124,8 @@ fn the_cluster_commands_are_documented() {
     let verbs = source.split_once("const COMMANDS").and_then(|(_, rest)| rest.split('"').nth(1));
     let verbs: Vec<&str> = verbs.expect("the list of commands").split(", ").collect();
     let description = OpenApi::read();
-    let described = &description.0["paths"]["/v1/cluster/{verb}"]["post"]["parameters"][0]["schema"]["enum"];
+    let described =
+        &description.0["paths"]["/v1/cluster/{verb}"]["post"]["parameters"][0]["schema"]["enum"];
     assert_eq!(*described, serde_json::json!(verbs));
 }
 
@@ -132,7 +143,8 @@ fn cluster_responses_match_their_schemas() {
     bed.run(&[file]);
     bed.wait("the group to be up", |bed| {
         let sheet: Value =
-            serde_json::from_slice(&bed.client(&["cluster", "status", "--json"]).stdout).unwrap_or_default();
+            serde_json::from_slice(&bed.client(&["cluster", "status", "--json"]).stdout)
+                .unwrap_or_default();
         sheet["groups"][0]["phase"] == "active"
     });
     let description = OpenApi::read();
@@ -169,7 +181,8 @@ struct OpenApi(Value);
 
 impl OpenApi {
     fn read() -> OpenApi {
-        let text = fs::read_to_string(repository("docs/openapi.json")).expect("the description is there");
+        let text =
+            fs::read_to_string(repository("docs/openapi.json")).expect("the description is there");
         OpenApi(serde_json::from_str(&text).expect("it is JSON"))
     }
 
@@ -178,13 +191,16 @@ impl OpenApi {
         let paths = self.0["paths"].as_object().expect("paths");
         let of = |(address, methods): (&String, &Value)| {
             let methods = methods.as_object().cloned().unwrap_or_default();
-            methods.into_iter().map(|(method, answer)| (address.clone(), method, answer)).collect::<Vec<_>>()
+            methods
+                .into_iter()
+                .map(|(method, answer)| (address.clone(), method, answer))
+                .collect::<Vec<_>>()
         };
         paths.iter().flat_map(of).collect()
     }
 
-    /// Returns a URL with the example value of each parameter. If `nobody` is set, it names a path and a file
-    /// that do not exist.
+    /// Returns a URL with the example value of each parameter. If `nobody` is set, it names a path
+    /// and a file that do not exist.
     fn example_url(&self, address: &str, operation: &Value, nobody: bool) -> String {
         let (mut address, mut query) = (address.to_owned(), Vec::new());
         for parameter in operation["parameters"].as_array().into_iter().flatten() {
@@ -217,11 +233,16 @@ impl OpenApi {
             return self.assert_fits(&self.problem(), &answer, address);
         }
         assert!(head.contains(" 200 "), "{method} {address}: {head}\n{body}");
-        let kind = head.lines().find_map(|line| line.strip_prefix("content-type: ")).expect("a content type");
+        let kind = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-type: "))
+            .expect("a content type");
         let schema = &operation["responses"]["200"]["content"][kind]["schema"];
         assert!(schema.is_object(), "{method} {address}: {kind} is not described");
-        let answers: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(&body).into_iter().collect();
-        for answer in answers.unwrap_or_else(|error| panic!("{method} {address}: {error}: {body}")) {
+        let answers: Result<Vec<Value>, _> =
+            serde_json::Deserializer::from_str(&body).into_iter().collect();
+        for answer in answers.unwrap_or_else(|error| panic!("{method} {address}: {error}: {body}"))
+        {
             self.assert_fits(schema, &answer, address);
         }
     }
@@ -266,13 +287,18 @@ impl OpenApi {
         for (n, item) in value.as_array().into_iter().flatten().enumerate() {
             faults.extend(self.violations(&schema["items"], item, &format!("{at}[{n}]")));
         }
-        if let (Some(fields), Some(described)) = (value.as_object(), schema["properties"].as_object()) {
-            let required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        if let (Some(fields), Some(described)) =
+            (value.as_object(), schema["properties"].as_object())
+        {
+            let required =
+                schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
             let missing = required.filter(|name| !fields.contains_key(*name));
             faults.extend(missing.map(|name| format!("{at}.{name} is missing")));
             for (name, field) in fields {
                 match described.get(name) {
-                    Some(schema) => faults.extend(self.violations(schema, field, &format!("{at}.{name}"))),
+                    Some(schema) => {
+                        faults.extend(self.violations(schema, field, &format!("{at}.{name}")))
+                    }
                     None => faults.push(format!("{at}.{name} is not described")),
                 }
             }

@@ -4,10 +4,12 @@ use std::process::Command;
 
 use crate::support::bed::Bed;
 
-/// Like a bundler, it gives one file a hashed name and leaves a cache alone. It fails halfway on a typo.
+/// Like a bundler, it gives one file a hashed name and leaves a cache alone. It fails halfway on a
+/// typo.
 const BUILD: &str = "mkdir -p dist; rm -f dist/*.js; ! grep -r typo src || exit 1
 cp src/app dist/server.js; cp src/app dist/client-$(cat src/app).js";
-const HEAD: &str = "id = 't'\norder = 'dependencies'\nvars.n = 1\ndefaults.working_directory = '${dir}'\n";
+const HEAD: &str =
+    "id = 't'\norder = 'dependencies'\nvars.n = 1\ndefaults.working_directory = '${dir}'\n";
 const WEB: &str = "[[child]]\nid = 'web'\nready.log = 'listening'\nenvironment.N = '${n}'
 command = ['sh', '-c', 'cp dist/server.js ../served; ! grep bad ../served && echo listening && exec sleep 1000']\n";
 const INIT: &str = "git init -q";
@@ -45,7 +47,10 @@ impl Site {
     fn sh(&self, script: &str) {
         let config = self.0.write("gitconfig", "[user]\nname = ana\nemail = ana@example.org\n");
         let mut shell = Command::new("sh");
-        shell.args(["-ec", script]).current_dir(self.0.path().join("site")).env("GIT_CONFIG_GLOBAL", config);
+        shell
+            .args(["-ec", script])
+            .current_dir(self.0.path().join("site"))
+            .env("GIT_CONFIG_GLOBAL", config);
         let output = shell.output().expect("sh starts");
         assert!(output.status.success(), "{script}: {output:?}");
     }
@@ -94,15 +99,18 @@ fn a_plain_rollback_only_names_output_that_was_not_rebuilt_and_an_exact_one_refu
     site.sh("git checkout -q v2");
     let generation = site.0.generation("t/web");
     let text = site.expect("rollback --exact", 1);
-    for part in
-        ["dist/server.js differs", "dist/client-v2.js is missing", "dist/client-v3.js is new", "revision 2"]
-    {
+    for part in [
+        "dist/server.js differs",
+        "dist/client-v2.js is missing",
+        "dist/client-v3.js is new",
+        "revision 2",
+    ] {
         assert!(text.contains(part), "{text}");
     }
     assert_eq!(site.0.generation("t/web"), generation);
 
-    // This is a known limit of the plain rollback. Beside one unchanged file, the later output looks like a
-    // rotating cache, so the wrong release starts.
+    // This is a known limit of the plain rollback. Beside one unchanged file, the later output
+    // looks like a rotating cache, so the wrong release starts.
     let text = site.serves_after("rollback", "v3");
     for part in ["server.js differs", "has not checked", "run woodward rollback t --to 2"] {
         assert!(text.contains(part), "{text}");
@@ -140,12 +148,18 @@ fn a_rollback_after_a_failed_fix_goes_to_the_release_on_disk() {
     for name in ["v2", "v3"] {
         site.commit(name);
         let text = site.serves_after("apply", name);
-        assert!(text.contains("t/build counts as a build") && !text.contains("t/install counts"), "{text}");
+        assert!(
+            text.contains("t/build counts as a build") && !text.contains("t/install counts"),
+            "{text}"
+        );
     }
 
     site.commit("typo");
     let text = site.expect("apply", 1);
-    assert!(text.contains("server.js is missing") && !text.contains("nothing was changed"), "{text}");
+    assert!(
+        text.contains("server.js is missing") && !text.contains("nothing was changed"),
+        "{text}"
+    );
     site.serves_after("rollback", "v3");
     site.commit("unknown");
     site.expect("rollback", 1);
@@ -154,7 +168,10 @@ fn a_rollback_after_a_failed_fix_goes_to_the_release_on_disk() {
     let installed = site.0.read("installed");
     for command in ["rollback", "apply"] {
         let text = site.serves_after(command, "v2");
-        assert!(text.contains("woodward restart t/install") && !text.contains("skips t/build"), "{text}");
+        assert!(
+            text.contains("woodward restart t/install") && !text.contains("skips t/build"),
+            "{text}"
+        );
     }
     assert_eq!(site.0.read("installed"), installed);
 }
@@ -208,7 +225,8 @@ fn a_rollback_builds_again_if_a_release_has_changed_only_output_that_no_service_
         + &step("migrate", "cat src/other >>../migrated; ! grep refused src/other");
 
     for (page, code) in [("live", 0), ("unbuildable", 1), ("refused", 1)] {
-        let children = format!("{steps}after = ['build']\n{WEB}files = ['dist']\nafter = ['migrate']");
+        let children =
+            format!("{steps}after = ['build']\n{WEB}files = ['dist']\nafter = ['migrate']");
         let site = Site::start(INIT, &children);
         site.sh("echo good >src/other");
         site.commit("v2");
@@ -240,7 +258,8 @@ fn a_rollback_skips_a_migration_that_has_left_its_tracked_dump_as_it_was() {
 #[test]
 fn a_build_that_was_skipped_for_its_restored_output_is_named_by_the_next_apply() {
     let build = step("build", "cp src/other ../installed; sh build");
-    let site = Site::start(INIT, &format!("{build}{WEB}files = ['dist', 'src']\nafter = ['build']"));
+    let site =
+        Site::start(INIT, &format!("{build}{WEB}files = ['dist', 'src']\nafter = ['build']"));
     site.sh("echo dependency >src/other");
     site.commit("v2");
     site.expect("apply", 0);
@@ -257,10 +276,12 @@ fn a_build_that_was_skipped_for_its_restored_output_is_named_by_the_next_apply()
 
 #[test]
 fn an_apply_replaces_the_dependencies_that_a_refused_release_has_installed() {
-    let steps =
-        step("build", "cp src/other ../installed; sh build") + &step("migrate", "test ! -s src/other");
-    let site =
-        Site::start(INIT, &format!("{steps}after = ['build']\n{WEB}files = ['dist']\nafter = ['migrate']"));
+    let steps = step("build", "cp src/other ../installed; sh build")
+        + &step("migrate", "test ! -s src/other");
+    let site = Site::start(
+        INIT,
+        &format!("{steps}after = ['build']\n{WEB}files = ['dist']\nafter = ['migrate']"),
+    );
     site.sh("echo dependency >src/other; git commit -qam update");
     site.expect("apply", 1);
     assert_eq!(site.0.read("installed"), "dependency\n");
@@ -274,7 +295,8 @@ fn an_apply_replaces_the_dependencies_that_a_refused_release_has_installed() {
 fn no_rollback_runs_a_migration() {
     let with_dump = step("migrate", "cat src/app >>../migrated; cp src/app lock");
     let plain = step("prepare", "true").replace("apply_first = true\n", "");
-    let after_plain = plain + &step("migrate", "cat src/app >>../migrated") + "after = ['prepare']\n";
+    let after_plain =
+        plain + &step("migrate", "cat src/app >>../migrated") + "after = ['prepare']\n";
 
     for steps in [with_dump, after_plain] {
         let children = format!("{steps}{WEB}files = ['dist', 'lock']\nafter = ['migrate']");
@@ -284,7 +306,10 @@ fn no_rollback_runs_a_migration() {
 
         site.sh("git checkout -q v1; sh build");
         let preview = site.expect("rollback --dry-run", 0);
-        assert!(!preview.lines().any(|it| it.starts_with("restart") && it.contains("migrate")), "{preview}");
+        assert!(
+            !preview.lines().any(|it| it.starts_with("restart") && it.contains("migrate")),
+            "{preview}"
+        );
         assert!(site.serves_after("rollback", "v1").contains("skips t/migrate"));
         site.serves_after("apply", "v1");
         site.sh("echo edited >lock");
@@ -337,7 +362,8 @@ fn only_the_failed_release_is_a_problem_and_its_advice_ends_with_it() {
     let site = Site::start(INIT, &format!("{check}{WEB}files = ['dist']"));
     let advises_reset = |bed: &Bed| bed.client_ok(&["status", "--json"]).contains("reset --keep");
     site.deploy("v2", 1);
-    site.0.wait("the problem", |bed| bed.client_ok(&["status", "--json"]).contains("failed_release"));
+    site.0
+        .wait("the problem", |bed| bed.client_ok(&["status", "--json"]).contains("failed_release"));
     assert!(advises_reset(&site.0));
 
     site.commit("v3");
@@ -351,20 +377,26 @@ fn only_the_failed_release_is_a_problem_and_its_advice_ends_with_it() {
 
 #[test]
 fn a_rollback_goes_back_after_the_old_migration_has_refused_the_way_back() {
-    let migrate =
-        step("migrate", "! grep -x v2 ../schema || grep -x v2 src/app || exit 1; cp src/app ../schema");
+    let migrate = step(
+        "migrate",
+        "! grep -x v2 ../schema || grep -x v2 src/app || exit 1; cp src/app ../schema",
+    );
 
     // The output of the second build is the same as that of the first, or has a timestamp.
     for (stamp, command) in
         [("true", "rollback"), ("true", "rollback --exact"), ("date +%N >dist/stamp", "rollback")]
     {
-        let site = Site::start(INIT, &format!("{migrate}{WEB}files = ['dist']\nafter = ['migrate']"));
+        let site =
+            Site::start(INIT, &format!("{migrate}{WEB}files = ['dist']\nafter = ['migrate']"));
         site.deploy("v2", 0);
         site.sh(&format!("git checkout -q v1; sh build; {stamp}"));
         site.expect("apply", 1);
 
         let text = site.serves_after(command, "v1");
-        assert!(text.contains("going back to revision 1") && text.contains("will run t/migrate"), "{text}");
+        assert!(
+            text.contains("going back to revision 1") && text.contains("will run t/migrate"),
+            "{text}"
+        );
     }
 }
 
@@ -411,7 +443,8 @@ fn an_exact_rollback_runs_no_build_and_stays_after_a_refused_release() {
 
 #[test]
 fn the_command_that_restores_a_commit_restores_its_submodules() {
-    let init = "git init -q ../lib; echo v1 >../lib/code; git -C ../lib add .; git -C ../lib commit -qm v1
+    let init =
+        "git init -q ../lib; echo v1 >../lib/code; git -C ../lib add .; git -C ../lib commit -qm v1
         git init -q; git -c protocol.file.allow=always submodule add -q ../lib vendor/lib";
     let site = Site::start(init, &format!("{WEB}files = ['src', 'vendor']"));
     site.sh("echo bad >vendor/lib/code; git -C vendor/lib commit -qam bad");
@@ -435,5 +468,8 @@ fn a_refused_release_is_described_once_and_as_it_is() {
     site.sh("echo >>t.toml; echo no_such_key = 1 >>t.toml");
     let text = site.expect("apply", 78);
     assert_eq!(text.matches("unknown key").count(), 1, "{text}");
-    assert!(text.contains("the next start of t would fail too") && !text.contains("git -C"), "{text}");
+    assert!(
+        text.contains("the next start of t would fail too") && !text.contains("git -C"),
+        "{text}"
+    );
 }

@@ -4,8 +4,8 @@ use super::top::Terminal;
 use crate::support::bed::{Bed, program};
 use crate::support::console::{tree, wait_for};
 
-/// Opens a terminal of this size and runs `woodward ARGS` there. Afterwards it shows the exit code, and whether
-/// the terminal's settings were restored.
+/// Opens a terminal of this size and runs `woodward ARGS` there. Afterwards it shows the exit code,
+/// and whether the terminal's settings were restored.
 fn open(bed: &Bed, name: &str, (columns, rows): (&str, &str), args: &str) -> Terminal {
     let terminal = Terminal(format!("woodward-{name}-{}", std::process::id()));
     let line = format!(
@@ -14,14 +14,28 @@ fn open(bed: &Bed, name: &str, (columns, rows): (&str, &str), args: &str) -> Ter
         bed.socket().display(),
         program().display()
     );
-    terminal.run(&["-f", "/dev/null", "new-session", "-d", "-x", columns, "-y", rows, "sh", "-c", &line]);
+    terminal.run(&[
+        "-f",
+        "/dev/null",
+        "new-session",
+        "-d",
+        "-x",
+        columns,
+        "-y",
+        rows,
+        "sh",
+        "-c",
+        &line,
+    ]);
     terminal
 }
 
 fn expect(terminal: &Terminal, text: &str) {
     let deadline = crate::support::wait::Deadline::normal();
     while !terminal.shows(text) {
-        deadline.pause(|| format!("{text:?} on this screen:\n{}", terminal.run(&["capture-pane", "-p"])));
+        deadline.pause(|| {
+            format!("{text:?} on this screen:\n{}", terminal.run(&["capture-pane", "-p"]))
+        });
     }
 }
 
@@ -71,7 +85,9 @@ def main(screen):
             screen.addstr(4, 4, "went up")
 curses.wrapper(main)"#;
     let command = format!("[\"python3\", \"-c\", {script:?}]");
-    let bed = Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"ui\"\ncommand = {command}\nconsole = true\n"));
+    let bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"ui\"\ncommand = {command}\nconsole = true\n"
+    ));
     wait_for(&bed, &["logs", "ui"], "the title");
     let terminal = open(&bed, "curses", ("80", "24"), "attach ui");
     expect(&terminal, "\n\n    the title");
@@ -79,7 +95,10 @@ curses.wrapper(main)"#;
     expect(&terminal, "went up");
     terminal.run(&["send-keys", "C-]"]);
     expect(&terminal, "restored after 0");
-    assert_eq!(terminal.run(&["display-message", "-p", "#{alternate_on} #{keypad_cursor_flag}"]), "0 0\n");
+    assert_eq!(
+        terminal.run(&["display-message", "-p", "#{alternate_on} #{keypad_cursor_flag}"]),
+        "0 0\n"
+    );
     drop(terminal);
     bed.stop();
 }
@@ -89,10 +108,16 @@ fn exec_gives_a_shell_a_terminal_with_job_control() {
     let bed = Bed::up(&tree(""));
     let terminal = open(&bed, "exec", ("90", "25"), "exec plain -- env PS1=prompt: sh -i");
     expect(&terminal, "prompt:");
-    terminal.run(&["send-keys", "sh -c 'echo $WOODWARD_PATH $(stty size); exec sleep 1000'", "Enter"]);
+    terminal.run(&[
+        "send-keys",
+        "sh -c 'echo $WOODWARD_PATH $(stty size); exec sleep 1000'",
+        "Enter",
+    ]);
     expect(&terminal, "t/plain 25 90");
     terminal.run(&["send-keys", "C-c"]);
-    bed.wait("the next prompt", |_| terminal.run(&["capture-pane", "-p"]).matches("prompt:").count() > 1);
+    bed.wait("the next prompt", |_| {
+        terminal.run(&["capture-pane", "-p"]).matches("prompt:").count() > 1
+    });
     terminal.run(&["send-keys", "exit 5", "Enter"]);
     expect(&terminal, "restored after 5");
     drop(terminal);
@@ -101,10 +126,12 @@ fn exec_gives_a_shell_a_terminal_with_job_control() {
 
 #[test]
 fn a_long_paste_waits_for_the_service_and_arrives_whole() {
-    let command =
-        r#"["sh", "-c", "echo is ready; until [ -e go ]; do sleep 0.05; done; exec cat >received"]"#;
-    let bed = Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"ioc\"\ncommand = {command}\nconsole = true\n"));
-    let text: String = (0..400).map(|number| format!("dbpf channel{number} {}\n", "0".repeat(500))).collect();
+    let command = r#"["sh", "-c", "echo is ready; until [ -e go ]; do sleep 0.05; done; exec cat >received"]"#;
+    let bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"ioc\"\ncommand = {command}\nconsole = true\n"
+    ));
+    let text: String =
+        (0..400).map(|number| format!("dbpf channel{number} {}\n", "0".repeat(500))).collect();
     let file = bed.write("pasted", &text);
     let terminal = open(&bed, "paste", ("80", "24"), "attach ioc");
     expect(&terminal, "is ready");

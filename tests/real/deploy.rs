@@ -1,5 +1,5 @@
-//! Tests good and bad deploys of PostgreSQL, a migration, gunicorn on a `listen` socket and a worker pool,
-//! under a request loop.
+//! Tests good and bad deploys of PostgreSQL, a migration, gunicorn on a `listen` socket and a
+//! worker pool, under a request loop.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Read, Write};
@@ -55,12 +55,15 @@ fn assert_exit(pipeline: Child, allowed: &[i32]) {
     assert!(out.status.code().is_some_and(|code| allowed.contains(&code)), "{out:?}");
 }
 
-/// Two pipelines deploy at the same time. The application fails every request if its own migration has not run.
+/// Two pipelines deploy at the same time. The application fails every request if its own migration
+/// has not run.
 fn overlap_pipelines(bed: &Bed, serves: impl Fn(&str)) {
     // The second pipeline waits for the migration of the first, and a retry of the second joins it.
     let slow = bed.write("v3.slow", "");
     let first = pipeline(bed, "v3");
-    bed.wait("the migration", |bed| bed.client_ok(&["logs", "shop/migrate"]).contains("a large table"));
+    bed.wait("the migration", |bed| {
+        bed.client_ok(&["logs", "shop/migrate"]).contains("a large table")
+    });
     let (mut second, mut retry) = (pipeline(bed, "v4"), pipeline(bed, "v4"));
     wait_until_queued(&mut second);
     wait_until_queued(&mut retry);
@@ -71,7 +74,8 @@ fn overlap_pipelines(bed: &Bed, serves: impl Fn(&str)) {
     assert_exit(retry, &[0]);
     serves("v4 5");
 
-    // A fix supersedes a release that never becomes ready, and the clients that were queued meanwhile get their responses.
+    // A fix supersedes a release that never becomes ready, and the clients that were queued
+    // meanwhile get their responses.
     let hanging = pipeline(bed, "hanging-web");
     bed.wait("the release to hang", |bed| bed.state("shop/web") == "starting");
     assert_exit(pipeline(bed, "v5"), &[0]);
@@ -84,9 +88,11 @@ fn overlap_pipelines(bed: &Bed, serves: impl Fn(&str)) {
 #[test]
 fn no_request_is_refused_during_good_and_bad_deploys() {
     let versions = fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
-    let postgres = versions.flatten().map(|version| version.path().join("bin")).max().expect("a version");
+    let postgres =
+        versions.flatten().map(|version| version.path().join("bin")).max().expect("a version");
     let (mut bed, port) = (Bed::new(), free_port());
-    fs::set_permissions(bed.path(), Permissions::from_mode(0o755)).expect("the user postgres may enter");
+    fs::set_permissions(bed.path(), Permissions::from_mode(0o755))
+        .expect("the user postgres may enter");
     bed.write("app.py", include_str!("deploy/app.py"));
     bed.write("site.toml", include_str!("deploy/site.toml"));
     bed.run(&[
@@ -96,7 +102,9 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
         "--var",
         &format!("postgres={}", postgres.display()),
     ]);
-    bed.wait_within(wait::long_timeout(), "the site", |bed| bed.client(&["is-up"]).status.success());
+    bed.wait_within(wait::long_timeout(), "the site", |bed| {
+        bed.client(&["is-up"]).status.success()
+    });
     let database = bed.pid("shop/db");
     let serves = |expected: &str| assert_eq!(get(port).expect("a response"), expected);
     serves("v1 1");
@@ -120,7 +128,10 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
 
     // The socket stays open while the web server is parked, so its clients wait for the undo.
     let text = deploy(&bed, "release=bad-web", &[], 1);
-    assert!(text.contains("no module named payments") && text.contains("shop/web is parked"), "{text}");
+    assert!(
+        text.contains("no module named payments") && text.contains("shop/web is parked"),
+        "{text}"
+    );
     TcpStream::connect(("127.0.0.1", port)).expect("the connection is queued");
     bed.client_ok(&["apply", "--undo"]);
     serves("v2 3");
@@ -133,8 +144,8 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
 
     overlap_pipelines(&bed, serves);
 
-    // Use a limit in the tree file instead of `--timeout`, so that a slow machine does not make the rollback
-    // time out as well.
+    // Use a limit in the tree file instead of `--timeout`, so that a slow machine does not make the
+    // rollback time out as well.
     let site = include_str!("deploy/site.toml")
         .replace("ready.notify = true", "ready = { notify = true, within = \"2s\" }");
     bed.write("site.toml", &site);
@@ -143,7 +154,8 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
     serves("v4 8");
 
     stop.store(true, Ordering::Relaxed);
-    let responses = requests.join().expect("the request loop ends").expect("every request succeeds");
+    let responses =
+        requests.join().expect("the request loop ends").expect("every request succeeds");
     assert!(responses.iter().any(|body| body.starts_with("v2 ")), "{responses:?}");
     assert_eq!(bed.pid("shop/db"), database);
     bed.client_ok(&["is-up"]);

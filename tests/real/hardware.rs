@@ -39,13 +39,18 @@ fn a_hung_tango_device_fails_a_call_although_it_can_be_located() {
     bed.wait_until_up();
     let reason = |bed: &Bed, id: &str| bed.row(&format!("t/{id}"))["condition_reason"].to_string();
     bed.wait("a successful call", |bed| bed.row("t/calls")["health"]["good"].as_u64() > Some(0));
-    bed.wait("an unknown operation", |bed| reason(bed, "misspelled").contains("stat raised BAD_OPERATION"));
+    bed.wait("an unknown operation", |bed| {
+        reason(bed, "misspelled").contains("stat raised BAD_OPERATION")
+    });
 
     let expose = format!(
         "import tango; tango.DeviceProxy('tango://127.0.0.1:{port}/site/camera/1#dbase=no').Expose()"
     );
     bed.wait("the device to hang", |bed| {
-        Command::new("/usr/bin/python3").args(["-c", &expose]).output().expect("Python is installed");
+        Command::new("/usr/bin/python3")
+            .args(["-c", &expose])
+            .output()
+            .expect("Python is installed");
         bed.path().join("exposing").exists()
     });
     bed.wait("the call to fail", |bed| reason(bed, "calls").contains("_get_state raised"));
@@ -56,8 +61,9 @@ fn a_hung_tango_device_fails_a_call_although_it_can_be_located() {
 #[test]
 fn an_indi_driver_opens_its_serial_port_again_after_a_replug() {
     let port = free_port();
-    let set =
-        |property: &str| format!("['indi_setprop', '-t', '60', '-p', '{port}', 'LX200 Basic.{property}']");
+    let set = |property: &str| {
+        format!("['indi_setprop', '-t', '60', '-p', '{port}', 'LX200 Basic.{property}']")
+    };
     let bed = Bed::started(&format!(
         "id = 't'\nstrategy = 'rest_for_one'\nintensity = 0\n{PORT}[[child]]\nid = 'indi'\n\
          command = ['indiserver', '-p', '{port}', '-u', '${{dir}}/indi', 'indi_lx200basic']\n\

@@ -10,7 +10,8 @@ use crate::support::wait;
 
 const TOKEN: &str = "Bearer 100%-hunter2";
 
-/// Creates two CAs, the certificates `good` and `expired` from the first, and the self-signed certificate `own`.
+/// Creates two CAs, the certificates `good` and `expired` from the first, and the self-signed
+/// certificate `own`.
 const CERTIFICATES: &str = r#"
 set -e
 new="openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
@@ -34,13 +35,18 @@ struct Ports {
     plain: u16,
 }
 
-/// Runs a tree with nginx, followed by the children that `children` returns. The CA `ca` stands in for the system's.
+/// Runs a tree with nginx, followed by the children that `children` returns. The CA `ca` stands in
+/// for the system's.
 fn site(children: impl Fn(&Ports) -> String) -> (Bed, Ports) {
     let mut bed = Bed::new();
-    let made =
-        Command::new("sh").args(["-c", CERTIFICATES]).current_dir(bed.path()).output().expect("sh runs");
+    let made = Command::new("sh")
+        .args(["-c", CERTIFICATES])
+        .current_dir(bed.path())
+        .output()
+        .expect("sh runs");
     assert!(made.status.success(), "{made:?}");
-    let ports = Ports { good: free_port(), expired: free_port(), own: free_port(), plain: free_port() };
+    let ports =
+        Ports { good: free_port(), expired: free_port(), own: free_port(), plain: free_port() };
     let Ports { good, expired, own, plain } = ports;
     let dir = bed.path().display().to_string();
     let locations = format!(
@@ -57,7 +63,10 @@ fn site(children: impl Fn(&Ports) -> String) -> (Bed, Ports) {
     });
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let temporary = temporary.map(|kind| format!("{kind}_temp_path {dir}/{kind};")).concat();
-    let http = format!("{temporary} {} server {{ listen 127.0.0.1:{plain}; {locations} }}", servers.concat());
+    let http = format!(
+        "{temporary} {} server {{ listen 127.0.0.1:{plain}; {locations} }}",
+        servers.concat()
+    );
     let main = "daemon off; master_process off; pid nginx.pid; events {}";
     bed.write("nginx.conf", &format!("{main} http {{ access_log off; {http} }}"));
     let tree = format!(
@@ -68,7 +77,9 @@ fn site(children: impl Fn(&Ports) -> String) -> (Bed, Ports) {
     );
     let file = bed.write("tree.toml", &tree);
     let roots = bed.path().join("ca.pem");
-    bed.run_with(&[file], |command| command.env("SSL_CERT_FILE", &roots).env_remove("SSL_CERT_DIR"));
+    bed.run_with(&[file], |command| {
+        command.env("SSL_CERT_FILE", &roots).env_remove("SSL_CERT_DIR")
+    });
     bed.wait_until_up();
     (bed, ports)
 }
@@ -85,7 +96,11 @@ fn first_result(bed: &Bed, id: &str) -> String {
     let health = || bed.row(&format!("t/{id}"))["health"].clone();
     bed.wait(&format!("a check of {id}"), |_| health()["asked"].as_u64() > Some(0));
     let text = || health()["last_failure"]["text"].as_str().map(str::to_owned);
-    if health()["good"].as_u64() > Some(0) { String::new() } else { wait::until_some("a failure", text) }
+    if health()["good"].as_u64() > Some(0) {
+        String::new()
+    } else {
+        wait::until_some("a failure", text)
+    }
 }
 
 #[test]
@@ -94,14 +109,20 @@ fn certificates_are_verified_and_headers_are_sent() {
         let https = |port: u16, path: &str| format!("https://127.0.0.1:{port}{path}");
         let token = format!("headers.Authorization = \"{TOKEN}\"");
         let with_token = |keys: &str| format!("{token}, {keys}");
-        let (unverified, moved) =
-            (with_token("insecure_skip_verify = true"), "headers.Host = \"shop.test\", status = 204");
+        let (unverified, moved) = (
+            with_token("insecure_skip_verify = true"),
+            "headers.Host = \"shop.test\", status = 204",
+        );
         [
             (https(good, "/"), "", ""),
             (https(good, "/"), "ca_file = \"ca.pem\"", ""),
             (https(good, "/"), "ca_file = \"other.pem\"", "the certificate has an unknown issuer"),
             (https(good, "/"), "ca_file = \"missing.pem\"", "missing.pem: "),
-            (https(good, "/"), "headers.Host = \"other.test:1\"", "is not valid for the name other.test"),
+            (
+                https(good, "/"),
+                "headers.Host = \"other.test:1\"",
+                "is not valid for the name other.test",
+            ),
             (https(good, "/private"), "", "status 401"),
             (https(good, "/moved"), moved, ""),
             (https(good, "/elsewhere"), &unverified, "/private: status 401"),
@@ -131,8 +152,11 @@ fn certificates_are_verified_and_headers_are_sent() {
         );
     }
     assert_eq!(first_result(&bed, "nginx"), "", "the health check repeats the headers of `ready`");
-    fs::copy(bed.path().join("ca.pem"), bed.path().join("other.pem")).expect("the file can be replaced");
-    bed.wait("the new CA file to be used", |bed| bed.row("t/c2")["health"]["good"].as_u64() > Some(0));
+    fs::copy(bed.path().join("ca.pem"), bed.path().join("other.pem"))
+        .expect("the file can be replaced");
+    bed.wait("the new CA file to be used", |bed| {
+        bed.row("t/c2")["health"]["good"].as_u64() > Some(0)
+    });
     bed.stop();
 }
 
@@ -149,15 +173,21 @@ fn a_changed_header_is_applied_without_a_restart_and_never_shown() {
     let (bed, _) = site(child);
     assert!(first_result(&bed, "a").ends_with("status 401"));
     let pid = bed.pid("t/a");
-    let file =
-        bed.write("tree.toml", &bed.read("tree.toml").replace("hunter2-old", TOKEN)).display().to_string();
+    let file = bed
+        .write("tree.toml", &bed.read("tree.toml").replace("hunter2-old", TOKEN))
+        .display()
+        .to_string();
     let mut shown =
         bed.client_ok(&["apply", "--dry-run"]) + &bed.client_ok(&["apply", "--dry-run", "--json"]);
     assert!(shown.contains("health.headers.Authorization"), "{shown}");
     shown += &bed.client_ok(&["apply"]);
-    bed.wait("the new header to be sent", |bed| bed.row("t/a")["health"]["good"].as_u64() > Some(0));
+    bed.wait("the new header to be sent", |bed| {
+        bed.row("t/a")["health"]["good"].as_u64() > Some(0)
+    });
     assert_eq!(bed.pid("t/a"), pid);
-    for command in [&["status", "t/a"][..], &["status", "t/nginx"], &["events"], &["plan", &file, "t/a"]] {
+    for command in
+        [&["status", "t/a"][..], &["status", "t/nginx"], &["events"], &["plan", &file, "t/a"]]
+    {
         shown += &bed.client_ok(command);
         shown += &bed.client_ok(&[command, &["--json"]].concat());
     }
@@ -198,27 +228,34 @@ fn a_generated_unit_runs_the_same_probes_and_is_imported_again() {
     let words = |key: &str| -> Vec<Vec<String>> {
         text.lines().filter_map(|line| shlex::split(line.strip_prefix(key)?)).collect()
     };
-    let helper = words("ExecStartPost=").into_iter().find(|words| words[1] == "ready").expect("a helper");
+    let helper =
+        words("ExecStartPost=").into_iter().find(|words| words[1] == "ready").expect("a helper");
     assert!(!helper.concat().contains("hunter2"), "{helper:?}");
     let variables = words("Environment=").concat();
     let socket = UnixDatagram::bind(bed.path().join("notify")).expect("a socket");
     socket.set_read_timeout(Some(wait::timeout())).expect("a timeout");
     let mut command = Command::new(program());
     command.args(&helper[1..]).envs(variables.iter().filter_map(|pair| pair.split_once('=')));
-    command.env("NOTIFY_SOCKET", bed.path().join("notify")).env("MAINPID", bed.pid("t/nginx").to_string());
-    assert!(command.stdout(Stdio::null()).stderr(Stdio::null()).status().expect("it starts").success());
+    command
+        .env("NOTIFY_SOCKET", bed.path().join("notify"))
+        .env("MAINPID", bed.pid("t/nginx").to_string());
+    assert!(
+        command.stdout(Stdio::null()).stderr(Stdio::null()).status().expect("it starts").success()
+    );
     let (deadline, mut misses) = (wait::Deadline::normal(), 0);
     while misses < 60 {
         let mut message = [0; 512];
         let length = socket.recv(&mut message).expect("the helper reports");
-        misses += usize::from(String::from_utf8_lossy(&message[..length]).contains("/shop: status 204;"));
+        misses +=
+            usize::from(String::from_utf8_lossy(&message[..length]).contains("/shop: status 204;"));
         assert!(!deadline.has_passed(), "only {misses} misses");
     }
 
     let imported = format!("{dir}/imported.toml");
     bed.client(&["units", "import", &units, "-o", &imported]);
     let probes = |file: &str| {
-        let plan = woodward::tree::load(file.as_ref(), &Default::default()).expect("it is a tree").0;
+        let plan =
+            woodward::tree::load(file.as_ref(), &Default::default()).expect("it is a tree").0;
         let worker = &plan.workers[0];
         (worker.ready.clone(), worker.health.clone(), worker.probe_options.clone())
     };

@@ -1,5 +1,6 @@
-//! Runs generated files under supervisord and honcho, and their imported trees under woodward, and compares what the programs
-//! observe. `IMPORTS_SEED` and `IMPORTS_FILES` select other and more files.
+//! Runs generated files under supervisord and honcho, and their imported trees under woodward, and
+//! compares what the programs observe. `IMPORTS_SEED` and `IMPORTS_FILES` select other and more
+//! files.
 
 use std::process::Command;
 
@@ -7,8 +8,9 @@ use crate::support::bed::{program, repository};
 use crate::support::wait;
 
 fn install_tools() {
-    let installed =
-        Command::new(repository("tests/imports/install")).status().expect("the script can be started");
+    let installed = Command::new(repository("tests/imports/install"))
+        .status()
+        .expect("the script can be started");
     assert!(installed.success(), "cannot install supervisord and honcho");
 }
 
@@ -21,10 +23,18 @@ fn compare(kind: &str, files: &str) {
     let status = Command::new(repository("tests/imports/compare.py"))
         .arg(kind)
         .arg(program())
-        .args(["--seed", &variable("IMPORTS_SEED", "1"), "--files", &variable("IMPORTS_FILES", files)])
+        .args([
+            "--seed",
+            &variable("IMPORTS_SEED", "1"),
+            "--files",
+            &variable("IMPORTS_FILES", files),
+        ])
         .args(["--timeout", &wait::timeout().as_secs().to_string()])
         .status();
-    assert!(status.expect("the script can be started").success(), "the differences are printed above");
+    assert!(
+        status.expect("the script can be started").success(),
+        "the differences are printed above"
+    );
 }
 
 #[test]
@@ -37,7 +47,8 @@ fn imported_processes_start_as_under_honcho() {
     compare("procfile", "3");
 }
 
-/// Runs a script that compares woodward, called as `supervisord` and `supervisorctl`, with the real programs.
+/// Runs a script that compares woodward, called as `supervisord` and `supervisorctl`, with the real
+/// programs.
 fn drop_in(script: &str, args: &[&str]) {
     install_tools();
     let mut command = Command::new(repository(&format!("tests/imports/{script}")));
@@ -46,7 +57,10 @@ fn drop_in(script: &str, args: &[&str]) {
         .args(args)
         .args(["--timeout", &wait::timeout().as_secs().to_string()])
         .status();
-    assert!(status.expect("the script can be started").success(), "the differences are printed above");
+    assert!(
+        status.expect("the script can be started").success(),
+        "the differences are printed above"
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Tests of installing with pip, and of the commit that a build reports. `make release-check` runs `tests/install/glibc`
-//! itself, because that script needs the portable program.
+//! Tests of installing with pip, and of the commit that a build reports. `make release-check` runs
+//! `tests/install/glibc` itself, because that script needs the portable program.
 
 use std::process::Command;
 
@@ -7,7 +7,11 @@ use crate::support::bed::{Bed, program, repository};
 
 fn assert_succeeds(command: &mut Command) {
     let out = command.output().expect("the script can be started");
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&[out.stdout, out.stderr].concat()));
+    assert!(
+        out.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[out.stdout, out.stderr].concat())
+    );
 }
 
 #[test]
@@ -25,9 +29,12 @@ fn version_and_upgrade_show_the_commit() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     let printed = bed.client_ok(&["--version"]);
     let version = printed.trim().strip_prefix("woodward ").expect("the name comes first");
-    let commit = version.strip_prefix(concat!(env!("CARGO_PKG_VERSION"), " (")).expect("a commit follows");
+    let commit =
+        version.strip_prefix(concat!(env!("CARGO_PKG_VERSION"), " (")).expect("a commit follows");
     let commit = commit.trim_end_matches(')').trim_end_matches("-dirty");
-    assert_succeeds(Command::new("git").args(["cat-file", "commit", commit]).current_dir(repository("")));
+    assert_succeeds(
+        Command::new("git").args(["cat-file", "commit", commit]).current_dir(repository("")),
+    );
     let upgraded = bed.client_ok(&["upgrade"]);
     assert!(upgraded.contains(&format!("woodward {version} replaced by {version},")), "{upgraded}");
     bed.stop();

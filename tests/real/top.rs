@@ -34,7 +34,8 @@ fn top_shows_the_tree_and_restarts_a_service_by_key() {
     let bed = Bed::up(text);
     let before = bed.pid("t/g/a");
     let terminal = Terminal(format!("woodward-{}", std::process::id()));
-    let line = format!("LC_ALL=C.UTF-8 {} top --socket {}", program().display(), bed.socket().display());
+    let line =
+        format!("LC_ALL=C.UTF-8 {} top --socket {}", program().display(), bed.socket().display());
     terminal.run(&["-f", "/dev/null", "new-session", "-d", "-x", "110", "-y", "20", &line]);
     bed.wait("the tree on the screen", |_| terminal.shows(&before.to_string()));
     terminal.run(&["send-keys", "End", "r"]);
@@ -138,7 +139,10 @@ fn an_operator_comment_cannot_inject_terminal_escapes() {
     bed.client_ok(&["restart", "t/a", "-m", "for a\x1b]0;new title\x07\nreason"]);
     for verb in ["status", "why", "events"] {
         let said = bed.client_ok(&[verb, "t/a"]);
-        assert!(said.contains("new title?") && !said.contains(['\x1b', '\x07']), "{verb}: {said:?}");
+        assert!(
+            said.contains("new title?") && !said.contains(['\x1b', '\x07']),
+            "{verb}: {said:?}"
+        );
     }
     bed.stop();
 }
@@ -153,7 +157,8 @@ fn the_pictures_show_strategies_dependencies_and_phases() {
         child    = [{ id = "a", command = "sleep 1000" }, { id = "b", command = "sleep 1000", after = ["a"] }]
         "#,
     );
-    let tree = bed.client_ok(&["plan", &bed.path().join("tree.toml").display().to_string(), "--svg"]);
+    let tree =
+        bed.client_ok(&["plan", &bed.path().join("tree.toml").display().to_string(), "--svg"]);
     assert!(tree.contains(">rest_for_one") && tree.contains(">starts after<"), "{tree}");
     let before = bed.generation("t/b");
     kill(bed.pid("t/a"), libc::SIGKILL);
@@ -167,13 +172,20 @@ fn the_pictures_show_strategies_dependencies_and_phases() {
 
 #[test]
 fn svg_output_is_well_formed_despite_markup_in_texts() {
-    let bed =
-        Bed::up("id = \"t\"\ndescription = \"<x> & y\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    let bed = Bed::up(
+        "id = \"t\"\ndescription = \"<x> & y\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n",
+    );
     let file = bed.path().join("tree.toml").display().to_string();
     bed.client_ok(&["restart", "t/a", "-m", "<script>alert(1)</script> & more"]);
-    for picture in [bed.client_ok(&["plan", &file, "--svg"]), bed.client_ok(&["why", "t/a", "--svg"])] {
+    for picture in
+        [bed.client_ok(&["plan", &file, "--svg"]), bed.client_ok(&["why", "t/a", "--svg"])]
+    {
         let file = bed.write("picture.svg", &picture);
-        let read = Command::new("xmllint").arg("--noout").arg(file).output().expect("xmllint is installed");
+        let read = Command::new("xmllint")
+            .arg("--noout")
+            .arg(file)
+            .output()
+            .expect("xmllint is installed");
         assert!(read.status.success(), "{}\n{picture}", String::from_utf8_lossy(&read.stderr));
         assert!(picture.starts_with("<svg ") && !picture.contains("<script>"), "{picture}");
     }

@@ -1,5 +1,5 @@
-//! Tests on a whole Debian 13 what the test host cannot show: a pure cgroup v2 hierarchy, a current kernel and
-//! systemd, and real shutdowns and power cuts.
+//! Tests on a whole Debian 13 what the test host cannot show: a pure cgroup v2 hierarchy, a current
+//! kernel and systemd, and real shutdowns and power cuts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,8 @@ use std::process::Command;
 use crate::released::live::released;
 use crate::support::bed::{program, repository};
 
-/// Release 0.8, which sets no stop order. The machine upgrades its package while the trees are running.
+/// Release 0.8, which sets no stop order. The machine upgrades its package while the trees are
+/// running.
 const RELEASE: &str = "8a8785cc";
 
 /// The emulator needs much CPU time, so only the release check runs this test.
@@ -20,12 +21,15 @@ fn every_check_passes_in_a_virtual_machine() {
     // The package of the release has that release's units and installation scripts.
     let source = work.path().join("source");
     let unpack = r#"mkdir "$1" && git archive "$0" | tar -x -C "$1""#;
-    output_of(Command::new("sh").args(["-c", unpack, RELEASE]).arg(&source).current_dir(repository("")));
+    output_of(
+        Command::new("sh").args(["-c", unpack, RELEASE]).arg(&source).current_dir(repository("")),
+    );
     let older = package(&source, &released(RELEASE), &work.path().join("released"));
     let current = package(&repository(""), &program(), &work.path().join("current"));
 
-    let results =
-        output_of(Command::new(repository("tests/beds/vm/run")).args([current, older]).args(&checks));
+    let results = output_of(
+        Command::new(repository("tests/beds/vm/run")).args([current, older]).args(&checks),
+    );
     for check in checks {
         let passed = format!("{}: ok", check.file_name().expect("a file").display());
         assert!(results.lines().any(|line| line == passed), "no line \"{passed}\" in:\n{results}");
@@ -50,6 +54,10 @@ fn package(source: &Path, program: &Path, directory: &Path) -> PathBuf {
 fn output_of(command: &mut Command) -> String {
     let output = command.output().expect("the script runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{command:?}\n{text}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command:?}\n{text}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     text
 }

@@ -1,4 +1,5 @@
-//! Tests the recipe of `docs/guides/web-stack.md` with PostgreSQL, gunicorn and nginx, as an ordinary user.
+//! Tests the recipe of `docs/guides/web-stack.md` with PostgreSQL, gunicorn and nginx, as an
+//! ordinary user.
 
 use std::fs;
 use std::os::unix::fs::chown;
@@ -21,23 +22,28 @@ fn the_guide_shows_the_tested_tree() {
 #[test]
 fn the_stack_serves_survives_a_restart_of_its_database_and_stops_cleanly() {
     let versions = fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
-    let postgres = versions.flatten().map(|version| version.path().join("bin")).max().expect("a version");
+    let postgres =
+        versions.flatten().map(|version| version.path().join("bin")).max().expect("a version");
     let (mut bed, port) = (Bed::new(), free_port());
     chown(bed.path(), Some(NOBODY), Some(NOBODY)).expect("the tests run as root");
     fs::create_dir_all(bed.path().join("releases/v1")).expect("a directory");
     for name in ["shop.toml", "releases/v1/app.py", "nginx.conf"] {
         bed.write(name, &read(&format!("examples/web-stack/{name}")));
     }
-    let variables = [format!("--var=port={port}"), format!("--var=postgres={}", postgres.display())];
+    let variables =
+        [format!("--var=port={port}"), format!("--var=postgres={}", postgres.display())];
     bed.run_as(NOBODY, &["shop.toml", &variables[0], &variables[1]]);
     let wait_until_up = |bed: &Bed| {
-        bed.wait_within(wait::long_timeout(), "the stack", |bed| bed.client(&["is-up"]).status.success());
+        bed.wait_within(wait::long_timeout(), "the stack", |bed| {
+            bed.client(&["is-up"]).status.success()
+        });
     };
     let order = |number: u32| {
         let response = Command::new("curl")
             .args(["-sf", "--noproxy", "*", &format!("http://127.0.0.1:{port}/")])
             .output();
-        let body = String::from_utf8(response.expect("curl starts").stdout).expect("the response is text");
+        let body =
+            String::from_utf8(response.expect("curl starts").stdout).expect("the response is text");
         assert_eq!(body, format!("order {number}\n"), "{}", bed.output());
         bed.wait("a worker", |bed| bed.output().contains(&format!("shipped order {number}")));
     };
@@ -59,8 +65,10 @@ fn the_stack_serves_survives_a_restart_of_its_database_and_stops_cleanly() {
 
     bed.client_ok(&["shutdown"]);
     assert!(bed.wait_for_exit().success());
-    let control = Command::new(postgres.join("pg_controldata")).arg(bed.path().join("data/db")).output();
-    let control = String::from_utf8(control.expect("pg_controldata starts").stdout).expect("it prints text");
+    let control =
+        Command::new(postgres.join("pg_controldata")).arg(bed.path().join("data/db")).output();
+    let control =
+        String::from_utf8(control.expect("pg_controldata starts").stdout).expect("it prints text");
     assert!(
         control.lines().any(|line| line.contains("cluster state") && line.ends_with("shut down")),
         "{control}"

@@ -31,7 +31,8 @@ fn descendants_started_without_cgroups_stop_with_the_adopted_service_as_root() {
     let mut bed = Bed::new();
     std::os::unix::fs::chown(bed.path(), Some(65534), Some(65534)).expect("root runs this");
     let script = "setsid sleep 1000 & echo $! > left; wait";
-    let tree = format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {script:?}]\n");
+    let tree =
+        format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {script:?}]\n");
     let file = bed.write("tree.toml", &tree);
     bed.run_as(65534, &[file.as_os_str()]);
     bed.wait("the PID of its child process", |bed| bed.read("left").ends_with('\n'));
@@ -41,7 +42,8 @@ fn descendants_started_without_cgroups_stop_with_the_adopted_service_as_root() {
     kill_keeper(&mut bed, true);
     // Root does not trust a run state that another account can change.
     for directory in ["state/t", "state/t/run", "state/t/history"] {
-        std::os::unix::fs::chown(bed.path().join(directory), Some(0), Some(0)).expect("root runs this");
+        std::os::unix::fs::chown(bed.path().join(directory), Some(0), Some(0))
+            .expect("root runs this");
     }
     run_again(&mut bed);
     assert_eq!(bed.pid("t/a"), before);
@@ -57,7 +59,9 @@ fn sweep_stops_only_unsupervised_processes_as_root() {
     bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);
     let sweep = |bed: &Bed| {
         let mut command = bed.command();
-        command.args(["sweep", "tree.toml", "--within", "100ms", "--state"]).arg(bed.path().join("state"));
+        command
+            .args(["sweep", "tree.toml", "--within", "100ms", "--state"])
+            .arg(bed.path().join("state"));
         command.output().expect("the program can be started")
     };
     let served = sweep(&bed);
@@ -66,7 +70,11 @@ fn sweep_stops_only_unsupervised_processes_as_root() {
     let mut failed = bed.command();
     failed.args(["sweep", "tree.toml"]).env("SERVICE_RESULT", "signal");
     assert!(failed.output().expect("started").status.success());
-    assert_ne!(bed.leftovers(), [] as [String; 0], "after a failure the next one goes on with what runs");
+    assert_ne!(
+        bed.leftovers(),
+        [] as [String; 0],
+        "after a failure the next one goes on with what runs"
+    );
     let swept = sweep(&bed);
     assert!(swept.status.success(), "{}", String::from_utf8_lossy(&swept.stderr));
     assert_eq!(String::from_utf8_lossy(&swept.stdout), "3 processes stopped\n");

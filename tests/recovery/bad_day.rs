@@ -1,5 +1,6 @@
-//! Trouble of woodward itself harms no service: a new daemon in the middle of a stop or a hook, a program file that is
-//! gone, a console that has stalled, and a shortage that keeps health checks from running.
+//! Trouble of woodward itself harms no service: a new daemon in the middle of a stop or a hook, a
+//! program file that is gone, a console that has stalled, and a shortage that keeps health checks
+//! from running.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -7,11 +8,13 @@ use std::process::{Command, Stdio};
 use crate::support::bed::{Bed, is_alive, kill, program, write_program};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
-/// A hook that logs its start, waits for the file `go-NAME`, logs its end and exits with its second argument.
+/// A hook that logs its start, waits for the file `go-NAME`, logs its end and exits with its second
+/// argument.
 const HOOK: &str = "#!/bin/sh\necho \"$1 begins$EXIT_STATUS\" >> trace\n\
                     until [ -e go-$1 ]; do sleep 0.02; done\necho \"$1 ends\" >> trace\nexit ${2:-0}\n";
 
-/// Runs a tree with the service `t/a`, which has these keys and is the hook `main`. It also logs every SIGTERM.
+/// Runs a tree with the service `t/a`, which has these keys and is the hook `main`. It also logs
+/// every SIGTERM.
 fn service(keys: &str) -> Bed {
     let mut bed = Bed::new();
     write_program(&bed.path().join("hook"), HOOK);
@@ -100,8 +103,9 @@ fn a_new_daemon_continues_the_hooks_of_a_stop() {
 
 #[test]
 fn the_failure_of_a_hook_counts_although_no_daemon_saw_it() {
-    let mut bed =
-        service("before_start = [\"./hook\", \"check\", \"3\"]\nessential = true\nrestart = \"temporary\"\n");
+    let mut bed = service(
+        "before_start = [\"./hook\", \"check\", \"3\"]\nessential = true\nrestart = \"temporary\"\n",
+    );
     bed.wait("the hook", |bed| trace(bed) == "check begins");
     let daemon = daemon_pid(&bed).expect("a daemon runs");
     kill(daemon, libc::SIGSTOP);
@@ -117,7 +121,9 @@ fn the_failure_of_a_hook_counts_although_no_daemon_saw_it() {
 fn a_new_daemon_runs_the_keepers_program_whatever_happened_to_its_file() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n");
     let file = bed.path().join("copy");
-    assert!(Command::new("cp").arg(program()).arg(&file).status().is_ok_and(|status| status.success()));
+    assert!(
+        Command::new("cp").arg(program()).arg(&file).status().is_ok_and(|status| status.success())
+    );
     bed.client_ok(&["upgrade", "copy"]);
     fs::remove_file(&file).expect("it can be deleted");
     kill_the_daemon(&bed);
@@ -180,7 +186,8 @@ fn a_service_whose_health_check_cannot_run_is_degraded_but_not_restarted() {
     );
     let (pid, keeper) = (bed.pid("t/a"), bed.keeper_pid().to_string());
     let limit_descriptors = |soft: &str| {
-        let status = Command::new("prlimit").args(["--pid", &keeper, &format!("--nofile={soft}:")]).status();
+        let status =
+            Command::new("prlimit").args(["--pid", &keeper, &format!("--nofile={soft}:")]).status();
         assert!(status.is_ok_and(|status| status.success()));
     };
     let before = Command::new("prlimit")
@@ -191,7 +198,10 @@ fn a_service_whose_health_check_cannot_run_is_degraded_but_not_restarted() {
     bed.wait("several checks", |bed| bed.row("t/a")["health"]["not_run"].as_u64() > Some(2));
     let row = bed.row("t/a");
     assert_eq!(row["condition"], "degraded");
-    assert!(row["condition_reason"].to_string().contains("health checks could not be run"), "{row}");
+    assert!(
+        row["condition_reason"].to_string().contains("health checks could not be run"),
+        "{row}"
+    );
     limit_descriptors(before.trim());
     bed.wait("a check", |bed| bed.row("t/a")["condition"] == "healthy");
     assert_eq!(bed.pid("t/a"), pid);

@@ -34,7 +34,10 @@ fn the_death_of_the_keeper_hangs_up_a_terminal_and_a_restart_brings_a_new_one() 
     });
     assert_eq!(bed.pid("t/stubborn"), survivor);
     let (code, errors) = failure(&bed.client(&["attach", "stubborn", "--send", "x"]));
-    assert!(code == Some(1) && errors.contains("hint: woodward restart t/stubborn"), "{code:?} {errors}");
+    assert!(
+        code == Some(1) && errors.contains("hint: woodward restart t/stubborn"),
+        "{code:?} {errors}"
+    );
     bed.client_ok(&["restart", "t/stubborn"]);
     bed.client_ok(&["attach", "stubborn", "--send", "x"]);
     bed.stop();

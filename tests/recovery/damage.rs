@@ -1,5 +1,5 @@
-//! A damaged file is reported with what is at risk and is set aside, and the intact files beside it stay. Storing
-//! needs no new thread.
+//! A damaged file is reported with what is at risk and is set aside, and the intact files beside it
+//! stay. Storing needs no new thread.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -66,14 +66,16 @@ fn damaged_revisions_alerts_and_events_are_reported_once_and_kept() {
 #[test]
 fn a_deleted_history_is_reported_and_status_keeps_its_services() {
     let bed = Bed::up(TREE);
-    // The file of the silence makes woodward watch the directory, so it needs no event to notice the deletion.
+    // The file of the silence makes woodward watch the directory, so it needs no event to notice
+    // the deletion.
     bed.client_ok(&["silence", "t/motor", "--for", "1h"]);
     fs::remove_file(bed.path().join("state/t/history/history.jsonl")).unwrap();
 
     bed.wait("the warning", |bed| status(bed).contains("history.jsonl was deleted"));
     bed.wait("the service in the offline status", |bed| {
         let offline = bed.client(&["status", "--json", "--state", "state", "--socket", "none"]);
-        String::from_utf8_lossy(&offline.stdout).contains(&format!("\"pid\": {}", bed.pid("t/motor")))
+        String::from_utf8_lossy(&offline.stdout)
+            .contains(&format!("\"pid\": {}", bed.pid("t/motor")))
     });
     bed.stop();
 }
@@ -82,7 +84,8 @@ const HISTORY: &str = "state/t/history/history.jsonl";
 
 /// Asserts that a history has each event of its boot once and in order.
 pub fn assert_no_event_is_missing(history: &str) {
-    let number = |line| serde_json::from_str::<serde_json::Value>(line).ok()?["fact"]["seq"].as_u64();
+    let number =
+        |line| serde_json::from_str::<serde_json::Value>(line).ok()?["fact"]["seq"].as_u64();
     let numbers: Vec<u64> = history.lines().filter_map(number).collect();
     assert_eq!(numbers, (1..=numbers.len() as u64).collect::<Vec<_>>());
 }
@@ -157,15 +160,22 @@ fn reports_keep_quiet_services_and_claim_no_time_that_was_rotated_away() {
         bed.client_ok(&["restart", "t/motor", "-m", "an old event"]);
         bed.wait("the rotation", |bed| {
             bed.client_ok(&["restart", "t/motor", "-m", &comment]);
-            ["", ".1"].iter().all(|end| !bed.read(&format!("{HISTORY}{end}")).contains("an old event"))
+            ["", ".1"]
+                .iter()
+                .all(|end| !bed.read(&format!("{HISTORY}{end}")).contains("an old event"))
         });
     }
     assert!(begin(&bed) > first_begin);
     let before = bed.client_ok(&["incidents", "--since", "3h", "--until", "2h"]);
     assert!(before.starts_with("the history begins at"), "{before}");
 
-    let expected =
-        ["t down_ms", "t/group up_ms", "t/group/steady up_ms", "t/broken down_ms", "t/stopped planned_ms"];
+    let expected = [
+        "t down_ms",
+        "t/group up_ms",
+        "t/group/steady up_ms",
+        "t/broken down_ms",
+        "t/stopped planned_ms",
+    ];
     let has_figures = |bed: &Bed, args: &[&str]| {
         let report = json(bed, args);
         let rows = report[0]["rows"].as_array().unwrap();
@@ -199,7 +209,9 @@ fn a_loss_stays_a_problem_when_the_daemon_crashes() {
     let index = "state/.revisions/t/index.json";
     reboot(&mut bed, |bed| drop(bed.write(index, "{ torn")));
     let events = |bed: &Bed| bed.client_ok(&["events", "--json"]);
-    bed.wait("the problem", |bed| events(bed).contains("problem_opened") && bed.read(index) != "{ torn");
+    bed.wait("the problem", |bed| {
+        events(bed).contains("problem_opened") && bed.read(index) != "{ torn"
+    });
 
     for _ in 0..2 {
         kill_the_daemon(&bed);
@@ -236,7 +248,9 @@ fn a_damaged_state_log_is_reported_and_kept() {
     fs::write(&log, &bytes).unwrap();
 
     kill_the_daemon(&bed);
-    bed.wait("the warning", |bed| status(bed).contains("manual stops, holds and restart counts may be lost"));
+    bed.wait("the warning", |bed| {
+        status(bed).contains("manual stops, holds and restart counts may be lost")
+    });
     assert!(fs::read(log.with_extension("damaged")).unwrap().starts_with(&bytes));
     bed.stop();
 }
@@ -251,8 +265,11 @@ fn a_silence_is_stored_on_a_host_that_is_out_of_threads_as_root() {
     bed.wait_until_up();
 
     let daemon = daemon_pid(&bed).unwrap().to_string();
-    let limited =
-        Command::new("prlimit").args(["--nproc=1", "--pid", &daemon]).uid(NOBODY).gid(NOBODY).status();
+    let limited = Command::new("prlimit")
+        .args(["--nproc=1", "--pid", &daemon])
+        .uid(NOBODY)
+        .gid(NOBODY)
+        .status();
     assert!(limited.unwrap().success());
 
     bed.client_ok(&["silence", "t/motor", "--for", "1h", "-m", "no threads"]);
@@ -262,8 +279,7 @@ fn a_silence_is_stored_on_a_host_that_is_out_of_threads_as_root() {
 
 #[test]
 fn rotated_files_are_not_orphaned_by_an_emptied_list() {
-    let script =
-        "while :; do if [ -e go ]; then rm go; printf '%070000d\\n' 1; echo >>lines; fi; sleep 0.05; done";
+    let script = "while :; do if [ -e go ]; then rm go; printf '%070000d\\n' 1; echo >>lines; fi; sleep 0.05; done";
     let output = "output = { file = \"a.log\", max_size = \"64K\", keep = 2 }";
     let bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {script:?}]\n{output}\n"

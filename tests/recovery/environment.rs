@@ -76,7 +76,8 @@ fn a_new_keeper_has_the_variables_that_an_apply_has_referred_to() {
 
 #[test]
 fn a_variable_is_not_recovered_from_the_service_of_another_user_as_root() {
-    let mut bed = Bed::up_with(&format!("{SERVICE}user = 'nobody'\nworking_directory = '/'"), "X_MODE", "1");
+    let mut bed =
+        Bed::up_with(&format!("{SERVICE}user = 'nobody'\nworking_directory = '/'"), "X_MODE", "1");
     replace_keeper(&mut bed, &[("X_MODE", "2")]);
     bed.wait("the warning", |bed| {
         bed.output().lines().any(|it| it.contains("other values") && it.contains("X_MODE"))
@@ -94,12 +95,15 @@ fn a_variable_is_not_recovered_from_the_service_of_another_user_as_root() {
 
 #[test]
 fn the_value_of_a_wrapper_does_not_replace_that_of_a_new_keeper() {
-    let tree = SERVICE.replace("'sleep 1000'", "['sh', '-c', 'export X_LIB=$X_LIB:b; exec sleep 1000']");
+    let tree =
+        SERVICE.replace("'sleep 1000'", "['sh', '-c', 'export X_LIB=$X_LIB:b; exec sleep 1000']");
     let mut bed = Bed::up_with(&tree, "X_LIB", "a");
     bed.wait("the exec", |bed| bed.is_sleeping("t/a"));
     replace_keeper(&mut bed, &[("X_LIB", "a")]);
 
-    bed.wait("the warning", |bed| bed.output().contains("than the running services have: SSH_TTY, X_LIB"));
+    bed.wait("the warning", |bed| {
+        bed.output().contains("than the running services have: SSH_TTY, X_LIB")
+    });
     assert_eq!(next_variables(&bed), "X_LIB=a:b");
     bed.stop();
 }
@@ -110,8 +114,13 @@ fn a_detached_takeover_warns_about_lost_variables_and_another_time_zone() {
     bed.kill_keeper();
 
     let mut command = bed.command();
-    command.args(["run", "-d", "--socket"]).arg(bed.socket()).arg("--state").arg(bed.path().join("state"));
-    let output = command.arg(bed.path().join("tree.toml")).env("TZ", "XYZ-7").output().expect("it starts");
+    command
+        .args(["run", "-d", "--socket"])
+        .arg(bed.socket())
+        .arg("--state")
+        .arg(bed.path().join("state"));
+    let output =
+        command.arg(bed.path().join("tree.toml")).env("TZ", "XYZ-7").output().expect("it starts");
     bed.client_ok(&["shutdown"]);
 
     let warnings = String::from_utf8_lossy(&output.stderr);

@@ -1,5 +1,5 @@
-//! The keeper dies, alone or with its daemon. The services keep running, and the next `woodward run` adopts
-//! them.
+//! The keeper dies, alone or with its daemon. The services keep running, and the next
+//! `woodward run` adopts them.
 
 use std::fs;
 use std::io::Read;
@@ -24,7 +24,9 @@ pub(super) fn kill_keeper(bed: &mut Bed, both: bool) {
 
 pub(super) fn stable_tree(ids: &[&str]) -> String {
     let child = |id: &&str| {
-        format!("[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"echo {id} >> log; exec sleep 1000\"]\n")
+        format!(
+            "[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"echo {id} >> log; exec sleep 1000\"]\n"
+        )
     };
     format!("id = \"t\"\nintensity = 1000000\n{}", ids.iter().map(child).collect::<String>())
 }
@@ -50,7 +52,8 @@ fn services_are_adopted_after_the_run_state_was_deleted() {
     bed.stop();
 }
 
-/// Runs two services, one of which leaves no trace but the event of its start. Then kills woodward and deletes its run state.
+/// Runs two services, one of which leaves no trace but the event of its start. Then kills woodward
+/// and deletes its run state.
 fn with_a_lost_run_state() -> (Bed, [i32; 2]) {
     let says = "while :; do mv say said 2>&- && cat said; sleep 0.05; done";
     let mut bed = Bed::up(&format!(
@@ -76,7 +79,8 @@ fn services_are_adopted_if_the_run_state_was_deleted_while_woodward_was_dead() {
     let (mut bed, pids) = with_a_lost_run_state();
     run_again(&mut bed);
     assert_eq!([bed.pid("t/a"), bed.pid("t/b")], pids);
-    fs::rename(bed.write("word", "still here\n"), bed.path().join("say")).expect("the file can be renamed");
+    fs::rename(bed.write("word", "still here\n"), bed.path().join("say"))
+        .expect("the file can be renamed");
     bed.wait("its line", |bed| bed.client_ok(&["logs", "t/a"]).contains("still here"));
     bed.stop();
 }
@@ -112,8 +116,9 @@ fn the_control_socket_is_restored_after_it_is_deleted() {
 #[test]
 fn output_is_still_captured_after_the_log_pipes_were_deleted() {
     let says = "while :; do mv say said 2>&- && cat said; sleep 0.05; done";
-    let mut bed =
-        Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {says:?}]\n"));
+    let mut bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {says:?}]\n"
+    ));
     let before = (bed.pid("t/a"), bed.generation("t/a"));
     let run = bed.path().join("state/t/run");
     bed.wait("the run state to be removed", |_| fs::remove_dir_all(&run).is_ok());
@@ -130,7 +135,9 @@ fn output_is_still_captured_after_the_log_pipes_were_deleted() {
         }
         let word = bed.write("word", &format!("after {round}\n"));
         fs::rename(word, bed.path().join("say")).expect("renamed");
-        bed.wait("its line", |bed| bed.client_ok(&["logs", "t/a"]).contains(&format!("after {round}\n")));
+        bed.wait("its line", |bed| {
+            bed.client_ok(&["logs", "t/a"]).contains(&format!("after {round}\n"))
+        });
     }
     assert_eq!((bed.pid("t/a"), bed.generation("t/a")), before);
     bed.stop();
@@ -159,10 +166,12 @@ fn an_unobserved_exit_is_reported_and_the_service_restarted() {
     let mut bed = Bed::up(&stable_tree(&["a", "b"]));
     bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);
     let (kept, ended) = (bed.pid("t/a"), bed.pid("t/b"));
-    // The test adopts the orphans and reaps the service, which discards its exit status as init would.
+    // The test adopts the orphans and reaps the service, which discards its exit status as init
+    // would.
     nix::sys::prctl::set_child_subreaper(true).expect("it needs no privileges");
     kill_keeper(&mut bed, true);
-    // The orphans of all later tests would otherwise stay zombies, and slow down every search of /proc.
+    // The orphans of all later tests would otherwise stay zombies, and slow down every search of
+    // /proc.
     nix::sys::prctl::set_child_subreaper(false).expect("it needs no privileges");
     kill(ended, libc::SIGKILL);
     nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(ended), None).expect("it is ours now");

@@ -8,8 +8,8 @@ use crate::support::bed::Bed;
 /// The number of kills, unless `WOODWARD_ROUNDS` is set.
 const ROUNDS: u64 = 20;
 
-/// Returns a tree with two stable services and `count` services that crash constantly. Each of those logs its
-/// starts, and reports if its previous process is still alive.
+/// Returns a tree with two stable services and `count` services that crash constantly. Each of
+/// those logs its starts, and reports if its previous process is still alive.
 pub fn crash_looping_tree(count: usize) -> String {
     let mut tree = stable_tree(&["a", "b"]);
     for n in 0..count {
@@ -17,14 +17,15 @@ pub fn crash_looping_tree(count: usize) -> String {
             "exec 9> lock{n}; flock -n 9 || echo {n} $WOODWARD_GENERATION >> doubled; \
              echo {n} $WOODWARD_GENERATION $$ >> starts; sleep 0.0{n}; exit 1"
         );
-        tree +=
-            &format!("[[child]]\nid = \"r{n}\"\ncommand = [\"sh\", \"-c\", {script:?}]\nbackoff = false\n");
+        tree += &format!(
+            "[[child]]\nid = \"r{n}\"\ncommand = [\"sh\", \"-c\", {script:?}]\nbackoff = false\n"
+        );
     }
     tree
 }
 
-/// Returns the evidence of duplicated or lost services in a [`crash_looping_tree`], or an empty string if
-/// there is none.
+/// Returns the evidence of duplicated or lost services in a [`crash_looping_tree`], or an empty
+/// string if there is none.
 pub fn duplicated_or_lost(bed: &Bed) -> String {
     let mut wrong = bed.read("doubled");
     let log = bed.read("log");
@@ -37,7 +38,8 @@ pub fn duplicated_or_lost(bed: &Bed) -> String {
         let start = line.rsplit_once(' ').expect("three words").0;
         *seen.entry(start.to_owned()).or_default() += 1;
     }
-    let twice = seen.iter().filter(|(_, count)| **count > 1).map(|(start, _)| format!("{start} twice\n"));
+    let twice =
+        seen.iter().filter(|(_, count)| **count > 1).map(|(start, _)| format!("{start} twice\n"));
     wrong + &twice.collect::<String>()
 }
 
@@ -47,11 +49,14 @@ fn killing_the_keeper_at_random_never_loses_or_duplicates_a_service() {
     bed.wait("the steady ones", |bed| ["t/a", "t/b"].iter().all(|path| bed.state(path) == "up"));
     let before = ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path)));
     let mut chance = 0x2545_f491_4f6c_dd1d_u64;
-    let rounds = std::env::var("WOODWARD_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(ROUNDS);
+    let rounds =
+        std::env::var("WOODWARD_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(ROUNDS);
     for round in 0..rounds {
-        chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        chance =
+            chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let starts = bed.read("starts").lines().count();
-        // The services determine the moment of the kill, which comes after this many further starts.
+        // The services determine the moment of the kill, which comes after this many further
+        // starts.
         let more = (chance >> 33) as usize % 12;
         bed.wait("starts", |bed| bed.read("starts").lines().count() >= starts + more);
         kill_keeper(&mut bed, round % 2 == 0);
@@ -64,7 +69,12 @@ fn killing_the_keeper_at_random_never_loses_or_duplicates_a_service() {
     bed.wait("an answer", |bed| bed.client(&["status", "--json"]).status.success());
     let starts = bed.read("starts").lines().count();
     bed.wait("everything to go on", |bed| bed.read("starts").lines().count() > starts + 50);
-    assert_eq!(["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))), before, "{}", bed.output());
+    assert_eq!(
+        ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))),
+        before,
+        "{}",
+        bed.output()
+    );
     assert_eq!(duplicated_or_lost(&bed), "");
     bed.stop();
 }

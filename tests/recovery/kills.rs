@@ -1,14 +1,14 @@
-//! Kills the daemon many times, each time just after it has written a decision to its state log. The
-//! trees are random in their strategies, order, readiness, backoff, pools, crashing services and operator
-//! commands.
+//! Kills the daemon many times, each time just after it has written a decision to its state log.
+//! The trees are random in their strategies, order, readiness, backoff, pools, crashing services
+//! and operator commands.
 //!
-//! After each kill, stable services must have the same PID and generation, operator commands must still be in
-//! effect, and no counter may have decreased. At the end, no generation may have been used twice and no
-//! service may have run twice at once. Every crash must have been counted once, unless a dependency was to blame,
-//! and no process may be left.
+//! After each kill, stable services must have the same PID and generation, operator commands must
+//! still be in effect, and no counter may have decreased. At the end, no generation may have been
+//! used twice and no service may have run twice at once. Every crash must have been counted once,
+//! unless a dependency was to blame, and no process may be left.
 //!
-//! `WOODWARD_SEED` sets the first seed, and `WOODWARD_KILLS` the number of kills. The keeper waits a second
-//! before it restarts a daemon that dies often, so several trees run in parallel.
+//! `WOODWARD_SEED` sets the first seed, and `WOODWARD_KILLS` the number of kills. The keeper waits
+//! a second before it restarts a daemon that dies often, so several trees run in parallel.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -34,7 +34,8 @@ struct TreeRoles {
     steady: Vec<String>,
     /// Services that crash and restart without their siblings, as pairs of supervisor and service.
     crashing_alone: Vec<(String, String)>,
-    /// Supervisors with a crashing child that has a dependency. Its crash may be charged to that dependency, and is then not counted.
+    /// Supervisors with a crashing child that has a dependency. Its crash may be charged to that
+    /// dependency, and is then not counted.
     with_dependents: Vec<String>,
     held: Option<String>,
     stopped: Option<String>,
@@ -42,12 +43,12 @@ struct TreeRoles {
     pools: Vec<String>,
 }
 
-/// Returns a service command that logs its start, checks whether its previous process is still alive, and
-/// then runs `then`.
+/// Returns a service command that logs its start, checks whether its previous process is still
+/// alive, and then runs `then`.
 ///
-/// It avoids extra processes, because hundreds of services start each second and PIDs are soon reused. Each
-/// line of `starts` ends with a dot, because a process that is killed while it writes across a page boundary
-/// leaves half a line.
+/// It avoids extra processes, because hundreds of services start each second and PIDs are soon
+/// reused. Each line of `starts` ends with a dot, because a process that is killed while it writes
+/// across a page boundary leaves half a line.
 fn command(then: &str) -> String {
     let text = format!(
         "IFS=/; set -- $WOODWARD_PATH; IFS=.; f=\"pid.$*\"; unset IFS; p=; {{ read -r p < $f; }} 2>/dev/null; \
@@ -60,13 +61,15 @@ fn command(then: &str) -> String {
 
 const FOREVER: &str = "exec sleep 1000";
 
-/// Returns a script that crashes after this many milliseconds, once the file `begun` exists and until the
-/// file `calm` does.
+/// Returns a script that crashes after this many milliseconds, once the file `begun` exists and
+/// until the file `calm` does.
 ///
-/// It must not crash earlier. On a busy machine, a group whose first child crashes before its last one has
-/// started never comes up, and the children after it never start.
+/// It must not crash earlier. On a busy machine, a group whose first child crashes before its last
+/// one has started never comes up, and the children after it never start.
 fn crash(after: usize) -> String {
-    format!("until [ -e begun ]; do sleep 0.05; done; [ -e calm ] && {FOREVER}; sleep 0.{after:03}; exit 1")
+    format!(
+        "until [ -e begun ]; do sleep 0.05; done; [ -e calm ] && {FOREVER}; sleep 0.{after:03}; exit 1"
+    )
 }
 
 fn random_tree(random: &mut Random) -> (String, TreeRoles) {
@@ -125,7 +128,11 @@ fn random_tree(random: &mut Random) -> (String, TreeRoles) {
     known.steady.push("t/steady".to_owned());
     known.held = Some("t/held".to_owned());
     known.stopped = Some("t/stopped".to_owned());
-    let _ = write!(text, "[[child]]\nid = \"once\"\nkind = \"oneshot\"\ncommand = {}\n", command("exit 0"));
+    let _ = write!(
+        text,
+        "[[child]]\nid = \"once\"\nkind = \"oneshot\"\ncommand = {}\n",
+        command("exit 0")
+    );
     known.done.push("t/once".to_owned());
     text.push_str(
         "[[child]]\nid = \"pool\"\nstrategy = \"simple_one_for_one\"\nintensity = 1000000\nperiod = \"1h\"\n",
@@ -133,7 +140,8 @@ fn random_tree(random: &mut Random) -> (String, TreeRoles) {
     let instance = "echo $0 >> arguments; exec sleep 1000";
     let instance = command(instance);
     let instance = instance.trim_end_matches(']');
-    let _ = write!(text, "[child.template]\nid = \"w\"\ncommand = {instance}, \"${{arg.name}}\"]\n");
+    let _ =
+        write!(text, "[child.template]\nid = \"w\"\ncommand = {instance}, \"${{arg.name}}\"]\n");
     known.pools.push("t/pool".to_owned());
     (text, known)
 }
@@ -142,7 +150,10 @@ fn random_tree(random: &mut Random) -> (String, TreeRoles) {
 type Rows = HashMap<String, Value>;
 
 fn rows(bed: &Bed) -> Rows {
-    bed.status().into_iter().map(|row| (row["path"].as_str().expect("a path").to_owned(), row)).collect()
+    bed.status()
+        .into_iter()
+        .map(|row| (row["path"].as_str().expect("a path").to_owned(), row))
+        .collect()
 }
 
 fn number(rows: &Rows, path: &str, key: &str) -> u64 {
@@ -176,10 +187,12 @@ fn kill_daemon_repeatedly(seed: u64, kills: u64) {
     let mut random = Random::new(seed);
     let (text, known) = random_tree(&mut random);
     let bed = Bed::started(&text);
-    let (held, stopped) = (known.held.as_deref().expect("one"), known.stopped.as_deref().expect("one"));
+    let (held, stopped) =
+        (known.held.as_deref().expect("one"), known.stopped.as_deref().expect("one"));
     bed.wait("the first starts", |bed| {
         let rows = rows(bed);
-        rows["t/once"]["state"] == "done" && [held, stopped].iter().all(|path| rows[*path]["state"] == "up")
+        rows["t/once"]["state"] == "done"
+            && [held, stopped].iter().all(|path| rows[*path]["state"] == "up")
     });
     bed.write("begun", "");
     bed.client_ok(&["hold", held, "-m", "measuring"]);
@@ -190,7 +203,8 @@ fn kill_daemon_repeatedly(seed: u64, kills: u64) {
         bed.wait("its name", |bed| bed.read("arguments").ends_with(&format!("{name}\n")));
     }
     let instances = ["t/pool/w#1", "t/pool/w#2"];
-    let steady: Vec<&str> = known.steady.iter().map(String::as_str).chain(instances).chain([held]).collect();
+    let steady: Vec<&str> =
+        known.steady.iter().map(String::as_str).chain(instances).chain([held]).collect();
     bed.wait("the steady ones", |bed| {
         let rows = rows(bed);
         steady.iter().all(|path| rows[*path]["state"] == "up")
@@ -233,19 +247,25 @@ fn kill_daemon_repeatedly(seed: u64, kills: u64) {
     bed.write("calm", "");
     bed.wait("everything to be calm", |bed| {
         let rows = rows(bed);
-        rows.iter().all(|(path, row)| path == stopped || row["state"] == "up" || row["state"] == "done")
+        rows.iter()
+            .all(|(path, row)| path == stopped || row["state"] == "up" || row["state"] == "done")
             && known.crashing_alone.iter().all(|(_, path)| bed.is_sleeping(path))
     });
     let place = format!("seed {seed}\n{text}\n{}", bed.output());
     let last = rows(&bed);
     let mut starts: HashMap<&str, Vec<u64>> = HashMap::new();
     let all = bed.read("starts");
-    for (path, generation) in all.lines().filter_map(|line| line.strip_suffix('.')?.split_once(' ')) {
-        let generation = generation.parse().unwrap_or_else(|_| panic!("{path} {generation:?} in starts"));
+    for (path, generation) in all.lines().filter_map(|line| line.strip_suffix('.')?.split_once(' '))
+    {
+        let generation =
+            generation.parse().unwrap_or_else(|_| panic!("{path} {generation:?} in starts"));
         starts.entry(path).or_default().push(generation);
     }
     for (path, generations) in &starts {
-        assert!(generations.windows(2).all(|pair| pair[0] < pair[1]), "{path}: {generations:?}\n{place}");
+        assert!(
+            generations.windows(2).all(|pair| pair[0] < pair[1]),
+            "{path}: {generations:?}\n{place}"
+        );
     }
     assert_eq!(bed.read("doubled"), "", "{place}");
     assert_eq!(bed.read("arguments"), "ada\nbob\n", "{place}");
@@ -259,7 +279,8 @@ fn kill_daemon_repeatedly(seed: u64, kills: u64) {
         let own = known.crashing_alone.iter().filter(|(of, _)| of == above);
         let restarts: u64 = own.map(|(_, path)| number(&last, path, "restarts")).sum();
         let counted = restarts_in_window(&last, above);
-        let is_right = counted == restarts || (counted < restarts && known.with_dependents.contains(above));
+        let is_right =
+            counted == restarts || (counted < restarts && known.with_dependents.contains(above));
         assert!(is_right, "{above} counted {counted} of {restarts} restarts\n{place}");
     }
     bed.stop();
@@ -268,8 +289,10 @@ fn kill_daemon_repeatedly(seed: u64, kills: u64) {
 #[test]
 fn repeated_daemon_kills_lose_and_duplicate_nothing() {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
-    let (first, kills) = (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_KILLS").unwrap_or(KILLS));
-    let tree = |n: u64| thread::spawn(move || kill_daemon_repeatedly(first + n, kills.div_ceil(TREES)));
+    let (first, kills) =
+        (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_KILLS").unwrap_or(KILLS));
+    let tree =
+        |n: u64| thread::spawn(move || kill_daemon_repeatedly(first + n, kills.div_ceil(TREES)));
     let trees: Vec<_> = (0..TREES).map(tree).collect();
     let broken = trees.into_iter().filter_map(|tree| tree.join().err()).count();
     assert_eq!(broken, 0, "of {TREES} trees");

@@ -1,4 +1,5 @@
-//! Services survive the death or replacement of the daemon and the keeper. These tests need only sh and Python.
+//! Services survive the death or replacement of the daemon and the keeper. These tests need only sh
+//! and Python.
 
 mod adoption;
 mod bad_day;

@@ -183,7 +183,9 @@ fn a_shutdown_ends_after_a_minute_if_no_daemon_can_answer() {
     }
     freeze_the_daemon(&bed);
 
-    bed.wait_within(wait::scaled(Duration::from_secs(90)), "SIGTERM", |bed| !bed.read("log").is_empty());
+    bed.wait_within(wait::scaled(Duration::from_secs(90)), "SIGTERM", |bed| {
+        !bed.read("log").is_empty()
+    });
     assert_eq!(bed.output().matches("killing the daemon").count(), 1, "{}", bed.output());
     check_stopped_by_the_keeper(bed);
 }

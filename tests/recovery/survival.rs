@@ -10,12 +10,15 @@ use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 fn three_services() -> String {
     let child = |id: &str| {
-        format!("[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"echo {id} >> log; exec sleep 1000\"]\n")
+        format!(
+            "[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"echo {id} >> log; exec sleep 1000\"]\n"
+        )
     };
     format!("id = \"t\"\nintensity = 1000\n{}{}{}", child("a"), child("b"), child("c"))
 }
 
-/// Returns the logged starts, sorted because services that start in order may still write out of order.
+/// Returns the logged starts, sorted because services that start in order may still write out of
+/// order.
 fn starts(bed: &Bed) -> Vec<String> {
     let mut all: Vec<String> = bed.read("log").lines().map(String::from).collect();
     all.sort();
@@ -94,9 +97,13 @@ fn the_keeper_of_an_idle_tree_stops_waking_up() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     bed.client_ok(&["restart", "a"]);
     let switches = || {
-        let status =
-            fs::read_to_string(format!("/proc/{}/status", bed.keeper_pid())).expect("the keeper runs");
-        status.lines().find(|line| line.starts_with("voluntary_ctxt_switches")).expect("a count").to_owned()
+        let status = fs::read_to_string(format!("/proc/{}/status", bed.keeper_pid()))
+            .expect("the keeper runs");
+        status
+            .lines()
+            .find(|line| line.starts_with("voluntary_ctxt_switches"))
+            .expect("a count")
+            .to_owned()
     };
 
     // The span is longer than the interval of any timer in the keeper.
@@ -108,8 +115,8 @@ fn the_keeper_of_an_idle_tree_stops_waking_up() {
     bed.stop();
 }
 
-/// Moves the processes of a service into the cgroup that the first release would have used: `t/s/17` instead
-/// of `t/s+17`.
+/// Moves the processes of a service into the cgroup that the first release would have used:
+/// `t/s/17` instead of `t/s+17`.
 fn move_to_legacy_cgroup(bed: &Bed, path: &str, processes: &[i32]) {
     let own = bed.cgroup_dir(path);
     let id = path.rsplit('/').next().expect("a path has an id");
@@ -123,9 +130,11 @@ fn move_to_legacy_cgroup(bed: &Bed, path: &str, processes: &[i32]) {
 
 #[test]
 fn leftover_processes_of_an_adopted_service_are_still_killed_as_root() {
-    let script = "[ -e again ] || { touch again; exit 3; }; setsid sleep 1000 & echo $! > left; wait";
-    let mut bed =
-        Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"));
+    let script =
+        "[ -e again ] || { touch again; exit 3; }; setsid sleep 1000 & echo $! > left; wait";
+    let mut bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"
+    ));
     let tree = bed.path().join("tree.toml").display().to_string();
     for death in ["daemon", "keeper", "daemon of the first release"] {
         bed.wait("a leftover process", |bed| bed.read("left").ends_with('\n'));
@@ -140,7 +149,11 @@ fn leftover_processes_of_an_adopted_service_are_still_killed_as_root() {
             kill_the_daemon(&bed);
         }
         bed.wait_until_up();
-        assert_eq!((bed.pid("t/s"), is_alive(left)), (service, true), "after the death of the {death}");
+        assert_eq!(
+            (bed.pid("t/s"), is_alive(left)),
+            (service, true),
+            "after the death of the {death}"
+        );
         fs::remove_file(bed.path().join("left")).expect("it is there");
         kill(service, libc::SIGTERM);
         bed.wait("the next start", |bed| {
@@ -243,7 +256,11 @@ fn a_new_keeper_adopts_services_despite_a_broken_tree_file() {
     bed.run(&[file.as_os_str()]);
     bed.wait_until_up();
     assert_eq!(["t/a", "t/b", "t/c"].map(|path| bed.pid(path)), before);
-    assert!(bed.output().contains("the last applied configuration stays in effect"), "{}", bed.output());
+    assert!(
+        bed.output().contains("the last applied configuration stays in effect"),
+        "{}",
+        bed.output()
+    );
     kill(before[0], libc::SIGKILL);
     bed.wait("the restart", |bed| bed.row("t/a")["restarts"] == 1 && bed.state("t/a") == "up");
     bed.stop();
@@ -303,7 +320,10 @@ fn a_copied_state_directory_cannot_harm_running_services_as_root() {
     };
     for line in [["run", "--socket", "other"].as_slice(), &["sweep"]] {
         let (code, errors) = try_it(line);
-        assert!(code == Some(75) && errors.contains("restored/t/run is a copy of"), "{code:?} {errors}");
+        assert!(
+            code == Some(75) && errors.contains("restored/t/run is a copy of"),
+            "{code:?} {errors}"
+        );
     }
     assert_eq!(paths.map(|path| bed.pid(path)), before);
     fs::remove_dir_all(copy.join("t/run")).expect("as the hint says");
@@ -354,14 +374,16 @@ fn repeated_dispatcher_failures_leave_services_running() {
         let facts = String::from_utf8_lossy(&facts).into_owned();
         facts.lines().filter(|line| line.contains("kernel_failed")).map(str::to_owned).collect()
     };
-    // Three failures within ten seconds make the daemon exit. A slow machine may need more than three.
+    // Three failures within ten seconds make the daemon exit. A slow machine may need more than
+    // three.
     let (begin, mut failures) = (Instant::now(), 0);
     let last = RefCell::new(String::new());
     while !last.borrow().contains("the daemon exits") {
         assert_eq!(daemon_pid(&bed), Some(first));
         assert!(!bed.client(&["hold", "t/b"]).status.success());
         failures += 1;
-        // The last event is kept from this query, because the daemon may have exited before another one.
+        // The last event is kept from this query, because the daemon may have exited before another
+        // one.
         bed.wait("the failure to be told", |bed| {
             let mut told = told(bed);
             let all = told.len() == failures;
@@ -371,7 +393,8 @@ fn repeated_dispatcher_failures_leave_services_running() {
     }
     assert!(failures == 3 || begin.elapsed() > Duration::from_secs(10), "{failures} failures");
     bed.wait("another daemon", |bed| {
-        daemon_pid(bed).is_some_and(|new| new != first) && bed.client(&["status", "--json"]).status.success()
+        daemon_pid(bed).is_some_and(|new| new != first)
+            && bed.client(&["status", "--json"]).status.success()
     });
     assert_eq!(paths.map(|path| (bed.pid(path), bed.generation(path))), before);
     assert_eq!(bed.row("t/a")["held"]["text"], "measuring");
@@ -462,7 +485,8 @@ fn the_next_daemon_finishes_an_interrupted_stop() {
     );
     let bed = Bed::up(&text);
     let pid = bed.pid("t/a");
-    let mut asked = bed.command().args(["stop", "t/a"]).spawn().expect("the program can be started");
+    let mut asked =
+        bed.command().args(["stop", "t/a"]).spawn().expect("the program can be started");
     // The stop may finish before the test sees the `stopping` state.
     bed.wait("the stop", |bed| bed.state("t/a") != "up");
     kill_the_daemon(&bed);
@@ -486,11 +510,15 @@ fn readiness_reported_during_a_daemon_crash_is_not_lost() {
          [[child]]\nid = \"d\"\nready = {{ fd = 3 }}\ncommand = [\"sh\", \"-c\", {newline:?}]\n"
     );
     let bed = Bed::started(&text);
-    bed.wait("both to be started", |bed| ["t/n", "t/d"].iter().all(|path| bed.row(path)["pid"].is_number()));
+    bed.wait("both to be started", |bed| {
+        ["t/n", "t/d"].iter().all(|path| bed.row(path)["pid"].is_number())
+    });
     let daemon = daemon_pid(&bed).expect("a daemon runs");
     kill(daemon, libc::SIGSTOP);
     bed.write("go", "");
-    bed.wait("both to speak", |bed| ["said", "wrote"].iter().all(|name| bed.path().join(name).exists()));
+    bed.wait("both to speak", |bed| {
+        ["said", "wrote"].iter().all(|name| bed.path().join(name).exists())
+    });
     kill(daemon, libc::SIGKILL);
     bed.wait("both to be ready", |bed| bed.client(&["is-up"]).status.success());
     bed.stop();
@@ -520,8 +548,10 @@ fn the_status_is_unchanged_after_a_daemon_crash() {
     let bed = Bed::up(&format!("id = \"t\"\n{}", (0..300).map(child).collect::<String>()));
     let shown = |bed: &Bed| -> Vec<_> {
         let rows = bed.status().into_iter();
-        rows.map(|row| ["path", "state", "pid", "generation", "restarts"].map(|key| row[key].clone()))
-            .collect()
+        rows.map(|row| {
+            ["path", "state", "pid", "generation", "restarts"].map(|key| row[key].clone())
+        })
+        .collect()
     };
     let before = shown(&bed);
     kill_the_daemon(&bed);
@@ -543,7 +573,9 @@ fn a_ready_line_of_the_previous_process_does_not_count_after_a_daemon_crash() {
     );
     bed.write("slow", "");
     kill(bed.pid("t/a"), libc::SIGKILL);
-    bed.wait("the second process", |bed| bed.client_ok(&["logs", "a"]).matches("started").count() == 2);
+    bed.wait("the second process", |bed| {
+        bed.client_ok(&["logs", "a"]).matches("started").count() == 2
+    });
     kill_the_daemon(&bed);
     bed.wait("the start to end", |bed| ["up", "parked"].contains(&bed.state("t/a").as_str()));
     assert_eq!(bed.state("t/a"), "parked");

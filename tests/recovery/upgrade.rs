@@ -1,4 +1,5 @@
-//! Tests `woodward upgrade`: a new binary replaces the daemon and the keeper, and the services keep running.
+//! Tests `woodward upgrade`: a new binary replaces the daemon and the keeper, and the services keep
+//! running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -33,9 +34,11 @@ fn a_new_binary_takes_over_and_services_stay_its_children() {
     let before = ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path)));
     let (keeper, daemon) = (bed.keeper_pid(), daemon_pid(&bed).expect("a daemon runs"));
     let new = bed.path().join("new");
-    // If this process wrote the copy, a child just forked by another test could still have it open, and
-    // executing it would fail.
-    assert!(Command::new("cp").arg(program()).arg(&new).status().is_ok_and(|status| status.success()));
+    // If this process wrote the copy, a child just forked by another test could still have it open,
+    // and executing it would fail.
+    assert!(
+        Command::new("cp").arg(program()).arg(&new).status().is_ok_and(|status| status.success())
+    );
     let output = bed.client_ok(&["upgrade", "new"]);
     assert!(output.contains("t: woodward"), "{output}");
     assert_eq!(fs::read_link(format!("/proc/{keeper}/exe")).expect("it runs"), new);
@@ -45,7 +48,8 @@ fn a_new_binary_takes_over_and_services_stay_its_children() {
     bed.wait_until_up();
     assert_eq!(["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))), before);
     assert_eq!(before.map(|(pid, _)| parent(pid)), [keeper; 2]);
-    // As before the upgrade, a second run is refused, exits are noticed, and a stop leaves nothing behind.
+    // As before the upgrade, a second run is refused, exits are noticed, and a stop leaves nothing
+    // behind.
     let mut second = bed.command();
     second
         .arg("run")
@@ -99,7 +103,12 @@ fn repeated_upgrades_under_load_lose_and_duplicate_nothing() {
     }
     let starts = bed.read("starts").lines().count();
     bed.wait("everything to go on", |bed| bed.read("starts").lines().count() > starts + 50);
-    assert_eq!(["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))), before, "{}", bed.output());
+    assert_eq!(
+        ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))),
+        before,
+        "{}",
+        bed.output()
+    );
     assert_eq!(before.map(|(pid, _)| parent(pid)), [bed.keeper_pid(); 2]);
     assert_eq!(duplicated_or_lost(&bed), "");
     // The services remained children of the keeper throughout, so every exit has a status.

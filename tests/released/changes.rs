@@ -1,5 +1,5 @@
-//! Checks the revisions, the waiting operations, the sent alerts and the silences that a release left in its
-//! state directory.
+//! Checks the revisions, the waiting operations, the sent alerts and the silences that a release
+//! left in its state directory.
 
 use std::fs;
 use std::path::Path;
@@ -13,8 +13,8 @@ use crate::supervision::problems::list;
 use crate::support::bed::{Bed, program, write_program};
 use crate::support::console::Background;
 
-/// The identity of a revision includes the paths of its files, so these tests cannot patch them. Instead,
-/// woodward runs in a mount namespace in which the test's directory is always here.
+/// The identity of a revision includes the paths of its files, so these tests cannot patch them.
+/// Instead, woodward runs in a mount namespace in which the test's directory is always here.
 const DIRECTORY: &str = "/var/opt";
 
 const TREE: &str = r#"
@@ -44,7 +44,8 @@ fn prepare() -> Bed {
     let mut bed = Bed::new();
     let wrapper = bed.path().join("woodward");
     let inner = format!("mount --bind . {DIRECTORY} && cd {DIRECTORY} && exec \"$@\"");
-    let script = format!("#!/bin/sh\nexec unshare -m sh -c '{inner}' sh '{}' \"$@\"\n", program().display());
+    let script =
+        format!("#!/bin/sh\nexec unshare -m sh -c '{inner}' sh '{}' \"$@\"\n", program().display());
     write_program(&wrapper, &script);
     bed.set_program(&wrapper);
 
@@ -56,7 +57,9 @@ fn prepare() -> Bed {
 
 fn run(bed: &mut Bed) {
     run_without_environment(bed, Path::new("t.toml"));
-    bed.wait("a live revision", |bed| revisions(bed).iter().any(|revision| revision["state"] == "live"));
+    bed.wait("a live revision", |bed| {
+        revisions(bed).iter().any(|revision| revision["state"] == "live")
+    });
     bed.wait("the services", |bed| bed.client(&["is-up", "camera", "dome"]).status.success());
 }
 
@@ -65,11 +68,14 @@ fn revisions(bed: &Bed) -> Vec<Value> {
 }
 
 fn alerts(bed: &Bed) -> Vec<Value> {
-    serde_json::Deserializer::from_str(&bed.read("alerts")).into_iter().map_while(Result::ok).collect()
+    serde_json::Deserializer::from_str(&bed.read("alerts"))
+        .into_iter()
+        .map_while(Result::ok)
+        .collect()
 }
 
-/// Makes the unpacked alerts look as if they were stored just now, so that no result depends on the date of
-/// the recording. `edit` gets them with the current time.
+/// Makes the unpacked alerts look as if they were stored just now, so that no result depends on the
+/// date of the recording. `edit` gets them with the current time.
 fn edit_alerts(bed: &Bed, edit: impl FnOnce(&mut Value, u64)) {
     let file = bed.path().join("state/t/history/alerts.json");
     let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is set").as_secs() * 1000;
@@ -80,7 +86,9 @@ fn edit_alerts(bed: &Bed, edit: impl FnOnce(&mut Value, u64)) {
 }
 
 fn wait_for_delay(bed: &Bed, path: &str, operation: &str) {
-    bed.wait(operation, |bed| bed.row(path)["reason"].to_string().contains(&format!("delaying {operation}")));
+    bed.wait(operation, |bed| {
+        bed.row(path)["reason"].to_string().contains(&format!("delaying {operation}"))
+    });
 }
 
 fn wait_until_served(bed: &Bed, release: &str) {
@@ -169,10 +177,14 @@ fn the_silences_and_open_problems_of_a_release_are_known_after_a_reboot() {
         let mut bed = prepare();
         unpack(&bed, &release.join("silenced"));
         fs::remove_dir_all(bed.path().join("state/t/run")).expect("the run state can be removed");
-        edit_alerts(&bed, |stored, now| stored["silences"]["t/backup"]["until"] = (now + 3_600_000).into());
+        edit_alerts(&bed, |stored, now| {
+            stored["silences"]["t/backup"]["until"] = (now + 3_600_000).into()
+        });
 
         run(&mut bed);
-        bed.wait("the silenced problem", |bed| list(bed)["problems"][0]["silence"]["text"] == "new disk");
+        bed.wait("the silenced problem", |bed| {
+            list(bed)["problems"][0]["silence"]["text"] == "new disk"
+        });
         assert_eq!(list(&bed)["problems"][0]["path"], "t/backup");
         assert_eq!(alerts(&bed), Vec::<Value>::new());
         bed.stop();

@@ -72,7 +72,8 @@ fn record(release: &Path) {
 
     for name in ["keys.json", "cluster.json"] {
         let text = read(&owner.find(name));
-        let text = text.replace(&addresses[0], PLACEHOLDERS[0]).replace(&addresses[1], PLACEHOLDERS[1]);
+        let text =
+            text.replace(&addresses[0], PLACEHOLDERS[0]).replace(&addresses[1], PLACEHOLDERS[1]);
         write(&release.join("failsafe").join(name), &text);
     }
 }
@@ -81,7 +82,8 @@ fn record(release: &Path) {
 fn with_new_standby(file: &Path) -> (UdpSocket, String) {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a port is free");
     socket.set_nonblocking(true).expect("the socket is open");
-    let text = read(file).replace(PLACEHOLDERS[1], &socket.local_addr().expect("it is bound").to_string());
+    let text =
+        read(file).replace(PLACEHOLDERS[1], &socket.local_addr().expect("it is bound").to_string());
     (socket, text)
 }
 

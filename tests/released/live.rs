@@ -35,7 +35,8 @@ id = "held"
 command = "sleep 1000"
 "#;
 
-/// The test holds a release in its migration with the file `RELEASE.slow`, and in its start with `RELEASE.unready`.
+/// The test holds a release in its migration with the file `RELEASE.slow`, and in its start with
+/// `RELEASE.unready`.
 const TREE: &str = r#"
 id = "t"
 order = "dependencies"
@@ -74,7 +75,8 @@ pub fn released(commit: &str) -> PathBuf {
 
     let _one_at_a_time = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
     if !file.exists() {
-        // The releases share their compiled dependencies. `tar -m` makes Cargo see that the sources are new.
+        // The releases share their compiled dependencies. `tar -m` makes Cargo see that the sources
+        // are new.
         let script = r#"mkdir -p "$1/source" && git archive "$0" | tar -xm -C "$1/source" && cd "$1/source" &&
             export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 &&
             cargo build --locked --bin woodward --target-dir ../../build &&
@@ -104,7 +106,8 @@ fn start_released(commit: &str, tree: &str) -> Bed {
 fn switch_to(bed: &mut Bed, file: &Path) {
     bed.set_program(file);
     bed.client_ok(&["upgrade"]);
-    let running = std::fs::read_link(format!("/proc/{}/exe", bed.keeper_pid())).expect("the keeper runs");
+    let running =
+        std::fs::read_link(format!("/proc/{}/exe", bed.keeper_pid())).expect("the keeper runs");
     assert_eq!(running, file.canonicalize().expect("the program exists"));
 }
 
@@ -112,7 +115,10 @@ fn switch_to(bed: &mut Bed, file: &Path) {
 fn begin_apply(bed: &Bed, release: &str, suffix: &str) -> Child {
     bed.write(&format!("{release}.{suffix}"), "");
     let mut command = bed.command();
-    let apply = command.args(["apply", "--var", &format!("release={release}")]).stdout(Stdio::null()).spawn();
+    let apply = command
+        .args(["apply", "--var", &format!("release={release}")])
+        .stdout(Stdio::null())
+        .spawn();
     bed.wait("the apply to begin", |bed| match suffix {
         "slow" => bed.path().join(format!("{release}.began")).exists(),
         _ => bed.read("served").lines().last() == Some(release),
@@ -127,9 +133,12 @@ fn let_finish(bed: &Bed, file: &str, mut apply: Child) {
     bed.wait_until_up();
 }
 
-/// A rollback skips a revision that was replaced before it was live, and the clients of the release do not wait for that.
+/// A rollback skips a revision that was replaced before it was live, and the clients of the release
+/// do not wait for that.
 fn wait_until_live(bed: &Bed) {
-    bed.wait("the revision to be live", |bed| !bed.client_ok(&["revisions", "t"]).contains("switching"));
+    bed.wait("the revision to be live", |bed| {
+        !bed.client_ok(&["revisions", "t"]).contains("switching")
+    });
 }
 
 fn lines(bed: &Bed, file: &str) -> String {
@@ -155,7 +164,8 @@ fn an_apply_survives_the_upgrade_from_a_release_and_the_way_back() {
     let_finish(&bed, "v5.unready", apply);
     bed.client_ok(&["apply", "--var", "release=v6"]);
 
-    // The stored revisions know nothing of what the release did meanwhile, and must not override it.
+    // The stored revisions know nothing of what the release did meanwhile, and must not override
+    // it.
     switch_to(&mut bed, &program());
     wait_until_live(&bed);
     bed.client_ok(&["apply", "--undo"]);
@@ -224,7 +234,10 @@ fn a_live_tree_is_upgraded_from_every_release_and_taken_back() {
 
             crash_web(&bed);
             let environment = woodward_keeper::environment(bed.pid("t/web"));
-            assert!(String::from_utf8_lossy(&environment).contains("SSH_TTY=/dev/pts/"), "{commit}");
+            assert!(
+                String::from_utf8_lossy(&environment).contains("SSH_TTY=/dev/pts/"),
+                "{commit}"
+            );
             if file == program() {
                 assert!(!bed.read("state/t/run/applied.json").contains("/dev/pts/"), "{commit}");
             }

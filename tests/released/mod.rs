@@ -1,8 +1,8 @@
 //! Backward compatibility tests: everything that a release stored or offered must keep working.
 //!
-//! Each directory in `tests/released` holds one release and is named after its commit. The README there
-//! explains how to add one, and what to do when a stored format changes. Additions never fail these tests.
-//! Anything that is removed or changed does, and is named in the failure.
+//! Each directory in `tests/released` holds one release and is named after its commit. The README
+//! there explains how to add one, and what to do when a stored format changes. Additions never fail
+//! these tests. Anything that is removed or changed does, and is named in the failure.
 
 mod changes;
 mod failsafe;
@@ -24,11 +24,13 @@ use std::process::Command;
 
 use crate::support::bed::repository;
 
-/// `tests/api/check` applies these rules to the real crates. It is not a test, because it runs Cargo.
+/// `tests/api/check` applies these rules to the real crates. It is not a test, because it runs
+/// Cargo.
 #[test]
 fn the_api_check_rejects_each_kind_of_breaking_change() {
     let mut command = Command::new("python3");
-    let output = command.arg("-B").arg(repository("tests/api/test_rules.py")).output().expect("Python runs");
+    let output =
+        command.arg("-B").arg(repository("tests/api/test_rules.py")).output().expect("Python runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -47,8 +49,8 @@ fn releases() -> Vec<PathBuf> {
     folders
 }
 
-/// Returns the directories of the releases that have `file`. Releases older than a feature have no file for
-/// it.
+/// Returns the directories of the releases that have `file`. Releases older than a feature have no
+/// file for it.
 fn releases_with(file: &str) -> Vec<PathBuf> {
     let folders: Vec<PathBuf> =
         releases().into_iter().filter(|release| release.join(file).exists()).collect();
@@ -62,11 +64,13 @@ fn name(release: &Path) -> String {
 }
 
 fn read(file: &Path) -> String {
-    fs::read_to_string(file).unwrap_or_else(|error| panic!("cannot read {}: {error}", file.display()))
+    fs::read_to_string(file)
+        .unwrap_or_else(|error| panic!("cannot read {}: {error}", file.display()))
 }
 
 fn write(file: &Path, text: &str) {
-    fs::create_dir_all(file.parent().expect("a file is in a folder")).expect("a folder can be made");
+    fs::create_dir_all(file.parent().expect("a file is in a folder"))
+        .expect("a folder can be made");
     fs::write(file, text).expect("a file of a release can be written");
 }
 
@@ -75,11 +79,15 @@ fn assert_none_broken(broken: &[String]) {
     assert!(broken.is_empty(), "broken, {} in all:\n{}", broken.len(), broken.join("\n"));
 }
 
-/// Records `today` as the lines of `file`, or fails if it lacks a line that a release has in that file.
+/// Records `today` as the lines of `file`, or fails if it lacks a line that a release has in that
+/// file.
 fn assert_lines_kept(file: &str, today: &BTreeSet<String>) {
     if let Some(release) = recording() {
         assert!(!today.is_empty(), "there is nothing to record in {file}");
-        return write(&release.join(file), &today.iter().map(|line| format!("{line}\n")).collect::<String>());
+        return write(
+            &release.join(file),
+            &today.iter().map(|line| format!("{line}\n")).collect::<String>(),
+        );
     }
     let mut broken = Vec::new();
     for release in releases_with(file) {

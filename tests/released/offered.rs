@@ -1,5 +1,5 @@
-//! Checks the interfaces of each release: commands and flags, settings, tree file keys, API endpoints and their
-//! response fields, and exit codes.
+//! Checks the interfaces of each release: commands and flags, settings, tree file keys, API
+//! endpoints and their response fields, and exit codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -27,12 +27,17 @@ fn released_commands_and_flags_are_still_accepted() {
         HIDDEN_COMMANDS
             .iter()
             .for_each(|verb| collect_command_lines(&mut vec![(*verb).to_owned()], &mut lines));
-        return write(&release.join("verbs"), &lines.into_iter().map(|line| line + "\n").collect::<String>());
+        return write(
+            &release.join("verbs"),
+            &lines.into_iter().map(|line| line + "\n").collect::<String>(),
+        );
     }
     // Each line starts a process, and most lines are in every release.
     let (mut broken, mut checked) = (Vec::new(), BTreeSet::new());
     for release in releases() {
-        for line in read(&release.join("verbs")).lines().filter(|line| checked.insert(line.to_string())) {
+        for line in
+            read(&release.join("verbs")).lines().filter(|line| checked.insert(line.to_string()))
+        {
             if let Err(output) = check_accepted(line) {
                 broken.push(format!("{}: woodward {line}: {output}", name(&release)));
             }
@@ -45,21 +50,27 @@ fn released_commands_and_flags_are_still_accepted() {
 fn the_help_yields_the_commands_and_flags_for_the_next_release() {
     let mut lines = BTreeSet::new();
     collect_command_lines(&mut Vec::new(), &mut lines);
-    for line in ["--socket=…", "run --detach", "status x", "cluster what-if kill", "completions"] {
+    for line in ["--socket=…", "run --detach", "status x", "cluster what-if kill", "completions"]
+    {
         assert!(lines.contains(line), "{line} is not in {lines:#?}");
     }
     let mut commands = lines.iter().filter(|line| !line.contains(' '));
     assert_eq!(commands.find(|line| check_accepted(line).is_err()), None);
 }
 
-/// Checks that a command line is accepted, without running it. `--help` prevents the run, but an unknown flag
-/// is still reported first.
+/// Checks that a command line is accepted, without running it. `--help` prevents the run, but an
+/// unknown flag is still reported first.
 fn check_accepted(line: &str) -> Result<(), String> {
-    let words =
-        line.split(' ').map(|word| word.strip_suffix("=…").map_or(word.into(), |flag| format!("{flag}=x")));
+    let words = line
+        .split(' ')
+        .map(|word| word.strip_suffix("=…").map_or(word.into(), |flag| format!("{flag}=x")));
     // The `help` command takes no `--help`.
     let help = (line.rsplit(' ').next() != Some("help")).then_some("--help");
-    let output = Command::new(program()).args(words).args(help).output().expect("the program can be started");
+    let output = Command::new(program())
+        .args(words)
+        .args(help)
+        .output()
+        .expect("the program can be started");
     let text = String::from_utf8_lossy(&output.stderr);
     // The placeholder `x` is not a valid value for many flags and arguments.
     if output.status.success() || line.ends_with(['…', 'x']) && text.contains("invalid value") {
@@ -68,10 +79,14 @@ fn check_accepted(line: &str) -> Result<(), String> {
     Err(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Adds lines for the command `verb`, for each of its flags (once per value if the values are fixed), and for
-/// its subcommands.
+/// Adds lines for the command `verb`, for each of its flags (once per value if the values are
+/// fixed), and for its subcommands.
 fn collect_command_lines(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
-    let output = Command::new(program()).args(&*verb).arg("-h").output().expect("the program can be started");
+    let output = Command::new(program())
+        .args(&*verb)
+        .arg("-h")
+        .output()
+        .expect("the program can be started");
     let text = String::from_utf8(output.stdout).expect("help is text");
     let verbs = verb.iter().map(|word| format!("{word} ")).collect::<String>();
     if !verb.is_empty() {
@@ -83,7 +98,8 @@ fn collect_command_lines(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
     // The program's own help lists its commands under several headings.
     let is_grouped = verb.is_empty();
     let lists_commands = |section: &str| {
-        section == "Commands:" || is_grouped && !["Options:", "Environment:", "Examples:"].contains(&section)
+        section == "Commands:"
+            || is_grouped && !["Options:", "Environment:", "Examples:"].contains(&section)
     };
     let mut section = "";
     for line in text.lines() {
@@ -105,7 +121,9 @@ fn collect_command_lines(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
             Some(item) if item.trim_start().starts_with('-') => {
                 let (flags, about) = item.trim().split_once("  ").unwrap_or((item.trim(), ""));
                 let takes = flags.contains('<');
-                let some = about.split_once("[possible values: ").and_then(|(_, rest)| rest.split_once(']'));
+                let some = about
+                    .split_once("[possible values: ")
+                    .and_then(|(_, rest)| rest.split_once(']'));
                 for flag in flags.split([' ', ',']).filter(|word| word.starts_with('-')) {
                     let flag = flag.trim_end_matches('.');
                     match some {
@@ -131,15 +149,17 @@ fn released_settings_are_still_read() {
         command.env_clear().env("WOODWARD_SETTINGS", file).args(["settings", "--json"]);
         let output = command.output().expect("the program can be started");
         let errors = String::from_utf8_lossy(&output.stderr);
-        let output: Value =
-            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}: {errors}", file.display()));
+        let output: Value = serde_json::from_slice(&output.stdout)
+            .unwrap_or_else(|_| panic!("{}: {errors}", file.display()));
         let rows = output[0]["settings"].as_array().cloned().unwrap_or_default();
         assert!(!rows.is_empty(), "no settings: {output}");
         let text = |row: &Value, key| row[key].as_str().unwrap_or_default().to_owned();
         rows.iter().map(|row| (text(row, "key"), row["value"].clone())).collect()
     };
     if let Some(release) = recording() {
-        let lines = ask(Path::new("/dev/null")).into_iter().map(|(key, value)| format!("{key} = {value}\n"));
+        let lines = ask(Path::new("/dev/null"))
+            .into_iter()
+            .map(|(key, value)| format!("{key} = {value}\n"));
         return write(&release.join("settings.toml"), &lines.collect::<String>());
     }
     let mut broken = Vec::new();
@@ -169,8 +189,8 @@ fn released_tree_keys_are_still_known() {
     assert_lines_kept("tree-keys", &words(&tree::schema::schema()));
 }
 
-/// Adds a line like `child[].stop.signal string` or `restart = "permanent"` for everything that the schema
-/// allows. A recursive definition is expanded only once.
+/// Adds a line like `child[].stop.signal string` or `restart = "permanent"` for everything that the
+/// schema allows. A recursive definition is expanded only once.
 fn collect_keys(
     schema: &Value,
     root: &Value,
@@ -181,8 +201,9 @@ fn collect_keys(
     if let Some(reference) = schema["$ref"].as_str() {
         if !within.iter().any(|open| open == reference) {
             within.push(reference.to_owned());
-            let definition =
-                root.pointer(reference.trim_start_matches('#')).expect("a reference leads somewhere");
+            let definition = root
+                .pointer(reference.trim_start_matches('#'))
+                .expect("a reference leads somewhere");
             collect_keys(definition, root, at, within, words);
             within.pop();
         }
@@ -293,7 +314,8 @@ const REQUESTS: &[&str] = &[
 /// Another test checks that the server has everything that `docs/openapi.json` describes.
 #[test]
 fn released_endpoints_keep_their_parameters() {
-    let api: Value = serde_json::from_str(&read(&repository("docs/openapi.json"))).expect("it is JSON");
+    let api: Value =
+        serde_json::from_str(&read(&repository("docs/openapi.json"))).expect("it is JSON");
     let mut today = BTreeSet::new();
     for (path, operations) in api["paths"].as_object().expect("it has paths") {
         for (method, operation) in operations.as_object().expect("a path has operations") {
@@ -349,7 +371,9 @@ fn released_responses_still_have_their_fields() {
             for (field, kinds) in fields {
                 let missing = match today.get(&field) {
                     None => "is lost".to_owned(),
-                    Some(today) if !kinds.is_subset(today) => format!("was {kinds:?} and is {today:?}"),
+                    Some(today) if !kinds.is_subset(today) => {
+                        format!("was {kinds:?} and is {today:?}")
+                    }
                     Some(_) => continue,
                 };
                 broken.push(format!("{}: {asked}: {field} {missing}", name(&release)));
@@ -368,8 +392,11 @@ fn fetch_json(bed: &Bed, asked: &str) -> Vec<Value> {
         [method, address] => {
             let mut stream = UnixStream::connect(bed.socket()).expect("woodward listens");
             // With HTTP/1.0, the response ends when the connection closes.
-            write!(stream, "{method} {address} HTTP/1.0\r\nhost: woodward\r\ncontent-length: 0\r\n\r\n")
-                .expect("it reads");
+            write!(
+                stream,
+                "{method} {address} HTTP/1.0\r\nhost: woodward\r\ncontent-length: 0\r\n\r\n"
+            )
+            .expect("it reads");
             let mut text = String::new();
             stream.read_to_string(&mut text).expect("it answers in text");
             text.split_once("\r\n\r\n").map_or(text.clone(), |(_, body)| body.to_owned())
@@ -394,7 +421,11 @@ fn shape(values: &[Value]) -> BTreeMap<String, BTreeSet<String>> {
             Value::Object(_) => Some("object"),
         };
         shape.entry(at.to_owned()).or_default().extend(kind.map(str::to_owned));
-        value.as_array().into_iter().flatten().for_each(|item| visit(item, &format!("{at}[]"), shape));
+        value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .for_each(|item| visit(item, &format!("{at}[]"), shape));
         value
             .as_object()
             .into_iter()
@@ -408,8 +439,8 @@ fn shape(values: &[Value]) -> BTreeMap<String, BTreeSet<String>> {
 
 // Exit codes.
 
-/// The command lines to record, in order, for three situations: nothing runs, a tree is up, and one of its
-/// services is stopped.
+/// The command lines to record, in order, for three situations: nothing runs, a tree is up, and one
+/// of its services is stopped.
 const EXIT_CODE_CASES: &[(&str, &[&str])] = &[
     (
         "alone",
@@ -483,7 +514,16 @@ const EXIT_CODE_CASES: &[(&str, &[&str])] = &[
     ),
     (
         "stopped",
-        &["is-up", "is-up other", "status", "why web", "restart web", "stop web", "start web", "is-up"],
+        &[
+            "is-up",
+            "is-up other",
+            "status",
+            "why web",
+            "restart web",
+            "stop web",
+            "start web",
+            "is-up",
+        ],
     ),
 ];
 
@@ -506,7 +546,8 @@ fn released_commands_keep_their_exit_codes() {
         }
         let kept = kept.lines().map(|line| {
             let (asked, code) = line.rsplit_once(" = ").expect("a code at the end");
-            let (situation, asked) = asked.split_once(": woodward ").expect("a situation before it");
+            let (situation, asked) =
+                asked.split_once(": woodward ").expect("a situation before it");
             (situation, asked, code.parse::<i32>().expect("a code is a number"))
         });
         let kept: Vec<_> = kept.collect();
@@ -531,7 +572,10 @@ fn exit_codes<'a>(asked: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<(&'a s
     let service = |id| format!("[[child]]\nid = \"{id}\"\ncommand = \"sleep 1000\"\n");
     bed.write("good.toml", &format!("id = \"t\"\n{}{}", service("web"), service("other")));
     bed.write("bad.toml", "id = \"t\"\n[[child]]\nid = \"web\"\n");
-    bed.write("ends.toml", "id = \"t\"\nintensity = 0\n[[child]]\nid = \"web\"\ncommand = \"false\"\n");
+    bed.write(
+        "ends.toml",
+        "id = \"t\"\nintensity = 0\n[[child]]\nid = \"web\"\ncommand = \"false\"\n",
+    );
     bed.write("three", "exit 3\n");
     let mut ends = Vec::new();
     let mut runs = false;

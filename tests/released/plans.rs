@@ -1,7 +1,7 @@
 //! Checks that the tree files of each release still have the same meaning.
 //!
-//! A `.plan` file is a projection of the plan onto the fields that were public in its release. Private fields
-//! and later additions therefore do not affect it.
+//! A `.plan` file is a projection of the plan onto the fields that were public in its release.
+//! Private fields and later additions therefore do not affect it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -55,7 +55,8 @@ fn released_tree_files_still_produce_the_same_plan() {
 fn copy_trees(folder: &Path) {
     for from in ["supervisors", "tests/config/valid"] {
         for (name, file) in files(&repository(from)) {
-            if name.extension().is_some_and(|end| end != "expected" && end != "md" && end != "json") {
+            if name.extension().is_some_and(|end| end != "expected" && end != "md" && end != "json")
+            {
                 write(&folder.join(name), &read(&file));
             }
         }
@@ -94,8 +95,8 @@ struct Scope<'a> {
     is_private: bool,
 }
 
-/// Writes the `public` fields of a plan as `field=value`. It leaves out `None`, `false`, and values without a
-/// letter or digit.
+/// Writes the `public` fields of a plan as `field=value`. It leaves out `None`, `false`, and values
+/// without a letter or digit.
 fn project(plan: &Plan, public: &BTreeSet<(String, String)>) -> String {
     let text = format!("{plan:#?}").replace(env!("CARGO_MANIFEST_DIR"), "<here>");
     let mut rows: Vec<String> = Vec::new();
@@ -123,7 +124,8 @@ fn project(plan: &Plan, public: &BTreeSet<(String, String)>) -> String {
                 rows.push(owner.to_owned());
             }
             Some(owner) => scope.owner = owner,
-            None => write!(rows[scope.row], " {}={value}", scope.fields.join(".")).expect("a string grows"),
+            None => write!(rows[scope.row], " {}={value}", scope.fields.join("."))
+                .expect("a string grows"),
         }
         open.push(scope);
     }

@@ -5,7 +5,9 @@ use std::path::Path;
 
 use serde_json::Value as Json;
 use woodward::store::codec::{self, Prefix};
-use woodward_engine::cluster::register::{Avoid, Member, Order, Owner, Phase, Probe, State, Why, Wish};
+use woodward_engine::cluster::register::{
+    Avoid, Member, Order, Owner, Phase, Probe, State, Why, Wish,
+};
 use woodward_engine::cluster::{Epoch, Key, Term, Timing, Value};
 
 use super::{assert_none_broken, name, read, recording, releases, write};
@@ -31,15 +33,22 @@ fn every_kind() -> Vec<(Key, Value)> {
         Why::Stopped("shut itself down".into()),
         Why::Broken("no such tree".into()),
     ];
-    let owner =
-        |why| Owner { node: Some("n0".into()), from: Some("n1".into()), why, by: "n2".into(), since: 7 };
+    let owner = |why| Owner {
+        node: Some("n0".into()),
+        from: Some("n1".into()),
+        why,
+        by: "n2".into(),
+        since: 7,
+    };
     let owners = why
         .into_iter()
         .enumerate()
         .map(|(n, why)| (Key::Owner(format!("w{n}").as_str().into()), Value::Owner(owner(why))));
-    let phases = [Phase::Starting, Phase::Active, Phase::Stopping, Phase::Stopped].into_iter().enumerate();
+    let phases =
+        [Phase::Starting, Phase::Active, Phase::Stopping, Phase::Stopped].into_iter().enumerate();
     let states = phases.map(|(n, phase)| {
-        let state = State { epoch: Epoch(5), phase, start_took: Some(10), stop_took: Some(20), since: 7 };
+        let state =
+            State { epoch: Epoch(5), phase, start_took: Some(10), stop_took: Some(20), since: 7 };
         (Key::State(format!("p{n}").as_str().into()), Value::State(state))
     });
     let probe = |result| Value::Probe(Probe { node: "n0".into(), epoch: Epoch(5), result });
@@ -58,7 +67,10 @@ fn every_kind() -> Vec<(Key, Value)> {
         (Key::Beat("n0".into()), Value::Beat(99)),
         (Key::Drained("n0".into()), Value::Order(order())),
         (Key::Maintenance, Value::Order(Order { by: "ana".into(), text: None })),
-        (Key::Avoid("db".into(), "n0".into()), Value::Avoid(Avoid { why: "it gave up".into(), since: 7 })),
+        (
+            Key::Avoid("db".into(), "n0".into()),
+            Value::Avoid(Avoid { why: "it gave up".into(), since: 7 }),
+        ),
         (Key::Move("db".into()), Value::Move(Wish { to: Some("n1".into()), order: order() })),
         (Key::Probe("a".into()), probe(None)),
         (Key::Probe("b".into()), probe(Some(Ok(())))),
@@ -104,14 +116,15 @@ fn released_cluster_state_values_are_still_decoded() {
 
 fn is_subset(kept: &Json, today: &Json) -> bool {
     match (kept, today) {
-        (Json::Object(kept), Json::Object(today)) => {
-            kept.iter().all(|(key, value)| today.get(key).is_some_and(|today| is_subset(value, today)))
-        }
+        (Json::Object(kept), Json::Object(today)) => kept
+            .iter()
+            .all(|(key, value)| today.get(key).is_some_and(|today| is_subset(value, today))),
         _ => kept == today,
     }
 }
 
-/// A group with two nodes, one of which the test drains. Its lease outlasts the pauses of a busy machine.
+/// A group with two nodes, one of which the test drains. Its lease outlasts the pauses of a busy
+/// machine.
 const GROUP: &str = r#"
 id = "g"
 [failover]
@@ -147,7 +160,11 @@ fn a_cluster_resumes_from_the_state_of_a_release() {
             dump(&etcd, &file);
         } else {
             let status = bed.client_ok(&["cluster", "status"]);
-            assert!(status.contains("memory"), "{}: what a person ordered is lost\n{status}", name(&release));
+            assert!(
+                status.contains("memory"),
+                "{}: what a person ordered is lost\n{status}",
+                name(&release)
+            );
             bed.stop();
         }
     }

@@ -1,5 +1,5 @@
-//! Checks the saved stops and variables, the job progress and the consoles that a release left in its state
-//! directory.
+//! Checks the saved stops and variables, the job progress and the consoles that a release left in
+//! its state directory.
 
 use std::fs;
 use std::path::Path;
@@ -58,8 +58,8 @@ fn record(into: &Path, is_killed: bool) {
     end_and_pack(&mut bed, is_killed, into);
 }
 
-/// Returns the Unix time of three days ago. The tests move the progress of jobs there, so that they do not depend on
-/// the date of the recording.
+/// Returns the Unix time of three days ago. The tests move the progress of jobs there, so that they
+/// do not depend on the date of the recording.
 pub(super) fn three_days_ago() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().expect("the clock is set").as_secs() - 3 * 86_400
 }
@@ -73,12 +73,16 @@ pub(super) fn has_event(bed: &Bed, path: &str, kind: &str) -> bool {
         .any(|event| event["kind"] == kind)
 }
 
-/// Runs the tree on an unpacked state, and checks that everything which the release saved is in effect.
+/// Runs the tree on an unpacked state, and checks that everything which the release saved is in
+/// effect.
 fn run_and_check(bed: &mut Bed, release: &str) {
     let jobs = files(&bed.path().join("state")).into_values();
-    for file in jobs.filter(|file| file.parent().is_some_and(|directory| directory.ends_with("jobs"))) {
+    for file in
+        jobs.filter(|file| file.parent().is_some_and(|directory| directory.ends_with("jobs")))
+    {
         let mut job: Value = serde_json::from_str(&read(&file)).expect("the progress is JSON");
-        *job.pointer_mut("/ledger/settled").expect("the job has a ledger") = three_days_ago().into();
+        *job.pointer_mut("/ledger/settled").expect("the job has a ledger") =
+            three_days_ago().into();
         fs::write(file, job.to_string()).expect("the file is writable");
     }
     let file = bed.write("t.toml", TREE);
@@ -90,7 +94,10 @@ fn run_and_check(bed: &mut Bed, release: &str) {
     assert_eq!(bed.state("t/motor"), "stopped", "{release}");
     for (path, reason) in [("t/motor", "hands inside"), ("t", "speed=2"), ("t/failing", "exit 3")] {
         let row = bed.row(path);
-        assert!(row["reason"].as_str().is_some_and(|text| text.contains(reason)), "{release}: {row}");
+        assert!(
+            row["reason"].as_str().is_some_and(|text| text.contains(reason)),
+            "{release}: {row}"
+        );
     }
 }
 
@@ -121,7 +128,12 @@ fn a_killed_run_with_saved_decisions_jobs_and_a_console_is_taken_over() {
         let mut services = unpack_killed(&bed, &release.join("saved-killed"));
         run_and_check(&mut bed, &name(&release));
         for path in ["t/pump", "t/ioc"] {
-            assert_eq!(bed.pid(path), services[path].0.id() as i32, "{path} was restarted\n{}", bed.output());
+            assert_eq!(
+                bed.pid(path),
+                services[path].0.id() as i32,
+                "{path} was restarted\n{}",
+                bed.output()
+            );
         }
         // The terminal was closed with the keeper, so only a restart gives the service a new one.
         bed.wait("the lost terminal to be reported", |bed| has_event(bed, "t/ioc", "console_lost"));

@@ -1,5 +1,5 @@
-//! Checks what a release keeps in etcd beside the cluster state: the saved stops and variables of a failover group, the
-//! claims of its jobs, and the service directory.
+//! Checks what a release keeps in etcd beside the cluster state: the saved stops and variables of a
+//! failover group, the claims of its jobs, and the service directory.
 
 use super::register::{dump, restore};
 use super::saved::{has_event, three_days_ago};
@@ -85,7 +85,9 @@ fn a_site_resumes_from_the_keys_of_a_release() {
         etcd.ctl(&["del", OFFER_KEY]);
         let provider = host(&etcd, "n0", PROVIDER);
         provider.wait("the saved variable to be used", |bed| bed.read("speed") == "2\n");
-        provider.wait("the missed runs to be reported", |bed| has_event(bed, "g/nightly", "job_missed"));
+        provider.wait("the missed runs to be reported", |bed| {
+            has_event(bed, "g/nightly", "job_missed")
+        });
         let motor = provider.row("g/motor");
         assert!(
             motor["state"] == "stopped" && motor["reason"].to_string().contains("hands inside"),

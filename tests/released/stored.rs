@@ -1,8 +1,8 @@
-//! Checks what a release left on disk: a killed run whose services keep running, a stopped run, and installed
-//! units.
+//! Checks what a release left on disk: a killed run whose services keep running, a stopped run, and
+//! installed units.
 //!
-//! The boot ID, the PID namespace and the PIDs differ on every host and in every run, so the tests patch them
-//! in.
+//! The boot ID, the PID namespace and the PIDs differ on every host and in every run, so the tests
+//! patch them in.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,8 +20,8 @@ use crate::support::daemon::daemon_pid;
 use crate::support::run_state;
 use crate::systemd::Systemd;
 
-/// A tree with one service that is restarted, one that is stopped, one that is held, and a nested one after
-/// them.
+/// A tree with one service that is restarted, one that is stopped, one that is held, and a nested
+/// one after them.
 const TREE: &str = r#"
 id = "t"
 intensity = 100
@@ -50,8 +50,8 @@ strategy = "rest_for_one"
 /// The placeholder for the run's directory in the recorded files.
 const PLACEHOLDER_DIRECTORY: &str = "/run/kept";
 
-/// Runs the tree, ends it as `left` says (`killed` or `stopped`), and saves its state in the release's
-/// directory.
+/// Runs the tree, ends it as `left` says (`killed` or `stopped`), and saves its state in the
+/// release's directory.
 fn record_state(release: &Path, left: &str) {
     let mut bed = run_for_recording(TREE);
     kill(bed.pid("t/web"), libc::SIGKILL);
@@ -72,13 +72,17 @@ pub(super) fn run_for_recording(tree: &str) -> Bed {
     bed
 }
 
-/// Runs a tree file with an almost empty environment, because the environment becomes part of the state.
+/// Runs a tree file with an almost empty environment, because the environment becomes part of the
+/// state.
 pub(super) fn run_without_environment(bed: &mut Bed, file: &Path) {
     let marked = bed.command();
-    let marks: Vec<_> =
-        marked.get_envs().map(|(name, value)| (name.to_owned(), value.map(ToOwned::to_owned))).collect();
+    let marks: Vec<_> = marked
+        .get_envs()
+        .map(|(name, value)| (name.to_owned(), value.map(ToOwned::to_owned)))
+        .collect();
     bed.run_with(&[file.as_os_str()], |command| {
-        let mark = marks.iter().filter(|(name, _)| name == "WOODWARD_BED" || name == "WOODWARD_SETTINGS");
+        let mark =
+            marks.iter().filter(|(name, _)| name == "WOODWARD_BED" || name == "WOODWARD_SETTINGS");
         command
             .env_clear()
             .env("PATH", "/usr/bin:/bin")
@@ -115,7 +119,8 @@ pub(super) fn end_and_pack(bed: &mut Bed, is_killed: bool, into: &Path) {
             super::write(&target.with_extension("length"), &format!("{}\n", bytes.len()));
             bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
         }
-        fs::create_dir_all(target.parent().expect("it is in a folder")).expect("a folder can be made");
+        fs::create_dir_all(target.parent().expect("it is in a folder"))
+            .expect("a folder can be made");
         fs::write(target, bytes).expect("it can be kept");
     }
 }
@@ -126,7 +131,8 @@ pub(super) fn unpack(bed: &Bed, left: &Path) {
     let old = read(&left.join("t/run/facts.boot"));
     for (name, file) in files(left) {
         let target = bed.path().join("state").join(&name);
-        fs::create_dir_all(target.parent().expect("it is in a folder")).expect("a folder can be made");
+        fs::create_dir_all(target.parent().expect("it is in a folder"))
+            .expect("a folder can be made");
         let mut bytes = fs::read(&file).expect("what was left can be read");
         if is_json(&name) || name.ends_with("facts.boot") {
             let text = String::from_utf8(bytes).expect("it is text");
@@ -137,12 +143,15 @@ pub(super) fn unpack(bed: &Bed, left: &Path) {
     }
 }
 
-/// Unpacks the state of a killed run, and starts a process in place of each of its services. Returns the process
-/// and the generation of each path.
+/// Unpacks the state of a killed run, and starts a process in place of each of its services.
+/// Returns the process and the generation of each path.
 pub(super) fn unpack_killed(bed: &Bed, left: &Path) -> BTreeMap<String, (Child, u64)> {
     unpack(bed, left);
     let run = bed.path().join("state/t/run");
-    run_state::move_to_namespace(&run, fs::metadata("/proc/self/ns/pid").expect("a namespace").ino());
+    run_state::move_to_namespace(
+        &run,
+        fs::metadata("/proc/self/ns/pid").expect("a namespace").ino(),
+    );
     let length = read(&left.join("t/run/keeper.length")).trim().parse().expect("a number");
     table::respawn_services(bed, &run.join("keeper.tab"), length)
 }
@@ -197,7 +206,11 @@ fn the_history_of_a_release_is_read_and_continued() {
         unpack(&bed, &release.join("stopped"));
         let ask = |bed: &Bed, verb: &[&str]| {
             let mut command = bed.command();
-            command.env_remove("WOODWARD_SOCKET").args(verb).arg("--state").arg(bed.path().join("state"));
+            command
+                .env_remove("WOODWARD_SOCKET")
+                .args(verb)
+                .arg("--state")
+                .arg(bed.path().join("state"));
             let output = command.output().expect("the program can be started");
             String::from_utf8_lossy(&output.stdout).into_owned()
         };
@@ -209,7 +222,10 @@ fn the_history_of_a_release_is_read_and_continued() {
         let why = ask(&bed, &["why", "t/web"]);
         assert!(why.contains("t/web was stopped"), "{release}: why\n{why}");
         let availability = ask(&bed, &["availability", "t"]);
-        assert!(availability.contains("t/web: killed by SIGKILL"), "{release}: availability\n{availability}");
+        assert!(
+            availability.contains("t/web: killed by SIGKILL"),
+            "{release}: availability\n{availability}"
+        );
         let file = bed.write("t.toml", TREE);
         bed.run(&[file.as_os_str()]);
         bed.wait_until_up();
@@ -230,8 +246,8 @@ fn units_installed_by_a_release_are_recognized_as_generated() {
         let mut command = bed.command();
         command.args(["units", verb]).args(args).arg("--root").arg(&root);
         let output = command.output().expect("the program can be started");
-        let text =
-            String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+        let text = String::from_utf8_lossy(&output.stdout).into_owned()
+            + &String::from_utf8_lossy(&output.stderr);
         (output.status.code(), text)
     };
     let install = [
@@ -249,7 +265,8 @@ fn units_installed_by_a_release_are_recognized_as_generated() {
         let (code, text) = does("install", &install);
         assert_eq!(code, Some(0), "{text}");
         for (name, file) in files(&units).into_iter().filter(|(_, file)| !file.is_symlink()) {
-            let text = read(&file).replace(&bed.path().display().to_string(), "/etc/woodward/trees");
+            let text =
+                read(&file).replace(&bed.path().display().to_string(), "/etc/woodward/trees");
             super::write(&release.join("units").join(name), &text);
         }
         return;
@@ -258,7 +275,11 @@ fn units_installed_by_a_release_are_recognized_as_generated() {
         let put = || restore_units(&release, &units);
         put();
         let (code, text) = does("install", &install);
-        assert!(code == Some(0) && !text.contains("edited manually"), "{}: install: {text}", name(&release));
+        assert!(
+            code == Some(0) && !text.contains("edited manually"),
+            "{}: install: {text}",
+            name(&release)
+        );
         for file in files(&units).into_values() {
             fs::remove_file(file).expect("it can be removed");
         }
@@ -269,13 +290,15 @@ fn units_installed_by_a_release_are_recognized_as_generated() {
     }
 }
 
-/// Copies the units of a release. The record has no links, so each child is enabled again beside its hidden marker.
+/// Copies the units of a release. The record has no links, so each child is enabled again beside
+/// its hidden marker.
 fn restore_units(release: &Path, into: &Path) {
     for (name, file) in files(&release.join("units")) {
         super::write(&into.join(&name), &read(&file));
 
         if let Some((wants, child)) = name.to_string_lossy().split_once("/.") {
-            std::os::unix::fs::symlink(format!("../{child}"), into.join(wants).join(child)).expect("a link");
+            std::os::unix::fs::symlink(format!("../{child}"), into.join(wants).join(child))
+                .expect("a link");
         }
     }
 }
@@ -287,8 +310,8 @@ mod table {
     const HEADER: usize = 4096;
     const RECORD: usize = 328;
 
-    /// Starts a process for each service that was running, and writes it into the table in place of the old
-    /// one. The daemon's entry is cleared, so that no process is mistaken for it.
+    /// Starts a process for each service that was running, and writes it into the table in place of
+    /// the old one. The daemon's entry is cleared, so that no process is mistaken for it.
     pub fn respawn_services(bed: &Bed, file: &Path, length: u64) -> BTreeMap<String, (Child, u64)> {
         let mut bytes = fs::read(file).expect("the table can be read");
         bytes.resize(bytes.len().next_multiple_of(RECORD) + RECORD, 0);
@@ -296,11 +319,15 @@ mod table {
         let places = bytes.len().saturating_sub(HEADER) / (2 * RECORD);
         for place in 0..places {
             let copies = [0, 1].map(|copy| HEADER + (2 * place + copy) * RECORD);
-            let word = |at: usize| u64::from_ne_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+            let word =
+                |at: usize| u64::from_ne_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
             let newer = copies.into_iter().max_by_key(|at| word(*at)).expect("two copies");
             let stage = bytes[newer + 56];
             if place == 0 || stage != 2 {
-                copies.into_iter().filter(|_| place == 0).for_each(|at| bytes[at..at + RECORD].fill(0));
+                copies
+                    .into_iter()
+                    .filter(|_| place == 0)
+                    .for_each(|at| bytes[at..at + RECORD].fill(0));
                 continue;
             }
             let generation = word(newer + 8);
@@ -308,18 +335,21 @@ mod table {
             let name = String::from_utf8(name).expect("a path is text");
             let before = now();
             let service = service(bed, &name, generation);
-            let mut put = |at: usize, value: &[u8]| bytes[newer + at..][..value.len()].copy_from_slice(value);
+            let mut put =
+                |at: usize, value: &[u8]| bytes[newer + at..][..value.len()].copy_from_slice(value);
             put(16, &before.to_ne_bytes());
             put(24, &now().to_ne_bytes());
-            // Identify the process by its start time, because not every kernel gives a pidfd a unique inode
-            // number.
+            // Identify the process by its start time, because not every kernel gives a pidfd a
+            // unique inode number.
             put(32, &0u64.to_ne_bytes());
             put(48, &(service.id() as i32).to_ne_bytes());
-            let sum =
-                bytes[newer..newer + RECORD - 8].chunks(8).fold(0x5bd1_e995_9d1b_54a5u64, |sum, word| {
+            let sum = bytes[newer..newer + RECORD - 8].chunks(8).fold(
+                0x5bd1_e995_9d1b_54a5u64,
+                |sum, word| {
                     let word = u64::from_ne_bytes(word.try_into().expect("eight bytes"));
                     (sum ^ word).wrapping_mul(0x2545_f491_4f6c_dd1d).rotate_left(29)
-                });
+                },
+            );
             bytes[newer + RECORD - 8..newer + RECORD].copy_from_slice(&sum.to_ne_bytes());
             services.insert(name, (service, generation));
         }
@@ -347,8 +377,8 @@ mod table {
     }
 }
 
-/// The release's helper units are removed while its services run, and the next crash counts against the
-/// current restart budget.
+/// The release's helper units are removed while its services run, and the next crash counts against
+/// the current restart budget.
 #[test]
 fn running_units_of_a_release_survive_installing_the_current_ones() {
     if recording().is_some() {
@@ -357,8 +387,7 @@ fn running_units_of_a_release_survive_installing_the_current_ones() {
     for release in releases() {
         let bed = Systemd::with(TREE, |_, into| restore_units(&release, into));
         // The exit status of `is-active` would be 0 as soon as one of the units is active.
-        let all_up =
-            "[ $(systemctl is-active t t-web t-stopped t-held t-pair t-pair-first | grep -cx active) = 6 ]";
+        let all_up = "[ $(systemctl is-active t t-web t-stopped t-held t-pair t-pair-first | grep -cx active) = 6 ]";
         bed.sh("systemctl start t");
         bed.wait(all_up);
         let main = |unit: &str| bed.sh(&format!("systemctl show -P MainPID {unit}"));

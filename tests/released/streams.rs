@@ -20,8 +20,11 @@ fn capture(bed: &Bed, args: &[&str]) -> Vec<u8> {
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let mut daemon = UnixStream::connect(&socket).expect("woodward listens");
-            let [mut from, mut to] = [&daemon, &client].map(|end| end.try_clone().expect("a descriptor"));
-            thread::spawn(move || io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Write)));
+            let [mut from, mut to] =
+                [&daemon, &client].map(|end| end.try_clone().expect("a descriptor"));
+            thread::spawn(move || {
+                io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Write))
+            });
             let sender = sender.clone();
             thread::spawn(move || {
                 let (mut sent, mut piece) = (Vec::new(), [0; 4096]);
@@ -34,16 +37,22 @@ fn capture(bed: &Bed, args: &[&str]) -> Vec<u8> {
             });
         }
     });
-    bed.command().env("WOODWARD_SOCKET", relay).args(args).output().expect("the program can be started");
+    bed.command()
+        .env("WOODWARD_SOCKET", relay)
+        .args(args)
+        .output()
+        .expect("the program can be started");
     let request = format!("POST /v1/{}", args[0]);
     wait::until_some("the upgraded connection", || {
         connections.try_iter().find(|sent| sent.starts_with(request.as_bytes()))
     })
 }
 
-/// Sends a recorded request and then its frames. Returns the connection, from which the daemon's frames can be read.
+/// Sends a recorded request and then its frames. Returns the connection, from which the daemon's
+/// frames can be read.
 fn replay(bed: &Bed, sent: &[u8]) -> UnixStream {
-    let end = sent.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a request has a head") + 4;
+    let end =
+        sent.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a request has a head") + 4;
     let mut stream = UnixStream::connect(bed.socket()).expect("woodward listens");
     stream.set_read_timeout(Some(wait::timeout())).expect("a timeout can be set");
     stream.write_all(&sent[..end]).expect("it reads");
@@ -58,7 +67,8 @@ fn replay(bed: &Bed, sent: &[u8]) -> UnixStream {
     stream
 }
 
-/// Returns the payloads of the frames of one kind, up to and including the first frame of kind `last`.
+/// Returns the payloads of the frames of one kind, up to and including the first frame of kind
+/// `last`.
 fn payloads(stream: &mut UnixStream, kind: u8, last: u8) -> String {
     let mut text = String::new();
     loop {

@@ -17,8 +17,8 @@ health  = { exec = "true", every = "100ms" }
 reload  = { signal = "SIGCONT" }
 "#;
 
-/// The requests that `tests/released/make` records, in this order. The tree is not in a cluster, so the
-/// cluster routes respond with an error.
+/// The requests that `tests/released/make` records, in this order. The tree is not in a cluster, so
+/// the cluster routes respond with an error.
 const REQUESTS: &str = "GET /, GET /session, GET /metrics, GET /changes, GET /v1/status, GET /v1/status/t/a, GET /v1/show/t/a, \
     GET /v1/why?path=a, GET /v1/up, GET /v1/events?n=1, GET /v1/logs?n=1, GET /v1/availability, GET /v1/stretches, GET /v1/usage, \
     GET /logs?path=t/a, GET /v1/stretches?path=a, GET /v1/strips, GET /v1/incidents, GET /v1/impact?path=a, GET /v1/actions?path=a, \
@@ -31,12 +31,16 @@ const REQUESTS: &str = "GET /, GET /session, GET /metrics, GET /changes, GET /v1
 #[test]
 fn released_routes_answer_with_the_same_status() {
     let status = |console: &Console, request: &str| {
-        fetch(console.address(), request, &[&console.auth_header()], "").expect("the console answers").status
+        fetch(console.address(), request, &[&console.auth_header()], "")
+            .expect("the console answers")
+            .status
     };
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
     if let Some(release) = recording() {
-        let lines = REQUESTS.split(", ").map(|request| format!("{} {request}\n", status(&console, request)));
+        let lines = REQUESTS
+            .split(", ")
+            .map(|request| format!("{} {request}\n", status(&console, request)));
         return write(&release.join("web-routes"), &lines.collect::<String>());
     }
     let mut broken = Vec::new();
@@ -45,7 +49,8 @@ fn released_routes_answer_with_the_same_status() {
             let (expected, request) = line.split_once(' ').expect("a status and a request");
             let actual = status(&console, request).to_string();
             if actual != expected {
-                broken.push(format!("{}: {request}: {actual} instead of {expected}", name(&release)));
+                broken
+                    .push(format!("{}: {request}: {actual} instead of {expected}", name(&release)));
             }
         }
     }
@@ -54,7 +59,8 @@ fn released_routes_answer_with_the_same_status() {
 
 #[test]
 fn released_metrics_keep_their_names_types_and_labels() {
-    let bed = Bed::up(&format!("{TREE}memory_max = \"1G\"\ntasks_max = 100\ncpu_quota = \"100%\"\n"));
+    let bed =
+        Bed::up(&format!("{TREE}memory_max = \"1G\"\ntasks_max = 100\ncpu_quota = \"100%\"\n"));
     kill(bed.pid("t/a"), libc::SIGKILL);
     bed.wait("a health check after the restart", |bed| {
         let row = bed.row("t/a");

@@ -1,6 +1,8 @@
-//! Runs the mini-ACS, fourteen real CORBA processes, under woodward, and checks what each failure restarts.
+//! Runs the mini-ACS, fourteen real CORBA processes, under woodward, and checks what each failure
+//! restarts.
 //!
-//! The tests need what `examples/mini-acs/install` installs. Without it they fail instead of being skipped.
+//! The tests need what `examples/mini-acs/install` installs. Without it they fail instead of being
+//! skipped.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,7 +15,8 @@ use crate::support::bed::{Bed, is_alive, is_port_free, kill, repository};
 /// The offsets from an instance's base port of all ports that these tests use.
 const OFFSETS: [u16; 17] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 12, 13, 20, 21, 50, 52, 54, 56];
 
-/// The instance numbers in use in this test run, so that parallel tests do not pick the same free ports.
+/// The instance numbers in use in this test run, so that parallel tests do not pick the same free
+/// ports.
 static TAKEN: Mutex<Vec<u16>> = Mutex::new(Vec::new());
 
 /// A running mini-ACS with its own instance number.
@@ -52,7 +55,8 @@ impl Acs {
         let tree = repository("supervisors/acs.toml");
         let vars = [&*instance, &*tmp].into_iter().chain(vars.iter().copied());
         let args = vars.flat_map(|var| ["--var", var]);
-        let args: Vec<&str> = [tree.to_str().expect("a path in UTF-8")].into_iter().chain(args).collect();
+        let args: Vec<&str> =
+            [tree.to_str().expect("a path in UTF-8")].into_iter().chain(args).collect();
         acs.bed.run(&args);
         acs.bed.wait_until_up();
         acs
@@ -70,13 +74,14 @@ impl Acs {
         .collect()
     }
 
-    /// Runs `inject_fault`, and waits until `victim` has restarted and everything is up. Returns the paths of all
-    /// restarted services.
+    /// Runs `inject_fault`, and waits until `victim` has restarted and everything is up. Returns
+    /// the paths of all restarted services.
     fn restarted_by(&self, victim: &str, inject_fault: impl FnOnce()) -> Vec<String> {
         let before = self.generations();
         inject_fault();
-        self.bed
-            .wait(&format!("{victim} to be started again"), |_| self.generations()[victim] > before[victim]);
+        self.bed.wait(&format!("{victim} to be started again"), |_| {
+            self.generations()[victim] > before[victim]
+        });
         self.bed.wait_until_up();
         self.generations()
             .into_iter()
@@ -90,11 +95,14 @@ impl Acs {
         self.restarted_by(victim, || kill(self.bed.pid(victim), libc::SIGKILL))
     }
 
-    /// Runs `miniacs.py ctl ARGS`, and returns its output if it succeeds. The timeout is a minute, unless
-    /// `args` set another.
+    /// Runs `miniacs.py ctl ARGS`, and returns its output if it succeeds. The timeout is a minute,
+    /// unless `args` set another.
     pub fn ctl(&self, args: &[&str]) -> Option<String> {
         let mut command = Command::new("python3");
-        command.arg(repository("examples/mini-acs/miniacs.py")).args(["ctl", "--timeout", "60"]).args(args);
+        command
+            .arg(repository("examples/mini-acs/miniacs.py"))
+            .args(["ctl", "--timeout", "60"])
+            .args(args);
         let out = command
             .env("ACS_INSTANCE", self.instance.number().to_string())
             .output()
@@ -131,10 +139,11 @@ impl Drop for Instance {
     }
 }
 
-/// Reserves an instance whose ports are all free, including those of additional notification services. There
-/// are only nine, so this may wait.
+/// Reserves an instance whose ports are all free, including those of additional notification
+/// services. There are only nine, so this may wait.
 pub fn free_instance() -> Instance {
-    let free = |n: &u16| OFFSETS.iter().all(|offset| is_port_free([0, 0, 0, 0], 3000 + 100 * n + offset));
+    let free =
+        |n: &u16| OFFSETS.iter().all(|offset| is_port_free([0, 0, 0, 0], 3000 + 100 * n + offset));
     until("an ACS instance number to be free", || {
         let mut taken = TAKEN.lock().unwrap_or_else(|e| e.into_inner());
         let instance = (1..=9).find(|n| !taken.contains(n) && free(n))?;
@@ -158,9 +167,11 @@ fn a_hung_channel_is_restarted_with_only_its_logger() {
     });
     assert_eq!(hung, ["acs/logging/channel", "acs/logging/logger"]);
     let facts = acs.bed.client_ok(&["events", "--json"]);
-    let facts =
-        facts.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("a fact is JSON"));
-    let sick: Vec<_> = facts.filter(|fact| fact["kind"] == "sick").map(|fact| fact["path"].clone()).collect();
+    let facts = facts
+        .lines()
+        .map(|line| serde_json::from_str::<serde_json::Value>(line).expect("a fact is JSON"));
+    let sick: Vec<_> =
+        facts.filter(|fact| fact["kind"] == "sick").map(|fact| fact["path"].clone()).collect();
     assert_eq!(sick, ["acs/logging/channel"]);
 }
 
@@ -188,7 +199,10 @@ fn all_fourteen_come_up_and_stop_in_the_reverse_order() {
 fn naming_restarts_alone_and_keeps_its_bindings() {
     let acs = Acs::up();
     assert_eq!(acs.restarted_by_kill_of("acs/naming"), ["acs/naming"]);
-    assert!(acs.ctl(&["resolve", "MACI/MountContainer"]).is_some(), "the binding of a container is lost");
+    assert!(
+        acs.ctl(&["resolve", "MACI/MountContainer"]).is_some(),
+        "the binding of a container is lost"
+    );
 }
 
 #[test]
@@ -206,11 +220,13 @@ fn the_manager_comes_back_in_recovery_mode_and_knows_its_containers() {
     let acs = Acs::up();
     let before = acs.containers();
     assert_eq!(acs.restarted_by_kill_of("acs/manager"), ["acs/manager"]);
-    let command =
-        std::fs::read(format!("/proc/{}/cmdline", acs.bed.pid("acs/manager"))).expect("the manager runs");
+    let command = std::fs::read(format!("/proc/{}/cmdline", acs.bed.pid("acs/manager")))
+        .expect("the manager runs");
     assert!(String::from_utf8_lossy(&command).contains("--recover"));
     let pids = |text: &str| {
-        text.lines().map(|l| l.split(" handle").next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
+        text.lines()
+            .map(|l| l.split(" handle").next().unwrap_or_default().to_owned())
+            .collect::<Vec<_>>()
     };
     assert_eq!(pids(&acs.containers()), pids(&before), "the same processes");
 }
@@ -218,7 +234,8 @@ fn the_manager_comes_back_in_recovery_mode_and_knows_its_containers() {
 #[test]
 fn a_container_that_crashes_or_exits_restarts_alone_and_logs_in_again() {
     let acs = Acs::up();
-    for (container, fault) in [("AcquisitionContainer", ["crash", "0"]), ("ScheduleContainer", ["exit", "7"])]
+    for (container, fault) in
+        [("AcquisitionContainer", ["crash", "0"]), ("ScheduleContainer", ["exit", "7"])]
     {
         let path = format!("acs/containers/{container}");
         let inject_fault = || {
@@ -236,11 +253,15 @@ fn a_container_that_crashes_or_exits_restarts_alone_and_logs_in_again() {
 fn a_container_that_hangs_behind_a_working_orb_is_restarted() {
     let acs = Acs::up_with(&["check=2s"]);
     let path = "acs/containers/MountContainer";
-    assert!(acs.ctl(&["fault", "MountContainer", "hang", "0"]).is_some(), "MountContainer takes no fault");
+    assert!(
+        acs.ctl(&["fault", "MountContainer", "hang", "0"]).is_some(),
+        "MountContainer takes no fault"
+    );
     acs.bed.wait("it to be restarted", |bed| bed.row(path)["restarts"].as_u64() > Some(0));
     let events = acs.bed.client_ok(&["events", path]);
     assert!(events.contains("/Container: no answer within 3s"), "{events}");
-    acs.bed.wait("it to answer", |_| acs.ctl(&["ping", "MountContainer", "--timeout", "1"]).is_some());
+    acs.bed
+        .wait("it to answer", |_| acs.ctl(&["ping", "MountContainer", "--timeout", "1"]).is_some());
 }
 
 #[test]

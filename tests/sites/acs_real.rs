@@ -1,5 +1,6 @@
-//! Runs the tree of a real ACS, imported trees and generated units, with stand-ins that behave as the ACS
-//! programs do. Most of the checks are those of `acs-acceptance`, which sites run against their own ACS.
+//! Runs the tree of a real ACS, imported trees and generated units, with stand-ins that behave as
+//! the ACS programs do. Most of the checks are those of `acs-acceptance`, which sites run against
+//! their own ACS.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -26,7 +27,8 @@ id = "containers"
 defaults.health = { every = "3s", retry_every = "1s" }
 "#;
 /// The same for the check of the components, which earlier trees do not have.
-const FREQUENT_CHECK: &str = "[[child]]\nid = 'components'\nhealth = { every = '3s', retry_every = '1s' }";
+const FREQUENT_CHECK: &str =
+    "[[child]]\nid = 'components'\nhealth = { every = '3s', retry_every = '1s' }";
 const KEEP_RUNNING: &str = "[vars]\nrestart_with = []";
 
 fn run(command: &mut Command) -> String {
@@ -36,8 +38,8 @@ fn run(command: &mut Command) -> String {
     text.into_owned()
 }
 
-/// Installs the stand-ins and the scripts. Other processes write them, because a child that another test forks
-/// could inherit a descriptor of this one, and executing the file would then fail.
+/// Installs the stand-ins and the scripts. Other processes write them, because a child that another
+/// test forks could inherit a descriptor of this one, and executing the file would then fail.
 fn install(home: &Path) {
     run(Command::new(repository("tests/beds/stand-ins/acs")).arg("--install").arg(home));
     run(Command::new("cp").arg("-r").arg(repository("supervisors/acs-scripts")).arg(home));
@@ -90,7 +92,8 @@ pub fn is_hidden_by_private_tmp(place: &Path) -> bool {
     ["/tmp", "/var/tmp"].iter().any(|hidden| place.starts_with(hidden))
 }
 
-/// Creates a temporary directory that services with a private `/tmp` can see, wherever this repository is.
+/// Creates a temporary directory that services with a private `/tmp` can see, wherever this
+/// repository is.
 pub fn directory_outside_tmp() -> tempfile::TempDir {
     let home = std::env::var("HOME").unwrap_or_default();
     [env!("CARGO_TARGET_TMPDIR"), "/var/lib", &home]
@@ -139,9 +142,12 @@ impl Acs {
         acs
     }
 
-    /// Waits until `command` succeeds. A boot starts dozens of Python programs, and several tests boot at once.
+    /// Waits until `command` succeeds. A boot starts dozens of Python programs, and several tests
+    /// boot at once.
     fn wait_for_boot(&self, command: &[&str]) {
-        self.bed.wait_within(wait::long_timeout(), "the boot", |bed| bed.client(command).status.success());
+        self.bed.wait_within(wait::long_timeout(), "the boot", |bed| {
+            bed.client(command).status.success()
+        });
     }
 
     fn with_layer(self, text: &str) -> Acs {
@@ -176,7 +182,8 @@ impl Acs {
 
     /// Returns the sorted lines of a file in the instance's directory.
     fn lines(&self, name: &str) -> Vec<String> {
-        let text = fs::read_to_string(self.file("tmp/ACS_INSTANCE.0").join(name)).unwrap_or_default();
+        let text =
+            fs::read_to_string(self.file("tmp/ACS_INSTANCE.0").join(name)).unwrap_or_default();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
         lines.sort();
         lines
@@ -190,7 +197,8 @@ impl Acs {
     fn command(&self, program: &str) -> Command {
         let profile = fs::read_to_string(self.file("acs.env")).expect("a profile");
         let mut command = Command::new(self.file(program));
-        command.envs(self.bed.command().get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command
+            .envs(self.bed.command().get_envs().filter_map(|(name, value)| Some((name, value?))));
         command.envs(profile.lines().filter_map(|line| line.split_once('=')));
         command.env("MANAGER_REFERENCE", "corbaloc::127.0.0.1:3000/Manager");
         command.env("ACS_STARTUP_TIMEOUT_MULTIPLIER", "20");
@@ -200,7 +208,9 @@ impl Acs {
     /// Returns the command that runs these steps of the acceptance script, or all of them.
     fn acceptance(&self, steps: &[&str]) -> Command {
         let mut command = self.command("acs-scripts/acs-acceptance");
-        command.args(["acs", "--outage", "4", "--cleanup-log"]).arg(self.file("tmp/ACS_INSTANCE.0/cleanups"));
+        command
+            .args(["acs", "--outage", "4", "--cleanup-log"])
+            .arg(self.file("tmp/ACS_INSTANCE.0/cleanups"));
         command.args(self.log_options());
         command.args(steps.iter().flat_map(|step| ["--step", step]));
         command
@@ -220,26 +230,35 @@ impl Acs {
     /// Runs a step that must fail, and returns the reason.
     fn reject(&self, step: &str) -> String {
         let timeout = (wait::timeout() / 2).as_secs().to_string();
-        let output =
-            self.acceptance(&[step]).args(["--timeout", &timeout]).output().expect("the script runs");
+        let output = self
+            .acceptance(&[step])
+            .args(["--timeout", &timeout])
+            .output()
+            .expect("the script runs");
         assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
         String::from_utf8_lossy(&output.stderr).into_owned()
     }
 
-    /// Kills a service with SIGKILL, waits until everything is up, and returns the paths of all restarted
-    /// services.
+    /// Kills a service with SIGKILL, waits until everything is up, and returns the paths of all
+    /// restarted services.
     fn kill(&self, victim: &str) -> Vec<String> {
         let services = || {
             let rows = self.bed.status().into_iter().filter(|row| row["kind"] == "service");
-            rows.map(|row| (row["path"].as_str().expect("a path").to_owned(), row["generation"].as_u64()))
-                .collect::<Vec<_>>()
+            rows.map(|row| {
+                (row["path"].as_str().expect("a path").to_owned(), row["generation"].as_u64())
+            })
+            .collect::<Vec<_>>()
         };
         let before = services();
         let own = self.bed.generation(victim);
         kill(self.bed.pid(victim), libc::SIGKILL);
         self.bed.wait(&format!("{victim} to be started again"), |bed| bed.generation(victim) > own);
         self.bed.wait_until_up();
-        services().into_iter().filter(|service| !before.contains(service)).map(|(path, _)| path).collect()
+        services()
+            .into_iter()
+            .filter(|service| !before.contains(service))
+            .map(|(path, _)| path)
+            .collect()
     }
 }
 
@@ -271,7 +290,8 @@ fn the_shipped_tree_passes_the_acceptance_script() {
 #[test]
 fn startup_components_are_retried_unless_they_were_released_or_their_container_is_stopped() {
     enter_private_network();
-    let late = "[[child]]\nid = 'containers'\n[[child.child]]\nid = 'bilboContainer'\nautostart = false";
+    let late =
+        "[[child]]\nid = 'containers'\n[[child.child]]\nid = 'bilboContainer'\nautostart = false";
     let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(late);
     acs.choose("needs-aragornContainer", "frodoContainer");
     acs.choose("needs-frodoContainer", "bilboContainer");
@@ -287,7 +307,8 @@ fn startup_components_are_retried_unless_they_were_released_or_their_container_i
     acs.bed.client_ok(&["start", "bilboContainer"]);
     acs.bed.wait("the chain to be active", |_| initializations("aragornContainer") == 1);
 
-    // A new process must know what was released. It retries the broken component after the released one.
+    // A new process must know what was released. It retries the broken component after the released
+    // one.
     acs.bed.client_ok(&["stop", "components"]);
     fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/break-frodoContainer_supplier")).expect("a file");
     acs.bed.client_ok(&["start", "components"]);
@@ -316,14 +337,16 @@ fn a_blocked_retry_delays_no_other_and_a_released_component_gets_none() {
     enter_private_network();
     let broken @ [blocked, released, repaired] =
         ["aragornContainer", "aragornContainer_supplier", "frodoContainer"];
-    let late = "[[child]]\nid = 'containers'\n[[child.child]]\nid = 'bilboContainer'\nautostart = false";
+    let late =
+        "[[child]]\nid = 'containers'\n[[child.child]]\nid = 'bilboContainer'\nautostart = false";
     let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(late);
     for name in broken {
         acs.choose(&format!("break-{name}"), "");
     }
     let acs = acs.boot();
     let is_active = |name: &str| acs.lines("lifecycle").contains(&format!("{name} initialize"));
-    let undo = |file: String| fs::remove_file(acs.file("tmp/ACS_INSTANCE.0").join(file)).expect("a file");
+    let undo =
+        |file: String| fs::remove_file(acs.file("tmp/ACS_INSTANCE.0").join(file)).expect("a file");
     run(acs.command("acs-scripts/acs-components").args(["release", released]));
 
     // A change of the scripts restarts only the service that retries.
@@ -377,10 +400,15 @@ fn a_container_with_an_active_component_outlasts_a_stuck_one_and_one_without_any
     assert!(!start.status.success(), "a container without an active component has become ready");
     acs.bed.client_ok(&["stop", &empty]);
     let log = acs.bed.client_ok(&["logs", &empty]);
-    assert!(log.contains("activates them in this order: frodoContainer, frodoContainer_consumer"), "{log}");
+    assert!(
+        log.contains("activates them in this order: frodoContainer, frodoContainer_consumer"),
+        "{log}"
+    );
 
-    fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/block-aragornContainer_consumer")).expect("a file");
-    acs.bed.wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
+    fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/block-aragornContainer_consumer"))
+        .expect("a file");
+    acs.bed
+        .wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
     assert_eq!([&stuck, &working].map(|path| acs.bed.generation(path)), generations);
     assert_eq!(acs.lines("cleanups"), [""; 0]);
     acs.bed.stop();
@@ -411,7 +439,8 @@ fn the_launcher_of_a_cpp_container_leaves_no_process_behind() {
 
     // A suspended watcher stands for one that is slow to exit.
     let launcher = acs.bed.pid(path).to_string();
-    let watcher = run(Command::new("pgrep").args(["-P", launcher.as_str(), "-f", "acs-container watch"]));
+    let watcher =
+        run(Command::new("pgrep").args(["-P", launcher.as_str(), "-f", "acs-container watch"]));
     kill(watcher.trim().parse().expect("a PID"), libc::SIGSTOP);
 
     run(acs.command("sw/bin/acsStopContainer").arg("bilboContainer"));
@@ -457,7 +486,8 @@ fn a_stop_leaves_nothing_behind_in_the_manager() {
     let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(layer).boot();
     let count = |line: &str| acs.lines("lifecycle").iter().filter(|it| *it == line).count();
 
-    // The components are released in the reverse order of their activation, so this is the last one.
+    // The components are released in the reverse order of their activation, so this is the last
+    // one.
     let path = "acs/containers/bilboContainer";
     acs.choose("hang-cleanup-bilboContainer", "");
     acs.bed.client(&["restart", path]);
@@ -492,14 +522,17 @@ fn a_container_that_exits_with_0_without_a_shutdown_has_crashed() {
         let path = format!("acs/containers/{name}");
         let generation = acs.bed.generation(&path);
         acs.choose(&format!("exit-{name}"), "");
-        acs.bed.wait("the restart", |bed| bed.generation(&path) > generation && bed.state(&path) == "up");
+        acs.bed.wait("the restart", |bed| {
+            bed.generation(&path) > generation && bed.state(&path) == "up"
+        });
         let why = acs.bed.client_ok(&["why", &path]);
         assert!(why.contains("exit 70") && why.contains("without a shutdown"), "{why}");
     }
 
     acs.choose("exit-bilboContainer", "");
     acs.bed.wait("a problem", |bed| {
-        String::from_utf8_lossy(&bed.client(&["status"]).stdout).contains("bilboContainer is parked")
+        String::from_utf8_lossy(&bed.client(&["status"]).stdout)
+            .contains("bilboContainer is parked")
     });
     acs.bed.stop();
 }
@@ -510,13 +543,20 @@ fn a_container_that_crashes_shows_its_signal_and_its_core_file() {
     let acs = Acs::up(&shipped_tree(), "127.0.0.1");
     let path = "acs/containers/aragornContainer";
 
-    let container =
-        run(Command::new("pgrep").args(["-P", &acs.bed.pid(path).to_string(), "-f", "ContainerPy"]));
+    let container = run(Command::new("pgrep").args([
+        "-P",
+        &acs.bed.pid(path).to_string(),
+        "-f",
+        "ContainerPy",
+    ]));
     kill(container.trim().parse().expect("a PID"), libc::SIGSEGV);
 
     let pattern = fs::read_to_string("/proc/sys/kernel/core_pattern").expect("a core pattern");
-    let place =
-        if pattern.starts_with(['|', '@', '/']) { "core dump" } else { "containers/aragornContainer/" };
+    let place = if pattern.starts_with(['|', '@', '/']) {
+        "core dump"
+    } else {
+        "containers/aragornContainer/"
+    };
     acs.bed.wait_within(wait::long_timeout(), "the core file", |bed| {
         let events = bed.client_ok(&["events", "acs"]);
         events.contains("SIGSEGV")
@@ -533,9 +573,11 @@ fn a_component_that_comes_up_after_the_manager_has_given_up_is_replaced_alone() 
     let acs = acs.boot();
 
     acs.bed.wait("the second initialization", |_| {
-        acs.lines("lifecycle").iter().filter(|line| *line == "frodoContainer initialize").count() == 2
+        acs.lines("lifecycle").iter().filter(|line| *line == "frodoContainer initialize").count()
+            == 2
     });
-    acs.bed.wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
+    acs.bed
+        .wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
     assert_eq!(acs.lines("cleanups"), ["frodoContainer"]);
     acs.bed.stop();
 }
@@ -564,7 +606,9 @@ fn a_container_that_cannot_work_is_refused_with_the_reason() {
     };
     let status = acs.bed.client_ok(&["status", "acs"]);
     assert!(
-        status.contains("instance = 0") && !status.contains("base = ") && !status.contains("ifr = "),
+        status.contains("instance = 0")
+            && !status.contains("base = ")
+            && !status.contains("ifr = "),
         "{status}"
     );
 
@@ -579,7 +623,9 @@ fn a_container_that_cannot_work_is_refused_with_the_reason() {
     acs.bed.client_ok(&["reload", "cdb"]);
 
     let mut other = acs.command("sw/bin/ACSStartContainerPy");
-    other.args(["aragornContainer", "-ORBendPoint", "giop:tcp:127.0.0.1:4100"]).stdout(Stdio::piped());
+    other
+        .args(["aragornContainer", "-ORBendPoint", "giop:tcp:127.0.0.1:4100"])
+        .stdout(Stdio::piped());
     let mut other = other.spawn().expect("the stand-in runs");
     let ready = BufReader::new(other.stdout.take().expect("a pipe")).lines().next();
     let text = refusal(&["start", "aragornContainer"]);
@@ -615,14 +661,20 @@ fn check_has_no_remark_on_the_shipped_and_imported_trees() {
     for tree in [shipped_tree(), sample_tree("gas01"), sample_tree("dome01")] {
         let acs = Acs::install(&tree, "127.0.0.1");
         let output = run(acs.command("sw/bin/woodward").arg("check").arg(acs.file("acs.toml")));
-        assert!(output.lines().count() == 1 && output.trim_end().ends_with("no errors"), "{output}");
+        assert!(
+            output.lines().count() == 1 && output.trim_end().ends_with("no errors"),
+            "{output}"
+        );
     }
 }
 
 #[test]
 fn the_saved_environment_does_not_depend_on_the_session() {
     let tree = shipped_tree();
-    let line = tree.lines().find_map(|line| line.strip_suffix(" > /etc/acs/acs.env")).expect("the command");
+    let line = tree
+        .lines()
+        .find_map(|line| line.strip_suffix(" > /etc/acs/acs.env"))
+        .expect("the command");
     let home = tempfile::tempdir().expect("a directory");
     fs::write(home.path().join(".bash_profile"), "export ACSROOT=/alma").expect("a profile");
 
@@ -685,7 +737,8 @@ fn components_that_do_not_work_are_named_and_a_failing_alarm_service_stops_nothi
         let row = bed.row("acs/containers/frodoContainer");
         row["state"] == "up" && row["generation"].as_u64() > Some(generation)
     });
-    acs.bed.wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
+    acs.bed
+        .wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
     acs.bed.stop();
 }
 
@@ -712,7 +765,8 @@ fn containers_that_keep_running_return_after_giving_up_on_the_manager() {
 #[test]
 fn an_earlier_tree_works_with_these_scripts_but_does_not_recover() {
     enter_private_network();
-    // A conflict of handles does not affect a Python container, so the first handles must go to another.
+    // A conflict of handles does not affect a Python container, so the first handles must go to
+    // another.
     let without_python =
         "[[child]]\nid = 'containers'\n[[child.child]]\nid = 'aragornContainer'\nenabled = false";
     let acs = Acs::install(&earlier_tree(), "127.0.0.1").with_layer(without_python).boot();
@@ -724,7 +778,10 @@ fn an_earlier_tree_works_with_these_scripts_but_does_not_recover() {
     let acs = acs.reboot();
     acs.choose("reverse-order", "");
     let failure = acs.reject("manager-crash");
-    assert!(failure.contains("has cleaned up") || failure.contains("to reach every component"), "{failure}");
+    assert!(
+        failure.contains("has cleaned up") || failure.contains("to reach every component"),
+        "{failure}"
+    );
     acs.bed.stop();
 }
 
@@ -756,7 +813,8 @@ fn a_second_instance_has_its_own_name_and_starts_without_its_repository() {
 
     let acs = acs.start();
     acs.wait_for_boot(&["is-up", "acs3/containers"]);
-    let ports = fs::read_to_string(acs.file("tmp/ACS_INSTANCE.3/USED_CONTAINER_PORTS")).expect("the ports");
+    let ports =
+        fs::read_to_string(acs.file("tmp/ACS_INSTANCE.3/USED_CONTAINER_PORTS")).expect("the ports");
     assert!(ports.contains("bilboContainer 3350 127.0.0.1\n"), "{ports}");
     acs.bed.stop();
 }
@@ -764,7 +822,8 @@ fn a_second_instance_has_its_own_name_and_starts_without_its_repository() {
 #[test]
 fn a_tree_without_the_preparation_steps_fails_against_the_stand_ins() {
     enter_private_network();
-    let tree = fs::read_to_string(repository("tests/released/7fa6a7b4/trees/acs-real.toml")).expect("a tree");
+    let tree = fs::read_to_string(repository("tests/released/7fa6a7b4/trees/acs-real.toml"))
+        .expect("a tree");
     let acs = Acs::install(&tree, "127.0.0.1").start();
 
     acs.bed.wait("the repository to be parked", |bed| {
@@ -780,8 +839,8 @@ fn imported_containers_on_two_hosts_restart_with_the_central_services() {
     enter_private_network();
     let central = Acs::up(&sample_tree("gas01"), "127.0.0.1");
     // These probes are too rare to see any outage, so the container's own check must find each one.
-    let blind =
-        ["manager", "notify"].map(|id| format!("[[child.child]]\nid = '{id}'\nhealth.every = '1h'\n"));
+    let blind = ["manager", "notify"]
+        .map(|id| format!("[[child.child]]\nid = '{id}'\nhealth.every = '1h'\n"));
     let dome = Acs::install(&sample_tree("dome01"), "127.0.0.2")
         .with_layer(&format!("[[child]]\nid = 'containers'\n{}", blind.concat()))
         .boot();
@@ -832,9 +891,12 @@ fn on_demand_containers_outlive_their_daemon_and_clean_up() {
     let acs = Acs::install(&sample_tree("gas01"), "127.0.0.1");
     acs.choose("on-demand", NAME);
     let acs = acs.boot();
-    let cleanups = || acs.lines("cleanups").into_iter().filter(|it| it.starts_with(NAME)).collect::<Vec<_>>();
-    let status = |bed: &Bed| String::from_utf8_lossy(&bed.client(&["status", "--all"]).stdout).into_owned();
-    acs.bed.wait("the container to be shown", |bed| status(bed).contains(&format!("running: {NAME}")));
+    let cleanups =
+        || acs.lines("cleanups").into_iter().filter(|it| it.starts_with(NAME)).collect::<Vec<_>>();
+    let status =
+        |bed: &Bed| String::from_utf8_lossy(&bed.client(&["status", "--all"]).stdout).into_owned();
+    acs.bed
+        .wait("the container to be shown", |bed| status(bed).contains(&format!("running: {NAME}")));
 
     assert_eq!(acs.kill("acs/containers/container-daemon"), ["acs/containers/container-daemon"]);
     acs.accept(&["components-work"]);
@@ -883,15 +945,23 @@ fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
     });
     systemd.sh("systemctl start acs@0.service acs@0.target acs@7.service acs@7.target");
     let up = |instance: u8| {
-        let names =
-            ["naming", "logging-logger", "manager", "containers-bilboContainer", "containers-frodoContainer"];
-        let names: Vec<String> = names.iter().map(|name| format!("acs-{name}@{instance}.service")).collect();
+        let names = [
+            "naming",
+            "logging-logger",
+            "manager",
+            "containers-bilboContainer",
+            "containers-frodoContainer",
+        ];
+        let names: Vec<String> =
+            names.iter().map(|name| format!("acs-{name}@{instance}.service")).collect();
         format!("systemctl is-active {}", names.join(" "))
     };
     assert!(systemd.succeeds(&up(0)) && systemd.succeeds(&up(7)));
     // Container ports start at 4000 for instance 0, and at 3x50 for instance x.
-    systemd.wait("grep -q 'maciContainer bilboContainer .*:4000 ' /srv/acs/tmp/ACS_INSTANCE.0/calls");
-    systemd.wait("grep -q 'maciContainer bilboContainer .*:3750 ' /srv/acs/tmp/ACS_INSTANCE.7/calls");
+    systemd
+        .wait("grep -q 'maciContainer bilboContainer .*:4000 ' /srv/acs/tmp/ACS_INSTANCE.0/calls");
+    systemd
+        .wait("grep -q 'maciContainer bilboContainer .*:3750 ' /srv/acs/tmp/ACS_INSTANCE.7/calls");
 
     let pids = "systemctl show -p MainPID --value acs-logging-logger@0.service acs-logging-logger@7.service acs-naming@7.service";
     let before: Vec<String> = systemd.sh(pids).split_whitespace().map(str::to_owned).collect();

@@ -1,5 +1,6 @@
-//! Runs the mini-ACS on a central host and two antennas, each with a real systemd, from the trees that `import acs-cdb` writes.
-//! Native units must start the same programs as `woodward run` after each incident and each deploy.
+//! Runs the mini-ACS on a central host and two antennas, each with a real systemd, from the trees
+//! that `import acs-cdb` writes. Native units must start the same programs as `woodward run` after
+//! each incident and each deploy.
 
 use std::fs;
 use std::path::Path;
@@ -69,7 +70,8 @@ fn install(host: &str, mode: &str) -> Bed {
     let mut bed = Bed::with_options(&[&repository("")], &["--host-net"]);
     write_database(&bed.path());
     fs::write(bed.path().join("witness"), WITNESS).expect("it can be written");
-    // The containers keep running, because a probe sees a quick restart of the manager only by chance.
+    // The containers keep running, because a probe sees a quick restart of the manager only by
+    // chance.
     let layer = "[vars]\nrestart_with = []\naccount = \"root\"\nm = 4\nstart = [\"/proof/witness\"]\nace = \"/proof/ace\"\ntmp = \"/run\"";
     let script = format!(
         "export HOST={host}; (set -e; cd /proof; chmod +x witness; {as_acs} --install /proof
@@ -130,7 +132,9 @@ fn story(mode: &str) -> Vec<Vec<String>> {
 #[test]
 fn a_site_of_native_units_behaves_as_under_woodward_run() {
     unshare(CloneFlags::CLONE_NEWNET).expect("root can create a network namespace");
-    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().expect("ip runs").success());
+    assert!(
+        Command::new("ip").args(["link", "set", "lo", "up"]).status().expect("ip runs").success()
+    );
     let native = story("auto");
     assert_eq!(
         native[1..],

@@ -1,5 +1,5 @@
-//! Crashes one service of each example site on a single host, while the witness sends work. The other faults
-//! are in `cluster::alerts`, `cluster::grid` and `cluster::storage`.
+//! Crashes one service of each example site on a single host, while the witness sends work. The
+//! other faults are in `cluster::alerts`, `cluster::grid` and `cluster::storage`.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -16,7 +16,9 @@ impl Sender {
     fn start(line: &[String], environment: &[(&str, &str)]) -> Sender {
         let mut command = Command::new(&line[0]);
         command.args(&line[1..]).envs(environment.iter().copied()).process_group(0);
-        Sender(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("the sender starts"))
+        Sender(
+            command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("the sender starts"),
+        )
     }
 }
 
@@ -44,8 +46,10 @@ fn a_crash_of_the_queue_loses_no_acknowledged_alert() {
     let site = Site::up("integral", &["queue", "backup", "alerts"]);
     let mut witness = Witness::new("alerts", || site.bed.output());
     let event = repository("examples/integral/event.xml").display().to_string();
-    let sender =
-        Sender::start(&witness.sender(&["alerts", "127.0.0.1", &site.ports[2].to_string(), &event]), &[]);
+    let sender = Sender::start(
+        &witness.sender(&["alerts", "127.0.0.1", &site.ports[2].to_string(), &event]),
+        &[],
+    );
 
     witness.fault("the queue dies", |witness| {
         // The workers would otherwise leave nothing in the queue that could be lost.
@@ -64,7 +68,9 @@ fn crash_queue(bed: &Bed) {
     let queue = "integral/analysis/queue";
     let generation = bed.generation(queue);
     kill(bed.pid(queue), libc::SIGKILL);
-    bed.wait("the queue to restart", |bed| bed.generation(queue) > generation && bed.state(queue) == "up");
+    bed.wait("the queue to restart", |bed| {
+        bed.generation(queue) > generation && bed.state(queue) == "up"
+    });
     bed.client_ok(&["start", "integral/analysis/workers"]);
 }
 
@@ -74,7 +80,8 @@ fn a_crash_of_the_batch_controller_loses_no_saved_job() {
     let mut witness = Witness::new("grid", || site.bed.output());
     let at = |name: &str| site.state().join(name).display().to_string();
     let config = at("slurm.conf");
-    let sender = Sender::start(&witness.sender(&["jobs", &at("job.sh")]), &[("SLURM_CONF", &config)]);
+    let sender =
+        Sender::start(&witness.sender(&["jobs", &at("job.sh")]), &[("SLURM_CONF", &config)]);
 
     let controller = "grid/computing-element/controller";
     let generation = site.bed.generation(controller);
@@ -85,13 +92,18 @@ fn a_crash_of_the_batch_controller_loses_no_saved_job() {
         || wait_for_restart(&site.bed, controller, generation),
     );
     let earlier = witness.judged_names();
-    site.bed.wait("a later job to finish", |_| file_names(&site.state().join("out")).last() > earlier.last());
+    site.bed.wait("a later job to finish", |_| {
+        file_names(&site.state().join("out")).last() > earlier.last()
+    });
     // Slurm takes minutes to run an interrupted job again. Only `cluster::grid` waits for that.
     witness.judge(|| {
-        let queue = Command::new("squeue").args(["-h", "-o", "%j"]).env("SLURM_CONF", &config).output();
+        let queue =
+            Command::new("squeue").args(["-h", "-o", "%j"]).env("SLURM_CONF", &config).output();
         let mut known = file_names(&site.state().join("out"));
         known.extend(
-            String::from_utf8_lossy(&queue.expect("squeue starts").stdout).lines().map(str::to_owned),
+            String::from_utf8_lossy(&queue.expect("squeue starts").stdout)
+                .lines()
+                .map(str::to_owned),
         );
         known
     });
@@ -107,16 +119,22 @@ fn a_crash_of_the_copy_service_loses_no_acknowledged_file() {
     let [source, copies, port] = [free_port(), free_port(), free_port()];
     let mut trees = Vec::new();
     for (tree, head, more) in [
-        ("storage", "failover = false", format!("source = 'rsync://127.0.0.1:{source}'\nport = {port}")),
+        (
+            "storage",
+            "failover = false",
+            format!("source = 'rsync://127.0.0.1:{source}'\nport = {port}"),
+        ),
         ("storage-node", "", String::new()),
     ] {
         let here = repository("examples/storage");
         let state = bed.path().join(format!("{tree}-disk"));
-        let vars =
-            format!("here = {here:?}\nstate = {state:?}\npair = '127.0.0.1'\ncopies = {copies}\n{more}");
+        let vars = format!(
+            "here = {here:?}\nstate = {state:?}\npair = '127.0.0.1'\ncopies = {copies}\n{more}"
+        );
         fs::create_dir(bed.path().join(format!("{tree}.d"))).expect("a directory");
         bed.write(&format!("{tree}.d/site.toml"), &format!("{head}\n[vars]\n{vars}\n"));
-        let text = fs::read_to_string(repository(&format!("supervisors/{tree}.toml"))).expect("a tree");
+        let text =
+            fs::read_to_string(repository(&format!("supervisors/{tree}.toml"))).expect("a tree");
         trees.push(bed.write(&format!("{tree}.toml"), &text));
     }
     bed.run(&trees);

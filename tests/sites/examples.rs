@@ -1,9 +1,9 @@
-//! Runs the example trees of an alert monitor, a grid site and an antenna array with their real programs, and
-//! checks that crashes lose no work.
+//! Runs the example trees of an alert monitor, a grid site and an antenna array with their real
+//! programs, and checks that crashes lose no work.
 //!
-//! The tests need what `examples/integral/install`, `examples/grid/install` and `examples/mini-acs/install`
-//! install. Without it they fail instead of being skipped. `make sites` runs them at full size, and prints
-//! the figures for `examples/README.md`.
+//! The tests need what `examples/integral/install`, `examples/grid/install` and
+//! `examples/mini-acs/install` install. Without it they fail instead of being skipped. `make sites`
+//! runs them at full size, and prints the figures for `examples/README.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -53,14 +53,16 @@ impl Site {
         String::from_utf8_lossy(&stdout).into_owned()
     }
 
-    /// Kills `victim` with SIGKILL, waits until everything is up, and returns which of `all` were restarted.
+    /// Kills `victim` with SIGKILL, waits until everything is up, and returns which of `all` were
+    /// restarted.
     fn kill(&self, victim: &str, all: &[&str]) -> Vec<String> {
         let before: Vec<u64> = all.iter().map(|path| self.bed.generation(path)).collect();
         let own = self.bed.generation(victim);
         kill(self.bed.pid(victim), libc::SIGKILL);
         self.bed.wait(&format!("{victim} to be started again"), |bed| bed.generation(victim) > own);
         self.bed.wait_until_up();
-        let new = all.iter().zip(before).filter(|(path, before)| self.bed.generation(path) != *before);
+        let new =
+            all.iter().zip(before).filter(|(path, before)| self.bed.generation(path) != *before);
         new.map(|(path, _)| (*path).to_owned()).collect()
     }
 
@@ -78,8 +80,11 @@ fn jobs_and_alerts_are_analysed_despite_crashes() {
     put.env("BEANSTALK", format!("127.0.0.1:{}", site.ports[0])).args(["put", "--tube", "osa"]);
     put.args((0..60).map(|n| format!("job {n}")));
     site.stdout_of(put);
-    let all =
-        ["integral/analysis/queue", "integral/analysis/workers/worker0", "integral/analysis/workers/worker1"];
+    let all = [
+        "integral/analysis/queue",
+        "integral/analysis/workers/worker0",
+        "integral/analysis/workers/worker1",
+    ];
     assert_eq!(site.kill(all[0], &all), all, "a new queue has new workers");
     assert_eq!(site.kill(all[1], &all), [all[1]], "a worker comes back alone");
 
@@ -115,7 +120,10 @@ fn a_site_loses_no_saved_job_while_its_batch_controller_is_killed() {
     let site = Site::up("grid", &["controller", "node", "storage"]);
     let command = |program: &str, args: &[&str]| {
         let mut command = Command::new(program);
-        command.env("SLURM_CONF", site.state().join("slurm.conf")).env("JOB_SECONDS", "0.5").args(args);
+        command
+            .env("SLURM_CONF", site.state().join("slurm.conf"))
+            .env("JOB_SECONDS", "0.5")
+            .args(args);
         command
     };
     // Returns `None` if the Slurm controller was too busy to answer.
@@ -132,14 +140,19 @@ fn a_site_loses_no_saved_job_while_its_batch_controller_is_killed() {
         let saved = fs::read(site.state().join("slurm/state/job_state")).unwrap_or_default();
         String::from_utf8_lossy(&saved).contains("job.sh")
     });
-    let element = ["grid/munge", "grid/computing-element/controller", "grid/computing-element/node"];
-    // Slurm keeps a job that was just starting or ending as *running*, possibly for minutes, and then
-    // requeues it. That job is late but not lost.
+    let element =
+        ["grid/munge", "grid/computing-element/controller", "grid/computing-element/node"];
+    // Slurm keeps a job that was just starting or ending as *running*, possibly for minutes, and
+    // then requeues it. That job is late but not lost.
     let mut random = Random::new(1);
     let (mut kills, mut longest) = (0, 0.0_f64);
     while kills == 0 || is_full_size() && site.count_files("out") < jobs * 9 / 10 {
         let killed = Instant::now();
-        assert_eq!(site.kill(element[1], &element), element[1..], "a new controller has a new node daemon");
+        assert_eq!(
+            site.kill(element[1], &element),
+            element[1..],
+            "a new controller has a new node daemon"
+        );
         (kills, longest) = (kills + 1, longest.max(killed.elapsed().as_secs_f64()));
         let next = (site.count_files("out") + 300 + random.below(400)).min(jobs * 9 / 10);
         site.bed.wait_within(site_timeout(), "more jobs to end", |_| {
@@ -153,7 +166,8 @@ fn a_site_loses_no_saved_job_while_its_batch_controller_is_killed() {
         |_| {
             let Some(queue) = slurm("squeue", &["-h", "-r", "-o", "%K"]) else { return false };
             let ended = file_names(&site.state().join("out"));
-            let known: BTreeSet<&str> = ended.iter().map(String::as_str).chain(queue.lines()).collect();
+            let known: BTreeSet<&str> =
+                ended.iter().map(String::as_str).chain(queue.lines()).collect();
             let goes_on = !is_full_size() && ended.len() > before && known.len() == jobs;
             goes_on || ended.len() == jobs
         },
@@ -161,7 +175,8 @@ fn a_site_loses_no_saved_job_while_its_batch_controller_is_killed() {
     let lines = |name: &str| fs::read_to_string(site.state().join(name)).unwrap_or_default();
     let mut runs: BTreeMap<String, usize> = BTreeMap::new();
     lines("runs").lines().for_each(|job| *runs.entry(job.to_owned()).or_default() += 1);
-    let twice: Vec<&String> = runs.iter().filter(|(_, runs)| **runs > 1).map(|(job, _)| job).collect();
+    let twice: Vec<&String> =
+        runs.iter().filter(|(_, runs)| **runs > 1).map(|(job, _)| job).collect();
     site.bed.wait("what was done twice to be named", |_| {
         let named = lines("twice");
         twice.iter().all(|job| named.lines().any(|named| named == job.as_str()))
@@ -202,14 +217,17 @@ fn a_hung_service_is_restarted_in_every_health_check_class() {
     let mut back = Vec::new();
     for (class, before) in classes.iter().zip(before) {
         let path = format!("t/{class}");
-        bed.wait_within(site_timeout(), "it to be found and restarted", |bed| bed.generation(&path) > before);
+        bed.wait_within(site_timeout(), "it to be found and restarted", |bed| {
+            bed.generation(&path) > before
+        });
         back.push(format!("{class} after {}", seconds(begin)));
     }
     println!("hung services are back: {}", back.join(", "));
     bed.stop();
 }
 
-/// The ACS of an antenna array, imported from its configuration database and simulated by the mini-ACS.
+/// The ACS of an antenna array, imported from its configuration database and simulated by the
+/// mini-ACS.
 pub struct Array {
     pub containers: usize,
     /// The tree file that `woodward import` generated.
@@ -233,8 +251,14 @@ impl Array {
         );
         run(&repository("examples/mini-acs/as-acs"), &["--install", &at("")]);
         let begin = Instant::now();
-        run(&program(), &["import", "acs-cdb", &database, "--manager-host", "array", "-o", &at("trees")]);
-        println!("array: {containers} containers, {components} components: imported in {}", seconds(begin));
+        run(
+            &program(),
+            &["import", "acs-cdb", &database, "--manager-host", "array", "-o", &at("trees")],
+        );
+        println!(
+            "array: {containers} containers, {components} components: imported in {}",
+            seconds(begin)
+        );
         let path = std::env::var("PATH").unwrap_or_default();
         let profile = format!(
             "PATH={}:{path}\nACS_HOST=127.0.0.1\nACS_CDB={database}\nACSROOT={}\n",
@@ -260,7 +284,8 @@ impl Array {
 
     /// Returns the tree's variables, which make it write into `data`.
     pub fn vars(&self, data: &Path) -> [(&str, String); 6] {
-        let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten().expect("a user").name;
+        let user =
+            nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten().expect("a user").name;
         [
             ("account", user),
             // Double the timeouts that ACS gives its services.
@@ -286,13 +311,17 @@ fn an_imported_array_survives_crashes_of_its_manager_and_naming_service() {
     // Only instance 0 has enough ports for this many containers.
     let mut bed = Bed::new();
     let vars = array.vars(home.path());
-    let vars = vars.iter().flat_map(|(name, value)| ["--var".to_owned(), format!("{name}={value}")]);
+    let vars =
+        vars.iter().flat_map(|(name, value)| ["--var".to_owned(), format!("{name}={value}")]);
     let begin = Instant::now();
     bed.run(&[array.tree.display().to_string()].into_iter().chain(vars).collect::<Vec<_>>());
-    bed.wait_within(site_timeout(), "everything to be up", |bed| bed.client(&["is-up"]).status.success());
+    bed.wait_within(site_timeout(), "everything to be up", |bed| {
+        bed.client(&["is-up"]).status.success()
+    });
     let cold = seconds(begin);
     let all_logged_in = || {
-        let out = Command::new("sh").args(["-c", &count_logins_command()]).output().expect("a shell");
+        let out =
+            Command::new("sh").args(["-c", &count_logins_command()]).output().expect("a shell");
         String::from_utf8_lossy(&out.stdout).trim() == array.containers.to_string()
     };
     bed.wait_within(site_timeout(), "all containers to be logged in", |_| all_logged_in());
@@ -307,11 +336,14 @@ fn an_imported_array_survives_crashes_of_its_manager_and_naming_service() {
         let begin = Instant::now();
         kill(bed.pid(victim), libc::SIGKILL);
         bed.wait("it to be started again", |bed| bed.generation(victim) > own);
-        bed.wait_within(site_timeout(), "everything to be up, and all containers to be logged in", |bed| {
-            bed.client(&["is-up"]).status.success() && all_logged_in()
-        });
+        bed.wait_within(
+            site_timeout(),
+            "everything to be up, and all containers to be logged in",
+            |bed| bed.client(&["is-up"]).status.success() && all_logged_in(),
+        );
         back.push(format!("{victim} back after {}", seconds(begin)));
-        let new: Vec<_> = generations(&bed).into_iter().filter(|now| !before.contains(now)).collect();
+        let new: Vec<_> =
+            generations(&bed).into_iter().filter(|now| !before.contains(now)).collect();
         assert_eq!(new.len(), restarted, "after {victim}: {new:?}");
     }
     println!("array: up after {cold}; {}", back.join(", "));

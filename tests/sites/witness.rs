@@ -1,5 +1,5 @@
-//! The witness of the example sites. The script `send` keeps sending work and records each acknowledgement,
-//! and the witness checks that every acknowledged item has its result.
+//! The witness of the example sites. The script `send` keeps sending work and records each
+//! acknowledgement, and the witness checks that every acknowledged item has its result.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use crate::support::bed::repository;
 use crate::support::wait::{self, Deadline};
 
-/// Slurm saves its jobs every five seconds. The rest allows for a slow disk and for injecting the fault.
+/// Slurm saves its jobs every five seconds. The rest allows for a slow disk and for injecting the
+/// fault.
 const LONGEST_WINDOW: Duration = Duration::from_secs(15);
 
 /// An acknowledged alert, job or file.
@@ -36,7 +37,8 @@ impl Window {
     }
 }
 
-/// A fault, and the items that were acknowledged from the previous recovery until the recovery from it.
+/// A fault, and the items that were acknowledged from the previous recovery until the recovery from
+/// it.
 struct Fault {
     name: String,
     items: Range<usize>,
@@ -98,9 +100,15 @@ impl<'a> Witness<'a> {
         self.record(name, began, None);
     }
 
-    /// Like [`Witness::fault`], for a fault that keeps the Slurm controller from saving its state. `crash`
-    /// must return at once, because the window ends then. `recover` waits for the site.
-    pub fn slurm_fault(&mut self, name: &str, state: &Path, crash: impl FnOnce(), recover: impl FnOnce()) {
+    /// Like [`Witness::fault`], for a fault that keeps the Slurm controller from saving its state.
+    /// `crash` must return at once, because the window ends then. `recover` waits for the site.
+    pub fn slurm_fault(
+        &mut self,
+        name: &str,
+        state: &Path,
+        crash: impl FnOnce(),
+        recover: impl FnOnce(),
+    ) {
         let last_saved = || {
             let saved = fs::read(state.join("slurm/state/job_state")).ok()?;
             let saved = String::from_utf8_lossy(&saved);
@@ -121,8 +129,8 @@ impl<'a> Witness<'a> {
         self.items().into_iter().take(self.first_new_item()).map(|item| item.name).collect()
     }
 
-    /// Waits until `results` has every item that was acknowledged up to the last recovery, except for the
-    /// jobs in a window. Prints the verdict for each new fault.
+    /// Waits until `results` has every item that was acknowledged up to the last recovery, except
+    /// for the jobs in a window. Prints the verdict for each new fault.
     pub fn judge(&mut self, results: impl Fn() -> BTreeSet<String>) {
         let items = self.items();
         let deadline = Deadline::long();
@@ -132,8 +140,9 @@ impl<'a> Witness<'a> {
             let mut lost = Vec::new();
             for fault in &self.faults {
                 let missing = fault.items.clone().filter(|at| !results.contains(&items[*at].name));
-                let (unsaved, others): (Vec<usize>, Vec<usize>) = missing
-                    .partition(|at| fault.window.as_ref().is_some_and(|w| w.contains(*at, &items[*at])));
+                let (unsaved, others): (Vec<usize>, Vec<usize>) = missing.partition(|at| {
+                    fault.window.as_ref().is_some_and(|w| w.contains(*at, &items[*at]))
+                });
                 let mut verdict = format!(
                     "{}: {}: over after {:.1} s, {} acknowledged, {} lost",
                     self.site,
@@ -143,9 +152,12 @@ impl<'a> Witness<'a> {
                     others.len()
                 );
                 if let Some(window) = &fault.window {
-                    let age = unsaved.first().map_or(0.0, |at| window.crashed_at - items[*at].sent_at);
-                    verdict +=
-                        &format!(", and {} lost in the last {age:.1} s before the fault", unsaved.len());
+                    let age =
+                        unsaved.first().map_or(0.0, |at| window.crashed_at - items[*at].sent_at);
+                    verdict += &format!(
+                        ", and {} lost in the last {age:.1} s before the fault",
+                        unsaved.len()
+                    );
                 }
                 verdicts.push(verdict);
                 lost.extend(others.into_iter().map(|at| &items[at].name));
@@ -155,7 +167,9 @@ impl<'a> Witness<'a> {
                 self.printed = verdicts.len();
                 return;
             }
-            deadline.pause(|| format!("no result for {lost:?}\n{}\n{}", verdicts.join("\n"), (self.logs)()));
+            deadline.pause(|| {
+                format!("no result for {lost:?}\n{}\n{}", verdicts.join("\n"), (self.logs)())
+            });
         }
     }
 

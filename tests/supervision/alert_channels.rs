@@ -21,7 +21,9 @@ fn daemon(settings: &str, tree: &str) -> Bed {
         "#!/bin/sh\n{ echo \"$1|$ALERT_KIND|$ALERT_SEVERITY|$ALERT_PATH\"; cat; } >>\"$0.log\"\n",
     );
     bed.run(&["tree.toml"]);
-    bed.wait("the daemon to answer", |bed| bed.client(&["status", "--json"]).stdout.starts_with(b"["));
+    bed.wait("the daemon to answer", |bed| {
+        bed.client(&["status", "--json"]).stdout.starts_with(b"[")
+    });
     bed
 }
 
@@ -34,15 +36,18 @@ fn test_alert(bed: &Bed) -> (i32, String) {
     )
 }
 
-/// Answers one HTTP request with `status` and a body that quotes the request line. Returns the whole request.
+/// Answers one HTTP request with `status` and a body that quotes the request line. Returns the
+/// whole request.
 fn http(mut stream: TcpStream, status: &str) -> String {
     let mut reader = BufReader::new(stream.try_clone().expect("a copy"));
     let mut request = String::new();
     while reader.read_line(&mut request).is_ok_and(|length| length > 2) {}
-    let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let length =
+        request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     reader.take(length.unwrap_or(0)).read_to_string(&mut request).expect("a body");
     let body = format!("about {}", request.lines().next().unwrap_or_default());
-    write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it is sent");
+    write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+        .expect("it is sent");
     request
 }
 
@@ -50,7 +55,9 @@ fn http(mut stream: TcpStream, status: &str) -> String {
 fn a_test_alert_shows_the_answer_of_every_channel_and_fails_if_one_refuses() {
     let (hook, _requests) = server(|stream| http(stream, "400 Bad Request"));
     let (mail, sessions) = server(|stream| {
-        smtp_with_replies(stream, |line| (line == "RCPT TO:<gone@site.test>").then_some("550 no such user"))
+        smtp_with_replies(stream, |line| {
+            (line == "RCPT TO:<gone@site.test>").then_some("550 no such user")
+        })
     });
     let bed = daemon(
         &format!(
@@ -63,7 +70,8 @@ fn a_test_alert_shows_the_answer_of_every_channel_and_fails_if_one_refuses() {
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!((code, lines.len()), (1, 3), "{text}");
     assert!(
-        lines[0].starts_with("smtp           FAILED    accepted for ops@site.test, but not for gone@"),
+        lines[0]
+            .starts_with("smtp           FAILED    accepted for ops@site.test, but not for gone@"),
         "{text}"
     );
     assert_eq!(
@@ -71,7 +79,11 @@ fn a_test_alert_shows_the_answer_of_every_channel_and_fails_if_one_refuses() {
         "webhook        FAILED    the server responded with 400 Bad Request: about POST / HTTP/1.1"
     );
     assert_eq!(lines[2], "alert_command  accepted  exit 0");
-    assert!(bed.read("alarm.log").starts_with("two words|test|info|\n{"), "{}", bed.read("alarm.log"));
+    assert!(
+        bed.read("alarm.log").starts_with("two words|test|info|\n{"),
+        "{}",
+        bed.read("alarm.log")
+    );
     assert!(sessions.recv().expect("a session").contains("EHLO gas01.site.test"));
     bed.stop();
 }
@@ -81,7 +93,8 @@ fn a_test_alert_fails_without_a_channel_or_with_an_invalid_setting() {
     let bed = daemon("", TREE);
     let (code, text) = test_alert(&bed);
     assert!(code == 78 && text.contains("no alert channel is configured"), "{code}: {text}");
-    let bed = daemon("alert_command = \"DIR/alarm\"\nwebhook = \"http://127.0.0.1:1/{secret}\"\n", TREE);
+    let bed =
+        daemon("alert_command = \"DIR/alarm\"\nwebhook = \"http://127.0.0.1:1/{secret}\"\n", TREE);
     let (code, text) = test_alert(&bed);
     assert!(
         code == 1 && text.contains("webhook_secret_file is not set") && text.contains("accepted"),
@@ -113,8 +126,14 @@ fn the_secret_is_read_for_each_delivery_and_never_shown() {
         ] {
             assert!(request.contains(part), "{part}: {request}");
         }
-        assert!(request.contains("tags: a,b\r") && request.matches("tags:").count() == 1, "{request}");
-        assert!(request.contains("content-type: text/plain") && !request.contains("json"), "{request}");
+        assert!(
+            request.contains("tags: a,b\r") && request.matches("tags:").count() == 1,
+            "{request}"
+        );
+        assert!(
+            request.contains("content-type: text/plain") && !request.contains("json"),
+            "{request}"
+        );
     }
     bed.stop();
 }
@@ -150,7 +169,8 @@ fn the_alert_command_gets_a_real_alert_as_json_and_as_variables() {
 
 #[test]
 fn a_temporary_service_that_fails_its_health_check_raises_an_alert() {
-    let unhealthy = "restart = \"temporary\"\nhealth = { exec = \"false\", every = \"200ms\", misses = 1 }\n";
+    let unhealthy =
+        "restart = \"temporary\"\nhealth = { exec = \"false\", every = \"200ms\", misses = 1 }\n";
     let bed = daemon("alert_command = \"DIR/alarm\"\n", &format!("{TREE}{unhealthy}"));
     bed.wait("the alert", |bed| bed.read("alarm.log").ends_with("}\n"));
     let log = bed.read("alarm.log");

@@ -16,9 +16,11 @@ use crate::support::daemon::kill_the_daemon;
 const TREE: &str = "id = \"t\"\nintensity = 1\n[[child]]\nid = \"a\"\nbackoff = false\n\
                     command = [\"sh\", \"-c\", \"while [ ! -e bad ]; do sleep 0.05; done; exit 7\"]\n";
 
-/// Starts a mock server and returns its port and a channel of the received texts. `talk` handles one
-/// connection.
-pub(super) fn server(talk: impl Fn(TcpStream) -> String + Send + 'static) -> (u16, Receiver<String>) {
+/// Starts a mock server and returns its port and a channel of the received texts. `talk` handles
+/// one connection.
+pub(super) fn server(
+    talk: impl Fn(TcpStream) -> String + Send + 'static,
+) -> (u16, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let port = listener.local_addr().expect("it is bound").port();
     let (sender, receiver) = channel();
@@ -89,7 +91,9 @@ fn http_with_status(mut stream: TcpStream, status: &str) -> String {
 }
 
 fn receive(receiver: &Receiver<String>, what: &str) -> String {
-    receiver.recv_timeout(Duration::from_secs(60)).unwrap_or_else(|_| panic!("{what} received nothing"))
+    receiver
+        .recv_timeout(Duration::from_secs(60))
+        .unwrap_or_else(|_| panic!("{what} received nothing"))
 }
 
 #[test]
@@ -106,16 +110,27 @@ fn the_alert_for_giving_up_is_sent_before_woodward_exits() {
     bed.write("bad", "");
     let text = receive(&mails, "the mail server");
     assert!(
-        text.contains("RCPT TO:<ops@site.test>") && text.contains("Subject: [woodward gas01] t gave up"),
+        text.contains("RCPT TO:<ops@site.test>")
+            && text.contains("Subject: [woodward gas01] t gave up"),
         "{text}"
     );
     assert!(text.contains("\r\nDo:   "), "{text}");
-    // woodward must supply these headers itself, because an SMTP server need not add them as `sendmail` does.
-    let head =
-        ["MAIL FROM:<w@site.test>", "\nDate: ", "\nMessage-ID: <", "\nTo: Operators <ops@site.test>\r\n"];
+    // woodward must supply these headers itself, because an SMTP server need not add them as
+    // `sendmail` does.
+    let head = [
+        "MAIL FROM:<w@site.test>",
+        "\nDate: ",
+        "\nMessage-ID: <",
+        "\nTo: Operators <ops@site.test>\r\n",
+    ];
     head.iter().for_each(|words| assert!(text.contains(words), "{words:?} in {text}"));
-    let json: serde_json::Value = serde_json::from_str(&receive(&hooks, "the webhook")).expect("it is JSON");
-    assert_eq!((json["kind"].as_str(), json["path"].as_str()), (Some("tree_ended"), Some("t")), "{json}");
+    let json: serde_json::Value =
+        serde_json::from_str(&receive(&hooks, "the webhook")).expect("it is JSON");
+    assert_eq!(
+        (json["kind"].as_str(), json["path"].as_str()),
+        (Some("tree_ended"), Some("t")),
+        "{json}"
+    );
     assert_eq!(bed.wait_for_exit().code(), Some(1));
 }
 
@@ -145,7 +160,8 @@ fn a_retry_goes_only_to_the_deferred_recipients() {
     let (mail, mails) = server(move |stream| {
         smtp_with_replies(stream, |word| {
             let is_early = || tries.fetch_add(1, Ordering::Relaxed) < 2;
-            (word == "RCPT TO:<grey@site.test>" && is_early()).then_some("450 greylisted, try again later")
+            (word == "RCPT TO:<grey@site.test>" && is_early())
+                .then_some("450 greylisted, try again later")
         })
     });
     let mut bed = Bed::new();
@@ -161,7 +177,11 @@ fn a_retry_goes_only_to_the_deferred_recipients() {
         let text = receive(&mails, "the mail server");
         taken.extend(text.contains("Subject: ").then_some(text));
     }
-    assert_eq!(taken.iter().filter(|text| text.contains("<ops@site.test>\r\n")).count(), 1, "{taken:?}");
+    assert_eq!(
+        taken.iter().filter(|text| text.contains("<ops@site.test>\r\n")).count(),
+        1,
+        "{taken:?}"
+    );
     assert_eq!(bed.wait_for_exit().code(), Some(1));
 }
 
@@ -205,8 +225,14 @@ fn a_broken_alert_setting_is_reported_and_services_start() {
             "mail_to = \"ops\"\nsmtp = \"smtp://127.0.0.1:1\"",
             "email alerts are disabled: cannot use smtp: ops: ",
         ),
-        ("mail_to = \"o@s\"\nsmtp = \"smtp://o@127.0.0.1:1?password_file=/missing\"", "password in /missing"),
-        ("mail_to = \"o@s\"\nsendmail = \"/missing\"", "cannot use sendmail: /missing does not exist"),
+        (
+            "mail_to = \"o@s\"\nsmtp = \"smtp://o@127.0.0.1:1?password_file=/missing\"",
+            "password in /missing",
+        ),
+        (
+            "mail_to = \"o@s\"\nsendmail = \"/missing\"",
+            "cannot use sendmail: /missing does not exist",
+        ),
         ("webhook = \"localhost/hook\"", "ignoring an invalid alert setting: "),
         ("webhook = \"http://localhost:port/\"", "webhook alerts are disabled: "),
         ("webhook = \"https://127.0.0.1:1/\"", "cannot find any CA certificates"),
@@ -218,7 +244,9 @@ fn a_broken_alert_setting_is_reported_and_services_start() {
             command.env("SSL_CERT_FILE", "/missing").env_remove("SSL_CERT_DIR")
         });
         bed.wait_until_up();
-        bed.wait(report, |bed| bed.output().contains(report) && bed.client_ok(&["events"]).contains(report));
+        bed.wait(report, |bed| {
+            bed.output().contains(report) && bed.client_ok(&["events"]).contains(report)
+        });
         bed.stop();
     }
 }
@@ -269,7 +297,8 @@ fn a_temporary_service_that_fails_raises_an_alert() {
     bed.stop();
 }
 
-/// A webhook that answers 502 while `is_down` is set. It passes on the bodies that it accepts, and `null` for the others.
+/// A webhook that answers 502 while `is_down` is set. It passes on the bodies that it accepts, and
+/// `null` for the others.
 struct Hook {
     port: u16,
     is_down: Arc<AtomicBool>,
@@ -293,7 +322,10 @@ impl Hook {
     /// Returns a bed that sends its alerts here, with further `settings`.
     fn bed(&self, settings: &str, tree: &str) -> Bed {
         let mut bed = Bed::new();
-        bed.settings(&format!("node = \"h\"\nwebhook = \"http://127.0.0.1:{}\"\n{settings}", self.port));
+        bed.settings(&format!(
+            "node = \"h\"\nwebhook = \"http://127.0.0.1:{}\"\n{settings}",
+            self.port
+        ));
         bed.write("tree.toml", tree);
         bed
     }
@@ -304,7 +336,8 @@ impl Hook {
 
     /// Waits for an accepted message whose subject contains `text`.
     fn message(&self, text: &str) -> Value {
-        let matches = |body: &Value| body["subject"].as_str().is_some_and(|subject| subject.contains(text));
+        let matches =
+            |body: &Value| body["subject"].as_str().is_some_and(|subject| subject.contains(text));
         crate::support::wait::until_some(text, || Some(self.attempt()).filter(matches))
     }
 }
@@ -326,11 +359,18 @@ fn a_parked_service_is_announced_once_with_its_cause_and_then_resolved() {
     bed.wait("the output", |bed| bed.client_ok(&["logs", "t/db"]).contains("opening"));
     bed.client_ok(&["signal", "t/db", "KILL"]);
     let alert = hook.attempt();
-    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/db is parked", "critical"]);
+    assert_eq!(
+        [&alert["subject"], &alert["severity"]],
+        ["[woodward h] t/db is parked", "critical"]
+    );
     let text = alert["text"].as_str().expect("a text");
-    for part in
-        ["SIGKILL", "1 failure since", "woodward why t/db", "https://wiki.test/db", "opening the data file"]
-    {
+    for part in [
+        "SIGKILL",
+        "1 failure since",
+        "woodward why t/db",
+        "https://wiki.test/db",
+        "opening the data file",
+    ] {
         assert!(text.contains(part), "{part}: {text}");
     }
     assert_eq!(bed.row("t/db")["runbook"], "https://wiki.test/db");
@@ -343,7 +383,10 @@ fn a_parked_service_is_announced_once_with_its_cause_and_then_resolved() {
     kill_the_daemon(&bed);
     bed.wait("the next daemon", |bed| bed.client(&["start", "t/db"]).status.success());
     let recovery = hook.attempt();
-    assert_eq!([&recovery["subject"], &recovery["severity"]], ["[woodward h] t/db is up again", "info"]);
+    assert_eq!(
+        [&recovery["subject"], &recovery["severity"]],
+        ["[woodward h] t/db is up again", "info"]
+    );
     bed.stop();
 }
 
@@ -415,7 +458,10 @@ fn the_exit_waits_for_a_delivery_that_sendmail_has_left_running() {
     let mut bed = Bed::new();
     let sendmail = bed.path().join("sendmail");
     write_program(&sendmail, BACKGROUND_SENDMAIL);
-    bed.settings(&format!("mail_to = 'o@s'\nsendmail = '{}'\nalert_flush_within = '5m'", sendmail.display()));
+    bed.settings(&format!(
+        "mail_to = 'o@s'\nsendmail = '{}'\nalert_flush_within = '5m'",
+        sendmail.display()
+    ));
     bed.write("tree.toml", TREE);
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
@@ -442,7 +488,10 @@ fn a_crash_loop_is_critical_while_its_restart_waits_for_a_slow_sibling() {
     bed.run(&["tree.toml"]);
 
     let alert = hook.message("t/a");
-    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/a keeps crashing", "critical"]);
+    assert_eq!(
+        [&alert["subject"], &alert["severity"]],
+        ["[woodward h] t/a keeps crashing", "critical"]
+    );
     bed.stop();
 }
 
@@ -458,12 +507,16 @@ fn a_crash_loop_below_its_limit_is_critical_and_a_failing_channel_is_shown() {
     let shows = |bed: &Bed, command: &str, text: &str| {
         String::from_utf8_lossy(&bed.client(&[command]).stdout).contains(text)
     };
-    let warning = "warning: alerts cannot be delivered through webhook: the server responded with 502";
+    let warning =
+        "warning: alerts cannot be delivered through webhook: the server responded with 502";
     bed.wait("the warning", |bed| shows(bed, "status", warning));
     assert!(shows(&bed, "metrics", "woodward_alert_channel_up{tree=\"t\",channel=\"webhook\"} 0"));
     hook.is_down.store(false, Ordering::Relaxed);
     let alert = hook.message("t/a");
-    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/a keeps crashing", "critical"]);
+    assert_eq!(
+        [&alert["subject"], &alert["severity"]],
+        ["[woodward h] t/a keeps crashing", "critical"]
+    );
     assert!(alert["problems"][0]["failures"].as_u64() >= Some(3), "{alert}");
     bed.wait("the channel to work", |bed| shows(bed, "metrics", "channel=\"webhook\"} 1"));
     bed.stop();
@@ -493,7 +546,8 @@ fn the_dead_mans_switch_is_called_repeatedly_and_an_ignored_call_is_a_failure() 
         assert!(request.starts_with("GET /api/push/t0ken?status=up&ping= HTTP/1.1\n"), "{request}");
     }
     assert!(
-        !bed.client_ok(&["status"]).contains("warning") && !bed.client_ok(&["settings"]).contains("t0ken")
+        !bed.client_ok(&["status"]).contains("warning")
+            && !bed.client_ok(&["settings"]).contains("t0ken")
     );
     is_known.store(false, Ordering::Relaxed);
     bed.wait("the warning", |bed| {

@@ -28,14 +28,15 @@ fn action<'f>(forecast: &'f Value, path: &str) -> &'f str {
     row.and_then(|row| row["what"].as_str()).unwrap_or_else(|| panic!("no {path} in {forecast}"))
 }
 
-/// Applies a new tree file. It does a dry run first, which must change nothing and predict the result
-/// exactly.
+/// Applies a new tree file. It does a dry run first, which must change nothing and predict the
+/// result exactly.
 fn apply(bed: &Bed, tree: &str) -> Value {
     let file = bed.write("tree.toml", tree);
     let file = file.to_str().expect("a path in UTF-8");
     let before = running(bed);
     let mut foretold = forecast(bed, &[file, "--dry-run"]);
-    let digest = foretold.as_object_mut().and_then(|fields| fields.remove("digest")).expect("a digest");
+    let digest =
+        foretold.as_object_mut().and_then(|fields| fields.remove("digest")).expect("a digest");
     assert_eq!(running(bed), before, "a dry run touched something");
     assert_eq!(forecast(bed, &[file, "--expect", digest.as_str().expect("a text")]), foretold);
     bed.wait_until_up();
@@ -67,7 +68,8 @@ pub(super) fn tree(head: &str, children: &[String]) -> String {
     format!("id = \"t\"\n{head}\n{}", children.concat())
 }
 
-/// Returns a child that does not exit until the file `go<n>` exists. It ignores SIGTERM once it is ready.
+/// Returns a child that does not exit until the file `go<n>` exists. It ignores SIGTERM once it is
+/// ready.
 fn slow(n: u32) -> String {
     format!(
         "[[child]]\nid = \"slow\"\nshutdown = \"1h\"\nready.file = \"deaf\"\ncommand = [\"sh\", \"-c\", \
@@ -75,7 +77,8 @@ fn slow(n: u32) -> String {
     )
 }
 
-/// Returns the command line of a service's main process. It is empty while the process is still in `exec`.
+/// Returns the command line of a service's main process. It is empty while the process is still in
+/// `exec`.
 fn command_line(bed: &Bed, path: &str) -> String {
     let line = std::fs::read(format!("/proc/{}/cmdline", bed.pid(path))).unwrap_or_default();
     String::from_utf8_lossy(&line).replace('\0', " ").trim().to_owned()
@@ -110,12 +113,14 @@ fn a_service_moved_below_a_new_supervisor_is_reported_as_started() {
 fn a_changed_command_restarts_the_service_and_its_restart_group() {
     let head = "strategy = \"rest_for_one\"";
     let bed = Bed::up(&tree(head, &["a", "b", "c"].map(|id| sleeper(id, 1000))));
-    let foretold = apply(&bed, &tree(head, &[sleeper("a", 1000), sleeper("b", 1001), sleeper("c", 1000)]));
+    let foretold =
+        apply(&bed, &tree(head, &[sleeper("a", 1000), sleeper("b", 1001), sleeper("c", 1000)]));
     let row = foretold["paths"].as_array().expect("paths").iter().find(|row| row["path"] == "t/b");
     let changed = &row.expect("t/b")["changed"][0];
     assert_eq!((&changed["key"], &changed["effect"]), (&"command".into(), &"restart".into()));
     assert_eq!(changed["place"], "tree.toml:8");
-    let along = foretold["paths"].as_array().expect("paths").iter().find(|row| row["path"] == "t/c");
+    let along =
+        foretold["paths"].as_array().expect("paths").iter().find(|row| row["path"] == "t/c");
     assert_eq!(along.expect("t/c")["with"], "t/b");
     assert!(bed.client_ok(&["why", "t/b"]).contains("restarted by apply: command changed"));
     assert!(bed.client_ok(&["status", "t/b"]).contains("restarted by apply: command changed"));
@@ -129,7 +134,10 @@ fn a_changed_command_restarts_the_service_and_its_restart_group() {
 fn a_broken_file_or_a_renamed_tree_changes_nothing() {
     let bed = Bed::up(&tree("", &[sleeper("a", 1000)]));
     let before = running(&bed);
-    bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncomand = \"sleep 1\"\nrestart = \"often\"\n");
+    bed.write(
+        "tree.toml",
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncomand = \"sleep 1\"\nrestart = \"often\"\n",
+    );
     let out = bed.client(&["apply", "tree.toml"]);
     let text = String::from_utf8_lossy(&out.stderr).into_owned();
     assert_eq!(out.status.code(), Some(78), "{text}");
@@ -188,7 +196,8 @@ fn sighup_warns_that_changed_settings_need_an_upgrade() {
     let before = running(&bed);
     bed.settings("history_keep = 9\n");
     kill(bed.keeper_pid(), libc::SIGHUP);
-    let told = "changed settings are not in effect yet: history_keep; run woodward upgrade to apply them";
+    let told =
+        "changed settings are not in effect yet: history_keep; run woodward upgrade to apply them";
     bed.wait("the warning", |bed| bed.output().contains(told));
     bed.client_ok(&["upgrade"]);
     assert!(!bed.client_ok(&["settings"]).contains("  now  "), "the new settings are in effect");
@@ -219,10 +228,13 @@ fn instances_restart_only_if_their_template_changes() {
 
 #[test]
 fn an_apply_fixes_a_service_that_never_becomes_ready() {
-    let child = |ready: &str| format!("[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\nready = {ready}\n");
+    let child =
+        |ready: &str| format!("[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\nready = {ready}\n");
     let never = child("{ file = \"never\", within = \"1h\" }");
     let bed = Bed::started(&tree("", &[never, sleeper("b", 1000)]));
-    bed.wait("a to be starting", |bed| bed.state("t/a") == "starting" && bed.row("t/a")["pid"].is_i64());
+    bed.wait("a to be starting", |bed| {
+        bed.state("t/a") == "starting" && bed.row("t/a")["pid"].is_i64()
+    });
     assert_eq!(bed.state("t/b"), "waiting");
     bed.write("tree.toml", &tree("", &[child("{ exec = \"true\" }"), sleeper("b", 1000)]));
     bed.client_ok(&["apply"]);
@@ -294,7 +306,10 @@ fn a_restarted_daemon_ignores_edits_that_were_not_applied() {
 fn the_next_daemon_finishes_an_interrupted_apply() {
     let bed = Bed::up(&tree("", &[sleeper("a", 1000), sleeper("b", 1000), slow(1)]));
     let before = running(&bed);
-    bed.write("tree.toml", &tree("", &[sleeper("a", 1000), sleeper("b", 1001), slow(2), sleeper("x", 1000)]));
+    bed.write(
+        "tree.toml",
+        &tree("", &[sleeper("a", 1000), sleeper("b", 1001), slow(2), sleeper("x", 1000)]),
+    );
     bed.client_ok(&["apply", "--no-wait"]);
     bed.wait("slow to be stopping", |bed| bed.state("t/slow") == "stopping");
     assert_eq!(running(&bed)["t/b"], before["t/b"]);
@@ -304,7 +319,9 @@ fn the_next_daemon_finishes_an_interrupted_apply() {
     bed.wait("x to run", |bed| running(bed).contains_key("t/x"));
     assert_eq!(running(&bed)["t/a"], before["t/a"]);
     bed.wait("the new command", |bed| command_line(bed, "t/b") == "sleep 1001");
-    bed.wait("the new slow to run", |bed| running(bed).get("t/slow").is_some_and(|s| *s != before["t/slow"]));
+    bed.wait("the new slow to run", |bed| {
+        running(bed).get("t/slow").is_some_and(|s| *s != before["t/slow"])
+    });
     bed.write("go2", "");
     bed.stop();
 }
@@ -328,7 +345,10 @@ fn changes_that_need_no_restart_take_effect_at_once() {
     let child = |extra: &str| format!("{}shutdown = \"30s\"\n{extra}\n", sleeper("a", 1000));
     let bed = Bed::up(&tree("", &[child("")]));
     let pid = bed.pid("t/a");
-    apply(&bed, &tree("", &[child("stop = { command = \"touch stopped\" }\nafter_stop = \"touch after\"")]));
+    apply(
+        &bed,
+        &tree("", &[child("stop = { command = \"touch stopped\" }\nafter_stop = \"touch after\"")]),
+    );
     assert_eq!(bed.pid("t/a"), pid);
     bed.client_ok(&["stop", "t/a"]);
     assert!(bed.path().join("stopped").exists() && bed.path().join("after").exists());
@@ -336,7 +356,10 @@ fn changes_that_need_no_restart_take_effect_at_once() {
     let pid = bed.pid("t/a");
     apply(
         &bed,
-        &tree("", &[child("health = { exec = \"touch asked\", every = \"100ms\", timeout = \"1m\" }")]),
+        &tree(
+            "",
+            &[child("health = { exec = \"touch asked\", every = \"100ms\", timeout = \"1m\" }")],
+        ),
     );
     bed.wait("the new check to be made", |bed| bed.path().join("asked").exists());
     assert_eq!(bed.pid("t/a"), pid);
@@ -435,7 +458,9 @@ fn a_process_that_is_older_than_its_configuration_is_marked() {
     assert!(is_marked() && shown.contains("  command     sleep 1000\n"), "{shown}");
     assert!(shown.contains("  new command sleep 1002\n"), "{shown}");
     bed.client_ok(&["restart", "t/a"]);
-    assert!(!is_marked() && bed.client_ok(&["status", "t/a"]).contains("  command     sleep 1002\n"));
+    assert!(
+        !is_marked() && bed.client_ok(&["status", "t/a"]).contains("  command     sleep 1002\n")
+    );
     bed.stop();
 }
 
@@ -443,7 +468,10 @@ fn a_process_that_is_older_than_its_configuration_is_marked() {
 fn an_apply_and_its_undo_can_both_be_undone() {
     let bed = Bed::up(&tree("", &[sleeper("a", 1000), sleeper("b", 1000)]));
     let out = bed.client(&["apply", "--undo"]);
-    assert!(String::from_utf8_lossy(&out.stderr).starts_with("cannot undo: nothing was applied"), "{out:?}");
+    assert!(
+        String::from_utf8_lossy(&out.stderr).starts_with("cannot undo: nothing was applied"),
+        "{out:?}"
+    );
     let other = bed.pid("t/b");
     apply(&bed, &tree("", &[sleeper("a", 1001), sleeper("b", 1000)]));
     bed.wait("the new command", |bed| command_line(bed, "t/a") == "sleep 1001");
@@ -453,7 +481,11 @@ fn an_apply_and_its_undo_can_both_be_undone() {
     bed.wait("the old one", |bed| command_line(bed, "t/a") == "sleep 1000");
     crate::support::daemon::kill_the_daemon(&bed);
     bed.wait_until_up();
-    assert_eq!(command_line(&bed, "t/a"), "sleep 1000", "the undo stays in effect although the file differs");
+    assert_eq!(
+        command_line(&bed, "t/a"),
+        "sleep 1000",
+        "the undo stays in effect although the file differs"
+    );
     bed.client_ok(&["apply", "--undo"]);
     bed.wait("the new one again", |bed| command_line(bed, "t/a") == "sleep 1001");
     assert_eq!(bed.pid("t/b"), other);
@@ -474,26 +506,32 @@ fn a_dry_run_shows_changed_values_but_no_secrets() {
     assert!(told.contains("    memory_high  \"64M\" -> \"128M\"\n"), "{told}");
     assert!(told.contains("sleep 1000") && told.contains("sleep 1001"), "{told}");
     assert!(told.contains("environment.DB_PASSWORD"), "{told}");
-    let shown = bed.client_ok(&["status", "a"]) + &bed.client_ok(&["apply", "--dry-run", "--json"]) + &told;
+    let shown =
+        bed.client_ok(&["status", "a"]) + &bed.client_ok(&["apply", "--dry-run", "--json"]) + &told;
     assert!(!shown.contains("hunter"), "{shown}");
     bed.stop();
 }
 
 #[test]
 fn a_failing_before_apply_hook_cancels_the_apply() {
-    let text = |hook: &str, n: u32| format!("id = \"t\"\nbefore_apply = \"{hook}\"\n{}", sleeper("a", n));
+    let text =
+        |hook: &str, n: u32| format!("id = \"t\"\nbefore_apply = \"{hook}\"\n{}", sleeper("a", n));
     let bed = Bed::up(&text("sh -c 'touch snapshot'", 1000));
     let pid = bed.pid("t/a");
     apply(&bed, &text("sh -c 'echo disk is full; exit 3'", 1000));
     assert!(!bed.path().join("snapshot").exists(), "nothing restarts");
     apply(&bed, &text("true", 1000));
-    let file = bed.write("tree.toml", &text("sh -c 'echo disk is full; exit 3'", 1000)).display().to_string();
+    let file = bed
+        .write("tree.toml", &text("sh -c 'echo disk is full; exit 3'", 1000))
+        .display()
+        .to_string();
     bed.client_ok(&["apply", &file]);
     bed.write("tree.toml", &text("true", 1001));
     let out = bed.client(&["apply", &file]);
     let output = String::from_utf8_lossy(&out.stderr).into_owned();
     assert!(
-        out.status.code() == Some(1) && output.contains("exit 3: disk is full; nothing was changed"),
+        out.status.code() == Some(1)
+            && output.contains("exit 3: disk is full; nothing was changed"),
         "{output}"
     );
     assert_eq!(bed.pid("t/a"), pid);

@@ -37,7 +37,8 @@ fn start() -> Bed {
 
 fn digest(bed: &Bed, args: &[&str]) -> String {
     let text = bed.client_ok(&[&["apply", "--dry-run", "--json"][..], args].concat());
-    let forecast: Value = serde_json::from_str(text.lines().next().expect("a forecast")).expect("JSON");
+    let forecast: Value =
+        serde_json::from_str(text.lines().next().expect("a forecast")).expect("JSON");
     forecast["digest"].as_str().expect("a digest").to_owned()
 }
 
@@ -46,7 +47,8 @@ fn assert_refused(bed: &Bed, digest: &str) {
     let error = String::from_utf8_lossy(&out.stderr);
     assert_eq!(out.status.code(), Some(1), "{error}");
     assert!(
-        error.contains("cannot apply: the preview is out of date") && error.contains("nothing was changed"),
+        error.contains("cannot apply: the preview is out of date")
+            && error.contains("nothing was changed"),
         "{error}"
     );
 }
@@ -101,6 +103,9 @@ fn an_apply_is_refused_if_the_running_tree_changes_while_its_hooks_run() {
         &format!("exec {} release database --socket {}\n", program.display(), socket.display()),
     );
     assert_refused(&bed, &previewed);
-    assert_eq!((&bed.row("t/database")["held"], bed.generation("t/database")), (&Value::Null, generation));
+    assert_eq!(
+        (&bed.row("t/database")["held"], bed.generation("t/database")),
+        (&Value::Null, generation)
+    );
     bed.stop();
 }

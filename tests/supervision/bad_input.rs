@@ -1,5 +1,5 @@
-//! Tests of invalid input and resource failures. Each must lead to a clear error or a defined behaviour, with
-//! nothing half started or orphaned.
+//! Tests of invalid input and resource failures. Each must lead to a clear error or a defined
+//! behaviour, with nothing half started or orphaned.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -23,7 +23,8 @@ fn sleeper() -> String {
 
 /// Runs `woodward run ARGS` and checks that it fails with this exit code and prints all of `texts`.
 fn check_refused(bed: &Bed, args: &[&str], code: i32, texts: &[&str]) {
-    let places = ["sock", "state"].map(|name| bed.path().join(name).to_str().expect("UTF-8").to_owned());
+    let places =
+        ["sock", "state"].map(|name| bed.path().join(name).to_str().expect("UTF-8").to_owned());
     let mut all = vec!["run"];
     all.extend(args);
     if !args.contains(&"--socket") {
@@ -42,7 +43,9 @@ fn a_missing_program_is_named_and_the_others_run() {
     let text = sleeper() + "[[child]]\nid = \"gone\"\ncommand = [\"/no/such/program\"]\n";
     let bed = Bed::started(&format!("order = \"dependencies\"\nintensity = 100\n{text}"));
     bed.wait("the other service", |bed| bed.state("t/s") == "up");
-    bed.wait("a failed start", |bed| bed.row("t/gone")["reason"].to_string().contains("/no/such/program"));
+    bed.wait("a failed start", |bed| {
+        bed.row("t/gone")["reason"].to_string().contains("/no/such/program")
+    });
     assert_ne!(bed.state("t/gone"), "up");
     bed.stop();
 }
@@ -54,7 +57,8 @@ fn a_tree_file_that_cannot_be_read_starts_nothing() {
     check_refused(&bed, &[&path("missing.toml")], 78, &["missing.toml"]);
     fs::create_dir(bed.path().join("directory.toml")).expect("a directory can be made");
     check_refused(&bed, &[&path("directory.toml")], 78, &["directory.toml"]);
-    fs::write(bed.path().join("latin1.toml"), b"id = \"caf\xe9\"\n").expect("a file can be written");
+    fs::write(bed.path().join("latin1.toml"), b"id = \"caf\xe9\"\n")
+        .expect("a file can be written");
     check_refused(&bed, &[&path("latin1.toml")], 78, &["latin1.toml"]);
     let good = bed.write("good.toml", &sleeper());
     let bad = bed.write("bad.toml", "id = \"bad\"\n[[child]]\nid = \"x\"\ncomand = \"true\"\n");
@@ -75,8 +79,18 @@ fn a_second_daemon_on_one_socket_is_refused_and_names_the_first() {
     let (socket, other, state) = (bed.socket(), bed.path().join("other"), bed.path().join("state"));
     let text = |path: &PathBuf| path.to_str().expect("UTF-8").to_owned();
     let first = bed.keeper_pid().to_string();
-    check_refused(&bed, &[&text(&file), "--socket", &text(&socket), "--state", &text(&other)], 75, &[&first]);
-    check_refused(&bed, &[&text(&file), "--socket", &text(&other), "--state", &text(&state)], 75, &[&first]);
+    check_refused(
+        &bed,
+        &[&text(&file), "--socket", &text(&socket), "--state", &text(&other)],
+        75,
+        &[&first],
+    );
+    check_refused(
+        &bed,
+        &[&text(&file), "--socket", &text(&other), "--state", &text(&state)],
+        75,
+        &[&first],
+    );
     assert_eq!((bed.pid("t/s"), bed.generation("t/s")), service);
     bed.stop();
 }
@@ -97,7 +111,8 @@ fn a_start_without_free_descriptors_fails_and_is_retried() {
     let bed = Bed::up(&format!("intensity = 100000\n{}{keys}\n", sleeper()));
     let set_limit = |files: u64| {
         let limit = format!("--nofile={files}:4096");
-        let prlimit = Command::new("prlimit").args(["--pid", &bed.keeper_pid().to_string(), &limit]).status();
+        let prlimit =
+            Command::new("prlimit").args(["--pid", &bed.keeper_pid().to_string(), &limit]).status();
         assert!(prlimit.expect("prlimit is there").success());
     };
     set_limit(0);
@@ -110,8 +125,7 @@ fn a_start_without_free_descriptors_fails_and_is_retried() {
 
 #[test]
 fn leftover_processes_are_killed_before_a_restart() {
-    let script =
-        "setsid sleep 1000 & echo $! >> left; [ -e second ] && exec sleep 1000; touch second; exit 0";
+    let script = "setsid sleep 1000 & echo $! >> left; [ -e second ] && exec sleep 1000; touch second; exit 0";
     let bed = Bed::started(&tree(&format!("command = [\"sh\", \"-c\", {script:?}]")));
     bed.wait("the second generation", |bed| {
         bed.row("t/s")["restarts"] == 1 && bed.read("left").lines().count() == 2
@@ -134,8 +148,10 @@ fn ready_from_an_unrelated_process_is_ignored() {
                   time.sleep(1000)\n";
     let bed = Bed::new();
     bed.write("service.py", script);
-    let file =
-        bed.write("tree.toml", &tree("command = [\"python3\", \"service.py\"]\nready = { notify = true }"));
+    let file = bed.write(
+        "tree.toml",
+        &tree("command = [\"python3\", \"service.py\"]\nready = { notify = true }"),
+    );
     let mut bed = bed;
     bed.run(&[file]);
     bed.wait("the service to be started", |bed| {
@@ -159,7 +175,9 @@ fn ready_from_an_unrelated_process_is_ignored() {
         }
         None => drop(stranger.send_to(b"READY=1", &address).expect("the socket takes it")),
     }
-    bed.wait("the stranger to be seen", |bed| bed.client_ok(&["events", "--json"]).contains("stranger"));
+    bed.wait("the stranger to be seen", |bed| {
+        bed.client_ok(&["events", "--json"]).contains("stranger")
+    });
     assert_eq!(bed.state("t/s"), "starting");
     bed.write("go", "");
     bed.wait_until_up();
@@ -168,11 +186,12 @@ fn ready_from_an_unrelated_process_is_ignored() {
 
 #[test]
 fn a_full_log_disk_does_not_block_the_service() {
-    let script =
-        "i=0; while [ $i -lt 20000 ]; do echo line $i; i=$((i+1)); done; touch written; exec sleep 1000";
+    let script = "i=0; while [ $i -lt 20000 ]; do echo line $i; i=$((i+1)); done; touch written; exec sleep 1000";
     let output = "output = { file = \"/dev/full\" }";
     let bed = Bed::up(&tree(&format!("command = [\"sh\", \"-c\", {script:?}]\n{output}")));
-    bed.wait("the service to have written all its lines", |bed| bed.path().join("written").exists());
+    bed.wait("the service to have written all its lines", |bed| {
+        bed.path().join("written").exists()
+    });
     assert_eq!((bed.state("t/s").as_str(), &bed.row("t/s")["restarts"]), ("up", &0.into()));
     bed.stop();
 }
@@ -203,12 +222,17 @@ fn a_service_that_closes_its_output_keeps_running() {
 
 #[test]
 fn flooding_output_does_not_delay_commands() {
-    let text = tree("command = [\"yes\"]\noutput = { file = \"flood.log\", max_size = \"1M\", keep = 1 }");
+    let text =
+        tree("command = [\"yes\"]\noutput = { file = \"flood.log\", max_size = \"1M\", keep = 1 }");
     let bed = Bed::up(&text);
-    bed.wait("a full file", |bed| bed.path().join("flood.log").metadata().is_ok_and(|m| m.len() > 500_000));
+    bed.wait("a full file", |bed| {
+        bed.path().join("flood.log").metadata().is_ok_and(|m| m.len() > 500_000)
+    });
     let first = bed.generation("t/s");
     bed.client_ok(&["restart", "t/s"]);
-    bed.wait("the second generation", |bed| bed.generation("t/s") > first && bed.state("t/s") == "up");
+    bed.wait("the second generation", |bed| {
+        bed.generation("t/s") > first && bed.state("t/s") == "up"
+    });
     bed.stop();
 }
 
@@ -221,7 +245,8 @@ fn sigterm_during_startup_leaves_no_processes() {
         sleep(Duration::from_millis(milliseconds));
         kill(bed.keeper_pid(), libc::SIGTERM);
         let status = bed.wait_for_exit();
-        // The signal may kill woodward before it has set up its handlers, in which case nothing was started.
+        // The signal may kill woodward before it has set up its handlers, in which case nothing was
+        // started.
         use std::os::unix::process::ExitStatusExt;
         assert!(
             status.code() == Some(0) || status.signal() == Some(libc::SIGTERM),
@@ -248,14 +273,16 @@ fn a_detached_run_reports_that_it_cannot_write_its_log() {
 fn the_file_size_limit_does_not_kill_the_daemon() {
     let mut bed = Bed::new();
     let script = "until [ -e go ]; do sleep 0.01; done; seq 10000; exec sleep 1000";
-    // The log file starts half full, so that it reaches the limit before the buffer in the run directory does.
+    // The log file starts half full, so that it reaches the limit before the buffer in the run
+    // directory does.
     let log = bed.write("log", &"earlier\n".repeat(1024));
     let keys = format!("command = [\"sh\", \"-c\", {script:?}]\noutput = {{ file = {log:?} }}");
     let file = bed.write("tree.toml", &tree(&keys));
     bed.run(&[file]);
     bed.wait_until_up();
     let daemon = daemon_pid(&bed).expect("a daemon runs");
-    let prlimit = Command::new("prlimit").args(["--pid", &daemon.to_string(), "--fsize=16384"]).status();
+    let prlimit =
+        Command::new("prlimit").args(["--pid", &daemon.to_string(), "--fsize=16384"]).status();
     assert!(prlimit.expect("prlimit is there").success());
     bed.write("go", "");
     bed.wait("the daemon to say so", |bed| bed.client_ok(&["events"]).contains("File too large"));

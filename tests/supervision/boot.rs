@@ -20,7 +20,8 @@ ready.log = "ready"
 "#;
 const WIKI: &str = "id = 'wiki'\n[[child]]\nid = 'pages'\ncommand = 'sleep 1000'\n";
 
-/// Returns a host with the shop in `project`. Its file in `trees` is `head`, followed by an `include`.
+/// Returns a host with the shop in `project`. Its file in `trees` is `head`, followed by an
+/// `include`.
 fn host(head: &str) -> Bed {
     let mut bed = Bed::new();
     let root = bed.path().display().to_string();
@@ -86,7 +87,11 @@ fn an_included_project_boots_and_is_deployed_once_the_hint_is_followed() {
     let text = apply(&bed, &deploy, 78);
     assert_eq!(bed.pid("shop/stack/db"), db);
 
-    let line = text.split_once("with the line ").and_then(|(_, rest)| rest.split_once(',')).expect(&text).0;
+    let line = text
+        .split_once("with the line ")
+        .and_then(|(_, rest)| rest.split_once(','))
+        .expect(&text)
+        .0;
     bed.write("trees/shop.toml", line);
     apply(&bed, &deploy, 0);
     shut_down(&mut bed);
@@ -99,7 +104,8 @@ fn an_included_project_boots_and_is_deployed_once_the_hint_is_followed() {
 fn a_change_that_would_break_the_next_start_is_refused() {
     let mut bed = host("");
     boot(&mut bed);
-    let refuse = |args: &[&str]| assert!(apply(&bed, args, 78).contains("next start of shop would fail"));
+    let refuse =
+        |args: &[&str]| assert!(apply(&bed, args, 78).contains("next start of shop would fail"));
 
     bed.write("project/next.toml", &format!("vars.colour = 'red'{SHOP}"));
     refuse(&["project/next.toml", "--var", "colour=blue", "--save"]);
@@ -135,7 +141,8 @@ fn damaged_saved_stops_are_not_blamed_on_the_tree_file() {
 #[test]
 fn an_invalid_tree_does_not_keep_the_others_from_starting() {
     let mut bed = host("");
-    let leftovers = [bed.write("trees/a.toml", "include = 'gone'"), bed.write("trees/shop-old.toml", SHOP)];
+    let leftovers =
+        [bed.write("trees/a.toml", "include = 'gone'"), bed.write("trees/shop-old.toml", SHOP)];
     bed.write("trees/wiki.toml", &WIKI.replace("command", "comand"));
     boot(&mut bed);
     let db = bed.pid("shop/db");
@@ -154,7 +161,10 @@ fn an_invalid_tree_does_not_keep_the_others_from_starting() {
     assert_eq!(text.matches("comand").count(), 1, "{text}");
     assert!(!bed.client(&["is-up"]).status.success());
 
-    bed.write("project/shop.toml", &format!("{SHOP}\n[[child]]\nid = 'new'\ncommand = 'sleep 1000'\n"));
+    bed.write(
+        "project/shop.toml",
+        &format!("{SHOP}\n[[child]]\nid = 'new'\ncommand = 'sleep 1000'\n"),
+    );
     assert!(apply(&bed, &["--dry-run"], 0).contains("wiki still cannot start"));
     assert!(apply(&bed, &[], 78).contains("wiki still cannot start"));
     assert_eq!(bed.state("shop/new"), "up");

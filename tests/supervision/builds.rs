@@ -5,7 +5,8 @@ use std::process::Command;
 use super::deploy::apply;
 use crate::support::bed::Bed;
 
-/// The release `bad` does not start, and the migration of `unmigratable` fails. No two builds are the same.
+/// The release `bad` does not start, and the migration of `unmigratable` fails. No two builds are
+/// the same.
 const TREE: &str = r#"id = "t"
 order = "dependencies"
 defaults.working_directory = "${dir}/current"
@@ -45,7 +46,10 @@ fn sh(bed: &Bed, script: &str) {
 
 fn start(tree: &str) -> Bed {
     let mut bed = Bed::new();
-    sh(&bed, "mkdir -p 1/src 1/api; ln -s 1 current; echo v1 >1/src/name; cd 1/api; touch code cache upload");
+    sh(
+        &bed,
+        "mkdir -p 1/src 1/api; ln -s 1 current; echo v1 >1/src/name; cd 1/api; touch code cache upload",
+    );
     let file = bed.write("tree.toml", tree);
     bed.run(&[file]);
     bed.client_ok(&["is-up", "--wait", "1m"]);
@@ -79,7 +83,10 @@ fn an_apply_and_a_rollback_serve_what_their_build_has_made() {
 
     sh(&bed, "echo v2 >1/src/name");
     let text = bed.client_ok(&["rollback"]);
-    assert!(text.contains("not exactly") && text.contains("cache differs, upload is missing"), "{text}");
+    assert!(
+        text.contains("not exactly") && text.contains("cache differs, upload is missing"),
+        "{text}"
+    );
     assert_serves(&bed, "v2");
     assert!(apply(&bed, &[], 0).contains("no service has changed"));
     assert_eq!(bed.read("migrated"), "v1\nv2\nbad\n");
@@ -164,7 +171,8 @@ fn the_output_of_an_incremental_build_is_never_served_with_an_earlier_source() {
 fn a_service_follows_its_link_even_if_its_files_are_the_same() {
     let bed = start(TREE);
     let db = bed.pid("t/db");
-    let directory = || std::fs::read_link(format!("/proc/{}/cwd", bed.pid("t/api"))).expect("it runs");
+    let directory =
+        || std::fs::read_link(format!("/proc/{}/cwd", bed.pid("t/api"))).expect("it runs");
 
     sh(&bed, "cp -r 1 2; ln -sfn 2 current");
     deploy(&bed, "v2", 0);
@@ -192,7 +200,9 @@ fn any_change_of_a_parked_service_tries_it_again() {
     let file = bed.write("tree.toml", tree);
     bed.run(&[file]);
     bed.wait("the daemon", |bed| bed.client(&["status", "--json"]).status.success());
-    bed.wait("both to be parked", |bed| ["t/a", "t/b"].iter().all(|path| bed.state(path) == "parked"));
+    bed.wait("both to be parked", |bed| {
+        ["t/a", "t/b"].iter().all(|path| bed.state(path) == "parked")
+    });
     assert!(bed.client_ok(&["why", "t/b"]).contains("`limit.min_uptime`"));
 
     let tree = tree.replace("'false', within = '100ms'", "'true'");

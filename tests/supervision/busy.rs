@@ -63,7 +63,12 @@ pub(super) fn wait_for_restart(bed: &Bed, path: &str, generation: u64) {
 }
 
 pub(super) fn in_background(bed: &Bed, args: &[&str]) -> Child {
-    bed.command().args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the client starts")
+    bed.command()
+        .args(args)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the client starts")
 }
 
 /// Starts a client, and returns once it has printed that its operation waits.
@@ -87,7 +92,10 @@ pub(super) fn waiting_client(bed: &Bed, args: &[&str]) -> Child {
 /// Waits for a client, and returns whether it succeeded and what it printed.
 pub(super) fn finish(client: Child) -> (bool, String) {
     let output = client.wait_with_output().expect("the client exits");
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    )
 }
 
 #[test]
@@ -123,7 +131,10 @@ fn a_preview_names_a_busy_dependent_that_keeps_running() {
         [&["restart", "cooler"], &["restart", "--only", "cooler"], &["stop", "cooler"], &["apply"]];
     for command in commands {
         let preview = |flags: &[&str]| bed.client_ok(&[command, flags].concat());
-        assert!(preview(&["--dry-run"]).contains("would wait for the work of: t/camera"), "{command:?}");
+        assert!(
+            preview(&["--dry-run"]).contains("would wait for the work of: t/camera"),
+            "{command:?}"
+        );
         assert!(!preview(&["--dry-run", "--now"]).contains("would wait"), "{command:?}");
     }
 
@@ -187,7 +198,9 @@ fn a_signal_cancels_a_wait_that_the_daemon_has_not_reported_yet() {
     ] {
         let client = in_background(&bed, args);
         let delay = format!("delaying the {}", args[0]);
-        bed.wait("the operation to wait for the probe", |bed| reason(bed, "t/camera").contains(&delay));
+        bed.wait("the operation to wait for the probe", |bed| {
+            reason(bed, "t/camera").contains(&delay)
+        });
         kill(client.id().cast_signed(), signal);
 
         let (succeeded, text) = finish(client);
@@ -232,7 +245,8 @@ fn now_a_crash_and_a_shutdown_do_not_wait() {
 
 #[test]
 fn a_dead_or_unhealthy_service_blocks_nothing() {
-    let health = r#"health = { exec = "test ! -e hung", every = "50ms", timeout = "1m", misses = 1 }"#;
+    let health =
+        r#"health = { exec = "test ! -e hung", every = "50ms", timeout = "1m", misses = 1 }"#;
     let bed = exposing(&format!("{BY_FILE}\n{health}"));
     let client = in_background(&bed, &["restart", "--only", "names"]);
     wait_for_delay(&bed, "the restart");
@@ -310,7 +324,9 @@ busy = { file = "busy${n}", every = "50ms" }
     assert_eq!(bed.generation("t/w2"), second);
     std::fs::remove_file(bed.path().join("busy2")).expect("the file exists");
     wait_for_restart(&bed, "t/w2", second);
-    bed.wait("the revision to be live", |bed| bed.client_ok(&["revisions", "t", "2"]).contains("live"));
+    bed.wait("the revision to be live", |bed| {
+        bed.client_ok(&["revisions", "t", "2"]).contains("live")
+    });
     bed.stop();
 }
 
@@ -418,8 +434,10 @@ async fn the_library_waits_for_a_busy_child() {
     let seen = is_busy.clone();
     let exposing =
         check(move || std::future::ready(seen.load(Ordering::Relaxed).then_some(()).ok_or("idle")));
-    let camera = Service::new("camera", ["sleep", "1000"]).busy(exposing, Duration::from_secs(3600));
-    let running = Builder::new(Supervisor::new("t").child(camera)).start().await.expect("it starts");
+    let camera =
+        Service::new("camera", ["sleep", "1000"]).busy(exposing, Duration::from_secs(3600));
+    let running =
+        Builder::new(Supervisor::new("t").child(camera)).start().await.expect("it starts");
     assert!(running.ready().await);
     let row = || running.status().row("t/camera").cloned().expect("a row");
     let first = row().generation;

@@ -1,11 +1,12 @@
-//! Tests of `woodward chaos`. After seeded faults, no process may be left behind or run twice, and `why` must
-//! explain every fault.
+//! Tests of `woodward chaos`. After seeded faults, no process may be left behind or run twice, and
+//! `why` must explain every fault.
 
 use serde_json::Value;
 
 use crate::support::bed::{Bed, is_alive};
 
-/// Returns a tree with single-process services, a service with child processes, and a restart group.
+/// Returns a tree with single-process services, a service with child processes, and a restart
+/// group.
 fn tree(root: &str) -> String {
     let quick = "backoff = { immediate = 1000 }\n";
     let alone = |id: &str| format!("id = {id:?}\ncommand = [\"sleep\", \"1000\"]\n{quick}");
@@ -31,7 +32,8 @@ fn started(root: &str, setting: &str) -> Bed {
 fn chaos(bed: &Bed, args: &[&str]) -> Value {
     let out = bed.client(&[&["chaos", "t", "--json", "--patience", "60s"], args].concat());
     let text = String::from_utf8_lossy(&out.stdout);
-    let report: Value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text} {out:?}"));
+    let report: Value =
+        serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text} {out:?}"));
     assert_eq!(report["broken"], Value::Array(Vec::new()), "{text}\n{}", bed.output());
     assert!(out.status.success());
     report
@@ -47,13 +49,15 @@ fn chaos_breaks_nothing_in_list_order() {
     let report = chaos(&bed, &["--seed", "7", "--for", "6s", "--rate", "5/s"]);
     // Faults are injected one at a time, so a run on a slow machine may have too few.
     let (mut seed, mut all) = (7, faults(&report).clone());
-    let is_enough =
-        |all: &[Value]| all.len() > 2 && all.iter().any(|fault| fault["restarted"].as_u64() > Some(1));
+    let is_enough = |all: &[Value]| {
+        all.len() > 2 && all.iter().any(|fault| fault["restarted"].as_u64() > Some(1))
+    };
     while !is_enough(&all) {
         seed += 1;
         assert!(seed < 17, "ten runs are not enough: {all:?}");
         all.extend(
-            faults(&chaos(&bed, &["--seed", &seed.to_string(), "--for", "6s", "--rate", "5/s"])).clone(),
+            faults(&chaos(&bed, &["--seed", &seed.to_string(), "--for", "6s", "--rate", "5/s"]))
+                .clone(),
         );
     }
     assert_eq!(report["availability"]["rows"][0]["path"], "t");
@@ -79,10 +83,13 @@ fn chaos_breaks_nothing_in_dependency_order_with_daemon_crashes() {
 #[test]
 fn the_same_seed_plans_the_same_faults() {
     let bed = started("", "chaos=on");
-    let plan = |seed: &str| bed.client_ok(&["chaos", "t", "--seed", seed, "--for", "5m", "--dry-run"]);
+    let plan =
+        |seed: &str| bed.client_ok(&["chaos", "t", "--seed", seed, "--for", "5m", "--dry-run"]);
     assert_eq!(plan("5"), plan("5"));
     assert_ne!(plan("5"), plan("6"));
-    assert!(plan("5").lines().count() > 20 && plan("5").lines().all(|line| line.chars().count() <= 80));
+    assert!(
+        plan("5").lines().count() > 20 && plan("5").lines().all(|line| line.chars().count() <= 80)
+    );
     let only = bed.client_ok(&["chaos", "t", "--on", "g", "--faults", "hang,flood", "--dry-run"]);
     assert!(only.lines().skip(1).all(|line| line.contains("t/g/")), "{only}");
     bed.stop();

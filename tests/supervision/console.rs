@@ -1,5 +1,6 @@
-//! Tests `console = true`, `stop.input` and `woodward attach` without a terminal. `make small-check` runs these
-//! tests with the small build too. `real/console.rs` has the tests that need a terminal.
+//! Tests `console = true`, `stop.input` and `woodward attach` without a terminal.
+//! `make small-check` runs these tests with the small build too. `real/console.rs` has the tests
+//! that need a terminal.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -26,10 +27,17 @@ fn typed_lines_reach_the_service_and_are_recorded_except_without_echo() {
     wait_for(&bed, LOGS, "it has 7 letters");
     let (log, events) = (bed.client_ok(&["logs", "ioc", "--json"]), bed.client_ok(EVENTS));
     assert!(log.contains(&format!("\"run {} is ready\"", bed.generation("t/ioc"))), "{log}");
-    assert!(!["\\r", "\\u001b", "\\b", "dbx", "hunter2"].iter().any(|text| log.contains(text)), "{log}");
-    let name = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten().map(|user| user.name);
+    assert!(
+        !["\\r", "\\u001b", "\\b", "dbx", "hunter2"].iter().any(|text| log.contains(text)),
+        "{log}"
+    );
+    let name =
+        nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten().map(|user| user.name);
     assert!(events.contains(&format!("{} typed: dbl", name.unwrap_or_default())), "{events}");
-    assert!(events.contains("typed a line without echo") && !events.contains("hunter2"), "{events}");
+    assert!(
+        events.contains("typed a line without echo") && !events.contains("hunter2"),
+        "{events}"
+    );
 
     let generation = bed.generation("t/ioc");
     send(&bed, "crash");
@@ -92,7 +100,8 @@ fn input_that_was_not_typed_is_an_error() {
 fn stop_input_is_typed_and_the_signal_follows_if_it_is_ignored() {
     let deaf = "[[child]]\nid = \"deaf\"\ncommand = \"sleep 1000\"\nconsole = true\n\
                 stop.input = \"exit\\n\"\nshutdown = \"4s\"\n";
-    let bed = strict_umask::up(&format!("{}{deaf}", tree("stop.input = \"exit\\n\"\nshutdown = \"1m\"")));
+    let bed =
+        strict_umask::up(&format!("{}{deaf}", tree("stop.input = \"exit\\n\"\nshutdown = \"1m\"")));
     // An operator has left half a line.
     let mut typist = Background::start(&bed, &["attach", "ioc"], "typist");
     typist.0.stdin.take().expect("a pipe").write_all(b"half").expect("the client reads");
@@ -100,7 +109,10 @@ fn stop_input_is_typed_and_the_signal_follows_if_it_is_ignored() {
     bed.client_ok(&["stop", "ioc", "deaf"]);
     assert!(bed.client_ok(LOGS).contains("goodbye"));
     let events = bed.client_ok(EVENTS);
-    assert!(events.contains("console input, then SIGTERM") && events.contains("exit 0"), "{events}");
+    assert!(
+        events.contains("console input, then SIGTERM") && events.contains("exit 0"),
+        "{events}"
+    );
     let events = bed.client_ok(&["events", "deaf"]);
     assert!(events.matches("SIGTERM").count() >= 2, "{events}");
     bed.stop();
@@ -147,7 +159,9 @@ fn invalid_requests_on_the_stream_are_refused() {
     let bed = strict_umask::up(&tree(""));
     let exchange = |headers: &str, frames: &[u8]| {
         let mut socket = UnixStream::connect(bed.socket()).expect("the daemon listens");
-        socket.set_read_timeout(Some(crate::support::wait::timeout())).expect("a timeout can be set");
+        socket
+            .set_read_timeout(Some(crate::support::wait::timeout()))
+            .expect("a timeout can be set");
         let head = format!("POST /v1/attach?path=ioc HTTP/1.1\r\nhost: w\r\n{headers}\r\n\r\n");
         socket.write_all(&[head.as_bytes(), frames].concat()).expect("the daemon reads");
         let mut response = Vec::new();
@@ -170,7 +184,8 @@ fn invalid_requests_on_the_stream_are_refused() {
     bed.stop();
 }
 
-/// Returns a tree whose service `t/ioc` runs a Python script on a console. The script prints `is ready`.
+/// Returns a tree whose service `t/ioc` runs a Python script on a console. The script prints
+/// `is ready`.
 fn python(script: &str) -> String {
     let command = format!("[\"python3\", \"-c\", {script:?}]");
     format!(
@@ -221,7 +236,9 @@ fn sending_fails_if_the_service_does_not_erase_an_unfinished_line() {
 
 #[test]
 fn a_line_that_the_terminal_would_cut_is_refused() {
-    let bed = strict_umask::up(&python("print('is ready')\nwhile True: print('got', len(input()), 'bytes')"));
+    let bed = strict_umask::up(&python(
+        "print('is ready')\nwhile True: print('got', len(input()), 'bytes')",
+    ));
     let (code, errors) = failure(&bed.client(&["attach", "ioc", "--send", &"x".repeat(4096)]));
     assert!(code == Some(1) && errors.contains("longer than 4095 bytes"), "{code:?} {errors}");
     send(&bed, &"x".repeat(4095));

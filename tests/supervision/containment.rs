@@ -1,11 +1,13 @@
-//! One bad service does not take the rest down: failures are charged to their cause, and a failed manual start parks.
+//! One bad service does not take the rest down: failures are charged to their cause, and a failed
+//! manual start parks.
 
 use serde_json::{Value, json};
 
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
 
-/// Six workers exit when they lose their queue. The queue becomes ready only while the file `closed` does not exist.
+/// Six workers exit when they lose their queue. The queue becomes ready only while the file
+/// `closed` does not exist.
 const STACK: &str = r#"
 id    = "t"
 order = "dependencies"
@@ -43,15 +45,17 @@ command = ["sh", "-c", "if [ -e typo ]; then echo unknown record type; exit 3; f
 fn wait_for_workers(bed: &Bed, state: &str) {
     bed.wait(&format!("all workers to be {state}"), |bed| {
         let rows = bed.status();
-        let workers =
-            rows.iter().filter(|row| row["path"].as_str().is_some_and(|path| path.contains("worker")));
+        let workers = rows
+            .iter()
+            .filter(|row| row["path"].as_str().is_some_and(|path| path.contains("worker")));
         workers.filter(|row| row["state"] == state).count() == 6
     });
 }
 
 /// Returns the incidents that concern services, as opposed to woodward itself.
 fn incidents(bed: &Bed) -> Vec<Value> {
-    let found: Value = serde_json::from_str(&bed.client_ok(&["incidents", "--json"])).expect("it is JSON");
+    let found: Value =
+        serde_json::from_str(&bed.client_ok(&["incidents", "--json"])).expect("it is JSON");
     let all = found["incidents"].as_array().expect("an array");
     all.iter().filter(|incident| incident["kind"] != "host").cloned().collect()
 }
@@ -107,7 +111,8 @@ fn a_failed_manual_restart_parks_the_service_and_shows_its_last_lines() {
     bed.write("typo", "");
     for command in ["restart", "start"] {
         let output = bed.client(&[command, "ioc"]);
-        let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
+        let text =
+            String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
         assert_eq!(output.status.code(), Some(1), "{text}");
         assert!(
             text.contains("| unknown record type") && text.contains("t/ioc is parked (exit 3)"),
@@ -129,7 +134,8 @@ fn a_failed_manual_restart_parks_the_service_and_shows_its_last_lines() {
 
 #[test]
 fn why_names_a_manual_start_that_failed() {
-    let job = "[[child]]\nid = \"job\"\ncommand = \"false\"\nautostart = false\nready.log = \"never\"\n";
+    let job =
+        "[[child]]\nid = \"job\"\ncommand = \"false\"\nautostart = false\nready.log = \"never\"\n";
     let bed = Bed::up(&format!(
         "id = \"t\"\norder = \"dependencies\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n{job}"
     ));
@@ -145,8 +151,9 @@ fn why_names_a_manual_start_that_failed() {
 #[test]
 fn why_shows_the_output_of_the_starts_that_failed() {
     let tree = IOCS.replace("id = \"t\"", "id = \"t\"\nintensity = 1\nexhausted = \"park\"");
-    let bed =
-        Bed::up(&(tree.replace("exec sleep", "echo healthy; exec sleep") + "ready.log = \"healthy\"\n"));
+    let bed = Bed::up(
+        &(tree.replace("exec sleep", "echo healthy; exec sleep") + "ready.log = \"healthy\"\n"),
+    );
     bed.write("typo", "");
     kill(bed.pid("t/ioc"), libc::SIGKILL);
     bed.wait("the tree to be parked", |bed| bed.state("t") == "parked");
@@ -165,20 +172,26 @@ fn plan_and_simulate_show_that_dependents_are_not_counted() {
     assert!(!bed.client_ok(&["plan", "otp.toml"]).contains(uncounted));
 
     // The workers exit just before their queue does.
-    let faults = (0..6).map(|n| format!("--fault=worker{n}@10s")).chain(["--fault=queue@10100ms".to_owned()]);
+    let faults = (0..6)
+        .map(|n| format!("--fault=worker{n}@10s"))
+        .chain(["--fault=queue@10100ms".to_owned()]);
     let faults: Vec<String> = faults.collect();
     let simulate = |file: &str| {
         let faults: Vec<&str> = faults.iter().map(String::as_str).collect();
         bed.client_ok(&[&["simulate", file][..], &faults].concat())
     };
     let text = simulate("t.toml");
-    assert!(text.contains("its dependency queue went down") && text.ends_with("8 of 8 up\n"), "{text}");
+    assert!(
+        text.contains("its dependency queue went down") && text.ends_with("8 of 8 up\n"),
+        "{text}"
+    );
     assert!(simulate("otp.toml").contains("the tree gave up"));
 }
 
 #[test]
 fn workers_behind_a_migration_wait_for_their_stopped_queue() {
-    let migration = "[[child]]\nid = 'migrate'\nkind = 'oneshot'\nafter = ['queue']\ncommand = 'true'\n";
+    let migration =
+        "[[child]]\nid = 'migrate'\nkind = 'oneshot'\nafter = ['queue']\ncommand = 'true'\n";
     let bed = Bed::up(&(STACK.replace("[\"queue\"]", "['migrate']") + migration));
 
     bed.client_ok(&["stop", "queue"]);
@@ -186,7 +199,9 @@ fn workers_behind_a_migration_wait_for_their_stopped_queue() {
     kill_the_daemon(&bed);
     wait_for_workers(&bed, "waiting");
     assert_eq!(bed.row("t/worker1")["root_cause"]["path"], "t/queue");
-    bed.wait("the explanation", |bed| bed.client_ok(&["status", "--all"]).contains("tried once a minute"));
+    bed.wait("the explanation", |bed| {
+        bed.client_ok(&["status", "--all"]).contains("tried once a minute")
+    });
 
     bed.client_ok(&["start", "queue"]);
     wait_for_workers(&bed, "up");

@@ -13,7 +13,8 @@ fn start(keys: &str) -> Bed {
     let mut bed = strict_umask::bed();
     let secret = bed.write("secret", "first-secret");
     fs::set_permissions(secret, fs::Permissions::from_mode(0o600)).expect("the mode can be set");
-    let tree = format!("id = \"t\"\n[[child]]\nid = \"a\"\ncredentials.key = \"${{dir}}/secret\"\n{keys}");
+    let tree =
+        format!("id = \"t\"\n[[child]]\nid = \"a\"\ncredentials.key = \"${{dir}}/secret\"\n{keys}");
     let file = bed.write("tree.toml", &tree);
     bed.run_with(&[file], |command| command.env("CREDENTIALS_DIRECTORY", "/inherited"));
     bed.wait_until_up();
@@ -45,7 +46,10 @@ fn credentials_are_read_at_each_start_and_last_until_the_service_has_stopped() {
     let (directory, pid) = (directory(&bed), bed.pid("t/a"));
     let key = directory.join("key");
     let mode = |path: &PathBuf| path.metadata().expect("it exists").mode() & 0o777;
-    assert_eq!((mode(&directory), mode(&key), bed.read("before").as_str()), (0o500, 0o400, "first-secret"));
+    assert_eq!(
+        (mode(&directory), mode(&key), bed.read("before").as_str()),
+        (0o500, 0o400, "first-secret")
+    );
 
     bed.write("secret", "second-secret");
     kill_the_daemon(&bed);
@@ -57,9 +61,13 @@ fn credentials_are_read_at_each_start_and_last_until_the_service_has_stopped() {
     );
 
     bed.client_ok(&["restart", "a"]);
-    assert_eq!((bed.read("after").as_str(), bed.read("before").as_str()), ("first-secret", "second-secret"));
+    assert_eq!(
+        (bed.read("after").as_str(), bed.read("before").as_str()),
+        ("first-secret", "second-secret")
+    );
     assert_eq!(fs::read_to_string(&key).expect("it has the same path"), "second-secret");
-    let (status, plan) = (bed.client_ok(&["status", "a"]), bed.client_ok(&["plan", "tree.toml", "t/a"]));
+    let (status, plan) =
+        (bed.client_ok(&["status", "a"]), bed.client_ok(&["plan", "tree.toml", "t/a"]));
     assert!(status.contains("key from") && plan.contains("credentials"), "{status}{plan}");
     let shown = [status, plan, bed.client_ok(&["events", "--json"]), bed.output()].concat();
     assert!(!shown.contains("-secret"), "{shown}");
@@ -74,7 +82,8 @@ fn credentials_are_removed_when_the_service_exits_while_no_daemon_runs() {
     let bed = start(
         "command = [\"sleep\", \"1000\"]\nrestart = \"temporary\"\n[[child]]\nid = \"b\"\ncommand = \"sleep 1000\"",
     );
-    let (directory, pid, daemon) = (directory(&bed), bed.pid("t/a"), daemon_pid(&bed).expect("a daemon"));
+    let (directory, pid, daemon) =
+        (directory(&bed), bed.pid("t/a"), daemon_pid(&bed).expect("a daemon"));
     kill(daemon, libc::SIGSTOP);
     kill(pid, libc::SIGKILL);
     bed.wait("the service to exit", |_| !is_alive(pid));
@@ -94,7 +103,9 @@ fn an_unusable_source_fails_the_start_with_its_name() {
         let output = bed.client(&["start", "a"]);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(
-            output.status.code() == Some(1) && text.contains("credential key from") && text.contains(reason),
+            output.status.code() == Some(1)
+                && text.contains("credential key from")
+                && text.contains(reason),
             "{text}"
         );
         assert!(!directory.exists());
@@ -114,13 +125,19 @@ fn invalid_credentials_are_refused() {
     let bed = strict_umask::bed();
     for (keys, expected) in [
         ("command = \"true\"\ncredentials.\"../x\" = \"/x\"", "cannot be the name of a credential"),
-        ("command = \"true\"\ncredentials.key = \"relative\"", "is not the absolute path of a file"),
+        (
+            "command = \"true\"\ncredentials.key = \"relative\"",
+            "is not the absolute path of a file",
+        ),
         (
             "command = \"true\"\ncredentials.key = \"/x\"\nenvironment.CREDENTIALS_DIRECTORY = \"/y\"",
             "woodward sets",
         ),
         ("container.image = \"x\"\ncredentials.key = \"/x\"", "does not apply to a container"),
-        ("unit = \"x.service\"\ncredentials.key = \"/x\"", "does not apply to a child that sets `unit`"),
+        (
+            "unit = \"x.service\"\ncredentials.key = \"/x\"",
+            "does not apply to a child that sets `unit`",
+        ),
     ] {
         bed.write("tree.toml", &format!("id = \"t\"\n[[child]]\nid = \"a\"\n{keys}\n"));
         let output = bed.client(&["check", "tree.toml"]);
@@ -143,7 +160,13 @@ fn only_the_user_of_a_sandboxed_service_can_read_its_credentials_as_root() {
     let reads_as = |uid| {
         use std::os::unix::process::CommandExt;
         let mut cat = std::process::Command::new("cat");
-        cat.arg(directory.join("key")).uid(uid).gid(65534).output().expect("cat runs").status.success()
+        cat.arg(directory.join("key"))
+            .uid(uid)
+            .gid(65534)
+            .output()
+            .expect("cat runs")
+            .status
+            .success()
     };
     assert!(reads_as(65534) && !reads_as(4711));
     bed.stop();
@@ -161,7 +184,10 @@ fn the_modes_of_the_state_and_of_cgroups_do_not_depend_on_the_umask_as_root() {
         // A service with its own user reads its limits from its cgroup.
         let cgroup = bed.cgroup_dir("t/a");
         assert!(
-            cgroup.ancestors().take(3).all(|it| it.metadata().is_ok_and(|it| it.mode() & 0o777 == 0o755))
+            cgroup
+                .ancestors()
+                .take(3)
+                .all(|it| it.metadata().is_ok_and(|it| it.mode() & 0o777 == 0o755))
         );
 
         let files = ["keeper.pid", "keeper.tab", "applied.json", "facts", "history.jsonl"];

@@ -1,4 +1,5 @@
-//! Tests that work which woodward cuts short is always visible, and that a shutdown can wait for it.
+//! Tests that work which woodward cuts short is always visible, and that a shutdown can wait for
+//! it.
 
 use serde_json::{Value, json};
 
@@ -52,7 +53,10 @@ fn a_run_that_a_crash_cuts_short_has_failed() {
     kill(bed.pid("t/names"), libc::SIGKILL);
     wait_for_alert(&bed, "it was cut short because t/names was restarted");
     let row = bed.row("t/backup");
-    assert_eq!([&row["condition"], &row["job"]["last_run"]["cause"]["kind"]], ["failed", "cut_short"]);
+    assert_eq!(
+        [&row["condition"], &row["job"]["last_run"]["cause"]["kind"]],
+        ["failed", "cut_short"]
+    );
     bed.wait("the outage", |bed| {
         bed.client_ok(&["availability", "backup"]).contains("its run was cut short")
     });
@@ -67,14 +71,20 @@ fn a_run_that_a_crash_cuts_short_has_failed() {
 fn commands_and_their_previews_name_the_run_that_they_cut() {
     let bed = site("", "");
 
-    for command in
-        [&["restart", "names"][..], &["apply", "--var", "release=2"], &["restart", "t"], &["stop", "t"]]
-    {
+    for command in [
+        &["restart", "names"][..],
+        &["apply", "--var", "release=2"],
+        &["restart", "t"],
+        &["stop", "t"],
+    ] {
         let with = |flags: &[&str]| bed.client_ok(&[command, flags].concat());
         begin_backup(&bed);
 
         let preview = with(&["--dry-run"]);
-        assert!(preview.contains("would cut short the work of: t/backup"), "{command:?}: {preview}");
+        assert!(
+            preview.contains("would cut short the work of: t/backup"),
+            "{command:?}: {preview}"
+        );
         assert_eq!(cut(&with(&["--dry-run", "--json"])), json!(["t/backup"]), "{command:?}");
         assert_eq!(cut(&with(&["--json"])), json!(["t/backup"]), "{command:?}");
     }
@@ -96,8 +106,10 @@ fn a_run_that_is_cut_short_in_its_hook_has_failed() {
 
 /// Returns the job's progress file in the history.
 fn saved_progress(bed: &Bed) -> String {
-    let files = std::fs::read_dir(bed.path().join("state/t/history/jobs")).into_iter().flatten().flatten();
-    let file = files.map(|file| file.path()).find(|file| file.extension().is_some_and(|it| it == "json"));
+    let files =
+        std::fs::read_dir(bed.path().join("state/t/history/jobs")).into_iter().flatten().flatten();
+    let file =
+        files.map(|file| file.path()).find(|file| file.extension().is_some_and(|it| it == "json"));
 
     file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default()
 }
@@ -128,7 +140,10 @@ fn a_run_that_a_power_cut_interrupts_has_failed() {
     bed.wait("the saved start", |bed| saved_progress(bed).contains(r#""is_running":true"#));
     cut_power(&mut bed);
     let row = bed.row("t/backup");
-    assert_eq!([&row["condition"], &row["job"]["last_run"]["cause"]["kind"]], ["failed", "cut_short"]);
+    assert_eq!(
+        [&row["condition"], &row["job"]["last_run"]["cause"]["kind"]],
+        ["failed", "cut_short"]
+    );
     assert!(bed.client_ok(&["events", "--json"]).contains("job_failed"));
     wait_for_alert(&bed, "it was cut short because the host went down");
 
@@ -153,7 +168,10 @@ fn a_stop_of_the_job_itself_is_no_failure_and_says_that_it_suspends_the_schedule
 
     assert!(bed.client_ok(&["stop", "--dry-run", "backup"]).contains("would suspend its schedule"));
     let text = bed.client_ok(&["stop", "backup"]);
-    assert!(text.contains("its run is cut short") && text.contains("its schedule is suspended"), "{text}");
+    assert!(
+        text.contains("its run is cut short") && text.contains("its schedule is suspended"),
+        "{text}"
+    );
     assert!(!text.contains("--save"), "a job's stop cannot be saved: {text}");
 
     bed.client_ok(&["start", "t"]);
@@ -165,11 +183,15 @@ fn a_stop_of_the_job_itself_is_no_failure_and_says_that_it_suspends_the_schedule
 #[test]
 fn operations_wait_for_a_job_with_the_probe_from_the_guide() {
     let guide = include_str!("../../docs/guides/scheduled-jobs.md");
-    let bed = site("", guide.lines().find(|line| line.starts_with("busy ")).expect("the guide has a probe"));
+    let bed = site(
+        "",
+        guide.lines().find(|line| line.starts_with("busy ")).expect("the guide has a probe"),
+    );
     begin_backup(&bed);
     bed.wait("the probe", |bed| bed.row("t/backup")["busy"] == true);
     assert!(
-        bed.client_ok(&["restart", "--dry-run", "names"]).contains("would wait for the work of: t/backup")
+        bed.client_ok(&["restart", "--dry-run", "names"])
+            .contains("would wait for the work of: t/backup")
     );
 
     let client = waiting_client(&bed, &["restart", "--json", "names"]);
@@ -197,7 +219,8 @@ fn a_run_that_finishes_while_its_stop_signal_waits_has_succeeded() {
 fn the_outcome_names_a_busy_service_that_was_interrupted() {
     let bed = exposing(&BY_FILE.replace("1h", "1s"));
 
-    for command in [&["restart", "--json", "--now", "names"][..], &["restart", "--json", "camera"]] {
+    for command in [&["restart", "--json", "--now", "names"][..], &["restart", "--json", "camera"]]
+    {
         begin_exposure(&bed);
         assert_eq!(cut(&bed.client_ok(command)), json!(["t/camera"]), "{command:?}");
     }
@@ -248,7 +271,9 @@ fn a_shutdown_can_wait_for_busy_services_and_running_jobs() {
     let client = shut_down(&bed);
     end_exposure(&bed);
     bed.wait("only the job to delay it", |bed| {
-        waits(bed)[0]["services"].as_array().is_some_and(|all| all.len() == 1 && all[0]["path"] == "t/backup")
+        waits(bed)[0]["services"]
+            .as_array()
+            .is_some_and(|all| all.len() == 1 && all[0]["path"] == "t/backup")
     });
     bed.write("go", "");
     let (succeeded, text) = finish(client);
@@ -286,7 +311,9 @@ fn dome(keys: &str) -> Bed {
 
 #[test]
 fn a_stop_says_that_its_wait_has_run_out() {
-    let bed = dome("command = 'sleep 1000'\nstop = { command = 'true', wait = '200ms' }\nshutdown = '1m'");
+    let bed = dome(
+        "command = 'sleep 1000'\nstop = { command = 'true', wait = '200ms' }\nshutdown = '1m'",
+    );
 
     for command in [["restart", "dome"], ["restart", "power"], ["stop", "dome"]] {
         let output = bed.client_ok(&command);

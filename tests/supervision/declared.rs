@@ -1,4 +1,5 @@
-//! The members of a group wait for the group's `after`. The engine's tests cover the rule in virtual time.
+//! The members of a group wait for the group's `after`. The engine's tests cover the rule in
+//! virtual time.
 
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
@@ -68,7 +69,9 @@ fn without_the_dependency_of_its_group_an_apply_restarts_only_a_running_member()
 fn a_job_waits_for_the_dependency_of_its_group() {
     let bed = Bed::up(&format!("{SITE}{HOMING}schedule.every = '1s'\n"));
     bed.client_ok(&["stop", "interlock"]);
-    bed.wait("the job to wait", |bed| bed.row("t/motion/homing").to_string().contains("t/interlock"));
+    bed.wait("the job to wait", |bed| {
+        bed.row("t/motion/homing").to_string().contains("t/interlock")
+    });
 
     bed.write("runs", "");
     bed.client_ok(&["start", "interlock"]);
@@ -78,7 +81,8 @@ fn a_job_waits_for_the_dependency_of_its_group() {
 
 #[test]
 fn the_restart_for_a_memory_mark_waits_for_the_dependency_of_the_group() {
-    let bed = Bed::up(&format!("{SITE}health = {{ memory = '1G', every = '100ms', misses = 1 }}\n"));
+    let bed =
+        Bed::up(&format!("{SITE}health = {{ memory = '1G', every = '100ms', misses = 1 }}\n"));
     let driver = bed.pid("t/motion/driver");
     bed.client_ok(&["stop", "interlock"]);
     bed.write("tree.toml", &bed.read("tree.toml").replace("1G", "4K"));

@@ -14,7 +14,8 @@ pub(super) fn apply(bed: &Bed, args: &[&str], code: i32) -> String {
     text
 }
 
-/// A tree that gives up at its first restart. `web` runs `${run}` in a shell and is ready when it prints "serving".
+/// A tree that gives up at its first restart. `web` runs `${run}` in a shell and is ready when it
+/// prints "serving".
 const SITE: &str = r#"
     id = "t"
     intensity = 0
@@ -33,7 +34,9 @@ fn a_failed_start_is_parked_and_undo_restores_the_last_release_that_worked() {
     let bed = Bed::up(SITE);
     let db = bed.pid("t/db");
     let text = apply(&bed, &["--var", "run=echo no such $(echo table); exit 3"], 1);
-    for expected in ["| no such table", "t/web is parked (exit 3", "replaced and run woodward rollback t"] {
+    for expected in
+        ["| no such table", "t/web is parked (exit 3", "replaced and run woodward rollback t"]
+    {
         assert!(text.contains(expected), "{text}");
     }
     assert!(!text.contains("t is up") && !text.contains("is running, but"), "{text}");
@@ -134,7 +137,8 @@ fn undo_leaves_alone_the_instances_that_a_failed_apply_did_not_reach() {
     bed.stop();
 }
 
-/// Returns a tree with a migration and a pool that starts after it. `more` is added to the migration's keys.
+/// Returns a tree with a migration and a pool that starts after it. `more` is added to the
+/// migration's keys.
 fn with_migration(more: &str) -> String {
     format!(
         r#"
@@ -184,7 +188,10 @@ fn an_apply_first_one_shot_runs_once_and_its_failure_changes_nothing() {
         let bed = Bed::up(&with_migration(more));
         let first = workers(&bed);
         let text = apply(&bed, &["--var", "release=bad"], 1);
-        assert!(text.contains("| migrating to bad") && text.contains("nothing was changed"), "{text}");
+        assert!(
+            text.contains("| migrating to bad") && text.contains("nothing was changed"),
+            "{text}"
+        );
         assert_eq!(workers(&bed), first);
         let forecast = apply(&bed, &["--dry-run"], 0);
         assert!(
@@ -222,7 +229,9 @@ fn apply_reports_stopped_dependencies_and_changes_that_need_a_restart() {
     };
     let bed = Bed::up(&tree(""));
     bed.write("tree.toml", &tree("before_start = \"true\""));
-    assert!(apply(&bed, &[], 0).contains("not in effect until the next start of t/web: before_start"));
+    assert!(
+        apply(&bed, &[], 0).contains("not in effect until the next start of t/web: before_start")
+    );
     bed.client_ok(&["stop", "db"]);
     bed.write("tree.toml", &tree("nice = 5"));
     assert!(apply(&bed, &[], 1).contains("t/web cannot start because t/db is stopped"));
@@ -236,7 +245,9 @@ fn added_and_removed_trees_persist_across_daemons() {
     let has = |id: &str| bed.status().iter().any(|row| row["path"] == id && row["state"] == "up");
     assert!(apply(&bed, &["--remove", "t"], 64).contains("only tree"));
     bed.write("u.toml", &SITE.replace("id = \"t\"", "id = \"u\""));
-    assert!(apply(&bed, &["u.toml", "--rollback", "--var", "run=exit 1"], 1).contains("; rolled back"));
+    assert!(
+        apply(&bed, &["u.toml", "--rollback", "--var", "run=exit 1"], 1).contains("; rolled back")
+    );
     assert!(!has("u"));
     apply(&bed, &["u.toml"], 0);
     let added = bed.pid("u/web");
@@ -266,8 +277,7 @@ fn a_tree_started_through_a_symlink_follows_the_link() {
             &directory.join("app"),
             &format!("#!/bin/sh\necho {release} > ../ran\nexec sleep 1000\n"),
         );
-        let tree =
-            "id = \"t\"\n[[child]]\nid = \"app\"\ncommand = \"./app\"\nworking_directory = \"${dir}\"\n";
+        let tree = "id = \"t\"\n[[child]]\nid = \"app\"\ncommand = \"./app\"\nworking_directory = \"${dir}\"\n";
         std::fs::write(directory.join("site.toml"), tree).expect("a file");
     }
     symlink("one", &current).expect("a link");
@@ -285,7 +295,8 @@ fn a_tree_started_through_a_symlink_follows_the_link() {
 fn a_rollback_labels_the_output_of_the_failed_release() {
     let bed = Bed::up(SITE);
     let text = apply(&bed, &["--rollback", "--var", "run=echo no database; exit 1"], 1);
-    let (_, output) = text.split_once("\nlast output of t/web in the failed release:\n").expect(&text);
+    let (_, output) =
+        text.split_once("\nlast output of t/web in the failed release:\n").expect(&text);
     assert!(output.trim_start().starts_with("| no database\n"), "{text}");
     bed.stop();
 }

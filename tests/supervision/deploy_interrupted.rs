@@ -1,10 +1,12 @@
-//! Deploys that are interrupted by a timeout or a daemon crash, and what an operator can do after a rollback.
+//! Deploys that are interrupted by a timeout or a daemon crash, and what an operator can do after a
+//! rollback.
 
 use super::deploy::apply;
 use crate::support::bed::Bed;
 use crate::support::daemon::kill_the_daemon;
 
-/// Release 9 waits for the file `fail` and then exits before it is ready. Release 2 is ready once the file `go` exists.
+/// Release 9 waits for the file `fail` and then exits before it is ready. Release 2 is ready once
+/// the file `go` exists.
 const SCRIPT: &str = r#"
     echo "release $1" | tee -a began
     case $1 in
@@ -38,7 +40,8 @@ fn pool(size: u32, more: &str) -> Bed {
     bed
 }
 
-const MIGRATION: &str = "[[child]]\nid = \"migrate\"\nkind = \"oneshot\"\ncommand = \"sh run.sh ${r} once\"";
+const MIGRATION: &str =
+    "[[child]]\nid = \"migrate\"\nkind = \"oneshot\"\ncommand = \"sh run.sh ${r} once\"";
 
 /// Returns the state and process id of the workers after the first.
 fn others(bed: &Bed) -> [(String, String); 2] {
@@ -150,7 +153,9 @@ fn a_repeated_apply_waits_for_the_first_and_rolls_it_back() {
         begin(&bed, 9);
         std::thread::scope(|scope| {
             let repeated = scope.spawn(|| apply(&bed, &["--var", "r=9", "--rollback"], 1));
-            bed.wait("the second apply", |bed| bed.client_ok(&["events"]).matches("applied: ").count() >= 2);
+            bed.wait("the second apply", |bed| {
+                bed.client_ok(&["events"]).matches("applied: ").count() >= 2
+            });
             bed.write("fail", "");
             let text = repeated.join().expect("the apply fails");
             assert!(text.contains(&format!("{failing} failed (exit 1")), "{text}");
@@ -170,7 +175,10 @@ fn a_repeated_apply_succeeds_only_when_the_service_is_up() {
     apply(&bed, &["--var", "r=2", "--timeout", "500ms"], 75);
     bed.write("go", "");
     apply(&bed, &["--var", "r=2"], 0);
-    assert_eq!((bed.state("t/w0").as_str(), bed.read("began").as_str()), ("up", "release 1\nrelease 2\n"));
+    assert_eq!(
+        (bed.state("t/w0").as_str(), bed.read("began").as_str()),
+        ("up", "release 1\nrelease 2\n")
+    );
     bed.stop();
 }
 
@@ -186,7 +194,10 @@ fn a_rollback_order_survives_a_daemon_crash() {
         kill_the_daemon(&bed);
         bed.write("fail", "");
         let text = first.join().expect("the apply fails");
-        assert!(text.contains("revision 2 of t: t/w0 failed") && text.contains("; rolled back"), "{text}");
+        assert!(
+            text.contains("revision 2 of t: t/w0 failed") && text.contains("; rolled back"),
+            "{text}"
+        );
     });
     assert_eq!(bed.read("began"), "release 1\nrelease 9\nrelease 1\n");
     bed.stop();
@@ -213,7 +224,8 @@ fn the_hints_after_a_rollback_lead_to_the_failure() {
 #[test]
 fn undo_reverts_a_rollback_and_reports_when_nothing_is_left() {
     let bed = pool(1, "");
-    let tree = |command: &str| format!("id = \"u\"\n[[child]]\nid = \"a\"\ncommand = \"{command}\"\n");
+    let tree =
+        |command: &str| format!("id = \"u\"\n[[child]]\nid = \"a\"\ncommand = \"{command}\"\n");
     bed.write("u.toml", &tree("sleep 1000"));
     apply(&bed, &["u.toml"], 0);
     bed.write("u.toml", &tree("false"));

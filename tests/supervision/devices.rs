@@ -1,4 +1,5 @@
-//! External children that stand for a device or a file. A pseudo-terminal behind a symbolic link plays the USB adapter.
+//! External children that stand for a device or a file. A pseudo-terminal behind a symbolic link
+//! plays the USB adapter.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -60,8 +61,9 @@ fn starts_of_the_driver(bed: &Bed) -> usize {
 #[test]
 fn dependents_follow_a_device_and_restart_once_for_each_replug() {
     let bed = Bed::started(&tree(PORT));
-    let is_awaited =
-        |bed: &Bed| bed.row("t/port")["waits_for"].to_string().contains("by-id/mount (does not exist)");
+    let is_awaited = |bed: &Bed| {
+        bed.row("t/port")["waits_for"].to_string().contains("by-id/mount (does not exist)")
+    };
     bed.wait("the device to be awaited", is_awaited);
     assert_eq!(bed.state("t/driver"), "waiting");
     let plug = Plug::new(&bed);
@@ -112,5 +114,6 @@ fn a_new_daemon_restarts_dependents_only_if_the_device_was_replugged() {
 
 #[test]
 fn an_external_file_that_already_exists_is_ready() {
-    Bed::up(&tree("[[child]]\nid = 'file'\nkind = 'external'\nready = { file = '/dev/zero' }\n")).stop();
+    Bed::up(&tree("[[child]]\nid = 'file'\nkind = 'external'\nready = { file = '/dev/zero' }\n"))
+        .stop();
 }

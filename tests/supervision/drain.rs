@@ -1,4 +1,5 @@
-//! Tests `busy.drain` and `busy.resume`, the probe before each stop signal, and probes without an answer.
+//! Tests `busy.drain` and `busy.resume`, the probe before each stop signal, and probes without an
+//! answer.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -60,7 +61,8 @@ fn services_are_drained_and_resumed_after_the_last_operation() {
     bed.stop();
 }
 
-/// Returns a service with `busy` that logs its drains and resumes, and is busy while the file `ID.busy` exists.
+/// Returns a service with `busy` that logs its drains and resumes, and is busy while the file
+/// `ID.busy` exists.
 fn logging_service(id: &str, keys: &str) -> String {
     format!(
         r#"[[child]]
@@ -76,7 +78,10 @@ busy.resume = ["sh", "-c", "echo resume-{id} >> calls"]
 }
 
 fn by_dependencies(services: &[String]) -> Bed {
-    Bed::up(&format!("id = \"t\"\norder = \"dependencies\"\nvars.release = \"1\"\n{}", services.concat()))
+    Bed::up(&format!(
+        "id = \"t\"\norder = \"dependencies\"\nvars.release = \"1\"\n{}",
+        services.concat()
+    ))
 }
 
 fn end_work(bed: &Bed, id: &str) {
@@ -85,8 +90,10 @@ fn end_work(bed: &Bed, id: &str) {
 
 #[test]
 fn a_service_is_drained_only_when_its_dependents_are_idle() {
-    let bed =
-        by_dependencies(&[logging_service("writer", ""), logging_service("camera", r#"after = ["writer"]"#)]);
+    let bed = by_dependencies(&[
+        logging_service("writer", ""),
+        logging_service("camera", r#"after = ["writer"]"#),
+    ]);
     bed.write("camera.busy", "");
     bed.write("writer.busy", "");
 
@@ -127,8 +134,10 @@ fn a_service_stays_drained_until_the_dependency_that_was_stopped_is_up() {
 
 #[test]
 fn a_service_is_resumed_if_it_could_start_without_the_stopped_one() {
-    let devices = "[[child]]\nid = \"devices\"\n[[child.child]]\nid = \"lamp\"\ncommand = \"sleep 1000\"\n";
-    let bed = by_dependencies(&[devices.to_owned(), logging_service("camera", r#"after = ["devices"]"#)]);
+    let devices =
+        "[[child]]\nid = \"devices\"\n[[child.child]]\nid = \"lamp\"\ncommand = \"sleep 1000\"\n";
+    let bed =
+        by_dependencies(&[devices.to_owned(), logging_service("camera", r#"after = ["devices"]"#)]);
 
     assert!(!bed.client_ok(&["stop", "--dry-run", "lamp"]).contains("drained"));
     assert!(!bed.client_ok(&["stop", "--save", "lamp"]).contains("stays drained"));
@@ -187,7 +196,9 @@ fn check_warns_about_a_drain_file_that_outlasts_the_process() {
     let bed = Bed::new();
     let warns = |keys: &str| {
         bed.write("t.toml", &tree(keys));
-        finish(in_background(&bed, &["check", "t.toml"])).1.contains("may stay drained after a restart")
+        finish(in_background(&bed, &["check", "t.toml"]))
+            .1
+            .contains("may stay drained after a restart")
     };
     let by_file = r#"busy = { file = "x", drain = "touch paused", resume = "rm paused" }"#;
 
@@ -224,7 +235,9 @@ fn a_failed_resume_is_critical_until_it_succeeds_under_any_daemon() {
 fn a_failed_drain_is_reported_and_the_operation_waits_for_a_pause() {
     let bed = exposing(&DRAINED.replace("echo drain >> calls", "echo no shutter; exit 3"));
     let client = in_background(&bed, &["stop", "camera"]);
-    bed.wait("the drain to fail", |bed| bed.row("t/camera")["protection"]["drain_error"].is_string());
+    bed.wait("the drain to fail", |bed| {
+        bed.row("t/camera")["protection"]["drain_error"].is_string()
+    });
     only_wait(&bed);
 
     end_exposure(&bed);
@@ -241,7 +254,8 @@ fn the_signal_and_its_timeout_wait_for_work_that_began_while_a_dependent_stopped
         let client = waiting_client(&bed, &["restart", "camera"]);
 
         kill_the_daemon(&bed);
-        let (succeeded, text) = finish(in_background(&bed, &["waits", "--cancel", &only_wait(&bed)]));
+        let (succeeded, text) =
+            finish(in_background(&bed, &["waits", "--cancel", &only_wait(&bed)]));
         assert!(!succeeded && text.contains("already begun"), "{text}");
         assert_eq!(waits(&bed)[0]["state"], "proceeding");
         assert_eq!(bed.pid("t/camera"), pid);
@@ -297,8 +311,7 @@ fn a_probe_that_has_never_answered_is_reported_and_means_busy() {
 
 #[test]
 fn a_probe_without_an_answer_keeps_its_last_answer() {
-    let probe =
-        r#"busy = { exec = ["sh", "-c", "test -e broken && exit 127; test -e exposing"], every = "200ms" }"#;
+    let probe = r#"busy = { exec = ["sh", "-c", "test -e broken && exit 127; test -e exposing"], every = "200ms" }"#;
 
     for is_busy in [true, false] {
         let bed = exposing(probe);
@@ -312,7 +325,10 @@ fn a_probe_without_an_answer_keeps_its_last_answer() {
         bed.wait("the probe to fail", |bed| !answers(bed));
 
         let text = bed.client_ok(&["stop", "--no-wait", "camera"]);
-        assert!(text.contains("gives no answer") && text.contains("waits for it") == is_busy, "{text}");
+        assert!(
+            text.contains("gives no answer") && text.contains("waits for it") == is_busy,
+            "{text}"
+        );
         bed.stop();
     }
 }
@@ -321,7 +337,9 @@ fn a_probe_without_an_answer_keeps_its_last_answer() {
 fn a_report_only_health_check_keeps_the_protection_and_cut_work_is_a_problem() {
     let health = r#"health = { exec = "false", every = "200ms", misses = 1, action = "report" }"#;
     let bed = exposing(&format!("{}\n{health}", BY_FILE.replace("1h", "1s")));
-    bed.wait("the check to fail", |bed| bed.client_ok(&["events", "--json"]).contains("health_failing"));
+    bed.wait("the check to fail", |bed| {
+        bed.client_ok(&["events", "--json"]).contains("health_failing")
+    });
     bed.wait("the service to be busy", |bed| bed.row("t/camera")["busy"] == true);
 
     assert!(bed.client_ok(&["stop", "camera"]).contains("interrupts its work"));
@@ -360,14 +378,18 @@ async fn the_library_drains_a_child_and_resumes_it_when_the_call_is_dropped() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), polling).await.expect("the closures are called");
+        tokio::time::timeout(Duration::from_secs(60), polling)
+            .await
+            .expect("the closures are called");
     };
 
     let camera = || Service::new("camera", ["sleep", "1000"]).drain(note("drain"), note("resume"));
     assert!(Builder::new(Supervisor::new("t").child(camera())).start().await.is_err());
 
-    let camera = camera().busy(check(|| std::future::ready(Ok::<(), &str>(()))), Duration::from_secs(3600));
-    let running = Builder::new(Supervisor::new("t").child(camera)).start().await.expect("it starts");
+    let camera =
+        camera().busy(check(|| std::future::ready(Ok::<(), &str>(()))), Duration::from_secs(3600));
+    let running =
+        Builder::new(Supervisor::new("t").child(camera)).start().await.expect("it starts");
     assert!(running.ready().await);
     let control = running.control();
     let restart = tokio::spawn(async move { control.restart("camera").await });
@@ -397,7 +419,9 @@ command = ["sleep", "100${{release}}", "${{arg.n}}"]
     }
 
     let client = in_background(&bed, &["apply", "--var", "release=2"]);
-    bed.wait("the first turn", |bed| waits(bed).iter().any(|wait| wait["kind"] == "rolling_restart"));
+    bed.wait("the first turn", |bed| {
+        waits(bed).iter().any(|wait| wait["kind"] == "rolling_restart")
+    });
     wait_for_calls(&bed, "drain");
 
     end_exposure(&bed);

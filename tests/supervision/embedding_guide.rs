@@ -42,7 +42,13 @@ async fn a_crashed_mount_is_restarted() -> Outcome {
     let mut statuses = running.statuses();
     fault.notify_one();
     let is_back = |row: &Row| row.restarts == 1 && row.state == State::Up;
-    while !statuses.changed().await.ok_or("the tree gave up")?.row("site/mount").is_some_and(is_back) {}
+    while !statuses
+        .changed()
+        .await
+        .ok_or("the tree gave up")?
+        .row("site/mount")
+        .is_some_and(is_back)
+    {}
 
     running.shut_down();
     Ok(running.finish().await?)
@@ -65,11 +71,13 @@ async fn paused_time_skips_only_the_programs_own_timers() -> Outcome {
 #[test]
 fn the_reference_shows_these_tests() {
     let section = include_str!("../../src/embed/testing.md");
-    let examples: Vec<&str> = section.split("```").filter_map(|part| part.strip_prefix("rust\n")).collect();
+    let examples: Vec<&str> =
+        section.split("```").filter_map(|part| part.strip_prefix("rust\n")).collect();
 
     assert_eq!(examples.len(), 2);
     for example in examples {
-        let shown: String = example.split_inclusive('\n').filter(|line| !line.starts_with("# ")).collect();
+        let shown: String =
+            example.split_inclusive('\n').filter(|line| !line.starts_with("# ")).collect();
         assert!(include_str!("embedding_guide.rs").contains(&shown), "{shown}");
     }
 }

@@ -19,7 +19,9 @@ fn a_clean_environment_gains_only_path_and_generation_as_root() {
 
 #[test]
 fn a_service_gets_the_variables_of_its_user_as_root() {
-    let child = |id: &str, more: &str| format!("[[child]]\nid = {id:?}\ncommand = \"sleep 1000\"\n{more}\n");
+    let child = |id: &str, more: &str| {
+        format!("[[child]]\nid = {id:?}\ncommand = \"sleep 1000\"\n{more}\n")
+    };
     let text = [
         "id = \"t\"\n".to_owned(),
         child("named", "user = \"nobody\""),
@@ -29,8 +31,10 @@ fn a_service_gets_the_variables_of_its_user_as_root() {
     ]
     .concat();
     let bed = Bed::up_with(&text, "HOME", "/of/woodward");
-    let home =
-        nix::unistd::User::from_name("nobody").expect("users can be read").expect("there is nobody").dir;
+    let home = nix::unistd::User::from_name("nobody")
+        .expect("users can be read")
+        .expect("there is nobody")
+        .dir;
     let home = format!("HOME={}", home.display());
     for (path, expected) in [
         ("t/named", [home.as_str(), "USER=nobody", "LOGNAME=nobody"]),

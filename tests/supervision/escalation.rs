@@ -64,17 +64,25 @@ fn parse(text: &str) -> Value {
 #[test]
 fn an_escalation_is_predicted_shown_and_repaired() {
     let bed = Bed::up(TELESCOPE);
-    let next =
-        || parse(&bed.client_ok(&["why", "encoder", "--json"]))["next"].as_str().expect("a text").to_owned();
+    let next = || {
+        parse(&bed.client_ok(&["why", "encoder", "--json"]))["next"]
+            .as_str()
+            .expect("a text")
+            .to_owned()
+    };
     assert_eq!(
         next(),
         "after 2 crashes of encoder in the next 10m, axes gives up; axes restarts; dome and plc stay up"
     );
 
     crash_encoder(&bed, 3);
-    assert_eq!([ENCODER, "t/mount/axes/motor"].map(|path| bed.row(path)["restarts"].clone()), [3, 1]);
+    assert_eq!(
+        [ENCODER, "t/mount/axes/motor"].map(|path| bed.row(path)["restarts"].clone()),
+        [3, 1]
+    );
     bed.client_ok(&["stop", "motor"]);
-    let end = "axes gives up, then mount; mount is parked; plc and encoder stay down; dome stays up";
+    let end =
+        "axes gives up, then mount; mount is parked; plc and encoder stay down; dome stays up";
     assert!(next().starts_with("after 1 crash of encoder") && next().ends_with(end), "{}", next());
 
     crash_encoder(&bed, 1);
@@ -101,7 +109,8 @@ fn an_escalation_is_predicted_shown_and_repaired() {
 #[test]
 fn a_transient_supervisor_stays_down_and_the_advice_brings_it_back() {
     let bed = Bed::up(
-        &TELESCOPE.replace("\"axes\"\nintensity = 1", "'axes'\nintensity = 0\nrestart = 'transient'"),
+        &TELESCOPE
+            .replace("\"axes\"\nintensity = 1", "'axes'\nintensity = 0\nrestart = 'transient'"),
     );
     bed.client_ok(&["stop", "motor"]);
     kill(bed.pid(ENCODER), libc::SIGKILL);
@@ -130,10 +139,15 @@ fn plan_dry_runs_and_chaos_know_which_siblings_stay_down() {
     assert_eq!(preview["stops"], json!(["t/client", "t/once"]));
     assert_eq!(bed.client_ok(&["restart", "a", "--only", "--dry-run"]), "would restart t/a\n");
 
-    let chaos =
-        ["chaos", "t", "--on", "a", "--faults", "kill", "--seed", "1", "--for", "1s", "--rate", "5/s"];
+    let chaos = [
+        "chaos", "t", "--on", "a", "--faults", "kill", "--seed", "1", "--for", "1s", "--rate",
+        "5/s",
+    ];
     let report = bed.client_ok(&chaos);
-    assert!(report.lines().last().is_some_and(|line| line.starts_with("all checks passed")), "{report}");
+    assert!(
+        report.lines().last().is_some_and(|line| line.starts_with("all checks passed")),
+        "{report}"
+    );
     assert_eq!(bed.state("t/client"), "waiting");
 
     let announced = bed.client_ok(&["restart", "a", "client", "--no-wait"]);

@@ -15,11 +15,19 @@ before_kill = { command = ["sh", "-c", "rm hung; kill -0 $MAINPID && echo $WOODW
     ));
     let pid = bed.pid("t/a");
     bed.write("hung", "");
-    bed.wait("the restart", |bed| bed.row("t/a")["pid"].as_i64().is_some_and(|new| new != i64::from(pid)));
+    bed.wait("the restart", |bed| {
+        bed.row("t/a")["pid"].as_i64().is_some_and(|new| new != i64::from(pid))
+    });
     let why = bed.client_ok(&["why", "t/a"]);
-    assert!(why.contains("before_kill: exit 0") && why.contains(&format!("health of {pid}")), "{why}");
+    assert!(
+        why.contains("before_kill: exit 0") && why.contains(&format!("health of {pid}")),
+        "{why}"
+    );
     bed.client_ok(&["stop", "t/a"]);
-    assert!(!bed.client_ok(&["why", "t/a"]).contains("before_kill"), "an orderly stop runs no hook");
+    assert!(
+        !bed.client_ok(&["why", "t/a"]).contains("before_kill"),
+        "an orderly stop runs no hook"
+    );
     bed.stop();
 }
 
@@ -43,8 +51,10 @@ fn why_says_where_the_core_is_as_root() {
     kill(bed.pid("t/a"), libc::SIGSEGV);
     let pattern = std::fs::read_to_string("/proc/sys/kernel/core_pattern").expect("a core pattern");
     let find = |bed: &Bed| {
-        let why: serde_json::Value = serde_json::from_str(&bed.client_ok(&["why", "--json", "t/a"])).ok()?;
-        let step = why["facts"].as_array()?.iter().find(|step| step["fact"]["kind"] == "core_dump")?;
+        let why: serde_json::Value =
+            serde_json::from_str(&bed.client_ok(&["why", "--json", "t/a"])).ok()?;
+        let step =
+            why["facts"].as_array()?.iter().find(|step| step["fact"]["kind"] == "core_dump")?;
         step["text"].as_str().map(str::to_owned)
     };
     bed.wait("the location of the core", |bed| find(bed).is_some());

@@ -1,5 +1,6 @@
-//! Tests that an excuse covers only its own services and ends with its reason, and that a service which runs
-//! without working counts as down. The rules that take minutes are tested on a virtual clock in `src/alert`.
+//! Tests that an excuse covers only its own services and ends with its reason, and that a service
+//! which runs without working counts as down. The rules that take minutes are tested on a virtual
+//! clock in `src/alert`.
 
 use serde_json::{Value, json};
 
@@ -26,14 +27,15 @@ fn wait_for_checks(bed: &Bed, path: &str, field: &str, count: u64) {
 }
 
 fn availability(bed: &Bed, path: &str) -> Value {
-    let all: Value =
-        serde_json::from_str(&bed.client_ok(&["availability", "--json", path])).expect("it is JSON");
+    let all: Value = serde_json::from_str(&bed.client_ok(&["availability", "--json", path]))
+        .expect("it is JSON");
     all[0]["rows"][0].clone()
 }
 
 #[test]
 fn a_stop_does_not_excuse_a_service_that_has_worked_without_the_stopped_one() {
-    let hardware = "[[child]]\nid = 'hardware'\n[[child.child]]\nid = 'lamp'\ncommand = 'sleep 1000'\n";
+    let hardware =
+        "[[child]]\nid = 'hardware'\n[[child.child]]\nid = 'lamp'\ncommand = 'sleep 1000'\n";
     let server = checked("server", "restart", "after = ['hardware']");
     let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{hardware}{server}"));
 
@@ -87,7 +89,8 @@ fn a_check_that_only_reports_counts_as_downtime() {
 
 #[test]
 fn an_acknowledgement_ends_with_its_problem() {
-    let bed = start("", "id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\nlimit.intensity = 0\n");
+    let bed =
+        start("", "id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\nlimit.intensity = 0\n");
     bed.wait_until_up();
     bed.client_ok(&["signal", "db", "KILL"]);
     message(&bed, "t/db is parked");
@@ -103,8 +106,7 @@ fn an_acknowledgement_ends_with_its_problem() {
 
 #[test]
 fn a_silence_does_not_hide_the_end_of_its_tree() {
-    let services =
-        "[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n[[child]]\nid = 'web'\ncommand = 'sleep 1000'\n";
+    let services = "[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n[[child]]\nid = 'web'\ncommand = 'sleep 1000'\n";
 
     for silenced in ["t/db", "t"] {
         let mut bed = start("", &format!("id = 't'\nintensity = 0\n{services}"));
@@ -125,14 +127,23 @@ fn a_boot_within_its_time_limit_excuses_the_missed_runs_of_a_frequent_job() {
     for (order, after) in [("dependencies", "after = ['db']"), ("listed", "")] {
         let bed = start("", &format!("id = 't'\norder = '{order}'\n{db}{job}{after}\n"));
         let misses = |bed: &Bed| -> Vec<String> {
-            let events = String::from_utf8_lossy(&bed.client(&["events", "--json"]).stdout).into_owned();
-            events.lines().filter(|line| line.contains("\"job_missed\"")).map(str::to_owned).collect()
+            let events =
+                String::from_utf8_lossy(&bed.client(&["events", "--json"]).stdout).into_owned();
+            events
+                .lines()
+                .filter(|line| line.contains("\"job_missed\""))
+                .map(str::to_owned)
+                .collect()
         };
         bed.wait("missed runs", |bed| misses(bed).len() > 1);
         bed.write("ready", "");
         bed.wait("a run", |bed| bed.row("t/job")["job"]["last_success"].is_string());
 
-        assert!(misses(&bed).iter().all(|line| line.contains("\"planned\":true")), "{:?}", misses(&bed));
+        assert!(
+            misses(&bed).iter().all(|line| line.contains("\"planned\":true")),
+            "{:?}",
+            misses(&bed)
+        );
         assert_eq!(list(&bed)["problems"], json!([]));
         bed.stop();
     }
@@ -194,7 +205,8 @@ fn a_new_daemon_keeps_the_time_since_which_a_check_has_failed() {
 
 #[test]
 fn a_frozen_daemon_is_replaced_when_only_an_alert_is_pending() {
-    let bed = start("", "id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\nlimit.intensity = 0\n");
+    let bed =
+        start("", "id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\nlimit.intensity = 0\n");
     bed.wait_until_up();
     bed.client_ok(&["silence", "db", "--for", "8s"]);
     bed.client_ok(&["signal", "db", "KILL"]);
@@ -236,8 +248,11 @@ fn client(id: &str) -> String {
 fn clients_wait_for_a_server_that_fails_its_check_even_if_they_notice_first() {
     for is_held in [false, true] {
         let server = checked("server", "report", "").replace("200ms", "1h");
-        let bed =
-            Bed::up(&format!("id = 't'\norder = 'dependencies'\n{server}{}{}", client("a"), client("b")));
+        let bed = Bed::up(&format!(
+            "id = 't'\norder = 'dependencies'\n{server}{}{}",
+            client("a"),
+            client("b")
+        ));
         if is_held {
             bed.client_ok(&["hold", "server"]);
         }
@@ -263,7 +278,8 @@ fn clients_wait_for_a_server_that_fails_its_check_even_if_they_notice_first() {
 
 #[test]
 fn a_run_that_fails_before_the_check_of_its_dependency_belongs_to_that_problem() {
-    let server = checked("server", "report", "").replace("200ms", "1h").replace("misses = 2", "misses = 1");
+    let server =
+        checked("server", "report", "").replace("200ms", "1h").replace("misses = 2", "misses = 1");
     let job = "[[child]]\nid = 'job'\nkind = 'oneshot'\nafter = ['server']\nschedule = '0 3 29 2 *'\n\
                command = ['sh', '-c', 'touch ${dir}/server.hangs; exit 1']\n";
     let bed = start("", &format!("id = 't'\norder = 'dependencies'\n{server}{job}"));
@@ -300,12 +316,19 @@ fn clients_wait_for_an_external_dependency_that_fails_its_check() {
 
 #[test]
 fn an_unhealthy_server_with_three_clients_is_one_alert_and_one_recovery() {
-    let server =
-        checked("server", "restart", "backoff = false\nlimit = { intensity = 100000, period = '1s' }");
+    let server = checked(
+        "server",
+        "restart",
+        "backoff = false\nlimit = { intensity = 100000, period = '1s' }",
+    );
     let checker = checked("c", "restart", "after = ['server']").replace("c.hangs", "server.hangs");
     let bed = start(
         "",
-        &format!("id = 't'\norder = 'dependencies'\n{server}{}{}{checker}", client("a"), client("b")),
+        &format!(
+            "id = 't'\norder = 'dependencies'\n{server}{}{}{checker}",
+            client("a"),
+            client("b")
+        ),
     );
     bed.wait_until_up();
 
@@ -324,8 +347,11 @@ fn an_unhealthy_server_with_three_clients_is_one_alert_and_one_recovery() {
 fn a_run_that_never_passes_its_check_is_downtime() {
     let mut bed = Bed::new();
     bed.write("writer.hangs", "");
-    let writer =
-        checked("writer", "restart", "backoff = false\nlimit = { intensity = 100000, period = '1s' }");
+    let writer = checked(
+        "writer",
+        "restart",
+        "backoff = false\nlimit = { intensity = 100000, period = '1s' }",
+    );
     bed.write("tree.toml", &format!("id = 't'\n{writer}"));
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
@@ -341,7 +367,8 @@ fn a_run_that_never_passes_its_check_is_downtime() {
 
 #[test]
 fn a_problem_stays_open_until_a_check_has_passed_and_the_heading_says_so() {
-    let db = checked("db", "report", "limit.intensity = 0").replace("misses = 2", "start_after = '1h'");
+    let db =
+        checked("db", "report", "limit.intensity = 0").replace("misses = 2", "start_after = '1h'");
     let other = "[[child]]\nid = 'other'\ncommand = 'sleep 1000'\nlimit.intensity = 0\n";
     let bed = Bed::up(&format!("id = 't'\n{db}{other}"));
     let open = |bed: &Bed| list(bed)["problems"].as_array().map(Vec::len);
@@ -453,8 +480,7 @@ fn the_exit_of_a_client_belongs_to_the_incident_of_its_unhealthy_server() {
 
 #[test]
 fn the_runs_that_a_job_misses_during_one_stop_are_one_incident() {
-    let job =
-        "[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nschedule.every = '1s'\nafter = ['db']\n";
+    let job = "[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nschedule.every = '1s'\nafter = ['db']\n";
     let bed = Bed::up(&format!(
         "id = 't'\norder = 'dependencies'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n{job}"
     ));
@@ -464,7 +490,8 @@ fn the_runs_that_a_job_misses_during_one_stop_are_one_incident() {
     let before = misses(&bed);
     bed.wait("three missed runs", |bed| misses(bed) >= before + 3);
 
-    let found: Value = serde_json::from_str(&bed.client_ok(&["incidents", "--json"])).expect("it is JSON");
+    let found: Value =
+        serde_json::from_str(&bed.client_ok(&["incidents", "--json"])).expect("it is JSON");
     let all = found["incidents"].as_array().expect("it is a list");
     assert_eq!(all.iter().filter(|it| it["kind"] == "operator").count(), 1, "{found}");
     bed.stop();
@@ -473,7 +500,11 @@ fn the_runs_that_a_job_misses_during_one_stop_are_one_incident() {
 #[test]
 fn a_restart_for_a_failed_check_is_not_blamed_on_a_dependency_that_is_back() {
     let lamp = "[[child]]\nid = 'lamp'\ncommand = 'sleep 1000'\n";
-    let server = checked("server", "restart", "after = ['lamp']\nbefore_start = 'rm -f ${dir}/server.hangs'");
+    let server = checked(
+        "server",
+        "restart",
+        "after = ['lamp']\nbefore_start = 'rm -f ${dir}/server.hangs'",
+    );
     let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{lamp}{server}"));
     let pid = bed.pid("t/server");
 

@@ -1,4 +1,5 @@
-//! External children that are watched with an ordinary probe, and the commands that read trees with external children.
+//! External children that are watched with an ordinary probe, and the commands that read trees with
+//! external children.
 
 use std::net::TcpListener;
 
@@ -19,20 +20,22 @@ fn tree(id: &str, keys: &str) -> String {
 /// Runs `check` on files with these texts, and returns its exit code and output.
 fn check(texts: &[&str]) -> (Option<i32>, String) {
     let bed = Bed::new();
-    let file = |(n, text): (usize, &&str)| bed.write(&format!("{n}.toml"), text).display().to_string();
+    let file =
+        |(n, text): (usize, &&str)| bed.write(&format!("{n}.toml"), text).display().to_string();
     let files: Vec<String> = texts.iter().enumerate().map(file).collect();
-    let output = bed.command().arg("check").args(files).output().expect("the program can be started");
+    let output =
+        bed.command().arg("check").args(files).output().expect("the program can be started");
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[test]
 fn dependents_wait_for_a_probe_and_restart_with_it_beyond_the_limit() {
-    let keys =
-        "ready = { exec = \"test -e up\" }\nhealth = { every = \"100ms\", timeout = \"1m\", misses = 1 }";
+    let keys = "ready = { exec = \"test -e up\" }\nhealth = { every = \"100ms\", timeout = \"1m\", misses = 1 }";
     let bed = Bed::started(&tree("t", keys));
     for _ in 0..2 {
-        let waits =
-            |bed: &Bed| bed.row("t/db")["waits_for"].as_str().is_some_and(|text| text.contains("exit 1"));
+        let waits = |bed: &Bed| {
+            bed.row("t/db")["waits_for"].as_str().is_some_and(|text| text.contains("exit 1"))
+        };
         bed.wait("the probe to fail", waits);
         assert_eq!(bed.state("t/app"), "waiting");
         let up = bed.write("up", "");
@@ -54,7 +57,10 @@ fn a_new_daemon_and_an_apply_restart_no_dependent() {
     let _database = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
     bed.wait_until_up();
     let (app, row) = (bed.pid("t/app"), bed.row("t/db"));
-    assert_eq!((&row["external"], &row["pid"], row.get("provider")), (&true.into(), &Value::Null, None));
+    assert_eq!(
+        (&row["external"], &row["pid"], row.get("provider")),
+        (&true.into(), &Value::Null, None)
+    );
     assert!(row["health"].is_object(), "it is watched by default: {row}");
     assert!(bed.client_ok(&["status"]).contains("external"));
 
@@ -79,11 +85,17 @@ fn keys_that_do_not_fit_are_refused() {
         (tree("t", ""), "has no probe in `ready`"),
         (tree("t", "ready = { notify = true }"), "`ready.notify` does not apply"),
         (tree("t", "ready = { tcp = \"h:1\", within = \"1s\" }"), "`ready.within` does not apply"),
-        (tree("t", "ready = { tcp = \"h:1\" }\nlost_timeout = \"1s\""), "no effect without `ready.service`"),
+        (
+            tree("t", "ready = { tcp = \"h:1\" }\nlost_timeout = \"1s\""),
+            "no effect without `ready.service`",
+        ),
         (tree("t", "ready = { service = \"acs//manager\" }"), "is not the path of a service"),
         (tree("t", "ready = { service = \"t/db\" }"), "waits for itself"),
         (tree("t", &format!("{service}\ncommand = \"true\"")), "`command` does not apply"),
-        (tree("t", &format!("{service}\nhealth = {{ tcp = \"h:1\" }}")), "no effect with `ready.service`"),
+        (
+            tree("t", &format!("{service}\nhealth = {{ tcp = \"h:1\" }}")),
+            "no effect with `ready.service`",
+        ),
         (ordinary, "`ready.service` is for external children only"),
     ] {
         let (code, output) = check(&[&text]);
@@ -97,15 +109,21 @@ fn a_tree_that_needs_etcd_does_not_run_without_it() {
     bed.write("t.toml", &tree("t", "ready = { service = \"acs/manager\" }"));
     bed.run(&["t.toml"]);
     assert_eq!(bed.wait_for_exit().code(), Some(78));
-    assert!(bed.output().contains("ready.service") && bed.output().contains("etcd"), "{}", bed.output());
+    assert!(
+        bed.output().contains("ready.service") && bed.output().contains("etcd"),
+        "{}",
+        bed.output()
+    );
 }
 
 #[test]
 fn checking_a_site_finds_cycles_and_missing_providers() {
-    let needs = |id: &str, provider: &str| tree(id, &format!("ready = {{ service = \"{provider}\" }}"));
+    let needs =
+        |id: &str, provider: &str| tree(id, &format!("ready = {{ service = \"{provider}\" }}"));
     let central = "id = \"acs\"\n[[child]]\nid = \"manager\"\ncommand = \"sleep 1\"\n";
     let antenna = needs("dv", "acs/manager");
-    // A host may both provide and depend, as long as the provider does not come after the external child.
+    // A host may both provide and depend, as long as the provider does not come after the external
+    // child.
     let mutual = format!(
         "{central}[[child]]\nid = \"far\"\nkind = \"external\"\nready = {{ service = \"dv/app\" }}\n"
     );
@@ -120,7 +138,10 @@ fn checking_a_site_finds_cycles_and_missing_providers() {
     );
     for (site, message) in [
         ([central.to_owned(), needs("dv", "acs/manger")], "did you mean \"acs/manager\"?"),
-        ([central.to_owned(), needs("dv", "weather/station")], "dv/db waits for weather/station, which none"),
+        (
+            [central.to_owned(), needs("dv", "weather/station")],
+            "dv/db waits for weather/station, which none",
+        ),
         ([needs("a", "b/app"), needs("b", "a")], "a/db waits for b/app, which needs b/db"),
         ([with_address, antenna.clone()], "dv/db waits for acs/manager, which needs acs/far"),
     ] {
@@ -147,5 +168,8 @@ fn plan_simulate_and_units_know_external_children() {
             && String::from_utf8_lossy(&native.stderr).contains("t/db: it has `ready.service`")
     );
     let auto = bed.client_ok(&["units", "generate", "t.toml"]);
-    assert!(auto.lines().any(|line| line.starts_with("ExecStart=") && line.contains(" run ")), "{auto}");
+    assert!(
+        auto.lines().any(|line| line.starts_with("ExecStart=") && line.contains(" run ")),
+        "{auto}"
+    );
 }

@@ -1,12 +1,13 @@
-//! Tests of health checks with real processes: hung services are restarted, starved services get one grace
-//! period, and checks are suspended while a dependency is down.
+//! Tests of health checks with real processes: hung services are restarted, starved services get
+//! one grace period, and checks are suspended while a dependency is down.
 
 use serde_json::Value;
 
 use crate::support::bed::{Bed, free_port, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
-/// Returns a service that answers HTTP requests on `port`. If it is paused, its clients get no response.
+/// Returns a service that answers HTTP requests on `port`. If it is paused, its clients get no
+/// response.
 fn server(id: &str, port: u16, keys: &str) -> String {
     let text = format!(
         "import socketserver\nclass H(socketserver.BaseRequestHandler):\n    def handle(self):\n        \
@@ -28,8 +29,8 @@ fn facts(bed: &Bed, path: &str, kind: &str) -> Vec<Value> {
     all.filter(|fact| fact["path"] == path && fact["kind"] == kind).collect()
 }
 
-/// A health check that detects a hang in about six seconds, which leaves enough time for a service that is
-/// merely slow.
+/// A health check that detects a hang in about six seconds, which leaves enough time for a service
+/// that is merely slow.
 const FREQUENT_CHECK: &str =
     "health = { every = \"200ms\", timeout = \"2s\", misses = 3, shutdown = \"brutal_kill\" }";
 /// A timeout for services that must never be found unhealthy.
@@ -48,15 +49,19 @@ fn a_hung_service_is_restarted_with_exactly_its_restart_group() {
     let [a, b, c] = ["t/a", "t/b", "t/c"].map(|path| bed.pid(path));
     bed.wait("some good answers", |bed| bed.row("t/b")["health"]["good"].as_u64() > Some(2));
     kill(b, libc::SIGSTOP);
-    bed.wait("b and c to restart", |bed| bed.row("t/b")["restarts"] == 1 && bed.row("t/c")["restarts"] == 1);
+    bed.wait("b and c to restart", |bed| {
+        bed.row("t/b")["restarts"] == 1 && bed.row("t/c")["restarts"] == 1
+    });
     bed.wait_until_up();
     assert_eq!(bed.pid("t/a"), a, "a starts before b, so it keeps running");
     assert!(bed.pid("t/b") != b && bed.pid("t/c") != c);
     let sick = facts(&bed, "t/b", "sick");
     assert_eq!(sick.len(), 1);
     let text = sick[0]["text"].as_str().unwrap_or_default();
-    let expected =
-        format!("its health check failed: http://127.0.0.1:{}/: no answer within 2s, 3 times", ports[1]);
+    let expected = format!(
+        "its health check failed: http://127.0.0.1:{}/: no answer within 2s, 3 times",
+        ports[1]
+    );
     assert!(text.starts_with(&expected), "{text}");
     assert_eq!((facts(&bed, "t/a", "sick").len(), facts(&bed, "t/c", "sick").len()), (0, 0));
     let reason = bed.row("t/b")["reason"].clone();
@@ -70,8 +75,9 @@ fn a_hung_service_is_restarted_with_exactly_its_restart_group() {
 #[test]
 fn a_paused_service_fails_its_tcp_check_although_linux_accepts() {
     let port = free_port();
-    let text =
-        format!("import socket, time\nl = socket.create_server(('127.0.0.1', {port}))\ntime.sleep(1000)");
+    let text = format!(
+        "import socket, time\nl = socket.create_server(('127.0.0.1', {port}))\ntime.sleep(1000)"
+    );
     let tree = format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"python3\", \"-c\", {text:?}]\n\
          ready = {{ tcp = \"127.0.0.1:{port}\" }}\n{FREQUENT_CHECK}\n"
@@ -103,15 +109,22 @@ fn health_checks_are_suspended_until_a_dependency_is_back() {
     let b = bed.pid("t/b");
     bed.wait("some good answers", |bed| bed.row("t/b")["health"]["good"].as_u64() > Some(2));
     assert!(bed.client(&["stop", "t/a"]).status.success());
-    bed.wait("the checks of b to be suspended", |bed| bed.row("t/b")["health"]["waits_for"] == "t/a");
+    bed.wait("the checks of b to be suspended", |bed| {
+        bed.row("t/b")["health"]["waits_for"] == "t/a"
+    });
     assert_eq!(bed.row("t/b")["condition"], "degraded");
-    assert_eq!(bed.row("t/b")["condition_reason"], "Its health checks fail because t/a is stopped.");
+    assert_eq!(
+        bed.row("t/b")["condition_reason"],
+        "Its health checks fail because t/a is stopped."
+    );
     assert!(bed.client(&["is-up", "t/b"]).status.success());
     let good = bed.row("t/b")["health"]["good"].clone();
     let suspended = facts(&bed, "t/b", "suspended");
     assert_eq!(suspended[0]["text"], "failed health checks do not restart it while t/a is down");
     assert!(bed.client(&["start", "t/a"]).status.success());
-    bed.wait("b to be checked again", |bed| bed.row("t/b")["health"]["good"].as_u64() > good.as_u64());
+    bed.wait("b to be checked again", |bed| {
+        bed.row("t/b")["health"]["good"].as_u64() > good.as_u64()
+    });
     let count = |kind| facts(&bed, "t/b", kind).len();
     assert_eq!((count("suspended"), count("resumed"), count("sick")), (1, 1, 0));
     assert_eq!(bed.row("t/b")["condition"], "healthy");
@@ -120,8 +133,8 @@ fn health_checks_are_suspended_until_a_dependency_is_back() {
 }
 
 /// Returns a service that sends `WATCHDOG=1` continuously and writes the count to the file `beats`.
-/// Generation `g` goes silent when the file `mute-g` exists, and sends `WATCHDOG=trigger` when `trigger-g`
-/// exists.
+/// Generation `g` goes silent when the file `mute-g` exists, and sends `WATCHDOG=trigger` when
+/// `trigger-g` exists.
 fn watchdog_service(id: &str, keys: &str) -> String {
     let text = "import os, socket, time\n\
          s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
@@ -140,7 +153,9 @@ fn watchdog_service(id: &str, keys: &str) -> String {
              time.sleep(0.05)\n";
     // The watchdog starts at readiness, because Python can take seconds to start on a busy machine.
     let ready = "ready.file = \"usec\"";
-    format!("[[child]]\nid = \"{id}\"\ncommand = [\"python3\", \"-c\", {text:?}]\n{ready}\n{keys}\n")
+    format!(
+        "[[child]]\nid = \"{id}\"\ncommand = [\"python3\", \"-c\", {text:?}]\n{ready}\n{keys}\n"
+    )
 }
 
 fn beats(bed: &Bed) -> u64 {
@@ -218,14 +233,19 @@ fn a_starved_service_gets_one_grace_period_as_root() {
 #[test]
 fn a_new_daemon_continues_the_health_checks() {
     let port = free_port();
-    let tree = format!("id = \"t\"\nintensity = 50\n[defaults]\n{FREQUENT_CHECK}\n{}", server("a", port, ""));
+    let tree = format!(
+        "id = \"t\"\nintensity = 50\n[defaults]\n{FREQUENT_CHECK}\n{}",
+        server("a", port, "")
+    );
     let bed = Bed::up(&tree);
     let a = bed.pid("t/a");
     kill_the_daemon(&bed);
     bed.wait("good answers", |bed| bed.row("t/a")["health"]["good"].as_u64() > Some(1));
     assert_eq!(bed.pid("t/a"), a);
     kill(a, libc::SIGSTOP);
-    bed.wait("another a", |bed| bed.row("t/a")["pid"].as_i64().is_some_and(|pid| pid != i64::from(a)));
+    bed.wait("another a", |bed| {
+        bed.row("t/a")["pid"].as_i64().is_some_and(|pid| pid != i64::from(a))
+    });
     bed.stop();
 }
 
@@ -257,7 +277,10 @@ fn reload_and_signal_follow_the_tree_file() {
     assert_eq!(told(&["reload", "b"]).0, Some(0));
     assert_eq!(bed.read("b").trim(), bed.pid("t/b").to_string());
     let (code, text) = told(&["reload", "c"]);
-    assert!(code == Some(1) && text.contains("cannot reload t/c: false: exit 1"), "{code:?} {text}");
+    assert!(
+        code == Some(1) && text.contains("cannot reload t/c: false: exit 1"),
+        "{code:?} {text}"
+    );
     let (code, text) = told(&["reload", "d"]);
     assert!(code == Some(64) && text.contains("hint: add reload = "), "{code:?} {text}");
     let (code, text) = told(&["signal", "t", "SIGHUP"]);
@@ -275,6 +298,8 @@ fn checks_follow_each_other_at_the_retry_interval_after_a_miss() {
          [[child]]\nid = \"b\"\ncommand = \"sleep 1000\"\n",
     );
     // A busy host gets a grace period, which uses the normal interval.
-    bed.wait("a verdict", |bed| ["sick", "starved"].iter().any(|kind| !facts(bed, "t/a", kind).is_empty()));
+    bed.wait("a verdict", |bed| {
+        ["sick", "starved"].iter().any(|kind| !facts(bed, "t/a", kind).is_empty())
+    });
     bed.stop();
 }

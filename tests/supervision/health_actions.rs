@@ -1,4 +1,5 @@
-//! Tests of the health checks that do not treat a failure as a crash: checks that only report, and memory marks.
+//! Tests of the health checks that do not treat a failure as a crash: checks that only report, and
+//! memory marks.
 
 use crate::support::bed::Bed;
 use crate::support::daemon::kill_the_daemon;
@@ -10,10 +11,14 @@ fn count(bed: &Bed, kind: &str) -> usize {
 
 /// Runs a client, and returns its output on one line.
 fn unwrapped(bed: &Bed, args: &[&str]) -> String {
-    String::from_utf8_lossy(&bed.client(args).stdout).split_whitespace().collect::<Vec<_>>().join(" ")
+    String::from_utf8_lossy(&bed.client(args).stdout)
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
-/// Returns a tree whose service holds 200 MB while the file `leak` has its PID, and that allows no crash.
+/// Returns a tree whose service holds 200 MB while the file `leak` has its PID, and that allows no
+/// crash.
 fn leaking(health: &str) -> String {
     let program = "import os, time\nheld = None\nwhile True:\n    \
         held = (held or b'x' * (200 << 20)) if os.path.exists(f'leak-{os.getpid()}') else None\n    time.sleep(0.05)";
@@ -34,7 +39,10 @@ fn a_check_that_only_reports_degrades_the_service_and_never_restarts_it() {
     let has_failed_often = |bed: &Bed| bed.row("t/a")["health"]["failing"].as_u64() > Some(6);
     bed.wait("several verdicts", has_failed_often);
     bed.wait("the probe to get MAINPID", |bed| bed.read("pid").trim() == pid.to_string());
-    assert!(unwrapped(&bed, &["why", "t/a"]).contains("is running, but fails its health check: exec sh"));
+    assert!(
+        unwrapped(&bed, &["why", "t/a"])
+            .contains("is running, but fails its health check: exec sh")
+    );
     assert!(unwrapped(&bed, &["status", "t/a"]).contains("only reported"));
 
     kill_the_daemon(&bed);
@@ -50,7 +58,10 @@ fn a_check_that_only_reports_degrades_the_service_and_never_restarts_it() {
 #[test]
 fn a_service_above_its_memory_mark_gets_an_uncounted_restart_unless_it_is_held() {
     let bed = Bed::up(&leaking("misses = 2"));
-    assert!(unwrapped(&bed, &["plan", "tree.toml"]).contains("(orderly restart above 100M of memory): a"));
+    assert!(
+        unwrapped(&bed, &["plan", "tree.toml"])
+            .contains("(orderly restart above 100M of memory): a")
+    );
     bed.client_ok(&["hold", "t/a"]);
     bed.client_ok(&["upgrade"]);
     let first = bed.pid("t/a");
@@ -98,10 +109,14 @@ fn a_memory_mark_restarts_a_pool_one_instance_at_a_time() {
     );
     let steps = |bed: &Bed| -> Vec<String> {
         let events = bed.client_ok(&["events", "--json"]);
-        let events =
-            events.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
+        let events = events
+            .lines()
+            .map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
         let kinds = events.filter_map(|event| event["kind"].as_str().map(str::to_owned));
-        kinds.skip_while(|kind| kind != "asked").filter(|kind| kind == "asked" || kind == "ready").collect()
+        kinds
+            .skip_while(|kind| kind != "asked")
+            .filter(|kind| kind == "asked" || kind == "ready")
+            .collect()
     };
 
     bed.write("leak", "");

@@ -62,7 +62,10 @@ fn an_incident_has_its_cause_consequences_output_and_the_commands_that_ended_it(
 
     let found = incidents(&bed, &[]);
     let [stop, crash, parked] = found.as_slice() else { panic!("{found:#?}") };
-    assert_eq!([&stop["kind"], &stop["path"], &stop["outcome"]], ["operator", "t/pair/once", "open"]);
+    assert_eq!(
+        [&stop["kind"], &stop["path"], &stop["outcome"]],
+        ["operator", "t/pair/once", "open"]
+    );
     assert_eq!(
         [&crash["kind"], &crash["path"], &crash["cause"]],
         ["failure", "t/pair/first", "killed by SIGKILL"]
@@ -72,21 +75,27 @@ fn an_incident_has_its_cause_consequences_output_and_the_commands_that_ended_it(
         (&json!(["t/pair/second"]), &json!("last words"))
     );
     assert_eq!((&parked["ended"], &parked["down"]), (&Value::Null, &json!(["t/frail"])));
-    assert!(parked["escalations"].to_string().contains("parked until started manually"), "{parked}");
+    assert!(
+        parked["escalations"].to_string().contains("parked until started manually"),
+        "{parked}"
+    );
     assert_eq!(incidents(&bed, &["second"]), std::slice::from_ref(crash));
 
     // A failure that is still open is listed even if it began before the range.
     bed.client_ok(&["hold", "second"]);
     let recent = incidents(&bed, &["--since", "0s"]);
-    let old = recent.iter().find(|one| one["path"] == "t/frail").unwrap_or_else(|| panic!("{recent:#?}"));
+    let old =
+        recent.iter().find(|one| one["path"] == "t/frail").unwrap_or_else(|| panic!("{recent:#?}"));
     assert_eq!((&old["id"], &old["escalations"]), (&parked["id"], &parked["escalations"]));
     assert!(recent.iter().all(|one| one["path"] != "t/pair/first"), "{recent:#?}");
     assert_eq!(incidents(&bed, &["--until", "1h"]), [] as [Value; 0]);
 
     bed.client_ok(&["start", "frail", "-m", "cable replaced"]);
     let check = |found: &[Value]| {
-        let parked =
-            found.iter().find(|one| one["path"] == "t/frail").unwrap_or_else(|| panic!("{found:#?}"));
+        let parked = found
+            .iter()
+            .find(|one| one["path"] == "t/frail")
+            .unwrap_or_else(|| panic!("{found:#?}"));
         let action = &parked["actions"][0];
         assert_eq!(
             [&parked["outcome"], &action["action"], &action["text"]],
@@ -95,21 +104,29 @@ fn an_incident_has_its_cause_consequences_output_and_the_commands_that_ended_it(
     };
     check(&incidents(&bed, &[]));
     let text = bed.client_ok(&["incidents"]);
-    for expected in
-        ["t/pair/first: killed by SIGKILL", "also affected: t/pair/second", "last words", "cable replaced"]
-    {
+    for expected in [
+        "t/pair/first: killed by SIGKILL",
+        "also affected: t/pair/second",
+        "last words",
+        "cable replaced",
+    ] {
         assert!(text.contains(expected), "{text}");
     }
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
-    assert_eq!(bed.client(&["incidents", "--since", "1h", "--until", "2h"]).status.code(), Some(64));
+    assert_eq!(
+        bed.client(&["incidents", "--since", "1h", "--until", "2h"]).status.code(),
+        Some(64)
+    );
 
-    // Without a daemon, the history gives the same answer, and the exit code shows that no daemon is running.
+    // Without a daemon, the history gives the same answer, and the exit code shows that no daemon
+    // is running.
     kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait_for_exit();
     let state = bed.path().join("state");
     for paths in [&[][..], &["frail"]] {
         let out = bed.client(
-            &[&["incidents", "--json", "--state", state.to_str().expect("UTF-8")][..], paths].concat(),
+            &[&["incidents", "--json", "--state", state.to_str().expect("UTF-8")][..], paths]
+                .concat(),
         );
         assert_eq!(out.status.code(), Some(69));
         check(&parse(&out.stdout));
@@ -124,7 +141,8 @@ fn the_impact_of_a_restart_is_what_the_restart_does() {
         write!(socket, "GET /v1/impact?path={path} HTTP/1.0\r\n\r\n").expect("the request is sent");
         let mut response = String::new();
         socket.read_to_string(&mut response).expect("a response");
-        serde_json::from_str::<Value>(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON")
+        serde_json::from_str::<Value>(response.split_once("\r\n\r\n").expect("a body").1)
+            .expect("JSON")
     };
     let pair = ["t/pair/first", "t/pair/second", "t/pair/once"];
     assert_eq!(impact("pair")["stop"], json!({"stops": pair, "stays_up": ["t/frail"]}));
@@ -153,8 +171,8 @@ fn the_impact_of_a_restart_is_what_the_restart_does() {
 fn an_upgrade_is_planned_and_a_crash_of_the_daemon_is_not() {
     let bed = Bed::up("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n");
     let planned = |bed: &Bed| -> Vec<bool> {
-        let found: Value =
-            serde_json::from_slice(&bed.client(&["incidents", "--json"]).stdout).unwrap_or_default();
+        let found: Value = serde_json::from_slice(&bed.client(&["incidents", "--json"]).stdout)
+            .unwrap_or_default();
         let all = found["incidents"].as_array().into_iter().flatten();
         all.filter(|it| it["kind"] == "host").map(|it| it["planned"] == true).collect()
     };

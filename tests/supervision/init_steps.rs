@@ -1,10 +1,10 @@
-//! Tests one-shots that prepare a tree: what waits for them, and the environment files that they write.
+//! Tests one-shots that prepare a tree: what waits for them, and the environment files that they
+//! write.
 
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
 
-const WEB: &str =
-    "[[child]]\nid = 'web'\ncommand = ['sh', '-c', 'echo $KEY/$GONE/$FIXED >> seen; exec sleep 1000']\n";
+const WEB: &str = "[[child]]\nid = 'web'\ncommand = ['sh', '-c', 'echo $KEY/$GONE/$FIXED >> seen; exec sleep 1000']\n";
 
 fn step(keys: &str, script: &str) -> String {
     format!("[[child]]\nid = 'step'\n{keys}\ncommand = ['sh', '-c', '{script}']\n")
@@ -20,7 +20,8 @@ fn a_failed_migration_holds_back_the_application_even_across_a_daemon_crash() {
 
     let is_held_back = |bed: &Bed| {
         let rows = bed.status();
-        rows.iter().any(|row| row["state"] == "parked") && rows.iter().any(|row| row["waits_for"] == "t/step")
+        rows.iter().any(|row| row["state"] == "parked")
+            && rows.iter().any(|row| row["waits_for"] == "t/step")
     };
     bed.wait("the application to wait", is_held_back);
     kill_the_daemon(&bed);
@@ -48,9 +49,11 @@ fn a_failed_init_step_stops_the_tree_with_its_status_in_either_order() {
 
 #[test]
 fn a_service_gets_the_file_that_a_step_has_written() {
-    for (kind, file, old) in
-        [("init", "env", None), ("oneshot", "-env", None), ("oneshot", "env", Some("KEY=old\nGONE=old\n"))]
-    {
+    for (kind, file, old) in [
+        ("init", "env", None),
+        ("oneshot", "-env", None),
+        ("oneshot", "env", Some("KEY=old\nGONE=old\n")),
+    ] {
         let mut bed = Bed::new();
         old.inspect(|old| drop(bed.write("env", old)));
         let step = step(&format!("kind = '{kind}'"), "(echo KEY=new; echo FIXED=file) > env");
@@ -70,9 +73,10 @@ fn a_service_gets_the_file_that_a_step_has_written() {
 
 #[test]
 fn a_file_that_a_step_writes_or_links_is_no_change_of_the_tree() {
-    for script in
-        ["echo >> runs; echo KEY=$(wc -l < runs) > env", "echo >> runs; ln -sfn env$(wc -l < runs) env"]
-    {
+    for script in [
+        "echo >> runs; echo KEY=$(wc -l < runs) > env",
+        "echo >> runs; ln -sfn env$(wc -l < runs) env",
+    ] {
         let mut bed = Bed::new();
         bed.write("env1", "KEY=1\n");
         bed.write("env2", "KEY=2\n");
@@ -84,7 +88,9 @@ fn a_file_that_a_step_writes_or_links_is_no_change_of_the_tree() {
         for run in 1..=2 {
             bed.run(&["tree.toml"]);
             bed.client_ok(&["is-up", "--wait", "10m"]);
-            bed.wait("the values of this run", |bed| bed.read("seen").ends_with(&format!("{run}//\n")));
+            bed.wait("the values of this run", |bed| {
+                bed.read("seen").ends_with(&format!("{run}//\n"))
+            });
             let pid = bed.pid("t/web");
 
             bed.client_ok(&["apply", "tree.toml"]);

@@ -53,14 +53,24 @@ impl Actor for Camera {
     type State = ActorRef<Command>;
     type Arguments = ();
 
-    async fn pre_start(&self, myself: ActorRef<Command>, (): ()) -> Result<Self::State, ActorProcessingErr> {
-        let (shutter, _) = Actor::spawn_linked(None, Shutter(self.0.clone()), (), myself.get_cell()).await?;
+    async fn pre_start(
+        &self,
+        myself: ActorRef<Command>,
+        (): (),
+    ) -> Result<Self::State, ActorProcessingErr> {
+        let (shutter, _) =
+            Actor::spawn_linked(None, Shutter(self.0.clone()), (), myself.get_cell()).await?;
         tokio::time::sleep(Duration::from_millis(100)).await;
         self.0.lock().expect("a log").push("open");
         Ok(shutter)
     }
 
-    async fn handle(&self, _: ActorRef<Command>, command: Command, shutter: &mut Self::State) -> Outcome {
+    async fn handle(
+        &self,
+        _: ActorRef<Command>,
+        command: Command,
+        shutter: &mut Self::State,
+    ) -> Outcome {
         let fails = matches!(command, Command::CloseAndFail);
         shutter.cast(command)?;
         if fails {
@@ -108,8 +118,11 @@ async fn an_actor_restarts_only_when_its_linked_actors_have_exited() {
 async fn the_panic_of_a_linked_actor_is_a_crash_that_why_finds_in_the_history() {
     let (bed, handle, log) = (Bed::new(), ActorHandle::new(), Log::default());
     let history = bed.path().join("events");
-    let running =
-        Builder::new(camera(&handle, &log)).history(&history).start().await.expect("the tree starts");
+    let running = Builder::new(camera(&handle, &log))
+        .history(&history)
+        .start()
+        .await
+        .expect("the tree starts");
     handle.send(Command::Jam, timeout()).await.expect("it is running");
     // A transient child comes back only after a crash.
     wait_for(&log, 2).await;
@@ -119,7 +132,10 @@ async fn the_panic_of_a_linked_actor_is_a_crash_that_why_finds_in_the_history() 
         assert!(String::from_utf8_lossy(&output.stdout).contains("t/camera"), "{output:?}");
     }
     let events = bed.read("events/history.jsonl");
-    assert!(events.contains("its linked actor") && events.contains("the shutter is stuck"), "{events}");
+    assert!(
+        events.contains("its linked actor") && events.contains("the shutter is stuck"),
+        "{events}"
+    );
 }
 
 #[tokio::test]
@@ -181,8 +197,9 @@ async fn a_second_signal_ends_a_program_whose_task_blocks_its_thread() {
     let pid = host.0.id();
     wait::until("the signal handler", || {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let caught =
-            status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:\t")?, 16).ok());
+        let caught = status
+            .lines()
+            .find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:\t")?, 16).ok());
         caught.is_some_and(|mask| mask & (1 << (libc::SIGTERM - 1)) != 0)
     });
     kill(pid.cast_signed(), libc::SIGTERM);

@@ -1,4 +1,5 @@
-//! Tests that removed children leave nothing behind, and that queries read no more of the history than they need.
+//! Tests that removed children leave nothing behind, and that queries read no more of the history
+//! than they need.
 
 use std::fs;
 use std::path::Path;
@@ -34,19 +35,24 @@ fn tree_with(name: &str) -> String {
     )
 }
 
-/// Returns the open files of the keeper and the daemon, and the entries of `directories`, that have `name` in their path.
+/// Returns the open files of the keeper and the daemon, and the entries of `directories`, that have
+/// `name` in their path.
 fn traces(bed: &Bed, directories: &[&Path], name: &str) -> Vec<String> {
-    let entries =
-        |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let entries = |directory: &Path| {
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
     let pids = [bed.keeper_pid(), daemon_pid(bed).expect("a daemon runs")];
-    let open =
-        pids.into_iter().flat_map(|pid| entries(Path::new(&format!("/proc/{pid}/fd"))).collect::<Vec<_>>());
-    let all =
-        open.filter_map(|fd| fs::read_link(fd).ok()).chain(directories.iter().copied().flat_map(entries));
+    let open = pids
+        .into_iter()
+        .flat_map(|pid| entries(Path::new(&format!("/proc/{pid}/fd"))).collect::<Vec<_>>());
+    let all = open
+        .filter_map(|fd| fs::read_link(fd).ok())
+        .chain(directories.iter().copied().flat_map(entries));
     all.map(|path| path.display().to_string()).filter(|path| path.contains(name)).collect()
 }
 
-/// Replaces a subtree and a whole tree, and waits until nothing is left of them in `directories` or among the open files.
+/// Replaces a subtree and a whole tree, and waits until nothing is left of them in `directories` or
+/// among the open files.
 fn check_removal(bed: &Bed, directories: &[&Path]) {
     bed.client_ok(&["start", "t/old-part/pool"]);
     bed.write("guest.toml", &SLEEPER.replace("\"t\"", "\"old-tree\""));
@@ -57,7 +63,9 @@ fn check_removal(bed: &Bed, directories: &[&Path]) {
     bed.write("tree.toml", &tree_with("new-part"));
     bed.client_ok(&["apply", "tree.toml"]);
     bed.client_ok(&["apply", "--remove", "old-tree"]);
-    bed.wait("the removed children to be released", |bed| traces(bed, directories, "/old-").is_empty());
+    bed.wait("the removed children to be released", |bed| {
+        traces(bed, directories, "/old-").is_empty()
+    });
 }
 
 #[test]
@@ -126,7 +134,9 @@ fn a_spared_process_of_a_removed_service_can_still_write() {
     bed.wait("the other children to be released", |bed| traces(bed, &[], "/old-").is_empty());
     let spared = bed.read("spared").trim().parse().expect("a PID");
     bed.write("go", "");
-    bed.wait("its output and exit", |bed| bed.read("b.log").contains("still here") && !is_alive(spared));
+    bed.wait("its output and exit", |bed| {
+        bed.read("b.log").contains("still here") && !is_alive(spared)
+    });
     bed.stop();
 }
 
@@ -135,13 +145,16 @@ fn the_applied_copy_keeps_only_the_files_of_the_running_release() {
     let bed = Bed::up(SLEEPER);
     for release in 0..4 {
         bed.write(&format!("release-{release}.env"), &format!("RELEASE={release}\n"));
-        let tree =
-            SLEEPER.replace("\"t\"", "\"u\"") + &format!("environment_file = \"release-{release}.env\"\n");
+        let tree = SLEEPER.replace("\"t\"", "\"u\"")
+            + &format!("environment_file = \"release-{release}.env\"\n");
         bed.write("other.toml", &tree);
         bed.client_ok(&["apply", "other.toml"]);
     }
     let saved = bed.read("state/t/run/applied.json");
-    assert_eq!([0, 1, 2, 3].map(|n| saved.contains(&format!("RELEASE={n}"))), [false, false, false, true]);
+    assert_eq!(
+        [0, 1, 2, 3].map(|n| saved.contains(&format!("RELEASE={n}"))),
+        [false, false, false, true]
+    );
     // The next daemon and an undo must find all that they need among the copies.
     for file in ["tree.toml", "other.toml", "release-2.env", "release-3.env"] {
         fs::remove_file(bed.path().join(file)).expect("it exists");
@@ -167,7 +180,8 @@ impl History {
         let fact = format!(
             r#"{{"seq":{seq},"at":{at},"incident":{incident},"path":"{path}","generation":1,"kind":"{kind}","text":"{kind}","fields":{fields}}}"#
         );
-        self.text += &format!("{{\"crc\":\"{:08x}\",\"fact\":{fact}}}\n", crc32fast::hash(fact.as_bytes()));
+        self.text +=
+            &format!("{{\"crc\":\"{:08x}\",\"fact\":{fact}}}\n", crc32fast::hash(fact.as_bytes()));
     }
 
     /// Returns one boot, in which `t/a` is down for two seconds in each of 1500 incidents.
@@ -197,15 +211,23 @@ fn run_counted(bed: &Bed, args: &[&str]) -> (String, u64) {
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", r#""$@" 2>&1; cat /proc/$$/io >&2"#, "sh"]).arg(program()).args(args);
     let template = bed.command();
-    shell.envs(template.get_envs().filter_map(|(name, value)| Some((name, value?)))).current_dir(bed.path());
+    shell
+        .envs(template.get_envs().filter_map(|(name, value)| Some((name, value?))))
+        .current_dir(bed.path());
     let out = shell.output().expect("the shell runs");
-    (String::from_utf8_lossy(&out.stdout).into_owned(), bytes_read(&String::from_utf8_lossy(&out.stderr)))
+    (
+        String::from_utf8_lossy(&out.stdout).into_owned(),
+        bytes_read(&String::from_utf8_lossy(&out.stderr)),
+    )
 }
 
-/// Starts a tree whose history has two earlier boots, 100 and 50 days ago, in one file each. Also returns the size of a file.
+/// Starts a tree whose history has two earlier boots, 100 and 50 days ago, in one file each. Also
+/// returns the size of a file.
 fn with_long_history(between: impl FnOnce(&mut History)) -> (Bed, u64) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64;
-    let (first, mut second) = (History::of_boot(now - 2400 * HOUR), History::of_boot(now - 1200 * HOUR));
+    let now =
+        SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64;
+    let (first, mut second) =
+        (History::of_boot(now - 2400 * HOUR), History::of_boot(now - 1200 * HOUR));
     between(&mut second);
     let mut bed = Bed::new();
     fs::create_dir_all(bed.path().join("state/t/history")).expect("a directory");
@@ -229,14 +251,19 @@ fn figures(json: &str) -> [u64; 3] {
 fn questions_about_the_present_do_not_read_the_old_history() {
     let (mut bed, file_size) = with_long_history(|_| {});
     let daemon = daemon_pid(&bed).expect("a daemon runs");
-    let by_daemon = || bytes_read(&fs::read_to_string(format!("/proc/{daemon}/io")).expect("it runs"));
+    let by_daemon =
+        || bytes_read(&fs::read_to_string(format!("/proc/{daemon}/io")).expect("it runs"));
     assert!(by_daemon() < file_size, "the daemon read {} bytes to start", by_daemon());
     assert_eq!(figures(&bed.client_ok(&["availability", "--json"]))[1..], [3000, 6_000_000]);
     kill(bed.pid("t/a"), libc::SIGKILL);
     bed.wait("the restart", |bed| bed.row("t/a")["restarts"] == 1 && bed.state("t/a") == "up");
     let before = by_daemon();
     assert_eq!(figures(&bed.client_ok(&["availability", "--json", "--since", "1h"]))[1], 1);
-    assert!(by_daemon() - before < file_size / 2, "the second query read {} bytes", by_daemon() - before);
+    assert!(
+        by_daemon() - before < file_size / 2,
+        "the second query read {} bytes",
+        by_daemon() - before
+    );
 
     let check = |bed: &Bed, args: &[&str], expected: &str| {
         let (text, bytes) = run_counted(bed, args);

@@ -1,5 +1,5 @@
-//! Tests with more services than the keeper starts at a time. All of them must start without exceeding the
-//! descriptor limit.
+//! Tests with more services than the keeper starts at a time. All of them must start without
+//! exceeding the descriptor limit.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -12,13 +12,17 @@ use crate::support::daemon::daemon_pid;
 
 /// Returns this many services, as TOML tables with the name `table`.
 fn sleepers(table: &str, services: usize) -> String {
-    (0..services).map(|n| format!("[[{table}]]\nid = \"s{n}\"\ncommand = [\"sleep\", \"1000\"]\n")).collect()
+    (0..services)
+        .map(|n| format!("[[{table}]]\nid = \"s{n}\"\ncommand = [\"sleep\", \"1000\"]\n"))
+        .collect()
 }
 
 /// Returns a tree of this many independent services, each with these keys.
 fn tree(services: usize, keys: &str) -> String {
     let children = sleepers("child", services);
-    format!("id = \"t\"\norder = \"dependencies\"\nintensity = 10000\n[defaults]\n{keys}\n{children}")
+    format!(
+        "id = \"t\"\norder = \"dependencies\"\nintensity = 10000\n[defaults]\n{keys}\n{children}"
+    )
 }
 
 /// Limits a command to `most` descriptors, in a way that even root cannot raise.
@@ -43,7 +47,8 @@ fn simultaneous_starts_and_hooks_stay_within_the_descriptor_limit_as_root() {
     let mut bed = Bed::new();
     let log = bed.path().join("ran");
     let note = |what: &str| format!("[\"sh\", \"-c\", \"echo {what} >> {}\"]", log.display());
-    // The timeout is long because two commands must run within it, however little CPU time the test gets.
+    // The timeout is long because two commands must run within it, however little CPU time the test
+    // gets.
     let keys = format!(
         "shutdown = \"2m\"\noutput = \"null\"\nbefore_start = [{}]\nstop = {{ command = {} }}\nafter_stop = [{}]",
         note("before"),
@@ -57,7 +62,8 @@ fn simultaneous_starts_and_hooks_stay_within_the_descriptor_limit_as_root() {
     let status = bed.wait_for_exit();
     let (ran, output) = (bed.read("ran"), bed.output());
     assert!(status.success(), "{status}: {:#?}", output.lines().rev().take(10).collect::<Vec<_>>());
-    let counts = ["before", "stop", "after"].map(|what| ran.lines().filter(|line| *line == what).count());
+    let counts =
+        ["before", "stop", "after"].map(|what| ran.lines().filter(|line| *line == what).count());
     assert_eq!(counts, [SERVICES; 3]);
     let wrong = output.lines().find(|line| line.contains("failed") || line.contains("descriptors"));
     assert_eq!(wrong, None);
@@ -65,13 +71,14 @@ fn simultaneous_starts_and_hooks_stay_within_the_descriptor_limit_as_root() {
 
 /// Starts this many services below `t/many`, each with these keys.
 fn up_below_many(services: usize, keys: &str) -> Bed {
-    let head =
-        format!("id = \"t\"\n[defaults]\n{keys}\n[[child]]\nid = \"many\"\norder = \"dependencies\"\n");
+    let head = format!(
+        "id = \"t\"\n[defaults]\n{keys}\n[[child]]\nid = \"many\"\norder = \"dependencies\"\n"
+    );
     Bed::up(&(head + &sleepers("child.child", services)))
 }
 
-/// Starts and stops this many services below `t/many`, and then pauses the keeper, which handles no requests
-/// until SIGCONT.
+/// Starts and stops this many services below `t/many`, and then pauses the keeper, which handles no
+/// requests until SIGCONT.
 fn with_paused_keeper(services: usize) -> Bed {
     let bed = up_below_many(services, "");
     bed.client_ok(&["stop", "t/many"]);
@@ -105,7 +112,10 @@ fn a_queued_start_that_is_stopped_never_runs() {
     assert!(stop.wait().expect("it ends").success());
     start.wait().expect("it ends");
     let started = bed.client_ok(&["events", "t/many"]).matches("started, pid").count();
-    assert!((SERVICES..SERVICES * 3 / 2).contains(&started), "{started} starts, the first ones among them");
+    assert!(
+        (SERVICES..SERVICES * 3 / 2).contains(&started),
+        "{started} starts, the first ones among them"
+    );
     bed.stop();
 }
 
@@ -120,7 +130,10 @@ fn the_next_daemon_runs_queued_starts_without_counting_a_crash() {
     start.wait().expect("it ends");
     bed.wait_until_up();
     let facts = bed.client_ok(&["events", "t/many"]);
-    assert_eq!(facts.lines().find(|fact| fact.contains("restart") || fact.contains("failed")), None);
+    assert_eq!(
+        facts.lines().find(|fact| fact.contains("restart") || fact.contains("failed")),
+        None
+    );
     let rows = bed.status();
     assert_eq!(rows.iter().filter(|row| row["pid"].is_number()).count(), SERVICES);
     bed.stop();
@@ -148,8 +161,9 @@ fn the_timeout_of_a_queued_stop_command_counts_from_its_launch() {
     kill(bed.keeper_pid(), libc::SIGCONT);
     bed.wait("all stop commands", |bed| bed.read("ran").len() == SERVICES);
     // Timestamps are rounded, so a difference of one millisecond means nothing.
-    let has_moved =
-        |(now, before): &(Timestamp, &Timestamp)| now.as_millisecond() > before.as_millisecond() + 2;
+    let has_moved = |(now, before): &(Timestamp, &Timestamp)| {
+        now.as_millisecond() > before.as_millisecond() + 2
+    };
     bed.wait("the deadlines to move", |bed| {
         deadlines(bed).into_iter().zip(&before).filter(has_moved).count() > SERVICES / 2
     });
@@ -161,15 +175,21 @@ fn the_timeout_of_a_queued_stop_command_counts_from_its_launch() {
 #[test]
 fn a_stuck_queue_does_not_keep_stops_from_timing_out() {
     const SERVICES: usize = 200;
-    let bed =
-        up_below_many(SERVICES, "output = \"null\"\nshutdown = \"300ms\"\nstop = { command = [\"true\"] }");
+    let bed = up_below_many(
+        SERVICES,
+        "output = \"null\"\nshutdown = \"300ms\"\nstop = { command = [\"true\"] }",
+    );
     kill(bed.keeper_pid(), libc::SIGSTOP);
     let began = Instant::now();
     let mut stop = spawn_command(&bed, "stop");
     bed.wait("all to be killed", |bed| {
-        bed.client_ok(&["events", "t/many", "--json"]).matches("\"kind\":\"killed\"").count() == SERVICES
+        bed.client_ok(&["events", "t/many", "--json"]).matches("\"kind\":\"killed\"").count()
+            == SERVICES
     });
-    assert!(began.elapsed() > Duration::from_millis(540), "the first 250 ms in the queue do not count");
+    assert!(
+        began.elapsed() > Duration::from_millis(540),
+        "the first 250 ms in the queue do not count"
+    );
     kill(bed.keeper_pid(), libc::SIGCONT);
     assert!(stop.wait().expect("it ends").success());
     bed.stop();
@@ -180,7 +200,9 @@ fn check_warns_about_a_descriptor_limit_that_is_too_low() {
     let bed = Bed::new();
     let file = bed.write("tree.toml", &tree(400, ""));
     let check = |most| {
-        let output = with_descriptors(bed.command().arg("check").arg(&file), most).output().expect("it runs");
+        let output = with_descriptors(bed.command().arg("check").arg(&file), most)
+            .output()
+            .expect("it runs");
         assert!(output.status.success(), "a warning at most");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };

@@ -85,7 +85,10 @@ fn a_hook_or_an_earlier_child_may_provide_the_program() {
     ] {
         let bed = start(&tree);
         let text = apply(&bed, &["--var", "program=bin/two", "--dry-run"], 0);
-        assert!(text.contains("note: the program bin/two of t/web was not found"), "{tree}: {text}");
+        assert!(
+            text.contains("note: the program bin/two of t/web was not found"),
+            "{tree}: {text}"
+        );
         apply(&bed, &["--var", "program=bin/two"], 0);
         bed.stop();
     }
@@ -99,7 +102,10 @@ fn a_one_shot_is_examined_if_a_running_service_would_wait_for_it() {
     let pid = bed.pid("t/web");
     for args in [&["--var", "step=bin/two", "--dry-run"][..], &["--var", "step=bin/two"]] {
         let text = apply(&bed, args, 1);
-        assert!(text.contains("bin/two of t/migrate") && text.contains("no service was stopped"), "{text}");
+        assert!(
+            text.contains("bin/two of t/migrate") && text.contains("no service was stopped"),
+            "{text}"
+        );
     }
     assert_eq!(bed.pid("t/web"), pid);
 

@@ -117,7 +117,10 @@ fn an_apply_restarts_a_service_that_was_started_from_withdrawn_files() {
     assert_eq!(bed.read("served"), "two\n");
 
     let status = bed.client_ok(&["status"]);
-    assert!(status.contains("have been restored") && status.contains("woodward restart t/web"), "{status}");
+    assert!(
+        status.contains("have been restored") && status.contains("woodward restart t/web"),
+        "{status}"
+    );
     let db = bed.pid("t/db");
     bed.client_ok(&["apply"]);
     assert_eq!((bed.read("served"), bed.read("migrations")), ("one\n".into(), "run\n".into()));
@@ -173,8 +176,9 @@ fn a_new_daemon_deploys_nothing_and_a_cold_start_records_what_it_finds() {
 fn two_trees_that_name_the_same_file_are_deployed_separately() {
     let mut bed = Bed::new();
     bed.write("code", "1");
-    let tree =
-        |id: &str| format!("id = '{id}'\n[[child]]\nid = 'w'\ncommand = 'sleep 1000'\nfiles = 'code'\n");
+    let tree = |id: &str| {
+        format!("id = '{id}'\n[[child]]\nid = 'w'\ncommand = 'sleep 1000'\nfiles = 'code'\n")
+    };
     let files = ["a", "b"].map(|id| bed.write(&format!("{id}.toml"), &tree(id)));
     bed.run(&files);
     bed.wait_until_up();
@@ -282,7 +286,10 @@ fn an_apply_names_a_changed_file_that_it_takes_for_data() {
     });
     assert!(bed.client_ok(&["apply", "--dry-run"]).contains("example.org.db"));
 
-    bed.write("tree.toml", &TREE.replace(r#"["current"]"#, r#"["current", "current/example.org.db"]"#));
+    bed.write(
+        "tree.toml",
+        &TREE.replace(r#"["current"]"#, r#"["current", "current/example.org.db"]"#),
+    );
     bed.client_ok(&["apply"]);
     let web = bed.pid("t/web");
     bed.write("one/example.org.db", "www IN A 192.0.2.2");

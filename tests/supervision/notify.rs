@@ -1,4 +1,5 @@
-//! Tests of sd_notify(3) with real services: which senders are accepted, and the effect of each message.
+//! Tests of sd_notify(3) with real services: which senders are accepted, and the effect of each
+//! message.
 
 use std::process::Command;
 
@@ -7,8 +8,8 @@ use serde_json::Value;
 use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::kill_the_daemon;
 
-/// The Python prelude of a test service. `say` sends a message, optionally with descriptors, and `wait` waits
-/// for a file.
+/// The Python prelude of a test service. `say` sends a message, optionally with descriptors, and
+/// `wait` waits for a file.
 const SERVICE: &str = "\
 import os, signal, socket, sys, time
 a = os.environ['NOTIFY_SOCKET']
@@ -19,7 +20,8 @@ def wait(name):
     while not os.path.exists(name): time.sleep(0.01)
 ";
 
-/// Returns a child that runs `text` after [`SERVICE`], with an interpreter that every user may execute.
+/// Returns a child that runs `text` after [`SERVICE`], with an interpreter that every user may
+/// execute.
 pub fn child(id: &str, text: &str, keys: &str) -> String {
     format!(
         "[[child]]\nid = {id:?}\ncommand = [\"/usr/bin/python3\", \"-c\", {:?}]\n{keys}\n",
@@ -51,8 +53,12 @@ fn extend_timeout_prolongs_both_start_and_stop() {
                 say('EXTEND_TIMEOUT_USEC=60000000')\ntime.sleep(3.3)\nsay('READY=1')\n\
                 while True: time.sleep(1000)";
     let keys = "ready = { notify = true, within = \"3s\" }\nshutdown = \"3s\"";
-    // On a busy machine, the service may time out before it has asked for more time, so it must be retried.
-    let bed = Bed::up(&format!("id = \"t\"\nintensity = 1000\n{}backoff = false\n", child("s", text, keys)));
+    // On a busy machine, the service may time out before it has asked for more time, so it must be
+    // retried.
+    let bed = Bed::up(&format!(
+        "id = \"t\"\nintensity = 1000\n{}backoff = false\n",
+        child("s", text, keys)
+    ));
     for _ in 0..5 {
         bed.client_ok(&["stop", "t/s"]);
         if bed.path().join("asked").exists() {
@@ -75,7 +81,11 @@ fn mainpid_hands_the_service_over_to_another_process() {
     bed.wait("the first process to be gone", |bed| facts(bed, "t/s", "main_process") == 1);
     let (second, generation) = (bed.pid("t/s"), bed.generation("t/s"));
     kill_the_daemon(&bed);
-    assert_eq!((bed.pid("t/s"), bed.generation("t/s")), (second, generation), "the next daemon finds it");
+    assert_eq!(
+        (bed.pid("t/s"), bed.generation("t/s")),
+        (second, generation),
+        "the next daemon finds it"
+    );
     kill(second, libc::SIGKILL);
     bed.wait("its restart", |bed| bed.row("t/s")["restarts"] == 1);
     assert!(!is_alive(second));
@@ -161,7 +171,8 @@ fn a_message_sent_just_before_exit_is_not_lost() {
     let ends = |bed: &Bed| {
         let output = bed.client(&["events", "--json"]);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let ends = text.lines().filter(|line| line.contains("\"kind\":\"ended\"")).map(str::to_owned);
+        let ends =
+            text.lines().filter(|line| line.contains("\"kind\":\"ended\"")).map(str::to_owned);
         ends.collect::<Vec<String>>()
     };
     bed.wait("all to have ended", |bed| ends(bed).len() == 50);

@@ -1,5 +1,5 @@
-//! Short runs of the random operators in `tests/operator`. `make operator-proof`, `make deploy-proof` and
-//! `make witness` are the long ones.
+//! Short runs of the random operators in `tests/operator`. `make operator-proof`,
+//! `make deploy-proof` and `make witness` are the long ones.
 
 use std::process::Command;
 

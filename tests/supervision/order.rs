@@ -1,4 +1,5 @@
-//! `after` across groups in an apply, and `optional_after`, judged by the order in which real processes start and stop.
+//! `after` across groups in an apply, and `optional_after`, judged by the order in which real
+//! processes start and stop.
 
 use crate::support::bed::{Bed, kill};
 
@@ -28,7 +29,8 @@ after = ["iocs"]
   ready.log = "ready"
 "#;
 
-/// Returns what the services have done since the last call: `+NAME` for a start and `-NAME` for a cleanup.
+/// Returns what the services have done since the last call: `+NAME` for a start and `-NAME` for a
+/// cleanup.
 fn take_trail(bed: &Bed) -> String {
     let trail = bed.read("trail");
     bed.write("trail", "");
@@ -63,7 +65,8 @@ fn an_apply_keeps_a_service_up_until_its_optional_group_is_ready() {
     let preview = bed.client_ok(&["apply", "--dry-run"]);
     assert!(preview.contains("    keeps running while it waits for t/iocs/ioc\n"), "{preview}");
     let forecast: serde_json::Value =
-        serde_json::from_str(&bed.client_ok(&["apply", "--dry-run", "--json"])).expect("one line of JSON");
+        serde_json::from_str(&bed.client_ok(&["apply", "--dry-run", "--json"]))
+            .expect("one line of JSON");
     assert_eq!(forecast["waits"][0]["while_running"]["paths"][0], "t/iocs/ioc");
 
     bed.client_ok(&["apply", "--expect", forecast["digest"].as_str().expect("a digest")]);
@@ -79,7 +82,11 @@ fn the_dry_run_knows_that_a_step_with_apply_first_keeps_no_service_down() {
     for is_first in [false, true] {
         let bed = Bed::up(&tree.replace("FIRST", &is_first.to_string()));
         let preview = bed.client_ok(&["apply", "--dry-run", "--var", "release=2"]);
-        assert_eq!(preview.contains("is down while it waits for t/migrate"), !is_first, "{preview}");
+        assert_eq!(
+            preview.contains("is down while it waits for t/migrate"),
+            !is_first,
+            "{preview}"
+        );
         bed.stop();
     }
 }
@@ -132,7 +139,8 @@ fn the_plan_and_its_picture_show_optional_after() {
 
     let plan = bed.client_ok(&["plan", "t.toml"]);
     assert!(
-        plan.contains("   2  clients") && plan.contains("ordered without a dependency: clients after iocs"),
+        plan.contains("   2  clients")
+            && plan.contains("ordered without a dependency: clients after iocs"),
         "{plan}"
     );
     assert!(!plan.contains("not counted"), "{plan}");
@@ -153,8 +161,17 @@ fn optional_after_is_checked_like_after() {
         TREE.replace("after =", "optional_after = [\"iocs\"]\nafter ="),
         "in both `after` and `optional_after`",
     );
-    check(TREE.replace("id = \"iocs\"", "id = \"iocs\"\noptional_after = [\"clients\"]"), "dependency cycle");
-    check(optional_tree().replace("\"dependencies\"", "\"listed\""), "`optional_after` has no effect");
+    check(
+        TREE.replace("id = \"iocs\"", "id = \"iocs\"\noptional_after = [\"clients\"]"),
+        "dependency cycle",
+    );
+    check(
+        optional_tree().replace("\"dependencies\"", "\"listed\""),
+        "`optional_after` has no effect",
+    );
     check(optional_tree().replace("[\"iocs\"]", "[\"ioc\"]"), "set optional_after = [\"iocs\"]");
-    check(optional_tree().replace("[\"iocs\"]", "[\"clients\"]"), "lists itself in `optional_after`");
+    check(
+        optional_tree().replace("[\"iocs\"]", "[\"clients\"]"),
+        "lists itself in `optional_after`",
+    );
 }

@@ -16,9 +16,21 @@ impl Run {
     fn start(bed: Bed) -> Run {
         let file = |name: &str| File::create(bed.path().join(name)).expect("a file can be made");
         let mut command = bed.command();
-        command.args(["run", "tree.toml", "--socket", "sock", "--state", "state", "--set", "journal=off"]);
-        let keeper =
-            command.stdout(file("out")).stderr(file("err")).spawn().expect("the program can be started");
+        command.args([
+            "run",
+            "tree.toml",
+            "--socket",
+            "sock",
+            "--state",
+            "state",
+            "--set",
+            "journal=off",
+        ]);
+        let keeper = command
+            .stdout(file("out"))
+            .stderr(file("err"))
+            .spawn()
+            .expect("the program can be started");
         let run = Run { bed, keeper };
         run.bed.client_ok(&["is-up", "--wait", "60s"]);
         run
@@ -42,7 +54,8 @@ impl Drop for Run {
 #[test]
 fn raw_lines_are_unchanged_and_never_interleaved() {
     let bed = Bed::new();
-    // Service `a` leaves a long line open until `b` has written, and until the daemon has been replaced.
+    // Service `a` leaves a long line open until `b` has written, and until the daemon has been
+    // replaced.
     bed.write(
         "tree.toml",
         r#"id = "t"
@@ -81,7 +94,8 @@ fn raw_lines_are_unchanged_and_never_interleaved() {
 fn an_unfinished_line_reaches_each_destination_and_leaves_other_lines_whole() {
     let bed = Bed::new();
     let step = |name: &str| format!("until [ -e {name} ]; do sleep 0.1; done");
-    let prompt = format!("printf wait; {}; printf ing; {}; echo ' done'", step("more"), step("end"));
+    let prompt =
+        format!("printf wait; {}; printf ing; {}; echo ' done'", step("more"), step("end"));
     let line = format!("{}; echo whole", step("other"));
 
     let mut tree = "id = 't'\n".to_owned();
@@ -108,7 +122,9 @@ fn an_unfinished_line_reaches_each_destination_and_leaves_other_lines_whole() {
         run.bed.write(step, "");
         let texts = || ["own.log", "shared.log", "out"].map(|name| run.bed.read(name));
         wait::until(step, || texts() == [own, shared, shared]);
-        wait::until(step, || run.bed.read("err").contains("t/prefixed: wait [woodward: line continues]\n"));
+        wait::until(step, || {
+            run.bed.read("err").contains("t/prefixed: wait [woodward: line continues]\n")
+        });
     }
     assert!(run.bed.client_ok(&["logs", "raw"]).contains("waiting done\n"));
 }
@@ -132,7 +148,9 @@ fn a_line_that_is_interrupted_before_its_newline_adds_no_empty_line() {
     for (step, text) in [("begin", "one"), ("other", "one\ntwo\n"), ("end", "one\ntwo\nthree\n")] {
         run.bed.write(step, "");
         wait::until(step, || {
-            ["out", "shared.log"].iter().all(|name| run.bed.read(name).trim_end() == text.trim_end())
+            ["out", "shared.log"]
+                .iter()
+                .all(|name| run.bed.read(name).trim_end() == text.trim_end())
         });
     }
 }
@@ -143,11 +161,15 @@ fn a_line_of_json_stays_whole_while_its_service_pauses() {
     let wait_for = "await() { until [ -e $1 ]; do sleep 0.1; done; }";
     bed.write(
         "json",
-        &format!(r#"{wait_for}; printf '{{"n":%*s' $1 1; touch $1; await end; echo }}; await never"#),
+        &format!(
+            r#"{wait_for}; printf '{{"n":%*s' $1 1; touch $1; await end; echo }}; await never"#
+        ),
     );
     bed.write(
         "progress",
-        &format!("{wait_for}; await 1; await 20000; printf '[1/2]'; await more; printf .; await never"),
+        &format!(
+            "{wait_for}; await 1; await 20000; printf '[1/2]'; await more; printf .; await never"
+        ),
     );
     bed.write(
         "tree.toml",
@@ -181,7 +203,11 @@ fn reports_of_lost_lines_stay_out_of_raw_output() {
     let mut run = Run::start(bed);
     run.stop();
     assert_eq!(run.bed.read("out"), "one\n");
-    assert!(run.bed.read("err").contains("t/a: woodward: 1 line dropped"), "{}", run.bed.read("err"));
+    assert!(
+        run.bed.read("err").contains("t/a: woodward: 1 line dropped"),
+        "{}",
+        run.bed.read("err")
+    );
 }
 
 #[test]
@@ -210,7 +236,10 @@ fn standard_error_goes_to_its_own_destination() {
     );
     run.stop();
     let read = |name: &str| run.bed.read(name);
-    assert_eq!([read("a.out"), read("a.err"), read("out")], ["a-out\n", "hook\na-err\n", "t/c: c-out\n"]);
+    assert_eq!(
+        [read("a.out"), read("a.err"), read("out")],
+        ["a-out\n", "hook\na-err\n", "t/c: c-out\n"]
+    );
     let errors = read("err");
     assert!(
         errors.contains("t/b: b-err\n") && !errors.contains("b-out") && !errors.contains("c-err"),
@@ -227,12 +256,16 @@ fn an_imported_supervisord_program_keeps_its_two_logs() {
              startsecs=0\nstdout_logfile={output}\nstderr_logfile={errors}\n"
         )
     };
-    let programs =
-        [program("a", "%(here)s/a.out", "%(here)s/a.err"), program("b", "/dev/stdout", "/dev/stderr")];
+    let programs = [
+        program("a", "%(here)s/a.out", "%(here)s/a.err"),
+        program("b", "/dev/stdout", "/dev/stderr"),
+    ];
     bed.write("s.conf", &programs.concat());
     bed.client_ok(&["import", "supervisord", "s.conf", "-o", "tree.toml"]);
     let mut run = Run::start(bed);
-    wait::until("both programs", || ["a", "b"].iter().all(|name| run.bed.path().join(name).exists()));
+    wait::until("both programs", || {
+        ["a", "b"].iter().all(|name| run.bed.path().join(name).exists())
+    });
     run.stop();
     let read = |name: &str| run.bed.read(name);
     assert_eq!([read("a.out"), read("a.err")], ["a-out\n", "a-err\n"]);
@@ -261,7 +294,8 @@ fn credentials_and_error_logs_survive_the_round_trip_through_a_unit() {
         "StandardError=append:/var/log/a.err",
     ];
     assert!(lines.iter().all(|expected| unit.lines().any(|line| line == *expected)), "{unit}");
-    // The exit code is 1, because the lines that tie the unit to its supervisor are not carried over.
+    // The exit code is 1, because the lines that tie the unit to its supervisor are not carried
+    // over.
     let imported = bed.client(&["units", "import", "units/t-a.service"]).stdout;
     let imported = String::from_utf8_lossy(&imported);
     let parts = [
@@ -277,8 +311,9 @@ fn credentials_and_error_logs_survive_the_round_trip_through_a_unit() {
 fn a_flood_of_single_lines_arrives_complete_and_in_order_at_every_destination() {
     // All lines fit into one queue, so none may be dropped however slow the machine is.
     const LINES: usize = 20_000;
-    let service =
-        |id: &str, keys: &str| format!("[[child]]\nid = \"{id}\"\ncommand = [\"sh\", \"flood\"]\n{keys}\n");
+    let service = |id: &str, keys: &str| {
+        format!("[[child]]\nid = \"{id}\"\ncommand = [\"sh\", \"flood\"]\n{keys}\n")
+    };
     let tree = [
         "id = \"t\"\n".to_owned(),
         service("plain", "output.file = \"plain\""),
@@ -293,7 +328,8 @@ fn a_flood_of_single_lines_arrives_complete_and_in_order_at_every_destination() 
     );
     bed.write("tree.toml", &tree.concat());
     let run = Run::start(bed);
-    for (file, prefix) in [("plain", ""), ("stamped", "stdout "), ("out", ""), ("err", "t/named: ")] {
+    for (file, prefix) in [("plain", ""), ("stamped", "stdout "), ("out", ""), ("err", "t/named: ")]
+    {
         let text = || fs::read_to_string(run.bed.path().join(file)).unwrap_or_default();
         // The services keep running, so neither an exit nor later output pushes the last line out.
         wait::until(file, || text().contains(&format!("{prefix}{}\n", LINES - 1)));
@@ -320,7 +356,10 @@ fn an_imported_program_leaves_its_private_log_private() {
     let run = Run::start(bed);
     wait::until("the last line", || run.bed.read("paid.log").ends_with("400\n"));
     for file in [log.with_extension("log.1"), log] {
-        assert_eq!(fs::metadata(file).expect("the file exists").permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(file).expect("the file exists").permissions().mode() & 0o777,
+            0o600
+        );
     }
 }
 
@@ -344,7 +383,9 @@ fn the_first_signal_after_a_shutdown_command_lets_a_service_finish() {
     wait::until("the stop signal", || run.bed.read("err").contains("t/a: draining"));
 
     kill(run.keeper.id() as i32, libc::SIGTERM);
-    wait::until("the notice of a slow shutdown", || run.bed.read("err").contains("waiting for t/a"));
+    wait::until("the notice of a slow shutdown", || {
+        run.bed.read("err").contains("waiting for t/a")
+    });
     run.bed.write("go", "");
     wait::until("the end of the job", || run.bed.read("err").contains("t/a: finished"));
     hook.wait().expect("a child can be waited for");

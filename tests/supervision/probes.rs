@@ -1,4 +1,5 @@
-//! Tests of the requests that probes send, the responses they accept, and the handling of their output.
+//! Tests of the requests that probes send, the responses they accept, and the handling of their
+//! output.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -18,8 +19,11 @@ fn probed(path: &str) -> (Bed, TcpListener) {
 /// Accepts one request if there is one, and returns its path.
 fn request(listener: &TcpListener) -> Option<(TcpStream, String)> {
     let (stream, _) = listener.accept().ok()?;
-    let head: Vec<String> =
-        BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let head: Vec<String> = BufReader::new(&stream)
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|line| !line.is_empty())
+        .collect();
     Some((stream, head.first()?.split(' ').nth(1)?.to_owned()))
 }
 
@@ -30,13 +34,17 @@ fn a_redirect_is_followed_and_the_last_result_is_shown() {
         while let Some((mut stream, path)) = request(&listener) {
             let status = if path == "/?full=1" { 301 } else { status };
             // The probe may have timed out on a loaded machine, and then it tries again.
-            let _ = stream.write_all(format!("HTTP/1.1 {status} X\r\nLocation: /health/\r\n\r\n").as_bytes());
+            let _ = stream
+                .write_all(format!("HTTP/1.1 {status} X\r\nLocation: /health/\r\n\r\n").as_bytes());
         }
     };
     bed.wait("`why` to show the status", |bed| {
         serve(503);
         let why = bed.client_ok(&["why", "a"]);
-        why.split_whitespace().collect::<Vec<_>>().join(" ").contains("(redirected to /health/: status 503)")
+        why.split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+            .contains("(redirected to /health/: status 503)")
     });
     assert_eq!(bed.state("t/a"), "starting");
     bed.wait("`status` to show the status", |bed| {
@@ -90,7 +98,8 @@ health  = { exec = ["sh", "-c", "if [ -e ${dir}/bad ]; then echo LOADING >&2; ex
     assert!(log.contains("own line") && log.contains("LOADING") && !log.contains("READY"), "{log}");
     // A check that is killed at its timeout counts as failed, even if it has printed PONG.
     let health = &bed.row("t/a")["health"];
-    let missed = health["asked"].as_u64().zip(health["good"].as_u64()).map(|(asked, good)| asked - good);
+    let missed =
+        health["asked"].as_u64().zip(health["good"].as_u64()).map(|(asked, good)| asked - good);
     assert!(Some(log.matches("PONG").count() as u64) < missed, "{log}");
     bed.stop();
 }

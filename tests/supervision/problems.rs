@@ -40,10 +40,13 @@ pub(crate) fn messages(bed: &Bed) -> Vec<Value> {
 pub(crate) fn message(bed: &Bed, text: &str) -> Value {
     let deadline = wait::Deadline::normal();
     loop {
-        if let Some(found) = messages(bed).into_iter().find(|it| it["subject"].to_string().contains(text)) {
+        if let Some(found) =
+            messages(bed).into_iter().find(|it| it["subject"].to_string().contains(text))
+        {
             return found;
         }
-        deadline.pause(|| format!("waiting for the subject {text:?} in:\n{}", bed.read("messages")));
+        deadline
+            .pause(|| format!("waiting for the subject {text:?} in:\n{}", bed.read("messages")));
     }
 }
 
@@ -68,7 +71,10 @@ fn the_list_exists_without_an_alert_channel() {
     bed.wait("the failure", |bed| bed.state("t/db") == "parked");
 
     let problem = list(&bed)["problems"][0].clone();
-    assert_eq!([&problem["path"], &problem["kind"], &problem["severity"]], ["t/db", "parked", "critical"]);
+    assert_eq!(
+        [&problem["path"], &problem["kind"], &problem["severity"]],
+        ["t/db", "parked", "critical"]
+    );
     wait_for_event(&bed, "problem_opened");
 
     bed.client_ok(&["start", "db"]);
@@ -143,7 +149,11 @@ fn no_rollback_is_advised_if_the_only_live_revision_is_the_same() {
         bed.write("tree.toml", text);
         let failed = bed.client(&["apply"]);
         assert_eq!(failed.status.code(), Some(1), "{failed:?}");
-        assert_eq!(String::from_utf8_lossy(&failed.stderr).contains("rollback"), is_advised, "{failed:?}");
+        assert_eq!(
+            String::from_utf8_lossy(&failed.stderr).contains("rollback"),
+            is_advised,
+            "{failed:?}"
+        );
 
         let next_step = if is_advised { "woodward rollback t" } else { "woodward why t/web" };
         bed.wait(next_step, |bed| list(bed)["problems"][0]["next_step"] == next_step);
@@ -174,13 +184,18 @@ fn the_alert_for_a_failed_deploy_advises_a_rollback_and_is_repeated() {
 
 #[test]
 fn a_failure_while_an_apply_waits_is_not_blamed_on_the_deploy() {
-    let tree = TREE
-        .replace("\"sleep 1000\"", "\"sleep 1000\"\nbusy = { file = 'working', max = '1h', every = '50ms' }");
+    let tree = TREE.replace(
+        "\"sleep 1000\"",
+        "\"sleep 1000\"\nbusy = { file = 'working', max = '1h', every = '50ms' }",
+    );
     let bed = Bed::up(&tree);
     bed.write("working", "");
     bed.wait("db to be busy", |bed| bed.row("t/db")["busy"] == true);
 
-    bed.write("tree.toml", &tree.replace("sleep 1000", "sleep 1002").replace("\"sleep 1001\"", "\"false\""));
+    bed.write(
+        "tree.toml",
+        &tree.replace("sleep 1000", "sleep 1002").replace("\"sleep 1001\"", "\"false\""),
+    );
     bed.client_ok(&["apply", "--no-wait"]);
     bed.wait("the apply to wait", |bed| bed.row("t/db")["delayed"].is_object());
     bed.client_ok(&["signal", "t/web", "KILL"]);
@@ -248,7 +263,8 @@ fn a_shutdown_does_not_end_a_problem_or_its_acknowledgement() {
 
 #[test]
 fn why_names_the_give_up_before_the_last_start() {
-    let mut bed = Bed::up("id = 't'\nintensity = 0\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n");
+    let mut bed =
+        Bed::up("id = 't'\nintensity = 0\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n");
     bed.client(&["signal", "db", "KILL"]);
     bed.wait_for_exit();
     bed.run(&["tree.toml"]);

@@ -1,8 +1,10 @@
-//! Tests of readiness conditions. Each service waits for the file `go` before it meets its condition.
+//! Tests of readiness conditions. Each service waits for the file `go` before it meets its
+//! condition.
 
 use crate::support::bed::{Bed, free_port};
 
-/// Returns a tree in which `s` has this command and this readiness condition, and `next` starts after it.
+/// Returns a tree in which `s` has this command and this readiness condition, and `next` starts
+/// after it.
 fn tree(command: &str, ready: &str) -> String {
     format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\ncommand = {command}\nready = {{ {ready} }}\n[[child]]\nid = \"next\"\ncommand = [\"sleep\", \"1000\"]\n"
@@ -28,7 +30,11 @@ fn python(then: &str) -> String {
 fn check(command: &str, ready: &str) {
     let bed = Bed::started(&tree(command, ready));
     bed.wait("the service to be started", |bed| bed.row("t/s")["pid"].is_number());
-    assert_eq!((bed.state("t/s").as_str(), bed.state("t/next").as_str()), ("starting", "waiting"), "{ready}");
+    assert_eq!(
+        (bed.state("t/s").as_str(), bed.state("t/next").as_str()),
+        ("starting", "waiting"),
+        "{ready}"
+    );
     bed.write("go", "");
     bed.wait_until_up();
     bed.stop();
@@ -63,7 +69,10 @@ fn an_accepted_tcp_connection_makes_a_service_ready() {
 
 #[test]
 fn an_accepted_unix_connection_makes_a_service_ready() {
-    check(&python("l = socket.socket(socket.AF_UNIX)\nl.bind('here')\nl.listen()"), "unix = \"here\"");
+    check(
+        &python("l = socket.socket(socket.AF_UNIX)\nl.bind('here')\nl.listen()"),
+        "unix = \"here\"",
+    );
 }
 
 #[test]
@@ -94,7 +103,8 @@ fn a_file_written_after_the_start_makes_a_service_ready() {
 fn a_file_from_an_earlier_run_does_not_count_as_ready() {
     let mut bed = Bed::new();
     bed.write("reference", "IOR:0");
-    let file = bed.write("tree.toml", &tree(&shell("echo IOR:1 > reference"), "file = \"reference\""));
+    let file =
+        bed.write("tree.toml", &tree(&shell("echo IOR:1 > reference"), "file = \"reference\""));
     bed.run(&[file]);
     bed.wait("the service to be started", |bed| {
         bed.client(&["status", "--json"]).status.success() && bed.row("t/s")["pid"].is_number()

@@ -1,7 +1,7 @@
 //! woodward leaves no service down that a plain restart loop would have brought back.
 //!
-//! The engine's random worlds test this in virtual time. The tests in [`minutes`] repeat a few incidents with
-//! real processes, beside a copy of the same client in a shell loop.
+//! The engine's random worlds test this in virtual time. The tests in [`minutes`] repeat a few
+//! incidents with real processes, beside a copy of the same client in a shell loop.
 
 use crate::support::bed::Bed;
 
@@ -77,8 +77,8 @@ mod minutes {
     use crate::supervision::problems::{list, message, messages, start};
     use crate::support::wait::long_timeout;
 
-    /// Appends to `NAME.work` while the file of its second argument does not exist. The files `NAME.crash` and
-    /// `NAME.hang` each affect one run.
+    /// Appends to `NAME.work` while the file of its second argument does not exist. The files
+    /// `NAME.crash` and `NAME.hang` each affect one run.
     const PROGRAM: &str = r#"echo >>$1.starts; rm -f $1.crash $1.hang
 until [ -e $1.crash ] || [ -e $2 ]; do [ -e $1.hang ] || echo >>$1.work; sleep 0.5; done
 exit 1"#;
@@ -154,7 +154,9 @@ exit 1"#;
 
     fn wait_for_a_minute_of_checks(bed: &Bed) {
         let before = bed.read("checks").len();
-        bed.wait_within(long_timeout(), "over a minute", |bed| bed.read("checks").len() > before + 35);
+        bed.wait_within(long_timeout(), "over a minute", |bed| {
+            bed.read("checks").len() > before + 35
+        });
     }
 
     fn checked_site(failing: &str) -> Bed {
@@ -162,7 +164,8 @@ exit 1"#;
         site("never", &format!("health = {{ exec = {probe}, every = '2s', timeout = '1m' }}"))
     }
 
-    /// A hang in the first minute of the outage would last until its end. Only `optional_after` avoids that.
+    /// A hang in the first minute of the outage would last until its end. Only `optional_after`
+    /// avoids that.
     fn hang_after_a_minute_and_expect_a_restart(bed: Bed) {
         wait_for_a_minute_of_checks(&bed);
         bed.write("client.hang", "");

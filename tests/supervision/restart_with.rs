@@ -32,7 +32,8 @@ restart = "transient"
 command = ["${service}", "c"]
 "#;
 
-/// Returns what the services have done since the last call: `+NAME` for a start and `-NAME` for a cleanup.
+/// Returns what the services have done since the last call: `+NAME` for a start and `-NAME` for a
+/// cleanup.
 fn take_trail(bed: &Bed) -> String {
     let trail = bed.read("trail");
     bed.write("trail", "");
@@ -149,15 +150,27 @@ fn a_restart_does_not_announce_a_parked_sibling() {
 fn the_plan_shows_the_key_and_mistakes_are_refused() {
     let bed = Bed::new();
     let run = |command: &[&str], tree: &str| {
-        let output =
-            bed.command().args(command).arg(bed.write("tree.toml", tree)).output().expect("woodward runs");
+        let output = bed
+            .command()
+            .args(command)
+            .arg(bed.write("tree.toml", tree))
+            .output()
+            .expect("woodward runs");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };
     assert!(run(&["plan"], TREE).contains("manager, containers"));
 
     let cases = [
-        ("after        = [\"manager\", \"alarm\"]", "after = [\"alarm\"]", "which is not in its `after`"),
-        ("restart_with =", "restart = \"temporary\"\nrestart_with =", "does not apply to a temporary child"),
+        (
+            "after        = [\"manager\", \"alarm\"]",
+            "after = [\"alarm\"]",
+            "which is not in its `after`",
+        ),
+        (
+            "restart_with =",
+            "restart = \"temporary\"\nrestart_with =",
+            "does not apply to a temporary child",
+        ),
         ("limit     =", "restart = \"temporary\"\n#", "which is temporary"),
     ];
     for (old, new, expected) in cases {

@@ -77,13 +77,22 @@ fn a_rollback_skips_failed_revisions_and_can_be_repeated() {
     );
     apply(&bed, &[], 0);
     apply(&bed, &["--var", "r=bad"], 1);
-    assert!(!words(&bed, &["status"]).contains("--save"), "a value that has failed is not worth saving");
+    assert!(
+        !words(&bed, &["status"]).contains("--save"),
+        "a value that has failed is not worth saving"
+    );
     assert!(bed.client_ok(&["rollback", "--dry-run"]).contains("restart 1\n"));
     bed.client_ok(&["rollback"]);
     assert!(bed.client_ok(&["rollback", "t"]).contains("already runs revision 2"));
-    assert_eq!(history(&bed), ["replaced tree.toml", "replaced r=v2", "failed r=bad", "live rollback to 2"]);
+    assert_eq!(
+        history(&bed),
+        ["replaced tree.toml", "replaced r=v2", "failed r=bad", "live rollback to 2"]
+    );
     let all = revisions(&bed);
-    assert_eq!((&all[0]["digest"], &all[2]["message"]), (&all[2]["digest"], &"new checkout".into()));
+    assert_eq!(
+        (&all[0]["digest"], &all[2]["message"]),
+        (&all[2]["digest"], &"new checkout".into())
+    );
     for (command, expected) in [
         (&["revisions"][..], "failed: t/web failed (exit 1"),
         (&["revisions", "t", "3"], "--var r v2 -> bad t/web command"),
@@ -107,13 +116,17 @@ fn a_rollback_skips_failed_revisions_and_can_be_repeated() {
 
 #[test]
 fn the_last_known_status_lists_a_migration_once() {
-    let mut bed =
-        start("[[child]]\nid = \"migrate\"\nkind = \"oneshot\"\napply_first = true\ncommand = \"true ${r}\"");
+    let mut bed = start(
+        "[[child]]\nid = \"migrate\"\nkind = \"oneshot\"\napply_first = true\ncommand = \"true ${r}\"",
+    );
     apply(&bed, &["--var", "r=v2"], 0);
     kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait_for_exit();
-    let out =
-        bed.command().env_remove("WOODWARD_SOCKET").args(["status", "--all", "--state", "state"]).output();
+    let out = bed
+        .command()
+        .env_remove("WOODWARD_SOCKET")
+        .args(["status", "--all", "--state", "state"])
+        .output();
     let text = String::from_utf8_lossy(&out.expect("the program runs").stdout).into_owned();
     assert!(text.contains("migrate") && !text.contains("#apply"), "{text}");
 }
@@ -127,15 +140,21 @@ fn revisions_survive_a_reboot_without_their_secrets() {
     let run_state = bed.find("applied.json");
     kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait_for_exit();
-    let found =
-        std::process::Command::new("grep").arg("-rl").arg("hunter").arg(bed.path().join("state")).output();
+    let found = std::process::Command::new("grep")
+        .arg("-rl")
+        .arg("hunter")
+        .arg(bed.path().join("state"))
+        .output();
     assert_eq!(
         String::from_utf8_lossy(&found.expect("grep runs").stdout),
         "",
         "a shutdown erases the secrets"
     );
-    std::fs::remove_dir_all(run_state.parent().expect("a directory")).expect("a reboot clears the run state");
-    for file in std::fs::read_dir(bed.path().join("state/.revisions/t")).expect("revisions").flatten() {
+    std::fs::remove_dir_all(run_state.parent().expect("a directory"))
+        .expect("a reboot clears the run state");
+    for file in
+        std::fs::read_dir(bed.path().join("state/.revisions/t")).expect("revisions").flatten()
+    {
         assert_eq!(file.metadata().expect("a file").permissions().mode() & 0o777, 0o600);
         assert!(!std::fs::read_to_string(file.path()).expect("a file").contains("hunter"));
     }
@@ -143,7 +162,10 @@ fn revisions_survive_a_reboot_without_their_secrets() {
     run(&mut bed);
     assert!(bed.output().contains("run woodward rollback t --to 2"), "{}", bed.output());
     let text = bed.client_ok(&["rollback"]);
-    assert!(text.contains("have their present values") && text.contains("env, api_token"), "{text}");
+    assert!(
+        text.contains("have their present values") && text.contains("env, api_token"),
+        "{text}"
+    );
     assert_eq!(served(&bed), "v1a v2a v1b v2b");
     bed.stop();
 }
@@ -233,7 +255,8 @@ fn closing_the_terminal_applies_nothing() {
     let slave = terminal.slave.as_raw_fd();
     let attach = move || {
         // SAFETY: both calls are async-signal-safe, and `slave` is open.
-        let is_attached = unsafe { libc::setsid() >= 0 && libc::ioctl(slave, libc::TIOCSCTTY, 0) == 0 };
+        let is_attached =
+            unsafe { libc::setsid() >= 0 && libc::ioctl(slave, libc::TIOCSCTTY, 0) == 0 };
         if is_attached { Ok(()) } else { Err(std::io::Error::last_os_error()) }
     };
     // SAFETY: `attach` neither allocates nor takes a lock.
@@ -274,7 +297,8 @@ fn a_release_that_failed_and_then_served_is_the_way_back() {
 fn a_rollback_takes_the_saved_variables_back() {
     let mut bed = start("");
     let saved = |bed: &Bed| {
-        serde_json::from_str::<Value>(&bed.read("state/t.saved.json")).unwrap_or_default()["var/r"]["value"]
+        serde_json::from_str::<Value>(&bed.read("state/t.saved.json")).unwrap_or_default()["var/r"]
+            ["value"]
             .clone()
     };
     apply(&bed, &["--var", "r=v2", "--save"], 0);
@@ -310,7 +334,10 @@ fn a_rollback_names_older_passwords_and_can_keep_the_current_ones() {
 
     shut_down(&mut bed);
     let text = words(&bed, &["revisions", "t", "2", "--state", "state"]);
-    assert!(text.contains("environment variable LEVEL differs") && !text.contains("SAME"), "{text}");
+    assert!(
+        text.contains("environment variable LEVEL differs") && !text.contains("SAME"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -321,6 +348,9 @@ fn an_apply_does_not_advise_restarting_a_running_job() {
     bed.client_ok(&["start", "--no-wait", "job"]);
     bed.wait("the job", |bed| bed.row("t/job")["pid"].is_number());
     let text = apply(&bed, &["--var", "r=v2"], 0);
-    assert!(text.contains("t/job  command changed") && !text.contains("woodward restart"), "{text}");
+    assert!(
+        text.contains("t/job  command changed") && !text.contains("woodward restart"),
+        "{text}"
+    );
     bed.stop();
 }

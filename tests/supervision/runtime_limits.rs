@@ -12,7 +12,11 @@ fn runtime_limits_survive_daemon_restarts_and_applies_as_root() {
     let run = (bed.pid("t/a"), bed.generation("t/a"));
     let shown = |bed: &Bed| bed.client_ok(&["status", "t/a"]);
     bed.client_ok(&["set", "t/a", "memory_max=64M", "cpu_weight=200"]);
-    assert!(shown(&bed).contains("64M, set at runtime; the tree file has nothing"), "{}", shown(&bed));
+    assert!(
+        shown(&bed).contains("64M, set at runtime; the tree file has nothing"),
+        "{}",
+        shown(&bed)
+    );
     crate::support::daemon::kill_the_daemon(&bed);
     bed.wait_until_up();
     bed.client_ok(&["apply", &file]);
@@ -39,9 +43,11 @@ fn a_limit_is_in_force_or_else_neither_applied_nor_saved_as_root() {
     let service = "[[child]]\nid = \"a\"\ncommand = \"chrt -f 1 sleep 1000\"\n".to_owned();
     let bed = Bed::up(&tree("", &[service]));
     bed.wait("the real-time policy", |bed| bed.is_sleeping("t/a"));
-    // With real-time group scheduling, Linux refuses to move this process into a new cgroup of the CPU controller.
+    // With real-time group scheduling, Linux refuses to move this process into a new cgroup of the
+    // CPU controller.
     let out = bed.client(&["set", "t/a", "cpu_quota=50%", "--save"]);
-    let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/a"))).expect("it is running");
+    let groups =
+        std::fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/a"))).expect("it is running");
     let in_v1 = groups.lines().find_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         controllers
@@ -53,8 +59,9 @@ fn a_limit_is_in_force_or_else_neither_applied_nor_saved_as_root() {
         || bed.cgroup_dir("t/a").ancestors().map(|group| group.join("cpu.max")).collect(),
         |file| vec![std::path::PathBuf::from(file)],
     );
-    let is_in_force =
-        files.iter().any(|file| std::fs::read_to_string(file).is_ok_and(|text| text.starts_with("50000")));
+    let is_in_force = files
+        .iter()
+        .any(|file| std::fs::read_to_string(file).is_ok_and(|text| text.starts_with("50000")));
     assert_eq!(out.status.success(), is_in_force, "{out:?}");
     assert_eq!(bed.client_ok(&["status", "t/a"]).contains("50%"), is_in_force);
     assert_eq!(bed.read("tree.d/99-set.toml").contains("50%"), is_in_force);
@@ -82,7 +89,8 @@ fn a_memory_limit_below_the_present_use_is_refused_with_that_cause_as_root() {
         "[[child]]\nid = 'a'\ncommand = ['python3', '-c', \"{program}\"]\nready = {{ log = 'up' }}\nmemory_max = '300M'\n"
     );
     let bed = Bed::up(&tree("", &[service]));
-    let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/a"))).expect("it is running");
+    let groups =
+        std::fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/a"))).expect("it is running");
 
     // With cgroup v2, Linux accepts the limit and kills the service.
     let is_v1 = groups.contains(":memory:");

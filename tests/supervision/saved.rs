@@ -1,4 +1,5 @@
-//! Tests `stop --save` and `apply --var --save`. A shutdown and a new run without the run state stand for a reboot.
+//! Tests `stop --save` and `apply --var --save`. A shutdown and a new run without the run state
+//! stand for a reboot.
 
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
@@ -39,7 +40,10 @@ fn assert_saved_stop(bed: &Bed, path: &str) {
     let row = bed.row(path);
     let reason = row["reason"].as_str().unwrap_or_default();
     assert_eq!(row["state"], "stopped");
-    assert!(reason.starts_with("stopped by ") && reason.ends_with(": \"hands inside\" (saved)"), "{row}");
+    assert!(
+        reason.starts_with("stopped by ") && reason.ends_with(": \"hands inside\" (saved)"),
+        "{row}"
+    );
 }
 
 #[test]
@@ -65,7 +69,9 @@ fn a_saved_stop_lasts_until_the_service_itself_is_started() {
 
 #[test]
 fn the_stop_of_a_finished_one_shot_is_shown_as_saved() {
-    let bed = Bed::up(&format!("{TREE}[[child]]\nid = \"setup\"\nkind = \"oneshot\"\ncommand = \"true\"\n"));
+    let bed = Bed::up(&format!(
+        "{TREE}[[child]]\nid = \"setup\"\nkind = \"oneshot\"\ncommand = \"true\"\n"
+    ));
     bed.wait("the one-shot", |bed| bed.state("t/setup") == "done");
 
     bed.client_ok(&["stop", "--save", "t/setup"]);
@@ -133,7 +139,8 @@ fn repair_and_run(bed: &mut Bed) {
             .iter()
             .find_map(|name| Some(line[line.find(&format!(": {name}"))? + 2..].to_owned()))
     };
-    let command = output.lines().rev().find_map(command).unwrap_or_else(|| panic!("no command in {output}"));
+    let command =
+        output.lines().rev().find_map(command).unwrap_or_else(|| panic!("no command in {output}"));
     let words: Vec<&str> = command.split(' ').collect();
     match words[0] {
         "rm" => std::fs::remove_file(words[1]).expect("the file exists"),
@@ -160,7 +167,8 @@ fn an_outdated_variable_and_a_damaged_limit_are_repaired_without_a_daemon() {
     assert_saved_stop(&bed, "t/motor");
 
     std::fs::create_dir(bed.path().join("tree.d")).expect("a directory can be made");
-    for layer in ["\0".repeat(40), "[[child]]\nid = \"removed\"\nmemory_max = \"1G\"\n".to_owned()] {
+    for layer in ["\0".repeat(40), "[[child]]\nid = \"removed\"\nmemory_max = \"1G\"\n".to_owned()]
+    {
         shut_down(&mut bed);
         bed.write("tree.d/99-set.toml", &layer);
         bed.write("output", "");
@@ -226,14 +234,18 @@ fn the_history_of_a_tree_is_found_after_another_tree_has_become_the_first() {
     let crash = "[[child]]\nid = \"once\"\ncommand = [\"sh\", \"-c\", \"test -e crashed && exec sleep 1000; : >crashed; sleep 0.2; exit 43\"]\n";
     let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"false\"\nschedule = { at = \"2199-01-01\" }\n";
     let mut bed = Bed::up(&format!("{TREE}{crash}{job}"));
-    bed.wait("the restart", |bed| bed.row("t/once")["restarts"] == 1 && bed.state("t/once") == "up");
+    bed.wait("the restart", |bed| {
+        bed.row("t/once")["restarts"] == 1 && bed.state("t/once") == "up"
+    });
     assert!(!bed.client(&["start", "job"]).status.success());
     bed.wait("the job's result to be on disk", |bed| {
-        let files =
-            std::fs::read_dir(bed.path().join("state/t/history/jobs")).into_iter().flatten().flatten();
-        files
-            .filter(|file| file.path().extension().is_some_and(|end| end == "json"))
-            .any(|file| std::fs::read_to_string(file.path()).is_ok_and(|text| text.contains("exit 1")))
+        let files = std::fs::read_dir(bed.path().join("state/t/history/jobs"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        files.filter(|file| file.path().extension().is_some_and(|end| end == "json")).any(|file| {
+            std::fs::read_to_string(file.path()).is_ok_and(|text| text.contains("exit 1"))
+        })
     });
     shut_down(&mut bed);
     bed.write("agent.toml", "id = \"agent\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
@@ -247,7 +259,9 @@ fn the_history_of_a_tree_is_found_after_another_tree_has_become_the_first() {
     assert_shows(&bed, &["events", "t/once", "--since", "1h"], "exit 43");
     assert_shows(&bed, &["incidents"], "exit 43");
     assert_shows(&bed, &["availability", "t/once", "--json"], "exit 43");
-    bed.wait("the job's last result", |bed| bed.row("t/job")["reason"].to_string().contains("exit 1"));
+    bed.wait("the job's last result", |bed| {
+        bed.row("t/job")["reason"].to_string().contains("exit 1")
+    });
     shut_down(&mut bed);
     assert_shows(&bed, &["events", "t/once", "--since", "1h", "--state", "state"], "exit 43");
     assert_shows(&bed, &["status", "t/once", "--state", "state"], "t/once");

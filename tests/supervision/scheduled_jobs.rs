@@ -1,5 +1,5 @@
-//! Tests of scheduled jobs in a running daemon. The rules that need another date are tested with a virtual clock in
-//! `src/plan/schedule/tests.rs`.
+//! Tests of scheduled jobs in a running daemon. The rules that need another date are tested with a
+//! virtual clock in `src/plan/schedule/tests.rs`.
 
 use serde_json::Value;
 
@@ -51,7 +51,9 @@ fn a_failed_run_shows_and_alerts_but_affects_nothing_else() {
     bed.wait_until_up();
     let sibling = bed.pid("t/a");
     bed.wait("two failed runs", |bed| runs(bed) >= 2 && bed.row("t/job")["condition"] == "failed");
-    bed.wait("the result", |bed| bed.client_ok(&["status", "t/job"]).contains("last run failed: exit 3"));
+    bed.wait("the result", |bed| {
+        bed.client_ok(&["status", "t/job"]).contains("last run failed: exit 3")
+    });
     bed.wait("the alert", |bed| {
         bed.read("mails").contains("t/job has failed\nWhy:  Its last run failed: exit 3")
     });
@@ -64,14 +66,21 @@ fn a_failed_run_shows_and_alerts_but_affects_nothing_else() {
 #[test]
 fn only_start_runs_a_job_early_and_reports_its_result() {
     let tree = |script| {
-        format!("id = \"t\"\nstrategy = \"one_for_all\"\n{}{}", service("a"), job("job", NEVER, script))
+        format!(
+            "id = \"t\"\nstrategy = \"one_for_all\"\n{}{}",
+            service("a"),
+            job("job", NEVER, script)
+        )
     };
     let mut bed = Bed::new();
     bed.write("t.toml", &tree("echo >>runs"));
     bed.run(&["t.toml"]);
     bed.wait_until_up();
     let row = bed.row("t/job");
-    assert_eq!([&row["state"], &row["condition"], &row["reason"]], ["done", "healthy", "has not run yet"]);
+    assert_eq!(
+        [&row["state"], &row["condition"], &row["reason"]],
+        ["done", "healthy", "has not run yet"]
+    );
     assert!(row["next"].as_str().is_some_and(|next| next.starts_with("219")), "{row}");
     bed.client_ok(&["restart", "t/a"]);
     bed.client_ok(&["stop", "t/job"]);
@@ -95,7 +104,8 @@ fn only_start_runs_a_job_early_and_reports_its_result() {
 #[test]
 fn stop_suspends_a_job_and_a_dependency_that_is_down_makes_it_miss() {
     let schedule = "{ every = \"1s\" }";
-    let (needy, clock) = (job("needy", schedule, "echo >>needs"), job("clock", schedule, "echo >>ticks"));
+    let (needy, clock) =
+        (job("needy", schedule, "echo >>needs"), job("clock", schedule, "echo >>ticks"));
     let stopped = job("job", schedule, "echo >>runs");
     let bed = Bed::up(&format!(
         "id = \"t\"\norder = \"dependencies\"\n{}{stopped}{clock}{needy}after = [\"db\"]\n",
@@ -108,7 +118,10 @@ fn stop_suspends_a_job_and_a_dependency_that_is_down_makes_it_miss() {
     bed.wait("two more due times", |bed| bed.read("ticks").len() >= ticks + 2);
     assert_eq!(runs(&bed), before);
     let row = bed.row("t/needy");
-    assert!(row["condition"] == "degraded" && row["reason"].to_string().contains("missed the run"), "{row}");
+    assert!(
+        row["condition"] == "degraded" && row["reason"].to_string().contains("missed the run"),
+        "{row}"
+    );
     let why = String::from_utf8_lossy(&bed.client(&["why", "t/needy"]).stdout).into_owned();
     assert!(why.contains("it missed the run"), "{why}");
     assert_eq!(bed.client(&["start", "t/needy"]).status.code(), Some(1));
@@ -141,8 +154,9 @@ fn an_overlapping_run_is_skipped_queued_or_replaced() {
         )
     };
     let bed = Bed::up(&format!("id = \"t\"\n{}{}{}", job("skip"), job("wait"), job("replace")));
-    let has_skipped =
-        |bed: &Bed, path: &str| events(bed, "job_skipped").iter().any(|event| event["path"] == path);
+    let has_skipped = |bed: &Bed, path: &str| {
+        events(bed, "job_skipped").iter().any(|event| event["path"] == path)
+    };
     bed.wait("skipped runs", |bed| has_skipped(bed, "t/skip") && has_skipped(bed, "t/wait"));
     bed.wait("a replaced run", |bed| bed.read("replace").starts_with("start\nstart\n"));
     bed.wait("one run each", |bed| [bed.read("skip"), bed.read("wait")] == ["start\n"; 2]);
@@ -161,7 +175,8 @@ fn an_overlapping_run_is_skipped_queued_or_replaced() {
     bed.write("tree.toml", &bed.read("tree.toml").replace("1s", "1000d"));
     bed.client_ok(&["apply", "tree.toml"]);
     bed.wait("a run without a skip", |bed| {
-        bed.client(&["start", "t/skip"]).status.success() && bed.row("t/skip")["condition"] == "healthy"
+        bed.client(&["start", "t/skip"]).status.success()
+            && bed.row("t/skip")["condition"] == "healthy"
     });
     bed.stop();
 }
@@ -204,7 +219,11 @@ fn a_run_and_the_schedule_survive_a_killed_daemon_and_an_upgrade() {
     bed.client_ok(&["upgrade", &program().to_string_lossy()]);
     wait_for_a_run();
     assert!(is_alive(pid) && bed.pid("t/long") == pid);
-    assert!(due_times(&bed).is_sorted_by(|earlier, later| earlier < later), "{:?}", due_times(&bed));
+    assert!(
+        due_times(&bed).is_sorted_by(|earlier, later| earlier < later),
+        "{:?}",
+        due_times(&bed)
+    );
     bed.write("go", "");
     let has_failed = |bed: &Bed| bed.row("t/long")["reason"] == "last run failed: exit 5";
     bed.wait("the result", has_failed);
@@ -225,8 +244,10 @@ fn a_run_that_was_due_while_the_host_was_down_is_made_up_within_late() {
     bed.run(&["t.toml"]);
     bed.wait_until_up();
     let files = |bed: &Bed| -> Vec<std::path::PathBuf> {
-        let entries =
-            std::fs::read_dir(bed.path().join("state/t/history/jobs")).into_iter().flatten().flatten();
+        let entries = std::fs::read_dir(bed.path().join("state/t/history/jobs"))
+            .into_iter()
+            .flatten()
+            .flatten();
         entries
             .map(|entry| entry.path())
             .filter(|file| file.extension().is_some_and(|end| end == "json"))
@@ -239,8 +260,8 @@ fn a_run_that_was_due_while_the_host_was_down_is_made_up_within_late() {
     // A reboot empties the run state. The saved progress is set back to 2017.
     let _ = std::fs::remove_dir_all(bed.path().join("state/t/run"));
     for file in files(&bed) {
-        let mut saved: Value =
-            serde_json::from_slice(&std::fs::read(&file).expect("it is there")).expect("it is JSON");
+        let mut saved: Value = serde_json::from_slice(&std::fs::read(&file).expect("it is there"))
+            .expect("it is JSON");
         saved["ledger"] = serde_json::json!({ "settled": 1_500_000_000 });
         std::fs::write(file, saved.to_string()).expect("it can be written");
     }
@@ -276,8 +297,10 @@ fn before_kill_runs_when_a_job_exceeds_runtime_max() {
 
 #[test]
 fn progress_follows_an_offset_that_changes_with_the_host_name() {
-    // The due time of 2020 ran at once under the earlier name. That of 2021 passed while the host was down.
-    let schedule = |at: &str| format!("{{ at = \"{at} UTC\", spread = \"30d\", late = \"infinity\" }}");
+    // The due time of 2020 ran at once under the earlier name. That of 2021 passed while the host
+    // was down.
+    let schedule =
+        |at: &str| format!("{{ at = \"{at} UTC\", spread = \"30d\", late = \"infinity\" }}");
     let (ran, missed) = (
         job("ran", &schedule("2020-01-01"), "echo >>again"),
         job("missed", &schedule("2021-01-01"), "echo >>runs"),
@@ -286,7 +309,8 @@ fn progress_follows_an_offset_that_changes_with_the_host_name() {
     bed.write("t.toml", &format!("id = \"t\"\n{ran}{missed}"));
     let directory = bed.path().join("state/t/history/jobs");
     let files = || {
-        let all = std::fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        let all =
+            std::fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
         all.filter(|file| file.extension().is_some_and(|end| end == "json"))
     };
     bed.run(&["t.toml"]);
@@ -296,12 +320,15 @@ fn progress_follows_an_offset_that_changes_with_the_host_name() {
 
     let _ = std::fs::remove_dir_all(bed.path().join("state/t/run"));
     for file in files() {
-        let mut saved: Value =
-            serde_json::from_slice(&std::fs::read(&file).expect("it is there")).expect("it is JSON");
-        let times =
-            saved["schedule"].as_str().and_then(|text| text.split(", plus").next()).expect("a schedule");
+        let mut saved: Value = serde_json::from_slice(&std::fs::read(&file).expect("it is there"))
+            .expect("it is JSON");
+        let times = saved["schedule"]
+            .as_str()
+            .and_then(|text| text.split(", plus").next())
+            .expect("a schedule");
         saved["schedule"] = format!("{times}, plus 1s").into();
-        saved["ledger"] = serde_json::json!({ "settled": 1_577_836_801, "last_run": 1_577_836_801 });
+        saved["ledger"] =
+            serde_json::json!({ "settled": 1_577_836_801, "last_run": 1_577_836_801 });
         std::fs::write(file, saved.to_string()).expect("it can be written");
     }
     bed.run(&["t.toml"]);
@@ -332,8 +359,12 @@ fn an_interval_goes_on_in_the_repeated_hour_and_utc_needs_no_database() {
     let bed = Bed::new();
     let plan = |schedule: &str, zones: &std::path::Path| {
         bed.write("t.toml", &format!("id = \"t\"\n{}", job("job", schedule, "true")));
-        let output =
-            bed.command().env("TZDIR", zones).args(["plan", "t.toml"]).output().expect("woodward starts");
+        let output = bed
+            .command()
+            .env("TZDIR", zones)
+            .args(["plan", "t.toml"])
+            .output()
+            .expect("woodward starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
@@ -352,8 +383,9 @@ fn a_job_follows_a_change_of_the_hosts_time_zone() {
         std::os::unix::fs::symlink(format!("/usr/share/zoneinfo/{name}"), &new).expect("a link");
         std::fs::rename(new, &link).expect("renamed");
     };
-    let is_due_at =
-        |bed: &Bed, time: &str| bed.row("t/job")["next"].as_str().is_some_and(|next| next.contains(time));
+    let is_due_at = |bed: &Bed, time: &str| {
+        bed.row("t/job")["next"].as_str().is_some_and(|next| next.contains(time))
+    };
 
     set_zone("UTC");
     bed.write(

@@ -10,8 +10,10 @@ fn tree(keys: &str) -> String {
 
 /// Returns what `chrt` or `ionice` prints about the service.
 fn shown_by(program: &str, bed: &Bed) -> String {
-    let output =
-        Command::new(program).args(["-p", &bed.pid("t/a").to_string()]).output().expect("it is installed");
+    let output = Command::new(program)
+        .args(["-p", &bed.pid("t/a").to_string()])
+        .output()
+        .expect("it is installed");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -35,14 +37,18 @@ fn a_service_gets_its_scheduling_or_does_not_start() {
             .contains("policy batch, reset on fork, I/O best-effort priority 6")
     );
 
-    // Whether Linux grants this depends on the user, and with `cpu_weight` on the version of cgroups.
-    // The priority changes too, because a new limit alone would not restart the service.
+    // Whether Linux grants this depends on the user, and with `cpu_weight` on the version of
+    // cgroups. The priority changes too, because a new limit alone would not restart the
+    // service.
     for (priority, limit) in [(7, ""), (8, "cpu_weight = 1000")] {
         bed.write(
             "tree.toml",
-            &tree(&format!("cpu_scheduling_policy = 'rr'\ncpu_scheduling_priority = {priority}\n{limit}")),
+            &tree(&format!(
+                "cpu_scheduling_policy = 'rr'\ncpu_scheduling_priority = {priority}\n{limit}"
+            )),
         );
-        let is_announced = all_output(&bed, &["check", "tree.toml"]).contains("no real-time budget");
+        let is_announced =
+            all_output(&bed, &["check", "tree.toml"]).contains("no real-time budget");
         if bed.client(&["apply"]).status.success() {
             let shown = shown_by("chrt", &bed);
             assert!(
@@ -63,9 +69,14 @@ fn a_service_gets_its_scheduling_or_does_not_start() {
 #[test]
 fn a_priority_without_effect_is_refused() {
     let bed = Bed::new();
-    for keys in ["cpu_scheduling_priority = 7", "io_scheduling_class = 'idle'\nio_scheduling_priority = 1"] {
+    for keys in
+        ["cpu_scheduling_priority = 7", "io_scheduling_class = 'idle'\nio_scheduling_priority = 1"]
+    {
         bed.write("tree.toml", &tree(keys));
-        assert!(all_output(&bed, &["check", "tree.toml"]).contains("_priority` has no effect"), "{keys}");
+        assert!(
+            all_output(&bed, &["check", "tree.toml"]).contains("_priority` has no effect"),
+            "{keys}"
+        );
     }
 }
 

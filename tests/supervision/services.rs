@@ -4,8 +4,8 @@ use std::os::unix::process::CommandExt;
 
 use crate::support::bed::{Bed, kill};
 
-/// Returns a service that logs its start and stop to the file `log`, and is ready once it has logged its
-/// start. Its shutdown timeout is generous.
+/// Returns a service that logs its start and stop to the file `log`, and is ready once it has
+/// logged its start. Its shutdown timeout is generous.
 fn logging_service(id: &str) -> String {
     let script = format!(
         "trap 'echo -{id} >> log; exit 0' TERM; echo +{id} >> log; touch {id}.up; while :; do sleep 1000 & wait; done"
@@ -152,8 +152,11 @@ fn after_stop_has_its_own_timeout_when_the_service_had_to_be_killed() {
              after_stop = ['sh', '-c', 'sleep {seconds}; echo {id} >>log']\n"
         )
     };
-    let services =
-        [service("slow", "5s", 2), service("brutal", "brutal_kill", 2), service("hung", "2s", 1000)];
+    let services = [
+        service("slow", "5s", 2),
+        service("brutal", "brutal_kill", 2),
+        service("hung", "2s", 1000),
+    ];
     let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{}", services.concat()));
     assert!(bed.client_ok(&["plan", "tree.toml"]).contains("at most 10s"));
 
@@ -191,10 +194,15 @@ fn a_failing_hook_is_a_failed_start_and_leaves_nothing_running() {
         bed.wait("the back-off", |bed| bed.state("t/s") == "backoff");
         let row = bed.row("t/s");
         assert!(row["reason"].as_str().is_some_and(|text| text.contains(reason)), "{row}");
-        bed.wait("nothing to run", |bed| !bed.leftovers().iter().any(|line| line.contains("sleep")));
+        bed.wait("nothing to run", |bed| {
+            !bed.leftovers().iter().any(|line| line.contains("sleep"))
+        });
         bed.stop();
     }
-    check("before_start = [\"sh\", \"-c\", \"setsid sleep 1000 & exit 3\"]", "before_start sh: exit 3");
+    check(
+        "before_start = [\"sh\", \"-c\", \"setsid sleep 1000 & exit 3\"]",
+        "before_start sh: exit 3",
+    );
     check("after_ready = [\"sh\", \"-c\", \"exit 4\"]", "after_ready sh: exit 4");
     check("before_start = [\"/no/such/hook\"]", "/no/such/hook: not found");
 }
@@ -208,14 +216,19 @@ fn the_service_manager_is_notified_of_readiness_status_and_stopping() {
     manager.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("a time can be set");
     let mut woodward = bed.command();
     woodward.env("NOTIFY_SOCKET", &address).arg("run").arg(file).arg("--socket").arg(bed.socket());
-    let mut woodward =
-        woodward.arg("--state").arg(bed.path().join("state")).spawn().expect("the program can be started");
+    let mut woodward = woodward
+        .arg("--state")
+        .arg(bed.path().join("state"))
+        .spawn()
+        .expect("the program can be started");
     // The status message may arrive before or after `READY=1`, so all messages are collected.
     let mut all = String::new();
     let mut heard = |wanted: &str| {
         let mut buffer = [0; 4096];
         while !all.lines().any(|line| line == wanted) {
-            let n = manager.recv(&mut buffer).unwrap_or_else(|e| panic!("{wanted} was never heard: {e}"));
+            let n = manager
+                .recv(&mut buffer)
+                .unwrap_or_else(|e| panic!("{wanted} was never heard: {e}"));
             all += &String::from_utf8_lossy(&buffer[..n]);
             all.push('\n');
         }
@@ -237,8 +250,10 @@ fn separate_stderr_is_labelled_in_the_logs() {
     );
     bed.wait("both lines", |bed| bed.client_ok(&["logs"]).lines().count() == 2);
     let lines = bed.client_ok(&["logs", "--json", "a"]);
-    let lines = lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
-    let mut known: Vec<String> = lines.map(|line| format!("{} {}", line["stream"], line["text"])).collect();
+    let lines =
+        lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
+    let mut known: Vec<String> =
+        lines.map(|line| format!("{} {}", line["stream"], line["text"])).collect();
     known.sort();
     assert_eq!(known, ["\"stderr\" \"err\"", "\"stdout\" \"out\""]);
     assert!(bed.client_ok(&["logs", "a"]).contains(" stderr: err\n"));
@@ -252,7 +267,9 @@ fn separate_stderr_is_labelled_in_the_logs() {
 fn a_low_soft_descriptor_limit_applies_only_to_the_services() {
     const SERVICES: usize = 40;
     let child = |n| {
-        format!("[[child]]\nid = \"s{n}\"\ncommand = [\"sh\", \"-c\", \"ulimit -Sn; exec sleep 1000\"]\n")
+        format!(
+            "[[child]]\nid = \"s{n}\"\ncommand = [\"sh\", \"-c\", \"ulimit -Sn; exec sleep 1000\"]\n"
+        )
     };
     let mut bed = Bed::new();
     let tree = format!("id = \"t\"\n{}", (0..SERVICES).map(child).collect::<String>());
@@ -272,7 +289,9 @@ fn a_low_soft_descriptor_limit_applies_only_to_the_services() {
     bed.wait_until_up();
     for n in [0, SERVICES - 1] {
         let path = format!("t/s{n}");
-        bed.wait("its line", |bed| bed.client_ok(&["logs", "-n", "1", &path]).trim_end().ends_with(" 64"));
+        bed.wait("its line", |bed| {
+            bed.client_ok(&["logs", "-n", "1", &path]).trim_end().ends_with(" 64")
+        });
     }
     assert!(!bed.output().contains("Too many open files"), "{}", bed.output());
     bed.stop();
@@ -282,7 +301,8 @@ fn a_low_soft_descriptor_limit_applies_only_to_the_services() {
 fn running_out_of_descriptors_fails_starts_but_not_the_daemon() {
     let child = |n| format!("[[child]]\nid = \"s{n}\"\ncommand = [\"sleep\", \"1000\"]\n");
     let mut bed = Bed::new();
-    let tree = format!("id = \"t\"\nintensity = 100000\n{}", (0..150).map(child).collect::<String>());
+    let tree =
+        format!("id = \"t\"\nintensity = 100000\n{}", (0..150).map(child).collect::<String>());
     let file = bed.write("tree.toml", &tree);
     bed.run_with(&[file], |command| {
         // SAFETY: the closure only makes a system call, which is safe between fork and exec.
@@ -296,15 +316,16 @@ fn running_out_of_descriptors_fails_starts_but_not_the_daemon() {
     });
     // No start needs to fail, because a privileged woodward raises the hard limit.
     bed.wait("all to have been tried", |bed| {
-        let tried = |row: &serde_json::Value| row["state"] != "waiting" && row["state"] != "starting";
+        let tried =
+            |row: &serde_json::Value| row["state"] != "waiting" && row["state"] != "starting";
         bed.client(&["status", "--json"]).status.success() && bed.status().iter().skip(1).all(tried)
     });
     assert!(!bed.output().contains("sent an invalid message"), "{}", bed.output());
     bed.stop();
 }
 
-/// Returns the environment of a service's process as raw bytes. It waits, because the environment cannot be
-/// read during `exec`.
+/// Returns the environment of a service's process as raw bytes. It waits, because the environment
+/// cannot be read during `exec`.
 pub(super) fn environment(bed: &Bed, path: &str) -> Vec<Vec<u8>> {
     let file = format!("/proc/{}/environ", bed.pid(path));
     let read = || -> Vec<Vec<u8>> {
@@ -361,8 +382,11 @@ fn start_shows_the_output_of_a_service_that_fails_at_once() {
 #[test]
 fn a_service_runs_on_exactly_the_cpus_of_its_affinity_or_does_not_start() {
     let cpus_of = |pid: i32| {
-        let set = nix::sched::sched_getaffinity(nix::unistd::Pid::from_raw(pid)).expect("the process exists");
-        (0..nix::sched::CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true)).collect::<Vec<_>>()
+        let set = nix::sched::sched_getaffinity(nix::unistd::Pid::from_raw(pid))
+            .expect("the process exists");
+        (0..nix::sched::CpuSet::count())
+            .filter(|cpu| set.is_set(*cpu) == Ok(true))
+            .collect::<Vec<_>>()
     };
     let tree = |cpus: &str| {
         format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\ncpu_affinity = {cpus}\n")

@@ -2,8 +2,8 @@
 
 use crate::support::bed::Bed;
 
-/// Applies a second release, in which `web` runs `script` first. The worker holds the file `port` and exits only
-/// when `is_due` has returned true.
+/// Applies a second release, in which `web` runs `script` first. The worker holds the file `port`
+/// and exits only when `is_due` has returned true.
 fn deploy(script: &str, is_due: fn(&Bed) -> bool) {
     for order in ["listed", "dependencies"] {
         let tree = |release: u32, script: &str| {

@@ -1,4 +1,5 @@
-//! Tests of socket activation. Clients are served or queued, and are not refused while a service restarts.
+//! Tests of socket activation. Clients are served or queued, and are not refused while a service
+//! restarts.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -18,8 +19,8 @@ fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free_port()).into()
 }
 
-/// Returns the command of a server that answers each connection on descriptor 3 with its PID. It exits after
-/// `connections` connections, or never if that is 0.
+/// Returns the command of a server that answers each connection on descriptor 3 with its PID. It
+/// exits after `connections` connections, or never if that is 0.
 fn server(connections: u32) -> String {
     server_after("", connections)
 }
@@ -92,15 +93,19 @@ fn no_connection_is_refused_during_restarts_or_daemon_crashes() {
          listen = [{{ stream = \"{address}\" }}]\n{}",
         server(0)
     ));
-    let (over, answered, refused) =
-        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let (over, answered, refused) = (
+        Arc::new(AtomicBool::new(false)),
+        Arc::new(AtomicU64::new(0)),
+        Arc::new(AtomicU64::new(0)),
+    );
     let client = std::thread::spawn({
         let (over, answered, refused) = (over.clone(), answered.clone(), refused.clone());
         move || {
             while !over.load(Ordering::Relaxed) {
                 match TcpStream::connect(address) {
                     Ok(mut stream) => {
-                        // A connection that the killed process had accepted is lost, as with any server.
+                        // A connection that the killed process had accepted is lost, as with any
+                        // server.
                         let mut text = String::new();
                         let _ = stream.read_to_string(&mut text);
                         answered.fetch_add(u64::from(!text.is_empty()), Ordering::Relaxed);
@@ -137,7 +142,10 @@ fn a_lazy_service_starts_on_demand_and_listens_again_after_exiting() {
         server(2)
     ));
     let text = "listening, starts on the first connection";
-    assert_eq!((bed.row("t/s")["pid"].as_i64(), bed.row("t/s")["status_text"].as_str()), (None, Some(text)));
+    assert_eq!(
+        (bed.row("t/s")["pid"].as_i64(), bed.row("t/s")["status_text"].as_str()),
+        (None, Some(text))
+    );
     let generation = bed.generation("t/s");
     // The service may respond before woodward has learned that it is running.
     let first_answer = || {
@@ -178,7 +186,11 @@ fn a_datagram_starts_a_lazy_service_and_its_crash_counts() {
     sender.send_to(b"hello\n", address).expect("a datagram can be sent");
     bed.wait("the restart", |bed| bed.generation("t/s") > before && bed.state("t/s") == "up");
     assert_eq!(bed.read("got"), "hello\n");
-    assert!(bed.client_ok(&["why", "t/s"]).contains("exit 3"), "{}", bed.client_ok(&["why", "t/s"]));
+    assert!(
+        bed.client_ok(&["why", "t/s"]).contains("exit 3"),
+        "{}",
+        bed.client_ok(&["why", "t/s"])
+    );
     assert_eq!(bed.row("t/s")["pid"].as_i64(), None);
     bed.stop();
 }
@@ -244,7 +256,8 @@ fn a_unix_socket_is_replaced_only_if_it_is_stale_as_root() {
     first.stop();
 }
 
-/// The search for the process has a time limit, so namespaces hide the processes and sockets of other tests.
+/// The search for the process has a time limit, so namespaces hide the processes and sockets of
+/// other tests.
 #[test]
 fn the_process_that_holds_an_address_is_named_as_root() {
     let mut bed = strict_umask::bed();
@@ -301,8 +314,7 @@ fn sockets_are_recovered_from_a_surviving_background_process_as_root() {
     let address = free_address();
     let mut bed = strict_umask::bed();
     let file = bed.path().join("s.sock");
-    let job =
-        "import subprocess\nsubprocess.Popen(['sleep', '1000'], pass_fds=[3, 4], start_new_session=True)\n";
+    let job = "import subprocess\nsubprocess.Popen(['sleep', '1000'], pass_fds=[3, 4], start_new_session=True)\n";
     let tree = format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nstop.kill = \"process\"\n\
          backoff = {{ immediate = 0, first = \"10m\", max = \"10m\" }}\n\
@@ -323,7 +335,8 @@ fn sockets_are_recovered_from_a_surviving_background_process_as_root() {
             bed.client_ok(&["stop", "t/s"]);
             bed.wait("its end", |bed| bed.state("t/s") == "stopped");
         }
-        // The background process does not accept connections, so this client is served after the next start.
+        // The background process does not accept connections, so this client is served after the
+        // next start.
         let mut waits = TcpStream::connect(address).expect("the socket is listening");
         if keeper_dies {
             bed.run(&[&tree]);

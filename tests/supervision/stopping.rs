@@ -1,5 +1,5 @@
-//! Tests of stopping: the stop command, the stop signal and the final SIGKILL, and that a slow stop blocks
-//! nothing else.
+//! Tests of stopping: the stop command, the stop signal and the final SIGKILL, and that a slow stop
+//! blocks nothing else.
 
 use std::time::Duration;
 
@@ -23,7 +23,10 @@ fn a_service_that_ignores_its_stop_signal_is_killed_on_timeout() {
     let pid = bed.pid("t/s");
     bed.client_ok(&["stop", "t/s"]);
     assert!(!is_alive(pid));
-    assert_eq!((bed.state("t/s").as_str(), bed.row("t/s")["exit"].as_str()), ("stopped", Some("SIGKILL")));
+    assert_eq!(
+        (bed.state("t/s").as_str(), bed.row("t/s")["exit"].as_str()),
+        ("stopped", Some("SIGKILL"))
+    );
     assert!(bed.client_ok(&["events", "--json"]).contains("\"killed\""));
     bed.stop();
 }
@@ -42,10 +45,13 @@ fn brutal_kill_skips_the_stop_signal() {
 
 #[test]
 fn the_stop_command_runs_before_the_stop_signal() {
-    let script = "trap 'echo term >> log; exit 0' TERM; touch up; while :; do sleep 1000 & wait; done";
+    let script =
+        "trap 'echo term >> log; exit 0' TERM; touch up; while :; do sleep 1000 & wait; done";
     let command = "echo command $MAINPID >> log";
-    let bed =
-        Bed::up(&service(script, &format!("{LONG_SHUTDOWN}\nstop.command = [\"sh\", \"-c\", {command:?}]")));
+    let bed = Bed::up(&service(
+        script,
+        &format!("{LONG_SHUTDOWN}\nstop.command = [\"sh\", \"-c\", {command:?}]"),
+    ));
     let pid = bed.pid("t/s");
     bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.read("log"), format!("command {pid}\nterm\n"));
@@ -72,10 +78,13 @@ fn an_asynchronous_stop_command_is_followed_by_a_signal_only_if_it_fails_or_has_
 
 #[test]
 fn a_new_daemon_continues_to_wait_after_an_asynchronous_stop_command() {
-    let keys = "shutdown = '2h'\nstop = { command = ['sh', '-c', 'echo command >> log'], wait = '1h' }";
+    let keys =
+        "shutdown = '2h'\nstop = { command = ['sh', '-c', 'echo command >> log'], wait = '1h' }";
     let bed = Bed::up(&service(QUITS_ON_REQUEST, keys));
     bed.client_ok(&["stop", "--no-wait", "t/s"]);
-    bed.wait("the stop command", |bed| bed.path().join("log").exists() && bed.state("t/s") == "stopping");
+    bed.wait("the stop command", |bed| {
+        bed.path().join("log").exists() && bed.state("t/s") == "stopping"
+    });
 
     bed.client_ok(&["upgrade"]);
     bed.write("quit", "");
@@ -94,15 +103,15 @@ fn check_reports_a_stop_wait_that_cannot_take_effect() {
     ] {
         let file = bed.write("checked.toml", &service("sleep 1", keys));
         let output = bed.client(&["check", &file.to_string_lossy()]);
-        let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        let text =
+            String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         assert!(text.contains(message), "{text}");
     }
 }
 
 #[test]
 fn a_stop_command_is_not_killed_with_the_process_it_stops() {
-    let command =
-        "kill $MAINPID; while kill -0 $MAINPID 2>/dev/null; do :; done; sleep 0.3; echo over >> log";
+    let command = "kill $MAINPID; while kill -0 $MAINPID 2>/dev/null; do :; done; sleep 0.3; echo over >> log";
     let bed = Bed::up(&service(
         "touch up; exec sleep 1000",
         &format!("{LONG_SHUTDOWN}\nstop.command = [\"sh\", \"-c\", {command:?}]"),
@@ -120,7 +129,11 @@ fn a_stop_command_that_takes_too_long_is_killed() {
     let bed = Bed::up(&service("touch up; exec sleep 1000", &keys));
     bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.state("t/s"), "stopped");
-    assert!(bed.leftovers().iter().all(|line| !line.contains("sleep 1000")), "{:?}", bed.leftovers());
+    assert!(
+        bed.leftovers().iter().all(|line| !line.contains("sleep 1000")),
+        "{:?}",
+        bed.leftovers()
+    );
     bed.stop();
 }
 
@@ -161,7 +174,10 @@ fn a_thousand_children_stop_at_once_and_status_answers_meanwhile() {
     });
     kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait("all to be stopping", |bed| {
-        bed.status().iter().filter(|row| row["kind"] == "service" && row["state"] == "stopping").count()
+        bed.status()
+            .iter()
+            .filter(|row| row["kind"] == "service" && row["state"] == "stopping")
+            .count()
             == 1000
     });
     bed.wait("the list of stopping services", |bed| bed.output().contains("and 997 more"));
@@ -189,8 +205,15 @@ fn woodward_exits_with_the_status_of_its_essential_service() {
     let once = "restart = \"temporary\"\n";
     assert_eq!(ends(&format!("command = \"/nonexistent/app\"\n{once}")), Some(127));
     assert_eq!(ends(&format!("command = \"${{dir}}/text\"\n{once}")), Some(126));
-    assert_eq!(ends(&format!("command = \"sleep 1000\"\nbefore_start = [[\"false\"]]\n{once}")), Some(1));
-    assert_eq!(ends("command = [\"sh\", \"-c\", \"exit 3\"]\nbackoff = false"), Some(3), "a crash loop");
+    assert_eq!(
+        ends(&format!("command = \"sleep 1000\"\nbefore_start = [[\"false\"]]\n{once}")),
+        Some(1)
+    );
+    assert_eq!(
+        ends("command = [\"sh\", \"-c\", \"exit 3\"]\nbackoff = false"),
+        Some(3),
+        "a crash loop"
+    );
     assert_eq!(
         ends("command = \"/nonexistent/app\"\nbackoff = false"),
         Some(127),
@@ -215,11 +238,13 @@ fn shutdown_does_not_guess_a_target_while_another_daemon_hangs() {
         command.output().expect("it runs")
     };
     for (bed, tree) in [(&clear, "a"), (&hangs, "b")] {
-        let text = format!("id = \"{tree}\"\n[[child]]\nid = \"s\"\ncommand = [\"sleep\", \"1000\"]\n");
+        let text =
+            format!("id = \"{tree}\"\n[[child]]\nid = \"s\"\ncommand = [\"sleep\", \"1000\"]\n");
         let file = bed.write("tree.toml", &text);
         let state = bed.path().join("state");
         let state = state.to_str().expect("a path");
-        let started = command(bed, &["run", "-d", file.to_str().expect("a path"), "--state", state]);
+        let started =
+            command(bed, &["run", "-d", file.to_str().expect("a path"), "--state", state]);
         assert!(started.status.success(), "{started:?}");
     }
     let daemon = std::os::unix::net::UnixStream::connect(run.join("b.sock")).expect("it listens");
@@ -227,7 +252,10 @@ fn shutdown_does_not_guess_a_target_while_another_daemon_hangs() {
     kill(daemon, libc::SIGSTOP);
     let refused = command(&clear, &["shutdown"]);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(why.contains("cannot choose a woodward to shut down") && why.contains("b.sock"), "{why}");
+    assert!(
+        why.contains("cannot choose a woodward to shut down") && why.contains("b.sock"),
+        "{why}"
+    );
     assert_eq!(refused.status.code(), Some(64));
     let hung = command(&clear, &["shutdown", "b"]);
     let why = String::from_utf8_lossy(&hung.stderr).into_owned();

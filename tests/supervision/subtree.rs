@@ -2,8 +2,8 @@
 
 use crate::support::bed::{Bed, kill};
 
-/// Returns a tree whose subtree `t/s` is to be run. `inner` holds the keys of that supervisor, and `child`
-/// those of its service.
+/// Returns a tree whose subtree `t/s` is to be run. `inner` holds the keys of that supervisor, and
+/// `child` those of its service.
 fn tree(inner: &str, child: &str) -> String {
     let a = "[[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n";
     format!(
@@ -45,7 +45,8 @@ fn a_run_exits_with_the_result_of_its_subtree() {
     let fails = "command = [\"sh\", \"-c\", \"exit 3\"]\nbackoff = false";
     check("intensity = 2", fails, 1);
     check("intensity = 0\ninitial_start = \"fail\"", fails, 1);
-    let ends = "command = [\"sh\", \"-c\", \"sleep 0.1\"]\nrestart = \"transient\"\nsignificant = true";
+    let ends =
+        "command = [\"sh\", \"-c\", \"sleep 0.1\"]\nrestart = \"transient\"\nsignificant = true";
     check("auto_shutdown = \"any_significant\"", ends, 0);
 }
 
@@ -60,7 +61,9 @@ fn sighup_applies_only_changes_inside_the_subtree() {
     assert_eq!(i64::from(bed.pid("t/s/b")), before);
     bed.write("tree.toml", &tree("", SLEEPS).replace("1000", "2000"));
     kill(bed.keeper_pid(), libc::SIGHUP);
-    bed.wait("the restart", |bed| bed.row("t/s/b")["pid"].as_i64().is_some_and(|pid| pid != before));
+    bed.wait("the restart", |bed| {
+        bed.row("t/s/b")["pid"].as_i64().is_some_and(|pid| pid != before)
+    });
     bed.stop();
 }
 

@@ -33,7 +33,9 @@ fn every_wait_is_listed_and_can_be_cancelled_or_forced() {
         let id = only_wait(&bed);
         let wait = &bed.row(path)["waits"][0];
         assert!(
-            wait["id"] == id && wait["kind"] == args[0] && wait["services"][0]["path"] == "t/camera",
+            wait["id"] == id
+                && wait["kind"] == args[0]
+                && wait["services"][0]["path"] == "t/camera",
             "{wait}"
         );
         for status in [&["status"][..], &["status", "camera"]] {
@@ -42,7 +44,10 @@ fn every_wait_is_listed_and_can_be_cancelled_or_forced() {
 
         bed.client_ok(&["waits", "--cancel", &id, "-m", "clouds"]);
         let (succeeded, text) = finish(client);
-        assert!(!succeeded && text.contains("(clouds)") && bed.row("t/names")["pid"] == pid, "{text}");
+        assert!(
+            !succeeded && text.contains("(clouds)") && bed.row("t/names")["pid"] == pid,
+            "{text}"
+        );
         assert!(!bed.client(&["waits", "--now", &id]).status.success());
 
         let client = waiting_client(&bed, args);
@@ -120,7 +125,11 @@ command = ["sleep", "100${{release}}"]
     bed.client_ok(&["waits", "--cancel", &only_wait(&bed)]);
     let (succeeded, text) = finish(client);
     assert!(!succeeded && text.contains("cancelled by"), "{text}");
-    assert!(waits(&bed).is_empty() && bed.pid("t/w1") == pid && bed.row("t/w1")["restart_pending"] == true);
+    assert!(
+        waits(&bed).is_empty()
+            && bed.pid("t/w1") == pid
+            && bed.row("t/w1")["restart_pending"] == true
+    );
 
     std::fs::remove_file(exposure).expect("the file exists");
     bed.client_ok(&["apply", "--var", "release=2"]);

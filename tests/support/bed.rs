@@ -31,8 +31,8 @@ pub fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// Returns a port on 127.0.0.1 that stays free until it is used. It is below the ephemeral range, and no
-/// other test gets it. Concurrent test runs start at different ports.
+/// Returns a port on 127.0.0.1 that stays free until it is used. It is below the ephemeral range,
+/// and no other test gets it. Concurrent test runs start at different ports.
 pub fn free_port() -> u16 {
     const FIRST: u16 = 20_000;
     const COUNT: u16 = 12_000;
@@ -42,7 +42,8 @@ pub fn free_port() -> u16 {
         let given = GIVEN.fetch_add(1, Ordering::Relaxed);
         assert!(given < COUNT, "no port is free");
         let port = FIRST + ((begin + u32::from(given)) % u32::from(COUNT)) as u16;
-        // Do not probe UDP with a socket. A child forked by another test could inherit it and block the port.
+        // Do not probe UDP with a socket. A child forked by another test could inherit it and block
+        // the port.
         let datagrams = fs::read_to_string("/proc/net/udp").unwrap_or_default();
         if is_port_free([127, 0, 0, 1], port) && !datagrams.contains(&format!(":{port:04X} ")) {
             return port;
@@ -50,16 +51,16 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// Returns whether a TCP port can be bound. The probe does not listen, so it does not block the port even if
-/// a child forked by another test inherits it.
+/// Returns whether a TCP port can be bound. The probe does not listen, so it does not block the
+/// port even if a child forked by another test inherits it.
 pub fn is_port_free(address: [u8; 4], port: u16) -> bool {
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket can be made");
     socket.set_reuseaddr(true).expect("it can be set");
     socket.bind((address, port).into()).is_ok()
 }
 
-/// Creates an executable script. Another process writes it, because a child forked by another test could
-/// inherit a descriptor that is open for writing, and executing the file would then fail.
+/// Creates an executable script. Another process writes it, because a child forked by another test
+/// could inherit a descriptor that is open for writing, and executing the file would then fail.
 pub fn write_program(file: &Path, text: &str) {
     let plain = file.with_extension("text");
     fs::write(&plain, text).expect("written");
@@ -141,8 +142,8 @@ impl Bed {
         bed
     }
 
-    /// Makes daemons started from now on panic when they make a decision about this path, or about the
-    /// `cluster`.
+    /// Makes daemons started from now on panic when they make a decision about this path, or about
+    /// the `cluster`.
     pub fn panic_at(&mut self, what: &str) {
         // Printing a backtrace would make the panic take too long.
         self.hooks.extend([("WOODWARD_DEBUG_PANIC", what.into()), ("RUST_BACKTRACE", "0".into())]);
@@ -164,7 +165,11 @@ impl Bed {
     }
 
     /// Like [`Bed::run`], but `change` may modify the command first.
-    pub fn run_with<A: AsRef<OsStr>>(&mut self, args: &[A], change: impl Fn(&mut Command) -> &mut Command) {
+    pub fn run_with<A: AsRef<OsStr>>(
+        &mut self,
+        args: &[A],
+        change: impl Fn(&mut Command) -> &mut Command,
+    ) {
         let output = fs::OpenOptions::new()
             .create(true)
             .append(true)
@@ -189,8 +194,9 @@ impl Bed {
             }
         }
         change(&mut command);
-        self.keeper =
-            Some(command.stdout(output).stderr(errors).spawn().expect("the program can be started"));
+        self.keeper = Some(
+            command.stdout(output).stderr(errors).spawn().expect("the program can be started"),
+        );
     }
 
     /// Writes the settings file for this test. Without one, the defaults apply.
@@ -207,10 +213,11 @@ impl Bed {
     pub fn kill_keeper(&mut self) {
         kill(self.keeper_pid(), libc::SIGKILL);
         self.wait_for_exit();
-        // Search only now, because the keeper may have started a new daemon just before it died. A daemon
-        // whose parent is in this test has its own keeper.
+        // Search only now, because the keeper may have started a new daemon just before it died. A
+        // daemon whose parent is in this test has its own keeper.
         let all = self.processes();
-        let parent = |pid: i32| stat(pid).get(1).and_then(|parent| parent.parse().ok()).unwrap_or(0);
+        let parent =
+            |pid: i32| stat(pid).get(1).and_then(|parent| parent.parse().ok()).unwrap_or(0);
         let is_daemon = |pid: i32| command_line(pid).split(' ').nth(1) == Some("daemon");
         let former = all.iter().copied().find(|&pid| is_daemon(pid) && !all.contains(&parent(pid)));
         *self.orphaned_daemon.get_mut() = former.unwrap_or(0);
@@ -218,10 +225,11 @@ impl Bed {
 
     /// Returns a command for the program, with this test's environment.
     pub fn command(&self) -> Command {
-        // Each command appears to come from a different login, because taking over services must not depend
-        // on that.
+        // Each command appears to come from a different login, because taking over services must
+        // not depend on that.
         static LOGINS: AtomicU32 = AtomicU32::new(0);
-        let program = if self.hooks.is_empty() { self.program.as_path() } else { Path::new(TEST_BUILD) };
+        let program =
+            if self.hooks.is_empty() { self.program.as_path() } else { Path::new(TEST_BUILD) };
         let mut command = Command::new(program);
         command
             .envs(self.hooks.iter().map(|(name, value)| (name, value)))
@@ -280,7 +288,9 @@ impl Bed {
 
     /// Returns whether the service's main process has executed its final `sleep 1000`.
     pub fn is_sleeping(&self, path: &str) -> bool {
-        self.row(path)["pid"].as_i64().is_some_and(|pid| command_line(pid as i32).starts_with("sleep 1000"))
+        self.row(path)["pid"]
+            .as_i64()
+            .is_some_and(|pid| command_line(pid as i32).starts_with("sleep 1000"))
     }
 
     /// Runs a client command and returns its result.
@@ -289,8 +299,8 @@ impl Bed {
         self.command().args(args).output().expect("the program can be started")
     }
 
-    /// Waits until the daemon of a killed keeper has exited. It may still answer after `woodward run` was
-    /// started again, but clients are meant to reach its successor.
+    /// Waits until the daemon of a killed keeper has exited. It may still answer after
+    /// `woodward run` was started again, but clients are meant to reach its successor.
     fn wait_for_orphaned_daemon(&self) {
         let former = self.orphaned_daemon.load(Ordering::Relaxed);
         if former == 0 || self.keeper.is_none() {
@@ -319,7 +329,8 @@ impl Bed {
 
     /// Returns the rows of `status --json`, in start order.
     pub fn status(&self) -> Vec<Value> {
-        serde_json::from_str(&self.client_ok(&["status", "--json"])).expect("status --json is a JSON array")
+        serde_json::from_str(&self.client_ok(&["status", "--json"]))
+            .expect("status --json is a JSON array")
     }
 
     /// Returns the status row of a path.
@@ -350,8 +361,10 @@ impl Bed {
     pub fn cgroup_dir(&self, path: &str) -> PathBuf {
         let pid = self.pid(path).to_string();
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("it runs");
-        let name = text.lines().find_map(|line| line.strip_prefix("0::/")).expect("a group of version 2");
-        let mounts = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(|mount| Path::new(mount).join(name));
+        let name =
+            text.lines().find_map(|line| line.strip_prefix("0::/")).expect("a group of version 2");
+        let mounts =
+            ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(|mount| Path::new(mount).join(name));
         let found = mounts.into_iter().find(|dir| {
             fs::read_to_string(dir.join("cgroup.procs"))
                 .is_ok_and(|pids| pids.lines().any(|line| line == pid))
@@ -369,7 +382,8 @@ impl Bed {
         self.wait("everything to be up", |bed| bed.client(&["is-up"]).status.success());
     }
 
-    /// Waits until `condition` is true. On timeout, fails with `what`, the status and the daemon's output.
+    /// Waits until `condition` is true. On timeout, fails with `what`, the status and the daemon's
+    /// output.
     pub fn wait(&self, what: &str, condition: impl Fn(&Bed) -> bool) {
         self.wait_within(wait::timeout(), what, condition);
     }
@@ -380,7 +394,11 @@ impl Bed {
         while !condition(self) {
             deadline.pause(|| {
                 let status = self.client(&["status"]);
-                format!("waiting for {what}\n{}\n{}", String::from_utf8_lossy(&status.stdout), self.output())
+                format!(
+                    "waiting for {what}\n{}\n{}",
+                    String::from_utf8_lossy(&status.stdout),
+                    self.output()
+                )
             });
         }
     }
@@ -448,8 +466,8 @@ impl Drop for Bed {
 }
 
 impl Bed {
-    /// Removes the cgroups that a killed woodward left behind. Thousands of them slow the host down, and
-    /// another directory may get the inode number that they are named after.
+    /// Removes the cgroups that a killed woodward left behind. Thousands of them slow the host
+    /// down, and another directory may get the inode number that they are named after.
     fn remove_cgroups(&self) {
         let Ok(state) = fs::metadata(self.path().join("state")) else { return };
         let ours = format!("woodward-{:x}-{:x}*", state.dev(), state.ino());
@@ -457,7 +475,8 @@ impl Bed {
         let mut find = Command::new("find");
         find.args(["/sys/fs/cgroup", "-name", &ours, "-prune"]);
         find.args(["-exec", "find", "{}", "-type", "d", "-delete", ";"]);
-        // Searching the cgroups of other daemons and test hosts would cost more CPU time than most tests.
+        // Searching the cgroups of other daemons and test hosts would cost more CPU time than most
+        // tests.
         find.args(["-o", "-name", "woodward-*", "-prune", "-o", "-name", "*-bed", "-prune"]);
         let _ = find.stderr(Stdio::null()).status();
     }
@@ -472,19 +491,20 @@ pub fn kill(pid: i32, signal: i32) {
     .ok();
 }
 
-/// Returns whether a process is alive. Zombies and exiting processes are not, because a cgroup may count as
-/// empty before its last process is a zombie.
+/// Returns whether a process is alive. Zombies and exiting processes are not, because a cgroup may
+/// count as empty before its last process is a zombie.
 pub fn is_alive(pid: i32) -> bool {
     const PF_EXITING: u64 = 4;
     let stat = stat(pid);
     let number = |n: usize| stat.get(n).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
-    let ends = matches!(stat.first().map(String::as_str), Some("Z" | "X")) || number(6) & PF_EXITING != 0;
+    let ends =
+        matches!(stat.first().map(String::as_str), Some("Z" | "X")) || number(6) & PF_EXITING != 0;
     // Its other threads may still be running.
     !stat.is_empty() && (!ends || number(17) > 1)
 }
 
-/// Returns whether a process has released its sockets and locks. An exiting process does that only after it has
-/// disappeared from [`Bed::leftovers`].
+/// Returns whether a process has released its sockets and locks. An exiting process does that only
+/// after it has disappeared from [`Bed::leftovers`].
 pub fn has_closed_its_files(pid: i32) -> bool {
     let stat = stat(pid);
     stat.is_empty() || matches!(stat[0].as_str(), "Z" | "X") && !is_alive(pid)
@@ -497,5 +517,6 @@ fn stat(pid: i32) -> Vec<String> {
 }
 
 fn command_line(pid: i32) -> String {
-    String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).replace('\0', " ")
+    String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
+        .replace('\0', " ")
 }

@@ -5,7 +5,8 @@ use std::process::{Child, Output, Stdio};
 
 use super::bed::Bed;
 
-/// A tree whose service `t/ioc` answers each line, and has a few commands. `extra` adds keys to the service.
+/// A tree whose service `t/ioc` answers each line, and has a few commands. `extra` adds keys to the
+/// service.
 pub fn tree(extra: &str) -> String {
     let script = r#"
 printf '\033[1mrun %s\033[0m is ready\n' $WOODWARD_GENERATION
@@ -44,7 +45,8 @@ pub fn failure(output: &Output) -> (Option<i32>, String) {
 pub struct Background(pub Child);
 
 impl Background {
-    /// Runs a client command. Its standard input is a pipe, and all its output goes to the file `name`.
+    /// Runs a client command. Its standard input is a pipe, and all its output goes to the file
+    /// `name`.
     pub fn start(bed: &Bed, args: &[&str], name: &str) -> Background {
         let file = File::create(bed.path().join(name)).expect("a file can be created");
         let errors = file.try_clone().expect("a descriptor can be duplicated");
@@ -55,7 +57,10 @@ impl Background {
 
     /// Waits until the client exits, and returns its exit code.
     pub fn exit_code(&mut self) -> Option<i32> {
-        super::wait::until_some("the client to exit", || self.0.try_wait().expect("it is our child")).code()
+        super::wait::until_some("the client to exit", || {
+            self.0.try_wait().expect("it is our child")
+        })
+        .code()
     }
 }
 

@@ -1,5 +1,5 @@
-//! A real etcd cluster on loopback, with one or more members, free ports and data in tmpfs. Dropping the
-//! fixture kills all members.
+//! A real etcd cluster on loopback, with one or more members, free ports and data in tmpfs.
+//! Dropping the fixture kills all members.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::support::bed::free_port;
 use crate::support::wait;
 
-/// The dial and command timeouts of `etcdctl`: short for requests that are retried, and long for those that
-/// are not.
+/// The dial and command timeouts of `etcdctl`: short for requests that are retried, and long for
+/// those that are not.
 const SHORT_TIMEOUTS: [&str; 2] = ["2s", "5s"];
 const LONG_TIMEOUTS: [&str; 2] = ["60s", "60s"];
 
@@ -29,19 +29,26 @@ struct Member {
 }
 
 impl Etcd {
-    /// Starts a cluster of this size, with the timing of the `fast` preset, and waits until it answers.
+    /// Starts a cluster of this size, with the timing of the `fast` preset, and waits until it
+    /// answers.
     pub fn with_members(members: usize) -> Etcd {
         Etcd::with_flags(members, "http", &[])
     }
 
-    /// Like [`Etcd::with_members`], with a URL scheme and additional flags. `{dir}` in a flag stands for the
-    /// fixture's directory.
+    /// Like [`Etcd::with_members`], with a URL scheme and additional flags. `{dir}` in a flag
+    /// stands for the fixture's directory.
     pub fn with_flags(members: usize, scheme: &'static str, flags: &[&str]) -> Etcd {
         Etcd::prepared(members, scheme, flags, |_| {})
     }
 
-    /// Like [`Etcd::with_flags`], but first calls `prepare` to write the files that the flags refer to.
-    pub fn prepared(members: usize, scheme: &'static str, flags: &[&str], prepare: impl Fn(&Path)) -> Etcd {
+    /// Like [`Etcd::with_flags`], but first calls `prepare` to write the files that the flags refer
+    /// to.
+    pub fn prepared(
+        members: usize,
+        scheme: &'static str,
+        flags: &[&str],
+        prepare: impl Fn(&Path),
+    ) -> Etcd {
         let memory = Path::new("/dev/shm");
         let place = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
         let dir = tempfile::Builder::new()
@@ -51,8 +58,9 @@ impl Etcd {
         prepare(dir.path());
         let files = dir.path().display().to_string();
         let flags = flags.iter().map(|flag| flag.replace("{dir}", &files)).collect();
-        let members =
-            (0..members).map(|_| Member { client: free_port(), peer: free_port(), process: None }).collect();
+        let members = (0..members)
+            .map(|_| Member { client: free_port(), peer: free_port(), process: None })
+            .collect();
         let mut etcd = Etcd { dir, members, flags, scheme };
         for at in 0..etcd.members.len() {
             etcd.start(at);
@@ -81,8 +89,12 @@ impl Etcd {
     /// Starts a member with its existing data.
     pub fn start(&mut self, at: usize) {
         let peer = |member: &Member| format!("http://127.0.0.1:{}", member.peer);
-        let all: Vec<String> =
-            self.members.iter().enumerate().map(|(at, member)| format!("m{at}={}", peer(member))).collect();
+        let all: Vec<String> = self
+            .members
+            .iter()
+            .enumerate()
+            .map(|(at, member)| format!("m{at}={}", peer(member)))
+            .collect();
         let log = std::fs::OpenOptions::new()
             .create(true)
             .append(true)
@@ -100,7 +112,8 @@ impl Etcd {
             .args(["--initial-advertise-peer-urls", &peer(&self.members[at])])
             .args(["--initial-cluster", &all.join(","), "--initial-cluster-token", &all[0]])
             .args(["--heartbeat-interval", "50", "--election-timeout", "500", "--logger", "zap"])
-            // At the default cost, hashing a password on a busy host can outlast etcd's own request timeout.
+            // At the default cost, hashing a password on a busy host can outlast etcd's own request
+            // timeout.
             .arg("--bcrypt-cost=4")
             .args(&self.flags)
             .stdin(Stdio::null())
@@ -138,11 +151,13 @@ impl Etcd {
         self.restore_with(at, backup, token, &[]);
     }
 
-    /// Restores a member as its own release recommends, with a raised revision if it has that option.
+    /// Restores a member as its own release recommends, with a raised revision if it has that
+    /// option.
     pub fn restore_as_documented(&mut self, at: usize, backup: &Path) {
         let help = restore_command().arg("--help").output().expect("etcdctl is installed");
         let can_bump = String::from_utf8_lossy(&help.stdout).contains("--bump-revision");
-        let flags: &[&str] = if can_bump { &["--bump-revision=1000000000", "--mark-compacted"] } else { &[] };
+        let flags: &[&str] =
+            if can_bump { &["--bump-revision=1000000000", "--mark-compacted"] } else { &[] };
 
         self.restore_with(at, backup, None, flags);
     }
@@ -173,10 +188,12 @@ impl Etcd {
         // The other threads keep running until the thread that takes the signal has been scheduled.
         let pid = self.members[at].process.as_ref().expect("the member runs").id();
         wait::until("all threads of etcd to stop", || {
-            std::fs::read_dir(format!("/proc/{pid}/task")).expect("the member runs").flatten().all(|thread| {
-                let status = std::fs::read_to_string(thread.path().join("status"));
-                status.map_or(true, |status| status.contains("State:\tT"))
-            })
+            std::fs::read_dir(format!("/proc/{pid}/task")).expect("the member runs").flatten().all(
+                |thread| {
+                    let status = std::fs::read_to_string(thread.path().join("status"));
+                    status.map_or(true, |status| status.contains("State:\tT"))
+                },
+            )
         });
     }
 
@@ -196,9 +213,11 @@ impl Etcd {
     pub fn leader(&self) -> usize {
         let begun = Instant::now();
         loop {
-            for (at, member) in self.members.iter().enumerate().filter(|(_, m)| m.process.is_some()) {
+            for (at, member) in self.members.iter().enumerate().filter(|(_, m)| m.process.is_some())
+            {
                 let output = self.try_ctl(&[&self.url(at)], &["endpoint", "status", "-w", "json"]);
-                let output: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+                let output: serde_json::Value =
+                    serde_json::from_slice(&output.stdout).unwrap_or_default();
                 let status = &output[0]["Status"];
                 if status["leader"].is_u64() && status["leader"] == status["header"]["member_id"] {
                     return at;
@@ -213,7 +232,8 @@ impl Etcd {
     /// Runs `etcdctl ARGS` against all members. It must succeed, and its output is returned.
     pub fn ctl(&self, args: &[&str]) -> String {
         let urls = self.urls();
-        let output = self.etcdctl(&urls.iter().map(String::as_str).collect::<Vec<_>>(), LONG_TIMEOUTS, args);
+        let output =
+            self.etcdctl(&urls.iter().map(String::as_str).collect::<Vec<_>>(), LONG_TIMEOUTS, args);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "etcdctl {args:?}: {errors}");
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -242,7 +262,11 @@ impl Etcd {
         command.env("ETCDCTL_API", "3").arg("--endpoints").arg(urls.join(","));
         if self.scheme == "https" {
             command.arg("--cacert").arg(self.file("ca.pem"));
-            command.arg("--cert").arg(self.file("client.pem")).arg("--key").arg(self.file("client.key"));
+            command
+                .arg("--cert")
+                .arg(self.file("client.pem"))
+                .arg("--key")
+                .arg(self.file("client.key"));
         }
         command
             .args(["--dial-timeout", dial, "--command-timeout", command_timeout])
@@ -252,7 +276,8 @@ impl Etcd {
     }
 }
 
-/// Returns `snapshot restore` for the `etcd` in the PATH. Release 3.5 has moved it from `etcdctl` to `etcdutl`.
+/// Returns `snapshot restore` for the `etcd` in the PATH. Release 3.5 has moved it from `etcdctl`
+/// to `etcdutl`.
 fn restore_command() -> Command {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directory = std::env::split_paths(&path).find(|directory| directory.join("etcd").is_file());

@@ -1,9 +1,11 @@
-//! Resets the process state that a test program inherits, so that no test depends on how the program was started.
+//! Resets the process state that a test program inherits, so that no test depends on how the
+//! program was started.
 //!
-//! For example, a shell starts a background job with SIGINT ignored, and `nohup` ignores SIGHUP. Every process that a test starts
-//! would inherit that.
+//! For example, a shell starts a background job with SIGINT ignored, and `nohup` ignores SIGHUP.
+//! Every process that a test starts would inherit that.
 
-/// Restores the default signal dispositions, unblocks all signals, and sets the umask to 022 and the locale to `C.UTF-8`.
+/// Restores the default signal dispositions, unblocks all signals, and sets the umask to 022 and
+/// the locale to `C.UTF-8`.
 ///
 /// # Safety
 ///

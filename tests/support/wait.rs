@@ -1,9 +1,12 @@
 //! The one way in which tests wait for a condition.
 //!
-//! A timeout only bounds how long a failing test takes, so it is generous. `WOODWARD_TEST_SCALE` multiplies every timeout: use
-//! 3 on a slow machine, or 0.1 to see a failure sooner.
+//! A timeout only bounds how long a failing test takes, so it is generous. `WOODWARD_TEST_SCALE`
+//! multiplies every timeout: use 3 on a slow machine, or 0.1 to see a failure sooner.
 #![allow(dead_code, reason = "several test programs include this file, and each uses a part of it")]
-#![allow(clippy::disallowed_methods, reason = "this is the one place where tests read the clock and sleep")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "this is the one place where tests read the clock and sleep"
+)]
 
 use std::time::{Duration, Instant};
 
@@ -55,7 +58,8 @@ impl Deadline {
     #[track_caller]
     pub fn pause(&self, message: impl FnOnce() -> String) {
         assert!(!self.has_passed(), "timed out after {:?}: {}", self.timeout, message());
-        // Most polls start a process. Polling less often as time passes leaves the CPU to whatever the test is waiting for.
+        // Most polls start a process. Polling less often as time passes leaves the CPU to whatever
+        // the test is waiting for.
         std::thread::sleep(
             (self.start.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(200)),
         );
@@ -88,11 +92,14 @@ pub fn until_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Sleeps until a lease of the `hold = "…s"` in `tree` has expired, to prove that nothing happens at that time.
+/// Sleeps until a lease of the `hold = "…s"` in `tree` has expired, to prove that nothing happens
+/// at that time.
 pub fn outlast_lease(tree: &str) {
-    let seconds = tree.split_once("hold = \"").and_then(|(_, rest)| rest.split_once("s\"")?.0.parse().ok());
+    let seconds =
+        tree.split_once("hold = \"").and_then(|(_, rest)| rest.split_once("s\"")?.0.parse().ok());
     std::thread::sleep(
-        Duration::from_secs(seconds.expect("the tree sets `hold` in seconds")) + Duration::from_secs(2),
+        Duration::from_secs(seconds.expect("the tree sets `hold` in seconds"))
+            + Duration::from_secs(2),
     );
 }
 

@@ -3,8 +3,8 @@
 use super::sessions::{BOOT, CRON, with_a_user};
 use super::{Systemd, two_service_tree, unchanged};
 
-/// Writes a project that needs a variable, an environment variable, its directory and a program on its own
-/// `PATH`. Returns the start of a script that has all of these.
+/// Writes a project that needs a variable, an environment variable, its directory and a program on
+/// its own `PATH`. Returns the start of a script that has all of these.
 fn project(bed: &Systemd, owner: &str) -> &'static str {
     bed.sh(&format!(
         r#"mkdir -p /srv/shop/bin && cd /srv/shop
@@ -46,12 +46,15 @@ fn root_enables_a_running_tree_and_the_boot_starts_it_as_it_ran() {
 fn enable_keeps_a_link_and_a_tree_that_is_disabled_while_it_runs_stays_disabled() {
     let bed = Systemd::up(&two_service_tree(), unchanged);
     let shell = project(&bed, "root");
-    let enable =
-        format!("{shell} ln -sfn shop /srv/current; cd /srv/current; woodward enable shop.toml 2>&1");
+    let enable = format!(
+        "{shell} ln -sfn shop /srv/current; cd /srv/current; woodward enable shop.toml 2>&1"
+    );
     assert!(bed.sh(&enable).contains("follow a switch of /srv/current only"));
     assert!(bed.sh("systemctl cat woodward@shop").contains("WorkingDirectory=-/srv/current"));
 
-    bed.sh("systemctl start woodward@shop && woodward disable shop && systemctl restart woodward@shop");
+    bed.sh(
+        "systemctl start woodward@shop && woodward disable shop && systemctl restart woodward@shop",
+    );
     bed.sh("systemctl stop woodward@shop && systemctl enable --now woodward");
     bed.sh("woodward is-up t && ! woodward is-up shop");
 
@@ -70,7 +73,10 @@ fn a_tree_joins_the_shared_unit_if_that_is_enabled() {
     bed.sh("systemctl restart woodward");
     bed.wait("woodward is-up shop t && grep -x 'v3 north' /srv/shop/served");
 
-    assert!(bed.sh("woodward disable t 2>&1; echo $?").ends_with("\n1"), "a tree file is never deleted");
+    assert!(
+        bed.sh("woodward disable t 2>&1; echo $?").ends_with("\n1"),
+        "a tree file is never deleted"
+    );
     bed.sh("woodward disable /srv/shop/shop.toml && woodward is-up shop");
     bed.sh("systemctl restart woodward && woodward is-up t && ! woodward is-up shop");
 }
@@ -90,7 +96,10 @@ fn a_user_enables_a_tree_without_installed_units_or_a_session() {
     // Without polkit, only root may turn lingering on.
     let enable = format!("{CRON} woodward enable /srv/shop/shop.toml 2>&1");
     let output = bed.sh(&format!("{enable}; echo $?"));
-    assert!(output.ends_with("\n0") || output.contains("sudo loginctl enable-linger ana"), "{output}");
+    assert!(
+        output.ends_with("\n0") || output.contains("sudo loginctl enable-linger ana"),
+        "{output}"
+    );
     bed.sh("loginctl enable-linger ana");
     assert!(bed.sh(&enable).contains("the journal of this host is volatile"));
     assert_eq!(bed.sh("pgrep -x sleep"), services);

@@ -24,8 +24,8 @@ fn records(bed: &Systemd, matches: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("a record is JSON")).collect()
 }
 
-/// Returns the number of the service's last line, from its counter file. The file is briefly empty at each
-/// update.
+/// Returns the number of the service's last line, from its counter file. The file is briefly empty
+/// at each update.
 fn last_line_number(bed: &Systemd) -> u64 {
     let number = bed.sh("until n=$(cat /run/count) && [ -n \"$n\" ]; do sleep 0.01; done; echo $n");
     number.parse().expect("a number")
@@ -48,10 +48,14 @@ fn output_and_events_are_found_by_path_and_have_catalog_entries() {
     {
         assert_eq!(seen(0, name), value);
     }
-    assert_eq!((seen(1, "MESSAGE"), seen(1, "PRIORITY"), seen(1, "WOODWARD_SEQ")), ("bad", "3", "2"));
+    assert_eq!(
+        (seen(1, "MESSAGE"), seen(1, "PRIORITY"), seen(1, "WOODWARD_SEQ")),
+        ("bad", "3", "2")
+    );
     // A line over journald's limit arrives complete, split into several records.
-    let long =
-        |record: &Value| field(record, "MESSAGE").trim_end_matches(" [woodward: line continues]").len();
+    let long = |record: &Value| {
+        field(record, "MESSAGE").trim_end_matches(" [woodward: line continues]").len()
+    };
     let last = lines.len() - 1;
     assert_eq!(lines[2..last].iter().map(long).sum::<usize>(), 100_000);
 
@@ -64,7 +68,8 @@ fn output_and_events_are_found_by_path_and_have_catalog_entries() {
     };
     let (ended, restart) = (fact("ended"), fact("restart"));
     assert_eq!(field(ended, "MESSAGE"), "t/a: ended: SIGKILL, not sent by woodward");
-    for (name, value) in [("PRIORITY", "4"), ("WOODWARD_CHILD", "a"), ("WOODWARD_EXIT", "SIGKILL")] {
+    for (name, value) in [("PRIORITY", "4"), ("WOODWARD_CHILD", "a"), ("WOODWARD_EXIT", "SIGKILL")]
+    {
         assert_eq!(field(ended, name), value);
     }
     assert_eq!(field(ended, "WOODWARD_GENERATION"), seen(0, "WOODWARD_GENERATION"));
@@ -76,7 +81,8 @@ fn output_and_events_are_found_by_path_and_have_catalog_entries() {
     bed.sh(&format!(
         "cat > /usr/lib/systemd/catalog/woodward.catalog <<'END'\n{catalog}END\njournalctl --update-catalog"
     ));
-    let explained = bed.sh(&format!("journalctl --no-pager -x MESSAGE_ID={}", field(ended, "MESSAGE_ID")));
+    let explained =
+        bed.sh(&format!("journalctl --no-pager -x MESSAGE_ID={}", field(ended, "MESSAGE_ID")));
     for text in ["Subject: A process exited", "woodward why t/a"] {
         assert!(explained.contains(text), "{explained}");
     }
@@ -87,7 +93,8 @@ fn logs_searches_the_journal_for_lines_that_are_no_longer_in_memory() {
     let bed = up("seq 1500; exec sleep 1000");
     bed.wait("journalctl -o cat SYSLOG_IDENTIFIER=t/a | grep -qx 1500");
     let lines = bed.sh("woodward logs --since 1h t/a");
-    let numbers: Vec<u32> = lines.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+    let numbers: Vec<u32> =
+        lines.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
     assert_eq!(numbers, (1..=1500).collect::<Vec<_>>());
     bed.sh("systemctl stop woodward");
 }

@@ -1,7 +1,7 @@
 //! Follows the guides from the installation to a new password, with a reboot after each step.
 //!
-//! The commands come from the pages themselves. A reboot powers systemd off and boots a new one in new
-//! namespaces. Only the directories in [`DISK`] survive it.
+//! The commands come from the pages themselves. A reboot powers systemd off and boots a new one in
+//! new namespaces. Only the directories in [`DISK`] survive it.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -11,7 +11,8 @@ use crate::support::bed::{program, repository};
 
 const DISK: [&str; 3] = ["/home", "/usr/local", "/var/lib/systemd/linger"];
 
-/// Gives the database's user a new password, restarts its clients with it, and makes PostgreSQL require it.
+/// Gives the database's user a new password, restarts its clients with it, and makes PostgreSQL
+/// require it.
 const NEW_PASSWORD: &str = r#"password=$(od -An -N16 -tx1 /dev/urandom | tr -d ' ')
 echo "ALTER ROLE CURRENT_USER PASSWORD '$password'" | woodward exec app -- psql
 (umask 077; echo "PGPASSWORD=$password" > shop.env)
@@ -21,9 +22,12 @@ woodward signal db HUP"#;
 
 /// Returns the commands in the first shell block of a guide that contains `words`.
 fn block(guide: &str, words: &str) -> Vec<String> {
-    let page = fs::read_to_string(repository(&format!("docs/guides/{guide}.md"))).expect("the guide exists");
+    let page = fs::read_to_string(repository(&format!("docs/guides/{guide}.md")))
+        .expect("the guide exists");
     let mut blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let block = blocks.find(|block| block.contains(words)).unwrap_or_else(|| panic!("{guide} lacks {words}"));
+    let block = blocks
+        .find(|block| block.contains(words))
+        .unwrap_or_else(|| panic!("{guide} lacks {words}"));
     block.lines().map(|line| line.split(" # ").next().unwrap_or(line).trim().to_owned()).collect()
 }
 
@@ -37,7 +41,8 @@ struct Host(Systemd);
 impl Host {
     fn new(name: &str) -> Host {
         let disk = tempfile::tempdir().expect("a temporary directory");
-        let host = Host(Systemd { name: format!("woodward-{}-{name}", std::process::id()), _dir: disk });
+        let host =
+            Host(Systemd { name: format!("woodward-{}-{name}", std::process::id()), _dir: disk });
         host.boot();
         host
     }
@@ -55,7 +60,8 @@ impl Host {
         let output = self.0.bed("up", args.iter().map(OsStr::new));
         assert!(output.status.success(), "{}", text(&output));
 
-        // The harness boots without logind, which starts the service manager of each user who lingers.
+        // The harness boots without logind, which starts the service manager of each user who
+        // lingers.
         self.0.sh("chmod 755 /home /usr/local && useradd -m -u 4711 ana");
         self.0.sh("systemctl start systemd-logind systemd-user-sessions");
     }
@@ -76,7 +82,8 @@ impl Host {
     fn assert_serves_across_a_reboot(&self, answer: &str) {
         self.assert_serves(answer);
         let status = self.run("woodward status");
-        // After a rollback, a note names the skipped migration. That of the shop accepts every schema.
+        // After a rollback, a note names the skipped migration. That of the shop accepts every
+        // schema.
         let others = status.replace("note: the next start, such as after a reboot, will run", "");
         assert!(!others.contains("note:"), "{status}");
         self.assert_serves_after_a_reboot(answer);
@@ -100,7 +107,8 @@ fn start_at_boot(host: &Host) {
 fn the_guides_lead_from_the_installation_to_a_new_password() {
     let host = Host::new("journey");
     host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward");
-    host.0.sh("cp -r /mnt/checkout/examples/web-stack /home/ana/shop && chown -R ana /home/ana/shop");
+    host.0
+        .sh("cp -r /mnt/checkout/examples/web-stack /home/ana/shop && chown -R ana /home/ana/shop");
     host.run(r#"sed -i "s|/usr/lib/postgresql/15|$(ls -d /usr/lib/postgresql/* | tail -n 1)|" shop.toml"#);
 
     // The packages are installed already.
@@ -147,20 +155,25 @@ fn the_guides_lead_from_the_installation_to_a_new_password() {
 
 /// Returns the command that a refused rollback gives for getting the files back.
 fn advice(output: &str) -> &str {
-    let (_, rest) = output.split_once("restore the files with `").unwrap_or_else(|| panic!("{output}"));
+    let (_, rest) =
+        output.split_once("restore the files with `").unwrap_or_else(|| panic!("{output}"));
     rest.split('`').next().unwrap_or(rest)
 }
 
 #[test]
 fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
     let host = Host::new("code");
-    host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward && install -d -o ana /home/ana/shop");
+    host.0.sh(
+        "make -C /mnt/checkout install PROGRAM=/mnt/woodward && install -d -o ana /home/ana/shop",
+    );
     let app = |page: &str| {
         // Each start leaves an upload and a rotated log among the code.
         let data = "d=$(dirname $0); mkdir -p $d/media; mktemp $d/media/XXXXXX; date | gzip >$d/web.log.2.gz; exec 2>>$d/web.log";
-        let server =
-            format!("{data}; mkdir -p $HOME/pages; echo {page} >$HOME/pages/index.html; cd $HOME/pages");
-        let start = if page == "bad" { "exit 1" } else { "exec python3 -m http.server -b 127.0.0.1 8080" };
+        let server = format!(
+            "{data}; mkdir -p $HOME/pages; echo {page} >$HOME/pages/index.html; cd $HOME/pages"
+        );
+        let start =
+            if page == "bad" { "exit 1" } else { "exec python3 -m http.server -b 127.0.0.1 8080" };
         format!("'{server}; {start}'")
     };
     let tree = |directory: &str| {
@@ -185,8 +198,9 @@ fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
     };
 
     let git = "git -C ../origin -c user.name=ana -c user.email=ana@example.org";
-    let commit =
-        |page: &str| format!("echo {} >../origin/app/serve; {git} add .; {git} commit -qm {page}", app(page));
+    let commit = |page: &str| {
+        format!("echo {} >../origin/app/serve; {git} add .; {git} commit -qm {page}", app(page))
+    };
     host.run(&format!("git init -q ../origin; mkdir ../origin/app; {}", commit("v1")));
     host.run(&format!("git clone -q ../origin .; {}; woodward run -d shop.toml", tree("app")));
     start_at_boot(&host);
@@ -216,10 +230,13 @@ const BUILD_IN_THE_TREE: &str = r#"sed -i 's/"dist"/"-dist"/' notes.toml
 printf '%s\n' 'after = ["build"]' '[[child]]' 'id = "build"' 'kind = "oneshot"' 'command = "./build"' \
     'files = ["src"]' 'apply_first = true' >>notes.toml"#;
 
-/// Returns a host whose repository `origin` has the guide's application with a build step, after `edit`.
+/// Returns a host whose repository `origin` has the guide's application with a build step, after
+/// `edit`.
 fn host_with_notes(name: &str, edit: &str) -> Host {
     let host = Host::new(name);
-    host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward && install -d -o ana /home/ana/shop");
+    host.0.sh(
+        "make -C /mnt/checkout install PROGRAM=/mnt/woodward && install -d -o ana /home/ana/shop",
+    );
     // Without `directories`, woodward cannot know that the cache and the uploads are data.
     host.run(
         r#"git init -q ../origin; cd ../origin; mkdir app src
@@ -236,13 +253,15 @@ printf '%s\n' offline=true audit=false update-notifier=false >.npmrc"#,
     host
 }
 
-/// Takes the running release `v1` through good and bad deploys. `deploy` and `back` are shell commands.
+/// Takes the running release `v1` through good and bad deploys. `deploy` and `back` are shell
+/// commands.
 fn deploy_notes(host: &Host, file: &str, deploy: &str, back: &str) {
     host.0.sh("loginctl enable-linger ana");
     host.run(&block("systemd", "woodward enable")[0].replace("shop.toml", file));
     host.assert_serves("v1");
-    let release =
-        |page: &str, prefix: &str| host.run(&format!("{}\n{prefix} {{ {deploy}; }}", commit_page(page)));
+    let release = |page: &str, prefix: &str| {
+        host.run(&format!("{}\n{prefix} {{ {deploy}; }}", commit_page(page)))
+    };
     let go_back_to = |page: &str| {
         host.run(back);
         host.assert_serves(page);
@@ -311,7 +330,8 @@ fn an_application_with_a_build_step_is_deployed_with_a_link_and_pruning() {
     host.run(&format!("mkdir releases; {unpack}; woodward run -d current/notes.toml"));
 
     let prune = "ls -d releases/* | grep -vxFf previous | xargs rm -rf";
-    let deploy = format!("readlink current >previous; {prune}; {unpack}; woodward apply current/notes.toml");
+    let deploy =
+        format!("readlink current >previous; {prune}; {unpack}; woodward apply current/notes.toml");
     deploy_notes(
         &host,
         "current/notes.toml",

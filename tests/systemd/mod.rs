@@ -32,16 +32,16 @@ use serde_json::Value;
 use crate::support::bed::{program, repository};
 use crate::support::wait;
 
-/// A test systemd with woodward in `/usr/bin` and a tree in `/etc/woodward/trees`. Dropping it shuts
-/// everything down.
+/// A test systemd with woodward in `/usr/bin` and a tree in `/etc/woodward/trees`. Dropping it
+/// shuts everything down.
 pub struct Systemd {
     name: String,
     _dir: tempfile::TempDir,
 }
 
 impl Systemd {
-    /// Boots with this repository's units. `change` receives each unit's name and text, and may modify the
-    /// text.
+    /// Boots with this repository's units. `change` receives each unit's name and text, and may
+    /// modify the text.
     pub fn up(tree: &str, change: impl Fn(&str, String) -> String) -> Systemd {
         Systemd::with(tree, |_, units| {
             for file in ["woodward.service", "woodward@.service", "woodward-web.service"] {
@@ -54,7 +54,8 @@ impl Systemd {
     /// Boots with the units that `write` creates. It receives the tree file and the unit directory.
     pub fn with(tree: &str, write: impl FnOnce(&Path, &Path)) -> Systemd {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("woodward-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let name =
+            format!("woodward-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         let (units, trees) = (dir.path().join("units"), dir.path().join("trees"));
         fs::create_dir(&units).and_then(|()| fs::create_dir(&trees)).expect("made");
@@ -63,7 +64,8 @@ impl Systemd {
         write(&file, &units);
         let bed = Systemd { name, _dir: dir };
         let bind = |from: &Path, to: &str| format!("{}:{to}", from.display());
-        let (program, trees) = (bind(&program(), "/usr/bin/woodward"), bind(&trees, "/etc/woodward/trees"));
+        let (program, trees) =
+            (bind(&program(), "/usr/bin/woodward"), bind(&trees, "/etc/woodward/trees"));
         let out = bed.bed(
             "up",
             [OsStr::new("-u"), units.as_ref(), "-b".as_ref(), program.as_ref()]
@@ -100,11 +102,12 @@ impl Systemd {
         }
     }
 
-    /// Waits until a service has a PID other than `pid` and the tree is up. The old process being gone does
-    /// not mean that woodward has noticed.
+    /// Waits until a service has a PID other than `pid` and the tree is up. The old process being
+    /// gone does not mean that woodward has noticed.
     pub fn wait_for_successor(&self, path: &str, pid: i64) {
-        let now =
-            format!("woodward status {path} --json | grep -o '\"pid\": *[0-9]*' | grep -o '[0-9][0-9]*'");
+        let now = format!(
+            "woodward status {path} --json | grep -o '\"pid\": *[0-9]*' | grep -o '[0-9][0-9]*'"
+        );
         self.wait(&format!("now=$({now}) && [ $now != {pid} ] && woodward is-up"));
     }
 
@@ -113,7 +116,8 @@ impl Systemd {
         self.journal_of("woodward")
     }
 
-    /// Returns the journal of the units that match a pattern, after waiting for journald to catch up.
+    /// Returns the journal of the units that match a pattern, after waiting for journald to catch
+    /// up.
     pub fn journal_of(&self, units: &str) -> String {
         self.bed("journal", ["--sync"].map(OsStr::new));
         text(&self.bed("journal", ["-u", units, "-o", "cat", "--no-pager"].map(OsStr::new)))
@@ -126,7 +130,8 @@ impl Systemd {
 
     /// Returns a service's PID inside the namespace, as reported by `woodward status`.
     pub fn pid(&self, path: &str) -> i64 {
-        let rows: Vec<Value> = serde_json::from_str(&self.sh("woodward status --json")).expect("an array");
+        let rows: Vec<Value> =
+            serde_json::from_str(&self.sh("woodward status --json")).expect("an array");
         let row = rows.iter().find(|row| row["path"] == path).expect("a row");
         row["pid"].as_i64().expect("it runs")
     }
@@ -215,7 +220,9 @@ fn systemctl_reload_applies_what_has_changed_and_nothing_else() {
     assert_eq!((bed.property("MainPID"), bed.pid("t/b")), (main, b));
     bed.wait("[ $(systemctl show woodward -P ActiveState) = active ]");
     // A broken tree file changes nothing.
-    assert!(!bed.succeeds("echo nonsense >> /etc/woodward/trees/t.toml; systemctl reload woodward"));
+    assert!(
+        !bed.succeeds("echo nonsense >> /etc/woodward/trees/t.toml; systemctl reload woodward")
+    );
     bed.wait("journalctl -u woodward | grep -q 'nothing was changed'");
     // A release that does not come up fails the reload too, and the unit stays active.
     bed.sh("sed -i '$d; s/2000/never/' /etc/woodward/trees/t.toml");
@@ -235,8 +242,7 @@ fn a_hung_keeper_is_replaced_and_its_services_keep_running() {
     assert_eq!((bed.pid("t/a"), bed.pid("t/b")), (a, b));
     assert!(bed.journal().contains("atchdog"), "{}", bed.journal());
     // A healthy keeper keeps its PID, and its watchdog timestamp advances.
-    let now =
-        "$(systemctl show -P MainPID woodward) $(systemctl show -P WatchdogTimestampMonotonic woodward)";
+    let now = "$(systemctl show -P MainPID woodward) $(systemctl show -P WatchdogTimestampMonotonic woodward)";
     bed.wait(&format!("set -- {now}; sleep 6; set -- $1 $2 {now}; [ $1 = $3 ] && [ $2 != $4 ]"));
 }
 
@@ -245,8 +251,8 @@ fn a_hung_keeper_is_replaced_and_its_services_keep_running() {
 fn final_messages_are_attributed_to_the_unit_when_journald_is_slow() {
     let wait = "[Service]\nEnvironment=WOODWARD_FLUSH_WITHIN=60s\n";
     let bed = started(|_, unit| unit.replace("[Service]\n", wait));
-    // Restart journald to clear its process cache, then freeze it. A daemon that did not wait for journald
-    // would exit within the half second.
+    // Restart journald to clear its process cache, then freeze it. A daemon that did not wait for
+    // journald would exit within the half second.
     bed.sh("systemctl restart systemd-journald; journald=$(systemctl show -P MainPID systemd-journald); \
          kill -STOP $journald; systemctl stop --no-block woodward; \
          while pgrep -fx 'sleep 1000'; do sleep 0.05; done; sleep 0.5; kill -CONT $journald");
@@ -269,10 +275,14 @@ fn an_upgrade_under_systemd_keeps_the_main_pid() {
 
 #[test]
 fn a_missing_program_is_retried_slowly_until_it_returns() {
-    let bed = Systemd::up(&two_service_tree(), |_, text| text.replace("/usr/bin/woodward", "/run/program"));
+    let bed = Systemd::up(&two_service_tree(), |_, text| {
+        text.replace("/usr/bin/woodward", "/run/program")
+    });
     bed.sh("date +%s >/run/began; systemctl start --no-block woodward@t");
     bed.wait("[ $(systemctl show -P NRestarts woodward@t) -ge 2 ]");
-    bed.sh("[ $(systemctl show -P NRestarts woodward@t) -le $(($(date +%s) - $(cat /run/began))) ]");
+    bed.sh(
+        "[ $(systemctl show -P NRestarts woodward@t) -le $(($(date +%s) - $(cat /run/began))) ]",
+    );
 
     bed.sh("ln -s /usr/bin/woodward /run/program");
     bed.wait("systemctl is-active woodward@t && woodward is-up");
@@ -286,20 +296,26 @@ fn the_shipped_units_pass_the_verifier() {
     }
     let bind: PathBuf = program();
     let mut command = Command::new(repository("tests/beds/systemd/systemd-bed"));
-    command.arg("verify").arg("-b").arg(format!("{}:/usr/bin/woodward", bind.display())).arg(dir.path());
+    command
+        .arg("verify")
+        .arg("-b")
+        .arg(format!("{}:/usr/bin/woodward", bind.display()))
+        .arg(dir.path());
     let out = command.output().expect("the bed can be started");
     assert!(out.status.success(), "{}", text(&out));
 }
 
-/// Boots with an existing unit that has these extra keys, and a tree that supervises it after an ordinary
-/// service.
+/// Boots with an existing unit that has these extra keys, and a tree that supervises it after an
+/// ordinary service.
 fn with_a_unit(keys: &str) -> Systemd {
     let tree = "id = \"t\"\nsemantics = \"otp\"\nintensity = 3\nperiod = \"1h\"\nstrategy = \"rest_for_one\"\n\
          [[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n\
          [[child]]\nid = \"u\"\nunit = \"own.service\"\nshutdown = \"5s\"\n";
     let bed = Systemd::up(tree, unchanged);
     let unit = format!("[Service]\nType=exec\nExecStart=sleep 1000\n{keys}\n");
-    bed.sh(&format!("cat >/etc/systemd/system/own.service <<'END'\n{unit}END\nsystemctl daemon-reload"));
+    bed.sh(&format!(
+        "cat >/etc/systemd/system/own.service <<'END'\n{unit}END\nsystemctl daemon-reload"
+    ));
     bed
 }
 
@@ -309,7 +325,8 @@ fn an_existing_unit_is_a_child_like_any_other() {
     bed.sh("systemctl start woodward");
     bed.wait("woodward is-up && systemctl is-active own");
     let row = || -> Value {
-        let rows: Vec<Value> = serde_json::from_str(&bed.sh("woodward status --json")).expect("an array");
+        let rows: Vec<Value> =
+            serde_json::from_str(&bed.sh("woodward status --json")).expect("an array");
         rows.into_iter().find(|row| row["path"] == "t/u").expect("a row")
     };
     assert_eq!(row()["kind"], "unit");

@@ -24,7 +24,9 @@ fn apply_makes_the_first_deployment_to_a_host_whose_unit_is_enabled() {
     assert!(bed.sh(&format!("{apply} --dry-run")).contains("start woodward.service"));
 
     // A release that fails leaves the host empty, so that the next one is a first deployment too.
-    bed.sh("cd /run/shop; echo 'exit 1' >app/lib/release; sed -i '1a semantics = \"otp\"' shop.toml");
+    bed.sh(
+        "cd /run/shop; echo 'exit 1' >app/lib/release; sed -i '1a semantics = \"otp\"' shop.toml",
+    );
     assert!(bed.sh(&format!("! ({apply}) 2>&1")).contains("its files were removed"));
     assert_eq!(bed.sh("ls /etc/woodward/trees"), "");
 
@@ -42,13 +44,15 @@ fn native_units_and_packages_follow_the_named_files() {
     let db = || bed.sh("systemctl show -P MainPID shop-db.service");
     let before = db();
 
-    let applied =
-        bed.sh("echo release=two >/run/shop/app/lib/release; woodward units apply /run/shop/shop.toml");
+    let applied = bed.sh(
+        "echo release=two >/run/shop/app/lib/release; woodward units apply /run/shop/shop.toml",
+    );
     assert!(applied.contains("a named file differs"), "{applied}");
     bed.wait("grep -qx two /run/served");
     assert_eq!(db(), before);
 
-    let listed = bed.sh("cd /run/shop; touch app/a.db; woodward units package shop.toml --deb -o /run 2>&1");
+    let listed =
+        bed.sh("cd /run/shop; touch app/a.db; woodward units package shop.toml --deb -o /run 2>&1");
     assert!(listed.contains("woodward-tree-shop/app/lib/release"), "{listed}");
     assert!(!listed.contains("woodward-tree-shop/app/a.db"), "{listed}");
 }

@@ -1,4 +1,5 @@
-//! Tests of woodward's packages on a real systemd: installation, upgrade while services run, and removal.
+//! Tests of woodward's packages on a real systemd: installation, upgrade while services run, and
+//! removal.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -33,7 +34,11 @@ impl Host {
 
     fn bed(&self, args: &[&str]) -> Output {
         let mut command = Command::new(repository("tests/beds/systemd/systemd-bed"));
-        command.args(args).env("SYSTEMD_BED_QUIET", "1").output().expect("the bed's program can be started")
+        command
+            .args(args)
+            .env("SYSTEMD_BED_QUIET", "1")
+            .output()
+            .expect("the bed's program can be started")
     }
 
     /// Runs a script, asserts that it succeeds, and returns its output.
@@ -82,7 +87,9 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     package("rpm", VERSION, directory.path());
     let host = Host::up(directory.path());
     // The test machine's policy may forbid packages to start services.
-    host.sh(&format!("rm -f /usr/sbin/policy-rc.d; dpkg -i /packages/woodward_{VERSION}_*.deb 2>&1"));
+    host.sh(&format!(
+        "rm -f /usr/sbin/policy-rc.d; dpkg -i /packages/woodward_{VERSION}_*.deb 2>&1"
+    ));
     host.sh("systemctl start woodward; test \"$(systemctl is-failed woodward)\" != failed");
     let page = host.sh(
         "zcat /usr/share/man/man1/woodward-run.1.gz; bash -n /usr/share/bash-completion/completions/woodward",
@@ -125,11 +132,21 @@ fn lintian_and_rpmlint_find_no_error() {
         .expect("written");
     let of_tree = |kind: &str| {
         let mut command = Command::new(program());
-        command.args(["units", "package", kind, "--maintainer", "site <site@packages.invalid>", "-o"]);
+        command.args([
+            "units",
+            "package",
+            kind,
+            "--maintainer",
+            "site <site@packages.invalid>",
+            "-o",
+        ]);
         build_package(command.arg(directory.path()).arg(&tree))
     };
     for package in [package("deb", VERSION, directory.path()), of_tree("--deb")] {
-        let out = Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).arg(package).output();
+        let out = Command::new("lintian")
+            .args(["--allow-root", "--fail-on", "error"])
+            .arg(package)
+            .output();
         let out = out.expect("lintian is installed");
         assert!(out.status.success(), "{}", text(&out));
     }
@@ -145,8 +162,8 @@ fn lintian_and_rpmlint_find_no_error() {
     }
 }
 
-/// The package needs nothing that only a developer's machine has, and its removal leaves only the operator's
-/// files.
+/// The package needs nothing that only a developer's machine has, and its removal leaves only the
+/// operator's files.
 #[test]
 fn the_package_installs_and_uninstalls_on_a_minimal_system() {
     let directory = tempfile::tempdir().expect("a directory can be made");
@@ -158,15 +175,20 @@ fn the_package_installs_and_uninstalls_on_a_minimal_system() {
     for (kind, install, remove) in ways {
         let root = directory.path().join(kind);
         let sh = |script: &str| {
-            let out =
-                Command::new("sh").args(["-ec", script]).current_dir(&root).output().expect("sh starts");
+            let out = Command::new("sh")
+                .args(["-ec", script])
+                .current_dir(&root)
+                .output()
+                .expect("sh starts");
             assert!(out.status.success(), "{kind}: {script}: {}", text(&out));
             text(&out)
         };
-        let out = Command::new(repository("tests/package-roots/make")).arg(kind).arg(&root).output();
+        let out =
+            Command::new(repository("tests/package-roots/make")).arg(kind).arg(&root).output();
         let out = out.expect("it can be started");
         assert!(out.status.success(), "{}", text(&out));
-        std::fs::copy(package(kind, VERSION, directory.path()), root.join("package")).expect("copied");
+        std::fs::copy(package(kind, VERSION, directory.path()), root.join("package"))
+            .expect("copied");
         // Ignore directories, which belong to the `filesystem` package that is not installed here.
         let files = "find . -xdev ! -path './var/*' ! -type d | sort";
         let before = sh(files);
@@ -177,7 +199,8 @@ fn the_package_installs_and_uninstalls_on_a_minimal_system() {
         );
         sh(&remove);
         let after = sh(files);
-        let left: Vec<_> = after.lines().filter(|file| !before.lines().any(|known| known == *file)).collect();
+        let left: Vec<_> =
+            after.lines().filter(|file| !before.lines().any(|known| known == *file)).collect();
         assert!(left.is_empty() && after.len() == before.len(), "{kind}: {left:?}");
     }
 }
@@ -194,7 +217,8 @@ fn check_tree_packages(host: &Host, packages: &Path) {
     let tree = site.path().join("site.toml");
     let of = |kind: &str, version: u32| {
         let text = "id = \"site\"\n[[child]]\nid = \"web\"\ncommand = [\"${dir}/serve it\"]\n[[child]]\nid = \"db\"\n";
-        std::fs::write(&tree, format!("{text}command = \"sleep 200{version}\"\n")).expect("written");
+        std::fs::write(&tree, format!("{text}command = \"sleep 200{version}\"\n"))
+            .expect("written");
         let mode = if kind == "--deb" { "native" } else { "supervised" };
         let mut command = Command::new(program());
         command.args([
@@ -215,8 +239,9 @@ fn check_tree_packages(host: &Host, packages: &Path) {
     for (kind, [install, upgrade, remove]) in [("--deb", deb), ("--rpm", rpm)] {
         let first = of(kind, 1);
         if kind == "--deb" {
-            // A package that was removed but not purged must start when it is reinstalled. So must one that
-            // was unpacked but not configured, which dpkg treats as an upgrade.
+            // A package that was removed but not purged must start when it is reinstalled. So must
+            // one that was unpacked but not configured, which dpkg treats as an
+            // upgrade.
             let removed = format!("{install} '{first}' 2>&1; dpkg -r woodward-tree-site 2>&1");
             host.sh(&format!("{removed}; dpkg --unpack '{first}' 2>&1"));
         }
@@ -228,10 +253,14 @@ fn check_tree_packages(host: &Host, packages: &Path) {
         let own = "/run/woodward-tree-site";
         host.sh(&format!("mkdir {own}; {upgrade} '{}' 2>&1; rmdir {own}", of(kind, 2)));
         let after = host.sh(&pids.replace('N', "2"));
-        assert_eq!(after.lines().next(), before.lines().next(), "{kind}: what has not changed goes on");
+        assert_eq!(
+            after.lines().next(),
+            before.lines().next(),
+            "{kind}: what has not changed goes on"
+        );
         host.sh(&format!("{remove} woodward-tree-site 2>&1"));
-        // systemd removes its records of a unit's log fields later by itself, and unloads a unit only shortly
-        // after it is no longer needed.
+        // systemd removes its records of a unit's log fields later by itself, and unloads a unit
+        // only shortly after it is no longer needed.
         let left = "left() {
                 pgrep -x sleep || true; systemctl list-units --all --plain --no-legend 'site*'
                 find /etc /usr/lib/systemd /usr/share /run /var/lib/woodward -ignore_readdir_race \
@@ -288,12 +317,18 @@ fn an_rpm_of_a_tree_requires_only_the_programs_that_packages_provide() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let tree = directory.path().join("site.toml");
     let child = "command = \"/opt/site/server\"\nbefore_start = \"/usr/bin/sleep 1\"";
-    std::fs::write(&tree, format!("id = \"site\"\n[[child]]\nid = \"a\"\n{child}\n")).expect("written");
+    std::fs::write(&tree, format!("id = \"site\"\n[[child]]\nid = \"a\"\n{child}\n"))
+        .expect("written");
     let script = "\"$0\" units package --rpm site.toml && rpm --query --package --requires ./*.rpm";
-    let out = Command::new("sh").args(["-c", script]).arg(program()).current_dir(&directory).output();
+    let out =
+        Command::new("sh").args(["-c", script]).arg(program()).current_dir(&directory).output();
     let out = out.expect("sh starts");
     let required = String::from_utf8_lossy(&out.stdout);
-    assert!(required.contains("/usr/bin/sleep") && !required.contains("/opt/site"), "{}", text(&out));
+    assert!(
+        required.contains("/usr/bin/sleep") && !required.contains("/opt/site"),
+        "{}",
+        text(&out)
+    );
     assert!(required.contains("systemd >= 252"), "{required}");
     assert!(text(&out).contains("no package provides /opt/site/server"), "{}", text(&out));
 }
@@ -317,7 +352,8 @@ fn a_package_is_as_private_as_its_files() {
     for (mode, expected) in [(0o644, 0o644), (0o640, 0o600)] {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).expect("it is ours");
         for kind in ["--deb", "--rpm"] {
-            let package = bed.client_ok(&["units", "package", "t.toml", kind, "--package-version=1"]);
+            let package =
+                bed.client_ok(&["units", "package", "t.toml", kind, "--package-version=1"]);
             let package = bed.path().join(package.lines().last().expect("its name is printed"));
             let found = package.metadata().expect("it exists").permissions().mode() & 0o777;
             assert_eq!(found, expected, "{kind} with a file of mode {mode:o}");

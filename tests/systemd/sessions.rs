@@ -9,8 +9,8 @@ const SESSION: &str = "/run/user/4711";
 const TREE: &str = "/etc/woodward/trees/t.toml";
 /// Runs a command as cron does: without a session and without `XDG_RUNTIME_DIR`.
 pub(super) const CRON: &str = "cd /; runuser -u ana --";
-/// Restarts logind as at boot, when it starts the service manager of each user who lingers. The manager stops
-/// first, because closing its session would activate logind again.
+/// Restarts logind as at boot, when it starts the service manager of each user who lingers. The
+/// manager stops first, because closing its session would activate logind again.
 pub(super) const BOOT: &str = "systemctl stop user@4711 user-runtime-dir@4711 && systemctl stop systemd-logind \
     && rm -rf /run/systemd/users/4711 && systemctl start systemd-logind";
 
@@ -61,7 +61,8 @@ fn a_users_tree_is_the_same_by_login_su_and_cron_and_survives_a_logout() {
             log_out(&bed);
         }
     }
-    // The next daemon must not return to the directory of the session, although its command line names it.
+    // The next daemon must not return to the directory of the session, although its command line
+    // names it.
     bed.sh("su - ana -c 'woodward upgrade' && [ -S /tmp/woodward-4711/t.sock ]");
     assert!(
         bed.sh("woodward status 2>&1; true")
@@ -95,10 +96,13 @@ fn a_run_state_in_the_session_directory_of_an_earlier_release_is_found() {
 fn the_user_units_start_a_tree_at_boot_without_a_login() {
     let bed = with_a_user();
     for file in ["woodward.service", "woodward@.service"] {
-        let text = fs::read_to_string(repository("units/user").join(file)).expect("the unit can be read");
+        let text =
+            fs::read_to_string(repository("units/user").join(file)).expect("the unit can be read");
         bed.sh(&format!("cat >/etc/systemd/user/{file} <<'END'\n{text}END"));
     }
-    bed.sh(&format!("su - ana -c 'mkdir -p .config/woodward/trees && ln -s {TREE} .config/woodward/trees/'"));
+    bed.sh(&format!(
+        "su - ana -c 'mkdir -p .config/woodward/trees && ln -s {TREE} .config/woodward/trees/'"
+    ));
     bed.sh("loginctl enable-linger ana");
     for unit in ["woodward", "woodward@t"] {
         bed.sh(&format!("su - ana -c 'systemctl --user enable {unit}'"));

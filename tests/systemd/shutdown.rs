@@ -1,11 +1,13 @@
-//! Tests what happens to a tree at a shutdown of its host, and the warnings about what cannot be prevented.
+//! Tests what happens to a tree at a shutdown of its host, and the warnings about what cannot be
+//! prevented.
 
 use std::ffi::OsStr;
 
 use super::sessions::{CRON, with_a_user};
 use super::{Systemd, two_service_tree, unchanged};
 
-/// Its service keeps no file open. While it stops, it notes which of the units in `/run/watched` are still active.
+/// Its service keeps no file open. While it stops, it notes which of the units in `/run/watched`
+/// are still active.
 const TREE: &str = r#"id = "t"
 [[child]]
 id = "writer"
@@ -15,12 +17,16 @@ touch /run/up; while :; do sleep 0.1; done"""]
 shutdown = "2m"
 "#;
 
-/// Writes the unit of a `nofail` mount of `/disks/NAME` on `/mnt/NAME`, and returns its name as a shell word.
+/// Writes the unit of a `nofail` mount of `/disks/NAME` on `/mnt/NAME`, and returns its name as a
+/// shell word.
 fn disk(bed: &Systemd, name: &str, unit_keys: &str) -> String {
     let unit = format!("'{}'", bed.sh(&format!("systemd-escape -p --suffix=mount /mnt/{name}")));
-    let text =
-        format!("[Unit]\n{unit_keys}\n[Mount]\nWhat=/disks/{name}\nWhere=/mnt/{name}\nOptions=bind,nofail");
-    bed.sh(&format!("mkdir -p /disks/{name} /mnt/{name}; echo '{text}' >/etc/systemd/system/{unit}"));
+    let text = format!(
+        "[Unit]\n{unit_keys}\n[Mount]\nWhat=/disks/{name}\nWhere=/mnt/{name}\nOptions=bind,nofail"
+    );
+    bed.sh(&format!(
+        "mkdir -p /disks/{name} /mnt/{name}; echo '{text}' >/etc/systemd/system/{unit}"
+    ));
     unit
 }
 
@@ -33,10 +39,11 @@ fn service(bed: &Systemd, name: &str, keys: &str) {
 }
 
 /// A command that prints the units that the tree is ordered after, one on each line.
-const ORDER: &str = r#"systemctl show -P After 'woodward-stop-order-*' | tr -d '"\\' | tr ' ' '\n'"#;
+const ORDER: &str =
+    r#"systemctl show -P After 'woodward-stop-order-*' | tr -d '"\\' | tr ' ' '\n'"#;
 
-/// Stops everything in one transaction, as a shutdown does, but leaves the mounts of the harness alone. Returns
-/// the output of `script`, which runs afterwards.
+/// Stops everything in one transaction, as a shutdown does, but leaves the mounts of the harness
+/// alone. Returns the output of `script`, which runs afterwards.
 fn shut_down(bed: &Systemd, mounts: &str, script: &str) -> String {
     let unit = "[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target";
     let script = format!(
@@ -56,7 +63,11 @@ fn a_tree_stops_before_its_file_systems_and_does_not_wait_for_an_absent_one() {
     let applied = disk(&bed, "applied", "");
     let cyclic = disk(&bed, "cyclic", "After=between.service");
     ["my-nas", "late", "cyclic"].iter().for_each(|name| add_to_fstab(&bed, name));
-    service(&bed, "slow", "Type=oneshot\nExecStart=sh -c \"until [ -e /run/there ]; do sleep 0.1; done\"");
+    service(
+        &bed,
+        "slow",
+        "Type=oneshot\nExecStart=sh -c \"until [ -e /run/there ]; do sleep 0.1; done\"",
+    );
     service(&bed, "between", "ExecStart=sleep 1000\n[Unit]\nAfter=woodward@t.service");
     service(&bed, "blk-availability", "Type=oneshot\nRemainAfterExit=yes\nExecStart=true");
     bed.sh(&format!(
@@ -90,7 +101,9 @@ fn an_unmount_leaves_the_tree_running_and_its_stop_leaves_no_unit() {
         add_to_fstab(&bed, name);
         disk(&bed, name, "")
     });
-    bed.sh(&format!("systemctl daemon-reload; systemctl start {one} {other}; systemctl start woodward@t"));
+    bed.sh(&format!(
+        "systemctl daemon-reload; systemctl start {one} {other}; systemctl start woodward@t"
+    ));
     let writer = bed.pid("t/writer");
 
     bed.sh(&format!("systemctl stop {one} && woodward upgrade"));
@@ -104,7 +117,8 @@ fn an_unmount_leaves_the_tree_running_and_its_stop_leaves_no_unit() {
 
 #[test]
 fn a_child_unit_that_a_mount_requires_stops_with_its_tree() {
-    let bed = Systemd::up(&format!("{TREE}[[child]]\nid = \"vpn\"\nunit = \"vpn.service\"\n"), unchanged);
+    let bed =
+        Systemd::up(&format!("{TREE}[[child]]\nid = \"vpn\"\nunit = \"vpn.service\"\n"), unchanged);
     service(&bed, "vpn", "ExecStart=sleep 1000");
     let remote = disk(&bed, "remote", "Requires=vpn.service\nAfter=vpn.service");
     let local = disk(&bed, "local", "");
@@ -145,14 +159,14 @@ fn service_that_stops(id: &str, units: &str) -> String {
 
 #[test]
 fn at_a_shutdown_a_hook_can_stop_a_mount_and_docker_and_the_other_mounts_keep_their_order() {
-    let container =
-        "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";
+    let container = "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";
     let hook = service_that_stops("hook", "/mnt/my-data docker vpn");
     let bed = Systemd::up(&format!("{TREE}{container}{hook}"), unchanged);
-    let mounts = [("my-data", ""), ("remote", "After=vpn.service"), ("kept", "")].map(|(name, keys)| {
-        add_to_fstab(&bed, name);
-        disk(&bed, name, keys)
-    });
+    let mounts =
+        [("my-data", ""), ("remote", "After=vpn.service"), ("kept", "")].map(|(name, keys)| {
+            add_to_fstab(&bed, name);
+            disk(&bed, name, keys)
+        });
     let mounts = mounts.join(" ");
     service(&bed, "docker", "ExecStart=sleep 1000");
     service(&bed, "vpn", "ExecStart=sleep 1000");
@@ -175,7 +189,8 @@ fn at_a_shutdown_a_hook_can_stop_a_mount_and_docker_and_the_other_mounts_keep_th
 
 #[test]
 fn at_a_shutdown_the_hooks_of_two_trees_do_not_wait_for_each_other() {
-    let tree = |id: &str| format!("id = \"{id}\"\n{}", service_that_stops(id, &format!("mnt-{id}.mount")));
+    let tree =
+        |id: &str| format!("id = \"{id}\"\n{}", service_that_stops(id, &format!("mnt-{id}.mount")));
     let bed = Systemd::up(&tree("t"), unchanged);
     let mounts = ["t", "u"].map(|name| {
         add_to_fstab(&bed, name);
@@ -191,8 +206,7 @@ fn at_a_shutdown_the_hooks_of_two_trees_do_not_wait_for_each_other() {
 
 #[test]
 fn a_tree_with_containers_stops_before_a_docker_that_has_started_after_it() {
-    let container =
-        "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";
+    let container = "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";
     let bed = Systemd::up(&format!("{TREE}{container}"), unchanged);
     // Only the unit's name and state matter here. The virtual machine has the real engine.
     service(&bed, "docker", "ExecStartPre=sleep 1\nExecStart=sleep 1000");
@@ -231,8 +245,9 @@ fn run_detached_warns_that_a_shutdown_ignores_the_order_unless_a_unit_runs_it() 
 fn a_user_is_warned_about_a_stop_timeout_that_the_host_does_not_allow() {
     let bed = with_a_user();
     let write = |timeout: &str| {
-        let tree =
-            format!("id = \"s\"\n[[child]]\nid = \"db\"\ncommand = \"sleep 1000\"\nshutdown = \"{timeout}\"");
+        let tree = format!(
+            "id = \"s\"\n[[child]]\nid = \"db\"\ncommand = \"sleep 1000\"\nshutdown = \"{timeout}\""
+        );
         bed.sh(&format!("echo '{tree}' >/home/ana/s.toml"));
     };
     let enable = format!("{CRON} woodward enable /home/ana/s.toml 2>&1");

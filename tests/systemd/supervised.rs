@@ -102,8 +102,8 @@ fn an_exited_tree_stays_down_and_its_unit_shows_the_status() {
     assert_eq!(bed.sh("systemctl show -P NRestarts t"), "0");
 }
 
-/// Returns a tree that gives up at its second restart, and whose subtree `t/s` must be supervised because it
-/// rotates a log file.
+/// Returns a tree that gives up at its second restart, and whose subtree `t/s` must be supervised
+/// because it rotates a log file.
 fn mixed() -> String {
     let inner = |id: &str, more: &str| child(id, more).replace("[[child]]", "[[child.child]]");
     let flags = "strategy = \"one_for_all\"\nintensity = 1\nperiod = \"1h\"";
@@ -117,8 +117,10 @@ fn mixed() -> String {
     )
 }
 
-/// The condition that all units of that tree are up. A plain `is-active` would succeed if any one is.
-const ALL_UP: &str = "[ $(systemctl is-active t t-a t-s t-z | grep -cx active) = 4 ] && woodward is-up";
+/// The condition that all units of that tree are up. A plain `is-active` would succeed if any one
+/// is.
+const ALL_UP: &str =
+    "[ $(systemctl is-active t t-a t-s t-z | grep -cx active) = 4 ] && woodward is-up";
 
 fn mostly_native() -> Options {
     let but_one = Deviation::ALL.iter().copied().filter(|name| *name != Deviation::LogRotation);
@@ -146,8 +148,8 @@ fn a_supervised_subtree_is_a_worker_of_its_native_parent() {
     crash("t/s/b");
     bed.wait_for_successor("t/s/c", c);
     assert_eq!(mains(), before);
-    // A second crash makes the subtree give up. The tree treats that as a crash, and also restarts the later
-    // sibling.
+    // A second crash makes the subtree give up. The tree treats that as a crash, and also restarts
+    // the later sibling.
     crash("t/s/c");
     bed.wait(&format!("[ $(systemctl show -P MainPID t-z) != {} ] && {ALL_UP}", before[3]));
     let now = mains();
@@ -170,7 +172,13 @@ fn a_mixed_tree_stops_in_order_across_native_and_supervised_units() {
     bed.sh("systemctl stop t");
     assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"), "{}", bed.sh("ps ax"));
     let journal = bed.journal_of("t*");
-    let ends = ["Stopped t-z", "t/s/c: asked to stop", "t/s/b: asked to stop", "Stopped t-s", "Stopped t-a"];
+    let ends = [
+        "Stopped t-z",
+        "t/s/c: asked to stop",
+        "t/s/b: asked to stop",
+        "Stopped t-s",
+        "Stopped t-a",
+    ];
     let places = ends.map(|end| journal.find(end).unwrap_or_else(|| panic!("no {end}: {journal}")));
     assert!(places.is_sorted(), "{journal}");
 }
@@ -180,13 +188,15 @@ fn score(bed: &Systemd, unit: &str) -> f64 {
     let out = bed.sh(&format!(
         "systemd-analyze security --offline=true --no-pager /etc/systemd/system/{unit}.service"
     ));
-    let overall = out.lines().find(|line| line.contains("Overall exposure level")).expect("a score");
+    let overall =
+        out.lines().find(|line| line.contains("Overall exposure level")).expect("a score");
     overall.split_whitespace().find_map(|word| word.parse().ok()).expect("a number")
 }
 
 #[test]
 fn woodward_works_in_a_unit_hardened_like_all_its_services() {
-    let strict = |id: &str| child(id, "harden = \"strict\"\nuser = \"nobody\"\nmemory_max = \"64M\"");
+    let strict =
+        |id: &str| child(id, "harden = \"strict\"\nuser = \"nobody\"\nmemory_max = \"64M\"");
     let text = format!("id = \"t\"\n{}{}", strict("a"), strict("b"));
     let bed = boot_with_units(&text, &options(Mode::Supervised));
     bed.sh("systemctl start t");
@@ -194,7 +204,8 @@ fn woodward_works_in_a_unit_hardened_like_all_its_services() {
     let a = bed.pid("t/a");
     assert_eq!(bed.sh(&format!("ps -o user= -p {a}")), "nobody");
     assert_eq!(bed.sh(&format!("grep NoNewPrivs /proc/{a}/status | cut -f2")), "1");
-    // Sandboxing, a restart, a killed keeper and an apply must all work under the unit's restrictions.
+    // Sandboxing, a restart, a killed keeper and an apply must all work under the unit's
+    // restrictions.
     bed.sh(&format!("kill -KILL {a}"));
     bed.wait_for_successor("t/a", a);
     let (main, a) = (bed.sh("systemctl show -P MainPID t"), bed.pid("t/a"));
@@ -206,7 +217,8 @@ fn woodward_works_in_a_unit_hardened_like_all_its_services() {
     let hardened = score(&bed, "t");
     bed.sh("systemctl stop t");
     assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"));
-    let free = boot_with_units(&text.replace("harden = \"strict\"\n", ""), &options(Mode::Supervised));
+    let free =
+        boot_with_units(&text.replace("harden = \"strict\"\n", ""), &options(Mode::Supervised));
     let open = score(&free, "t");
     assert!(hardened < 7.0 && open > 9.0, "{hardened} of {open}");
 }

@@ -27,20 +27,22 @@ impl ApplyFixture {
     }
 
     fn apply(&self, flags: &str) -> BTreeMap<String, String> {
-        let output =
-            self.bed.sh(&format!("woodward units apply /etc/woodward/trees/t.toml {FLAGS} {flags} --json"));
+        let output = self
+            .bed
+            .sh(&format!("woodward units apply /etc/woodward/trees/t.toml {FLAGS} {flags} --json"));
         let output: Vec<Value> = serde_json::from_str(&output).expect("an array");
         let text = |value: &Value| value.as_str().expect("text").to_owned();
         output.iter().map(|row| (text(&row["unit"]), text(&row["what"]))).collect()
     }
 
-    /// Returns the main PID of each running unit of the tree, once all jobs are done. systemctl does not wait
-    /// for propagated restarts.
+    /// Returns the main PID of each running unit of the tree, once all jobs are done. systemctl
+    /// does not wait for propagated restarts.
     fn main_pids(&self) -> BTreeMap<String, String> {
         self.bed.wait("! systemctl list-jobs --no-legend | grep -q '[.]service'");
         let shown = self.bed.sh("systemctl show -p Id -p MainPID 't*.service'");
         let value = |line: &str| line.split_once('=').map(|(_, value)| value.to_owned());
-        let blocks = shown.split("\n\n").map(|block| block.lines().filter_map(value).collect::<Vec<_>>());
+        let blocks =
+            shown.split("\n\n").map(|block| block.lines().filter_map(value).collect::<Vec<_>>());
         let pairs = blocks.filter_map(|pair| {
             let id = pair.iter().find(|word| word.ends_with(".service"))?;
             Some((id.clone(), pair.iter().find(|word| *word != id)?.clone()))
@@ -48,8 +50,8 @@ impl ApplyFixture {
         pairs.filter(|(_, pid)| pid != "0").collect()
     }
 
-    /// Changes the tree, and checks that the dry run, the real apply and the actual PIDs all agree on which
-    /// units restart, start and stop.
+    /// Changes the tree, and checks that the dry run, the real apply and the actual PIDs all agree
+    /// on which units restart, start and stop.
     fn check(&self, children: &[String], restarts: &str, starts: &str, stops: &str) {
         self.write(&tree(children));
         let before = self.main_pids();
@@ -58,13 +60,16 @@ impl ApplyFixture {
         assert_eq!(self.apply(""), dry);
         let after = self.main_pids();
         let of = |what: &str| {
-            let names = dry.iter().filter(|(name, output)| *output == what && name.ends_with(".service"));
+            let names =
+                dry.iter().filter(|(name, output)| *output == what && name.ends_with(".service"));
             names.map(|(name, _)| name.trim_end_matches(".service")).collect::<Vec<_>>().join(" ")
         };
         let foretold = [of("restarts"), of("starts"), of("stops")];
         let done = |happened: &dyn Fn(Option<&String>, Option<&String>) -> bool| {
-            let names: std::collections::BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-            let names = names.into_iter().filter(|name| happened(before.get(*name), after.get(*name)));
+            let names: std::collections::BTreeSet<&String> =
+                before.keys().chain(after.keys()).collect();
+            let names =
+                names.into_iter().filter(|name| happened(before.get(*name), after.get(*name)));
             names.map(|name| name.trim_end_matches(".service")).collect::<Vec<_>>().join(" ")
         };
         let done = [
@@ -121,7 +126,10 @@ fn the_next_apply_finishes_the_restarts_of_an_interrupted_one() {
          ! PATH=/tmp/bin:$PATH woodward units apply /etc/woodward/trees/t.toml {FLAGS}"
     ));
     assert_eq!(applied.main_pids(), before);
-    assert_eq!(applied.apply(""), BTreeMap::from([("t-b.service".to_owned(), "restarts".to_owned())]));
+    assert_eq!(
+        applied.apply(""),
+        BTreeMap::from([("t-b.service".to_owned(), "restarts".to_owned())])
+    );
     let after = applied.main_pids();
     assert_eq!(after["t-a.service"], before["t-a.service"]);
     assert_ne!(after["t-b.service"], before["t-b.service"]);
@@ -149,8 +157,10 @@ fn install_and_apply_finish_even_if_standard_output_is_closed() {
 #[test]
 fn the_services_of_a_supervised_unit_are_deployed_as_a_revision() {
     let a = child("a", "");
-    let applied = ApplyFixture { bed: Systemd::with(&tree(&[a.clone(), child("b", "")]), |_, _| {}) };
-    let (bed, command) = (&applied.bed, "woodward units apply /etc/woodward/trees/t.toml --mode supervised");
+    let applied =
+        ApplyFixture { bed: Systemd::with(&tree(&[a.clone(), child("b", "")]), |_, _| {}) };
+    let (bed, command) =
+        (&applied.bed, "woodward units apply /etc/woodward/trees/t.toml --mode supervised");
     bed.sh(&format!("{command} --now"));
     let pids = || ["t/a", "t/b"].map(|path| bed.pid(path));
     let before = pids();
@@ -203,8 +213,11 @@ command = ["sleep", "100${release}"]
 #[test]
 fn native_services_follow_their_environment_files_and_a_bad_release_fails() {
     let b = |command: &str| {
-        let keys = "backoff = false\nlimit = { intensity = 1, period = \"1h\", exhausted = \"park\" }";
-        format!("[[child]]\nid = \"b\"\ncommand = {command:?}\nenvironment_file = \"/etc/b.env\"\n{keys}\n")
+        let keys =
+            "backoff = false\nlimit = { intensity = 1, period = \"1h\", exhausted = \"park\" }";
+        format!(
+            "[[child]]\nid = \"b\"\ncommand = {command:?}\nenvironment_file = \"/etc/b.env\"\n{keys}\n"
+        )
     };
     let applied = ApplyFixture { bed: Systemd::with(&tree(&[child("a", "")]), |_, _| {}) };
     let (bed, good) = (&applied.bed, [child("a", ""), b("sleep 1000")]);
@@ -220,7 +233,9 @@ fn native_services_follow_their_environment_files_and_a_bad_release_fails() {
     applied.write(&tree(&[child("a", ""), b("false") + "ready.file = \"/run/never\""]));
     let output = bed.sh(&format!("{APPLY} 2>&1; echo exit $?"));
     assert!(output.contains("cannot start t-b.service") && output.ends_with("exit 1"), "{output}");
-    bed.wait("[ $(systemctl is-active t-b) = failed ] && [ -z \"$(systemctl list-jobs --no-legend)\" ]");
+    bed.wait(
+        "[ $(systemctl is-active t-b) = failed ] && [ -z \"$(systemctl list-jobs --no-legend)\" ]",
+    );
     applied.check(&good, "", "t-b", "");
 }
 
@@ -230,9 +245,14 @@ fn an_installation_keeps_its_mode_until_another_is_requested() {
     let install = |keys: &str, flags: &[&str]| {
         bed.write("t.toml", &tree(&[child("a", keys)]));
         bed.client_ok(
-            &[&["units", "install", "t.toml", "--root", &*bed.path().to_string_lossy()], flags].concat(),
+            &[&["units", "install", "t.toml", "--root", &*bed.path().to_string_lossy()], flags]
+                .concat(),
         );
-        if bed.path().join("etc/systemd/system/t-a.service").exists() { "native" } else { "supervised" }
+        if bed.path().join("etc/systemd/system/t-a.service").exists() {
+            "native"
+        } else {
+            "supervised"
+        }
     };
     assert_eq!(install("", &["--mode", "supervised"]), "supervised");
     assert_eq!(install("", &[]), "supervised");
@@ -262,9 +282,11 @@ fn an_apply_leaves_the_marked_units_of_others_alone() {
 
 #[test]
 fn the_repair_of_a_failed_release_leaves_no_restart_pending() {
-    // The start of the one-shot restarts the services that wait for it, while the apply is marking them.
+    // The start of the one-shot restarts the services that wait for it, while the apply is marking
+    // them.
     let release = |keys: &str| {
-        let migration = format!("[[child]]\nid = 'migrate'\nkind = 'oneshot'\ncommand = 'sleep 1'\n{keys}\n");
+        let migration =
+            format!("[[child]]\nid = 'migrate'\nkind = 'oneshot'\ncommand = 'sleep 1'\n{keys}\n");
         tree(&[migration, child("a", ""), child("b", ""), child("c", ""), child("d", "")])
     };
     let applied = ApplyFixture { bed: Systemd::with(&release(""), |_, _| {}) };
@@ -272,7 +294,9 @@ fn the_repair_of_a_failed_release_leaves_no_restart_pending() {
 
     applied.write(&release("user = 'missing'"));
     applied.bed.sh(&format!("! woodward units apply /etc/woodward/trees/t.toml {FLAGS}"));
-    applied.bed.wait("[ $(systemctl list-units --no-legend --state=activating 't-?.service' | wc -l) = 4 ]");
+    applied.bed.wait(
+        "[ $(systemctl list-units --no-legend --state=activating 't-?.service' | wc -l) = 4 ]",
+    );
 
     applied.write(&release(""));
     applied.apply("");
@@ -283,19 +307,26 @@ fn the_repair_of_a_failed_release_leaves_no_restart_pending() {
 fn a_new_schedule_does_not_run_a_job_for_a_time_that_has_passed() {
     for late in ["", "schedule.late = \"1d\""] {
         let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"touch /run/ran\"\nschedule.at = \"${at}\"";
-        let bed =
-            Systemd::with(&format!("id = \"t\"\nvars.at = \"2099-01-01 00:00\"\n{job}\n{late}"), |_, _| {});
+        let bed = Systemd::with(
+            &format!("id = \"t\"\nvars.at = \"2099-01-01 00:00\"\n{job}\n{late}"),
+            |_, _| {},
+        );
         bed.sh(&format!("{APPLY} --mode native --now"));
 
         bed.sh(&format!("sleep 1; at=$(date +%T); sleep 1; {APPLY} --var at=$at"));
         bed.wait("woodward status | grep -q 'next run in'");
-        assert_eq!(bed.sh("systemctl show -P InactiveExitTimestampMonotonic t-job.service"), "0", "{late}");
+        assert_eq!(
+            bed.sh("systemctl show -P InactiveExitTimestampMonotonic t-job.service"),
+            "0",
+            "{late}"
+        );
     }
 }
 
 #[test]
 fn needrestart_is_told_to_skip_the_placeholders_and_not_the_services() {
-    let external = "[[child]]\nid = \"db\"\nkind = \"external\"\nready.file = \"/etc/passwd\"\n".to_owned();
+    let external =
+        "[[child]]\nid = \"db\"\nkind = \"external\"\nready.file = \"/etc/passwd\"\n".to_owned();
     let bed = Systemd::with(&tree(&[external, child("a", "")]), |_, _| {});
     bed.sh(&format!("mkdir -p /etc/needrestart/conf.d; {APPLY} --mode native"));
 
@@ -307,7 +338,10 @@ fn needrestart_is_told_to_skip_the_placeholders_and_not_the_services() {
 
 #[test]
 fn a_program_that_a_services_user_cannot_execute_causes_a_warning() {
-    let bed = Systemd::with(&tree(&[child("a", "user = \"nobody\"\nready.file = \"/run/up\"")]), |_, _| {});
+    let bed = Systemd::with(
+        &tree(&[child("a", "user = \"nobody\"\nready.file = \"/run/up\"")]),
+        |_, _| {},
+    );
     let apply = |flags: &str| bed.sh(&format!("{APPLY} --mode native --dry-run {flags} 2>&1"));
     assert!(!apply("").contains("203"));
 
@@ -323,8 +357,9 @@ fn a_package_that_is_rebuilt_with_another_variable_is_newer() {
         |_, _| {},
     );
     let build = |value: u32| {
-        let file =
-            format!("woodward units package /etc/woodward/trees/t.toml --deb -o /run/out --var n={value}");
+        let file = format!(
+            "woodward units package /etc/woodward/trees/t.toml --deb -o /run/out --var n={value}"
+        );
         bed.sh(&format!("dpkg-deb --field $({file} | tail -n 1) Version"))
     };
 

@@ -1,4 +1,5 @@
-//! Tests that a tree runs only once, whoever starts it first, and that the refused start blocks nothing else.
+//! Tests that a tree runs only once, whoever starts it first, and that the refused start blocks
+//! nothing else.
 
 use super::{Systemd, unchanged};
 
@@ -15,7 +16,8 @@ fn with_two_trees() -> Systemd {
     bed
 }
 
-/// Returns the unit of each copy of the service that sleeps for so long, after waiting for the first copy.
+/// Returns the unit of each copy of the service that sleeps for so long, after waiting for the
+/// first copy.
 fn units_of(bed: &Systemd, seconds: u32) -> String {
     let find = format!("pgrep -fx 'sleep {seconds}'");
     bed.wait(&find);
@@ -30,7 +32,9 @@ fn refused(bed: &Systemd, command: &str, code: u8) -> String {
 fn units_do_not_start_a_tree_that_woodward_runs() {
     for mode in ["native", "supervised"] {
         let bed = with_two_trees();
-        bed.sh("mv /etc/woodward/trees/u.toml /etc/woodward/trees/a.toml; systemctl start woodward");
+        bed.sh(
+            "mv /etc/woodward/trees/u.toml /etc/woodward/trees/a.toml; systemctl start woodward",
+        );
         let install = format!("woodward units install {FILE} --mode {mode}");
 
         let output = refused(&bed, &format!("{install} --now"), 75);
@@ -61,7 +65,8 @@ fn units_do_not_start_a_tree_that_woodward_runs() {
 
 #[test]
 fn refused_units_leave_the_socket_of_the_running_copy_alone() {
-    let bed = Systemd::up(&(tree("t", 1001) + "listen = [{ unix = \"/run/a.sock\" }]\n"), unchanged);
+    let bed =
+        Systemd::up(&(tree("t", 1001) + "listen = [{ unix = \"/run/a.sock\" }]\n"), unchanged);
     bed.sh(&format!("systemctl start woodward && woodward units install {FILE} --mode native"));
     assert_eq!(units_of(&bed, 1001), "woodward.service");
     let inode = bed.sh("stat -c %i /run/a.sock");
@@ -83,7 +88,11 @@ fn the_boot_unit_leaves_out_a_tree_that_has_units_and_starts_the_others() {
         bed.sh("printf '[Unit]\\nWants=woodward.service t.service\\n' >/etc/systemd/system/both.target");
         bed.sh("systemctl daemon-reload; systemctl start both.target");
         assert_eq!([units_of(&bed, 1001), units_of(&bed, 1002)], [unit, "woodward.service"]);
-        assert!(bed.journal().contains("leaving out /etc/woodward/trees/t.toml"), "{}", bed.journal());
+        assert!(
+            bed.journal().contains("leaving out /etc/woodward/trees/t.toml"),
+            "{}",
+            bed.journal()
+        );
         assert_eq!(bed.sh("systemctl show -P NRestarts woodward t | xargs"), "0 0");
 
         bed.sh("systemctl reload woodward && systemctl restart woodward");
@@ -92,8 +101,9 @@ fn the_boot_unit_leaves_out_a_tree_that_has_units_and_starts_the_others() {
         // A unit that has no other tree fails once.
         for other in ["woodward@t", "woodward@u"] {
             refused(&bed, &format!("systemctl start {other}"), 1);
-            let shown =
-                format!("systemctl show -p ActiveState,NRestarts,ExecMainStatus {other} | sort | xargs");
+            let shown = format!(
+                "systemctl show -p ActiveState,NRestarts,ExecMainStatus {other} | sort | xargs"
+            );
             assert_eq!(bed.sh(&shown), "ActiveState=failed ExecMainStatus=78 NRestarts=0");
         }
     }
@@ -103,7 +113,9 @@ fn the_boot_unit_leaves_out_a_tree_that_has_units_and_starts_the_others() {
 fn two_sets_of_units_do_not_run_the_same_tree() {
     let bed = Systemd::with(&tree("t", 1001), |_, _| {});
     bed.sh(&format!("woodward units install {FILE} --mode native --now"));
-    bed.sh(&format!("woodward units generate {FILE} --mode native --prefix p- -o /run/systemd/system"));
+    bed.sh(&format!(
+        "woodward units generate {FILE} --mode native --prefix p- -o /run/systemd/system"
+    ));
 
     refused(&bed, "systemctl daemon-reload; systemctl start p-t", 1);
     bed.wait("systemctl -q is-failed p-t");

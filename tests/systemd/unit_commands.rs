@@ -27,7 +27,9 @@ output.file = "/run/own/log"
 
 fn installed(mode: &str) -> Systemd {
     let bed = Systemd::with(TREE, |_, _| ());
-    bed.sh(&format!("woodward units install {FILE} --mode {mode} --now && woodward is-up --wait 5m"));
+    bed.sh(&format!(
+        "woodward units install {FILE} --mode {mode} --now && woodward is-up --wait 5m"
+    ));
     bed
 }
 
@@ -55,7 +57,9 @@ fn native_units_answer_status_and_is_up_and_the_hints_work() {
     assert_eq!(first.to_string(), bed.sh("systemctl show -P MainPID t-web"));
     assert_eq!(paths(&bed, ""), ["t", "t/web", "t/filed", "t/own"]);
     assert_eq!(paths(&bed, "web 'f*'"), ["t/web", "t/filed"]);
-    assert!(refused(&bed, &format!("run {FILE}"), 75).contains("systemd already runs it as t.service"));
+    assert!(
+        refused(&bed, &format!("run {FILE}"), 75).contains("systemd already runs it as t.service")
+    );
     assert!(refused(&bed, &format!("apply {FILE}"), 69).contains("woodward units apply"));
     assert!(refused(&bed, "status filled", 69).ends_with("did you mean t/filed?"));
 
@@ -80,7 +84,9 @@ fn native_units_answer_status_and_is_up_and_the_hints_work() {
     bed.sh("woodward is-up --wait 5m");
 
     // A daemon may run the tree while its units are stopped.
-    bed.sh(&format!("systemctl stop t && systemd-run woodward run {FILE} && woodward is-up --wait 5m"));
+    bed.sh(&format!(
+        "systemctl stop t && systemd-run woodward run {FILE} && woodward is-up --wait 5m"
+    ));
     bed.sh("woodward restart web");
 }
 
@@ -92,7 +98,8 @@ fn logs_merges_the_journal_log_files_and_daemons() {
     bed.wait("woodward logs t | grep -q 't/filed: in a file'");
     bed.wait("woodward logs own | grep -q 'in its directory'");
 
-    let other = r#"id = "u"\n[[child]]\nid = "a"\ncommand = ["sh", "-c", "echo other; exec sleep 1000"]\n"#;
+    let other =
+        r#"id = "u"\n[[child]]\nid = "a"\ncommand = ["sh", "-c", "echo other; exec sleep 1000"]\n"#;
     bed.sh(&format!("printf '{other}' >/run/u.toml; systemd-run woodward run /run/u.toml"));
     bed.sh("woodward is-up u t --wait 5m");
     assert_eq!(paths(&bed, ""), ["t", "t/web", "t/filed", "t/own", "u", "u/a"]);

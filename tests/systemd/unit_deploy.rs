@@ -1,8 +1,10 @@
-//! Tests that `units apply`, `install --now` and package upgrades make a real systemd run what is wanted.
+//! Tests that `units apply`, `install --now` and package upgrades make a real systemd run what is
+//! wanted.
 
 use crate::systemd::Systemd;
 
-/// A release works unless `/run/bad-RELEASE` exists. A working process shows as `sleep NUMBER RELEASE`.
+/// A release works unless `/run/bad-RELEASE` exists. A working process shows as
+/// `sleep NUMBER RELEASE`.
 const TREE: &str = r#"id = "t"
 order = "dependencies"
 vars = { release = "1", size = "100" }
@@ -56,10 +58,16 @@ impl Host {
     fn upgrade(&self, status: u8, flags: &str) -> String {
         let version = "$(echo >>/run/versions; wc -l </run/versions)";
         self.exits(0, "rm -rf /tmp/out /usr/sbin/policy-rc.d");
-        self.units(0, &format!("package t.toml --deb -o /tmp/out --package-version {version} {flags}"));
+        self.units(
+            0,
+            &format!("package t.toml --deb -o /tmp/out --package-version {version} {flags}"),
+        );
 
         // An empty database is much faster to read than the host's.
-        self.exits(status, "mkdir -p /run/dpkg; dpkg --admindir=/run/dpkg -i --force-depends /tmp/out/*.deb")
+        self.exits(
+            status,
+            "mkdir -p /run/dpkg; dpkg --admindir=/run/dpkg -i --force-depends /tmp/out/*.deb",
+        )
     }
 }
 
@@ -127,9 +135,9 @@ fn an_apply_that_follows_an_interrupted_one_waits_for_the_member_on_trial() {
 
 #[test]
 fn a_failed_apply_prints_the_end_of_the_journal() {
-    let script =
-        "seq 30; echo release ${release}; [ ${release} = 1 ] || exec sleep 1; touch /run/up; exec sleep 1000";
-    let child = format!("id = 'a'\ncommand = ['sh', '-c', '{script}']\nready.exec = 'test -e /run/up'\n");
+    let script = "seq 30; echo release ${release}; [ ${release} = 1 ] || exec sleep 1; touch /run/up; exec sleep 1000";
+    let child =
+        format!("id = 'a'\ncommand = ['sh', '-c', '{script}']\nready.exec = 'test -e /run/up'\n");
     let host = Host::with(&format!("id = 't'\nvars.release = '1'\n[[child]]\n{child}"));
     host.units(0, "install t.toml --now --mode native");
 
@@ -193,10 +201,14 @@ fn a_corrected_environment_file_reaches_a_parked_service() {
                ready.log = 'ready'\nenvironment_file = '/etc/app.env'\n\
                limit = { intensity = 0, period = '1h', exhausted = 'park' }";
     let host = Host::with(&format!("{TREE}{app}"));
-    host.exits(0, "echo TIME=never >/etc/app.env; woodward units install t.toml && systemctl start t.target");
+    host.exits(
+        0,
+        "echo TIME=never >/etc/app.env; woodward units install t.toml && systemctl start t.target",
+    );
     host.0.wait("systemctl is-failed t-app");
 
-    // The parked service fails an apply that has nothing else to do, but not the release of another service.
+    // The parked service fails an apply that has nothing else to do, but not the release of another
+    // service.
     host.units(1, "apply t.toml");
     host.prints(0, "apply t.toml --var size=6", "warning: t/app");
 
@@ -248,13 +260,16 @@ fn the_mode_of_a_running_tree_changes_only_on_request() {
 
 #[test]
 fn an_upgrade_restarts_the_users_of_a_changed_file() {
-    let child = |id: &str| format!("[[child]]\nid = '{id}'\ncommand = 'sh {id}.sh'\nready.log = 'ready'\n");
-    let tree = format!("id = 't'\ndefaults.working_directory = '${{dir}}'\n{}{}", child("a"), child("b"));
+    let child =
+        |id: &str| format!("[[child]]\nid = '{id}'\ncommand = 'sh {id}.sh'\nready.log = 'ready'\n");
+    let tree =
+        format!("id = 't'\ndefaults.working_directory = '${{dir}}'\n{}{}", child("a"), child("b"));
 
     for mode in ["--mode native", "--mode supervised"] {
         let host = Host::with(&tree);
-        let release =
-            |id: &str, time: u32| host.exits(0, &format!("echo 'echo ready; exec sleep {time}' >{id}.sh"));
+        let release = |id: &str, time: u32| {
+            host.exits(0, &format!("echo 'echo ready; exec sleep {time}' >{id}.sh"))
+        };
         release("a", 1001);
         release("b", 2001);
         host.upgrade(0, mode);
@@ -357,7 +372,9 @@ fn an_essential_service_that_cannot_start_stops_its_tree_unless_it_is_on_trial()
         let db = host.pid("1000 100");
 
         host.units(1, "apply t.toml --var release=3");
-        host.0.wait("systemctl is-failed t-w0 && ! systemctl list-jobs --no-legend | grep -q service");
+        host.0.wait(
+            "systemctl is-failed t-w0 && ! systemctl list-jobs --no-legend | grep -q service",
+        );
         assert_eq!(host.pid("1000 100"), db, "{keys}");
     }
 }

@@ -9,7 +9,11 @@ use serde_json::Value;
 use crate::support::bed::{program, repository};
 
 fn woodward(args: &[&str]) -> String {
-    let out = Command::new(program()).arg("units").args(args).output().expect("the program can be started");
+    let out = Command::new(program())
+        .arg("units")
+        .args(args)
+        .output()
+        .expect("the program can be started");
     assert!(out.status.success(), "{args:?}: {}", String::from_utf8_lossy(&out.stderr));
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
@@ -19,7 +23,9 @@ fn generated(tree: &Path, flags: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let path = |path: &Path| path.display().to_string();
     let (tree, into) = (path(tree), path(dir.path()));
-    woodward(&[&["generate", &tree, "-o", &into, "--program", "/usr/bin/woodward"], flags].concat());
+    woodward(
+        &[&["generate", &tree, "-o", &into, "--program", "/usr/bin/woodward"], flags].concat(),
+    );
     dir
 }
 
@@ -34,7 +40,9 @@ fn lines(unit: &Path, key: &str) -> Vec<Value> {
 fn every_generated_line_is_attributed_to_the_tree() {
     let check = |flags: &[&str]| {
         let dir = generated(&repository("supervisors/acs.toml"), flags);
-        let files = fs::read_dir(dir.path()).expect("it is there").map(|entry| entry.expect("a file").path());
+        let files = fs::read_dir(dir.path())
+            .expect("it is there")
+            .map(|entry| entry.expect("a file").path());
         let units: Vec<_> = files
             .filter(|file| !file.file_name().is_some_and(|n| n.to_string_lossy().starts_with('.')))
             .collect();
@@ -98,11 +106,13 @@ fn a_line_is_traced_to_its_tree_key_or_a_manual_change() {
 fn the_tree_option_stands_in_for_a_missing_source_path() {
     let tree = repository("supervisors/acs.toml");
     let units = generated(&tree, &["--mode", "supervised"]);
-    let text = fs::read_to_string(units.path().join("acs.service")).expect("the unit was generated");
+    let text =
+        fs::read_to_string(units.path().join("acs.service")).expect("the unit was generated");
     let kept: Vec<&str> = text.lines().filter(|line| !line.starts_with("SourcePath=")).collect();
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let unit = dir.path().join("acs.service");
     fs::write(&unit, kept.join("\n") + "\n").expect("written");
-    let explained = woodward(&["explain", &unit.to_string_lossy(), "--tree", &tree.to_string_lossy()]);
+    let explained =
+        woodward(&["explain", &unit.to_string_lossy(), "--tree", &tree.to_string_lossy()]);
     assert!(explained.contains("ExecStart="), "{explained}");
 }

@@ -1,5 +1,5 @@
-//! Tests of `units/generated`, the committed units of every tree in `supervisors`. `WOODWARD_UPDATE=1`
-//! (`make units`) regenerates them.
+//! Tests of `units/generated`, the committed units of every tree in `supervisors`.
+//! `WOODWARD_UPDATE=1` (`make units`) regenerates them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -60,7 +60,8 @@ fn text(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
 }
 
-/// Runs the verifier on a directory of units. Programs that this host lacks are replaced by `/bin/true`.
+/// Runs the verifier on a directory of units. Programs that this host lacks are replaced by
+/// `/bin/true`.
 fn verify(units: &Path, programs: &[String]) -> Output {
     let mut command = Command::new(repository("tests/beds/systemd/systemd-bed"));
     command.arg("verify").arg("-b").arg(format!("{}:/usr/bin/woodward", program().display()));
@@ -140,8 +141,9 @@ fn the_committed_units_are_up_to_date() {
         if !out.status.success() {
             wrong.push(text(&out));
         }
-        let differs =
-            |(name, text): &(&str, String)| fs::read_to_string(units.join(name)).ok().as_ref() != Some(text);
+        let differs = |(name, text): &(&str, String)| {
+            fs::read_to_string(units.join(name)).ok().as_ref() != Some(text)
+        };
         let tables = table(&scores(&units)).into_iter().filter(differs);
         wrong.extend(tables.map(|(name, _)| format!("{}: differs\n", units.join(name).display())));
     }

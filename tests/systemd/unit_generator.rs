@@ -1,5 +1,5 @@
-//! Tests of woodward as a systemd generator, which turns the trees in /etc into units at boot and at each
-//! `daemon-reload`.
+//! Tests of woodward as a systemd generator, which turns the trees in /etc into units at boot and
+//! at each `daemon-reload`.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,10 @@ fn daemon_reload_picks_up_added_changed_and_removed_trees() {
     );
     bed.sh("systemctl start t.service");
     bed.wait("pgrep -fx '/bin/sleep 1001'");
-    assert_eq!(bed.sh("systemctl show t-x.service -P FragmentPath"), "/run/systemd/generator/t-x.service");
+    assert_eq!(
+        bed.sh("systemctl show t-x.service -P FragmentPath"),
+        "/run/systemd/generator/t-x.service"
+    );
     assert_eq!(
         bed.sh("systemctl show multi-user.target -P Wants | tr ' ' '\\n' | grep -x t.service"),
         "t.service"
@@ -32,7 +35,8 @@ fn daemon_reload_picks_up_added_changed_and_removed_trees() {
     bed.sh("systemctl daemon-reload && systemctl restart t.service");
     bed.wait("pgrep -fx '/bin/sleep 1002'");
 
-    // A typo leaves the previous units in place, however often systemd reloads, so a crash is still restarted.
+    // A typo leaves the previous units in place, however often systemd reloads, so a crash is still
+    // restarted.
     bed.sh("echo nonsense >>/etc/woodward/trees/t.toml; systemctl daemon-reload; systemctl daemon-reload");
     // Within a second after the manual restart, the crash would park the service.
     bed.sh("sleep 1; systemctl kill -s KILL t-x");
@@ -79,7 +83,8 @@ fn the_generator_is_repeatable_and_reports_broken_trees() {
     let output = String::from_utf8_lossy(&second.stderr);
     assert_eq!(second.status.code(), Some(1), "{output}");
     assert!(
-        output.contains("b.toml:1:") && output.contains("another tree already has the unit a.service"),
+        output.contains("b.toml:1:")
+            && output.contains("another tree already has the unit a.service"),
         "{output}"
     );
     assert_eq!(text("a-x.service"), before);
@@ -103,7 +108,9 @@ fn a_renamed_service_runs_once_and_stops_with_its_tree() {
         bed.sh("systemctl daemon-reload; systemctl daemon-reload");
     };
     let runs_only_as = |id: &str| {
-        bed.wait(&format!("systemctl -q is-active t-{id} && [ -z \"$(systemctl list-jobs --no-legend)\" ]"));
+        bed.wait(&format!(
+            "systemctl -q is-active t-{id} && [ -z \"$(systemctl list-jobs --no-legend)\" ]"
+        ));
         assert_eq!(bed.sh("pgrep -cfx '/bin/sleep 1001'"), "1");
     };
     bed.sh("systemctl start t.target");
@@ -163,7 +170,9 @@ fn a_tree_keeps_its_mode_across_boots() {
     bed.wait("test -s /etc/woodward/trees/.t.mode -a -s /etc/woodward/trees/.s.mode");
 
     boot_after(&format!("{key} >>t.toml; sed -i /stdin/d s.toml"));
-    assert!(bed.succeeds("systemctl cat t-x.service") && !bed.succeeds("systemctl cat s-x.service"));
+    assert!(
+        bed.succeeds("systemctl cat t-x.service") && !bed.succeeds("systemctl cat s-x.service")
+    );
 
     boot_after("echo 'limit.min_uptime = \"1s\"' >>t.toml");
     assert!(bed.succeeds("systemctl cat s.service") && !bed.succeeds("systemctl cat t.service"));

@@ -62,8 +62,15 @@ fn removing_a_child_stops_and_deletes_only_its_unit() {
     bed.sh("sed -i 's/\"second\"/\"other\"/' /etc/woodward/trees/t.toml");
     let output = bed.sh(&format!("{INSTALL} 2>&1"));
     assert!(!output.contains(" 0 removed"), "{output}");
-    assert!(!bed.succeeds("pgrep -fx '/bin/sleep 1002'") && !bed.succeeds("systemctl cat t-second.service"));
-    assert_eq!(bed.sh("pgrep -fx '/bin/sleep 1003'"), third, "rest_for_one says nothing of a removal");
+    assert!(
+        !bed.succeeds("pgrep -fx '/bin/sleep 1002'")
+            && !bed.succeeds("systemctl cat t-second.service")
+    );
+    assert_eq!(
+        bed.sh("pgrep -fx '/bin/sleep 1003'"),
+        third,
+        "rest_for_one says nothing of a removal"
+    );
 }
 
 #[test]
@@ -167,7 +174,8 @@ fn following_the_hint_recovers_from_a_lost_manifest() {
 
 #[test]
 fn a_full_runtime_directory_keeps_the_backoff_and_the_tree_running() {
-    let backoff = "backoff = { immediate = 0, first = \"1h\", max = \"1h\" }\ninitial_start = \"fail\"";
+    let backoff =
+        "backoff = { immediate = 0, first = \"1h\", max = \"1h\" }\ninitial_start = \"fail\"";
     let tree = TREE.replace("strategy = \"rest_for_one\"", &format!("defaults.{backoff}"));
     let bed = Systemd::up(&tree, |_, text| text);
     bed.sh("mkdir -p /run/woodward-units; mount -t tmpfs -o size=64k none /run/woodward-units");

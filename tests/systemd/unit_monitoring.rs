@@ -1,4 +1,5 @@
-//! Tests that native units appear in the metrics, the web console and `-H`, and that their alerts are complete.
+//! Tests that native units appear in the metrics, the web console and `-H`, and that their alerts
+//! are complete.
 
 use serde_json::Value;
 
@@ -53,9 +54,13 @@ fn the_metrics_the_console_and_other_hosts_show_native_units() {
     // The bridge runs on this host, in the place of ssh.
     bed.sh(r#"echo 'shift $(($# - 2)); exec "$@"' >/run/ssh
         echo 'ssh_command = "/bin/sh /run/ssh"' >>/etc/woodward/woodward.toml"#);
-    let hosts: Value = serde_json::from_str(&bed.sh("woodward status -H here --json")).expect("JSON");
+    let hosts: Value =
+        serde_json::from_str(&bed.sh("woodward status -H here --json")).expect("JSON");
     assert_eq!(hosts[0]["rows"].as_array().map(Vec::len), Some(3), "{hosts}");
-    assert_eq!(hosts[0]["open_problems"][0]["next_step"], "journalctl -u t-broken.service", "{hosts}");
+    assert_eq!(
+        hosts[0]["open_problems"][0]["next_step"], "journalctl -u t-broken.service",
+        "{hosts}"
+    );
     bed.sh("woodward is-up -H here web && ! woodward is-up -H here");
     assert_contains(&bed.sh("woodward logs -H here broken"), &["no license"]);
 
@@ -71,7 +76,10 @@ fn the_metrics_the_console_and_other_hosts_show_native_units() {
         };
 
         bed.wait(&format!("{} | grep -q 'child_up.*\"{prefix}t/web\"}} 1'", get("/metrics")));
-        bed.wait(&format!("{} | grep -qm 1 '\"rows\".*{prefix}t/broken.*wiki.example/a%20b'", get("/live")));
+        bed.wait(&format!(
+            "{} | grep -qm 1 '\"rows\".*{prefix}t/broken.*wiki.example/a%20b'",
+            get("/live")
+        ));
         let why = get(&format!("/v1/why?path={prefix}t/web"));
         bed.wait(&format!("{why} | grep -q 'journalctl -u t-web.service'"));
     }
@@ -84,7 +92,8 @@ fn a_supervised_unit_among_native_ones_is_reported_once() {
     let bed = started(tree, "--mode auto");
     bed.sh("woodward is-up --wait 5m && systemctl is-active t-web");
 
-    let paths = r#"woodward metrics | sed -n 's/^woodward_condition.*path="\([^"]*\)".*/\1/p' | xargs"#;
+    let paths =
+        r#"woodward metrics | sed -n 's/^woodward_condition.*path="\([^"]*\)".*/\1/p' | xargs"#;
     assert_eq!(bed.sh(paths), "t t/web t/sub t/sub/a");
 }
 
@@ -94,10 +103,15 @@ fn an_alert_has_the_exit_status_the_last_lines_and_the_runbook_and_ends_with_its
     bed.wait("grep -q wiki.example /run/alerts");
 
     let alert = bed.sh("cat /run/alerts");
-    assert_contains(&alert, &["parked t/broken", "exit 3", "no license for", "https://wiki.example/a%20b"]);
+    assert_contains(
+        &alert,
+        &["parked t/broken", "exit 3", "no license for", "https://wiki.example/a%20b"],
+    );
     assert!(!alert.contains("hunter22"), "{alert}");
 
-    bed.sh("sed -i 's/\"broken\"/\"fixed\"/; s/exit 3/exec sleep 1000/' /etc/woodward/trees/t.toml");
+    bed.sh(
+        "sed -i 's/\"broken\"/\"fixed\"/; s/exit 3/exec sleep 1000/' /etc/woodward/trees/t.toml",
+    );
     bed.sh("woodward units apply /etc/woodward/trees/t.toml");
     bed.wait(
         "! systemctl -q is-active woodward-alert-t-broken && grep -q 't/broken was removed' /run/alerts",
@@ -148,5 +162,8 @@ fn test_alert_needs_no_daemon() {
 
     // A working channel does not hide a setting that cannot be read.
     bed.sh(r#"printf 'alert_command = "true"\nwebhook = 5\n' >/etc/woodward/woodward.toml"#);
-    assert_contains(&bed.sh("woodward test-alert; [ $? = 1 ]"), &["invalid alert setting", "accepted"]);
+    assert_contains(
+        &bed.sh("woodward test-alert; [ $? = 1 ]"),
+        &["invalid alert setting", "accepted"],
+    );
 }

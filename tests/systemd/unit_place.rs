@@ -1,4 +1,5 @@
-//! Tests of writing unit files: generated files are kept up to date, and the operator's files are left alone.
+//! Tests of writing unit files: generated files are kept up to date, and the operator's files are
+//! left alone.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -26,7 +27,8 @@ struct Fixture {
 
 impl Fixture {
     fn new(tree: &str) -> Fixture {
-        let fixture = Fixture { dir: tempfile::tempdir().expect("a temporary directory can be made") };
+        let fixture =
+            Fixture { dir: tempfile::tempdir().expect("a temporary directory can be made") };
         fixture.tree(tree);
         fixture
     }
@@ -49,8 +51,8 @@ impl Fixture {
         fs::read_to_string(self.unit(name)).expect("a unit can be read")
     }
 
-    /// Runs `woodward units COMMAND t.toml …`, and checks its exit code and output. Returns standard output
-    /// followed by standard error.
+    /// Runs `woodward units COMMAND t.toml …`, and checks its exit code and output. Returns
+    /// standard output followed by standard error.
     fn check(&self, verb: &str, args: &[&str], code: i32, texts: &[&str]) -> String {
         let mut command = Command::new(program());
         command.current_dir(self.dir.path()).args(["units", verb, "t.toml"]).args(args);
@@ -60,10 +62,15 @@ impl Fixture {
             }
         }
         let out = command.env("NOT_FOR_UNITS", "secret").output().expect("the program starts");
-        let text = [out.stdout, out.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+        let text = [out.stdout, out.stderr]
+            .map(|text| String::from_utf8_lossy(&text).into_owned())
+            .concat();
         assert_eq!(out.status.code(), Some(code), "woodward units {verb} {args:?}\n{text}");
         for wanted in texts {
-            assert!(text.contains(wanted), "no {wanted:?} from woodward units {verb} {args:?}:\n{text}");
+            assert!(
+                text.contains(wanted),
+                "no {wanted:?} from woodward units {verb} {args:?}:\n{text}"
+            );
         }
         text
     }
@@ -76,8 +83,9 @@ impl Fixture {
 /// Returns the sorted file names in a directory.
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).expect("a directory can be listed");
-    let mut names: Vec<String> =
-        entries.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned()).collect();
+    let mut names: Vec<String> = entries
+        .map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned())
+        .collect();
     names.sort();
     names
 }
@@ -137,8 +145,14 @@ fn manually_written_or_edited_files_are_not_overwritten_or_removed() {
     assert!(!fixture.unit("t-mail.service").exists());
 
     fs::remove_file(fixture.unit("t-web.service")).expect("removed");
-    std::os::unix::fs::symlink("/dev/null", fixture.unit("t-web.service")).expect("a link can be made");
-    fixture.check("generate", &["-o", "units"], 1, &["cannot overwrite units/t-web.service: it is masked"]);
+    std::os::unix::fs::symlink("/dev/null", fixture.unit("t-web.service"))
+        .expect("a link can be made");
+    fixture.check(
+        "generate",
+        &["-o", "units"],
+        1,
+        &["cannot overwrite units/t-web.service: it is masked"],
+    );
 }
 
 #[test]
@@ -167,24 +181,37 @@ fn check_and_diff_report_differences_and_exit_1() {
     fixture.check("generate", &["--check", "-o", "units"], 0, &["up to date"]);
     assert_eq!(fixture.check("diff", &["-o", "units"], 0, &[]), "");
     fixture.tree(&TREE.replace("1000", "1001").replace("\"mail\"", "\"post\""));
-    let differs =
-        ["t-web.service: differs", "t-post.service: missing", "t-mail.service: it is no longer in the tree"];
+    let differs = [
+        "t-web.service: differs",
+        "t-post.service: missing",
+        "t-mail.service: it is no longer in the tree",
+    ];
     fixture.check("check", &["-o", "units"], 1, &differs);
     fixture.check("generate", &["--check", "-o", "units"], 1, &differs);
-    let diff = ["-ExecStart=/bin/sleep 1000", "+ExecStart=/bin/sleep 1001", "--- /dev/null", "+++ /dev/null"];
+    let diff = [
+        "-ExecStart=/bin/sleep 1000",
+        "+ExecStart=/bin/sleep 1001",
+        "--- /dev/null",
+        "+++ /dev/null",
+    ];
     let diff = fixture.check("diff", &["-o", "units"], 1, &diff);
     assert!(!diff.contains('\x1b'), "{diff}");
     assert!(fixture.unit("t-mail.service").exists(), "asking changes nothing");
     fixture.generate();
-    fs::set_permissions(fixture.unit("t-web.service"), fs::Permissions::from_mode(0o600)).expect("changed");
+    fs::set_permissions(fixture.unit("t-web.service"), fs::Permissions::from_mode(0o600))
+        .expect("changed");
     fixture.check("diff", &["-o", "units"], 1, &["permissions become 0644"]);
 }
 
 #[test]
 fn a_dry_run_prints_every_file_and_writes_none() {
     let fixture = Fixture::new(TREE);
-    let output =
-        fixture.check("generate", &["-o", "units", "--dry-run"], 0, &["# t-web.service\n", "[Service]"]);
+    let output = fixture.check(
+        "generate",
+        &["-o", "units", "--dry-run"],
+        0,
+        &["# t-web.service\n", "[Service]"],
+    );
     assert!(!fixture.units().exists());
     assert_eq!(
         output,
@@ -203,18 +230,24 @@ command = ["${dir}/bin/${host}", "${env.NOT_FOR_UNITS:-default}", "${env.FOR_UNI
 "#;
     let fixture = Fixture::new(tree);
     let fixed = ["--host", "gas01", "--dir", "/usr/share/trees", "--program", "/usr/bin/woodward"];
-    let output = fixture.check("generate", &[&fixed[..], &["--env", "FOR_UNITS=let-in"]].concat(), 0, &[]);
+    let output =
+        fixture.check("generate", &[&fixed[..], &["--env", "FOR_UNITS=let-in"]].concat(), 0, &[]);
     assert!(output.contains("/usr/share/trees/bin/gas01 default let-in"), "{output}");
-    assert!(output.contains("from /usr/share/trees/t.toml") && !output.contains("not found"), "{output}");
+    assert!(
+        output.contains("from /usr/share/trees/t.toml") && !output.contains("not found"),
+        "{output}"
+    );
     let here = fixture.dir.path().display().to_string();
     assert!(!output.contains(&here) && !output.contains("secret"), "{output}");
-    let output = fixture.check("generate", &[&fixed[..], &["--env", "NOT_FOR_UNITS"]].concat(), 0, &[]);
+    let output =
+        fixture.check("generate", &[&fixed[..], &["--env", "NOT_FOR_UNITS"]].concat(), 0, &[]);
     assert!(output.contains("gas01 secret default"), "{output}");
 }
 
 #[test]
 fn included_files_are_read_locally_but_named_by_their_target_path() {
-    let fixture = Fixture::new("id = \"t\"\n[[child]]\nid = \"sub\"\ninclude = \"${dir}/sub/s.toml\"\n");
+    let fixture =
+        Fixture::new("id = \"t\"\n[[child]]\nid = \"sub\"\ninclude = \"${dir}/sub/s.toml\"\n");
     let sub = fixture.dir.path().join("sub");
     fs::create_dir(&sub).expect("made");
     let included = "id = \"s\"\n[[child]]\nid = \"web\"\ncommand = [\"${dir}/bin/web\"]\nenvironment_file = \"${dir}/e\"\n";
@@ -222,7 +255,8 @@ fn included_files_are_read_locally_but_named_by_their_target_path() {
     fs::write(sub.join("e"), "A=1\n").expect("written");
     let output = fixture.check("generate", &["--dir", "/srv/trees", "--host", "gas01"], 0, &[]);
     assert!(
-        output.contains("/srv/trees/sub/bin/web") && output.contains("EnvironmentFile=/srv/trees/sub/e"),
+        output.contains("/srv/trees/sub/bin/web")
+            && output.contains("EnvironmentFile=/srv/trees/sub/e"),
         "{output}"
     );
     assert!(!output.contains(&fixture.dir.path().display().to_string()), "{output}");
@@ -239,17 +273,26 @@ fn a_unit_that_contains_a_secret_is_readable_only_by_its_owner() {
     assert!(fixture.read("t-mail.service").contains("hunter2"));
     assert_eq!((mode("t-mail.service"), mode("t-web.service")), (0o600, 0o644));
     assert!(
-        !fs::read_to_string(fixture.unit(".woodward-units.json")).expect("it is there").contains("hunter2")
+        !fs::read_to_string(fixture.unit(".woodward-units.json"))
+            .expect("it is there")
+            .contains("hunter2")
     );
 }
 
 #[test]
 fn the_deviations_of_most_trees_are_listed_only_on_request() {
-    let fixture = Fixture::new("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\nstdin = \"inherit\"");
+    let fixture =
+        Fixture::new("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\nstdin = \"inherit\"");
 
-    let output = fixture.check("generate", &[], 0, &["inherit:", "stop-does-not-last:", "--all-deviations"]);
+    let output =
+        fixture.check("generate", &[], 0, &["inherit:", "stop-does-not-last:", "--all-deviations"]);
     assert_eq!(output.matches("affects:").count(), 2, "{output}");
-    fixture.check("generate", &["--all-deviations"], 0, &["inherit:", "no-dev-stdout:", "fewer-alerts:"]);
+    fixture.check(
+        "generate",
+        &["--all-deviations"],
+        0,
+        &["inherit:", "no-dev-stdout:", "fewer-alerts:"],
+    );
 }
 
 #[test]

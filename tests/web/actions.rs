@@ -30,7 +30,9 @@ schedule = "0 3 1 7 *"
 "#;
 
 fn offer(console: &Console, path: &str) -> Value {
-    console.request(&format!("GET /v1/actions?path={path}"), &[&console.auth_header()], "").json()[0].clone()
+    console.request(&format!("GET /v1/actions?path={path}"), &[&console.auth_header()], "").json()
+        [0]
+    .clone()
 }
 
 #[test]

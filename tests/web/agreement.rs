@@ -1,5 +1,5 @@
-//! Stages a table of incidents in one tree, and checks that every view agrees on whether something is wrong,
-//! on its root cause, and on whether it was planned.
+//! Stages a table of incidents in one tree, and checks that every view agrees on whether something
+//! is wrong, on its root cause, and on whether it was planned.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use crate::support::bed::{Bed, kill, write_program};
 use crate::support::wait::{Deadline, scaled};
 use Expected::{Fine, Impaired, Outage, Planned, Silenced};
 
-/// A service that exits with 1 at SIGUSR1 and with 0 at SIGUSR2. Files decide how its next start goes.
+/// A service that exits with 1 at SIGUSR1 and with 0 at SIGUSR2. Files decide how its next start
+/// goes.
 const SERVICE: &str = "
     test -e $1.broken && exit 78
     trap 'exit 1' USR1
@@ -44,7 +45,8 @@ enum Expected {
     Impaired,
 }
 
-/// The name of a supervisor, its keys, the keys of its children `a` and `b`, the steps, and the result.
+/// The name of a supervisor, its keys, the keys of its children `a` and `b`, the steps, and the
+/// result.
 struct Case(&'static str, &'static str, &'static [&'static str], &'static str, Expected);
 
 #[rustfmt::skip]
@@ -100,7 +102,10 @@ impl Case {
             "[[child]]\nid = \"@\"\norder = \"dependencies\"\n{keys}\nchild = [{}]\n",
             children.join(", ")
         );
-        ABBREVIATIONS.iter().fold(text, |text, (short, long)| text.replace(short, long)).replace('@', name)
+        ABBREVIATIONS
+            .iter()
+            .fold(text, |text, (short, long)| text.replace(short, long))
+            .replace('@', name)
     }
 
     fn path(&self, id: &str) -> String {
@@ -119,7 +124,8 @@ impl Case {
                 ["await", id, state] => bed.wait(step, |bed| bed.state(&self.path(id)) == *state),
                 ["touch", file] => drop(bed.write(&format!("{name}.{file}"), "")),
                 ["remove", file] => {
-                    std::fs::remove_file(bed.path().join(format!("{name}.{file}"))).expect("the file exists");
+                    std::fs::remove_file(bed.path().join(format!("{name}.{file}")))
+                        .expect("the file exists");
                 }
                 args @ ["start" | "restart", ..] if self.is_problem() => drop(bed.client(args)),
                 args => drop(bed.client_ok(args)),
@@ -138,8 +144,9 @@ impl Case {
             Planned(path) => Some(path.replace('@', name)),
             Outage | Silenced | Impaired => Some(self.path("a")),
         };
-        let judge =
-            |path: &str, is_planned: bool| format!("{path}{}", if is_planned { " (planned)" } else { "" });
+        let judge = |path: &str, is_planned: bool| {
+            format!("{path}{}", if is_planned { " (planned)" } else { "" })
+        };
         let judgement = root.as_ref().map(|root| judge(root, !self.is_problem()));
         let problem = root.clone().filter(|_| self.is_problem());
 
@@ -149,18 +156,29 @@ impl Case {
                 found.push(format!("{name}: {view} reports {actual:?} instead of {wanted:?}"));
             }
         };
-        let mine = |roots: &[String]| roots.iter().filter(|root| is_mine(&root.as_str())).cloned().collect();
+        let mine = |roots: &[String]| {
+            roots.iter().filter(|root| is_mine(&root.as_str())).cloned().collect()
+        };
         let judge_json =
             |it: &Value| Some(judge(it["path"].as_str().filter(is_mine)?, it["planned"] == true));
 
         compare("the list", mine(&views.listed), problem.as_ref());
         compare("metrics", mine(&views.measured), problem.as_ref());
-        compare("alerts", mine(&views.announced), problem.as_ref().filter(|_| expected != Silenced));
+        compare(
+            "alerts",
+            mine(&views.announced),
+            problem.as_ref().filter(|_| expected != Silenced),
+        );
 
         let row = views.rows.iter().filter(|row| row["path"] == subject);
-        compare("status", row.filter_map(|row| judge_json(&row["root_cause"])).collect(), judgement.as_ref());
+        compare(
+            "status",
+            row.filter_map(|row| judge_json(&row["root_cause"])).collect(),
+            judgement.as_ref(),
+        );
 
-        let open = items(&views.incidents["incidents"]).filter(|incident| incident["outcome"] == "open");
+        let open =
+            items(&views.incidents["incidents"]).filter(|incident| incident["outcome"] == "open");
         compare("incidents", open.filter_map(judge_json).collect(), judgement.as_ref());
 
         if expected != Impaired {
@@ -171,8 +189,9 @@ impl Case {
         }
 
         let why = get(views.console, &format!("why?path={subject}"));
-        let names_root =
-            root.is_none_or(|root| text(&why["answer"]).split([' ', ',', ':']).any(|word| word == root));
+        let names_root = root.is_none_or(|root| {
+            text(&why["answer"]).split([' ', ',', ':']).any(|word| word == root)
+        });
         if !names_root || text(&why["now"]).contains("open problem") != self.is_problem() {
             found.push(format!("{name}: why reports {} and {}", why["answer"], why["now"]));
         }
@@ -180,7 +199,8 @@ impl Case {
     }
 }
 
-/// What the views report at one moment. Three of them are reduced to the paths of their root causes.
+/// What the views report at one moment. Three of them are reduced to the paths of their root
+/// causes.
 struct Views<'a> {
     console: &'a Console,
     rows: Vec<Value>,
@@ -201,7 +221,8 @@ impl<'a> Views<'a> {
         let measured = samples.filter_map(|line| line.split_once("root=\"")?.1.split('"').next());
 
         let alerts = bed.read("alerts");
-        let messages = serde_json::Deserializer::from_str(&alerts).into_iter::<Value>().map_while(Result::ok);
+        let messages =
+            serde_json::Deserializer::from_str(&alerts).into_iter::<Value>().map_while(Result::ok);
         let announced: BTreeSet<String> = messages.flat_map(|message| roots(&message)).collect();
 
         Views {
@@ -272,5 +293,8 @@ fn all_views_agree_on_failures_and_planned_work() {
 
 #[test]
 fn long_all_views_agree_on_troubles_that_take_minutes() {
-    assert_agreement(&Vec::from_iter(AT_ONCE.iter().chain(AFTER_A_MINUTE)), Duration::from_secs(200));
+    assert_agreement(
+        &Vec::from_iter(AT_ONCE.iter().chain(AFTER_A_MINUTE)),
+        Duration::from_secs(200),
+    );
 }

@@ -92,7 +92,10 @@ fn an_escalation_shows_its_culprit_and_is_repaired_on_a_phone() {
 
     let console = Console::start(&bed, &[]);
     run_scenario("escalation", &console, &[]);
-    assert_eq!(["t/mount/plc", "t/mount/axes/motor"].map(|path| bed.state(path)), ["up", "stopped"]);
+    assert_eq!(
+        ["t/mount/plc", "t/mount/axes/motor"].map(|path| bed.state(path)),
+        ["up", "stopped"]
+    );
     drop(console);
     bed.stop();
 }
@@ -155,8 +158,11 @@ fn a_tree_that_gave_up_is_explained_with_the_command_that_starts_it() {
     let out = browser("gave_up", &console, &[]).output().expect("node can be started");
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
     let (file, socket) = (bed.path().join("tree.toml"), bed.socket());
-    let expected =
-        format!("woodward run -d {} --socket {} --state {state}\n", file.display(), socket.display());
+    let expected = format!(
+        "woodward run -d {} --socket {} --state {state}\n",
+        file.display(),
+        socket.display()
+    );
     assert_eq!(String::from_utf8_lossy(&out.stdout), expected);
 }
 
@@ -231,7 +237,14 @@ fn a_proxy_user_gets_a_new_session_without_reloading() {
     let bed = Bed::up(TREE);
     let secret = "0123456789abcdef";
     let file = format!("web_proxy_secret={}", bed.write("secret", secret).display());
-    let args = ["--set", &create_accounts(&bed), "--set", "web_proxy_header=X-Remote-User", "--set", &file];
+    let args = [
+        "--set",
+        &create_accounts(&bed),
+        "--set",
+        "web_proxy_header=X-Remote-User",
+        "--set",
+        &file,
+    ];
     let console = Console::start(&bed, &args);
     run_scenario("renewed", &console, &["t/b", "carl", secret]);
     assert_eq!(bed.row("t/b")["restarts"], 1);
@@ -266,7 +279,10 @@ fn a_repeated_line_is_shown_after_line_numbers_restart() {
     let mut lines = BufReader::new(browser.stdout.take().expect("it is piped")).lines();
     assert_eq!(lines.next().and_then(Result::ok).as_deref(), Some("here"));
     // Lines are numbered from 1 again.
-    bed.write("tree.toml", &tree(&format!("output = {{ file = {:?} }}\n", bed.path().join("a.log"))));
+    bed.write(
+        "tree.toml",
+        &tree(&format!("output = {{ file = {:?} }}\n", bed.path().join("a.log"))),
+    );
     bed.client_ok(&["apply"]);
     assert!(browser.wait().expect("node ends").success());
     drop(console);
@@ -292,8 +308,10 @@ fn an_apply_is_refused_unless_it_matches_its_preview_and_can_be_rolled_back() {
 
 #[test]
 fn dialogs_do_not_mistake_a_stopped_service_for_a_running_one() {
-    let tree =
-        TREE.replace("\"b\"\ncommand = [\"sleep\", \"1000\"]", "\"b\"\ncommand = [\"sleep\", \"1001\"]");
+    let tree = TREE.replace(
+        "\"b\"\ncommand = [\"sleep\", \"1000\"]",
+        "\"b\"\ncommand = [\"sleep\", \"1001\"]",
+    );
     let bed = Bed::up(&tree);
     let console = Console::start(&bed, &[]);
     let file = bed.write("tree.toml", &tree);
@@ -326,7 +344,8 @@ fn a_hung_daemon_is_named_while_other_trees_are_shown() {
     let sockets = bed.path().join("sockets");
     std::fs::create_dir(&sockets).expect("a directory");
     std::os::unix::fs::symlink(bed.socket(), sockets.join("t.sock")).expect("a link");
-    let silent = std::os::unix::net::UnixListener::bind(sockets.join("silent.sock")).expect("a socket");
+    let silent =
+        std::os::unix::net::UnixListener::bind(sockets.join("silent.sock")).expect("a socket");
     bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
     let console = Console::start_with(&bed, &[], |command| command.env_remove("WOODWARD_SOCKET"));
     run_scenario("silent", &console, &["t/b", "silent.sock"]);
@@ -366,7 +385,8 @@ fn a_group_is_moved_by_a_click() {
         bed.wait("the node to join", |bed| cluster_status(bed)["term"].is_object());
         bed
     });
-    nodes[0].wait("the group to be up", |bed| cluster_status(bed)["groups"][0]["phase"] == "active");
+    nodes[0]
+        .wait("the group to be up", |bed| cluster_status(bed)["groups"][0]["phase"] == "active");
     nodes[0].wait("the other node to be seen", |bed| {
         let sheet = cluster_status(bed);
         let other = &sheet["groups"][0]["candidates"][1];

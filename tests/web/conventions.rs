@@ -20,7 +20,9 @@ fn a_401_offers_basic_authentication_except_to_browsers() {
         response.header("www-authenticate").split(' ').next().map(str::to_owned)
     };
     assert_eq!(scheme(&[]).as_deref(), Some("basic"));
-    for browser in ["Sec-Fetch-Mode: cors", "X-Requested-With: woodward", "Accept: text/event-stream"] {
+    for browser in
+        ["Sec-Fetch-Mode: cors", "X-Requested-With: woodward", "Accept: text/event-stream"]
+    {
         assert_eq!(scheme(&[browser]).as_deref(), Some("cookie"), "{browser}");
     }
 }
@@ -33,9 +35,14 @@ fn a_session_works_behind_a_proxy_with_tls_and_its_own_password() {
     let session = console.request("GET /session", &[&cookie, &basic_auth("wrong")], "");
     assert_eq!((session.status, session.header("x-accel-buffering")), (200, "no"));
     let is_secure = |header: &str| {
-        console.request("POST /login", &[JSON, header], LOGIN).header("set-cookie").ends_with("; secure")
+        console
+            .request("POST /login", &[JSON, header], LOGIN)
+            .header("set-cookie")
+            .ends_with("; secure")
     };
-    assert!(is_secure("X-Forwarded-Proto: https") && is_secure("Forwarded: for=192.0.2.1;proto=https"));
+    assert!(
+        is_secure("X-Forwarded-Proto: https") && is_secure("Forwarded: for=192.0.2.1;proto=https")
+    );
     assert!(is_secure(&format!("Origin: https://{}", console.address())));
     assert!(!is_secure("X-Forwarded-Proto: http"));
 }
@@ -45,8 +52,12 @@ fn two_consoles_on_the_same_port_use_different_cookies() {
     let bed = Bed::new();
     let first = console_with_accounts(&bed);
     let other_address = first.address().replace("127.0.0.1", "127.0.0.2");
-    let second =
-        Console::listening_on(&bed, &other_address, &["--set", &create_accounts(&bed)], |command| command);
+    let second = Console::listening_on(
+        &bed,
+        &other_address,
+        &["--set", &create_accounts(&bed)],
+        |command| command,
+    );
     let name = |console: &Console| console.log_in(LOGIN)[0].split('=').next().map(str::to_owned);
     assert_ne!(name(&first), name(&second));
 }
@@ -62,8 +73,13 @@ fn an_invalid_log_search_is_refused_with_its_reason() {
         ("grep=(", "cannot read the pattern"),
         ("path=other/a", "cannot find other/a"),
     ] {
-        let response = console.request(&format!("GET /logs?{query}"), &[&console.auth_header()], "");
-        assert!(response.status == 400 && response.body.contains(reason), "{query}: {}", response.body);
+        let response =
+            console.request(&format!("GET /logs?{query}"), &[&console.auth_header()], "");
+        assert!(
+            response.status == 400 && response.body.contains(reason),
+            "{query}: {}",
+            response.body
+        );
     }
     drop(console);
     bed.stop();
@@ -87,7 +103,9 @@ fn logins_survive_a_restart_of_the_console_and_logouts_do_too() {
     assert_eq!(console.status("POST /v1/hold?path=t/a", &[&cookie, &token]), 200);
     assert_eq!(console.status("GET /session", &[&ended]), 401);
     let stored = bed.read(&address.replace("127.0.0.1:", "web-sessions-"));
-    assert!(stored.contains("ana") && !stored.contains(cookie.rsplit('=').next().expect("a value")));
+    assert!(
+        stored.contains("ana") && !stored.contains(cookie.rsplit('=').next().expect("a value"))
+    );
     drop(console);
     bed.stop();
 }
@@ -100,8 +118,13 @@ fn a_polled_stream_belongs_to_the_user_who_opened_it() {
     let opened = console.request("GET /live", &[&cookie, "X-Woodward-Poll: 1"], "").json();
     let address = format!("/poll/{}", opened["poll"].as_str().expect("the stream has an ID"));
     let poll = format!("GET {address}");
-    assert_eq!((console.status(&poll, &[]), console.status(&poll, &[&basic_auth("vic")])), (401, 204));
-    bed.wait("the status", |_| console.request(&poll, &[&cookie], "").body.contains("event: state"));
+    assert_eq!(
+        (console.status(&poll, &[]), console.status(&poll, &[&basic_auth("vic")])),
+        (401, 204)
+    );
+    bed.wait("the status", |_| {
+        console.request(&poll, &[&cookie], "").body.contains("event: state")
+    });
     assert_eq!(console.status(&format!("DELETE {address}"), &[&cookie]), 204);
     assert_eq!(console.status(&poll, &[&cookie]), 204);
     drop(console);
@@ -110,7 +133,8 @@ fn a_polled_stream_belongs_to_the_user_who_opened_it() {
 
 #[test]
 fn a_slow_refusal_reaches_the_page_as_the_outcome() {
-    let hook = r#"before_apply = [["sh", "-c", "until [ -e ${dir}/go ]; do sleep 0.1; done; exit 3"]]"#;
+    let hook =
+        r#"before_apply = [["sh", "-c", "until [ -e ${dir}/go ]; do sleep 0.1; done; exit 3"]]"#;
     let tree = format!("{hook}{}", super::TREE);
     let bed = Bed::up(&tree);
     let console = Console::start(&bed, &[]);

@@ -25,7 +25,9 @@ fn a_tree_that_gave_up_is_explained_alone_and_beside_a_running_tree() {
         (Console::start(&bed, &["--state", &state]), false),
         (Console::start(&other, &["--state", &state]), true),
     ] {
-        let get = |address: &str| console.request(&format!("GET {address}"), &[&console.auth_header()], "");
+        let get = |address: &str| {
+            console.request(&format!("GET {address}"), &[&console.auth_header()], "")
+        };
         for (address, text) in [
             ("/v1/why?path=t/db", "exit 37"),
             ("/v1/incidents", "exit 37"),
@@ -38,7 +40,11 @@ fn a_tree_that_gave_up_is_explained_alone_and_beside_a_running_tree() {
             ("/logs?path=t/db&follow=true", "cannot open the data file"),
         ] {
             let response = get(address);
-            assert!(response.status == 200 && response.body.contains(text), "{address}: {}", response.body);
+            assert!(
+                response.status == 200 && response.body.contains(text),
+                "{address}: {}",
+                response.body
+            );
         }
         assert_eq!(get("/v1/strips").body.contains("other/a"), is_beside);
         assert_eq!(get("/v1/incidents?since=yesterday").status, 400);

@@ -1,4 +1,5 @@
-//! Tests the metrics of real services, and a real Prometheus with the rules in `examples/monitoring`.
+//! Tests the metrics of real services, and a real Prometheus with the rules in
+//! `examples/monitoring`.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Output, Stdio};
@@ -39,7 +40,10 @@ fn restarts_are_counted_by_reason_including_siblings() {
     bed.client_ok(&["restart", "second"]);
     let text = bed.client_ok(&["metrics"]);
     let restarts = |path: &str, reason: &str| {
-        value(&text, &format!("woodward_restarts_total{{tree=\"t\",path=\"{path}\",reason=\"{reason}\"}}"))
+        value(
+            &text,
+            &format!("woodward_restarts_total{{tree=\"t\",path=\"{path}\",reason=\"{reason}\"}}"),
+        )
     };
     assert_eq!(restarts("t/first", "signal"), Some(1.0), "{text}");
     assert_eq!(restarts("t/second", "sibling"), Some(1.0), "{text}");
@@ -47,8 +51,10 @@ fn restarts_are_counted_by_reason_including_siblings() {
     assert_eq!(restarts("t/first", "manual"), None, "{text}");
     // A process that has just been executed uses hardly any memory.
     bed.wait("its memory", |bed| {
-        let memory =
-            value(&bed.client_ok(&["metrics"]), "woodward_child_memory_bytes{tree=\"t\",path=\"t/first\"}");
+        let memory = value(
+            &bed.client_ok(&["metrics"]),
+            "woodward_child_memory_bytes{tree=\"t\",path=\"t/first\"}",
+        );
         memory.is_some_and(|bytes| bytes > 4096.0)
     });
     bed.stop();
@@ -75,9 +81,13 @@ fn the_classic_format_can_be_read_by_the_classic_parser() {
     let bed = Bed::up(TREE);
     bed.client_ok(&["restart", "second"]);
     let text = bed.client_ok(&["metrics", "--format", "prometheus"]);
-    assert!(text.contains("# TYPE woodward_restarts_total counter") && !text.contains("# EOF"), "{text}");
+    assert!(
+        text.contains("# TYPE woodward_restarts_total counter") && !text.contains("# EOF"),
+        "{text}"
+    );
     let file = std::fs::File::open(bed.write("page", &text)).expect("it was written");
-    let checked = Command::new("promtool").args(["check", "metrics"]).stdin(file).output().expect("it runs");
+    let checked =
+        Command::new("promtool").args(["check", "metrics"]).stdin(file).output().expect("it runs");
     // The exit code 3 stands for remarks about style, and 1 for a page that cannot be read.
     assert!(matches!(checked.status.code(), Some(0 | 3)), "{checked:?}");
     bed.stop();
@@ -170,9 +180,11 @@ fn prometheus_counts_restarts_and_alerts_on_a_parked_service() {
     let restarts = |path: &str, reason: &str| {
         prometheus.value(&format!("woodward_restarts_total{{path=\"{path}\",reason=\"{reason}\"}}"))
     };
-    for (path, reason) in
-        [("acs/naming", "signal"), ("acs/logging/channel", "signal"), ("acs/logging/logger", "sibling")]
-    {
+    for (path, reason) in [
+        ("acs/naming", "signal"),
+        ("acs/logging/channel", "signal"),
+        ("acs/logging/logger", "sibling"),
+    ] {
         bed.wait("the count", |_| restarts(path, reason) == Some(1.0));
     }
     let alarm = format!(
@@ -203,16 +215,24 @@ fn a_daemon_exiting_during_a_scrape_does_not_affect_the_others() {
     let sockets = bed.path().join("sockets");
     std::fs::create_dir(&sockets).expect("a directory");
     std::os::unix::fs::symlink(bed.socket(), sockets.join("t.sock")).expect("a link");
-    let listener = std::os::unix::net::UnixListener::bind(sockets.join("away.sock")).expect("a socket");
+    let listener =
+        std::os::unix::net::UnixListener::bind(sockets.join("away.sock")).expect("a socket");
     bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
     std::thread::spawn(move || {
-        let daemon = r#"{"woodward":"0.1.0","pid":1,"host":"h","started":"","trees":["away"],"dropped":0}"#;
+        let daemon =
+            r#"{"woodward":"0.1.0","pid":1,"host":"h","started":"","trees":["away"],"dropped":0}"#;
         let (mut stream, _) = listener.accept().expect("it is looked for");
         let mut question = [0; 4096];
         let _ = stream.read(&mut question);
-        let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{daemon}", daemon.len());
+        let _ =
+            write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{daemon}", daemon.len());
     });
-    let out = bed.command().arg("metrics").env_remove("WOODWARD_SOCKET").output().expect("it can be started");
+    let out = bed
+        .command()
+        .arg("metrics")
+        .env_remove("WOODWARD_SOCKET")
+        .output()
+        .expect("it can be started");
     let (text, said) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
     assert!(out.status.success(), "{said}");
     assert_eq!(value(&text, "woodward_child_up{tree=\"t\",path=\"t/first\"}"), Some(1.0), "{text}");
@@ -227,7 +247,8 @@ fn commands_about_all_trees_name_an_unresponsive_daemon() {
     let sockets = bed.path().join("sockets");
     std::fs::create_dir(&sockets).expect("a directory");
     std::os::unix::fs::symlink(bed.socket(), sockets.join("t.sock")).expect("a link");
-    let silent = std::os::unix::net::UnixListener::bind(sockets.join("silent.sock")).expect("a socket");
+    let silent =
+        std::os::unix::net::UnixListener::bind(sockets.join("silent.sock")).expect("a socket");
     bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
     let ask = |args: &[&str]| {
         let mut command = bed.command();
@@ -247,7 +268,10 @@ fn commands_about_all_trees_name_an_unresponsive_daemon() {
     for (args, asked) in all.map(|args| (args, ask(args))) {
         let out = asked.wait_with_output().expect("it ends");
         let said = String::from_utf8_lossy(&out.stderr);
-        assert!(out.status.success() && said.contains("silent.sock: silent for"), "{args:?}: {said}");
+        assert!(
+            out.status.success() && said.contains("silent.sock: silent for"),
+            "{args:?}: {said}"
+        );
     }
     drop(silent);
     bed.stop();
@@ -271,7 +295,8 @@ fn the_console_reports_a_tree_that_gave_up_after_its_daemon_has_exited() {
 
 #[test]
 fn a_memory_limit_that_is_set_at_run_time_does_not_reset_the_memory_metric() {
-    let script = "import time; data = b'x' * (60 << 20); print('loaded', flush=True); time.sleep(1000)";
+    let script =
+        "import time; data = b'x' * (60 << 20); print('loaded', flush=True); time.sleep(1000)";
     let bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"db\"\ncommand = [\"python3\", \"-c\", \"{script}\"]\nready.log = \"loaded\"\n"
     ));
@@ -288,8 +313,7 @@ fn a_tree_whose_woodward_has_died_is_a_problem_beside_a_healthy_one() {
     let healthy = Bed::up(&TREE.replace("\"t\"", "\"other\""));
     let mut bed = Bed::up(TREE);
     let state = bed.path().join("state").display().to_string();
-    let problem =
-        r#"woodward_problem{tree="t",path="t",kind="unsupervised",severity="critical",silenced="false"}"#;
+    let problem = r#"woodward_problem{tree="t",path="t",kind="unsupervised",severity="critical",silenced="false"}"#;
     let printed = || value(&healthy.client_ok(&["metrics", "--state", &state]), problem);
     assert_eq!(printed(), None, "its woodward only has another socket");
 

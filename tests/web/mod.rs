@@ -49,7 +49,11 @@ impl Console {
         Console::start_with(bed, args, |command| command)
     }
 
-    fn start_with(bed: &Bed, args: &[&str], change: impl FnOnce(&mut Command) -> &mut Command) -> Console {
+    fn start_with(
+        bed: &Bed,
+        args: &[&str],
+        change: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Console {
         Console::listening_on(bed, "127.0.0.1:0", args, change)
     }
 
@@ -108,11 +112,12 @@ impl Console {
     }
 }
 
-/// Sends one HTTP request. A correct `Host` header is added unless `headers` has one. Returns `None` if there
-/// is no response.
+/// Sends one HTTP request. A correct `Host` header is added unless `headers` has one. Returns
+/// `None` if there is no response.
 pub fn fetch(address: &str, request: &str, headers: &[&str], body: &str) -> Option<HttpResponse> {
     let mut stream = TcpStream::connect(address).ok()?;
-    let mut head = format!("{request} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
+    let mut head =
+        format!("{request} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
     if !headers.iter().any(|header| header.starts_with("Host:")) {
         head.push_str(&format!("Host: {address}\r\n"));
     }
@@ -143,27 +148,34 @@ pub struct HttpResponse {
 impl HttpResponse {
     fn header(&self, name: &str) -> &str {
         let prefix = format!("{name}: ");
-        self.head.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap_or_else(|| panic!("no {name}"))
+        self.head
+            .lines()
+            .find_map(|line| line.strip_prefix(&prefix))
+            .unwrap_or_else(|| panic!("no {name}"))
     }
 
     /// Parses the body as JSON, even if it was sent with chunked encoding.
     pub fn json(&self) -> Value {
         let from = self.body.find(['{', '[']).unwrap_or(0);
         let to = self.body.rfind(['}', ']']).map_or(self.body.len(), |at| at + 1);
-        serde_json::from_str(&self.body[from..to]).unwrap_or_else(|error| panic!("{error}: {}", self.body))
+        serde_json::from_str(&self.body[from..to])
+            .unwrap_or_else(|error| panic!("{error}: {}", self.body))
     }
 }
 
-/// Creates the accounts `ana` (operator), `vic` (viewer) and `carl` (admin, proxy only). The passwords equal
-/// the names. Returns the `web_accounts` setting.
+/// Creates the accounts `ana` (operator), `vic` (viewer) and `carl` (admin, proxy only). The
+/// passwords equal the names. Returns the `web_accounts` setting.
 pub fn create_accounts(bed: &Bed) -> String {
     let file = format!("web_accounts={}", bed.path().join("accounts").display());
-    for (name, role, more) in
-        [("ana", "operator", None), ("vic", "viewer", None), ("carl", "admin", Some("--no-password"))]
-    {
+    for (name, role, more) in [
+        ("ana", "operator", None),
+        ("vic", "viewer", None),
+        ("carl", "admin", Some("--no-password")),
+    ] {
         let mut command = bed.command();
         command.args(["web", "--set", &file, "--add-user", name, "--role", role]).args(more);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("it starts");
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("it starts");
         writeln!(child.stdin.take().expect("it is piped"), "{name}").ok();
         assert!(child.wait().expect("it ends").success());
     }
@@ -182,12 +194,17 @@ fn the_printed_link_is_required_for_access() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
     let page = console.request("GET /", &[], "");
-    assert!(page.status == 200 && page.header("content-security-policy").contains("script-src 'self'"));
+    assert!(
+        page.status == 200 && page.header("content-security-policy").contains("script-src 'self'")
+    );
     assert_eq!(console.status("GET /v1/status", &[]), 403);
     assert_eq!(console.status("GET /metrics", &["Authorization: Bearer 0"]), 403);
     let json = "Content-Type: application/json";
     assert_eq!(console.request("POST /login", &[json], "{\"key\":\"0\"}").status, 401);
-    assert_eq!(console.request("GET /v1/status", &[&console.auth_header()], "").json()[1]["path"], "t/a");
+    assert_eq!(
+        console.request("GET /v1/status", &[&console.auth_header()], "").json()[1]["path"],
+        "t/a"
+    );
     let key = console.link.rsplit('=').next().expect("a key");
     let [cookie, _] = console.log_in(&format!("{{\"key\":\"{key}\"}}"));
     assert_eq!(console.status("GET /v1/status", &[&cookie]), 200);
@@ -222,7 +239,8 @@ fn idle_connections_of_one_address_do_not_lock_out_another() {
         "-H",
         &console.auth_header(),
     ]);
-    let output = curl.arg(format!("http://{}/v1/status", console.address())).output().expect("curl runs");
+    let output =
+        curl.arg(format!("http://{}/v1/status", console.address())).output().expect("curl runs");
     assert!(String::from_utf8_lossy(&output.stdout).contains("t/a"), "{output:?}");
     drop((idle, console));
     bed.stop();
@@ -238,7 +256,9 @@ fn roles_limit_commands_and_events_name_the_user() {
     let refused = console.request("POST /v1/restart?path=t/b", &[&viewer], "");
     assert_eq!(refused.status, 403);
     assert!(
-        refused.json()["error"].as_str().is_some_and(|error| error.contains("it requires the role operator"))
+        refused.json()["error"]
+            .as_str()
+            .is_some_and(|error| error.contains("it requires the role operator"))
     );
     let generation = bed.generation("t/b");
     assert_eq!(console.status("POST /v1/restart?path=t/b&text=lenses", &[&operator]), 200);
@@ -293,12 +313,23 @@ fn a_proxy_with_the_shared_secret_may_name_the_user() {
     let bed = Bed::up(TREE);
     let secret = bed.write("secret", "0123456789abcdef\n");
     let secret = format!("web_proxy_secret={}", secret.display());
-    let args = ["--set", &create_accounts(&bed), "--set", "web_proxy_header=X-Remote-User", "--set", &secret];
+    let args = [
+        "--set",
+        &create_accounts(&bed),
+        "--set",
+        "web_proxy_header=X-Remote-User",
+        "--set",
+        &secret,
+    ];
     let console = Console::start(&bed, &args);
     let (carl, proof) = ("X-Remote-User: carl", "X-Woodward-Secret: 0123456789abcdef");
     assert_eq!(console.request("GET /session", &[carl, proof], "").json()["role"], "admin");
     let passed_on = "Authorization: Basic Y2FybDpvdGhlcg==";
-    assert_eq!(console.status("GET /session", &[carl, proof, passed_on]), 200, "the proxy's own password");
+    assert_eq!(
+        console.status("GET /session", &[carl, proof, passed_on]),
+        200,
+        "the proxy's own password"
+    );
     for headers in [&[carl][..], &[carl, "X-Woodward-Secret: 0"], &["X-Remote-User: eve", proof]] {
         assert_eq!(console.status("GET /session", headers), 401, "{headers:?}");
     }
@@ -334,7 +365,8 @@ fn environment_secrets_appear_in_no_response() {
         let names = answer.body.contains("environment.PASSWORD");
         assert!(names || request != "GET /changes", "{}", answer.body);
     }
-    // An error is reported with its location, but without the source line that a terminal would show.
+    // An error is reported with its location, but without the source line that a terminal would
+    // show.
     bed.write("tree.toml", &changed.replace("{ PASSWORD", "{ 1 = 2, PASSWORD"));
     for request in ["GET /changes", "POST /v1/apply"] {
         let answer = console.request(request, &[&console.auth_header()], "");
@@ -369,8 +401,9 @@ fn applying_one_tree_never_changes_another() {
     let generation = bed.generation("t/a");
     bed.write("tree.toml", &tree_with_output("t").replace("1000", "2000"));
     other.stop();
-    let apply =
-        |tree: &str| console.request(&format!("POST /v1/apply?tree={tree}"), &[&console.auth_header()], "");
+    let apply = |tree: &str| {
+        console.request(&format!("POST /v1/apply?tree={tree}"), &[&console.auth_header()], "")
+    };
     bed.wait("the other one to be gone", |_| apply("u").status == 400);
     assert_eq!(bed.generation("t/a"), generation);
     assert_eq!(apply("t").status, 200);
@@ -390,8 +423,8 @@ fn following_several_daemons_starts_with_past_events_in_time_order() {
     command.args(["events", "-f", "--json"]).env_remove("WOODWARD_SOCKET").stdout(Stdio::piped());
     let mut follower = command.spawn().expect("the program can be started");
     let lines = BufReader::new(follower.stdout.take().expect("it is piped")).lines();
-    let mut facts =
-        lines.map(|line| serde_json::from_str::<Value>(&line.expect("it goes on")).expect("a fact"));
+    let mut facts = lines
+        .map(|line| serde_json::from_str::<Value>(&line.expect("it goes on")).expect("a fact"));
     let told: Vec<Value> = facts.by_ref().take(all).collect();
     assert!(told.is_sorted_by_key(|fact| fact["at"].as_u64()), "{told:?}");
     for (bed, path) in [(&other, "u/a"), (&bed, "t/a")] {
@@ -416,7 +449,9 @@ fn queries_without_a_path_merge_all_daemons_in_time_order() {
     // The first daemon has both the oldest and the newest events.
     bed.client_ok(&["restart", "t/a"]);
     bed.wait("both to have said something", |bed| {
-        [(bed, 2), (&other, 1)].iter().all(|(bed, lines)| bed.client_ok(&["logs"]).lines().count() == *lines)
+        [(bed, 2), (&other, 1)]
+            .iter()
+            .all(|(bed, lines)| bed.client_ok(&["logs"]).lines().count() == *lines)
     });
     let console = Console::for_both(&mut bed, &other);
     let key = console.auth_header();
@@ -430,12 +465,16 @@ fn queries_without_a_path_merge_all_daemons_in_time_order() {
     for address in ["events", "logs", "usage", "availability", "strips"] {
         let all = ask(address);
         for path in ["t/a", "u/a"] {
-            assert!(all.iter().any(|one| one["path"] == path), "{address}: nothing of {path}: {all:?}");
+            assert!(
+                all.iter().any(|one| one["path"] == path),
+                "{address}: nothing of {path}: {all:?}"
+            );
         }
         assert!(all[0]["at"].is_null() || in_order(&all), "{address}: {all:?}");
     }
     let found = console.request("GET /logs?path=t/a,u/a&grep=up", &[&key], "").json();
-    let paths: Vec<_> = found["lines"].as_array().expect("lines").iter().map(|line| &line["path"]).collect();
+    let paths: Vec<_> =
+        found["lines"].as_array().expect("lines").iter().map(|line| &line["path"]).collect();
     assert_eq!(paths, ["t/a", "u/a", "t/a"]);
     assert_eq!(ask("logs?n=1")[0]["path"], "t/a");
     assert_eq!(ask("events?n=3").len(), 3);
@@ -457,7 +496,10 @@ fn queries_without_a_path_merge_all_daemons_in_time_order() {
     }
     let found = console.request("GET /v1/incidents", &[&key], "").json();
     let incidents = found["incidents"].as_array().expect("incidents");
-    assert!(["t/a", "u/a"].iter().all(|path| incidents.iter().any(|one| one["path"] == *path)), "{found}");
+    assert!(
+        ["t/a", "u/a"].iter().all(|path| incidents.iter().any(|one| one["path"] == *path)),
+        "{found}"
+    );
     drop(console);
     bed.stop();
     other.stop();
@@ -471,7 +513,10 @@ fn configuration_errors_are_reported_with_a_hint() {
         (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
     };
     let (code, text) = output(&["--listen", "0.0.0.0:0"]);
-    assert!(code == Some(78) && text.contains("without HTTPS") && text.contains("hint: "), "{text}");
+    assert!(
+        code == Some(78) && text.contains("without HTTPS") && text.contains("hint: "),
+        "{text}"
+    );
     let (code, text) = output(&["--listen", "8470"]);
     assert!(code == Some(78) && text.contains("allowed: \"127.0.0.1:8470\""), "{text}");
     let file = bed.write("accounts", "ana oprator -\nben\n");
@@ -520,9 +565,13 @@ fn https_keeps_working_after_the_certificate_is_renewed() {
         });
     };
     speaks_by("cert");
-    let saved = |file: &str| bed.write(&format!("{file}.saved"), &format!("\u{feff}{}", bed.read(file)));
+    let saved =
+        |file: &str| bed.write(&format!("{file}.saved"), &format!("\u{feff}{}", bed.read(file)));
     let (certificate, key) = (saved("cert"), saved("key"));
-    let args = [format!("web_certificate={}", certificate.display()), format!("web_key={}", key.display())];
+    let args = [
+        format!("web_certificate={}", certificate.display()),
+        format!("web_key={}", key.display()),
+    ];
     // The console also accepts files to which an editor has added a byte order mark.
     drop(Console::start(&bed, &["--set", &args[0], "--set", &args[1]]));
     // The certificate is replaced before its key.
@@ -551,11 +600,13 @@ fn the_systemd_unit_starts_only_once_an_account_exists() {
 fn accounts_are_listed_without_their_password_hashes() {
     let bed = Bed::new();
     let list = |file: &str| {
-        let output = bed.command().args(["web", "--set", file, "--list-users"]).output().expect("it starts");
+        let output =
+            bed.command().args(["web", "--set", file, "--list-users"]).output().expect("it starts");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     assert_eq!(list(&format!("web_accounts={}", bed.path().join("accounts").display())), "");
-    let expected = "ana   operator  password\nvic   viewer    password\ncarl  admin     proxy only\n";
+    let expected =
+        "ana   operator  password\nvic   viewer    password\ncarl  admin     proxy only\n";
     assert_eq!(list(&create_accounts(&bed)), expected);
 }

@@ -22,8 +22,8 @@ fn blocks(language: &str) -> Vec<String> {
     blocks.filter_map(|block| block.strip_prefix(language)).map(str::to_owned).collect()
 }
 
-/// nginx with one configuration block from the page, in front of a console with the page's settings. Only
-/// ports, directories and the secret are replaced.
+/// nginx with one configuration block from the page, in front of a console with the page's
+/// settings. Only ports, directories and the secret are replaced.
 struct Proxy {
     nginx: Child,
     port: u16,
@@ -43,8 +43,11 @@ impl Proxy {
              -subj /CN={NAME} -addext subjectAltName=DNS:{NAME} && \
              for user in carl vic; do echo \"$user:$(openssl passwd -6 right)\"; done > htpasswd"
         );
-        let made =
-            Command::new("sh").args(["-c", &script]).current_dir(bed.path()).output().expect("sh runs");
+        let made = Command::new("sh")
+            .args(["-c", &script])
+            .current_dir(bed.path())
+            .output()
+            .expect("sh runs");
         assert!(made.status.success(), "{made:?}");
         let port = free_port();
         let server = blocks("nginx")[block]
@@ -53,14 +56,23 @@ impl Proxy {
             .replace("/etc/nginx/woodward", &directory)
             .replace("THE-SECRET", SECRET);
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-        let temporary = temporary.map(|kind| format!("{kind}_temp_path {directory}/{kind};")).concat();
+        let temporary =
+            temporary.map(|kind| format!("{kind}_temp_path {directory}/{kind};")).concat();
         let main = "daemon off; master_process off; pid nginx.pid; events {}";
-        let file =
-            bed.write("nginx.conf", &format!("{main} http {{ access_log off; {temporary} {server} }}"));
-        let nginx =
-            Command::new("/usr/sbin/nginx").args(["-e", "stderr", "-p", &directory, "-c"]).arg(file).spawn();
-        let mut proxy =
-            Proxy { nginx: nginx.expect("nginx is installed: make needs"), port, _console: console, bed };
+        let file = bed.write(
+            "nginx.conf",
+            &format!("{main} http {{ access_log off; {temporary} {server} }}"),
+        );
+        let nginx = Command::new("/usr/sbin/nginx")
+            .args(["-e", "stderr", "-p", &directory, "-c"])
+            .arg(file)
+            .spawn();
+        let mut proxy = Proxy {
+            nginx: nginx.expect("nginx is installed: make needs"),
+            port,
+            _console: console,
+            bed,
+        };
         wait::until("nginx to listen", || {
             assert!(
                 proxy.nginx.try_wait().expect("it is a child").is_none(),
@@ -74,7 +86,11 @@ impl Proxy {
     fn curl(&self, path: &str, options: &[&str]) -> Command {
         let (port, mut curl) = (self.port, Command::new("curl"));
         curl.args(["-sS", "--noproxy", "*", "--cacert", "certificate.pem", "-w", "\n%{http_code}"])
-            .args(["--resolve", &format!("{NAME}:{port}:127.0.0.1"), &format!("https://{NAME}:{port}{path}")])
+            .args([
+                "--resolve",
+                &format!("{NAME}:{port}:127.0.0.1"),
+                &format!("https://{NAME}:{port}{path}"),
+            ])
             .args(options)
             .current_dir(self.bed.path());
         curl
@@ -106,20 +122,23 @@ impl Drop for Proxy {
 #[test]
 fn behind_nginx_woodward_refuses_a_wrong_password() {
     let proxy = Proxy::start(0);
-    for options in [&[][..], &["-u", "ana:wrong"], &["-u", "carl:"], &["-H", "X-Remote-User: carl"]] {
+    for options in [&[][..], &["-u", "ana:wrong"], &["-u", "carl:"], &["-H", "X-Remote-User: carl"]]
+    {
         assert_eq!(proxy.request("/trees/v1/status", options).0, 401, "{options:?}");
     }
     assert_eq!(proxy.session("/trees/session", &["-u", "ana:ana"])["role"], "operator");
     let origin = format!("Origin: https://{NAME}:{}", proxy.port);
-    let restart =
-        proxy.request("/trees/v1/restart?path=t/b", &["-u", "ana:ana", "-X", "POST", "-H", &origin]);
+    let restart = proxy
+        .request("/trees/v1/restart?path=t/b", &["-u", "ana:ana", "-X", "POST", "-H", &origin]);
     assert_eq!(restart.0, 200, "{}", restart.1);
 }
 
 #[test]
 fn nginx_refuses_a_wrong_password_before_it_names_the_user() {
     let proxy = Proxy::start(1);
-    for options in [&[][..], &["-u", "carl:wrong"], &["-u", "carl:"], &["-H", "X-Remote-User: carl"]] {
+    for options in
+        [&[][..], &["-u", "carl:wrong"], &["-u", "carl:"], &["-H", "X-Remote-User: carl"]]
+    {
         assert_eq!(proxy.request("/session", options).0, 401, "{options:?}");
     }
     assert_eq!(
@@ -128,7 +147,8 @@ fn nginx_refuses_a_wrong_password_before_it_names_the_user() {
     );
     let session = proxy.session("/session", &["-u", "carl:right", "-c", "cookies"]);
     assert_eq!(session["role"], "admin");
-    let token = format!("X-Woodward-Token: {}", session["token"].as_str().expect("a session has a token"));
+    let token =
+        format!("X-Woodward-Token: {}", session["token"].as_str().expect("a session has a token"));
     let options = ["-u", "carl:right", "-b", "cookies", "-H", &token, "-X", "POST"];
     let restart = proxy.request("/v1/restart?path=t/b", &options);
     assert_eq!(restart.0, 200, "{}", restart.1);
@@ -141,8 +161,8 @@ fn a_slow_command_keeps_its_connection_through_nginx_busy() {
                 ready = { exec = \"test -e ${dir}/ready\", within = \"10m\" }\n";
     proxy.bed.write("tree.toml", &format!("{TREE}{slow}"));
     proxy.bed.client_ok(&["apply"]);
-    let mut curl =
-        proxy.curl("/trees/v1/start?path=t/slow", &["-u", "ana:ana", "-X", "POST", "-N", "-o", "steps"]);
+    let mut curl = proxy
+        .curl("/trees/v1/start?path=t/slow", &["-u", "ana:ana", "-X", "POST", "-N", "-o", "steps"]);
     let mut curl = curl.stdout(std::process::Stdio::null()).spawn().expect("curl is installed");
     let steps = || fs::read_to_string(proxy.bed.path().join("steps")).unwrap_or_default();
     wait::until("a byte that resets the read timeout of nginx", || steps().ends_with(' '));
@@ -165,7 +185,8 @@ fn pages(path: &Path) -> Vec<PathBuf> {
 fn the_manual_prints_no_proxy_configuration_that_is_not_tested() {
     assert_eq!(blocks("nginx").len(), 2, "each block needs a test in this file");
     for page in [pages(&repository("docs")), vec![repository("README.md")]].concat() {
-        let text = String::from_utf8_lossy(&fs::read(&page).expect("a page can be read")).into_owned();
+        let text =
+            String::from_utf8_lossy(&fs::read(&page).expect("a page can be read")).into_owned();
         let directives = ["proxy_pass ", "ProxyPass ", "reverse_proxy "];
         let count: usize = directives.iter().map(|directive| text.matches(directive).count()).sum();
         assert_eq!(count, if page.ends_with(PAGE) { 2 } else { 0 }, "{}", page.display());

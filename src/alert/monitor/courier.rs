@@ -38,14 +38,19 @@ pub(super) struct Attempt {
 #[derive(Clone, Default)]
 struct Progress {
     is_busy: bool,
-    /// The news of each failed message that some email recipients have nevertheless, and those recipients.
+    /// The news of each failed message that some email recipients have nevertheless, and those
+    /// recipients.
     partial: Vec<(News, Vec<String>)>,
 }
 
 type News = Vec<(String, Option<Label>)>;
 
 fn news_of(items: &[Item]) -> News {
-    items.iter().filter(|item| item.is_news()).map(|item| (item.key.clone(), item.after.clone())).collect()
+    items
+        .iter()
+        .filter(|item| item.is_news())
+        .map(|item| (item.key.clone(), item.after.clone()))
+        .collect()
 }
 
 pub(super) struct Courier {
@@ -56,14 +61,16 @@ pub(super) struct Courier {
 }
 
 impl Courier {
-    /// Gives `state` a ledger for each channel, and drops those of channels that are no longer configured.
+    /// Gives `state` a ledger for each channel, and drops those of channels that are no longer
+    /// configured.
     pub(super) fn new(post: Alerter, state: &mut State, options: &Options) -> Courier {
         let mut earlier = std::mem::take(&mut state.ledgers);
         for transport in post.channels.iter().map(|channel| &channel.transport) {
             let mut ledger = earlier.remove(transport.name()).unwrap_or_default();
             ledger.renews = transport.needs_reminders();
             ledger.is_text = transport.is_text();
-            ledger.repeat_every = Some(options.repeat_every.as_millis() as u64).filter(|every| *every > 0);
+            ledger.repeat_every =
+                Some(options.repeat_every.as_millis() as u64).filter(|every| *every > 0);
             state.ledgers.insert(transport.name().to_owned(), ledger);
         }
 
@@ -79,7 +86,8 @@ impl Courier {
         }
     }
 
-    /// Starts an attempt on each idle channel whose message is due. Returns whether one of them has news.
+    /// Starts an attempt on each idle channel whose message is due. Returns whether one of them has
+    /// news.
     pub(super) fn send(
         &mut self,
         now: u64,
@@ -90,11 +98,17 @@ impl Courier {
         let wall = clock::wall();
         let mut has_news = false;
 
-        for (index, (channel, progress)) in self.post.channels.iter().zip(&mut self.progress).enumerate() {
+        for (index, (channel, progress)) in
+            self.post.channels.iter().zip(&mut self.progress).enumerate()
+        {
             let ledger = state.ledgers.get_mut(channel.transport.name());
             let Some(ledger) = ledger.filter(|_| !progress.is_busy) else { continue };
-            progress.partial.retain(|(news, _)| news.iter().all(|(key, _)| ledger.has_announced(key)));
-            let Some(items) = ledger.begin(now, &state.tracker, &state.silences, is_last) else { continue };
+            progress
+                .partial
+                .retain(|(news, _)| news.iter().all(|(key, _)| ledger.has_announced(key)));
+            let Some(items) = ledger.begin(now, &state.tracker, &state.silences, is_last) else {
+                continue;
+            };
 
             let runbooks = runtime.map(Handle::runbooks).unwrap_or_default();
             let lacks_space = items.iter().any(|item| item.problem.fault.lacks_space);
@@ -164,8 +178,10 @@ impl Courier {
 /// Returns the last lines of output at or below `path`, without secrets and control characters.
 fn last_lines(runtime: &Handle, path: &str) -> Vec<String> {
     let plans = runtime.plan_headers();
-    let secrets =
-        plans.iter().find(|plan| is_within(path, &plan.tree.id)).map_or(&[][..], |plan| &plan.secrets);
+    let secrets = plans
+        .iter()
+        .find(|plan| is_within(path, &plan.tree.id))
+        .map_or(&[][..], |plan| &plan.secrets);
     let lines = excerpt(&runtime.record().lines(&[path.to_owned()], EXCERPT_WINDOW), QUOTED_LINES);
     lines.iter().map(|line| printable(&hide(secrets, &line.text)).into_owned()).collect()
 }

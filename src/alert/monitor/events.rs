@@ -1,5 +1,5 @@
-//! Reads from the daemon's events what the rows do not show: counts, recurring restarts, write failures, lost
-//! runs of jobs, and the deploy behind a failure.
+//! Reads from the daemon's events what the rows do not show: counts, recurring restarts, write
+//! failures, lost runs of jobs, and the deploy behind a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,9 @@ use woodward_engine::{Exit, Reason};
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::Tracker;
 use crate::plan::ChildPath;
-use crate::record::analysis::condition::{CRITICAL_AFTER, ProblemKind, RowFault, tree_failure_cause};
+use crate::record::analysis::condition::{
+    CRITICAL_AFTER, ProblemKind, RowFault, tree_failure_cause,
+};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::Meaning;
@@ -48,11 +50,13 @@ pub(super) struct EventReader {
     failed_runs: BTreeMap<String, String>,
     /// The jobs that have missed or skipped a run, and since when no run has made up for that.
     behind: BTreeMap<String, u64>,
-    /// Those of the jobs that have succeeded since they last lost a run. A skip is shown for longer than that.
+    /// Those of the jobs that have succeeded since they last lost a run. A skip is shown for
+    /// longer than that.
     has_caught_up: BTreeSet<String>,
     /// The failed runs whose rows are gone with their tree before they could become problems.
     lost_runs: Vec<Finding>,
-    /// The runs that were cut short by a stop of their supervisor, after which no row shows the failure.
+    /// The runs that were cut short by a stop of their supervisor, after which no row shows the
+    /// failure.
     cut_runs: Vec<Finding>,
     /// The applied revision of each tree, unless it has become live.
     deploys: BTreeMap<String, u64>,
@@ -87,7 +91,8 @@ impl EventReader {
 
     /// Returns whether the last run of a child at or below `top` has failed.
     fn is_failing(&self, top: &str) -> bool {
-        range_within(&self.services, top).any(|(path, notes)| is_within(path, top) && notes.failure.is_some())
+        range_within(&self.services, top)
+            .any(|(path, notes)| is_within(path, top) && notes.failure.is_some())
     }
 
     /// Returns whether a failure at or below `top` began before the event of a `change`, and is not
@@ -144,7 +149,8 @@ impl EventReader {
             }
             (EventKind::MemoryMark, _) => {
                 self.notes(path).is_over_mark = true;
-                tracker.note_crash(now, restarts_often(path, "it keeps growing past its memory mark"));
+                tracker
+                    .note_crash(now, restarts_often(path, "it keeps growing past its memory mark"));
             }
             // Work that was cut on another host is a problem of that host.
             (EventKind::OutOfMemory | EventKind::BusyExpired, _)
@@ -164,21 +170,34 @@ impl EventReader {
 
     fn read_job(&mut self, kind: EventKind, event: &FactLine, now: u64, tracker: &mut Tracker) {
         let path = &event.path;
-        if matches!(kind, EventKind::JobMissed | EventKind::JobSkipped) && self.has_caught_up.remove(path) {
+        if matches!(kind, EventKind::JobMissed | EventKind::JobSkipped)
+            && self.has_caught_up.remove(path)
+        {
             self.behind.remove(path);
         }
 
         match kind {
             // The rules for rows decide whether a miss belongs to the problem of a dependency.
             EventKind::JobMissed
-                if matches!(event.event(), Event::JobMissed { planned: false, dependency: None, .. }) =>
+                if matches!(
+                    event.event(),
+                    Event::JobMissed { planned: false, dependency: None, .. }
+                ) =>
             {
                 tracker.note_event(
                     now,
-                    RowFault::new(path, ProblemKind::JobMissed, false, format!("It {}.", event.text)).into(),
+                    RowFault::new(
+                        path,
+                        ProblemKind::JobMissed,
+                        false,
+                        format!("It {}.", event.text),
+                    )
+                    .into(),
                 );
             }
-            EventKind::JobFailed if matches!(event.event(), Event::JobFailed { stays_down: true, .. }) => {
+            EventKind::JobFailed
+                if matches!(event.event(), Event::JobFailed { stays_down: true, .. }) =>
+            {
                 self.cut_runs.push(lost_run(path, &event.text, "when its supervisor runs again"));
             }
             EventKind::JobFailed if !tracker.is_open(path) => {
@@ -192,7 +211,9 @@ impl EventReader {
             EventKind::TreeEnded => {
                 let lost = self.failed_runs.iter().filter(|(job, _)| is_within(job, path));
                 self.lost_runs.extend(
-                    lost.map(|(job, text)| lost_run(job, text, "on the node that has the group now")),
+                    lost.map(|(job, text)| {
+                        lost_run(job, text, "on the node that has the group now")
+                    }),
                 );
                 self.failed_runs.retain(|job, _| !is_within(job, path));
             }
@@ -206,12 +227,14 @@ impl EventReader {
         match kind {
             EventKind::StoppedByHand => {
                 let noted = range_within(&self.services, path).map(|(noted, _)| noted.clone());
-                for stopped in noted.filter(|noted| is_within(noted, path)).collect::<Vec<String>>() {
+                for stopped in noted.filter(|noted| is_within(noted, path)).collect::<Vec<String>>()
+                {
                     self.services.remove(&stopped);
                 }
             }
             EventKind::StartedByHand => self.note_repair(path, tracker),
-            EventKind::Restart if self.services.get(path).is_some_and(|notes| notes.is_over_mark) => {}
+            EventKind::Restart
+                if self.services.get(path).is_some_and(|notes| notes.is_over_mark) => {}
             EventKind::Restart if !is_unplanned(event) => self.note_repair(path, tracker),
             EventKind::StartedByApply | EventKind::RestartedByApply => {
                 self.deployed.remove(path);
@@ -222,18 +245,24 @@ impl EventReader {
                 }
                 self.note_repair(path, tracker);
             }
-            // A child that was failing before it got the new revision would fail after a rollback too.
+            // A child that was failing before it got the new revision would fail after a rollback
+            // too.
             EventKind::Starting if self.changed.contains(path) && !self.is_failing(path) => {
                 self.deployed.insert(path.clone());
             }
             EventKind::Applied => match event.event() {
-                Event::Applied { revision: Some(number), cause: Some(RevisionCause::Apply), .. } => {
+                Event::Applied {
+                    revision: Some(number),
+                    cause: Some(RevisionCause::Apply),
+                    ..
+                } => {
                     self.deploys.insert(path.clone(), number);
 
                     // The failures of an earlier revision must not pass to this one, which may be
                     // the fix.
                     let earlier = self.deployed.iter().filter(|it| is_within(it, path));
-                    let failing = earlier.filter(|it| self.has_failed_before(it, event, now, tracker));
+                    let failing =
+                        earlier.filter(|it| self.has_failed_before(it, event, now, tracker));
                     for failing in failing.cloned().collect::<Vec<String>>() {
                         self.changed.remove(&failing);
                         self.deployed.remove(&failing);
@@ -242,7 +271,10 @@ impl EventReader {
                 _ => _ = self.deploys.remove(path),
             },
             EventKind::Revision
-                if matches!(event.event(), Event::Revision { state: Some(RevisionState::Live), .. }) =>
+                if matches!(
+                    event.event(),
+                    Event::Revision { state: Some(RevisionState::Live), .. }
+                ) =>
             {
                 self.deploys.remove(path);
                 self.changed.retain(|changed| !is_within(changed, path));
@@ -268,9 +300,15 @@ impl EventReader {
             EventKind::Starting => drop(self.ended.remove(path)),
             EventKind::TreeEnded => {
                 let fault = |cause| {
-                    RowFault::new(path, ProblemKind::TreeEnded, true, format!("It gave up: {cause}."))
+                    RowFault::new(
+                        path,
+                        ProblemKind::TreeEnded,
+                        true,
+                        format!("It gave up: {cause}."),
+                    )
                 };
-                self.ended.extend(tree_failure_cause(event).map(|cause| (path.clone(), fault(cause))));
+                self.ended
+                    .extend(tree_failure_cause(event).map(|cause| (path.clone(), fault(cause))));
             }
             EventKind::HistoryLost => {
                 drop(self.unwritable.insert(key(ProblemKind::HistoryLost), event.text.clone()))
@@ -281,7 +319,9 @@ impl EventReader {
             EventKind::OutputLost => {
                 drop(self.unwritable.insert(key(ProblemKind::OutputLost), event.text.clone()))
             }
-            EventKind::NotKept => drop(self.unwritable.insert(key(ProblemKind::NotKept), event.text.clone())),
+            EventKind::NotKept => {
+                drop(self.unwritable.insert(key(ProblemKind::NotKept), event.text.clone()))
+            }
             EventKind::HistoryBack => drop(self.unwritable.remove(&key(ProblemKind::HistoryLost))),
             EventKind::JournalBack => drop(self.unwritable.remove(&key(ProblemKind::JournalLost))),
             EventKind::OutputBack => drop(self.unwritable.remove(&key(ProblemKind::OutputLost))),
@@ -301,8 +341,8 @@ impl EventReader {
         self.ended.retain(|path, _| exists(path));
     }
 
-    /// Returns the runs of jobs that were lost since the last call, in these failover groups or with their
-    /// supervisor.
+    /// Returns the runs of jobs that were lost since the last call, in these failover groups or
+    /// with their supervisor.
     pub(super) fn take_lost_runs(&mut self, groups: &BTreeSet<String>) -> Vec<Finding> {
         self.lost_runs
             .drain(..)
@@ -313,22 +353,28 @@ impl EventReader {
 
     /// Notes for which of the deployed trees a rollback would be refused.
     pub(super) fn check_rollbacks(&mut self, can_roll_back: impl Fn(&str) -> bool) {
-        self.without_rollback = self.deploys.keys().filter(|tree| !can_roll_back(tree)).cloned().collect();
+        self.without_rollback =
+            self.deploys.keys().filter(|tree| !can_roll_back(tree)).cloned().collect();
     }
 
-    /// Names the deploy in a fault of a service that it has changed. Starting that service again would not
-    /// help.
+    /// Names the deploy in a fault of a service that it has changed. Starting that service again
+    /// would not help.
     fn with_deploy(&self, mut finding: Finding) -> Finding {
         let paths = || ChildPath::new(&finding.culprit).with_ancestors();
         let deploy = paths().last().and_then(|tree| self.deploys.get_key_value(tree));
-        let Some((tree, number)) = deploy.filter(|_| paths().any(|path| self.deployed.contains(path))) else {
+        let Some((tree, number)) =
+            deploy.filter(|_| paths().any(|path| self.deployed.contains(path)))
+        else {
             return finding;
         };
 
         let command = format!("woodward rollback {tree}");
-        let text =
-            format!("To go back, run: {command}\nTo find the cause, run: woodward why {}", finding.path);
-        finding.headline = Some(format!("{} after the deploy of revision {number}", finding.summary()));
+        let text = format!(
+            "To go back, run: {command}\nTo find the cause, run: woodward why {}",
+            finding.path
+        );
+        finding.headline =
+            Some(format!("{} after the deploy of revision {number}", finding.summary()));
         if !self.without_rollback.contains(tree) {
             finding.advice = Some(Advice { command, text });
             finding.fault.needs_rollback = true;
@@ -338,7 +384,8 @@ impl EventReader {
         finding
     }
 
-    /// Makes a missed or skipped run critical if no run has succeeded for as long as an outage may last.
+    /// Makes a missed or skipped run critical if no run has succeeded for as long as an outage may
+    /// last.
     pub(super) fn escalate_jobs(&mut self, survey: &mut Survey, now: u64) {
         let earlier = std::mem::take(&mut self.behind);
         let is_behind =
@@ -365,7 +412,9 @@ impl EventReader {
 
         // One problem stands for all subjects of a kind, so it must name the risk of each.
         let mut by_kind = BTreeMap::<_, Vec<&str>>::new();
-        self.unwritable.iter().for_each(|((kind, _), text)| by_kind.entry(kind).or_default().push(text));
+        self.unwritable
+            .iter()
+            .for_each(|((kind, _), text)| by_kind.entry(kind).or_default().push(text));
         let unwritable = by_kind
             .into_iter()
             .map(|(kind, texts)| RowFault::new("", kind.clone(), false, join_causes(&texts)));
@@ -387,10 +436,16 @@ impl Notes {
         match &self.failure {
             _ if self.is_remote || self.is_excused => None,
             Some(how) => Some(
-                RowFault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {how}."))
-                    .into(),
+                RowFault::new(
+                    path,
+                    ProblemKind::CrashLoop,
+                    false,
+                    format!("It restarts often: {how}."),
+                )
+                .into(),
             ),
-            None => is_soon.then(|| restarts_often(path, "it exits without an error soon after each start")),
+            None => is_soon
+                .then(|| restarts_often(path, "it exits without an error soon after each start")),
         }
     }
 }
@@ -406,7 +461,8 @@ fn join_causes(texts: &[&str]) -> String {
 }
 
 fn restarts_often(path: &str, why: &str) -> Finding {
-    let fault = RowFault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {why}."));
+    let fault =
+        RowFault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {why}."));
     Finding { headline: Some(format!("{path} keeps restarting")), ..fault.into() }
 }
 
@@ -422,8 +478,8 @@ fn lost_run(path: &str, cause: &str, occasion: &str) -> Finding {
     }
 }
 
-/// Returns whether an exit is no failure. A supervisor that gives up exits with the normal reason `shutdown`,
-/// so that reason counts only on request or with a status of 0.
+/// Returns whether an exit is no failure. A supervisor that gives up exits with the normal reason
+/// `shutdown`, so that reason counts only on request or with a status of 0.
 fn is_orderly(event: &FactLine) -> bool {
     event.exit().is_some_and(|end| {
         end.failure().is_none()
@@ -442,8 +498,11 @@ mod tests {
 
     #[test]
     fn only_a_fault_that_began_with_the_new_revision_is_blamed_on_the_deploy() {
-        let applied =
-            || Event::Applied { revision: Some(2), cause: Some(RevisionCause::Apply), pending: false };
+        let applied = || Event::Applied {
+            revision: Some(2),
+            cause: Some(RevisionCause::Apply),
+            pending: false,
+        };
         let changed = || Event::RestartedByApply { changed: None };
         let start = || Event::Starting { supervisor: false };
         let crash = || Event::Ended { end: End { exit: Some(Exit::Code(1)), ..End::default() } };
@@ -473,8 +532,8 @@ mod tests {
                 reader.read(&line, 0, &mut Tracker::default());
             }
 
-            let finding =
-                reader.with_deploy(RowFault::new("t/a", ProblemKind::Parked, true, String::new()).into());
+            let finding = reader
+                .with_deploy(RowFault::new("t/a", ProblemKind::Parked, true, String::new()).into());
             assert_eq!(finding.needs_rollback, is_blamed, "{events:?}");
         }
     }

@@ -20,7 +20,8 @@ pub(crate) struct Finding {
     /// What an operator should do, if the usual advice for the kind does not apply.
     pub advice: Option<Advice>,
     pub cluster: Option<ClusterDetails>,
-    /// How many milliseconds the fault must last to open a problem, if its severity does not determine that.
+    /// How many milliseconds the fault must last to open a problem, if its severity does not
+    /// determine that.
     #[serde(skip)]
     pub opens_after: Option<u64>,
 }
@@ -62,7 +63,8 @@ impl Deref for Finding {
 }
 
 impl Finding {
-    /// Returns what identifies the problem: the path of a row, and otherwise a name that no path can have.
+    /// Returns what identifies the problem: the path of a row, and otherwise a name that no path
+    /// can have.
     pub(super) fn key(&self) -> String {
         if let Some(subject) = self.subject() {
             return key_of(&self.kind, subject);
@@ -77,7 +79,10 @@ impl Finding {
     }
 
     fn subject(&self) -> Option<&str> {
-        self.cluster.as_ref().map(|details| details.subject.as_str()).filter(|subject| !subject.is_empty())
+        self.cluster
+            .as_ref()
+            .map(|details| details.subject.as_str())
+            .filter(|subject| !subject.is_empty())
     }
 
     pub(crate) fn summary(&self) -> String {
@@ -86,7 +91,8 @@ impl Finding {
 
     /// Returns the entry for the list of problems. `since` is in milliseconds since 1970.
     pub(super) fn entry(&self, since: u64) -> OpenProblem {
-        let mut entry = OpenProblem { summary: self.summary(), ..OpenProblem::of(&self.fault, since) };
+        let mut entry =
+            OpenProblem { summary: self.summary(), ..OpenProblem::of(&self.fault, since) };
         if let Some(advice) = &self.advice {
             entry.next_step.clone_from(&advice.command);
         }
@@ -104,8 +110,8 @@ pub(crate) fn key_of(kind: &ProblemKind, group: &str) -> String {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Survey {
     pub faults: Vec<Finding>,
-    /// The conditions, by key, that decide whether a problem without a fault is over. A removed path has
-    /// none.
+    /// The conditions, by key, that decide whether a problem without a fault is over. A removed
+    /// path has none.
     pub conditions: HashMap<String, Condition>,
     /// The failover groups whose trees this node has.
     pub groups: BTreeSet<String>,
@@ -118,9 +124,11 @@ pub(crate) struct Survey {
     pub planned_roots: HashMap<String, RootCause>,
     /// The root causes of open problems that have not shown yet that they work.
     pub unproven: HashSet<String>,
-    /// Whether nothing is known about the cluster, because this node has not looked yet or is leaving.
+    /// Whether nothing is known about the cluster, because this node has not looked yet or is
+    /// leaving.
     pub is_cluster_unknown: bool,
-    /// Whether the daemon is shutting down, so that the rows do not show which services would work.
+    /// Whether the daemon is shutting down, so that the rows do not show which services would
+    /// work.
     pub is_shutting_down: bool,
 }
 
@@ -158,7 +166,8 @@ impl Survey {
         // The rows of a failover group disappear when it leaves this node.
         let has_left = || self.groups.iter().any(|group| is_within(&fault.path, group));
         // A kind may have one condition for all its subjects.
-        let of_kind = || fault.subject().and_then(|_| self.conditions.get(&key_of(&fault.kind, "")));
+        let of_kind =
+            || fault.subject().and_then(|_| self.conditions.get(&key_of(&fault.kind, "")));
         self.conditions
             .get(&fault.key())
             .or_else(of_kind)

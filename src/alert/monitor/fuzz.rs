@@ -3,8 +3,8 @@
 use super::finding::Survey;
 use super::state::State;
 
-/// Checks that the state survives a round trip, and that a daemon which continues with it lists each problem
-/// once and ends each silence.
+/// Checks that the state survives a round trip, and that a daemon which continues with it lists
+/// each problem once and ends each silence.
 pub(crate) fn stored_alerts(data: &[u8]) {
     let Ok(mut state) = serde_json::from_slice::<State>(data) else { return };
     let json = serde_json::to_vec(&state).expect("the state has a JSON form");

@@ -1,5 +1,5 @@
-//! Decides when a channel gets a message and what it says, as a pure function of the problems, the silences,
-//! what the channel has accepted, and the time in milliseconds.
+//! Decides when a channel gets a message and what it says, as a pure function of the problems, the
+//! silences, what the channel has accepted, and the time in milliseconds.
 //!
 //! No message is ever queued. Each attempt describes the problems as they are at that moment.
 
@@ -15,7 +15,8 @@ use crate::record::analysis::problems::Severity;
 use crate::record::state::Cause;
 use crate::util::sort::{CollectMap, StableSort};
 
-/// The least time between a message and the next one about a critical problem, a recovery or the cluster.
+/// The least time between a message and the next one about a critical problem, a recovery or the
+/// cluster.
 pub(super) const URGENT_GAP: u64 = 10_000;
 /// The least time between a message and the next one about a warning.
 pub(super) const WARNING_GAP: u64 = 60_000;
@@ -95,8 +96,9 @@ struct Ended {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct AlertLedger {
-    /// The problems that are owed a last message, each with the label that the channel has accepted. A
-    /// problem is entered before the first attempt, because an attempt that seems to fail may have arrived.
+    /// The problems that are owed a last message, each with the label that the channel has
+    /// accepted. A problem is entered before the first attempt, because an attempt that seems
+    /// to fail may have arrived.
     announced: BTreeMap<String, Option<Label>>,
     last_sent: Option<u64>,
     /// When an event was last sent.
@@ -116,7 +118,8 @@ pub(super) struct AlertLedger {
     /// Whether the receiver groups alerts itself and lets them expire, as Alertmanager does.
     #[serde(skip)]
     pub renews: bool,
-    /// Whether only people read the messages. One message can then have several events, and kinds do not matter.
+    /// Whether only people read the messages. One message can then have several events, and kinds
+    /// do not matter.
     #[serde(skip)]
     pub is_text: bool,
     /// Since when the channel has lacked each piece of news.
@@ -139,7 +142,9 @@ fn wanted(problem: &Problem, has: Option<&Label>) -> Option<Label> {
     let current = Label::of(&problem.fault);
     match problem.phase {
         Phase::Active if current.severity == problem.label.severity => Some(problem.label.clone()),
-        Phase::Active => has.cloned().or(Some(Label { kind: problem.label.kind.clone(), ..current })),
+        Phase::Active => {
+            has.cloned().or(Some(Label { kind: problem.label.kind.clone(), ..current }))
+        }
         _ => has.cloned(),
     }
 }
@@ -169,20 +174,26 @@ impl AlertLedger {
 
     fn item(&self, now: u64, key: &str, problem: &Problem, silences: &Silences) -> Option<Item> {
         let before = self.announced.get(key).cloned().flatten();
-        // A receiver that lets alerts expire needs this node's alert, in case the other node is gone.
-        let is_delegated = problem.is_delegated() || problem.was_announced_elsewhere && !self.renews;
+        // A receiver that lets alerts expire needs this node's alert, in case the other node is
+        // gone.
+        let is_delegated =
+            problem.is_delegated() || problem.was_announced_elsewhere && !self.renews;
         // No daemon will be left to announce the end of a tree when its silence is over.
-        let is_last_chance = self.is_last && problem.fault.kind == ProblemKind::TreeEnded && before.is_none();
-        let is_silenced = problem.is_open() && !is_last_chance && silences.covering(&problem.fault).is_some();
+        let is_last_chance =
+            self.is_last && problem.fault.kind == ProblemKind::TreeEnded && before.is_none();
+        let is_silenced =
+            problem.is_open() && !is_last_chance && silences.covering(&problem.fault).is_some();
 
-        let after = if problem.is_open() && !is_silenced && (!is_delegated || self.has_announced(key)) {
-            Some(wanted(problem, before.as_ref())?)
-        } else if self.has_announced(key) && (!is_silenced || self.renews) {
-            // Only the end of its alert keeps Alertmanager from paging about a silenced problem.
-            None
-        } else {
-            return None;
-        };
+        let after =
+            if problem.is_open() && !is_silenced && (!is_delegated || self.has_announced(key)) {
+                Some(wanted(problem, before.as_ref())?)
+            } else if self.has_announced(key) && (!is_silenced || self.renews) {
+                // Only the end of its alert keeps Alertmanager from paging about a silenced
+                // problem.
+                None
+            } else {
+                return None;
+            };
 
         let occasion = if after.is_none() || after != before {
             Occasion::Change
@@ -199,7 +210,9 @@ impl AlertLedger {
         let due = self.last_news.get(key).zip(self.repeat_every).map(|(at, every)| at + every);
         let is_overdue = problem.fault.is_failure && due.is_some_and(|due| now >= due);
 
-        !self.renews && problem.phase == Phase::Active && (is_overdue || self.silenced.contains(key))
+        !self.renews
+            && problem.phase == Phase::Active
+            && (is_overdue || self.silenced.contains(key))
     }
 
     fn items(&self, now: u64, tracker: &Tracker, silences: &Silences) -> Vec<Item> {
@@ -213,8 +226,10 @@ impl AlertLedger {
             })
         };
 
-        let current =
-            tracker.problems.iter().filter_map(|(key, problem)| self.item(now, key, problem, silences));
+        let current = tracker
+            .problems
+            .iter()
+            .filter_map(|(key, problem)| self.item(now, key, problem, silences));
         current.chain(self.ended.iter().filter_map(repeat)).collect()
     }
 
@@ -232,16 +247,18 @@ impl AlertLedger {
 
     /// Returns whether an item is a recovery that waits until the rest of its incident is over.
     fn awaits_incident(&self, item: &Item, tracker: &Tracker) -> bool {
-        let Some(problem) = tracker.problems.get(&item.key).filter(|it| it.resolution().is_some()) else {
+        let Some(problem) = tracker.problems.get(&item.key).filter(|it| it.resolution().is_some())
+        else {
             return false;
         };
-        let is_open = |(key, other): (&String, &Problem)| other.is_open() && self.accepted(key).is_some();
+        let is_open =
+            |(key, other): (&String, &Problem)| other.is_open() && self.accepted(key).is_some();
 
         !self.renews && !self.is_last && tracker.related(problem).any(is_open)
     }
 
-    /// Counts as sent what would tell the channel nothing worse about an incident than it knows. Such a
-    /// problem still gets its reminders and its recovery.
+    /// Counts as sent what would tell the channel nothing worse about an incident than it knows.
+    /// Such a problem still gets its reminders and its recovery.
     fn skip_what_is_known(&mut self, tracker: &Tracker, silences: &Silences) {
         for (key, problem) in &tracker.problems {
             // Lost work does not come back, so the end of its problem is no news.
@@ -254,14 +271,15 @@ impl AlertLedger {
 
             let severity = problem.label.severity;
             let is_announced = |(key, other): (&String, &Problem), severity: Severity| {
-                other.is_open() && self.accepted(key).is_some_and(|label| label.severity >= severity)
+                other.is_open()
+                    && self.accepted(key).is_some_and(|label| label.severity >= severity)
             };
 
             if problem.is_event {
                 let is_overtaken = || {
-                    tracker
-                        .related(problem)
-                        .any(|it| it.1.fault.cluster.is_some() && is_announced(it, Severity::Critical))
+                    tracker.related(problem).any(|it| {
+                        it.1.fault.cluster.is_some() && is_announced(it, Severity::Critical)
+                    })
                 };
                 if self.has_announced(key) && is_overtaken() {
                     self.announced.remove(key);
@@ -292,7 +310,9 @@ impl AlertLedger {
                 Some(label) if label.severity != severity => label.severity > severity,
                 Some(_) => self.is_text && problem.label.kind != ProblemKind::TreeEnded,
                 None if !self.is_text && problem.label.current_kind().is_give_up() => false,
-                None => tracker.related(problem).any(|it| is_announced(it, severity) || was_sent(it)),
+                None => {
+                    tracker.related(problem).any(|it| is_announced(it, severity) || was_sent(it))
+                }
             };
             if is_known {
                 self.announced.insert(key.clone(), Some(problem.label.clone()));
@@ -300,7 +320,8 @@ impl AlertLedger {
         }
     }
 
-    /// Returns whether an item waits for news that is likely to follow it, so that both travel in one message.
+    /// Returns whether an item waits for news that is likely to follow it, so that both travel in
+    /// one message.
     fn is_gathering(&self, now: u64, item: &Item, tracker: &Tracker, is_recovering: bool) -> bool {
         let waited = now.saturating_sub(self.waiting.get(&item.key).copied().unwrap_or(now));
 
@@ -310,14 +331,16 @@ impl AlertLedger {
                 let is_known = tracker.related(event).any(|(key, it)| {
                     it.fault.cluster.is_some() && it.is_open() && self.accepted(key).is_some()
                 });
-                let is_first_sign = event.fault.kind == ProblemKind::TermOver && tracker.expects_problem();
+                let is_first_sign =
+                    event.fault.kind == ProblemKind::TermOver && tracker.expects_problem();
 
                 is_known && now < event.opened + EVENT_WAITS_FOR
                     || is_first_sign && waited < LOST_LEASE_WAITS_FOR
                     || self.is_text && waited < GATHER_FOR
             }
             Some(problem) if !problem.is_open() => {
-                is_recovering && waited < GATHER_RECOVERIES_FOR || self.awaits_incident(item, tracker)
+                is_recovering && waited < GATHER_RECOVERIES_FOR
+                    || self.awaits_incident(item, tracker)
             }
             // The lost lease has waited for this problem, and would overtake it.
             Some(problem) if problem.fault.kind == ProblemKind::GroupBroken => false,
@@ -332,10 +355,14 @@ impl AlertLedger {
         }
 
         for key in self.announced.keys() {
-            // An earlier release has stored no time. Counting from now keeps an upgrade from sending
-            // anything.
+            // An earlier release has stored no time. Counting from now keeps an upgrade from
+            // sending anything.
             self.last_news.entry(key.clone()).or_insert(now);
-            if tracker.problems.get(key).is_some_and(|problem| silences.covering(&problem.fault).is_some()) {
+            if tracker
+                .problems
+                .get(key)
+                .is_some_and(|problem| silences.covering(&problem.fault).is_some())
+            {
                 self.silenced.insert(key.clone());
             }
         }
@@ -345,7 +372,13 @@ impl AlertLedger {
         self.ended.retain(|ended| self.renews && now <= ended.at + RENEW_ENDED_FOR);
     }
 
-    fn is_due(&self, now: u64, items: &[Item], is_ready: impl Fn(&Item) -> bool, is_last: bool) -> bool {
+    fn is_due(
+        &self,
+        now: u64,
+        items: &[Item],
+        is_ready: impl Fn(&Item) -> bool,
+        is_last: bool,
+    ) -> bool {
         let gap = |item: &Item| match item.severity() {
             _ if is_last || self.renews => 0,
             Severity::Warning if item.problem.fault.cluster.is_none() => WARNING_GAP,
@@ -353,14 +386,16 @@ impl AlertLedger {
         };
 
         let mut news = items.iter().filter(|item| item.is_news());
-        let has_news =
-            news.any(|item| self.last_sent.is_none_or(|at| now >= at + gap(item)) && is_ready(item));
-        let must_renew = self.renews && !is_last && self.renewed.is_none_or(|at| now >= at + RENEW_EVERY);
+        let has_news = news
+            .any(|item| self.last_sent.is_none_or(|at| now >= at + gap(item)) && is_ready(item));
+        let must_renew =
+            self.renews && !is_last && self.renewed.is_none_or(|at| now >= at + RENEW_EVERY);
 
         has_news || must_renew && !items.is_empty()
     }
 
-    /// Returns the problems for a message, news first, if one is due. With `is_last`, the daemon is exiting.
+    /// Returns the problems for a message, news first, if one is due. With `is_last`, the daemon is
+    /// exiting.
     pub(super) fn begin(
         &mut self,
         now: u64,
@@ -370,7 +405,8 @@ impl AlertLedger {
     ) -> Option<Vec<Item>> {
         self.review(now, tracker, silences);
         let all = self.items(now, tracker, silences);
-        let since = |item: &Item| (item.key.clone(), self.waiting.get(&item.key).copied().unwrap_or(now));
+        let since =
+            |item: &Item| (item.key.clone(), self.waiting.get(&item.key).copied().unwrap_or(now));
         self.waiting = all.iter().filter(|item| item.is_news()).map(since).collect_map();
 
         let is_recovering = all.iter().any(|item| item.problem.phase == Phase::Recovering);
@@ -382,7 +418,8 @@ impl AlertLedger {
         }
 
         let is_due = self.is_due(now, &items, is_ready, is_last);
-        let is_fresh = |item: &Item| item.severity() == Severity::Critical && !self.has_announced(&item.key);
+        let is_fresh =
+            |item: &Item| item.severity() == Severity::Critical && !self.has_announced(&item.key);
         let is_urgent = is_due && items.iter().filter(|item| item.is_news()).any(is_fresh);
         let may_retry = self.failed.is_none_or(|(at, attempts)| {
             let doublings = if is_last || is_urgent { 0 } else { attempts.min(10) - 1 };
@@ -392,8 +429,9 @@ impl AlertLedger {
             return None;
         }
 
-        // In JSON each event is a message of its own, because receivers read its details from the top level.
-        // After a failure the messages take turns, so that a rejected one does not hold up the others.
+        // In JSON each event is a message of its own, because receivers read its details from the
+        // top level. After a failure the messages take turns, so that a rejected one does
+        // not hold up the others.
         let attempts = self.failed.map_or(0, |(_, attempts)| attempts as usize);
         if !events.is_empty() && (!is_due || !is_urgent && attempts % 2 == 1) {
             if self.is_text && attempts == 0 {
@@ -450,7 +488,8 @@ impl AlertLedger {
     /// Notes a failed attempt. `pause` is the time for which the receiver wants no messages.
     pub(super) fn refuse(&mut self, now: u64, pause: u64, why: String) {
         self.failing = Some((self.failing.as_ref().map_or(now, |(since, _)| *since), why));
-        self.failed = Some((now, self.failed.map_or(1, |(_, attempts)| attempts.saturating_add(1))));
+        self.failed =
+            Some((now, self.failed.map_or(1, |(_, attempts)| attempts.saturating_add(1))));
         self.paused_until = now + pause;
     }
 }

@@ -12,8 +12,8 @@ use crate::record::events::kinds::EventKind;
 use crate::record::format::rfc3339;
 use crate::record::state::Cause;
 
-/// The number of problems that a message lists. With the limits below, it keeps a message small enough for a
-/// pipe.
+/// The number of problems that a message lists. With the limits below, it keeps a message small
+/// enough for a pipe.
 const MAX_LISTED: usize = 20;
 /// The number of problems whose output a message quotes.
 const MAX_QUOTED: usize = 5;
@@ -49,7 +49,10 @@ fn headline(item: &Item, context: &Context<'_>) -> (String, String) {
             [] => ": no space left on a disk".to_owned(),
             points => format!(": no space left on {}", points.join(", ")),
         };
-        return (format!("{prefix}{}{suffix}", problem.summary()), problem.label.current_kind().to_string());
+        return (
+            format!("{prefix}{}{suffix}", problem.summary()),
+            problem.label.current_kind().to_string(),
+        );
     };
 
     let kind = &fault.kind;
@@ -60,18 +63,26 @@ fn headline(item: &Item, context: &Context<'_>) -> (String, String) {
         _ if problem.is_held => ("was put on hold", EventKind::Held),
         (Some(Condition::Stopped), None) if problem.is_elsewhere => {
             let was_invalid = matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. }));
-            let what = if was_invalid { "can be loaded again" } else { "has moved to another node" };
+            let what =
+                if was_invalid { "can be loaded again" } else { "has moved to another node" };
             (what, EventKind::StoppedByHand)
         }
         (Some(Condition::Stopped), _) => match problem.describe_planned_outage() {
             Some(headline) => return (headline, EventKind::StoppedByHand.name().to_owned()),
             None => ("was stopped", EventKind::StoppedByHand),
         },
-        (Some(_), Some(details)) => return (details.recovery.clone(), details.recovery_kind.clone()),
-        _ if fault.path.is_empty() => {
-            return (format!("Resolved: {}", fault.summary()), kind.host_recovery().name().to_owned());
+        (Some(_), Some(details)) => {
+            return (details.recovery.clone(), details.recovery_kind.clone());
         }
-        _ if *kind == ProblemKind::BusyExpired => ("had been interrupted while busy", EventKind::Ready),
+        _ if fault.path.is_empty() => {
+            return (
+                format!("Resolved: {}", fault.summary()),
+                kind.host_recovery().name().to_owned(),
+            );
+        }
+        _ if *kind == ProblemKind::BusyExpired => {
+            ("had been interrupted while busy", EventKind::Ready)
+        }
         (None, _) => ("was removed", EventKind::StoppedByApply),
         _ if *kind == ProblemKind::JobFailed => ("has succeeded again", EventKind::Done),
         _ if matches!(kind, ProblemKind::JobMissed | ProblemKind::JobSkipped) => {
@@ -86,9 +97,12 @@ fn headline(item: &Item, context: &Context<'_>) -> (String, String) {
 
 /// Returns what an operator should do about a fault.
 fn advice(fault: &Finding) -> String {
-    // The descriptions of these events are about a single restart, and not about a problem that lasts.
-    let described =
-        fault.kind.event().filter(|_| !matches!(fault.kind, ProblemKind::CrashLoop | ProblemKind::Sick));
+    // The descriptions of these events are about a single restart, and not about a problem that
+    // lasts.
+    let described = fault
+        .kind
+        .event()
+        .filter(|_| !matches!(fault.kind, ProblemKind::CrashLoop | ProblemKind::Sick));
 
     match (&fault.advice, described) {
         (Some(advice), _) => advice.text.clone(),
@@ -111,7 +125,9 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
         1 => format!("1 failure since {}", rfc3339(entry.since)),
         count => format!("{count} failures since {}", rfc3339(entry.since)),
     };
-    time.extend(problem.resolution().map(|(at, _)| format!(", until {}", rfc3339((context.wall)(at)))));
+    time.extend(
+        problem.resolution().map(|(at, _)| format!(", until {}", rfc3339((context.wall)(at)))),
+    );
 
     let mut lines = Vec::new();
     let mut rows = Vec::new();
@@ -129,7 +145,9 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
         rows.extend(runbook.iter().map(|link| ("Help", link.clone())));
 
         if quotes && !entry.root.is_empty() && fault.cluster.is_none() {
-            lines.extend((context.lines)(&entry.root).iter().map(|line| clip(line, MAX_TEXT).into_owned()));
+            lines.extend(
+                (context.lines)(&entry.root).iter().map(|line| clip(line, MAX_TEXT).into_owned()),
+            );
         }
         rows.extend((!lines.is_empty()).then(|| ("Log", lines.join("\n"))));
     } else {
@@ -145,8 +163,8 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
     (rows, json)
 }
 
-/// Returns the alerts of one problem for a receiver that keeps a state. A new severity ends the earlier
-/// alerts. A later kind adds one, because the end of the first would look like a recovery.
+/// Returns the alerts of one problem for a receiver that keeps a state. A new severity ends the
+/// earlier alerts. A later kind adds one, because the end of the first would look like a recovery.
 fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
     let fault = &item.problem.fault;
     let alert = |kind: &ProblemKind, label: &Label, course| Alert {
@@ -174,7 +192,9 @@ fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
 
     let mut alerts = Vec::new();
     for (label, course) in ended.into_iter().chain(open) {
-        alerts.extend(label.later_kind.iter().chain([&label.kind]).map(|kind| alert(kind, label, course)));
+        alerts.extend(
+            label.later_kind.iter().chain([&label.kind]).map(|kind| alert(kind, label, course)),
+        );
     }
     alerts
 }
@@ -183,12 +203,18 @@ fn is_resolved(item: &Item) -> bool {
     item.problem.resolution().is_some()
 }
 
-/// Returns the problems that fit into a message. Recoveries keep some of the room, because each is sent once.
+/// Returns the problems that fit into a message. Recoveries keep some of the room, because each is
+/// sent once.
 fn select<'a>(shown: &[&'a Item]) -> Vec<&'a Item> {
     let recoveries = shown.iter().filter(|item| is_resolved(item)).count();
     let mut room = 0..MAX_LISTED - recoveries.min(MAX_LISTED / 2);
 
-    shown.iter().filter(|item| is_resolved(item) || room.next().is_some()).take(MAX_LISTED).copied().collect()
+    shown
+        .iter()
+        .filter(|item| is_resolved(item) || room.next().is_some())
+        .take(MAX_LISTED)
+        .copied()
+        .collect()
 }
 
 /// Returns the end of the subject, which counts the problems after the first.
@@ -225,14 +251,17 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
         }
 
         if at > 0 {
-            let more = more.iter().map(|(name, text)| format!("\n{name}: {}", text.replace('\n', "\n     ")));
+            let more = more
+                .iter()
+                .map(|(name, text)| format!("\n{name}: {}", text.replace('\n', "\n     ")));
             let name = if is_resolved(item) { "Over" } else { "Also" };
             rows.push((name, headline(item, context).0 + &more.collect::<String>()));
             continue;
         }
 
         // All news precede any detail, because a chat cuts off the end of a long message.
-        let news = listed.iter().filter(|item| item.is_news()).map(|item| headline(item, context).0);
+        let news =
+            listed.iter().filter(|item| item.is_news()).map(|item| headline(item, context).0);
         let news: Vec<String> = news.collect();
         rows.extend((news.len() > 1).then(|| ("News", news.join("\n"))));
 
@@ -248,7 +277,8 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
 
         rows.push(("What", headline(item, context).0));
         rows.extend(
-            more.into_iter().filter(|(name, text)| *name != "See" || !advice.contains(text.as_str())),
+            more.into_iter()
+                .filter(|(name, text)| *name != "See" || !advice.contains(text.as_str())),
         );
         rows.push(("Do", advice));
     }
@@ -258,8 +288,11 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
 
 /// Returns the message for `items`. The first one gives it its subject and its severity.
 pub(super) fn write(items: &[Item], now: u64, context: &Context<'_>) -> Notification {
-    let shown: Vec<&Item> = items.iter().filter(|item| item.problem.phase != Phase::Covered).collect();
-    let Some(first) = shown.first().copied().or(items.first()) else { return Notification::default() };
+    let shown: Vec<&Item> =
+        items.iter().filter(|item| item.problem.phase != Phase::Covered).collect();
+    let Some(first) = shown.first().copied().or(items.first()) else {
+        return Notification::default();
+    };
     let fault = &first.problem.fault;
 
     let listed = select(&shown);

@@ -1,4 +1,5 @@
-//! Keeps the daemon's one list of open problems, and announces it on the alert channels, if there are any.
+//! Keeps the daemon's one list of open problems, and announces it on the alert channels, if there
+//! are any.
 //!
 //! ```text
 //! rules for rows ─┐
@@ -6,8 +7,8 @@
 //! cluster ────────┘            silences ─┴─► a ledger per channel ─► message ─► courier
 //! ```
 //!
-//! `tracker`, `silences` and `ledger` are pure state machines, and `state` combines them. `task` feeds them,
-//! and `store` keeps them for the next daemon.
+//! `tracker`, `silences` and `ledger` are pure state machines, and `state` combines them. `task`
+//! feeds them, and `store` keeps them for the next daemon.
 
 mod courier;
 mod events;
@@ -70,13 +71,19 @@ pub(crate) struct Attachment {
 
 enum Input {
     List(oneshot::Sender<ProblemList>),
-    Silence { path: String, lasts: Option<Duration>, who: Who, reply: oneshot::Sender<SilenceChange> },
+    Silence {
+        path: String,
+        lasts: Option<Duration>,
+        who: Who,
+        reply: oneshot::Sender<SilenceChange>,
+    },
     Cluster(Survey),
     Event(Box<Finding>),
     Finish,
 }
 
-/// The result of setting or ending silences. The change is in effect even if it could not be stored.
+/// The result of setting or ending silences. The change is in effect even if it could not be
+/// stored.
 pub(crate) struct SilenceChange {
     pub silences: Vec<Silence>,
     pub stored: Result<(), String>,
@@ -96,7 +103,8 @@ pub(crate) struct Unstarted {
 }
 
 impl Unstarted {
-    /// Starts the task, which runs until [`Monitor::finish`] is called or the last handle is dropped.
+    /// Starts the task, which runs until [`Monitor::finish`] is called or the last handle is
+    /// dropped.
     pub(crate) fn start(self, post: Alerter, options: Options) -> JoinHandle<()> {
         spawn(task::run(post, options, self))
     }
@@ -107,11 +115,14 @@ impl Monitor {
         let (sender, receiver) = unbounded_channel();
         let is_empty = Arc::<AtomicBool>::default();
 
-        (Monitor { inputs: sender, is_empty: is_empty.clone() }, Unstarted { inputs: receiver, is_empty })
+        (
+            Monitor { inputs: sender, is_empty: is_empty.clone() },
+            Unstarted { inputs: receiver, is_empty },
+        )
     }
 
-    /// Returns whether the list may have had an entry at the last survey. Unlike the list, this costs no
-    /// survey.
+    /// Returns whether the list may have had an entry at the last survey. Unlike the list, this
+    /// costs no survey.
     pub(crate) fn may_have_problems(&self) -> bool {
         !self.is_empty.load(Ordering::Relaxed)
     }

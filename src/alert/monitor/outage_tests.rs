@@ -1,5 +1,6 @@
-//! Judges the alerts and the availability against a record of when each service really worked. Two faults
-//! overlap, and the host reboots while both last. The intervals are realistic, so the clock is virtual.
+//! Judges the alerts and the availability against a record of when each service really worked. Two
+//! faults overlap, and the host reboots while both last. The intervals are realistic, so the clock
+//! is virtual.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -45,7 +46,8 @@ impl Site {
         let end = self.host.now + time;
 
         while self.host.now < end {
-            let is_quiet = self.host.events.last().is_some_and(|event| self.host.now > event.at + MINUTE / 2);
+            let is_quiet =
+                self.host.events.last().is_some_and(|event| self.host.now > event.at + MINUTE / 2);
             let step = if is_quiet { STEP.max(self.interval / 20) } else { STEP };
             self.host.now += step;
             self.host.advance();
@@ -73,7 +75,10 @@ impl Site {
         let (conditions, faults) = Conditions::with_faults(rows.iter().map(Cow::Borrowed), moment);
         let mut survey = Survey {
             faults: faults.into_iter().map(Finding::from).collect(),
-            conditions: rows.iter().map(|row| (row.path.clone(), conditions.get(row).condition)).collect(),
+            conditions: rows
+                .iter()
+                .map(|row| (row.path.clone(), conditions.get(row).condition))
+                .collect(),
             is_shutting_down: self.is_shutting_down,
             ..Survey::default()
         };
@@ -89,7 +94,10 @@ impl Site {
         let now = self.host.now;
         let ledger = self.state.ledgers.entry("email".to_owned()).or_default();
         ledger.is_text = true;
-        let Some(items) = ledger.begin(now, &self.state.tracker, &self.state.silences, false) else { return };
+        let Some(items) = ledger.begin(now, &self.state.tracker, &self.state.silences, false)
+        else {
+            return;
+        };
 
         for item in items.iter().filter(|item| item.is_news()) {
             let truth = self.truth.get_mut(&item.key).expect("only services have problems");
@@ -127,7 +135,9 @@ fn judge(interval: u64, pair: [&'static str; 2]) {
     let phase = (6 * interval).max(8 * MINUTE);
     // A hang shows only in checks, and is a problem only if a restart does not cure it.
     let delay = |path: &str, checks: u64| {
-        2 * MINUTE + interval / 4 + if [WRITER, SERVER].contains(&path) { checks * interval } else { 0 }
+        2 * MINUTE
+            + interval / 4
+            + if [WRITER, SERVER].contains(&path) { checks * interval } else { 0 }
     };
     site.pass(phase);
 
@@ -141,7 +151,8 @@ fn judge(interval: u64, pair: [&'static str; 2]) {
         );
     }
 
-    let acknowledgement = Silence { path: pair[1].to_owned(), until: 100 * phase, ..Silence::default() };
+    let acknowledgement =
+        Silence { path: pair[1].to_owned(), until: 100 * phase, ..Silence::default() };
     site.state.silences.add(site.host.now, acknowledgement, &site.state.tracker);
     let shutdown = site.host.now;
     site.reboot();
@@ -160,7 +171,8 @@ fn judge(interval: u64, pair: [&'static str; 2]) {
             continue;
         }
 
-        // The recorder cannot start after the boot, which the acknowledgement of the broker does not cover.
+        // The recorder cannot start after the boot, which the acknowledgement of the broker does
+        // not cover.
         let has_spread = path == BROKER && pair[1] == BROKER;
         assert!(
             truth.alerts.len() <= 2 && truth.alerts.iter().all(|at| *at <= shutdown || has_spread),
@@ -171,7 +183,8 @@ fn judge(interval: u64, pair: [&'static str; 2]) {
             "{path}: {truth:?}"
         );
 
-        let asked = Asked { facts: &site.host.events, path, since: None, now: site.host.now, live: true };
+        let asked =
+            Asked { facts: &site.host.events, path, since: None, now: site.host.now, live: true };
         let counted = availability(&asked).rows[0].down_ms;
         assert!(
             counted.abs_diff(truth.downtime) <= delay(path, 2),

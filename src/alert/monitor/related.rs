@@ -1,7 +1,7 @@
 //! Finds the problems that belong to one incident, which gets one alert and one recovery.
 //!
-//! The rules for rows already make one problem of a root cause and what it keeps down. These are the problems
-//! that stay separate in the list, because programs look for their kinds.
+//! The rules for rows already make one problem of a root cause and what it keeps down. These are
+//! the problems that stay separate in the list, because programs look for their kinds.
 
 use std::ops::Bound;
 
@@ -26,17 +26,22 @@ fn follows(earlier: &Problem, later: &Problem) -> bool {
         (TreeEnded, _) | (_, TreeEnded) => false,
         _ if is_about_space(earlier) && is_about_space(later) => true,
         (StoreAway | TermOver, other) => matches!(other, StoreAway | TermOver | GroupBroken),
-        (_, GroupBroken) => earlier.has_group_given_up && is_within(&earlier.fault.path, &later.fault.path),
+        (_, GroupBroken) => {
+            earlier.has_group_given_up && is_within(&earlier.fault.path, &later.fault.path)
+        }
         // A run that was announced as lost is the job's last run when its supervisor is back.
         (JobFailed, JobFailed) if earlier.is_event => {
             !later.is_event && earlier.fault.path == later.fault.path
         }
-        (JobFailed | BusyOverdue, BusyExpired) => !earlier.is_event && earlier.fault.path == later.fault.path,
+        (JobFailed | BusyOverdue, BusyExpired) => {
+            !earlier.is_event && earlier.fault.path == later.fault.path
+        }
         // Lost work is news whatever else is wrong with a service.
         (BusyExpired, _) | (_, BusyExpired) => false,
         _ => {
-            let is_of_row =
-                |it: &Problem| it.fault.cluster.is_none() && !it.fault.path.is_empty() && !it.is_event;
+            let is_of_row = |it: &Problem| {
+                it.fault.cluster.is_none() && !it.fault.path.is_empty() && !it.is_event
+            };
             is_of_row(earlier) && is_of_row(later) && earlier.fault.culprit == later.fault.culprit
         }
     }
@@ -48,7 +53,8 @@ impl Tracker {
         &'a self,
         problem: &'a Problem,
     ) -> impl Iterator<Item = (&'a String, &'a Problem)> {
-        let pathless = self.problems.range::<str, _>((Bound::Unbounded, Bound::Excluded(FIRST_PATH)));
+        let pathless =
+            self.problems.range::<str, _>((Bound::Unbounded, Bound::Excluded(FIRST_PATH)));
         let above = ChildPath::new(&problem.fault.culprit).with_ancestors();
         let below = match problem.fault.kind {
             GroupBroken => Some(range_within(&self.problems, &problem.fault.path)),

@@ -1,5 +1,5 @@
-//! Finds the problem for the services that woodward has stopped because another service failed. One failure is
-//! one problem, which names them and stays open until they are back.
+//! Finds the problem for the services that woodward has stopped because another service failed. One
+//! failure is one problem, which names them and stays open until they are back.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -8,8 +8,9 @@ use super::tracker::Tracker;
 use crate::record::analysis::condition::{Certainty, RowFault};
 
 impl Tracker {
-    /// Adds the stopped siblings of a survey to the other `faults`, which are by key. Returns the open problems
-    /// that have no fault of their own any more, each with the siblings that keep it open.
+    /// Adds the stopped siblings of a survey to the other `faults`, which are by key. Returns the
+    /// open problems that have no fault of their own any more, each with the siblings that keep
+    /// it open.
     pub(super) fn assign_siblings<'a>(
         &self,
         survey: &'a Survey,
@@ -20,7 +21,8 @@ impl Tracker {
             return awaited;
         }
 
-        let named: HashSet<String> = faults.values().flat_map(|fault| fault.affected.clone()).collect();
+        let named: HashSet<String> =
+            faults.values().flat_map(|fault| fault.affected.clone()).collect();
         let current = keys_by_failed_service(faults.iter());
         let open = self.problems.iter().filter(|(_, problem)| problem.is_open());
         let open = keys_by_failed_service(open.map(|(key, problem)| (key, &problem.fault)));
@@ -31,7 +33,9 @@ impl Tracker {
 
             if let Some(finding) = current.get(failed).and_then(|key| faults.get_mut(key)) {
                 add_names(&mut finding.fault, siblings);
-            } else if let Some(key) = open.get(failed).filter(|key| **key != siblings.path || !is_lasting) {
+            } else if let Some(key) =
+                open.get(failed).filter(|key| **key != siblings.path || !is_lasting)
+            {
                 awaited.insert(key.clone(), &siblings.fault);
             } else if is_lasting && !named.contains(&siblings.path) {
                 faults.entry(siblings.key()).or_insert_with(|| siblings.clone());

@@ -1,8 +1,10 @@
-//! The silences of one daemon, as a pure function of the operators' requests, the problems and the time.
+//! The silences of one daemon, as a pure function of the operators' requests, the problems and the
+//! time.
 //!
-//! A silence is an excuse, so it has a scope and an end (see `record/analysis/condition/excuses.rs`). Its
-//! scope is its path, and whatever the problems there had kept down by then. If it names an open problem,
-//! it is an acknowledgement, and ends with that problem.
+//! A silence is an excuse, so it has a scope and an end (see
+//! `record/analysis/condition/excuses.rs`). Its scope is its path, and whatever the problems there
+//! had kept down by then. If it names an open problem, it is an acknowledgement, and ends with that
+//! problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,17 +16,20 @@ use crate::record::analysis::condition::RowFault;
 use crate::record::analysis::problems::Silence;
 use crate::record::format::is_within;
 
-/// How long after a boot services may wait for a silenced problem before it counts as having spread to them.
+/// How long after a boot services may wait for a silenced problem before it counts as having spread
+/// to them.
 const START_WITHIN: u64 = 120_000;
 
-/// A silence ends as soon as either clock says so. Setting the wall clock back therefore cannot extend it.
+/// A silence ends as soon as either clock says so. Setting the wall clock back therefore cannot
+/// extend it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Timed {
     #[serde(flatten)]
     silence: Silence,
     /// The end in the tracker's time.
     deadline: u64,
-    /// The problems that were open when it was set, by their keys, each with the paths that it kept down.
+    /// The problems that were open when it was set, by their keys, each with the paths that it
+    /// kept down.
     #[serde(default)]
     known: BTreeMap<String, BTreeSet<String>>,
     /// The end of [`START_WITHIN`], until that has passed.
@@ -46,7 +51,8 @@ impl Silences {
             let fault = &problem.fault;
             let paths = [&fault.path, &fault.culprit];
             if paths.iter().any(|path| is_within(path, &silence.path)) {
-                silence.acknowledgement |= !silence.path.is_empty() && paths.contains(&&silence.path);
+                silence.acknowledgement |=
+                    !silence.path.is_empty() && paths.contains(&&silence.path);
                 known.insert(
                     fault.key(),
                     fault.affected.iter().chain(&problem.affected_before).cloned().collect(),
@@ -69,10 +75,12 @@ impl Silences {
         }
     }
 
-    /// Forgets the problems that are over. Removes and returns the acknowledgements that have none left.
+    /// Forgets the problems that are over. Removes and returns the acknowledgements that have none
+    /// left.
     pub(super) fn follow(&mut self, tracker: &Tracker) -> Vec<Silence> {
         let is_listed = |key: &str| {
-            tracker.is_open(key) || tracker.unconfirmed.iter().any(|problem| problem.fault.key() == key)
+            tracker.is_open(key)
+                || tracker.unconfirmed.iter().any(|problem| problem.fault.key() == key)
         };
         self.0.values_mut().for_each(|timed| timed.known.retain(|key, _| is_listed(key)));
 
@@ -94,8 +102,12 @@ impl Silences {
     }
 
     fn remove(&mut self, is_over: impl Fn(&Timed) -> bool) -> Vec<Silence> {
-        let ended =
-            self.0.values().filter(|timed| is_over(timed)).map(|timed| timed.silence.clone()).collect();
+        let ended = self
+            .0
+            .values()
+            .filter(|timed| is_over(timed))
+            .map(|timed| timed.silence.clone())
+            .collect();
         self.0.retain(|_, timed| !is_over(timed));
 
         ended
@@ -109,11 +121,12 @@ impl Silences {
         self.0.values().map(|timed| timed.deadline).min()
     }
 
-    /// Returns the longest silence at the path of a fault or of its root cause, unless the fault has spread
-    /// to a service that no silence covers.
+    /// Returns the longest silence at the path of a fault or of its root cause, unless the fault
+    /// has spread to a service that no silence covers.
     pub(super) fn covering(&self, fault: &RowFault) -> Option<&Silence> {
         let own = || self.above(&fault.path).chain(self.above(&fault.culprit));
-        let is_known = |path| own().any(|timed| timed.known.values().any(|paths| paths.contains(path)));
+        let is_known =
+            |path| own().any(|timed| timed.known.values().any(|paths| paths.contains(path)));
 
         let longest = own().max_by_key(|timed| timed.deadline)?;
         let is_contained =

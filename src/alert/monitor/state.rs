@@ -1,4 +1,5 @@
-//! Everything that the monitor stores, and the list of problems that follows from it. There is no I/O here.
+//! Everything that the monitor stores, and the list of problems that follows from it. There is no
+//! I/O here.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,7 +18,8 @@ use crate::util::sort::StableSort;
 const MAX_WAITING_EVENTS: usize = 64;
 /// How long the delivery of a single event is retried.
 const EVENT_EXPIRES_AFTER: u64 = 86_400_000;
-/// How long a single event of a service stays on the list, so that monitoring that polls sees it too.
+/// How long a single event of a service stays on the list, so that monitoring that polls sees it
+/// too.
 const EVENT_IS_LISTED_FOR: u64 = 600_000;
 /// How long the deliveries through a channel must fail before the other channels are told.
 const CHANNEL_FAILS_FOR: u64 = 60_000;
@@ -45,23 +47,28 @@ impl State {
         self.tracker.observe(now, &survey, is_last);
 
         let mut losers = Vec::new();
-        for (key, _) in self.tracker.events().filter(|(_, event)| now >= event.opened + EVENT_EXPIRES_AFTER) {
+        for (key, _) in
+            self.tracker.events().filter(|(_, event)| now >= event.opened + EVENT_EXPIRES_AFTER)
+        {
             for (name, ledger) in &mut self.ledgers {
                 losers.extend(ledger.give_up(key).then(|| name.clone()));
             }
         }
 
-        self.tracker.forget(now, |key| self.ledgers.values().any(|ledger| ledger.has_announced(key)));
+        self.tracker
+            .forget(now, |key| self.ledgers.values().any(|ledger| ledger.has_announced(key)));
         losers
     }
 
-    /// Returns the fault of the channels that keep failing, if there is another channel to announce it. The
-    /// failing channels are owed that news too, so their retries show when they work again.
+    /// Returns the fault of the channels that keep failing, if there is another channel to announce
+    /// it. The failing channels are owed that news too, so their retries show when they work
+    /// again.
     fn failing_channels(&mut self, now: u64) -> Option<Finding> {
         let mut names = Vec::new();
         let mut causes = Vec::new();
 
-        for (name, ledger) in self.ledgers.iter_mut().filter(|(_, ledger)| ledger.failing.is_some()) {
+        for (name, ledger) in self.ledgers.iter_mut().filter(|(_, ledger)| ledger.failing.is_some())
+        {
             // Without a retry, nothing would ever show that the channel works.
             if ledger.is_idle() {
                 ledger.failing = None;
@@ -86,8 +93,8 @@ impl State {
         })
     }
 
-    /// Owes each channel one message about an event that has no end, such as a failover. Returns the names of
-    /// the channels for which too many events are waiting already.
+    /// Owes each channel one message about an event that has no end, such as a failover. Returns
+    /// the names of the channels for which too many events are waiting already.
     pub(super) fn add_event(&mut self, now: u64, event: Finding) -> Vec<String> {
         let is_silenced = self.silences.covering(&event).is_some();
         let key = self.tracker.add_event(now, event);
@@ -95,7 +102,8 @@ impl State {
         let mut losers = Vec::new();
         for (name, ledger) in self.ledgers.iter_mut().filter(|_| !is_silenced) {
             ledger.owe(&key);
-            if self.tracker.events().filter(|(key, _)| ledger.has_announced(key)).count() > MAX_WAITING_EVENTS
+            if self.tracker.events().filter(|(key, _)| ledger.has_announced(key)).count()
+                > MAX_WAITING_EVENTS
             {
                 ledger.give_up(&key);
                 losers.push(name.clone());
@@ -110,20 +118,25 @@ impl State {
         self.ledgers.values().any(|ledger| ledger.is_behind(now, &self.tracker, &self.silences))
     }
 
-    /// Returns the list of open problems. `wall` converts the tracker's time to milliseconds since 1970.
+    /// Returns the list of open problems. `wall` converts the tracker's time to milliseconds since
+    /// 1970.
     pub(super) fn list(&self, now: u64, wall: impl Fn(u64) -> u64) -> ProblemList {
         let is_listed = |problem: &&Problem| match problem.phase {
             Phase::Active | Phase::Recovering => true,
             Phase::Covered => false,
             Phase::Resolved(at, _) => {
-                problem.is_event && problem.fault.cluster.is_none() && now < at + EVENT_IS_LISTED_FOR
+                problem.is_event
+                    && problem.fault.cluster.is_none()
+                    && now < at + EVENT_IS_LISTED_FOR
             }
         };
 
-        // Receivers identify an entry by its path and kind. Events sort first, so a lasting problem replaces
-        // them.
+        // Receivers identify an entry by its path and kind. Events sort first, so a lasting problem
+        // replaces them.
         let mut entries = BTreeMap::new();
-        for problem in self.tracker.problems.values().filter(is_listed).chain(&self.tracker.unconfirmed) {
+        for problem in
+            self.tracker.problems.values().filter(is_listed).chain(&self.tracker.unconfirmed)
+        {
             let silence = self.silences.covering(&problem.fault).cloned();
             let entry = OpenProblem { silence, ..problem.entry(wall(problem.latest_start())) };
             entries.insert((&problem.fault.path, problem.label.current_kind().name()), entry);

@@ -1,5 +1,5 @@
-//! Stores the problems, the silences and what each channel has been sent: in the run state for the next
-//! daemon, and beside the history for the next boot.
+//! Stores the problems, the silences and what each channel has been sent: in the run state for the
+//! next daemon, and beside the history for the next boot.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,8 @@ impl Store {
         let on_disk = runtime.record().history_directory().map(|directory| directory.join(FILE));
         let store = Store { durable: runtime.durable().clone(), in_run: run.join(FILE), on_disk };
 
-        let mut copies = Vec::from_iter(store.durable.read_copy::<State>(&Data::Alerts, &store.in_run));
+        let mut copies =
+            Vec::from_iter(store.durable.read_copy::<State>(&Data::Alerts, &store.in_run));
         if let Some(file) = &store.on_disk {
             match read_from_disk(file.clone()).await {
                 Ok(state) => drop(copies.splice(..0, state)),
@@ -57,7 +58,8 @@ impl Store {
         }
     }
 
-    /// Resolves when what has been saved so far would outlast a reboot, or with the reason why it would not.
+    /// Resolves when what has been saved so far would outlast a reboot, or with the reason why it
+    /// would not.
     pub(super) fn synced(&self) -> impl Future<Output = Result<(), String>> + use<> {
         self.durable.synced(Data::Alerts)
     }

@@ -1,4 +1,5 @@
-//! The task that feeds the monitor's state machines. It does not wake up while nothing can be wrong.
+//! The task that feeds the monitor's state machines. It does not wake up while nothing can be
+//! wrong.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -35,7 +36,8 @@ use crate::util::task::spawn;
 const TICK: Duration = Duration::from_secs(1);
 /// The interval between surveys while a problem could open or change without an event.
 const SLOW_TICK: Duration = Duration::from_secs(5);
-/// The interval in milliseconds at which counts and times are stored. Deliveries are stored at once.
+/// The interval in milliseconds at which counts and times are stored. Deliveries are stored at
+/// once.
 const SAVE_EVERY: u64 = 60_000;
 /// How long an exiting daemon waits at least for an attempt that is under way.
 const LAST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,9 +56,11 @@ struct Task {
     state: State,
     /// When this task started: on the monotonic clock, and in the tracker's time.
     started: (Instant, u64),
-    /// What the wall clock is ahead of the tracker's time. It is kept so that listed times do not jitter.
+    /// What the wall clock is ahead of the tracker's time. It is kept so that listed times do not
+    /// jitter.
     wall_offset: i64,
-    /// The subscription is dropped in a burst of events, and the next survey reads them from memory.
+    /// The subscription is dropped in a burst of events, and the next survey reads them from
+    /// memory.
     subscription: Option<Events>,
     events: EventReader,
     cluster: Survey,
@@ -67,7 +71,11 @@ struct Task {
 }
 
 /// Continues with the problems that earlier daemons have stored, until the inputs end.
-pub(super) async fn run(post: Alerter, options: Options, Unstarted { mut inputs, is_empty }: Unstarted) {
+pub(super) async fn run(
+    post: Alerter,
+    options: Options,
+    Unstarted { mut inputs, is_empty }: Unstarted,
+) {
     let deliveries = post.deliveries.clone();
     let mut task = Task::new(post, &options).await;
     let timer = sleep_until(Instant::now());
@@ -79,7 +87,8 @@ pub(super) async fn run(post: Alerter, options: Options, Unstarted { mut inputs,
             timer.as_mut().reset(next);
         }
         if let Some(runtime) = &task.runtime {
-            runtime.announce_survey(task.next_survey.map(|next| next.duration_since(Instant::now())));
+            runtime
+                .announce_survey(task.next_survey.map(|next| next.duration_since(Instant::now())));
         }
 
         tokio::select! {
@@ -158,8 +167,9 @@ impl Task {
     /// Returns whether the list certainly has no problem and no silence.
     fn is_empty(&self) -> bool {
         let State { tracker, silences, .. } = &self.state;
-        let has_problems =
-            !self.recorded.is_empty() || !tracker.unconfirmed.is_empty() || tracker.events().next().is_some();
+        let has_problems = !self.recorded.is_empty()
+            || !tracker.unconfirmed.is_empty()
+            || tracker.events().next().is_some();
 
         !has_problems && silences.is_empty()
     }
@@ -171,8 +181,10 @@ impl Task {
 
     /// Surveys, sends what is due, and plans the next survey.
     fn turn(&mut self) {
-        // A view that is behind can hide a fault, and there may be no later event to cause another survey.
-        let is_complete = self.survey(false) && !self.runtime.as_ref().is_some_and(Handle::is_view_behind);
+        // A view that is behind can hide a fault, and there may be no later event to cause another
+        // survey.
+        let is_complete =
+            self.survey(false) && !self.runtime.as_ref().is_some_and(Handle::is_view_behind);
         self.send(false);
 
         let now = self.now();
@@ -199,7 +211,9 @@ impl Task {
 
         if let Some(runtime) = self.runtime.as_ref().filter(|_| !list.problems.is_empty()) {
             let runbooks = runtime.runbooks();
-            list.problems.iter_mut().for_each(|entry| entry.runbook = runbooks.get(&entry.root).cloned());
+            list.problems
+                .iter_mut()
+                .for_each(|entry| entry.runbook = runbooks.get(&entry.root).cloned());
         }
 
         list
@@ -222,27 +236,37 @@ impl Task {
     /// Reads all events that have not been read yet.
     fn catch_up(&mut self) {
         self.read_events(None);
-        let Some(runtime) = self.runtime.as_ref().filter(|_| self.subscription.is_none()) else { return };
+        let Some(runtime) = self.runtime.as_ref().filter(|_| self.subscription.is_none()) else {
+            return;
+        };
         self.subscription = Some(runtime.record().follow_facts());
 
         // Earlier daemons have counted their own events.
         let now = self.now();
         let events = runtime.record().notable_facts_after(self.events.last_seq);
-        let own = events.iter().rposition(|event| event.has_kind(EventKind::DaemonStarted)).unwrap_or(0);
+        let own =
+            events.iter().rposition(|event| event.has_kind(EventKind::DaemonStarted)).unwrap_or(0);
         let mut uncounted = Tracker::default();
         for (at, event) in events.iter().enumerate() {
-            self.events.read(event, now, if at < own { &mut uncounted } else { &mut self.state.tracker });
+            self.events.read(
+                event,
+                now,
+                if at < own { &mut uncounted } else { &mut self.state.tracker },
+            );
         }
     }
 
-    /// Returns what is wrong on this host and in its cluster, or `None` before the first view is published.
+    /// Returns what is wrong on this host and in its cluster, or `None` before the first view is
+    /// published.
     fn gather(&mut self, is_last: bool) -> Option<Survey> {
         let Some(runtime) = &self.runtime else { return Some(self.cluster.clone()) };
         let tracker = &self.state.tracker;
-        let found = runtime.faults_and_conditions(|path| tracker.follows(path) || self.events.knows(path));
+        let found =
+            runtime.faults_and_conditions(|path| tracker.follows(path) || self.events.knows(path));
         // A node that has only ever been a standby has no rows, and never publishes a view.
         let is_standby = !self.cluster.groups.is_empty() && self.started.0.elapsed() >= TICK;
-        let (faults, conditions, planned_roots) = found.or_else(|| is_standby.then(Default::default))?;
+        let (faults, conditions, planned_roots) =
+            found.or_else(|| is_standby.then(Default::default))?;
 
         let faults = faults.into_iter().map(Finding::from).collect();
         let mut survey = Survey { faults, conditions, planned_roots, ..self.cluster.clone() };
@@ -258,17 +282,22 @@ impl Task {
         }
         self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));
 
-        // The cluster moves a failover group that gave up, and reports the move or that no node is left.
+        // The cluster moves a failover group that gave up, and reports the move or that no node is
+        // left.
         let has_given_up = |group: &&String| {
             survey.faults.iter().any(|it| it.path == **group && it.kind == ProblemKind::TreeEnded)
         };
         survey.given_up.extend(survey.groups.iter().filter(has_given_up).cloned());
 
-        // The problems of a group end on a node that it has left, unless its files there are invalid.
+        // The problems of a group end on a node that it has left, unless its files there are
+        // invalid.
         for group in survey.given_up.iter().chain(&survey.elsewhere) {
-            let is_invalid = |it: &Finding| matches!(it.root_cause, Some(Cause::InvalidConfiguration { .. }));
+            let is_invalid =
+                |it: &Finding| matches!(it.root_cause, Some(Cause::InvalidConfiguration { .. }));
             let is_standby = !survey.given_up.contains(group);
-            survey.faults.retain(|fault| !is_within(&fault.path, group) || is_standby && is_invalid(fault));
+            survey
+                .faults
+                .retain(|fault| !is_within(&fault.path, group) || is_standby && is_invalid(fault));
 
             let within = survey.conditions.iter_mut().filter(|(path, _)| is_within(path, group));
             within.for_each(|(_, condition)| *condition = Condition::Stopped);
@@ -280,7 +309,8 @@ impl Task {
         Some(survey)
     }
 
-    /// Brings the problems and the silences up to date. Returns `false` if the trees could not be surveyed.
+    /// Brings the problems and the silences up to date. Returns `false` if the trees could not be
+    /// surveyed.
     fn survey(&mut self, is_last: bool) -> bool {
         self.catch_up();
         let now = self.now();
@@ -320,7 +350,8 @@ impl Task {
         true
     }
 
-    /// Records the problems that have opened or closed in the history. Returns whether there are any.
+    /// Records the problems that have opened or closed in the history. Returns whether there are
+    /// any.
     fn record_changes(&mut self) -> bool {
         let mut has_changed = false;
 
@@ -361,7 +392,11 @@ impl Task {
                     "problem closed after {}",
                     span(Duration::from_millis(at.saturating_sub(problem.since)))
                 );
-                note(Event::ProblemClosed { entry: recorded, until: Some(self.wall(at)) }, &entry.path, text)
+                note(
+                    Event::ProblemClosed { entry: recorded, until: Some(self.wall(at)) },
+                    &entry.path,
+                    text,
+                )
             }
         }
     }
@@ -402,7 +437,9 @@ impl Task {
             let ended = self.state.silences.end(&path);
             for silence in &ended {
                 let text = format!("the silence was ended by {who}");
-                self.record(note(Event::Plain(EventKind::SilenceEnded), &silence.path, text).wanted_by(who));
+                self.record(
+                    note(Event::Plain(EventKind::SilenceEnded), &silence.path, text).wanted_by(who),
+                );
             }
             ended
         };
@@ -458,14 +495,18 @@ impl Task {
 
     /// Sends what the channels still lack.
     async fn flush(&mut self, flush_within: Duration) {
-        // A tree that gives up again and again is restarted without waiting for a channel that is down.
+        // A tree that gives up again and again is restarted without waiting for a channel that is
+        // down.
         let is_new = |problem: &Problem| {
             problem.is_open()
                 && problem.label.severity == Severity::Critical
                 && problem.opened >= self.started.1
         };
-        let retry_for =
-            if self.state.tracker.problems.values().any(is_new) { flush_within } else { Duration::ZERO };
+        let retry_for = if self.state.tracker.problems.values().any(is_new) {
+            flush_within
+        } else {
+            Duration::ZERO
+        };
         let retry_until = Instant::now() + retry_for;
         let deadline = Instant::now() + retry_for.max(LAST_ATTEMPT_TIMEOUT);
 

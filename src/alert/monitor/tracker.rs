@@ -1,8 +1,9 @@
-//! Decides which problems are open, as a pure function of conditions, events and the time in milliseconds.
+//! Decides which problems are open, as a pure function of conditions, events and the time in
+//! milliseconds.
 //!
-//! A fault must last before it opens a problem, and the problem is resolved when its service works again (see
-//! `record/state/proof.rs`). A problem that comes back is flapping, and must then stay away much longer, unless
-//! an operator has repaired it.
+//! A fault must last before it opens a problem, and the problem is resolved when its service works
+//! again (see `record/state/proof.rs`). A problem that comes back is flapping, and must then stay
+//! away much longer, unless an operator has repaired it.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -35,11 +36,13 @@ pub(super) const FLAP_WINDOW: u64 = 600_000;
 const MEMORY: u64 = 3_600_000;
 /// The number of crashes within [`FLAP_WINDOW`] that make a crash loop.
 const LOOP_CRASHES: usize = 3;
-/// The number of crashes that make a crash loop if each is within [`FLAP_WINDOW`] of the one before.
+/// The number of crashes that make a crash loop if each is within [`FLAP_WINDOW`] of the one
+/// before.
 const SLOW_LOOP_CRASHES: usize = 5;
 /// The time that another node gets to announce a problem of the cluster.
 const ANNOUNCED_WITHIN: u64 = 20_000;
-/// Starts the key of a single event. Such keys sort before all others, in the order of their events.
+/// Starts the key of a single event. Such keys sort before all others, in the order of their
+/// events.
 const EVENT_KEY: &str = "!";
 /// How long an event that no condition shows counts as a fault.
 const EVENT_LASTS: u64 = 60_000;
@@ -84,7 +87,8 @@ pub(super) enum Phase {
     Covered,
     /// The fault is gone, but not for long enough.
     Recovering,
-    /// The problem was resolved at this time and in this condition, which is `None` for a removed service.
+    /// The problem was resolved at this time and in this condition, which is `None` for a removed
+    /// service.
     Resolved(u64, Option<Condition>),
 }
 
@@ -94,7 +98,8 @@ pub(super) struct Problem {
     /// The fault as it was last seen.
     pub fault: Finding,
     pub label: Label,
-    /// The headline of the fault that has opened it, which applies while the fault has another kind.
+    /// The headline of the fault that has opened it, which applies while the fault has another
+    /// kind.
     #[serde(default)]
     name: Option<String>,
     pub phase: Phase,
@@ -103,7 +108,8 @@ pub(super) struct Problem {
     pub opened: u64,
     /// The number of failed runs since the first sign.
     pub failures: u32,
-    /// The paths that it has kept down earlier. A service that waits for it is up for a moment at each try.
+    /// The paths that it has kept down earlier. A service that waits for it is up for a moment at
+    /// each try.
     #[serde(skip)]
     pub affected_before: BTreeSet<String>,
     /// The services that were stopped for its failure, if only they keep the problem active.
@@ -114,7 +120,8 @@ pub(super) struct Problem {
     last_critical: u64,
     calm_since: Option<u64>,
     is_flapping: bool,
-    /// Whether the service has been well since the problem opened. An attempt to start does not count.
+    /// Whether the service has been well since the problem opened. An attempt to start does not
+    /// count.
     #[serde(default)]
     was_calm: bool,
     /// Whether the problem is still open only because it is flapping.
@@ -123,7 +130,8 @@ pub(super) struct Problem {
     /// When the fault last came back after it had stayed away.
     #[serde(default)]
     returned: Option<u64>,
-    /// The uptime that an earlier daemon has required of the service. The rows forget it at a reboot.
+    /// The uptime that an earlier daemon has required of the service. The rows forget it at a
+    /// reboot.
     #[serde(default)]
     inherited_uptime: u64,
     /// Whether an operator has started or changed the service since it last failed.
@@ -147,8 +155,8 @@ pub(super) struct Problem {
     /// What became of a dependency, if the fault is gone only because that keeps the service down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     planned_outage: Option<String>,
-    /// Whether this is a warning that another node has had the time to announce. A critical problem is taken
-    /// over instead, because it needs reminders.
+    /// Whether this is a warning that another node has had the time to announce. A critical
+    /// problem is taken over instead, because it needs reminders.
     #[serde(default)]
     pub was_announced_elsewhere: bool,
 }
@@ -223,7 +231,9 @@ impl Problem {
     /// Returns the headline that the problem keeps until woodward gives up.
     pub(super) fn name(&self) -> String {
         match &self.name {
-            Some(name) if self.fault.kind != self.label.kind && !self.fault.kind.is_give_up() => name.clone(),
+            Some(name) if self.fault.kind != self.label.kind && !self.fault.kind.is_give_up() => {
+                name.clone()
+            }
             _ => self.fault.summary(),
         }
     }
@@ -237,7 +247,8 @@ impl Problem {
         }
         if let Some(siblings) = &self.left_down {
             entry.cause = format!("{} is not back. {}", siblings.path, siblings.cause);
-            entry.affected = std::iter::once(&siblings.path).chain(&siblings.affected).cloned().collect();
+            entry.affected =
+                std::iter::once(&siblings.path).chain(&siblings.affected).cloned().collect();
             entry.still_running.clear();
             entry.next_step.clone_from(&siblings.next_step);
         }
@@ -283,9 +294,13 @@ impl Problem {
         let Label { kind, severity, .. } = Label::of(fault);
         let has_eased = severity < self.label.severity && now >= self.last_critical + FLAP_WINDOW;
         if kind == ProblemKind::TreeEnded {
-            // The daemon may exit with its tree, and could then not renew an alert of the first kind.
+            // The daemon may exit with its tree, and could then not renew an alert of the first
+            // kind.
             self.label = Label::of(fault);
-        } else if severity > self.label.severity || has_eased || fault.is_failure && kind.is_give_up() {
+        } else if severity > self.label.severity
+            || has_eased
+            || fault.is_failure && kind.is_give_up()
+        {
             self.label.severity = severity;
             self.label.later_kind = (kind != self.label.kind).then_some(kind);
         }
@@ -297,7 +312,9 @@ impl Problem {
 
         self.was_announced_elsewhere |=
             self.is_delegated() && !fault.is_failure && now >= self.opened + ANNOUNCED_WITHIN;
-        if fault.uptime_needed >= self.inherited_uptime && (fault.needs_work || !self.fault.needs_work) {
+        if fault.uptime_needed >= self.inherited_uptime
+            && (fault.needs_work || !self.fault.needs_work)
+        {
             self.inherited_uptime = 0;
         }
         if fault.affected != self.fault.affected {
@@ -323,15 +340,20 @@ impl Problem {
 
         match culprit.state {
             _ if culprit.kind == Kind::Supervisor => false,
-            _ if culprit.job.is_some() => culprit.job_failure().is_some() || culprit.job_miss().is_some(),
-            State::Up => !culprit.works(now) || !culprit.has_lasted(inherited, self.fault.needs_work, now),
+            _ if culprit.job.is_some() => {
+                culprit.job_failure().is_some() || culprit.job_miss().is_some()
+            }
+            State::Up => {
+                !culprit.works(now) || !culprit.has_lasted(inherited, self.fault.needs_work, now)
+            }
             // A parked service has a problem of its own.
             State::Parked => false,
             _ => culprit.wanted == Wanted::Running,
         }
     }
 
-    /// Continues without a fault of its own, while services that were stopped for the failure are held back.
+    /// Continues without a fault of its own, while services that were stopped for the failure are
+    /// held back.
     fn await_siblings(&mut self, now: u64, siblings: &RowFault) {
         self.phase = Phase::Active;
         self.left_down = Some(Box::new(siblings.clone()));
@@ -344,9 +366,15 @@ impl Problem {
         }
     }
 
-    /// Continues without a fault of its own. `is_covered` is set if another problem accounts for its fault,
-    /// and `is_in_doubt` if the service has yet to show that it works.
-    fn miss(&mut self, now: u64, condition: Option<Condition>, is_covered: bool, is_in_doubt: bool) {
+    /// Continues without a fault of its own. `is_covered` is set if another problem accounts for
+    /// its fault, and `is_in_doubt` if the service has yet to show that it works.
+    fn miss(
+        &mut self,
+        now: u64,
+        condition: Option<Condition>,
+        is_covered: bool,
+        is_in_doubt: bool,
+    ) {
         self.left_down = None;
         if condition == Some(Condition::Unknown) {
             self.calm_since = None;
@@ -372,8 +400,8 @@ impl Problem {
         };
         self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
 
-        let may_return =
-            matches!(condition, Some(Condition::Healthy | Condition::Degraded)) || self.fault.path.is_empty();
+        let may_return = matches!(condition, Some(Condition::Healthy | Condition::Degraded))
+            || self.fault.path.is_empty();
         if may_return && is_in_doubt {
             return;
         }
@@ -406,10 +434,11 @@ struct Signs {
 }
 
 impl Signs {
-    /// Returns when the current run will have outlived those between the crashes. The rows do not know about
-    /// the restarts of supervisors, or about those that are no failures.
+    /// Returns when the current run will have outlived those between the crashes. The rows do not
+    /// know about the restarts of supervisors, or about those that are no failures.
     fn outlived_at(&self) -> u64 {
-        let longest = self.crashes.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(0);
+        let longest =
+            self.crashes.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(0);
         self.crashes.last().map_or(0, |last| last + (2 * longest).clamp(CALM_FOR, FLAP_WINDOW))
     }
 }
@@ -479,15 +508,19 @@ impl Tracker {
         let earlier = self.events().filter(|(_, event)| event.opened == now).count();
         let key = format!("{EVENT_KEY}{now:015}.{earlier:04}");
 
-        let problem =
-            Problem { phase: Phase::Resolved(now, None), is_event: true, ..Problem::new(now, now, event) };
+        let problem = Problem {
+            phase: Phase::Resolved(now, None),
+            is_event: true,
+            ..Problem::new(now, now, event)
+        };
         self.problems.insert(key.clone(), problem);
 
         key
     }
 
     fn signs(&mut self, now: u64, key: String) -> &mut Signs {
-        let signs = self.signs.entry(key).or_insert_with(|| Signs { first: now, ..Signs::default() });
+        let signs =
+            self.signs.entry(key).or_insert_with(|| Signs { first: now, ..Signs::default() });
         signs.last = now;
         signs
     }
@@ -502,7 +535,8 @@ impl Tracker {
         }
     }
 
-    /// Notes an unplanned restart. A restart limit with a short period never notices a slow crash loop.
+    /// Notes an unplanned restart. A restart limit with a short period never notices a slow crash
+    /// loop.
     pub(super) fn note_crash(&mut self, now: u64, fault: Finding) {
         let signs = self.signs(now, fault.key());
         let crashes = &mut signs.crashes;
@@ -532,19 +566,24 @@ impl Tracker {
         signs.reported = Some((fault, now + EVENT_LASTS));
     }
 
-    /// Notes that an operator has started, restarted or changed what is at and below `path`. Its problems
-    /// then end without a long wait, so that the next failure is news again.
+    /// Notes that an operator has started, restarted or changed what is at and below `path`. Its
+    /// problems then end without a long wait, so that the next failure is news again.
     pub(super) fn note_repair(&mut self, path: &str) {
         let below = range_within(&self.problems, path)
             .map(|(key, _)| key.as_str())
             .filter(|key| is_within(key, path));
-        let is_rooted_here =
-            |key: &&str| self.problems.get(*key).is_some_and(|it| is_within(&it.fault.culprit, path));
-        let keys: Vec<String> =
-            below.chain(ChildPath::new(path).ancestors().filter(is_rooted_here)).map(str::to_owned).collect();
+        let is_rooted_here = |key: &&str| {
+            self.problems.get(*key).is_some_and(|it| is_within(&it.fault.culprit, path))
+        };
+        let keys: Vec<String> = below
+            .chain(ChildPath::new(path).ancestors().filter(is_rooted_here))
+            .map(str::to_owned)
+            .collect();
 
         for key in keys {
-            if let Some((problem, signs)) = self.problems.get_mut(&key).zip(self.signs.get_mut(&key)) {
+            if let Some((problem, signs)) =
+                self.problems.get_mut(&key).zip(self.signs.get_mut(&key))
+            {
                 problem.is_repaired = true;
                 signs.crashes.clear();
                 signs.reported = None;
@@ -552,11 +591,13 @@ impl Tracker {
         }
     }
 
-    /// Prepares stored problems for a new daemon. Nothing is known about the time in which no daemon ran.
+    /// Prepares stored problems for a new daemon. Nothing is known about the time in which no
+    /// daemon ran.
     pub(super) fn resume(&mut self, now: u64) {
         for problem in self.problems.values_mut() {
             problem.calm_since = None;
-            // After a boot, an outage needs minutes to become critical again, which must not be news.
+            // After a boot, an outage needs minutes to become critical again, which must not be
+            // news.
             problem.last_critical = now;
             problem.inherited_uptime = problem.inherited_uptime.max(problem.fault.uptime_needed);
         }
@@ -573,7 +614,8 @@ impl Tracker {
     ) {
         for (key, problem) in self.problems.iter().filter(|(_, problem)| problem.is_open()) {
             let Some(culprit) = row(&problem.fault.culprit) else { continue };
-            let was_healthy = problem.calm_since.is_some() && problem.condition == Some(Condition::Healthy);
+            let was_healthy =
+                problem.calm_since.is_some() && problem.condition == Some(Condition::Healthy);
 
             if problem.doubts(&culprit, now) {
                 survey.unproven.insert(culprit.path.clone());
@@ -586,8 +628,8 @@ impl Tracker {
         }
     }
 
-    /// Returns the faults of a survey by key, together with those that events have reported. It leaves out the
-    /// stopped siblings, which usually have no problem of their own.
+    /// Returns the faults of a survey by key, together with those that events have reported. It
+    /// leaves out the stopped siblings, which usually have no problem of their own.
     fn merge_reported(&mut self, now: u64, survey: &Survey) -> BTreeMap<String, Finding> {
         let own = survey.faults.iter().filter(|fault| fault.stopped_for.is_none());
         let mut faults: BTreeMap<String, Finding> =
@@ -600,7 +642,8 @@ impl Tracker {
             }
             signs.reported.take_if(|(_, until)| now >= *until);
 
-            // The time between the restarts of hung runs is mostly the hang, which no run has to outlive.
+            // The time between the restarts of hung runs is mostly the hang, which no run has to
+            // outlive.
             let has_shown_work = self.problems.get(key).is_some_and(|problem| {
                 problem.is_open()
                     && problem.fault.needs_work
@@ -620,22 +663,30 @@ impl Tracker {
         faults
     }
 
-    /// Returns the supervisors whose restarts are explained by a service below them that keeps failing.
+    /// Returns the supervisors whose restarts are explained by a service below them that keeps
+    /// failing.
     fn explained_supervisors(&self, faults: &BTreeMap<String, Finding>) -> HashSet<String> {
-        let failing =
-            faults.values().filter(|fault| matches!(fault.kind, ProblemKind::CrashLoop | ProblemKind::Down));
-        let is_reported = |path: &str| self.signs.get(path).is_some_and(|signs| signs.reported.is_some());
+        let failing = faults
+            .values()
+            .filter(|fault| matches!(fault.kind, ProblemKind::CrashLoop | ProblemKind::Down));
+        let is_reported =
+            |path: &str| self.signs.get(path).is_some_and(|signs| signs.reported.is_some());
         let lasting = failing.filter(|fault| self.is_open(&fault.path) || is_reported(&fault.path));
 
-        lasting.flat_map(|fault| ChildPath::new(&fault.path).ancestors()).map(str::to_owned).collect()
+        lasting
+            .flat_map(|fault| ChildPath::new(&fault.path).ancestors())
+            .map(str::to_owned)
+            .collect()
     }
 
-    /// Returns whether a fault is part of another problem: a supervisor's restarts that are `explained`, or
-    /// the failures of a service during the retries of a supervisor that has failed.
+    /// Returns whether a fault is part of another problem: a supervisor's restarts that are
+    /// `explained`, or the failures of a service during the retries of a supervisor that has
+    /// failed.
     fn is_covered(&self, fault: &RowFault, explained: &HashSet<String>) -> bool {
-        let above = ChildPath::new(&fault.path).ancestors().filter_map(|path| self.problems.get(path));
-        let mut failed =
-            above.filter(|problem| problem.is_open() && problem.label.severity == Severity::Critical);
+        let above =
+            ChildPath::new(&fault.path).ancestors().filter_map(|path| self.problems.get(path));
+        let mut failed = above
+            .filter(|problem| problem.is_open() && problem.label.severity == Severity::Critical);
 
         match fault.kind {
             ProblemKind::CrashLoop => explained.contains(&fault.path) || failed.next().is_some(),
@@ -644,15 +695,17 @@ impl Tracker {
         }
     }
 
-    /// Opens, updates and resolves problems. With `is_last`, the daemon is exiting and cannot wait to see
-    /// what lasts.
+    /// Opens, updates and resolves problems. With `is_last`, the daemon is exiting and cannot wait
+    /// to see what lasts.
     pub(super) fn observe(&mut self, now: u64, survey: &Survey, is_last: bool) {
         let mut faults = self.merge_reported(now, survey);
         let awaited = self.assign_siblings(survey, &mut faults);
         let explained = self.explained_supervisors(&faults);
-        let affected: HashSet<&String> = faults.values().flat_map(|fault| &fault.affected).collect();
+        let affected: HashSet<&String> =
+            faults.values().flat_map(|fault| &fault.affected).collect();
         self.unconfirmed.clear();
-        // A shutdown neither opens nor resolves the problem of a row. The next daemon continues with it.
+        // A shutdown neither opens nor resolves the problem of a row. The next daemon continues
+        // with it.
         let is_frozen = |key: &str, fault: &Finding| survey.is_shutting_down && key == fault.path;
 
         // A supervisor sorts before its children, so its problem is open when they are looked at.
@@ -662,7 +715,9 @@ impl Tracker {
             }
             if !self.is_covered(fault, &explained) {
                 self.see(now, key, fault, is_last);
-            } else if let Some(problem) = self.problems.get_mut(key).filter(|problem| problem.is_open()) {
+            } else if let Some(problem) =
+                self.problems.get_mut(key).filter(|problem| problem.is_open())
+            {
                 problem.miss(now, None, true, false);
             }
         }
@@ -672,7 +727,8 @@ impl Tracker {
             if is_gone {
                 signs.active_since = None;
             }
-            let Some(problem) = self.problems.get_mut(key).filter(|problem| problem.is_open()) else {
+            let Some(problem) = self.problems.get_mut(key).filter(|problem| problem.is_open())
+            else {
                 continue;
             };
             problem.failures = signs.failures;
@@ -680,7 +736,8 @@ impl Tracker {
             if is_gone && !is_last && !is_frozen(key, &problem.fault) {
                 let is_covered = affected.contains(key)
                     || problem.label.kind == ProblemKind::CrashLoop && explained.contains(key);
-                problem.has_group_given_up = survey.given_up.iter().any(|group| is_within(key, group));
+                problem.has_group_given_up =
+                    survey.given_up.iter().any(|group| is_within(key, group));
                 problem.is_elsewhere = survey.elsewhere.iter().any(|group| is_within(key, group));
                 problem.is_held = survey.is_held(key);
                 problem.planned_outage = survey.planned_outage_behind(key);
@@ -709,13 +766,18 @@ impl Tracker {
 
     fn see(&mut self, now: u64, key: &str, fault: &Finding, is_last: bool) {
         let is_open = self.is_open(key);
-        let before = self.signs.get(key).filter(|signs| signs.active_since.is_some()).map(|signs| signs.last);
+        let before = self
+            .signs
+            .get(key)
+            .filter(|signs| signs.active_since.is_some())
+            .map(|signs| signs.last);
         let signs = self.signs(now, key.to_owned());
         signs.active_in_total += now.saturating_sub(before.unwrap_or(now));
         let active_since = *signs.active_since.get_or_insert(now);
 
         let lasts = if let Some(wait) = fault.opens_after {
-            // Every start of a node has such a fault for a moment, which says nothing about a later one.
+            // Every start of a node has such a fault for a moment, which says nothing about a later
+            // one.
             if !is_open {
                 signs.first = active_since;
             }
@@ -728,7 +790,10 @@ impl Tracker {
         } else if fault.is_failure {
             let first = *signs.first_critical.get_or_insert(now);
             is_last || now >= first + FAILED_FOR
-        } else if signs.reported.is_some() || fault.path.is_empty() || fault.kind == ProblemKind::JobMissed {
+        } else if signs.reported.is_some()
+            || fault.path.is_empty()
+            || fault.kind == ProblemKind::JobMissed
+        {
             is_last || now >= active_since + FAILED_FOR
         } else if fault.certainty == Certainty::Tentative {
             signs.first < active_since && signs.active_in_total >= DEGRADED_IN_TOTAL
@@ -736,7 +801,8 @@ impl Tracker {
             now >= active_since + DEGRADED_FOR || signs.active_in_total >= DEGRADED_IN_TOTAL
         };
 
-        let new = Problem { failures: signs.failures, ..Problem::new(now, signs.first, fault.clone()) };
+        let new =
+            Problem { failures: signs.failures, ..Problem::new(now, signs.first, fault.clone()) };
         match self.problems.get_mut(key) {
             Some(problem) if is_open => problem.see(now, fault),
             earlier if lasts => {

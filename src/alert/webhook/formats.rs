@@ -1,8 +1,8 @@
 //! Builds the request that each kind of receiver expects.
 //!
-//! An alert can quote the output of a service. In a chat, that text must not become a link, markup or a
-//! mention, so it goes into a code block or into an element that has no markup. Each message is cut to its
-//! receiver's size limit.
+//! An alert can quote the output of a service. In a chat, that text must not become a link, markup
+//! or a mention, so it goes into a code block or into an element that has no markup. Each message
+//! is cut to its receiver's size limit.
 
 use std::collections::BTreeMap;
 
@@ -37,22 +37,31 @@ pub(super) fn complete_path(format: WebhookFormat, path: String) -> String {
 
 /// Returns the request for a notification, or `None` if the receiver has no use for it. `now` is in
 /// milliseconds since 1970.
-pub(super) fn request(format: WebhookFormat, notification: &Notification, now: u64) -> Option<Request> {
+pub(super) fn request(
+    format: WebhookFormat,
+    notification: &Notification,
+    now: u64,
+) -> Option<Request> {
     let body = match format {
         WebhookFormat::Json => notification.to_json(),
         // Slack splits a message after 4000 characters, which would break the code block.
         WebhookFormat::Slack => {
-            let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+            let escape =
+                |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
             json!({ "text": as_code(notification, 3900, escape) })
         }
-        // Mattermost would show Slack's entities literally in a code block. Its oldest limit is 4000
-        // characters.
-        WebhookFormat::Mattermost => json!({ "text": as_code(notification, 3900, disarm_mentions) }),
+        // Mattermost would show Slack's entities literally in a code block. Its oldest limit is
+        // 4000 characters.
+        WebhookFormat::Mattermost => {
+            json!({ "text": as_code(notification, 3900, disarm_mentions) })
+        }
         WebhookFormat::Discord => {
             json!({ "content": as_code(notification, 2000, str::to_owned), "allowed_mentions": { "parse": [] } })
         }
         // Google Chat refuses fields that it does not know.
-        WebhookFormat::GoogleChat => json!({ "text": as_code(notification, 4000, disarm_mentions) }),
+        WebhookFormat::GoogleChat => {
+            json!({ "text": as_code(notification, 4000, disarm_mentions) })
+        }
         WebhookFormat::Teams => teams(notification),
         WebhookFormat::Ntfy => return Some(ntfy(notification)),
         WebhookFormat::Alertmanager if notification.alerts.is_empty() => return None,
@@ -70,13 +79,14 @@ fn as_code(notification: &Notification, limit: usize, escape: impl Fn(&str) -> S
     format!("{head}{}{tail}", clip(&plain(&notification.text()), limit - head.len() - tail.len()))
 }
 
-/// Puts a zero-width space after each `<`, because the server replaces `<users/all>` or `<!channel>` wherever
-/// it is.
+/// Puts a zero-width space after each `<`, because the server replaces `<users/all>` or
+/// `<!channel>` wherever it is.
 fn disarm_mentions(text: &str) -> String {
     text.replace('<', "<\u{200b}")
 }
 
-/// Returns an Adaptive Card, as the webhook of a Teams workflow expects it. A `TextRun` has no Markdown.
+/// Returns an Adaptive Card, as the webhook of a Teams workflow expects it. A `TextRun` has no
+/// Markdown.
 fn teams(notification: &Notification) -> Value {
     let block = |run: Value| json!({ "type": "RichTextBlock", "inlines": [run] });
     let color = match notification.severity {
@@ -84,8 +94,7 @@ fn teams(notification: &Notification) -> Value {
         Severity::Warning => "Warning",
         Severity::Critical => "Attention",
     };
-    let title =
-        json!({ "type": "TextRun", "text": notification.subject, "weight": "Bolder", "color": color });
+    let title = json!({ "type": "TextRun", "text": notification.subject, "weight": "Bolder", "color": color });
     // The limit is 28 KB for the whole card, and each line adds the JSON of its block.
     let text = notification.text();
     let text = clip(&text, 6000);
@@ -105,7 +114,8 @@ fn teams(notification: &Notification) -> Value {
     })
 }
 
-/// Returns plain text for the URL of a topic. ntfy turns a body of 4096 bytes or more into an attachment.
+/// Returns plain text for the URL of a topic. ntfy turns a body of 4096 bytes or more into an
+/// attachment.
 fn ntfy(notification: &Notification) -> Request {
     let title = match &notification.subject {
         subject if subject.is_ascii() && !subject.contains("=?") => subject.clone(),
@@ -126,14 +136,17 @@ fn ntfy(notification: &Notification) -> Request {
     Request { headers, body: clip(&notification.text(), 4000).into_owned() }
 }
 
-/// Returns one alert for each problem. Alertmanager identifies an alert by its labels, and resolves it at
-/// `endsAt`.
+/// Returns one alert for each problem. Alertmanager identifies an alert by its labels, and resolves
+/// it at `endsAt`.
 fn alertmanager(notification: &Notification, now: u64) -> Value {
-    // The end of an alert is repeated for a while, and must not end the alert if it has fired again.
+    // The end of an alert is repeated for a while, and must not end the alert if it has fired
+    // again.
     let mut alerts: Vec<&Alert> = notification.alerts.iter().collect();
     alerts.stable_sort_by_key(|alert| alert.course != Course::Over);
-    let latest: BTreeMap<_, &Alert> =
-        alerts.into_iter().map(|alert| ((&alert.kind, &alert.path, alert.severity), alert)).collect_map();
+    let latest: BTreeMap<_, &Alert> = alerts
+        .into_iter()
+        .map(|alert| ((&alert.kind, &alert.path, alert.severity), alert))
+        .collect_map();
 
     let alert = |problem: &Alert| {
         let ends = match problem.course {
@@ -141,8 +154,7 @@ fn alertmanager(notification: &Notification, now: u64) -> Value {
             Course::Lasting | Course::Once => now + 10 * MINUTE,
             Course::Unattended => now + 24 * 60 * MINUTE,
         };
-        let mut labels =
-            json!({ "alertname": format!("woodward_{}", problem.kind), "severity": problem.severity.name() });
+        let mut labels = json!({ "alertname": format!("woodward_{}", problem.kind), "severity": problem.severity.name() });
         let node = notification.fields["node"].as_str().unwrap_or_default();
         let cluster = problem.cluster.as_deref().unwrap_or_default();
         for (name, value) in [("node", node), ("cluster", cluster), ("path", &problem.path)] {
@@ -151,7 +163,8 @@ fn alertmanager(notification: &Notification, now: u64) -> Value {
             }
         }
 
-        let mut annotations = json!({ "summary": problem.summary, "description": problem.description });
+        let mut annotations =
+            json!({ "summary": problem.summary, "description": problem.description });
         if let Some(link) = &problem.runbook {
             annotations["runbook_url"] = link.as_str().into();
         }
@@ -200,7 +213,9 @@ mod tests {
                 "{text}"
             );
         }
-        assert!(body(WebhookFormat::Discord, output).contains(r#""allowed_mentions":{"parse":[]}"#));
+        assert!(
+            body(WebhookFormat::Discord, output).contains(r#""allowed_mentions":{"parse":[]}"#)
+        );
     }
 
     #[test]
@@ -208,7 +223,11 @@ mod tests {
         let long = "<ö\"\n".repeat(20_000);
         for (format, name, limit) in CHATS {
             let text = field(format, &long, name);
-            assert!(text.len() <= limit && text.ends_with("...\n```"), "{format:?}: {}", text.len());
+            assert!(
+                text.len() <= limit && text.ends_with("...\n```"),
+                "{format:?}: {}",
+                text.len()
+            );
         }
         assert!(body(WebhookFormat::Ntfy, &long).len() < 4096);
         assert!(body(WebhookFormat::Teams, &long).len() < 20_000);
@@ -216,11 +235,16 @@ mod tests {
 
     #[test]
     fn teams_gets_an_adaptive_card_and_google_chat_only_text() {
-        let teams: Value = serde_json::from_str(&body(WebhookFormat::Teams, "**x**")).expect("JSON");
-        assert_eq!(teams["attachments"][0]["contentType"], "application/vnd.microsoft.card.adaptive");
+        let teams: Value =
+            serde_json::from_str(&body(WebhookFormat::Teams, "**x**")).expect("JSON");
+        assert_eq!(
+            teams["attachments"][0]["contentType"],
+            "application/vnd.microsoft.card.adaptive"
+        );
         let first_line = &teams["attachments"][0]["content"]["body"][1]["inlines"][0];
         assert_eq!(*first_line, json!({ "type": "TextRun", "text": "What: **x**" }));
-        let chat: Value = serde_json::from_str(&body(WebhookFormat::GoogleChat, "x")).expect("JSON");
+        let chat: Value =
+            serde_json::from_str(&body(WebhookFormat::GoogleChat, "x")).expect("JSON");
         assert_eq!(chat.as_object().map(|fields| fields.len()), Some(1));
     }
 
@@ -228,9 +252,10 @@ mod tests {
     fn a_title_for_ntfy_is_encoded_if_it_is_not_ascii() {
         let request = ntfy(&Notification::test("süd", "ana", 0));
         assert!(
-            request
-                .headers
-                .contains(&("title", "=?UTF-8?B?W3dvb2R3YXJkIHPDvGRdIHRlc3QgYWxlcnQ=?=".to_owned()))
+            request.headers.contains(&(
+                "title",
+                "=?UTF-8?B?W3dvb2R3YXJkIHPDvGRdIHRlc3QgYWxlcnQ=?=".to_owned()
+            ))
         );
     }
 

@@ -1,5 +1,5 @@
-//! Posts alerts to a webhook. `formats` builds the request for each kind of receiver, and `proxy` finds the
-//! way to it.
+//! Posts alerts to a webhook. `formats` builds the request for each kind of receiver, and `proxy`
+//! finds the way to it.
 
 mod formats;
 mod proxy;
@@ -58,16 +58,20 @@ impl Webhook {
         let secure = address.url.scheme() == "https";
 
         let login = (address.user.is_some() || address.password.is_some()).then(|| {
-            [&address.user, &address.password].map(|part| part.as_deref().unwrap_or_default()).join(":")
+            [&address.user, &address.password]
+                .map(|part| part.as_deref().unwrap_or_default())
+                .join(":")
         });
         let headers = parse_headers(&settings.webhook_headers)?;
-        let has_password = login.is_some() || headers.iter().any(|(name, _)| name == "authorization");
+        let has_password =
+            login.is_some() || headers.iter().any(|(name, _)| name == "authorization");
         if has_password && !secure && !address.is_loopback() {
             return Err("its password would be sent unencrypted; use https://".to_owned());
         }
 
         let port = address.url.port_or_known_default().ok_or("it has no port")?;
-        let path = address.url[Position::BeforePath..Position::AfterQuery].replace("%7Bsecret%7D", SECRET);
+        let path =
+            address.url[Position::BeforePath..Position::AfterQuery].replace("%7Bsecret%7D", SECRET);
         let path = formats::complete_path(settings.webhook_format, path);
 
         let uses_secret = (headers.iter().map(|(_, value)| value).chain(&login).chain([&path]))
@@ -76,7 +80,9 @@ impl Webhook {
             _ if address.host.contains(SECRET) => {
                 return Err(format!("{SECRET} cannot be part of the host name"));
             }
-            (None, true) => return Err(format!("{SECRET} is used, but webhook_secret_file is not set")),
+            (None, true) => {
+                return Err(format!("{SECRET} is used, but webhook_secret_file is not set"));
+            }
             (Some(_), false) => {
                 return Err(format!(
                     "webhook_secret_file is set but not used; write {SECRET} in webhook or in webhook_headers"
@@ -100,16 +106,17 @@ impl Webhook {
         !matches!(self.format, WebhookFormat::Json | WebhookFormat::Alertmanager)
     }
 
-    /// Reads the system's CA certificates and the secret, so it may block. They are read for each delivery,
-    /// because they can change.
+    /// Reads the system's CA certificates and the secret, so it may block. They are read for each
+    /// delivery, because they can change.
     pub(super) fn read_files(&self) -> Result<(Option<Tls>, Option<String>), String> {
         let tls = self.endpoint.secure.then(|| Tls::open(&Files::default())).transpose();
         let tls = tls.map_err(|error| error.to_string())?;
         let Some(file) = &self.secret_file else { return Ok((tls, None)) };
         let secret = read_secret(file, "secret")?.trim().to_owned();
         let is_in_url = self.endpoint.path.contains(SECRET);
-        let is_unfit =
-            |c: char| c.is_control() || is_in_url && (!c.is_ascii_graphic() || "#<>\"`".contains(c));
+        let is_unfit = |c: char| {
+            c.is_control() || is_in_url && (!c.is_ascii_graphic() || "#<>\"`".contains(c))
+        };
         if secret.is_empty() || secret.contains(is_unfit) {
             return Err(format!(
                 "the secret in {} is blank, or has a character that is not allowed in a {}",
@@ -132,9 +139,12 @@ impl Webhook {
 
     /// Calls a dead man's switch. Older versions of Uptime Kuma accept only GET.
     pub(super) async fn ping(self: &Arc<Self>) -> Result<Receipt, DeliveryError> {
-        match self.send(Method::GET, formats::Request { headers: Vec::new(), body: String::new() }).await? {
-            // Healthchecks answers 200 with `OK (not found)` or `OK (rate limited)` to a call that it
-            // ignores.
+        match self
+            .send(Method::GET, formats::Request { headers: Vec::new(), body: String::new() })
+            .await?
+        {
+            // Healthchecks answers 200 with `OK (not found)` or `OK (rate limited)` to a call that
+            // it ignores.
             Receipt::Accepted(answer) if answer.contains(": OK (") => {
                 Err(DeliveryError::Refused(format!("the server ignored the call with {answer}")))
             }
@@ -150,7 +160,8 @@ impl Webhook {
         let setting = if method == Method::GET { "dead_man_url" } else { "webhook" };
 
         let webhook = self.clone();
-        let files = spawn_blocking(move || webhook.read_files()).await.map_err(|error| error.to_string());
+        let files =
+            spawn_blocking(move || webhook.read_files()).await.map_err(|error| error.to_string());
         let (tls, secret) = files.and_then(|files| files).map_err(DeliveryError::Unreachable)?;
         let reveal = |text: &str| text.replace(SECRET, secret.as_deref().unwrap_or(SECRET));
 
@@ -161,7 +172,9 @@ impl Webhook {
         let mut target = reveal(&self.endpoint.path);
         if let Some(proxy) = self.proxy.as_ref().filter(|_| !self.endpoint.secure) {
             target = format!("{}{target}", self.endpoint);
-            headers.extend(proxy.authorization.iter().map(|value| ("proxy-authorization", value.clone())));
+            headers.extend(
+                proxy.authorization.iter().map(|value| ("proxy-authorization", value.clone())),
+            );
         }
 
         headers.retain(|(name, _)| self.headers.iter().all(|(own, _)| own != name));
@@ -169,10 +182,13 @@ impl Webhook {
         let headers: Vec<(&str, &str)> =
             headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
 
-        let mut connection = self.connect(tls.as_ref()).await.map_err(DeliveryError::Unreachable)?;
-        let response =
-            connection.request(method, &self.endpoint, &target, &headers, request.body.into()).await;
-        let (head, body) = response.map_err(|miss| DeliveryError::Unreachable(miss.why))?.into_parts();
+        let mut connection =
+            self.connect(tls.as_ref()).await.map_err(DeliveryError::Unreachable)?;
+        let response = connection
+            .request(method, &self.endpoint, &target, &headers, request.body.into())
+            .await;
+        let (head, body) =
+            response.map_err(|miss| DeliveryError::Unreachable(miss.why))?.into_parts();
 
         // Some servers quote the request's URL or headers.
         let mask = |text: &str| match &secret {
@@ -190,9 +206,11 @@ impl Webhook {
         };
 
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
-        let is_busy = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
-        let pause =
-            header("retry-after").filter(|_| is_busy).and_then(|value| retry_after(value, clock::wall()));
+        let is_busy =
+            [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
+        let pause = header("retry-after")
+            .filter(|_| is_busy)
+            .and_then(|value| retry_after(value, clock::wall()));
         match (header("location"), pause) {
             _ if status.is_success() => Ok(Receipt::Accepted(answer)),
             // A redirect is not followed, because the settings do not name its target.
@@ -231,20 +249,23 @@ fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
         match (crate::settings::headers::split(part), headers.last_mut()) {
             (Some((name, value)), _) => headers.push((name.to_ascii_lowercase(), value.to_owned())),
             (None, Some((_, value))) => *value += &format!(",{}", part.trim_end()),
-            (None, None) => return Err("webhook_headers must have the form \"NAME: VALUE\"".to_owned()),
+            (None, None) => {
+                return Err("webhook_headers must have the form \"NAME: VALUE\"".to_owned());
+            }
         }
     }
     for (name, value) in &headers {
         if RESERVED_HEADERS.contains(&name.as_str()) {
             return Err(format!("webhook_headers cannot set {name}"));
         }
-        HeaderValue::from_str(value).map_err(|_| format!("the value of the header {name} is not valid"))?;
+        HeaderValue::from_str(value)
+            .map_err(|_| format!("the value of the header {name} is not valid"))?;
     }
     Ok(headers)
 }
 
-/// Parses a `Retry-After` header, which is a number of seconds or a date. `now` is in milliseconds since
-/// 1970.
+/// Parses a `Retry-After` header, which is a number of seconds or a date. `now` is in milliseconds
+/// since 1970.
 fn retry_after(value: &str, now: u64) -> Option<Duration> {
     if let Ok(seconds) = value.trim().parse() {
         return Some(Duration::from_secs(seconds));
@@ -269,13 +290,14 @@ async fn beginning(mut body: Incoming) -> String {
 }
 
 async fn connect_to(host: &str, port: u16) -> Result<TcpStream, String> {
-    let addresses =
-        lookup_host((host, port)).await.map_err(|error| format!("cannot resolve {host}: {error}"))?;
+    let addresses = lookup_host((host, port))
+        .await
+        .map_err(|error| format!("cannot resolve {host}: {error}"))?;
     connect(addresses).await
 }
 
-/// Connects to the first address that accepts. For example, `localhost` resolves to `::1` first even if the
-/// server listens only on IPv4.
+/// Connects to the first address that accepts. For example, `localhost` resolves to `::1` first
+/// even if the server listens only on IPv4.
 async fn connect(addresses: impl Iterator<Item = SocketAddr>) -> Result<TcpStream, String> {
     let mut why = "the host name resolves to no IP address".to_owned();
     for address in addresses {
@@ -305,7 +327,9 @@ mod tests {
     #[test]
     fn a_password_is_not_sent_to_another_host_without_tls() {
         assert!(error("http://ops:word@chat.test/hook", "", None).contains("https://"));
-        assert!(error("http://chat.test/hook", "Authorization: Bearer x", None).contains("https://"));
+        assert!(
+            error("http://chat.test/hook", "Authorization: Bearer x", None).contains("https://")
+        );
         assert_eq!(error("https://ops:word@chat.test/hook", "", None), "");
     }
 
@@ -313,9 +337,11 @@ mod tests {
     fn a_secret_needs_both_its_file_and_its_place() {
         assert!(error("https://chat.test/{secret}", "", None).contains("is not set"));
         assert!(error("https://chat.test/hook", "", Some("/key")).contains("not used"));
-        for url in
-            ["https://chat.test/{secret}", "https://chat.test/?k={secret}", "https://a:{secret}@chat.test"]
-        {
+        for url in [
+            "https://chat.test/{secret}",
+            "https://chat.test/?k={secret}",
+            "https://a:{secret}@chat.test",
+        ] {
             assert_eq!(error(url, "", Some("/key")), "", "{url}");
         }
         assert_eq!(error("https://chat.test", "X-Key: {secret}", Some("/key")), "");
@@ -323,8 +349,10 @@ mod tests {
 
     #[test]
     fn a_header_value_may_contain_commas() {
-        let headers = parse_headers("Tags: a,b, c, X-Open: view, https://h/x, Priority:5").expect("headers");
-        let headers: Vec<String> = headers.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let headers =
+            parse_headers("Tags: a,b, c, X-Open: view, https://h/x, Priority:5").expect("headers");
+        let headers: Vec<String> =
+            headers.iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(headers, ["tags=a,b, c", "x-open=view, https://h/x", "priority=5"]);
         for wrong in ["Bearer hush", "Content-Length: 1", "a b: hush"] {
             assert!(parse_headers(wrong).is_err_and(|why| !why.contains("hush")), "{wrong}");
@@ -334,7 +362,10 @@ mod tests {
     #[test]
     fn retry_after_is_a_number_of_seconds_or_a_date() {
         assert_eq!(retry_after("120", 0), Some(Duration::from_secs(120)));
-        assert_eq!(retry_after("Thu, 01 Jan 1970 00:01:00 GMT", 15_000), Some(Duration::from_secs(45)));
+        assert_eq!(
+            retry_after("Thu, 01 Jan 1970 00:01:00 GMT", 15_000),
+            Some(Duration::from_secs(45))
+        );
         assert_eq!(retry_after("Thu, 01 Jan 1970 00:01:00 GMT", 90_000), Some(Duration::ZERO));
         assert_eq!(retry_after("soon", 0), None);
     }
@@ -345,9 +376,11 @@ mod tests {
         // This socket is bound so that no other test gets the port, but it does not listen.
         let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
         silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
-        let addresses = [silent.local_addr(), listener.local_addr()].map(|address| address.expect("its own"));
+        let addresses =
+            [silent.local_addr(), listener.local_addr()].map(|address| address.expect("its own"));
         assert!(connect(addresses.into_iter()).await.is_ok());
-        let why = connect(addresses[..1].iter().copied()).await.expect_err("nothing is listening there");
+        let why =
+            connect(addresses[..1].iter().copied()).await.expect_err("nothing is listening there");
         assert!(why.starts_with("cannot connect: "), "{why}");
     }
 }

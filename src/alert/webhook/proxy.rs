@@ -18,17 +18,20 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// Returns the proxy that the setting `webhook_proxy` names, or else the one that the environment names.
+    /// Returns the proxy that the setting `webhook_proxy` names, or else the one that the
+    /// environment names.
     pub(super) fn choose(setting: &str, endpoint: &Place) -> Result<Option<Proxy>, String> {
         match setting {
             "off" => Ok(None),
             "" => Proxy::by_rules(&Matcher::from_env(), endpoint),
             url => {
-                let address =
-                    Address::parse(url, ["http", "https"]).ok().filter(|it| it.url.scheme() == "http");
+                let address = Address::parse(url, ["http", "https"])
+                    .ok()
+                    .filter(|it| it.url.scheme() == "http");
                 let address = address.ok_or("webhook_proxy must be http://HOST:PORT or off")?;
-                let login =
-                    address.user.map(|user| format!("{user}:{}", address.password.unwrap_or_default()));
+                let login = address
+                    .user
+                    .map(|user| format!("{user}:{}", address.password.unwrap_or_default()));
                 let port = address.url.port().unwrap_or(80);
                 let authorization = login.as_deref().map(basic);
                 Ok(Some(Proxy { host: address.host, port, authorization }))
@@ -38,25 +41,33 @@ impl Proxy {
 
     fn by_rules(rules: &Matcher, endpoint: &Place) -> Result<Option<Proxy>, String> {
         // A site's proxy cannot reach this host's loopback addresses.
-        let target = endpoint.to_string().parse::<Uri>().ok().filter(|_| !is_loopback(&endpoint.host));
-        let Some(proxy) = target.and_then(|target| rules.intercept(&target)) else { return Ok(None) };
+        let target =
+            endpoint.to_string().parse::<Uri>().ok().filter(|_| !is_loopback(&endpoint.host));
+        let Some(proxy) = target.and_then(|target| rules.intercept(&target)) else {
+            return Ok(None);
+        };
         let uri = proxy.uri();
         let host = uri.host().filter(|_| uri.scheme_str() == Some("http")).ok_or_else(|| {
             format!("the proxy {uri} from the environment is not an http:// proxy; set webhook_proxy to one, or to off")
         })?;
-        let authorization = proxy.basic_auth().and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let authorization =
+            proxy.basic_auth().and_then(|value| value.to_str().ok()).map(str::to_owned);
         let host = host.trim_matches(['[', ']']).to_owned();
         Ok(Some(Proxy { host, port: uri.port_u16().unwrap_or(80), authorization }))
     }
 
-    /// Connects to the proxy. For an https endpoint, it also opens a tunnel, so that the proxy sees only TLS.
+    /// Connects to the proxy. For an https endpoint, it also opens a tunnel, so that the proxy sees
+    /// only TLS.
     pub(super) async fn connect(&self, endpoint: &Place) -> Result<TcpStream, String> {
-        let failed = |why: String| format!("cannot use the proxy {}:{}: {why}", self.host, self.port);
+        let failed =
+            |why: String| format!("cannot use the proxy {}:{}: {why}", self.host, self.port);
         let stream = connect_to(&self.host, self.port).await.map_err(failed)?;
         if !endpoint.secure {
             return Ok(stream);
         }
-        tunnel(stream, endpoint, self.authorization.as_deref()).await.map_err(|why| failed(one_line(&why)))
+        tunnel(stream, endpoint, self.authorization.as_deref())
+            .await
+            .map_err(|why| failed(one_line(&why)))
     }
 }
 
@@ -66,12 +77,15 @@ mod tests {
 
     #[test]
     fn the_environment_names_a_proxy_except_for_loopback_and_exempt_hosts() {
-        let rules = Matcher::builder().https("http://ana:word@proxy.test:3128").no(".site.test").build();
+        let rules =
+            Matcher::builder().https("http://ana:word@proxy.test:3128").no(".site.test").build();
         let proxy = |url: &str| Proxy::by_rules(&rules, &Place::read(url, None).unwrap()).unwrap();
         let found = proxy("https://chat.test/hook").expect("a proxy");
         assert_eq!((found.host.as_str(), found.port), ("proxy.test", 3128));
         assert_eq!(found.authorization, Some(basic("ana:word")));
-        for direct in ["http://chat.test", "https://chat.site.test", "https://localhost", "https://[::1]"] {
+        for direct in
+            ["http://chat.test", "https://chat.site.test", "https://localhost", "https://[::1]"]
+        {
             assert!(proxy(direct).is_none(), "{direct}");
         }
         let socks = Matcher::builder().all("socks5://proxy.test").build();

@@ -1,5 +1,5 @@
-//! `woodward completions SHELL`, and the internal command through which its scripts get the names of
-//! services.
+//! `woodward completions SHELL`, and the internal command through which its scripts get the names
+//! of services.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -77,8 +77,8 @@ pub fn run(args: Args) -> ExitCode {
     Code::Done.into()
 }
 
-/// Copies a command without its hidden subcommands and options. `clap_complete` would offer them, and clap
-/// cannot remove them.
+/// Copies a command without its hidden subcommands and options. `clap_complete` would offer them,
+/// and clap cannot remove them.
 fn without_hidden(command: &Command) -> Command {
     // clap needs `'static` names. Leaking them is harmless, because the program is about to exit.
     let leak = |name: &str| -> &'static str { name.to_owned().leak() };
@@ -95,7 +95,8 @@ fn without_hidden(command: &Command) -> Command {
             .required(arg.is_required_set())
             .last(arg.is_last_set())
     };
-    let is_own = |arg: &&Arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str());
+    let is_own =
+        |arg: &&Arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str());
     Command::new(leak(command.get_name()))
         .about(help::summary(command))
         .args(command.get_arguments().filter(is_own).map(copy))
@@ -114,9 +115,11 @@ pub struct CompleteArgs {
 pub fn complete(args: &CompleteArgs) -> ExitCode {
     if let Some((current, before)) = args.words.split_last()
         && !current.starts_with('-')
-        && let Some(ExpectedName { trees_only, socket }) = expected_name(&crate::cli::definition(), before)
+        && let Some(ExpectedName { trees_only, socket }) =
+            expected_name(&crate::cli::definition(), before)
     {
-        let mut paths = running_paths(socket.map_or_else(Target::any, |socket| Target::at(socket.into())));
+        let mut paths =
+            running_paths(socket.map_or_else(Target::any, |socket| Target::at(socket.into())));
         paths.retain(|path| !trees_only || !path.contains('/'));
         report::print(
             &candidates(&paths, current).iter().map(|name| format!("{name}\n")).collect::<String>(),
@@ -133,8 +136,8 @@ struct ExpectedName<'a> {
     socket: Option<&'a str>,
 }
 
-/// Returns which kind of name is expected after `words`, or `None` if the next argument is not a service or
-/// tree.
+/// Returns which kind of name is expected after `words`, or `None` if the next argument is not a
+/// service or tree.
 fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<ExpectedName<'a>> {
     let mut socket = None;
     let mut operands = 0;
@@ -145,7 +148,8 @@ fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<Expec
     while let Some(word) = words.next() {
         let is_named = |arg: &&Arg| match word.strip_prefix("--") {
             Some(name) => {
-                arg.get_long() == Some(name) || arg.get_all_aliases().is_some_and(|all| all.contains(&name))
+                arg.get_long() == Some(name)
+                    || arg.get_all_aliases().is_some_and(|all| all.contains(&name))
             }
             None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
         };
@@ -153,7 +157,11 @@ fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<Expec
         if let Some(path) = word.strip_prefix("--socket=") {
             socket = Some(path);
         } else if word.starts_with('-') {
-            if command.get_arguments().find(is_named).is_some_and(|arg| arg.get_action().takes_values()) {
+            if command
+                .get_arguments()
+                .find(is_named)
+                .is_some_and(|arg| arg.get_action().takes_values())
+            {
                 let value = words.next()?;
                 socket = if word == "--socket" { Some(value) } else { socket };
             }
@@ -165,9 +173,12 @@ fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<Expec
     }
 
     let is_list = |arg: &&Arg| arg.get_num_args().is_some_and(|range| range.max_values() > 1);
-    let operand =
-        command.get_positionals().nth(operands).or_else(|| command.get_positionals().find(is_list))?;
-    let asks_daemon = depth == 1 && command.get_arguments().any(|arg| arg.get_long() == Some("socket"));
+    let operand = command
+        .get_positionals()
+        .nth(operands)
+        .or_else(|| command.get_positionals().find(is_list))?;
+    let asks_daemon =
+        depth == 1 && command.get_arguments().any(|arg| arg.get_long() == Some("socket"));
     match operand.get_value_names()?.first()?.as_str() {
         "PATH" if asks_daemon => Some(ExpectedName { trees_only: false, socket }),
         "TREE" if asks_daemon => Some(ExpectedName { trees_only: true, socket }),
@@ -181,13 +192,15 @@ fn running_paths(target: Target) -> Vec<String> {
     // If the thread cannot start or finds no daemon, the channel closes and nothing is offered.
     let _query = thread::Builder::new().spawn(move || {
         let Ok(client) = target.client() else { return };
-        let answers = client.endpoints().iter().filter_map(|at| client.call(at, routes::rows("")).ok());
+        let answers =
+            client.endpoints().iter().filter_map(|at| client.call(at, routes::rows("")).ok());
         let _ = sender.send(answers.flatten().map(|row| row.path).collect::<Vec<_>>());
     });
     receiver.recv_timeout(QUERY_TIMEOUT).unwrap_or_default()
 }
 
-/// Returns the paths that start with `prefix` and, once something is typed, the unique suffixes that do.
+/// Returns the paths that start with `prefix` and, once something is typed, the unique suffixes
+/// that do.
 fn candidates<'a>(paths: &'a [String], prefix: &str) -> Vec<&'a str> {
     let mut suffixes: BTreeMap<&str, usize> = BTreeMap::new();
     for path in paths.iter().filter(|_| !prefix.is_empty()) {
@@ -218,9 +231,16 @@ mod tests {
             check(line, Some((false, Some("s"))));
         }
         check("shutdown", Some((true, None)));
-        for line in
-            ["", "run", "stop -m", "stop --socket =", "signal web", "set web", "plan a.toml", "units remove"]
-        {
+        for line in [
+            "",
+            "run",
+            "stop -m",
+            "stop --socket =",
+            "signal web",
+            "set web",
+            "plan a.toml",
+            "units remove",
+        ] {
             check(line, None);
         }
     }

@@ -1,5 +1,5 @@
-//! `woodward forget`: deletes the history, revisions and run state, or saved variables, of trees that are not
-//! running.
+//! `woodward forget`: deletes the history, revisions and run state, or saved variables, of trees
+//! that are not running.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -44,22 +44,31 @@ pub fn run(args: Args) -> ExitCode {
 
 fn forget(args: &Args) -> Result<(), Failure> {
     let running: Vec<String> = match args.target.client() {
-        Ok(client) => client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect(),
+        Ok(client) => {
+            client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect()
+        }
         Err(failure) if failure.code == Code::NoDaemon => Vec::new(),
         Err(failure) => return Err(failure),
     };
 
     if !args.vars.is_empty() {
-        return args.trees.iter().try_for_each(|tree| forget_saved(args, tree.trim_matches('/'), &running));
+        return args
+            .trees
+            .iter()
+            .try_for_each(|tree| forget_saved(args, tree.trim_matches('/'), &running));
     }
 
     let kept = host().kept(args.state.as_deref());
     let state = args.state.clone().or(host().state);
-    let state_flag =
-        args.state.as_ref().map(|state| format!(" --state {}", state.display())).unwrap_or_default();
+    let state_flag = args
+        .state
+        .as_ref()
+        .map(|state| format!(" --state {}", state.display()))
+        .unwrap_or_default();
     let is_named = |name: &str| args.trees.iter().any(|tree| tree.trim_matches('/') == name);
 
-    // A tree whose events are in another tree's history is reported only after that history is deleted.
+    // A tree whose events are in another tree's history is reported only after that history is
+    // deleted.
     let mut directories = Vec::new();
     let mut shared = Vec::new();
     for asked in &args.trees {
@@ -88,8 +97,9 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 continue;
             }
 
-            let failure =
-                Failure::usage(format!("cannot forget {asked}: no tree of that name has a history"));
+            let failure = Failure::usage(format!(
+                "cannot forget {asked}: no tree of that name has a history"
+            ));
             return Err(match resolve::nearest(asked, kept.keys().map(String::as_str)) {
                 Some(near) => failure.hint(format!("did you mean {near}?")),
                 None => failure.hint("run `woodward status` to list the trees"),
@@ -99,16 +109,23 @@ fn forget(args: &Args) -> Result<(), Failure> {
         let facts = offline::read_events(of_it).unwrap_or_default();
         let is_running = running.iter().any(|id| id == asked);
         if !is_running
-            && let Some(other) = running.iter().find(|id| facts.iter().any(|fact| fact.path == **id))
+            && let Some(other) =
+                running.iter().find(|id| facts.iter().any(|fact| fact.path == **id))
         {
-            let message =
-                format!("cannot forget {asked}: it shares its history with {other}, which is running");
-            return Err(Failure::new(Code::Failed, message).hint(format!("woodward shutdown {other}")));
+            let message = format!(
+                "cannot forget {asked}: it shares its history with {other}, which is running"
+            );
+            return Err(
+                Failure::new(Code::Failed, message).hint(format!("woodward shutdown {other}"))
+            );
         }
 
         if is_running || of_it.run.as_deref().and_then(woodward_keeper::served).is_some() {
-            return Err(Failure::new(Code::Failed, format!("cannot forget {asked}: it is running"))
-                .hint(format!("woodward shutdown {asked}")));
+            return Err(Failure::new(
+                Code::Failed,
+                format!("cannot forget {asked}: it is running"),
+            )
+            .hint(format!("woodward shutdown {asked}")));
         }
 
         if let Some(run) = &of_it.run
@@ -131,7 +148,9 @@ fn forget(args: &Args) -> Result<(), Failure> {
         let others: BTreeSet<&str> = roots.filter(|root| !is_named(root)).collect();
         if !others.is_empty() {
             let others = Vec::from_iter(others.iter().copied()).join(", ");
-            report::print_stderr(format_args!("warning: this also deletes the history of: {others}"));
+            report::print_stderr(format_args!(
+                "warning: this also deletes the history of: {others}"
+            ));
         }
         for other in remaining {
             report::print_stderr(format_args!(
@@ -150,7 +169,8 @@ fn forget(args: &Args) -> Result<(), Failure> {
         for directory in directories {
             match std::fs::remove_dir_all(&directory) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    let message = format!("cannot forget {asked}: {}: {error}", directory.display());
+                    let message =
+                        format!("cannot forget {asked}: {}: {error}", directory.display());
                     return Err(Failure::new(Code::NotPermitted, message));
                 }
                 _ => {}
@@ -166,15 +186,18 @@ fn forget(args: &Args) -> Result<(), Failure> {
 fn forget_saved(args: &Args, tree: &str, running: &[String]) -> Result<(), Failure> {
     let names = args.vars.join(", ");
     if running.iter().any(|id| id == tree) {
-        return Err(Failure::new(Code::Failed, format!("cannot forget {names}: {tree} is running")).hint(
-            format!(
-                "run woodward apply FILE --unset {}, where FILE is the tree file of {tree}",
-                args.vars.join(" --unset ")
-            ),
-        ));
+        return Err(Failure::new(
+            Code::Failed,
+            format!("cannot forget {names}: {tree} is running"),
+        )
+        .hint(format!(
+            "run woodward apply FILE --unset {}, where FILE is the tree file of {tree}",
+            args.vars.join(" --unset ")
+        )));
     }
     let directory = args.state.clone().or(host().state).ok_or_else(|| {
-        Failure::usage(format!("cannot forget {names}: there is no state directory")).hint("add --state DIR")
+        Failure::usage(format!("cannot forget {names}: there is no state directory"))
+            .hint("add --state DIR")
     })?;
     saved::forget_variables(&directory, tree, &args.vars)?;
     report::print(&format!("deleted the saved value of {names} for {tree}\n"));

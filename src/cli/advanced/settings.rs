@@ -63,7 +63,11 @@ fn print(args: &Args) -> Result<Code, Failure> {
 
     let alerts = alerts::disable_invalid(&mut here.settings);
     alerts.iter().for_each(|why| report::print_stderr(format_args!("warning: {why}")));
-    let code = if alerts.is_empty() && here.ignored().next().is_none() { Code::Done } else { Code::Config };
+    let code = if alerts.is_empty() && here.ignored().next().is_none() {
+        Code::Done
+    } else {
+        Code::Config
+    };
     here.doubtful.iter().for_each(|doubt| report::print_stderr(format_args!("warning: {doubt}")));
 
     let sheets = match args.target.client() {
@@ -80,7 +84,8 @@ fn print(args: &Args) -> Result<Code, Failure> {
     };
 
     if args.json {
-        let text = serde_json::to_string_pretty(&sheets).map_err(|error| invalid_response(&error))?;
+        let text =
+            serde_json::to_string_pretty(&sheets).map_err(|error| invalid_response(&error))?;
         report::print(&(text + "\n"));
         return Ok(code);
     }
@@ -102,9 +107,11 @@ fn settings_of_daemon(
 ) -> Result<DaemonSettings, Problem> {
     let all = client.call(endpoint, routes::settings())?;
     let line = |setting: Setting| {
-        // A value from `--set` overrides the files and the environment, so it is not compared with them.
+        // A value from `--set` overrides the files and the environment, so it is not compared with
+        // them.
         let now = here.said.iter().find(|now| now.key == setting.key);
-        let now = now.filter(|now| now.value != setting.value && setting.origin != "--set").cloned();
+        let now =
+            now.filter(|now| now.value != setting.value && setting.origin != "--set").cloned();
         SettingRow { setting, now }
     };
     // A daemon of an older release does not mask passwords.
@@ -122,7 +129,8 @@ fn format_settings(sheet: &DaemonSettings) -> String {
         None => "woodward is not running; a new daemon would use these settings:\n".to_owned(),
     };
     let key = keys::names().map(str::len).max().unwrap_or_default();
-    let value = sheet.settings.iter().map(|line| value_or_dash(&line.setting.value).chars().count());
+    let value =
+        sheet.settings.iter().map(|line| value_or_dash(&line.setting.value).chars().count());
     let value = value.max().unwrap_or_default().min(24);
     for SettingRow { setting, now } in &sheet.settings {
         out.push_str(&format!(

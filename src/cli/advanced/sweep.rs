@@ -45,7 +45,9 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn sweep(mut args: Args) -> Result<(), Failure> {
-    if std::env::var("SERVICE_RESULT").is_ok_and(|result| result != "success" && result != "timeout") {
+    if std::env::var("SERVICE_RESULT")
+        .is_ok_and(|result| result != "success" && result != "timeout")
+    {
         if let Ok(places) =
             run::state_name(&mut args.trees, args.state.as_deref()).and_then(|name| places_of(&name, &args))
             // A unit that was refused must not lift the limits of the woodward that runs its tree.
@@ -63,7 +65,11 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
         None => (state_name(&mut args.trees, args.state.as_deref())?, run::tree_ids(&args.trees)),
     };
     let places = places_of(&name, &args)?;
-    lost_state::recover(&places, host().has_sessions() && args.state.is_none(), &format!("sweep {name}"))?;
+    lost_state::recover(
+        &places,
+        host().has_sessions() && args.state.is_none(),
+        &format!("sweep {name}"),
+    )?;
     ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
     match terminate_leftovers(&places.run, args.within)? {
         0 => {}
@@ -75,7 +81,8 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Like [`run::state_name`], but does not advise `woodward run` to an operator who wants to stop services.
+/// Like [`run::state_name`], but does not advise `woodward run` to an operator who wants to stop
+/// services.
 fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure> {
     run::state_name(trees, state).map_err(|failure| match failure.code {
         Code::Usage if trees.files.is_empty() => {
@@ -86,7 +93,8 @@ fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure
     })
 }
 
-/// Returns the argument if it is the ID of a tree instead of a file. The tree file may no longer exist.
+/// Returns the argument if it is the ID of a tree instead of a file. The tree file may no longer
+/// exist.
 fn known_tree(args: &Args) -> Option<String> {
     let [name] = &args.trees.files[..] else { return None };
     let id = name.to_str().filter(|_| !name.exists())?;
@@ -94,6 +102,7 @@ fn known_tree(args: &Args) -> Option<String> {
 }
 
 fn places_of(name: &str, args: &Args) -> Result<Places, Failure> {
-    let failed = |e| Failure::new(Code::NotPermitted, format!("cannot find the run state of {name}: {e}"));
+    let failed =
+        |e| Failure::new(Code::NotPermitted, format!("cannot find the run state of {name}: {e}"));
     host().places(name, None, args.state.as_deref()).map_err(failed)
 }

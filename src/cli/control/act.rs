@@ -1,5 +1,5 @@
-//! Shared code for the commands that act on children: sends the request, prints progress and reports the
-//! outcome.
+//! Shared code for the commands that act on children: sends the request, prints progress and
+//! reports the outcome.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -59,8 +59,8 @@ pub struct ChildRequest<'a> {
     pub query: Vec<(String, String)>,
 }
 
-/// Returns the query parameters for the flags that are set. An earlier daemon would refuse a flag that it
-/// does not know.
+/// Returns the query parameters for the flags that are set. An earlier daemon would refuse a flag
+/// that it does not know.
 pub fn flags<const N: usize>(flags: [(&str, bool); N]) -> Vec<(String, String)> {
     flags
         .into_iter()
@@ -89,8 +89,8 @@ pub fn check_template_selection(
     Ok(())
 }
 
-/// Sends the request for each selected path in turn. All paths are resolved first, so nothing is done if one
-/// is invalid.
+/// Sends the request for each selected path in turn. All paths are resolved first, so nothing is
+/// done if one is invalid.
 pub fn send_request(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
     report::end(send_all(args, request))
 }
@@ -107,9 +107,12 @@ fn locate_here<'c>(
 ) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
     let found = request.selection.locate(client, request.command)?;
     // Starting a whole group is a request to the cluster, which any of its nodes can make.
-    let is_local = |path: &&str| !request.selection.all && (request.command != "start" || path.contains('/'));
+    let is_local =
+        |path: &&str| !request.selection.all && (request.command != "start" || path.contains('/'));
     let paths: Vec<&str> = found.iter().map(|(_, path)| path.as_str()).filter(is_local).collect();
-    refuse_on_standby(client, &paths, |path| format!("cannot {} {path} on this node", request.command))?;
+    refuse_on_standby(client, &paths, |path| {
+        format!("cannot {} {path} on this node", request.command)
+    })?;
     if request.command == "stop" && !request.selection.all {
         found.iter().try_for_each(|(endpoint, path)| check_group_stop(client, endpoint, path))?;
     }
@@ -133,7 +136,8 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         if let Some(problem) = refusal(&client, endpoint, request, &path) {
             let failure = Failure::from(problem.clone());
             if args.json {
-                let outcome = Step::Outcome { path, row: None, problem: Some(problem), lines: Vec::new() };
+                let outcome =
+                    Step::Outcome { path, row: None, problem: Some(problem), lines: Vec::new() };
                 report::print(&format!("{}\n", serde_json::json!(outcome)));
             }
             failure.report();
@@ -198,10 +202,13 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
 
             let drained = followers(&client, endpoint, &path, "/stop/stays_drained");
             if !drained.is_empty() && !has_flag("now") {
-                text += &format!("  would keep drained until it is up again: {}\n", drained.join(", "));
+                text +=
+                    &format!("  would keep drained until it is up again: {}\n", drained.join(", "));
             }
         }
-        if request.command == "stop" && rows.iter().any(|row| row.path == path && row.schedule().is_some()) {
+        if request.command == "stop"
+            && rows.iter().any(|row| row.path == path && row.schedule().is_some())
+        {
             text += "  would suspend its schedule\n";
         }
         text.extend(work.describe().iter().map(|line| format!("  {line}\n")));
@@ -211,8 +218,14 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
     Ok(worst)
 }
 
-/// Returns why the daemon would refuse the request for `path`. An earlier daemon does not report that.
-fn refusal(client: &Client, endpoint: &Endpoint, request: &ChildRequest<'_>, path: &str) -> Option<Problem> {
+/// Returns why the daemon would refuse the request for `path`. An earlier daemon does not report
+/// that.
+fn refusal(
+    client: &Client,
+    endpoint: &Endpoint,
+    request: &ChildRequest<'_>,
+    path: &str,
+) -> Option<Problem> {
     let query: Vec<_> = request.query.iter().filter(|(name, _)| name != "now").cloned().collect();
     let mut response =
         client.call(endpoint, routes::refusal(request.command, path).with_all("", &query)).ok()?;
@@ -227,13 +240,20 @@ fn followers(client: &Client, endpoint: &Endpoint, path: &str, list: &str) -> Ve
     list.unwrap_or_default()
 }
 
-pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
-    let subject =
-        if request.selection.all { "all trees".to_owned() } else { request.selection.paths.join(", ") };
-    // This command sends one request after the other, so a closed terminal must not end it halfway. The
-    // threads of the monitor inherit the blocked signal.
+pub(in crate::cli) fn send_all(
+    args: &RequestArgs,
+    request: &ChildRequest<'_>,
+) -> Result<Code, Failure> {
+    let subject = if request.selection.all {
+        "all trees".to_owned()
+    } else {
+        request.selection.paths.join(", ")
+    };
+    // This command sends one request after the other, so a closed terminal must not end it halfway.
+    // The threads of the monitor inherit the blocked signal.
     let paths = &request.selection.paths;
-    let is_series = request.selection.all || paths.len() > 1 || paths.iter().any(|path| is_pattern(path));
+    let is_series =
+        request.selection.all || paths.len() > 1 || paths.iter().any(|path| is_pattern(path));
     if is_series {
         let _ = SigSet::from(Signal::SIGHUP).thread_block();
     }
@@ -256,7 +276,11 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
     let located = locate_here(&client, request)?;
     for (at, (endpoint, path)) in located.iter().cloned().enumerate() {
         if is_series {
-            own_wait::report_at_interrupt(describe_rest(request.command, &path, &located[at + 1..]));
+            own_wait::report_at_interrupt(describe_rest(
+                request.command,
+                &path,
+                &located[at + 1..],
+            ));
         }
 
         // Skip a child that was already restarted together with an earlier path.
@@ -281,11 +305,18 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
             protected.extend(followers(&client, endpoint, &path, "/restart/replicas"));
         }
 
-        if ended.is_ok() && ["start", "restart"].contains(&request.command) && !args.no_wait && !args.json {
-            let forecasts =
-                forecasts.entry(&endpoint.socket).or_insert_with(|| preview_apply(&client, endpoint));
+        if ended.is_ok()
+            && ["start", "restart"].contains(&request.command)
+            && !args.no_wait
+            && !args.json
+        {
+            let forecasts = forecasts
+                .entry(&endpoint.socket)
+                .or_insert_with(|| preview_apply(&client, endpoint));
             let is_known = |path: &str| {
-                client.locate(path).is_ok_and(|(it, found)| it.socket == endpoint.socket && found == path)
+                client
+                    .locate(path)
+                    .is_ok_and(|(it, found)| it.socket == endpoint.socket && found == path)
             };
             unapplied_changes_hint(forecasts, &path, &is_known)
                 .inspect(|hint| report::print(&format!("hint: {hint}\n")));
@@ -303,7 +334,9 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
         match ended {
             Ok(()) => succeeded = true,
             Err(failure)
-                if request.command == "reload" && request.selection.all && failure.code == Code::Usage =>
+                if request.command == "reload"
+                    && request.selection.all
+                    && failure.code == Code::Usage =>
             {
                 skipped = Some(failure);
             }
@@ -319,8 +352,11 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
     }
 
     if !unsaved_stops.is_empty() {
-        let paths =
-            if unsaved_stops.len() > MAX_NAMED { "PATH".to_owned() } else { shell_quote(&unsaved_stops) };
+        let paths = if unsaved_stops.len() > MAX_NAMED {
+            "PATH".to_owned()
+        } else {
+            shell_quote(&unsaved_stops)
+        };
         report::print(&format!(
             "hint: a reboot ends this stop; to keep it, run woodward stop --save {paths}\n"
         ));
@@ -374,17 +410,27 @@ fn describe_rest(command: &str, path: &str, rest: &[(&Endpoint, String)]) -> Str
 /// Returns whether the next boot would start a child that has just been stopped.
 fn is_undone_by_boot(client: &Client, endpoint: &Endpoint, path: &str) -> bool {
     let rows = client.status(endpoint, path).unwrap_or_default().rows;
-    let is_unsaved = |row: &ChildState| matches!(row.cause(), Some(Cause::Stopped { saved: false, .. }));
+    let is_unsaved =
+        |row: &ChildState| matches!(row.cause(), Some(Cause::Stopped { saved: false, .. }));
 
     cfg!(feature = "full")
         && !path.contains('#')
         && rows.first().is_some_and(|row| is_unsaved(row) && !row.manual)
 }
 
-/// Returns whether the daemon would accept the same stop with `--save`. It refuses that for a job, for example.
-fn can_save_stop(client: &Client, endpoint: &Endpoint, stop: &ChildRequest<'_>, path: &str) -> bool {
-    let saved =
-        ChildRequest { command: stop.command, selection: stop.selection, query: flags([("save", true)]) };
+/// Returns whether the daemon would accept the same stop with `--save`. It refuses that for a job,
+/// for example.
+fn can_save_stop(
+    client: &Client,
+    endpoint: &Endpoint,
+    stop: &ChildRequest<'_>,
+    path: &str,
+) -> bool {
+    let saved = ChildRequest {
+        command: stop.command,
+        selection: stop.selection,
+        query: flags([("save", true)]),
+    };
 
     refusal(client, endpoint, &saved, path).is_none()
 }
@@ -405,7 +451,8 @@ fn send_one(
         .optional("text", args.message.as_ref())
         .flag("no_wait", args.no_wait);
 
-    let mut printer = ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
+    let mut printer =
+        ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
     let mut along = Vec::new();
     let streamed = own_wait::stream(client, endpoint, route, |text, step| {
         wait.note(&step);
@@ -418,7 +465,10 @@ fn send_one(
             wait.waiting_for_paths(&endpoint.socket, vec![path.to_owned(), fact.path.clone()]);
         }
         if let Step::Plan { goes_along, .. } = step {
-            wait.waiting_for_paths(&endpoint.socket, [&[path.to_owned()], &goes_along[..]].concat());
+            wait.waiting_for_paths(
+                &endpoint.socket,
+                [&[path.to_owned()], &goes_along[..]].concat(),
+            );
             along = goes_along;
         }
     });
@@ -437,8 +487,9 @@ fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, 
     Ok(steps.into_iter().filter_map(forecast).collect())
 }
 
-/// Returns a hint if the tree file has changes for `path` that are not applied yet. A start or restart uses
-/// the applied configuration, not the file. `is_known` returns whether the running tree has a path.
+/// Returns a hint if the tree file has changes for `path` that are not applied yet. A start or
+/// restart uses the applied configuration, not the file. `is_known` returns whether the running
+/// tree has a path.
 fn unapplied_changes_hint(
     forecasts: &Result<Vec<Forecast>, Problem>,
     path: &str,
@@ -447,16 +498,20 @@ fn unapplied_changes_hint(
     let tree = ChildPath::new(path).tree();
     let forecasts = match forecasts {
         Err(problem) if problem.code == Code::Config.number() => {
-            return Some("the tree file now has errors; list them with woodward apply --dry-run".to_owned());
+            return Some(
+                "the tree file now has errors; list them with woodward apply --dry-run".to_owned(),
+            );
         }
         forecasts => forecasts.as_ref().ok()?,
     };
     let differs = |path_of: &&PathForecast| {
-        is_within(&path_of.path, path) && (path_of.what != What::Stay || !path_of.changed.is_empty())
+        is_within(&path_of.path, path)
+            && (path_of.what != What::Stay || !path_of.changed.is_empty())
     };
     let forecast = forecasts.iter().find(|forecast| forecast.tree == tree)?;
 
-    // An apply also retries parked services and restarts their groups, for which nothing need have changed.
+    // An apply also retries parked services and restarts their groups, for which nothing need have
+    // changed.
     let is_edit = |it: &PathForecast| match it.what {
         _ if !it.changed.is_empty() => true,
         What::Start => it.with.is_none() && !is_known(&it.path),

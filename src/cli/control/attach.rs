@@ -39,6 +39,7 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let Args { path, read_only, send, control_keys, timeout, target } = args;
-    let options = AttachOptions { read_only, control_keys, send: send.map(OsString::into_vec), timeout };
+    let options =
+        AttachOptions { read_only, control_keys, send: send.map(OsString::into_vec), timeout };
     with_service(&target, &path, |service| client::attach(service, options))
 }

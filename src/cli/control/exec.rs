@@ -34,7 +34,8 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let command = args.command.iter().map(|word| encoding::from_bytes(word.as_encoded_bytes())).collect();
+    let command =
+        args.command.iter().map(|word| encoding::from_bytes(word.as_encoded_bytes())).collect();
     let options = ExecOptions { command, no_tty: args.no_tty, timeout: args.timeout };
     with_service(&args.target, &args.path, |service| client::exec(service, options))
 }
@@ -47,7 +48,8 @@ pub(in crate::cli) fn with_service(
 ) -> ExitCode {
     let outcome = target.client().and_then(|client| {
         let located = client.locate_to_change(asked);
-        let (endpoint, path) = located.map_err(|problem| explain_not_found(&client, asked, problem))?;
+        let (endpoint, path) =
+            located.map_err(|problem| explain_not_found(&client, asked, problem))?;
         connect(&Service { socket: &endpoint.socket, path: &path })
     });
     outcome.map_or_else(|failure| failure.report(), ExitCode::from)

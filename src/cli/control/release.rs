@@ -16,5 +16,8 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    send_request(&args.request, &ChildRequest { command: "release", selection: &args.who, query: Vec::new() })
+    send_request(
+        &args.request,
+        &ChildRequest { command: "release", selection: &args.who, query: Vec::new() },
+    )
 }

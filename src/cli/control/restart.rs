@@ -32,5 +32,9 @@ pub struct Args {
 pub fn run(args: Args) -> ExitCode {
     let query = flags([("only", args.only), ("now", args.now)]);
     let request = ChildRequest { command: "restart", selection: &args.who, query };
-    if args.dry_run { preview(&args.request, &request) } else { send_request(&args.request, &request) }
+    if args.dry_run {
+        preview(&args.request, &request)
+    } else {
+        send_request(&args.request, &request)
+    }
 }

@@ -52,8 +52,9 @@ impl Selection {
         Selection { paths, all: false }
     }
 
-    /// Resolves the selection to full paths and their daemons, in the order given. Duplicates and paths below
-    /// another selected path are dropped. Fails if any argument matches nothing. `command` is for hints.
+    /// Resolves the selection to full paths and their daemons, in the order given. Duplicates and
+    /// paths below another selected path are dropped. Fails if any argument matches nothing.
+    /// `command` is for hints.
     pub fn locate<'c>(
         &self,
         client: &'c Client,
@@ -73,8 +74,9 @@ impl Selection {
             warn_if_silent(client, "its services are not affected by this command");
         }
         if self.all {
-            let trees =
-                |endpoint: &'c Endpoint| endpoint.daemon.trees.iter().map(move |id| (endpoint, id.clone()));
+            let trees = |endpoint: &'c Endpoint| {
+                endpoint.daemon.trees.iter().map(move |id| (endpoint, id.clone()))
+            };
             return Ok(client.endpoints().iter().flat_map(trees).collect());
         }
 
@@ -82,22 +84,30 @@ impl Selection {
             if !is_pattern(asked) {
                 let located = client.locate_to_change(asked);
                 found.push(located.map_err(|problem| {
-                    let is_missing = problem.code == Code::Usage.number() && problem.paths.is_empty();
+                    let is_missing =
+                        problem.code == Code::Usage.number() && problem.paths.is_empty();
                     let problem = match command.filter(|_| is_missing && asked == "all") {
-                        Some("signal") => problem.hint("use a pattern: woodward signal 'web*' SIGNAL"),
+                        Some("signal") => {
+                            problem.hint("use a pattern: woodward signal 'web*' SIGNAL")
+                        }
                         Some(command) => problem.hint(format!("woodward {command} --all")),
                         None => suggest_replicas(client, asked, problem),
                     };
                     let failure = explain_not_found(client, asked, problem);
-                    if is_missing { LocateError::Missing(failure) } else { LocateError::Other(failure) }
+                    if is_missing {
+                        LocateError::Missing(failure)
+                    } else {
+                        LocateError::Other(failure)
+                    }
                 })?);
                 continue;
             }
 
             let before = found.len();
             for endpoint in client.endpoints() {
-                let rows =
-                    client.call(endpoint, routes::rows("")).map_err(|it| LocateError::Other(it.into()))?;
+                let rows = client
+                    .call(endpoint, routes::rows(""))
+                    .map_err(|it| LocateError::Other(it.into()))?;
                 let paths = rows.iter().map(|row| row.path.as_str());
                 found.extend(
                     matching(asked, paths)
@@ -108,7 +118,8 @@ impl Selection {
             }
 
             if found.len() == before {
-                let failure = Failure::usage(format!("cannot find {asked}: no path matches this pattern"));
+                let failure =
+                    Failure::usage(format!("cannot find {asked}: no path matches this pattern"));
                 let hint = match client.locate_foreign(asked) {
                     Some(path) => format!("did you mean {path}?"),
                     None => "woodward status --all shows all paths".to_owned(),
@@ -127,7 +138,8 @@ impl Selection {
     }
 }
 
-/// Replaces the hint for a missing path with a pattern, if several services have that name and a number.
+/// Replaces the hint for a missing path with a pattern, if several services have that name and a
+/// number.
 pub(in crate::cli) fn suggest_replicas(client: &Client, asked: &str, problem: Problem) -> Problem {
     if problem.code != Code::Usage.number() || !problem.paths.is_empty() {
         return problem;
@@ -141,7 +153,9 @@ pub(in crate::cli) fn suggest_replicas(client: &Client, asked: &str, problem: Pr
     let found = matching(&pattern, rows.iter().map(|row| row.path.as_str())).unwrap_or_default();
 
     let is_numbered = |path: &&str| {
-        let name = path.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_', '@', '#']);
+        let name = path
+            .trim_end_matches(|c: char| c.is_ascii_digit())
+            .trim_end_matches(['-', '_', '@', '#']);
         crate::control::resolve::ends_with(name, asked)
     };
     if found.len() > 1 && found.iter().all(is_numbered) {
@@ -160,9 +174,11 @@ pub(in crate::cli) fn matching<'a>(
     paths: impl Iterator<Item = &'a str>,
 ) -> Result<Vec<&'a str>, Failure> {
     let pattern = pattern.trim_matches('/');
-    let compiled = Pattern::new(pattern)
-        .map_err(|error| Failure::usage(format!("cannot parse the pattern {pattern}: {}", error.msg)))?;
-    let ends = |path: &'a str| std::iter::successors(Some(path), |path| Some(path.split_once('/')?.1));
+    let compiled = Pattern::new(pattern).map_err(|error| {
+        Failure::usage(format!("cannot parse the pattern {pattern}: {}", error.msg))
+    })?;
+    let ends =
+        |path: &'a str| std::iter::successors(Some(path), |path| Some(path.split_once('/')?.1));
     let fits = |path: &&'a str| ends(path).any(|end| compiled.matches_with(end, MATCH_OPTIONS));
     Ok(paths.filter(fits).collect())
 }

@@ -1,5 +1,6 @@
-//! Puts the paths of one `start`, `stop` or `restart` into the order that `optional_after` gives them. The command
-//! sends one request after the other, so the daemon cannot order them. All other paths keep the given order.
+//! Puts the paths of one `start`, `stop` or `restart` into the order that `optional_after` gives
+//! them. The command sends one request after the other, so the daemon cannot order them. All other
+//! paths keep the given order.
 
 use std::collections::{HashMap, HashSet};
 
@@ -21,7 +22,9 @@ pub(super) fn in_optional_order<'c>(
 
     let mut within: HashMap<&str, Vec<usize>> = HashMap::new();
     for (at, (_, path)) in paths.iter().enumerate() {
-        ChildPath::new(path).with_ancestors().for_each(|above| within.entry(above).or_default().push(at));
+        ChildPath::new(path)
+            .with_ancestors()
+            .for_each(|above| within.entry(above).or_default().push(at));
     }
 
     // For each path, those that the command has to act on before it.
@@ -30,17 +33,22 @@ pub(super) fn in_optional_order<'c>(
     let mut asked = HashSet::new();
     for (endpoint, path) in &paths {
         let tree = ChildPath::new(path).tree();
-        let ordered =
-            ordered_supervisors.entry(tree).or_insert_with(|| by_dependencies(client, endpoint, tree));
+        let ordered = ordered_supervisors
+            .entry(tree)
+            .or_insert_with(|| by_dependencies(client, endpoint, tree));
 
         for child in ChildPath::new(path).with_ancestors().filter(|&child| asked.insert(child)) {
-            let Some(parent) = ChildPath::new(child).parent().filter(|&it| ordered.contains(it)) else {
+            let Some(parent) = ChildPath::new(child).parent().filter(|&it| ordered.contains(it))
+            else {
                 continue;
             };
             for id in optional_after(client, endpoint, child) {
                 let Some(earlier) = within.get(&*format!("{parent}/{id}")) else { continue };
-                let (before, behind) =
-                    if command == "stop" { (&within[child], earlier) } else { (earlier, &within[child]) };
+                let (before, behind) = if command == "stop" {
+                    (&within[child], earlier)
+                } else {
+                    (earlier, &within[child])
+                };
                 behind.iter().for_each(|&at| first[at].extend(before));
             }
         }
@@ -55,7 +63,8 @@ fn by_dependencies(client: &Client, endpoint: &Endpoint, tree: &str) -> HashSet<
     rows.into_iter().filter(|row| row.order.is_some()).map(|row| row.path).collect()
 }
 
-/// Returns the IDs in the `optional_after` of a child. If the daemon does not answer, the command itself reports that.
+/// Returns the IDs in the `optional_after` of a child. If the daemon does not answer, the command
+/// itself reports that.
 fn optional_after(client: &Client, endpoint: &Endpoint, path: &str) -> Vec<String> {
     let Ok(child) = client.call(endpoint, routes::show_with_order(path)) else { return Vec::new() };
     child.optional_after.unwrap_or_else(|| {
@@ -65,7 +74,8 @@ fn optional_after(client: &Client, endpoint: &Endpoint, path: &str) -> Vec<Strin
     })
 }
 
-/// Returns all indexes in ascending order, except that each comes after those that `first` lists for it.
+/// Returns all indexes in ascending order, except that each comes after those that `first` lists
+/// for it.
 fn sequence(first: &[Vec<usize>]) -> Vec<usize> {
     let mut sequence = Vec::with_capacity(first.len());
     let mut is_seen = vec![false; first.len()];

@@ -50,7 +50,8 @@ fn set(args: &Args) -> Result<Code, Failure> {
     let wait = WaitMonitor::start(&format!("set {}", args.path), &args.timeout);
     let client = args.target.client()?;
     let located = client.locate_to_change(&args.path);
-    let (endpoint, path) = located.map_err(|problem| explain_not_found(&client, &args.path, problem))?;
+    let (endpoint, path) =
+        located.map_err(|problem| explain_not_found(&client, &args.path, problem))?;
     let route = routes::set(&path, &args.values)
         .flag("save", args.save)
         .flag("dry_run", args.dry_run)
@@ -75,7 +76,9 @@ fn print_scope(args: &Args, path: &str, is_in_group: bool) {
                 "warning: this change applies to this node only; the other nodes of the failover group keep their own limits for {path}"
             ));
             if overrides {
-                print_stderr(format_args!("hint: to keep the limit after a failover, {ON_ALL_NODES}"));
+                print_stderr(format_args!(
+                    "hint: to keep the limit after a failover, {ON_ALL_NODES}"
+                ));
             }
         }
     } else if overrides && !args.dry_run && !args.json {
@@ -84,7 +87,9 @@ fn print_scope(args: &Args, path: &str, is_in_group: bool) {
                 "hint: this change applies to this node only, until a reboot; to keep it after a failover, {ON_ALL_NODES}\n"
             ));
         } else {
-            report::print("hint: a reboot undoes this change; to keep it, repeat the command with --save\n");
+            report::print(
+                "hint: a reboot undoes this change; to keep it, repeat the command with --save\n",
+            );
         }
     }
 }

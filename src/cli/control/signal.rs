@@ -31,14 +31,21 @@ pub fn run(args: Args) -> ExitCode {
         // The arguments are swapped, in the order that `kill(1)` uses.
         (Err(_), Ok(_)) => {
             let message = format!("cannot send a signal: \"{}\" is not a signal name", args.signal);
-            let hint = format!("put the service first: woodward signal {} {}", args.signal, args.path);
+            let hint =
+                format!("put the service first: woodward signal {} {}", args.signal, args.path);
             return Failure::usage(message).hint(hint).report();
         }
-        (Err(why), Err(_)) => return Failure::usage(format!("cannot signal {}: {why}", args.path)).report(),
+        (Err(why), Err(_)) => {
+            return Failure::usage(format!("cannot signal {}: {why}", args.path)).report();
+        }
     };
     let query = vec![("signal".to_owned(), name)];
     send_request(
         &args.request,
-        &ChildRequest { command: "signal", selection: &Selection::from_paths(vec![args.path]), query },
+        &ChildRequest {
+            command: "signal",
+            selection: &Selection::from_paths(vec![args.path]),
+            query,
+        },
     )
 }

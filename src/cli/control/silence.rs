@@ -52,7 +52,8 @@ fn change_all(args: &Args) -> Result<Code, Failure> {
         return client.silent().map_or(Ok(Code::Done), |silent| Err(silent.clone().into()));
     };
 
-    // A full path needs no row: its failover group may run elsewhere, and a silence can outlast its service.
+    // A full path needs no row: its failover group may run elsewhere, and a silence can outlast its
+    // service.
     let knows_it = |endpoint: &&Endpoint| {
         endpoint.daemon.trees.iter().any(|tree| is_within(asked, tree))
             || client.may_have_problems(endpoint)
@@ -71,9 +72,9 @@ fn change_all(args: &Args) -> Result<Code, Failure> {
 fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
     let text = args.message.as_ref();
     let result = match args.time {
-        Some(time) => {
-            client.call(endpoint, routes::silence(path, time).optional("text", text)).map(|it| vec![it])
-        }
+        Some(time) => client
+            .call(endpoint, routes::silence(path, time).optional("text", text))
+            .map(|it| vec![it]),
         None => client.call(endpoint, routes::unsilence(path).optional("text", text)),
     };
     let silences = result.map_err(|problem| {
@@ -85,7 +86,9 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
     })?;
 
     if args.json {
-        silences.iter().for_each(|silence| report::print(&format!("{}\n", serde_json::json!(silence))));
+        silences
+            .iter()
+            .for_each(|silence| report::print(&format!("{}\n", serde_json::json!(silence))));
         return Ok(());
     }
 
@@ -98,7 +101,8 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
     }
     for silence in &silences {
         let zone = clock::zone(silence.until);
-        let until = format!("{} {}", format::day(silence.until, zone), format::clock(silence.until, zone));
+        let until =
+            format!("{} {}", format::day(silence.until, zone), format::clock(silence.until, zone));
         let state = if args.end {
             "the silence has ended".to_owned()
         } else if silence.acknowledgement {
@@ -120,7 +124,9 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
     }
 
     if let Some(nodes) = nodes_of(client, endpoint, path) {
-        report::print(&format!("Each node has its own silences. To reach all of them, add -H {nodes}.\n"));
+        report::print(&format!(
+            "Each node has its own silences. To reach all of them, add -H {nodes}.\n"
+        ));
     }
     Ok(())
 }
@@ -135,7 +141,8 @@ fn nodes_of(client: &Client, endpoint: &Endpoint, path: &str) -> Option<String> 
 
     let sheet = client.call(endpoint, routes::cluster_sheet()).ok()?;
     let group = sheet.groups.iter().find(|part| is_within(path, &part.group))?;
-    let nodes: Vec<&str> = group.candidates.iter().map(|candidate| candidate.node.as_str()).collect();
+    let nodes: Vec<&str> =
+        group.candidates.iter().map(|candidate| candidate.node.as_str()).collect();
 
     (nodes.len() > 1).then(|| nodes.join(","))
 }

@@ -2,7 +2,9 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, check_template_selection, parse_template_argument, send_all};
+use super::act::{
+    ChildRequest, RequestArgs, check_template_selection, parse_template_argument, send_all,
+};
 use super::selection::Selection;
 use crate::cli::deploy::cluster::start_unplaced_group;
 use crate::util::report::{self, Code};
@@ -25,16 +27,17 @@ pub fn run(args: Args) -> ExitCode {
         return failure.report();
     }
     let request = ChildRequest { command: "start", selection: &args.who, query: args.args };
-    let outcome = send_all(&args.request, &request).or_else(|failure| match args.who.paths.as_slice() {
-        // A daemon has no row for a failover group that it has never run.
-        [group] if failure.code == Code::Usage && request.query.is_empty() => {
-            start_unplaced_group(group, args.request).unwrap_or(Err(failure))
-        }
-        _ => Err(failure),
-    });
+    let outcome =
+        send_all(&args.request, &request).or_else(|failure| match args.who.paths.as_slice() {
+            // A daemon has no row for a failover group that it has never run.
+            [group] if failure.code == Code::Usage && request.query.is_empty() => {
+                start_unplaced_group(group, args.request).unwrap_or(Err(failure))
+            }
+            _ => Err(failure),
+        });
 
     #[cfg(feature = "full")]
-    let outcome =
-        outcome.map_err(|failure| crate::cli::docs::hints::for_start_of_file(&args.who.paths, failure));
+    let outcome = outcome
+        .map_err(|failure| crate::cli::docs::hints::for_start_of_file(&args.who.paths, failure));
     report::end(outcome)
 }

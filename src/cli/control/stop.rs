@@ -27,5 +27,9 @@ pub struct Args {
 pub fn run(args: Args) -> ExitCode {
     let query = flags([("save", args.save), ("now", args.now)]);
     let request = ChildRequest { command: "stop", selection: &args.who, query };
-    if args.dry_run { preview(&args.request, &request) } else { send_request(&args.request, &request) }
+    if args.dry_run {
+        preview(&args.request, &request)
+    } else {
+        send_request(&args.request, &request)
+    }
 }

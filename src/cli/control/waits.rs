@@ -45,9 +45,11 @@ fn list(args: &Args, client: &Client) -> Result<Code, Failure> {
             Ok(found) => waits.extend(found),
             Err(problem) if problem.code == Code::Usage.number() => {
                 let trees = endpoint.daemon.trees.join(", ");
-                let error = format!("cannot list the waits of {trees}: its daemon is an earlier release");
+                let error =
+                    format!("cannot list the waits of {trees}: its daemon is an earlier release");
                 failure = Some(
-                    Failure::new(Code::Failed, error).hint("use woodward status, or run woodward upgrade"),
+                    Failure::new(Code::Failed, error)
+                        .hint("use woodward status, or run woodward upgrade"),
                 );
             }
             Err(problem) => failure = Some(problem.into()),
@@ -65,13 +67,25 @@ fn list(args: &Args, client: &Client) -> Result<Code, Failure> {
 }
 
 /// Sends `action` to the daemon that has the wait. `result` describes its success.
-fn end(args: &Args, client: &Client, id: &str, action: &str, result: &str) -> Result<Code, Failure> {
+fn end(
+    args: &Args,
+    client: &Client,
+    id: &str,
+    action: &str,
+    result: &str,
+) -> Result<Code, Failure> {
     let mut failure = client.silent().cloned().map_or_else(|| no_such_wait(id), Failure::from);
     for endpoint in client.endpoints() {
-        match client.call(endpoint, routes::end_wait(action, id).optional("text", args.message.as_ref())) {
+        match client
+            .call(endpoint, routes::end_wait(action, id).optional("text", args.message.as_ref()))
+        {
             Ok(wait) => {
                 let text = format!("{} {result}\n", printable(&wait.operation));
-                report::print(&if args.json { format!("{:#}\n", serde_json::json!([wait])) } else { text });
+                report::print(&if args.json {
+                    format!("{:#}\n", serde_json::json!([wait]))
+                } else {
+                    text
+                });
                 return Ok(Code::Done);
             }
             Err(problem) if problem.code == Code::Usage.number() => {}

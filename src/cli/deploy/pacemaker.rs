@@ -33,7 +33,8 @@ struct Generate {
     /// The output format: crmsh commands, a pcs script, or CIB XML
     #[arg(long, value_name = "LANGUAGE", default_value = "crm", value_parser = ["crm", "pcs", "cib"])]
     format: String,
-    /// The path of the tree file on the nodes, or the directory of several [default: the local path]
+    /// The path of the tree file on the nodes, or the directory of several [default: the local
+    /// path]
     #[arg(long, value_name = "PATH")]
     installed: Option<PathBuf>,
     /// Set a variable of the trees

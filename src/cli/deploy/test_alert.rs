@@ -1,5 +1,5 @@
-//! `woodward test-alert`: has the daemon send a test alert, or sends it itself if no daemon runs. It prints
-//! the answer of each channel.
+//! `woodward test-alert`: has the daemon send a test alert, or sends it itself if no daemon runs.
+//! It prints the answer of each channel.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -58,7 +58,8 @@ fn send(args: &Args) -> Result<Code, Failure> {
 
 /// Sends the alert with the settings of this process.
 fn send_here() -> Result<Vec<TestResult>, Failure> {
-    let cannot = |why: String| Failure::new(Code::Failed, format!("cannot send a test alert: {why}"));
+    let cannot =
+        |why: String| Failure::new(Code::Failed, format!("cannot send a test alert: {why}"));
     let loaded = settings::load(&[]).map_err(cannot_read_settings)?;
     let tester = tester_without_daemon(loaded).map_err(cannot)?;
 
@@ -69,15 +70,23 @@ fn send_here() -> Result<Vec<TestResult>, Failure> {
     Ok(runtime.map_err(|error| cannot(error.to_string()))?.block_on(tester.run(&operator)))
 }
 
-/// Prints the results of each sender, which is named by its trees. `then` is what makes new settings apply.
-fn print_results(args: &Args, senders: Vec<(String, Vec<TestResult>)>, then: &str) -> Result<Code, Failure> {
+/// Prints the results of each sender, which is named by its trees. `then` is what makes new
+/// settings apply.
+fn print_results(
+    args: &Args,
+    senders: Vec<(String, Vec<TestResult>)>,
+    then: &str,
+) -> Result<Code, Failure> {
     let all: Vec<&TestResult> = senders.iter().flat_map(|(_, results)| results).collect();
     if all.is_empty() {
-        return Err(Failure::new(Code::Config, "cannot send a test alert: no alert channel is configured")
-            .hint(format!(
-                "set mail_to, webhook or alert_command in {}{then}",
-                crate::settings::file_to_edit()
-            )));
+        return Err(Failure::new(
+            Code::Config,
+            "cannot send a test alert: no alert channel is configured",
+        )
+        .hint(format!(
+            "set mail_to, webhook or alert_command in {}{then}",
+            crate::settings::file_to_edit()
+        )));
     }
 
     let mut text = String::new();
@@ -98,5 +107,9 @@ fn print_results(args: &Args, senders: Vec<(String, Vec<TestResult>)>, then: &st
     report::print(&text);
 
     let is_configured = senders.iter().all(|(_, results)| !results.is_empty());
-    Ok(if is_configured && all.iter().all(|result| result.accepted) { Code::Done } else { Code::Failed })
+    Ok(if is_configured && all.iter().all(|result| result.accepted) {
+        Code::Done
+    } else {
+        Code::Failed
+    })
 }

@@ -1,5 +1,5 @@
-//! Replaces the cluster lookups of the shared commands in the small build, where every tree runs on this
-//! host.
+//! Replaces the cluster lookups of the shared commands in the small build, where every tree runs on
+//! this host.
 
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::Problem;
@@ -9,7 +9,11 @@ pub fn remote_group_lines(_: &Client, _: &Endpoint) -> Vec<String> {
     Vec::new()
 }
 
-pub fn refuse_on_standby(_: &Client, _: &[&str], _: impl Fn(&str) -> String) -> Result<(), Failure> {
+pub fn refuse_on_standby(
+    _: &Client,
+    _: &[&str],
+    _: impl Fn(&str) -> String,
+) -> Result<(), Failure> {
     Ok(())
 }
 

@@ -68,8 +68,18 @@ fn parse_fault_kind(text: &str) -> Result<Kind, String> {
 /// Runs the command. The exit code is 0 only if no invariant was violated.
 pub fn run(args: Args) -> ExitCode {
     let Args { tree, seed, time, on, rate, faults, daemon, patience, dry_run, json, target } = args;
-    let options =
-        Options { tree, seed, time, on, interval: rate, faults, daemon, timeout: patience, dry_run, json };
+    let options = Options {
+        tree,
+        seed,
+        time,
+        on,
+        interval: rate,
+        faults,
+        daemon,
+        timeout: patience,
+        dry_run,
+        json,
+    };
     report::end(target.client().and_then(|client| chaos(&client, &options)))
 }
 

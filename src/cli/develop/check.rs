@@ -1,4 +1,5 @@
-//! `woodward check`: prints all errors in tree files to standard output, in a form that editors can jump to.
+//! `woodward check`: prints all errors in tree files to standard output, in a form that editors can
+//! jump to.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -67,13 +68,16 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     let mut shared = across_files(&plans, uses_defaults);
     // A single file, or the files of this host, may rely on trees that only other hosts have.
     let is_whole_site = !uses_defaults && files.len() > 1 && plans.len() == files.len();
-    shared
-        .extend(site::problems(&plans, is_whole_site).into_iter().map(|problem| (Severity::Error, problem)));
+    shared.extend(
+        site::problems(&plans, is_whole_site).into_iter().map(|problem| (Severity::Error, problem)),
+    );
     ok &= shared.iter().all(|(severity, _)| *severity != Severity::Error && !args.strict);
 
     if args.json {
-        let shared: Vec<Value> =
-            shared.iter().map(|(severity, text)| diagnostic_json_without_position(*severity, text)).collect();
+        let shared: Vec<Value> = shared
+            .iter()
+            .map(|(severity, text)| diagnostic_json_without_position(*severity, text))
+            .collect();
         report::print(&format!("{}\n", json!({"ok": ok, "files": results, "diagnostics": shared})));
     } else {
         for (severity, text) in &shared {
@@ -83,8 +87,8 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     Ok(if ok { Code::Done } else { Code::Config })
 }
 
-/// Returns the plans of trees that are being started, and the warnings that `check` prints for them.
-/// Returns nothing if a file has errors, because the daemon reports those.
+/// Returns the plans of trees that are being started, and the warnings that `check` prints for
+/// them. Returns nothing if a file has errors, because the daemon reports those.
 pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<String>) {
     let options = Options { vars: trees.vars.clone(), ..crate::daemon::trees::options(trees) };
     let mut plans = Vec::new();
@@ -92,7 +96,9 @@ pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<Strin
     for file in &trees.files {
         let Ok((plan, diagnostics)) = tree::load(file, &options) else { return Default::default() };
         warnings.extend(diagnostics.iter().map(ToString::to_string));
-        warnings.extend(container::missing_images(&plan).iter().map(|missing| format!("warning: {missing}")));
+        warnings.extend(
+            container::missing_images(&plan).iter().map(|missing| format!("warning: {missing}")),
+        );
         plans.push(plan);
     }
     warnings.extend(capacity::warning(&plans));
@@ -105,15 +111,17 @@ pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<Strin
 fn default_files() -> Result<Vec<PathBuf>, Failure> {
     let trees = settings::load(&[]).map_err(cannot_read_settings)?.settings.trees;
     installed_tree_files(&trees).map_err(|failure| match failure.code {
-        Code::Usage => {
-            Failure::usage(format!("cannot check: no tree file given, and none in {}", trees.display()))
-                .hint("name a tree file: woodward check FILE")
-        }
+        Code::Usage => Failure::usage(format!(
+            "cannot check: no tree file given, and none in {}",
+            trees.display()
+        ))
+        .hint("name a tree file: woodward check FILE"),
         _ => failure,
     })
 }
 
-/// Returns the problems that involve the host or several trees. `run_together` trees must have distinct ids.
+/// Returns the problems that involve the host or several trees. `run_together` trees must have
+/// distinct ids.
 fn across_files(plans: &[Plan], run_together: bool) -> Vec<(Severity, String)> {
     let mut found = Vec::new();
     // The settings are read only if a tree needs them.
@@ -130,7 +138,9 @@ fn across_files(plans: &[Plan], run_together: bool) -> Vec<(Severity, String)> {
             found.push((Severity::Error, format!("two trees are called {}", plan.tree.id)));
         }
     }
-    found.extend(together::contradictions(plans).iter().map(|wrong| (Severity::Error, wrong.to_string())));
+    found.extend(
+        together::contradictions(plans).iter().map(|wrong| (Severity::Error, wrong.to_string())),
+    );
     found
 }
 
@@ -142,7 +152,8 @@ struct Checked {
     plan: Option<Plan>,
 }
 
-/// Checks one file. A file that is `for_daemon` may not have tasks, which only an embedding program can run.
+/// Checks one file. A file that is `for_daemon` may not have tasks, which only an embedding program
+/// can run.
 fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Checked {
     let tree::Reading { plan, diagnostics, .. } = if for_daemon {
         tree::read_without_keys(file, options)
@@ -167,11 +178,15 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
             if tasks > 0 {
                 services += &format!(", {}", pluralize(tasks, "task"));
             }
-            let summary =
-                if diagnostics.is_empty() { "no errors".to_owned() } else { format!("no errors, {summary}") };
+            let summary = if diagnostics.is_empty() {
+                "no errors".to_owned()
+            } else {
+                format!("no errors, {summary}")
+            };
             text += &format!("{}: {services}, {summary}\n", file.display());
             if tasks > 0 {
-                text += "note: only a program that embeds this tree can run it, because it has tasks\n";
+                text +=
+                    "note: only a program that embeds this tree can run it, because it has tasks\n";
             }
             text += note.as_deref().unwrap_or_default();
         }
@@ -179,7 +194,8 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
     }
 
     let ok = plan.is_some() && (!strict || diagnostics.is_empty() && missing.is_empty());
-    let missing = missing.iter().map(|missing| diagnostic_json_without_position(Severity::Warning, missing));
+    let missing =
+        missing.iter().map(|missing| diagnostic_json_without_position(Severity::Warning, missing));
     let json = json!({
         "file": file.display().to_string(),
         "ok": ok,
@@ -192,9 +208,11 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
     Checked { text, json, ok, plan }
 }
 
-/// Returns a note if one-shots have `after_ready`. A warning would make `--strict` refuse trees that it has accepted.
+/// Returns a note if one-shots have `after_ready`. A warning would make `--strict` refuse trees
+/// that it has accepted.
 fn unused_hook_note(plan: &Plan) -> Option<String> {
-    let affected = plan.workers.iter().filter(|worker| worker.oneshot && !worker.after_ready.is_empty());
+    let affected =
+        plan.workers.iter().filter(|worker| worker.oneshot && !worker.after_ready.is_empty());
     let paths = affected.map(|worker| &*worker.path).collect::<Vec<_>>().join(", ");
 
     (!paths.is_empty()).then(|| {
@@ -205,9 +223,11 @@ fn unused_hook_note(plan: &Plan) -> Option<String> {
 /// Returns a note if containers run under podman only because it is installed beside docker.
 fn engine_note(plan: &Plan) -> Option<String> {
     let is_affected = |worker: &&WorkerPlan| {
-        worker.is_engine_ambiguous && worker.container.as_ref().is_some_and(|it| it.engine == Engine::Podman)
+        worker.is_engine_ambiguous
+            && worker.container.as_ref().is_some_and(|it| it.engine == Engine::Podman)
     };
-    let paths: Vec<&str> = plan.workers.iter().filter(is_affected).map(|worker| &*worker.path).collect();
+    let paths: Vec<&str> =
+        plan.workers.iter().filter(is_affected).map(|worker| &*worker.path).collect();
 
     let search_path = std::env::var("PATH").unwrap_or_else(|_| programs::DEFAULT_PATH.to_owned());
     let is_installed =
@@ -222,11 +242,13 @@ fn engine_note(plan: &Plan) -> Option<String> {
     ))
 }
 
-/// Returns a note for each service that mounts a file system in a command, with the child to write instead.
+/// Returns a note for each service that mounts a file system in a command, with the child to write
+/// instead.
 fn mount_notes(plan: &Plan) -> Vec<String> {
     let lines = crate::util::fstab::mount_points();
     let is_unfenced = plan.failover.as_ref().is_some_and(|failover| failover.agents.is_empty());
-    let fencing = if is_unfenced { "a disk that moves between nodes also needs `fencing`\n" } else { "" };
+    let fencing =
+        if is_unfenced { "a disk that moves between nodes also needs `fencing`\n" } else { "" };
 
     let mut notes = Vec::new();
     for worker in plan.workers.iter().filter(|worker| worker.supervisord.is_none()) {
@@ -237,8 +259,9 @@ fn mount_notes(plan: &Plan) -> Vec<String> {
         };
 
         let listed = words.paths().find(|path| lines.iter().any(|line| line.path == *path));
-        let point = listed
-            .or_else(|| words.paths().filter(|path| !path.is_file() && !path.starts_with("/dev")).last());
+        let point = listed.or_else(|| {
+            words.paths().filter(|path| !path.is_file() && !path.starts_with("/dev")).last()
+        });
         let point = point.unwrap_or_else(|| "/MOUNT/POINT".into());
         let note = format!(
             "note: {} seems to mount a file system; declare it instead, before the services that use it:\n  \
@@ -254,7 +277,8 @@ fn severity_name(severity: Severity) -> &'static str {
     if severity == Severity::Error { "error" } else { "warning" }
 }
 
-/// Returns the JSON form of a diagnostic. The source excerpt is left out, because it may contain a secret.
+/// Returns the JSON form of a diagnostic. The source excerpt is left out, because it may contain a
+/// secret.
 fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
     let place = diagnostic.place.as_ref();
     json!({
@@ -270,14 +294,23 @@ fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
 
 /// Returns the JSON form of a problem that has no position in a file.
 fn diagnostic_json_without_position(severity: Severity, text: &str) -> Value {
-    let (message, hint) = text.split_once("\nhint: ").map_or((text, None), |(text, hint)| (text, Some(hint)));
+    let (message, hint) =
+        text.split_once("\nhint: ").map_or((text, None), |(text, hint)| (text, Some(hint)));
     let message = message.to_owned();
     let hint = hint.map(str::to_owned);
-    diagnostic_json(&Diagnostic { severity, message, place: None, excerpt: None, hint, allowed: None })
+    diagnostic_json(&Diagnostic {
+        severity,
+        message,
+        place: None,
+        excerpt: None,
+        hint,
+        allowed: None,
+    })
 }
 
-/// Returns a note if one crashing service could stop a tree of several services. That is the default
-/// behavior, but it is seldom wanted. A failover group must give up in order to move to another node.
+/// Returns a note if one crashing service could stop a tree of several services. That is the
+/// default behavior, but it is seldom wanted. A failover group must give up in order to move to
+/// another node.
 pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
     if plan.failover.is_some() || plan.pacemaker.is_some() {
         return None;
@@ -293,9 +326,10 @@ pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String
     let can_play_all = paths.len() == services && services <= MAX_EXAMINED;
     let times: Option<Vec<_>> = if can_play_all { paths.iter().map(ends).collect() } else { None };
     let (subject, after) = match times.and_then(|times| times.into_iter().max()) {
-        Some(longest) => {
-            (format!("any service of {}", plan.tree.id), format!("at most {}", format::about(longest)))
-        }
+        Some(longest) => (
+            format!("any service of {}", plan.tree.id),
+            format!("at most {}", format::about(longest)),
+        ),
         None if paths.len() > 1 || accounts.len() > 1 => {
             (format!("{}, for example,", paths[0]), format::about(after))
         }
@@ -309,12 +343,16 @@ pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String
     let has_defaults = text.lines().any(heads);
 
     let root = text.lines().map(str::trim_start).take_while(|line| !line.starts_with('['));
-    // A tree that sets its own limit and exempts some services from it has chosen which ones may stop it.
-    if failing::has_own_limits(&plan.tree.root) && root.clone().any(|line| line.starts_with("intensity")) {
+    // A tree that sets its own limit and exempts some services from it has chosen which ones may
+    // stop it.
+    if failing::has_own_limits(&plan.tree.root)
+        && root.clone().any(|line| line.starts_with("intensity"))
+    {
         return None;
     }
 
-    // TOML does not allow a header for a table that the root has already defined inline or with dotted keys.
+    // TOML does not allow a header for a table that the root has already defined inline or with
+    // dotted keys.
     let mut after_name = root.filter_map(|line| line.strip_prefix("defaults")).map(str::trim_start);
     let place = if has_defaults {
         "this line below [defaults]:\n"
@@ -333,20 +371,22 @@ pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String
     ))
 }
 
-/// The maximum number of restart budgets, and of services in one, that [`escalation_note`] examines.
+/// The maximum number of restart budgets, and of services in one, that [`escalation_note`]
+/// examines.
 const MAX_EXAMINED: usize = 8;
 
 /// Counts the diagnostics in words, such as `2 errors, 1 warning`.
 pub fn summary(diagnostics: &[Diagnostic]) -> String {
-    let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
+    let errors =
+        diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
     let parts = [(errors, "error"), (diagnostics.len() - errors, "warning")];
     let parts: Vec<String> =
         parts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| pluralize(*n, what)).collect();
     parts.join(", ")
 }
 
-/// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format of
-/// `check`.
+/// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format
+/// of `check`.
 pub fn read_tree(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
     plan_or_errors(file, tree::read(file, options), false)
 }
@@ -361,8 +401,8 @@ pub(crate) fn read_tree_with_keys(
     plan_or_errors(file, reading, false).map(|(reading, plan)| (reading, plan, keys))
 }
 
-/// Like [`read_tree`], for a command that only describes the tree, which may therefore have tasks. With
-/// `json`, errors go to standard error, so that standard output has only JSON.
+/// Like [`read_tree`], for a command that only describes the tree, which may therefore have tasks.
+/// With `json`, errors go to standard error, so that standard output has only JSON.
 pub fn read_tree_with_format(
     file: &Path,
     options: &Options,
@@ -372,7 +412,11 @@ pub fn read_tree_with_format(
 }
 
 /// Like [`read_tree_with_format`], but returns only the keys of the children.
-pub(super) fn read_keys(file: &Path, options: &Options, json: bool) -> Result<tree::TreeKeys, Failure> {
+pub(super) fn read_keys(
+    file: &Path,
+    options: &Options,
+    json: bool,
+) -> Result<tree::TreeKeys, Failure> {
     let (reading, keys) = tree::read_with_tasks(file, options, true);
 
     plan_or_errors(file, reading, json).map(|_| keys)
@@ -393,7 +437,8 @@ fn plan_or_errors(
                     report::print(&format!("{diagnostic}\n"));
                 }
             }
-            let message = format!("cannot read {}: {}", file.display(), summary(&reading.diagnostics));
+            let message =
+                format!("cannot read {}: {}", file.display(), summary(&reading.diagnostics));
             Err(Failure::new(Code::Config, message))
         }
     }

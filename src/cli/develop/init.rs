@@ -79,7 +79,8 @@ fn init(args: &Args) -> Result<Code, Failure> {
         }
         // Only a shell understands a leading `NAME=value`, and `env` does the same without one.
         [first, _, ..] if first.contains('=') && !Path::new(first).is_file() => {
-            let arguments: Vec<String> = ["env".to_owned()].into_iter().chain(args.command.clone()).collect();
+            let arguments: Vec<String> =
+                ["env".to_owned()].into_iter().chain(args.command.clone()).collect();
             text(&write::list(&arguments[..]))
         }
         arguments => text(&write::list(arguments)),
@@ -89,7 +90,10 @@ fn init(args: &Args) -> Result<Code, Failure> {
     let written = create(&file, &text);
     if written.is_ok() {
         let edit = if args.command.is_empty() { "put your command in it, and " } else { "" };
-        report::print(&format!("wrote {}\n{edit}start it with: woodward run -d {name}\n", file.display()));
+        report::print(&format!(
+            "wrote {}\n{edit}start it with: woodward run -d {name}\n",
+            file.display()
+        ));
     }
 
     for path in IMPORTABLE.map(Path::new).into_iter().filter(|path| path.is_file()) {
@@ -118,7 +122,8 @@ fn id_of_directory(directory: &Path) -> String {
 /// Checks the text of a tree, so that an invalid one is never written.
 fn check(text: &str) -> Result<(), Failure> {
     let place = Path::new("tree.toml");
-    let options = tree::Options { files: Files::of(place, text), ..tree::Options::of_this_process() };
+    let options =
+        tree::Options { files: Files::of(place, text), ..tree::Options::of_this_process() };
     let diagnostics = tree::load(place, &options).err().unwrap_or_default();
     match diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error) {
         Some(error) => Err(Failure::usage(format!("cannot write a tree: {}", error.message))),
@@ -157,7 +162,8 @@ command = {command}
 
 /// Writes a new file. It fails if anything exists at that path, even a dangling symbolic link.
 fn create(path: &Path, text: &str) -> Result<(), Failure> {
-    let cannot = |why: &str| Failure::new(Code::Failed, format!("cannot write {}: {why}", path.display()));
+    let cannot =
+        |why: &str| Failure::new(Code::Failed, format!("cannot write {}: {why}", path.display()));
     let mut file = File::create_new(path).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
             cannot("it already exists").hint("choose another name with --output FILE")

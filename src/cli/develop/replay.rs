@@ -1,5 +1,5 @@
-//! `woodward replay`: steps through a recorded engine trace and shows what each input event does. It can also
-//! step through the history of a real run.
+//! `woodward replay`: steps through a recorded engine trace and shows what each input event does.
+//! It can also step through the history of a real run.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -52,7 +52,8 @@ pub fn run(args: Args) -> ExitCode {
 fn replay(args: &Args) -> Result<Code, Failure> {
     let style = Style::for_stdout();
     if let Some(mut facts) = story::read_history(&args.file, args.state.as_deref())? {
-        facts.retain(|fact| format::is_within(&fact.path, args.path.as_deref().unwrap_or_default()));
+        facts
+            .retain(|fact| format::is_within(&fact.path, args.path.as_deref().unwrap_or_default()));
 
         let mut story = HistoryReplay::new(clock::zone);
         for fact in &facts {
@@ -95,7 +96,9 @@ fn wait_for_enter() -> bool {
 }
 
 fn read_trace(file: &Path) -> Result<Trace, Failure> {
-    let cannot = |why: String| Failure::new(Code::Config, format!("cannot replay {}: {why}", file.display()));
+    let cannot = |why: String| {
+        Failure::new(Code::Config, format!("cannot replay {}: {why}", file.display()))
+    };
     let text = crate::util::input::read_recording(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
         _ => cannot(error.to_string()),
@@ -106,8 +109,8 @@ fn read_trace(file: &Path) -> Result<Trace, Failure> {
         .map_err(|failure: Failure| failure.hint("for a tree file, use woodward simulate"))
 }
 
-/// Feeds the input events of a trace to an engine, and remembers the children's states to show what each step
-/// changes.
+/// Feeds the input events of a trace to an engine, and remembers the children's states to show what
+/// each step changes.
 #[derive(Default)]
 struct Debugger {
     engine: Engine,
@@ -116,7 +119,8 @@ struct Debugger {
 }
 
 impl Debugger {
-    /// Processes one input event. Returns the event, its effects and the state changes, as text and as JSON.
+    /// Processes one input event. Returns the event, its effects and the state changes, as text and
+    /// as JSON.
     fn step(&mut self, at: Time, input: Input, all: usize) -> (String, serde_json::Value) {
         self.steps += 1;
         let subject = generation(&input).map(|generation| match self.engine.path_of(generation) {
@@ -128,21 +132,34 @@ impl Debugger {
         let mut effects = Vec::new();
         self.engine.step(at, input, &mut effects);
 
-        let mut text =
-            format!("{}/{all}  at {} ms  {description}{}\n", self.steps, at.0, subject.unwrap_or_default());
-        let effects: Vec<String> = effects.iter().map(|output| self.describe_output(at, output)).collect();
+        let mut text = format!(
+            "{}/{all}  at {} ms  {description}{}\n",
+            self.steps,
+            at.0,
+            subject.unwrap_or_default()
+        );
+        let effects: Vec<String> =
+            effects.iter().map(|output| self.describe_output(at, output)).collect();
         for effect in &effects {
             let _ = writeln!(text, "    {effect}");
         }
 
         let mut changes = Vec::new();
         let states = self.current_states();
-        let paths: std::collections::BTreeSet<&String> = self.states.keys().chain(states.keys()).collect();
+        let paths: std::collections::BTreeSet<&String> =
+            self.states.keys().chain(states.keys()).collect();
         for path in paths {
             let (before, after) = (self.states.get(path), states.get(path));
             if before != after {
-                let _ = writeln!(text, "    {path}: {} -> {}", describe_state(before), describe_state(after));
-                changes.push(json!({"path": path, "from": state_json(before), "to": state_json(after)}));
+                let _ = writeln!(
+                    text,
+                    "    {path}: {} -> {}",
+                    describe_state(before),
+                    describe_state(after)
+                );
+                changes.push(
+                    json!({"path": path, "from": state_json(before), "to": state_json(after)}),
+                );
             }
         }
 
@@ -166,7 +183,9 @@ impl Debugger {
     }
 
     fn current_states(&self) -> BTreeMap<String, (State, Gen)> {
-        let row = |row: woodward_engine::view::Row| (self.engine.path(row.path), (row.state, row.generation));
+        let row = |row: woodward_engine::view::Row| {
+            (self.engine.path(row.path), (row.state, row.generation))
+        };
         self.engine.rows().into_iter().map(row).collect_map()
     }
 
@@ -175,8 +194,12 @@ impl Debugger {
             Output::Effect(effect) => self.describe_effect(at, effect),
             Output::Blame(blame) => {
                 let path = self.engine.path(blame.path);
-                let line =
-                    FactLine::of_blame(at.0, blame.incident, &path, &self.engine.path(blame.dependency));
+                let line = FactLine::of_blame(
+                    at.0,
+                    blame.incident,
+                    &path,
+                    &self.engine.path(blame.dependency),
+                );
                 format!("event {path}: {}", line.text)
             }
             Output::Added { path, .. } => format!("add {path}"),
@@ -192,10 +215,16 @@ impl Debugger {
                 let first = if *first { ", for the first time" } else { "" };
                 format!("start {} as {}, key {}{first}", path(*id), generation.0, key.0)
             }
-            Effect::Open { generation, path: id } => format!("open {} as {}", path(*id), generation.0),
-            Effect::Close { generation, path: id } => format!("close {}, {}", path(*id), generation.0),
+            Effect::Open { generation, path: id } => {
+                format!("open {} as {}", path(*id), generation.0)
+            }
+            Effect::Close { generation, path: id } => {
+                format!("close {}, {}", path(*id), generation.0)
+            }
             Effect::Ask { generation, within } => match within {
-                Some(time) => format!("ask {} to stop within {}", generation.0, format::span(*time)),
+                Some(time) => {
+                    format!("ask {} to stop within {}", generation.0, format::span(*time))
+                }
                 None => format!("ask {} to stop", generation.0),
             },
             Effect::Kill { generation } => format!("kill {}", generation.0),

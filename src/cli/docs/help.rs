@@ -1,25 +1,36 @@
-//! The parts of the help that belong to no single command: the groups, the examples, and the sections that
-//! the manual pages share. Summaries and option help are the doc comments of each command's `Args`.
+//! The parts of the help that belong to no single command: the groups, the examples, and the
+//! sections that the manual pages share. Summaries and option help are the doc comments of each
+//! command's `Args`.
 
 use clap::Command;
 
 use crate::ui::style::WIDTH;
 use crate::util::report::Code;
 
-/// The headings of `woodward --help`, each with its commands. The first group is all that one host needs.
+/// The headings of `woodward --help`, each with its commands. The first group is all that one host
+/// needs.
 const GROUPS: &[(&str, &[&str])] = &[
     (
         "Core",
         &[
-            "init", "check", "run", "enable", "status", "why", "logs", "start", "stop", "restart", "apply",
-            "rollback", "shutdown",
+            "init", "check", "run", "enable", "status", "why", "logs", "start", "stop", "restart",
+            "apply", "rollback", "shutdown",
         ],
     ),
-    ("Inspect", &["incidents", "events", "revisions", "top", "web", "availability", "metrics", "is-up"]),
-    ("Control", &["reload", "signal", "hold", "release", "waits", "silence", "set", "attach", "exec"]),
+    (
+        "Inspect",
+        &["incidents", "events", "revisions", "top", "web", "availability", "metrics", "is-up"],
+    ),
+    (
+        "Control",
+        &["reload", "signal", "hold", "release", "waits", "silence", "set", "attach", "exec"],
+    ),
     ("Write and test trees", &["plan", "simulate", "import", "chaos", "replay"]),
     ("Deploy", &["upgrade", "disable", "units", "cluster", "pacemaker", "test-alert"]),
-    ("Advanced", &["settings", "trees", "sweep", "forget", "ready", "guard", "completions", "help"]),
+    (
+        "Advanced",
+        &["settings", "trees", "sweep", "forget", "ready", "guard", "completions", "help"],
+    ),
 ];
 
 /// The text that follows the first group.
@@ -28,8 +39,8 @@ The core commands are enough to run services on one host. Use the others when
 you need them. `woodward help NAME` explains a command or a key of a tree file.
 ";
 
-/// Examples as (command, purpose, arguments). A command that has subcommands also shows their first examples,
-/// unless it has examples of its own.
+/// Examples as (command, purpose, arguments). A command that has subcommands also shows their first
+/// examples, unless it has examples of its own.
 #[rustfmt::skip]
 const EXAMPLES: &[(&str, &str, &str)] = &[
     ("", "Start a tree in the background", "run -d shop.toml"),
@@ -166,7 +177,10 @@ pub(in crate::cli) const EXIT_STATUS: &[(Code, &str)] = &[
     ),
     (Code::Usage, "The command line is wrong, or a path matches no service or several."),
     (Code::NoDaemon, "No daemon could be reached."),
-    (Code::TryAgain, "A timeout expired, the daemon did not answer, or woodward is already running."),
+    (
+        Code::TryAgain,
+        "A timeout expired, the daemon did not answer, or woodward is already running.",
+    ),
     (Code::NotPermitted, "Permission was denied."),
     (Code::Config, "A tree file or a setting is invalid."),
 ];
@@ -188,7 +202,10 @@ pub(in crate::cli) const FILES: &[(&str, &str)] = &[
         "/run/woodward/",
         "Sockets and run state. For non-root users, these are in $XDG_RUNTIME_DIR/woodward/ and /tmp/woodward-UID/.",
     ),
-    ("/var/lib/woodward/", "The event history. For non-root users, it is in $XDG_STATE_HOME/woodward/."),
+    (
+        "/var/lib/woodward/",
+        "The event history. For non-root users, it is in $XDG_STATE_HOME/woodward/.",
+    ),
 ];
 
 /// One example of a command.
@@ -197,12 +214,14 @@ pub(in crate::cli) struct Example {
     pub(in crate::cli) line: String,
 }
 
-/// Returns the examples of the command at `path`, such as `units lint`. The path of the program itself is
-/// empty.
+/// Returns the examples of the command at `path`, such as `units lint`. The path of the program
+/// itself is empty.
 pub(in crate::cli) fn examples(path: &str) -> Vec<Example> {
     let mut found: Vec<_> = EXAMPLES.iter().filter(|(command, ..)| *command == path).collect();
     if found.is_empty() {
-        found.extend(EXAMPLES.iter().filter(|(command, ..)| command.starts_with(&format!("{path} "))));
+        found.extend(
+            EXAMPLES.iter().filter(|(command, ..)| command.starts_with(&format!("{path} "))),
+        );
         found.dedup_by_key(|(command, ..)| *command);
     }
     let example = |&(command, purpose, arguments): &(&str, &'static str, &str)| Example {
@@ -223,8 +242,12 @@ pub(in crate::cli) fn visible(command: &Command) -> impl Iterator<Item = &Comman
 }
 
 /// Returns each heading with the commands that this build has.
-pub(in crate::cli) fn groups(program: &Command) -> impl Iterator<Item = (&'static str, Vec<&Command>)> {
-    let find = move |names: &[&str]| names.iter().filter_map(|name| program.find_subcommand(name)).collect();
+pub(in crate::cli) fn groups(
+    program: &Command,
+) -> impl Iterator<Item = (&'static str, Vec<&Command>)> {
+    let find = move |names: &[&str]| {
+        names.iter().filter_map(|name| program.find_subcommand(name)).collect()
+    };
     GROUPS.iter().map(move |(heading, names)| (*heading, find(names)))
 }
 
@@ -236,7 +259,8 @@ pub(in crate::cli) fn summary(command: &Command) -> String {
     }
 }
 
-/// Adds groups, examples and environment variables to the help of a command line that is already built.
+/// Adds groups, examples and environment variables to the help of a command line that is already
+/// built.
 pub(in crate::cli) fn apply(program: Command) -> Command {
     let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
     for (index, (heading, commands)) in groups(&program).enumerate() {
@@ -245,7 +269,9 @@ pub(in crate::cli) fn apply(program: Command) -> Command {
         }
         template += &format!("{heading}:\n");
         template.extend(
-            commands.into_iter().map(|command| two_column_row(command.get_name(), 12, &summary(command))),
+            commands
+                .into_iter()
+                .map(|command| two_column_row(command.get_name(), 12, &summary(command))),
         );
         template.push('\n');
     }
@@ -270,11 +296,14 @@ fn two_column_row(name: &str, width: usize, text: &str) -> String {
 }
 
 fn with_examples(mut command: Command, path: &str) -> Command {
-    let examples: Vec<String> =
-        examples(path).iter().map(|example| format!("  # {}\n  {}", example.purpose, example.line)).collect();
+    let examples: Vec<String> = examples(path)
+        .iter()
+        .map(|example| format!("  # {}\n  {}", example.purpose, example.line))
+        .collect();
     if !examples.is_empty() {
         let section = format!("Examples:\n{}", examples.join("\n\n"));
-        if let Some(long) = command.get_after_long_help().map(|text| format!("{text}\n\n{section}")) {
+        if let Some(long) = command.get_after_long_help().map(|text| format!("{text}\n\n{section}"))
+        {
             command = command.after_long_help(long);
         }
         let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
@@ -304,7 +333,8 @@ mod tests {
         let program = definition();
         let mut grouped: Vec<&str> =
             groups(&program).flat_map(|(_, commands)| commands).map(Command::get_name).collect();
-        let mut expected: Vec<&str> = visible(&program).map(Command::get_name).chain(["help"]).collect();
+        let mut expected: Vec<&str> =
+            visible(&program).map(Command::get_name).chain(["help"]).collect();
         grouped.sort_unstable();
         expected.sort_unstable();
         assert_eq!(grouped, expected);

@@ -1,8 +1,8 @@
-//! Hints for command lines that woodward does not accept: the equivalents of other tools' commands and options,
-//! and corrections of typos.
+//! Hints for command lines that woodward does not accept: the equivalents of other tools' commands
+//! and options, and corrections of typos.
 //!
-//! In these tables, a command line begins with `woodward` and ends at a comma, a semicolon or ` to `. The tests
-//! parse each one.
+//! In these tables, a command line begins with `woodward` and ends at a comma, a semicolon or
+//! ` to `. The tests parse each one.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use crate::control::resolve;
 use crate::util::report::{Code, Failure};
 use crate::util::values::shell_quote;
 
-/// Commands of tools such as `systemctl`, `supervisorctl`, `pm2`, `docker compose` and `svc`, with their
-/// woodward equivalent.
+/// Commands of tools such as `systemctl`, `supervisorctl`, `pm2`, `docker compose` and `svc`, with
+/// their woodward equivalent.
 #[rustfmt::skip]
 const FOREIGN_COMMANDS: &[(&[&str], &str)] = &[
     (&["add", "create"], "describe the service in a [[child]] table of the tree file, and run woodward apply FILE"),
@@ -77,7 +77,8 @@ const FOREIGN_COMMANDS: &[(&[&str], &str)] = &[
     (&["watch"], "woodward status --watch to follow the services, or woodward apply to restart those whose files have changed"),
 ];
 
-/// Options of those tools, as (our commands, their options, hint). The empty command is the program itself.
+/// Options of those tools, as (our commands, their options, hint). The empty command is the program
+/// itself.
 #[rustfmt::skip]
 const FOREIGN_OPTIONS: &[(&[&str], &[&str], &str)] = &[
     (&[""], &["-v"], "woodward --version"),
@@ -125,19 +126,26 @@ pub(super) fn for_foreign_command(word: &str) -> Option<&'static str> {
 
 /// Suggests what to type instead of the unknown command `word`. `ours` lists the valid commands.
 pub fn suggest_command(word: &str, ours: &[&str]) -> Option<String> {
-    let typo = || resolve::nearest(word, ours.iter().copied()).map(|near| format!("woodward {near}"));
-    let key = || super::keys::is_key(word).then(|| format!("that is a key; see woodward help {word}"));
+    let typo =
+        || resolve::nearest(word, ours.iter().copied()).map(|near| format!("woodward {near}"));
+    let key =
+        || super::keys::is_key(word).then(|| format!("that is a key; see woodward help {word}"));
 
     for_foreign_command(word).map(str::to_owned).or_else(key).or_else(typo)
 }
 
 /// Suggests the subcommand that `word` abbreviates or misspells. `above` has the commands before
 /// it, each followed by a space.
-pub(in crate::cli) fn suggest_subcommand(program: &clap::Command, above: &str, word: &str) -> Option<String> {
+pub(in crate::cli) fn suggest_subcommand(
+    program: &clap::Command,
+    above: &str,
+    word: &str,
+) -> Option<String> {
     let parent = above.split_whitespace().try_fold(program, |at, name| at.find_subcommand(name))?;
     let names: Vec<&str> = super::help::visible(parent).map(clap::Command::get_name).collect();
 
-    let completions: Vec<&str> = names.iter().copied().filter(|name| name.starts_with(word)).collect();
+    let completions: Vec<&str> =
+        names.iter().copied().filter(|name| name.starts_with(word)).collect();
     let name = match completions[..] {
         [only] => only,
         _ => resolve::nearest(word, names)?,
@@ -150,7 +158,9 @@ pub(in crate::cli) fn for_unknown_argument(command: &str, argument: &str) -> Opt
     match command {
         _ if argument.starts_with('-') => FOREIGN_OPTIONS
             .iter()
-            .find(|(commands, options, _)| commands.contains(&command) && options.contains(&argument))
+            .find(|(commands, options, _)| {
+                commands.contains(&command) && options.contains(&argument)
+            })
             .map(|(.., hint)| *hint),
         "exec" => Some("put -- before the command: woodward exec PATH -- COMMAND"),
         "init" => Some("put -- before the command: woodward init -- COMMAND"),
@@ -161,13 +171,18 @@ pub(in crate::cli) fn for_unknown_argument(command: &str, argument: &str) -> Opt
 /// Suggests how to complete a command that other tools apply to everything if it names no service.
 pub(in crate::cli) fn for_missing_path(command: &str) -> Option<String> {
     match command {
-        "start" | "stop" | "restart" => Some(format!("woodward {command} PATH, or woodward {command} --all")),
-        "reload" => Some("woodward reload PATH, or woodward apply to reread the tree files".to_owned()),
+        "start" | "stop" | "restart" => {
+            Some(format!("woodward {command} PATH, or woodward {command} --all"))
+        }
+        "reload" => {
+            Some("woodward reload PATH, or woodward apply to reread the tree files".to_owned())
+        }
         _ => None,
     }
 }
 
-/// Replaces the hint of a `start` that found no service because it was given a file, as pm2 would be.
+/// Replaces the hint of a `start` that found no service because it was given a file, as pm2 would
+/// be.
 pub(in crate::cli) fn for_start_of_file(paths: &[String], failure: Failure) -> Failure {
     let [name] = paths else { return failure };
     let file = Path::new(name);
@@ -179,9 +194,8 @@ pub(in crate::cli) fn for_start_of_file(paths: &[String], failure: Failure) -> F
             failure.hint(crate::os::pacemaker::hint_or(format!("woodward run -d {name}")))
         }
         Code::Usage if extension == "toml" => failure.hint(format!("woodward apply {name}")),
-        Code::NoDaemon | Code::Usage => {
-            failure.hint("services are described in a tree file; write one with woodward init -- COMMAND")
-        }
+        Code::NoDaemon | Code::Usage => failure
+            .hint("services are described in a tree file; write one with woodward init -- COMMAND"),
         _ => failure,
     }
 }
@@ -221,10 +235,13 @@ mod tests {
     fn every_hinted_command_line_parses_and_every_hinted_key_exists() {
         let of_commands = FOREIGN_COMMANDS.iter().map(|(_, hint)| *hint);
         let of_options = FOREIGN_OPTIONS.iter().map(|(.., hint)| *hint);
-        let of_operands = ["exec", "init"].into_iter().filter_map(|name| for_unknown_argument(name, "x"));
+        let of_operands =
+            ["exec", "init"].into_iter().filter_map(|name| for_unknown_argument(name, "x"));
         let mut hints: Vec<String> =
             of_commands.chain(of_options).chain(of_operands).map(Into::into).collect();
-        hints.extend(["start", "stop", "restart", "reload"].into_iter().filter_map(for_missing_path));
+        hints.extend(
+            ["start", "stop", "restart", "reload"].into_iter().filter_map(for_missing_path),
+        );
 
         let mut program = definition();
         for hint in &hints {
@@ -253,11 +270,16 @@ mod tests {
         }
 
         for (commands, options, hint) in FOREIGN_OPTIONS {
-            for (command, option) in commands.iter().flat_map(|name| options.iter().map(move |it| (name, it)))
+            for (command, option) in
+                commands.iter().flat_map(|name| options.iter().map(move |it| (name, it)))
             {
                 let line = format!("woodward {command} {option}");
                 let error = program.try_get_matches_from_mut(line.split_whitespace()).err();
-                assert_eq!(error.map(|error| error.kind()), Some(ErrorKind::UnknownArgument), "{line}");
+                assert_eq!(
+                    error.map(|error| error.kind()),
+                    Some(ErrorKind::UnknownArgument),
+                    "{line}"
+                );
                 assert_eq!(for_unknown_argument(command, option), Some(*hint), "{line}");
             }
         }

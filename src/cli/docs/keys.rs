@@ -1,5 +1,5 @@
-//! `woodward help KEY`: explains a key of a tree file or a setting, from the tables that the parsers use,
-//! or a term of the glossary.
+//! `woodward help KEY`: explains a key of a tree file or a setting, from the tables that the
+//! parsers use, or a term of the glossary.
 
 use super::hints;
 use crate::control::resolve;
@@ -48,19 +48,22 @@ fn entries() -> Vec<Entry> {
     entries
 }
 
-/// Removes the headers that a user may write before a key. They also tell a key from a command of that name.
+/// Removes the headers that a user may write before a key. They also tell a key from a command of
+/// that name.
 fn without_header(name: &str) -> &str {
-    let rest = ["child.", "defaults.", "template."].iter().find_map(|header| name.strip_prefix(header));
+    let rest =
+        ["child.", "defaults.", "template."].iter().find_map(|header| name.strip_prefix(header));
     rest.map_or(name, without_header)
 }
 
-/// Returns the help for the keys with this name. If no key has it as its full name, the keys inside tables
-/// count too.
+/// Returns the help for the keys with this name. If no key has it as its full name, the keys inside
+/// tables count too.
 pub(in crate::cli) fn explain(name: &str) -> Option<String> {
     let entries = entries();
     let wanted = without_header(name);
     let suffix = format!(".{wanted}");
-    let mut pages: Vec<String> = entries.iter().filter(|entry| entry.name == wanted).map(page).collect();
+    let mut pages: Vec<String> =
+        entries.iter().filter(|entry| entry.name == wanted).map(page).collect();
     pages.extend(setting_page(name.strip_prefix("settings.").unwrap_or(name)));
     if pages.is_empty() {
         pages.extend(entries.iter().filter(|entry| entry.name.ends_with(&suffix)).map(page));
@@ -74,7 +77,10 @@ pub(in crate::cli) fn define(term: &str) -> Option<String> {
     include_str!("../../../docs/concepts/glossary.md").lines().find_map(|line| {
         let (link, meaning) = line.strip_prefix("| [")?.strip_suffix(" |")?.split_once(" | ")?;
         let (terms, _) = link.split_once("](")?;
-        terms.split(", ").any(|known| known == term).then(|| heading(term, &meaning.replace('*', "")))
+        terms
+            .split(", ")
+            .any(|known| known == term)
+            .then(|| heading(term, &meaning.replace('*', "")))
     })
 }
 
@@ -86,7 +92,9 @@ pub(super) fn is_key(name: &str) -> bool {
 /// Returns the line that precedes the help of a command if a key has the same name.
 pub(in crate::cli) fn pointer(command: &str) -> Option<String> {
     if SECTIONS.iter().any(|(_, keys)| keys::find(keys, command).is_some()) {
-        return Some(format!("For the key `{command}` of a tree file, see: woodward help child.{command}\n"));
+        return Some(format!(
+            "For the key `{command}` of a tree file, see: woodward help child.{command}\n"
+        ));
     }
     let setting = SETTINGS.iter().find(|setting| setting.name == command);
     setting.map(|_| format!("For the setting `{command}`, see: woodward help settings.{command}\n"))
@@ -99,7 +107,8 @@ pub(in crate::cli) fn unknown(name: &str, commands: &[&str]) -> Failure {
     let of_trees = entries.iter().flat_map(|entry| [entry.name.as_str(), entry.key.name]);
     let names = of_trees.chain(SETTINGS.iter().map(|setting| setting.name));
 
-    let foreign = describe_foreign_key(wanted, names.clone()).or_else(|| hints::for_foreign_command(name));
+    let foreign =
+        describe_foreign_key(wanted, names.clone()).or_else(|| hints::for_foreign_command(name));
     let needless = || why_unnecessary(wanted).map(|why| format!("it is not needed: {why}"));
     let nearest = || {
         // `suggest_key` takes a single name, and would accept any key inside a known table.
@@ -108,22 +117,27 @@ pub(in crate::cli) fn unknown(name: &str, commands: &[&str]) -> Failure {
         } else {
             suggest_key(wanted, names.chain(commands.iter().copied()))?
         };
-        let is_typo_of_command = resolve::nearest(name, commands.iter().copied()) == Some(near.as_str());
-        let is_hidden_by_command = commands.contains(&near.as_str()) && is_key(&format!("child.{near}"));
+        let is_typo_of_command =
+            resolve::nearest(name, commands.iter().copied()) == Some(near.as_str());
+        let is_hidden_by_command =
+            commands.contains(&near.as_str()) && is_key(&format!("child.{near}"));
         let header = if is_hidden_by_command && !is_typo_of_command { "child." } else { "" };
         Some(format!("woodward help {header}{near}"))
     };
 
     let hint = foreign.map(str::to_owned).or_else(needless).or_else(nearest);
-    let lists =
-        || "woodward help lists the commands, and woodward help child lists the keys of a service".into();
+    let lists = || {
+        "woodward help lists the commands, and woodward help child lists the keys of a service"
+            .into()
+    };
     Failure::usage(format!("unknown command or key {name:?}")).hint(hint.unwrap_or_else(lists))
 }
 
 fn page(entry: &Entry) -> String {
     let Entry { name, key, sections } = entry;
     let is_of_service = sections.contains(&SECTIONS[0].0);
-    let apply = keys::find_of_service(name).filter(|_| is_of_service).map(|found| found.meaning.apply);
+    let apply =
+        keys::find_of_service(name).filter(|_| is_of_service).map(|found| found.meaning.apply);
 
     let mut page = heading(name, key.about);
     page += &row("Where", &sections.join(", "));
@@ -149,9 +163,16 @@ fn page(entry: &Entry) -> String {
 /// Describes each key inside the table `name` briefly.
 fn inner_keys(name: &str, keys: Keys) -> String {
     let describe = |key: &Key| {
-        let default =
-            if key.default.is_empty() { String::new() } else { format!(" Default: {}.", key.default) };
-        format!("\n  {name}.{}\n{}", key.name, wrap_indented(&format!("      {}{default}", key.about), 6))
+        let default = if key.default.is_empty() {
+            String::new()
+        } else {
+            format!(" Default: {}.", key.default)
+        };
+        format!(
+            "\n  {name}.{}\n{}",
+            key.name,
+            wrap_indented(&format!("      {}{default}", key.about), 6)
+        )
     };
     keys.iter().copied().flatten().map(describe).collect()
 }

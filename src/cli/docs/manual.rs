@@ -1,5 +1,5 @@
-//! `woodward manual DIR`: writes the manual pages, for packagers. They are generated from the command-line
-//! definition and the tables of keys.
+//! `woodward manual DIR`: writes the manual pages, for packagers. They are generated from the
+//! command-line definition and the tables of keys.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,8 @@ pub fn run(args: &Args) -> ExitCode {
     let cannot = |error: std::io::Error| {
         Failure::new(Code::Failed, format!("cannot write to {}: {error}", args.directory.display()))
     };
-    let written = if args.markdown { write_markdown(&args.directory) } else { write(&args.directory) };
+    let written =
+        if args.markdown { write_markdown(&args.directory) } else { write(&args.directory) };
     report::end(written.map(|()| Code::Done).map_err(cannot))
 }
 
@@ -50,9 +51,11 @@ fn write_pages(command: &clap::Command, path: &str, directory: &Path) -> std::io
         write_pages(below, &help::join(path, below.get_name()), directory)?;
     }
     let name = page_name(path);
-    // `Command` needs a `'static` name. Leaking it is harmless, because the program is about to exit.
+    // `Command` needs a `'static` name. Leaking it is harmless, because the program is about to
+    // exit.
     let title: &'static str = name.clone().leak();
-    let man = Man::new(command.clone().name(title)).source(format!("woodward {}", env!("CARGO_PKG_VERSION")));
+    let man = Man::new(command.clone().name(title))
+        .source(format!("woodward {}", env!("CARGO_PKG_VERSION")));
     let mut page = Vec::new();
     man.render_title(&mut page)?;
     man.render_name_section(&mut page)?;
@@ -78,7 +81,10 @@ fn item(term: &str, text: &str) -> String {
 /// Returns the section COMMANDS, which has the groups of `woodward --help` on the main page.
 fn subcommands(command: &clap::Command, path: &str) -> String {
     let entry = |below: &clap::Command| {
-        item(&format!("{}(1)", page_name(&help::join(path, below.get_name()))), &help::summary(below))
+        item(
+            &format!("{}(1)", page_name(&help::join(path, below.get_name()))),
+            &help::summary(below),
+        )
     };
     let mut list = String::new();
     if path.is_empty() {
@@ -95,7 +101,9 @@ fn subcommands(command: &clap::Command, path: &str) -> String {
 /// Returns the sections from EXIT STATUS to SEE ALSO.
 fn closing_sections(path: &str) -> String {
     let mut text = ".SH EXIT STATUS\n".to_owned();
-    text.extend(help::EXIT_STATUS.iter().map(|(code, about)| item(&code.number().to_string(), about)));
+    text.extend(
+        help::EXIT_STATUS.iter().map(|(code, about)| item(&code.number().to_string(), about)),
+    );
     if path.is_empty() || path == "run" {
         text += ".PP\n";
         text += &escape_troff(
@@ -111,7 +119,10 @@ fn closing_sections(path: &str) -> String {
     text += ".SH EXAMPLES\n";
     for example in help::examples(path) {
         let line = escape_troff(&example.line).replace('\'', "\\(aq").replace('~', "\\(ti");
-        text += &format!(".PP\n{}:\n.PP\n.RS 4\n.nf\n{line}\n.fi\n.RE\n", escape_troff(example.purpose));
+        text += &format!(
+            ".PP\n{}:\n.PP\n.RS 4\n.nf\n{line}\n.fi\n.RE\n",
+            escape_troff(example.purpose)
+        );
     }
     text += ".SH SEE ALSO\n";
     if !path.is_empty() {
@@ -123,9 +134,9 @@ fn closing_sections(path: &str) -> String {
 /// Escapes text so that troff does not interpret any of it as a request.
 fn escape_troff(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
-    let first = text
-        .lines()
-        .map(|line| if line.starts_with(['.', '\'']) { format!("\\&{line}") } else { line.to_owned() });
+    let first = text.lines().map(|line| {
+        if line.starts_with(['.', '\'']) { format!("\\&{line}") } else { line.to_owned() }
+    });
     first.collect::<Vec<_>>().join("\n")
 }
 
@@ -146,8 +157,10 @@ fn settings_page() -> String {
     page += "\n.SH KEYS\n";
     for key in KEYS {
         let default = if key.default.is_empty() { "empty" } else { key.default };
-        page +=
-            &item(key.name, &format!("{}\nDefault: {default}. Allowed: {}.", key.about, key.takes.allowed()));
+        page += &item(
+            key.name,
+            &format!("{}\nDefault: {default}. Allowed: {}.", key.about, key.takes.allowed()),
+        );
     }
     page + ".SH SEE ALSO\n.BR woodward (1),\n.BR woodward\\-tree (5)\n"
 }
@@ -171,7 +184,8 @@ fn tree_file_page() -> String {
     for (title, keys) in places {
         page += &format!(".SH {title}\n");
         for (name, key) in keys.and_then(serde_json::Value::as_object).into_iter().flatten() {
-            let about = key.get("description").and_then(serde_json::Value::as_str).unwrap_or_default();
+            let about =
+                key.get("description").and_then(serde_json::Value::as_str).unwrap_or_default();
             page += &format!(".TP\n.B {}\n{}\n", escape_troff(name), escape_troff(about));
         }
     }
@@ -186,7 +200,9 @@ mod tests {
     fn the_manual_covers_commands_settings_and_tree_keys() {
         let directory = tempfile::tempdir().expect("a directory can be made");
         write(directory.path()).expect("the pages are written");
-        let read = |name: &str| fs::read_to_string(directory.path().join(name)).expect("the page is there");
+        let read = |name: &str| {
+            fs::read_to_string(directory.path().join(name)).expect("the page is there")
+        };
         for page in ["woodward.1", "woodward-run.1", "woodward-units-generate.1"] {
             for section in ["SYNOPSIS", "EXIT STATUS", "ENVIRONMENT", "FILES", "EXAMPLES"] {
                 assert!(read(page).contains(&format!(".SH {section}\n")), "{page}: {section}");

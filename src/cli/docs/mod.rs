@@ -1,4 +1,5 @@
-//! What the command line says about itself: help for commands and keys, hints, manual pages and the reference.
+//! What the command line says about itself: help for commands and keys, hints, manual pages and the
+//! reference.
 
 pub(super) mod help;
 pub(super) mod hints;

@@ -1,4 +1,5 @@
-//! The Markdown reference of commands and settings, generated from the help texts and the table of settings.
+//! The Markdown reference of commands and settings, generated from the help texts and the table of
+//! settings.
 
 use clap::{Arg, Command};
 
@@ -19,8 +20,7 @@ Besides these keys, a file may end with a `[hosts]` table. Each of its keys name
 `antennas = [\"dv01\", \"dv02\"]`.
 ";
 
-const GENERATED: &str =
-    "<!-- Generated from the program. To update: WOODWARD_UPDATE=1 cargo test --test main cli::help:: -->";
+const GENERATED: &str = "<!-- Generated from the program. To update: WOODWARD_UPDATE=1 cargo test --test main cli::help:: -->";
 
 /// Returns `docs/reference/commands.md`.
 pub(in crate::cli) fn commands(program: &Command) -> String {
@@ -37,9 +37,14 @@ pub(in crate::cli) fn commands(program: &Command) -> String {
     for (heading, mut commands) in help::groups(program) {
         commands.retain(|command| command.get_name() != "help");
         let link = |command: &&Command| format!("[`{0}`](#woodward-{0})", command.get_name());
-        page += &format!("| {heading} | {} |\n", commands.iter().map(link).collect::<Vec<_>>().join(", "));
+        page += &format!(
+            "| {heading} | {} |\n",
+            commands.iter().map(link).collect::<Vec<_>>().join(", ")
+        );
         sections += &format!("\n## {heading}\n");
-        sections.extend(commands.iter().map(|command| section(command, command.get_name(), &[&common])));
+        sections.extend(
+            commands.iter().map(|command| section(command, command.get_name(), &[&common])),
+        );
     }
     page += &format!(
         "\n## Common options\n\nEach command names the common options that it accepts.\n{}",
@@ -55,7 +60,8 @@ pub(in crate::cli) fn commands(program: &Command) -> String {
     page
 }
 
-/// An option is described only once if at least this many commands have it with the same description.
+/// An option is described only once if at least this many commands have it with the same
+/// description.
 const MIN_SHARING: usize = 4;
 
 /// Options that several commands have, and that are described in one place.
@@ -67,8 +73,9 @@ struct Shared {
 }
 
 impl Shared {
-    /// Finds the options that `commands` share, apart from those that are described in `above`. If a name has
-    /// several descriptions, only the most frequent one is shared, so that the name identifies it.
+    /// Finds the options that `commands` share, apart from those that are described in `above`. If
+    /// a name has several descriptions, only the most frequent one is shared, so that the name
+    /// identifies it.
     fn among<'c>(
         commands: impl Iterator<Item = &'c Command>,
         title: &str,
@@ -93,8 +100,10 @@ impl Shared {
 
 /// Returns the arguments that the reference lists, with the positional ones first.
 fn arguments(command: &Command) -> Vec<&Arg> {
-    let mut arguments: Vec<&Arg> =
-        command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_id() != "help").collect();
+    let mut arguments: Vec<&Arg> = command
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set() && arg.get_id() != "help")
+        .collect();
     arguments.stable_sort_by_key(|arg| !arg.is_positional());
     arguments
 }
@@ -114,18 +123,29 @@ fn table(rows: &[String]) -> String {
 
 /// Describes a command and its subcommands. Options that are in `above` are only named.
 fn section(command: &Command, path: &str, above: &[&Shared]) -> String {
-    let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
+    let about = command
+        .get_long_about()
+        .or(command.get_about())
+        .map(ToString::to_string)
+        .unwrap_or_default();
     let usage = command.clone().render_usage().to_string();
     let usage: Vec<&str> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
-    let mut text =
-        format!("\n### woodward {path}\n\n{}\n\n```text\n{}\n```\n", escape(&about), usage.join("\n"));
+    let mut text = format!(
+        "\n### woodward {path}\n\n{}\n\n```text\n{}\n```\n",
+        escape(&about),
+        usage.join("\n")
+    );
 
     let mut own = arguments(command);
     let mut references = String::new();
     for shared in above {
         let is_shared = |arg: &&Arg| shared.rows.contains(&argument(arg));
-        let names: Vec<String> =
-            own.iter().copied().filter(is_shared).map(|arg| format!("`{}`", option_name(arg))).collect();
+        let names: Vec<String> = own
+            .iter()
+            .copied()
+            .filter(is_shared)
+            .map(|arg| format!("`{}`", option_name(arg)))
+            .collect();
         if !names.is_empty() {
             references += &format!("\n{}: {}\n", shared.link, names.join(", "));
         }
@@ -138,7 +158,8 @@ fn section(command: &Command, path: &str, above: &[&Shared]) -> String {
         text += &format!("\n{}\n", escape(&note.to_string()));
     }
     if !command.has_subcommands() {
-        // The purpose of each example is left out, because it repeats the description of the command or an option.
+        // The purpose of each example is left out, because it repeats the description of the
+        // command or an option.
         let mut lines: Vec<String> = Vec::new();
         for example in help::examples(path) {
             if !lines.contains(&example.line) {
@@ -149,22 +170,26 @@ fn section(command: &Command, path: &str, above: &[&Shared]) -> String {
     }
 
     let anchor = format!("woodward-{}", path.replace(' ', "-"));
-    let shared = Shared::among(help::visible(command), &format!("Options of `{path}`"), &anchor, above);
+    let shared =
+        Shared::among(help::visible(command), &format!("Options of `{path}`"), &anchor, above);
     if !shared.rows.is_empty() {
         text += &format!("\nSeveral subcommands accept these options:\n{}", table(&shared.rows));
     }
     let above = [above, &[&shared]].concat();
     text.extend(
-        help::visible(command).map(|below| section(below, &help::join(path, below.get_name()), &above)),
+        help::visible(command)
+            .map(|below| section(below, &help::join(path, below.get_name()), &above)),
     );
     text
 }
 
 /// Returns the table row of an option or a positional argument.
 fn argument(arg: &Arg) -> String {
-    let short = arg.get_short().filter(|_| arg.get_long().is_some()).map(|short| format!("-{short}, "));
+    let short =
+        arg.get_short().filter(|_| arg.get_long().is_some()).map(|short| format!("-{short}, "));
     let name = format!("{}{arg}", short.unwrap_or_default()).replace('|', "\\|");
-    let mut about = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
+    let mut about =
+        arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
     if arg.get_action().takes_values() {
         let possible = arg.get_possible_values();
         let values: Vec<&str> =
@@ -172,11 +197,15 @@ fn argument(arg: &Arg) -> String {
         if !values.is_empty() && !arg.is_hide_possible_values_set() {
             about += &format!(" [possible values: {}]", values.join(", "));
         }
-        if let Some(default) = arg.get_default_values().first().filter(|_| !arg.is_hide_default_value_set()) {
+        if let Some(default) =
+            arg.get_default_values().first().filter(|_| !arg.is_hide_default_value_set())
+        {
             about += &format!(" [default: {}]", default.to_string_lossy());
         }
     }
-    about.extend(arg.get_visible_aliases().into_iter().flatten().map(|alias| format!(" [alias: --{alias}]")));
+    about.extend(
+        arg.get_visible_aliases().into_iter().flatten().map(|alias| format!(" [alias: --{alias}]")),
+    );
     format!("| `{name}` | {} |\n", cell(&about))
 }
 
@@ -189,7 +218,8 @@ pub(in crate::cli) fn settings() -> String {
          | Key | Default | Description | Allowed values |\n|---|---|---|---|\n"
     );
     for key in KEYS {
-        let default = if key.default.is_empty() { "empty".to_owned() } else { format!("`{}`", key.default) };
+        let default =
+            if key.default.is_empty() { "empty".to_owned() } else { format!("`{}`", key.default) };
         page += &format!(
             "| `{}` | {default} | {} | {} |\n",
             key.name,

@@ -1,4 +1,5 @@
-//! `apply -H`: sends each host its files, checks them on all hosts, and only then applies them host by host.
+//! `apply -H`: sends each host its files, checks them on all hosts, and only then applies them host
+//! by host.
 
 use std::path::{Path, PathBuf};
 
@@ -32,12 +33,18 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
 
     let hosts = revisions::survey(site).await?;
     // Each host has another last apply, so undoing that one would leave the site mixed.
-    if is_undo && !site.is_single && !site.invocation.has("expect") && rollout::last(site, &hosts).is_some() {
+    if is_undo
+        && !site.is_single
+        && !site.invocation.has("expect")
+        && rollout::last(site, &hosts).is_some()
+    {
         return rollback::of_surveyed(site, &hosts).await;
     }
 
     let mut planned = Vec::new();
-    for (number, host) in hosts.iter().enumerate().filter(|(_, host)| !revisions::lacks_tree(site, host)) {
+    for (number, host) in
+        hosts.iter().enumerate().filter(|(_, host)| !revisions::lacks_tree(site, host))
+    {
         if let Some(survey) = host.survey() {
             planned.extend(steps(site, source, number, &host.name, survey)?);
         }
@@ -52,14 +59,18 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         ))
         .hint("put each host's tree files into a subdirectory that has the host's name"));
     }
-    let why_idle =
-        if is_undo { "no such tree runs on this host" } else { "the directory has no file for this host" };
+    let why_idle = if is_undo {
+        "no such tree runs on this host"
+    } else {
+        "the directory has no file for this host"
+    };
     (0..hosts.len()).for_each(|number| change.skip(number, why_idle));
 
     let id = (!is_undo && !site.invocation.has("remove"))
         .then(|| identity::identify(site, &hosts, source, &planned));
     for one in &mut planned {
-        let has_revisions = hosts[one.host].survey().is_some_and(|survey| survey.revisions.is_some());
+        let has_revisions =
+            hosts[one.host].survey().is_some_and(|survey| survey.revisions.is_some());
         if let (Some(id), true, Request::Run(command) | Request::Apply(_, command)) =
             (&id, has_revisions, &mut one.step.request)
         {
@@ -102,8 +113,10 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
 /// Counts the revisions of a rollout that have failed.
 fn failures(hosts: &[Surveyed], id: &str) -> usize {
     let all = super::site::surveys(hosts).flat_map(|survey| survey.revisions.iter().flatten());
-    all.filter(|it| it.rollout.as_deref() == Some(id) && matches!(it.state.as_str(), "failed" | "refused"))
-        .count()
+    all.filter(|it| {
+        it.rollout.as_deref() == Some(id) && matches!(it.state.as_str(), "failed" | "refused")
+    })
+    .count()
 }
 
 /// Returns the check and the apply of each tree file for a host.
@@ -137,7 +150,8 @@ fn steps(
         };
 
         let preview = (words.len() == 1).then_some(Preview::Reread(vars));
-        let check = Request::Run(site.command(invocation.clone().with("dry-run", None).words(arguments)));
+        let check =
+            Request::Run(site.command(invocation.clone().with("dry-run", None).words(arguments)));
         let step = Step { description: words.join(" "), request };
         return Ok(vec![Planned { host: number, tree, preview, check, step }]);
     };
@@ -166,10 +180,15 @@ fn steps(
 
     // Files that include each other are all checked, so that the host reports the error.
     let has_root = bundles.iter().any(|(_, bundle)| !is_included(&bundle.name));
-    Ok(bundles.iter().filter(|(_, bundle)| !has_root || !is_included(&bundle.name)).map(step).collect())
+    Ok(bundles
+        .iter()
+        .filter(|(_, bundle)| !has_root || !is_included(&bundle.name))
+        .map(step)
+        .collect())
 }
 
-/// Returns the tree files for a host: `source` itself, or the files in its subdirectory for that host.
+/// Returns the tree files for a host: `source` itself, or the files in its subdirectory for that
+/// host.
 fn files_for(source: &Path, host: &str, survey: &Survey) -> Result<Vec<PathBuf>, Failure> {
     if !source.is_dir() {
         return Ok(vec![source.to_owned()]);
@@ -177,10 +196,12 @@ fn files_for(source: &Path, host: &str, survey: &Survey) -> Result<Vec<PathBuf>,
     let given = host.rsplit('@').next().unwrap_or(host);
     // The host reports its other names, so they must not lead out of the directory.
     let names = [Some(given), survey.node.as_deref(), Some(&survey.host)].into_iter().flatten();
-    let mut dirs = names.filter(|name| crate::daemon::trees::is_id(name)).map(|name| source.join(name));
+    let mut dirs =
+        names.filter(|name| crate::daemon::trees::is_id(name)).map(|name| source.join(name));
     let Some(dir) = dirs.find(|dir| dir.is_dir()) else { return Ok(Vec::new()) };
-    let mut files = crate::util::input::list(&dir)
-        .map_err(|error| Failure::new(Code::Config, format!("cannot read {}: {error}", dir.display())))?;
+    let mut files = crate::util::input::list(&dir).map_err(|error| {
+        Failure::new(Code::Config, format!("cannot read {}: {error}", dir.display()))
+    })?;
     files.retain(|file| is_toml(file));
     files.stable_sort();
     Ok(files)

@@ -1,5 +1,5 @@
-//! `woodward bridge`: the hidden command that ssh runs on a host. It serves the requests of `-H` on standard
-//! input and output.
+//! `woodward bridge`: the hidden command that ssh runs on a host. It serves the requests of `-H` on
+//! standard input and output.
 //!
 //! It can do nothing that its user could not do in a shell.
 #![allow(
@@ -29,7 +29,9 @@ use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::deploy::{Deploy, Finished, Outcome};
 use crate::control::hosts::install::Installation;
 use crate::control::hosts::mux::Mux;
-use crate::control::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert};
+use crate::control::hosts::protocol::{
+    self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert,
+};
 use crate::control::hosts::revert::{Retiring, describe_named_files};
 use crate::control::message::Problem;
 use crate::control::places::check_listener;
@@ -38,7 +40,8 @@ use crate::util::report::{self, Code, Failure};
 use crate::util::task::{spawn, spawn_blocking};
 use crate::util::values::quantities::duration;
 
-/// How long the services of a first deployment may take to prove themselves, after the unit has started.
+/// How long the services of a first deployment may take to prove themselves, after the unit has
+/// started.
 const FIRST_START_WAIT: &str = "1h";
 const UNIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -94,7 +97,10 @@ fn nonblocking(fd: BorrowedFd<'_>) -> io::Result<OwnedFd> {
 }
 
 /// Serves one request. A command holds a read lock on `deploying` until it has finished.
-async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>) -> io::Result<()> {
+async fn answer(
+    mut channel: BufReader<DuplexStream>,
+    deploying: Arc<RwLock<()>>,
+) -> io::Result<()> {
     let (sender, mut outputs) = mpsc::channel(64);
     let request = match protocol::read(&mut channel).await? {
         Request::Survey(query) => {
@@ -130,7 +136,9 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
     let (mut reader, mut writer) = tokio::io::split(channel);
     let forward = async {
         while let Some(output) = outputs.recv().await {
-            if let Some(output) = own_waits.filter(output).await.filter(|output| !is_files_read(output)) {
+            if let Some(output) =
+                own_waits.filter(output).await.filter(|output| !is_files_read(output))
+            {
                 protocol::write(&mut writer, &output).await?;
             }
         }
@@ -144,7 +152,8 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
     tokio::select! {
         () = work => {}
         _ = forward => {}
-        // The client has closed the channel. Dropping the work kills the command, unless it is a deploy.
+        // The client has closed the channel. Dropping the work kills the command, unless it is a
+        // deploy.
         _ = reader.read_u8() => {}
     }
 
@@ -154,7 +163,9 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
 
 /// Runs a woodward command and returns its exit code.
 async fn execute(command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
-    let cannot = |error: io::Error| Problem::with_code(Code::Failed, format!("cannot run woodward: {error}"));
+    let cannot = |error: io::Error| {
+        Problem::with_code(Code::Failed, format!("cannot run woodward: {error}"))
+    };
     let spawn = || {
         let (stdout, stdout_writer) = io::pipe()?;
         let (stderr, stderr_writer) = io::pipe()?;
@@ -175,11 +186,20 @@ async fn execute(command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8,
         forward_lines(stdout, Output::Stdout, outputs),
         forward_lines(stderr, parse_stderr, outputs)
     );
-    let code = process.exit_status(Duration::MAX).await.and_then(|status| u8::try_from(status.code()?).ok());
-    code.ok_or_else(|| Problem::with_code(Code::TryAgain, "cannot get the result: the command was killed"))
+    let code = process
+        .exit_status(Duration::MAX)
+        .await
+        .and_then(|status| u8::try_from(status.code()?).ok());
+    code.ok_or_else(|| {
+        Problem::with_code(Code::TryAgain, "cannot get the result: the command was killed")
+    })
 }
 
-async fn forward_lines(pipe: pipe::Receiver, wrap: fn(String) -> Output, outputs: &mpsc::Sender<Output>) {
+async fn forward_lines(
+    pipe: pipe::Receiver,
+    wrap: fn(String) -> Output,
+    outputs: &mpsc::Sender<Output>,
+) {
     let mut lines = BufReader::new(pipe).split(b'\n');
     while let Ok(Some(line)) = lines.next_segment().await {
         if outputs.send(wrap(String::from_utf8_lossy(&line).into_owned())).await.is_err() {
@@ -188,8 +208,8 @@ async fn forward_lines(pipe: pipe::Receiver, wrap: fn(String) -> Output, outputs
     }
 }
 
-/// Recognizes the errors among the lines on standard error. A command prints them as JSON when it has a
-/// requester.
+/// Recognizes the errors among the lines on standard error. A command prints them as JSON when it
+/// has a requester.
 fn parse_stderr(line: String) -> Output {
     #[derive(Deserialize)]
     struct Error {
@@ -198,7 +218,9 @@ fn parse_stderr(line: String) -> Output {
         code: u8,
     }
     match serde_json::from_str(&line) {
-        Ok(Error { error, hint, code }) => Output::Error(Problem { hint, ..Problem::new(code, error) }),
+        Ok(Error { error, hint, code }) => {
+            Output::Error(Problem { hint, ..Problem::new(code, error) })
+        }
         Err(_) => Output::Stderr(line),
     }
 }
@@ -212,7 +234,9 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
 ) -> Result<T, Problem> {
     let result = spawn_blocking(work).await;
-    result.unwrap_or_else(|error| Err(Problem::with_code(Code::Failed, format!("cannot apply: {error}"))))
+    result.unwrap_or_else(|error| {
+        Err(Problem::with_code(Code::Failed, format!("cannot apply: {error}")))
+    })
 }
 
 async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
@@ -263,8 +287,8 @@ async fn apply(
     detached(work, timeout, deploying).await
 }
 
-/// Stores the first tree of a host, and starts woodward's unit. If the tree is not up within `limit`, or not at
-/// all, the host becomes empty again, so that the command can be repeated.
+/// Stores the first tree of a host, and starts woodward's unit. If the tree is not up within
+/// `limit`, or not at all, the host becomes empty again, so that the command can be repeated.
 async fn deploy_first(
     host: EmptyHost,
     bundle: Bundle,
@@ -274,7 +298,9 @@ async fn deploy_first(
 ) -> Result<u8, Problem> {
     let waits = !command.args.iter().any(|arg| arg == "--no-wait");
     let (preparing, starting) = (host.clone(), host.clone());
-    let stored = blocking(move || preparing.prepare(&bundle)?.store().inspect(|_| preparing.reset())).await?;
+    let stored =
+        blocking(move || preparing.prepare(&bundle)?.store().inspect(|_| preparing.reset()))
+            .await?;
 
     let start = async {
         blocking(move || starting.start(waits)).await?;
@@ -288,14 +314,19 @@ async fn deploy_first(
             problem = wait_for_restart(&host) => Err(problem),
         }
     };
-    let code = tokio::time::timeout(limit.unwrap_or(Duration::MAX), watched).await.unwrap_or_else(|_| {
-        Err(Problem::with_code(Code::TryAgain, "cannot apply: the tree was not up before the timeout"))
-    });
+    let code =
+        tokio::time::timeout(limit.unwrap_or(Duration::MAX), watched).await.unwrap_or_else(|_| {
+            Err(Problem::with_code(
+                Code::TryAgain,
+                "cannot apply: the tree was not up before the timeout",
+            ))
+        });
 
     if !matches!(code, Ok(0)) {
         blocking(move || host.stop().and_then(|()| stored.undo())).await?;
-        let _ =
-            outputs.send(Output::Stderr("the tree was stopped, and its files were removed".to_owned())).await;
+        let _ = outputs
+            .send(Output::Stderr("the tree was stopped, and its files were removed".to_owned()))
+            .await;
     }
     code
 }
@@ -326,7 +357,9 @@ async fn revert(
             let message = match retiring {
                 _ if code != 0 => None,
                 Some(retiring) => blocking(move || retiring.finish()).await?,
-                None => Some("warning: the tree's file stays, because this user cannot find it".to_owned()),
+                None => Some(
+                    "warning: the tree's file stays, because this user cannot find it".to_owned(),
+                ),
             };
             if let Some(message) = message {
                 let _ = outputs.send(Output::Stderr(message)).await;
@@ -347,14 +380,15 @@ async fn revert(
     detached(work, timeout, deploying).await
 }
 
-/// Removes `--timeout`, which would end the command before the outcome is known, and returns its value.
+/// Removes `--timeout`, which would end the command before the outcome is known, and returns its
+/// value.
 fn take_timeout(command: &mut Command) -> Option<Duration> {
     let at = command.args.iter().position(|arg| arg.starts_with("--timeout="))?;
     duration(command.args.remove(at).split_once('=')?.1).ok()
 }
 
-/// Starts a deploy and waits for its exit code. The deploy goes on if this future is dropped or the timeout
-/// expires.
+/// Starts a deploy and waits for its exit code. The deploy goes on if this future is dropped or the
+/// timeout expires.
 async fn detached(
     work: impl Future<Output = Result<u8, Problem>> + Send + 'static,
     timeout: Option<Duration>,
@@ -373,8 +407,8 @@ async fn detached(
     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-/// Runs the command that puts stored files into effect, and restores the previous files unless the new ones
-/// are to stay.
+/// Runs the command that puts stored files into effect, and restores the previous files unless the
+/// new ones are to stay.
 async fn deploy(
     deploy: Deploy,
     lock: std::fs::File,
@@ -414,10 +448,14 @@ async fn deploy(
 
     if matches!(finished, Ok(Finished::RestoredForRollback)) && rolls_back {
         let has_succeeded = matches!(execute(rollback, outputs).await, Ok(0));
-        let result =
-            if has_succeeded { "rolled back to the previous files" } else { "the rollback failed too" };
+        let result = if has_succeeded {
+            "rolled back to the previous files"
+        } else {
+            "the rollback failed too"
+        };
         for problem in &mut errors {
-            problem.error = format!("{}; {result}", problem.error.lines().next().unwrap_or_default());
+            problem.error =
+                format!("{}; {result}", problem.error.lines().next().unwrap_or_default());
         }
     }
     for problem in errors {
@@ -430,7 +468,9 @@ async fn deploy(
 fn rollback_of(apply: &Command, tree: &str) -> Command {
     let shared = ["--socket=", "--timeout=", "--rollout=", "--json", "--now"];
     let mut args = vec!["rollback".to_owned(), "--message=rollback of a failed apply".to_owned()];
-    args.extend(apply.args.iter().filter(|arg| shared.iter().any(|it| arg.starts_with(it))).cloned());
+    args.extend(
+        apply.args.iter().filter(|arg| shared.iter().any(|it| arg.starts_with(it))).cloned(),
+    );
     args.push(tree.to_owned());
     Command { args, ..apply.clone() }
 }

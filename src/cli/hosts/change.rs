@@ -29,7 +29,8 @@ pub(super) struct Step {
 pub(super) struct Change<'a> {
     site: &'a Site,
     hosts: &'a [Surveyed],
-    /// The steps of each host, by stage. A stage begins when the previous one has finished on all hosts.
+    /// The steps of each host, by stage. A stage begins when the previous one has finished on all
+    /// hosts.
     stages: BTreeMap<usize, BTreeMap<usize, Vec<Step>>>,
     progress: Vec<Progress>,
 }
@@ -47,13 +48,19 @@ struct Progress {
 }
 
 impl<'a> Change<'a> {
-    /// Creates a change without steps. Hosts that did not answer the survey already have their result.
+    /// Creates a change without steps. Hosts that did not answer the survey already have their
+    /// result.
     pub(super) fn new(site: &'a Site, hosts: &'a [Surveyed]) -> Change<'a> {
         let progress = |host: &Surveyed| Progress {
             problem: host.answer.as_ref().err().cloned(),
             ..Progress::default()
         };
-        Change { site, hosts, stages: BTreeMap::new(), progress: hosts.iter().map(progress).collect() }
+        Change {
+            site,
+            hosts,
+            stages: BTreeMap::new(),
+            progress: hosts.iter().map(progress).collect(),
+        }
     }
 
     pub(super) fn add(&mut self, stage: usize, host: usize, step: Step) {
@@ -61,7 +68,8 @@ impl<'a> Change<'a> {
         self.stages.entry(stage).or_default().entry(host).or_default().push(step);
     }
 
-    /// Joins the stage `first` and all later ones into one. The steps of each host keep their order.
+    /// Joins the stage `first` and all later ones into one. The steps of each host keep their
+    /// order.
     pub(super) fn merge_stages_from(&mut self, first: usize) {
         for (host, steps) in self.stages.split_off(&first).into_values().flatten() {
             self.stages.entry(first).or_default().entry(host).or_default().extend(steps);
@@ -93,7 +101,11 @@ impl<'a> Change<'a> {
 
     /// Carries out the plan. Returns why any steps were skipped, or the signal that has
     /// interrupted it.
-    pub(super) async fn execute(&mut self, parallel: usize, keep_going: bool) -> Result<String, Signal> {
+    pub(super) async fn execute(
+        &mut self,
+        parallel: usize,
+        keep_going: bool,
+    ) -> Result<String, Signal> {
         let signals = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM]).ok();
         self.print_plan(parallel);
         let outcome = tokio::select! {
@@ -126,10 +138,14 @@ impl<'a> Change<'a> {
             match (back.problem, &mut own.problem) {
                 (None, _) => own.is_undone = back.planned > 0 && back.done == back.planned,
                 (Some(also), Some(problem)) if also.error == problem.error => {}
-                (Some(also), Some(problem)) => problem.error += &format!("\nnot rolled back: {}", also.error),
+                (Some(also), Some(problem)) => {
+                    problem.error += &format!("\nnot rolled back: {}", also.error)
+                }
                 (Some(problem), None) => {
-                    own.problem =
-                        Some(Problem { error: format!("not rolled back: {}", problem.error), ..problem });
+                    own.problem = Some(Problem {
+                        error: format!("not rolled back: {}", problem.error),
+                        ..problem
+                    });
                 }
             }
         }
@@ -139,7 +155,9 @@ impl<'a> Change<'a> {
     fn mark_interrupted(&mut self) {
         let is_deploy = matches!(self.site.invocation.command.as_str(), "apply" | "rollback");
         let command = if is_deploy { "revisions" } else { "status" };
-        for (host, progress) in self.hosts.iter().zip(&mut self.progress).filter(|(_, one)| one.is_running) {
+        for (host, progress) in
+            self.hosts.iter().zip(&mut self.progress).filter(|(_, one)| one.is_running)
+        {
             let hint = format!("woodward {command} -H {}", host.name);
             let error = "the command was interrupted, and the operation may continue on the host, \
                          unless it was still waiting for a busy service";
@@ -182,7 +200,8 @@ impl<'a> Change<'a> {
             }
         }
 
-        let why = first_failure.map(|number| format!("after the failure on {}", self.hosts[number].name));
+        let why =
+            first_failure.map(|number| format!("after the failure on {}", self.hosts[number].name));
         why.unwrap_or_default()
     }
 
@@ -190,9 +209,12 @@ impl<'a> Change<'a> {
     fn print_plan(&self, parallel: usize) {
         let steps = || {
             let stages = self.stages.values().enumerate();
-            stages.flat_map(|(stage, hosts)| hosts.iter().map(move |(host, steps)| (stage + 1, *host, steps)))
+            stages.flat_map(|(stage, hosts)| {
+                hosts.iter().map(move |(host, steps)| (stage + 1, *host, steps))
+            })
         };
-        let describe = |steps: &[Step]| steps.iter().map(|step| step.description.clone()).collect::<Vec<_>>();
+        let describe =
+            |steps: &[Step]| steps.iter().map(|step| step.description.clone()).collect::<Vec<_>>();
 
         if self.site.json {
             let object = |(stage, host, steps): (usize, usize, &Vec<Step>)| json!({"stage": stage, "host": self.hosts[host].name, "commands": describe(steps)});
@@ -216,7 +238,8 @@ impl<'a> Change<'a> {
             let stage = if self.stages.len() > 1 { format!("{stage}. ") } else { String::new() };
             let name = &self.hosts[host].name;
             let width = self.name_width();
-            text += &format!("  {stage}{name:<width$}  {}\n", printable(&describe(steps).join("; ")));
+            text +=
+                &format!("  {stage}{name:<width$}  {}\n", printable(&describe(steps).join("; ")));
         }
         print(&(text + "\n"));
     }
@@ -225,8 +248,9 @@ impl<'a> Change<'a> {
         self.hosts.iter().map(|host| host.name.len()).max().unwrap_or(0)
     }
 
-    /// Prints the result of each host, and returns the exit code. `why_skipped` is for hosts whose steps did not
-    /// run. Unless something has gone wrong, hosts with the same result share a line.
+    /// Prints the result of each host, and returns the exit code. `why_skipped` is for hosts whose
+    /// steps did not run. Unless something has gone wrong, hosts with the same result share a
+    /// line.
     pub(super) fn finish(self, why_skipped: &str) -> Code {
         let is_success = !self.has_problem();
         let mut text = if self.site.json || is_success { String::new() } else { "\n".to_owned() };
@@ -237,18 +261,24 @@ impl<'a> Change<'a> {
             self.hosts.iter().zip(&self.progress)
         {
             let (result, colour, reason) = match problem {
-                Some(problem) if host.answer.is_err() || problem.code == Code::TryAgain.number() => {
+                Some(problem)
+                    if host.answer.is_err() || problem.code == Code::TryAgain.number() =>
+                {
                     ("unknown", Colour::Yellow, problem.error.clone())
                 }
                 Some(problem) => ("failed", Colour::BoldRed, problem.error.clone()),
-                None if *is_undone => ("undone", Colour::Yellow, format!("rolled back {why_skipped}")),
+                None if *is_undone => {
+                    ("undone", Colour::Yellow, format!("rolled back {why_skipped}"))
+                }
                 None if *planned == 0 => {
                     ("skipped", Colour::Dim, note.clone().unwrap_or_else(|| why_skipped.to_owned()))
                 }
                 None if *done == 0 => ("skipped", Colour::Dim, why_skipped.to_owned()),
-                None if done < planned => {
-                    ("skipped", Colour::Dim, format!("{why_skipped}; {done} of {planned} steps are done"))
-                }
+                None if done < planned => (
+                    "skipped",
+                    Colour::Dim,
+                    format!("{why_skipped}; {done} of {planned} steps are done"),
+                ),
                 None if self.site.invocation.has("dry-run") => {
                     ("done", Colour::Green, "dry run; nothing was changed".to_owned())
                 }
@@ -293,11 +323,13 @@ impl<'a> Change<'a> {
 
 /// Waits for a signal. Returns `None` if signals cannot be received.
 async fn next_signal(signals: Option<&SignalPipe>) -> Option<Signal> {
-    let mut reader = pipe::Receiver::from_owned_fd(signals?.fd().try_clone_to_owned().ok()?).ok()?;
+    let mut reader =
+        pipe::Receiver::from_owned_fd(signals?.fd().try_clone_to_owned().ok()?).ok()?;
     Signal::try_from(i32::from(reader.read_u8().await.ok()?)).ok()
 }
 
-/// Prints to standard output. Errors are ignored, because a full disk must not end a change halfway.
+/// Prints to standard output. Errors are ignored, because a full disk must not end a change
+/// halfway.
 pub(super) fn print(text: &str) {
     let text = crate::util::report::for_stdout(text);
     let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes());
@@ -329,7 +361,9 @@ async fn perform(
             // The daemon does not know of the other hosts, nor that its files were replaced.
             if matches!(step.request, Request::Apply(..))
                 && let Some(hint) = problem.hint.as_mut()
-                && ["apply --undo", "woodward rollback"].iter().any(|command| hint.contains(command))
+                && ["apply --undo", "woodward rollback"]
+                    .iter()
+                    .any(|command| hint.contains(command))
             {
                 *hint = format!(
                     "fix the cause and apply again, or go back with woodward rollback -H {selection}"

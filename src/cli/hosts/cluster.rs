@@ -30,7 +30,11 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     }
 }
 
-async fn run_once(site: &Site, hosts: &[Surveyed], print: &mut dyn FnMut(&str)) -> Result<Code, Failure> {
+async fn run_once(
+    site: &Site,
+    hosts: &[Surveyed],
+    print: &mut dyn FnMut(&str),
+) -> Result<Code, Failure> {
     let host = choose(site, hosts)?;
     let (link, _) = host.answer.as_ref().map_err(|problem| failure_of(&host.name, problem))?;
     let invocation = site.invocation.clone().keeping(|option| option != "watch");
@@ -52,8 +56,8 @@ async fn run_once(site: &Site, hosts: &[Surveyed], print: &mut dyn FnMut(&str)) 
     }
 }
 
-/// Returns the node to run the command on. Without any, it is a host that may use Pacemaker, or that can
-/// explain the problem.
+/// Returns the node to run the command on. Without any, it is a host that may use Pacemaker, or
+/// that can explain the problem.
 fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failure> {
     let mut nodes: Vec<(&Surveyed, &Survey)> = hosts
         .iter()
@@ -72,10 +76,11 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failur
 
     // The owner of a group has the most events about it.
     nodes.stable_sort_by_key(|(_, survey)| {
-        let is_owner = survey.groups.iter().any(|group| Some(&group.name) == named && survey.owns(group));
+        let is_owner =
+            survey.groups.iter().any(|group| Some(&group.name) == named && survey.owns(group));
         // Only the owner can stop or start a group in failsafe mode. Everything else needs etcd.
-        let is_local =
-            is_owner && matches!(site.invocation.command.as_str(), "cluster stop" | "cluster start");
+        let is_local = is_owner
+            && matches!(site.invocation.command.as_str(), "cluster stop" | "cluster start");
         let is_cut_off = survey.groups.iter().any(|group| group.is_cut_off);
         (!is_current(survey), is_cut_off && !is_local, !is_owner)
     });
@@ -88,11 +93,12 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failur
     };
 
     if let Some((other, _)) = nodes.iter().find(|(_, other)| !is_same_cluster(survey, other)) {
-        let error =
-            format!("cannot choose a cluster: {} and {} are in different ones", chosen.name, other.name);
-        return Err(
-            Failure::usage(error).hint(format!("select the nodes of one cluster, as in -H {}", chosen.name))
+        let error = format!(
+            "cannot choose a cluster: {} and {} are in different ones",
+            chosen.name, other.name
         );
+        return Err(Failure::usage(error)
+            .hint(format!("select the nodes of one cluster, as in -H {}", chosen.name)));
     }
     Ok(chosen)
 }

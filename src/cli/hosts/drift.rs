@@ -1,5 +1,5 @@
-//! Finds the hosts that differ from their peers, or that would start something else after a reboot or a
-//! failover.
+//! Finds the hosts that differ from their peers, or that would start something else after a reboot
+//! or a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,11 +25,13 @@ struct Instance<'h> {
 }
 
 impl Instance<'_> {
-    /// Returns whether both should run the same. Hosts with files of their own share only the tree's ID, so
-    /// peers are the nodes of a failover group, and hosts that have had the same revision.
+    /// Returns whether both should run the same. Hosts with files of their own share only the
+    /// tree's ID, so peers are the nodes of a failover group, and hosts that have had the same
+    /// revision.
     fn is_peer(&self, other: &Instance<'_>) -> bool {
-        let is_shared =
-            |own: &Revision| own.took_effect() && other.ledger.iter().any(|it| it.digest == own.digest);
+        let is_shared = |own: &Revision| {
+            own.took_effect() && other.ledger.iter().any(|it| it.digest == own.digest)
+        };
         self.current.tree == other.current.tree
             && self.cluster == other.cluster
             && (self.cluster.is_some() || self.ledger.iter().any(is_shared))
@@ -38,17 +40,24 @@ impl Instance<'_> {
 
 fn instances<'h>(site: &Site, hosts: &'h [Surveyed]) -> Vec<Instance<'h>> {
     let mut all = Vec::new();
-    for (host, survey) in hosts.iter().filter_map(|host| Some((host.name.as_str(), host.survey()?))) {
+    for (host, survey) in hosts.iter().filter_map(|host| Some((host.name.as_str(), host.survey()?)))
+    {
         for ledger in rollout::ledgers(site, survey) {
             let Some(current) = ledger.iter().find(|revision| revision.in_effect) else { continue };
             let group = survey.groups.iter().find(|group| group.name == current.tree);
-            all.push(Instance { host, current, ledger, cluster: group.map(|group| group.cluster.as_str()) });
+            all.push(Instance {
+                host,
+                current,
+                ledger,
+                cluster: group.map(|group| group.cluster.as_str()),
+            });
         }
     }
     all
 }
 
-/// Returns a note for each set of peers that differ, and one if the last rollout has failed halfway.
+/// Returns a note for each set of peers that differ, and one if the last rollout has failed
+/// halfway.
 pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
     let all = instances(site, hosts);
     let mut sets: Vec<Vec<&Instance<'_>>> = Vec::new();
@@ -73,8 +82,10 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
             continue;
         }
 
-        let parts: Vec<String> =
-            by_digest.iter().map(|(digest, hosts)| format!("{digest} on {}", hosts.join(", "))).collect();
+        let parts: Vec<String> = by_digest
+            .iter()
+            .map(|(digest, hosts)| format!("{digest} on {}", hosts.join(", ")))
+            .collect();
         let among = match set[0].cluster {
             Some(_) => "its nodes, so a failover may start something else",
             None => "hosts that had the same revision",
@@ -100,9 +111,13 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
         }
 
         if !live.is_empty() && !failed.is_empty() {
-            let [on, off] = [&live, &failed].map(|hosts| Vec::from_iter(hosts.iter().copied()).join(", "));
+            let [on, off] =
+                [&live, &failed].map(|hosts| Vec::from_iter(hosts.iter().copied()).join(", "));
             let text = format!("the last rollout is live on {on}, but has failed on {off}");
-            notes.push(Note { hosts: live.union(&failed).map(|host| (*host).to_owned()).collect(), text });
+            notes.push(Note {
+                hosts: live.union(&failed).map(|host| (*host).to_owned()).collect(),
+                text,
+            });
         }
     }
 
@@ -114,7 +129,10 @@ pub(super) fn all(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
     let mut hosts_by_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for Instance { host, current, .. } in instances(site, hosts) {
         for notice in &current.notices {
-            hosts_by_text.entry(format!("{}: {notice}", current.tree)).or_default().push(host.to_owned());
+            hosts_by_text
+                .entry(format!("{}: {notice}", current.tree))
+                .or_default()
+                .push(host.to_owned());
         }
     }
     let own = hosts_by_text

@@ -1,5 +1,5 @@
-//! The first `apply -H` on a host. woodward's unit is skipped as long as it has no tree, so no daemon can take
-//! the files. The bridge stores them, and starts the unit.
+//! The first `apply -H` on a host. woodward's unit is skipped as long as it has no tree, so no
+//! daemon can take the files. The bridge stores them, and starts the unit.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,8 @@ pub(super) struct EmptyHost {
 }
 
 impl EmptyHost {
-    /// Returns `None` if a daemon runs, if a socket is chosen, or if the unit would start another tree too.
+    /// Returns `None` if a daemon runs, if a socket is chosen, or if the unit would start another
+    /// tree too.
     pub(super) fn find(socket: Option<&PathBuf>) -> Option<EmptyHost> {
         if socket.is_some() || Target::any().socket().is_some() {
             return None;
@@ -35,7 +36,10 @@ impl EmptyHost {
             .filter(|problem| problem.code == Code::NoDaemon.number())?;
 
         let scope = if nix::unistd::geteuid().is_root() { Scope::System } else { Scope::User };
-        let unit = Manager::new(scope, None).properties("UnitFileState,Environment", [UNIT]).ok()?.pop()?;
+        let unit = Manager::new(scope, None)
+            .properties("UnitFileState,Environment", [UNIT])
+            .ok()?
+            .pop()?;
         let variables = shlex::split(unit.get("Environment")).unwrap_or_default();
         let trees = match variables.iter().rev().find_map(|it| it.strip_prefix("WOODWARD_TREES=")) {
             Some(trees) => trees.into(),
@@ -49,7 +53,9 @@ impl EmptyHost {
     /// Checks a bundle, and describes what its deployment does.
     pub(super) fn prepare(&self, bundle: &Bundle) -> Result<Installation, Problem> {
         if !bundle.vars.is_empty() {
-            let error = format!("cannot use --var in the first deployment: {UNIT} starts without variables");
+            let error = format!(
+                "cannot use --var in the first deployment: {UNIT} starts without variables"
+            );
             return Err(Problem::with_code(Code::Usage, error)
                 .hint("put the values into [vars] of the tree file or of a layer"));
         }
@@ -59,10 +65,14 @@ impl EmptyHost {
         Ok(installation)
     }
 
-    /// Starts the unit. With `waits`, it returns when the daemon has reported the start of its trees.
+    /// Starts the unit. With `waits`, it returns when the daemon has reported the start of its
+    /// trees.
     pub(super) fn start(&self, waits: bool) -> Result<(), Problem> {
         let words: &[&str] = if waits { &["start"] } else { &["start", "--no-block"] };
-        Manager::new(self.scope, None).systemctl(words, [UNIT]).map(drop).map_err(|_| self.failure())
+        Manager::new(self.scope, None)
+            .systemctl(words, [UNIT])
+            .map(drop)
+            .map_err(|_| self.failure())
     }
 
     /// Makes systemd forget the earlier failures and restarts of the unit.
@@ -71,16 +81,25 @@ impl EmptyHost {
         let _ = Manager::new(self.scope, None).systemctl(&["reset-failed"], [UNIT]);
     }
 
-    /// Fails if systemd has restarted the unit since [`EmptyHost::reset`], as it does when a tree gives up.
+    /// Fails if systemd has restarted the unit since [`EmptyHost::reset`], as it does when a tree
+    /// gives up.
     pub(super) fn check_not_restarted(&self) -> Result<(), Problem> {
-        let units = Manager::new(self.scope, None).properties("NRestarts", [UNIT]).unwrap_or_default();
-        if units.iter().any(|unit| unit.number("NRestarts") > 0) { Err(self.failure()) } else { Ok(()) }
+        let units =
+            Manager::new(self.scope, None).properties("NRestarts", [UNIT]).unwrap_or_default();
+        if units.iter().any(|unit| unit.number("NRestarts") > 0) {
+            Err(self.failure())
+        } else {
+            Ok(())
+        }
     }
 
     fn failure(&self) -> Problem {
         let flag = Manager::new(self.scope, None).scope_flag();
-        Problem::with_code(Code::Failed, format!("cannot apply: {UNIT} has failed to start the tree"))
-            .hint(format!("find the cause on that host with journalctl{flag} -u {UNIT}"))
+        Problem::with_code(
+            Code::Failed,
+            format!("cannot apply: {UNIT} has failed to start the tree"),
+        )
+        .hint(format!("find the cause on that host with journalctl{flag} -u {UNIT}"))
     }
 
     pub(super) fn stop(&self) -> Result<(), Problem> {

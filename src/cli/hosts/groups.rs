@@ -33,7 +33,8 @@ fn is_running(group: &Group) -> bool {
 }
 
 fn is_in_transit(group: &Group) -> bool {
-    group.owner.is_some() && matches!(group.verdict.condition, Condition::Starting | Condition::Stopped)
+    group.owner.is_some()
+        && matches!(group.verdict.condition, Condition::Starting | Condition::Stopped)
 }
 
 /// Returns the node of each group, as each host sees it.
@@ -69,15 +70,16 @@ pub(super) async fn next_move(site: &Site, hosts: &[Surveyed]) {
     }
 }
 
-/// Ends a rollout with the verdict on each group that was running `before` it and that it has changed.
-/// `changed` has the index of a host and a tree, or `None` for all its trees.
+/// Ends a rollout with the verdict on each group that was running `before` it and that it has
+/// changed. `changed` has the index of a host and a tree, or `None` for all its trees.
 pub(super) async fn judge_rollout(
     site: &Site,
     before: &[Surveyed],
     changed: &[(usize, Option<String>)],
     change: &mut Change<'_>,
 ) {
-    let limit = site.invocation.values("timeout").next().and_then(|time| quantities::duration(time).ok());
+    let limit =
+        site.invocation.values("timeout").next().and_then(|time| quantities::duration(time).ok());
     let end = Instant::now() + limit.unwrap_or(TIMEOUT);
 
     let affected = changed.iter().flat_map(|(host, tree)| {
@@ -114,7 +116,12 @@ async fn warn_if_worse(site: &Site, before: &[Surveyed]) {
     let end = Instant::now() + survival::CHECK_TIME;
     let warning = |now: &Group| {
         let earlier = groups(before).find(|it| it.name == now.name && it.cluster == now.cluster)?;
-        survival::warning(&now.name, now.owner.as_ref()?, earlier.survival.as_ref()?, now.survival.as_ref()?)
+        survival::warning(
+            &now.name,
+            now.owner.as_ref()?,
+            earlier.survival.as_ref()?,
+            now.survival.as_ref()?,
+        )
     };
 
     while groups(before).any(|group| group.survival.is_some()) {
@@ -123,7 +130,11 @@ async fn warn_if_worse(site: &Site, before: &[Surveyed]) {
         let warnings: BTreeMap<&String, String> = warnings.collect_map();
 
         if warnings.is_empty() || Instant::now() >= end {
-            return warnings.values().flat_map(|text| text.lines()).map(printable).for_each(print_stderr);
+            return warnings
+                .values()
+                .flat_map(|text| text.lines())
+                .map(printable)
+                .for_each(print_stderr);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -158,7 +169,11 @@ async fn judge(
         return Ok(());
     }
     if !is_running(group) {
-        let code = if group.verdict.condition == Condition::Failed { Code::Failed } else { Code::TryAgain };
+        let code = if group.verdict.condition == Condition::Failed {
+            Code::Failed
+        } else {
+            Code::TryAgain
+        };
         return unmet(code, &format!("{name} is not up: {}", clause(&group.verdict.reason)));
     }
 
@@ -183,24 +198,28 @@ async fn judge(
     })
 }
 
-/// Returns a group as the survey `own` shows it, or else as another survey does. A host whose survey lacks the
-/// group has stopped it, so a survey that still names that host as the owner is out of date.
+/// Returns a group as the survey `own` shows it, or else as another survey does. A host whose
+/// survey lacks the group has stopped it, so a survey that still names that host as the owner is
+/// out of date.
 fn surveyed_group<'a>(
     own: Option<&'a Survey>,
     all: impl Iterator<Item = &'a Survey>,
     earlier: &Group,
 ) -> Option<&'a Group> {
     let find = |survey: &'a Survey| {
-        survey.groups.iter().find(|group| group.name == earlier.name && group.cluster == earlier.cluster)
+        survey
+            .groups
+            .iter()
+            .find(|group| group.name == earlier.name && group.cluster == earlier.cluster)
     };
     let is_current = |group: &&Group| !own.is_some_and(|own| own.owns(group));
 
     own.and_then(find).or_else(|| all.filter_map(find).find(is_current))
 }
 
-/// Returns a group as the cluster status of `host` shows it, or `None` if the cluster no longer has it. The
-/// survey of a node that was removed from `nodes` does not have the group. `up_since` is when the group was
-/// first seen active on its new node.
+/// Returns a group as the cluster status of `host` shows it, or `None` if the cluster no longer has
+/// it. The survey of a node that was removed from `nodes` does not have the group. `up_since` is
+/// when the group was first seen active on its new node.
 async fn departed_group(
     site: &Site,
     host: &Surveyed,
@@ -230,9 +249,13 @@ async fn departed_group(
 
 /// Judges a group that the reporting node may no longer run.
 fn departed_verdict(report: &ClusterReport, part: &Part, is_overdue: bool) -> RowCondition {
-    // Until etcd has the handover, the status still describes the services that the apply has stopped.
+    // Until etcd has the handover, the status still describes the services that the apply has
+    // stopped.
     if part.node.as_ref() == Some(&report.sheet.node) {
-        return RowCondition::new(Condition::Starting, format!("It is leaving {}.", report.sheet.node));
+        return RowCondition::new(
+            Condition::Starting,
+            format!("It is leaving {}.", report.sheet.node),
+        );
     }
 
     match judge_start(report, part, is_overdue) {
@@ -278,15 +301,18 @@ mod tests {
     /// Returns the survey of `node`, which has the group if it knows an `owner`.
     fn survey(node: &str, owner: Option<&str>) -> Survey {
         let verdict = RowCondition::new(Condition::Healthy, "It is up.");
-        let group = |owner| json!({ "name": "acs", "cluster": "site", "owner": owner, "verdict": verdict });
-        serde_json::from_value(json!({ "node": node, "groups": Vec::from_iter(owner.map(group)) })).unwrap()
+        let group =
+            |owner| json!({ "name": "acs", "cluster": "site", "owner": owner, "verdict": verdict });
+        serde_json::from_value(json!({ "node": node, "groups": Vec::from_iter(owner.map(group)) }))
+            .unwrap()
     }
 
     #[test]
     fn a_survey_that_names_the_departed_host_as_the_owner_is_ignored() {
         let before = survey("gas01", Some("gas01"));
         let owner = |own: &Survey, others: &[Survey]| {
-            surveyed_group(Some(own), others.iter(), &before.groups[0]).and_then(|group| group.owner.clone())
+            surveyed_group(Some(own), others.iter(), &before.groups[0])
+                .and_then(|group| group.owner.clone())
         };
         let departed = survey("gas01", None);
         let others = [survey("gas02", Some("gas01")), survey("gas03", Some("gas03"))];

@@ -1,8 +1,8 @@
 //! The ID of a rollout, which is `TIME-SOURCE-GOAL` or `TIME-GOAL`.
 //!
-//! The *source* is a hash of the files and variables that the operator gave, whichever hosts were selected.
-//! It is missing if those do not determine the release. The *goal* is a hash of the hosts that answered and
-//! of the trees that they were to get.
+//! The *source* is a hash of the files and variables that the operator gave, whichever hosts were
+//! selected. It is missing if those do not determine the release. The *goal* is a hash of the hosts
+//! that answered and of the trees that they were to get.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,14 +32,22 @@ pub(super) fn have_same_source(one: &str, other: &str) -> bool {
     source_of(one).is_some() && source_of(one) == source_of(other)
 }
 
-/// Returns the ID of the rollout that gives the hosts their previewed trees. That is the ID of the last
-/// rollout if this one continues it.
-pub(super) fn identify(site: &Site, hosts: &[Surveyed], files: Option<&Path>, planned: &[Planned]) -> String {
+/// Returns the ID of the rollout that gives the hosts their previewed trees. That is the ID of the
+/// last rollout if this one continues it.
+pub(super) fn identify(
+    site: &Site,
+    hosts: &[Surveyed],
+    files: Option<&Path>,
+    planned: &[Planned],
+) -> String {
     let source = match files {
         Some(files) => describe_files(site, files, planned).map(|lines| hash(site, lines)),
-        None => (site.invocation.has("var") || site.invocation.has("unset")).then(|| hash(site, Vec::new())),
+        None => (site.invocation.has("var") || site.invocation.has("unset"))
+            .then(|| hash(site, Vec::new())),
     };
-    if let Some(id) = rollout::last(site, hosts).filter(|id| continues(site, hosts, id, source.as_deref())) {
+    if let Some(id) =
+        rollout::last(site, hosts).filter(|id| continues(site, hosts, id, source.as_deref()))
+    {
         return id.to_owned();
     }
 
@@ -54,9 +62,11 @@ pub(super) fn identify(site: &Site, hosts: &[Surveyed], files: Option<&Path>, pl
 }
 
 fn continues(site: &Site, hosts: &[Surveyed], id: &str, source: Option<&str>) -> bool {
-    let is_own = |revision: &Revision| revision.cause == "apply" && revision.rollout.as_deref() == Some(id);
-    let runs_it =
-        |survey: &&Survey| rollout::ledgers(site, survey).into_iter().filter_map(current).any(is_own);
+    let is_own =
+        |revision: &Revision| revision.cause == "apply" && revision.rollout.as_deref() == Some(id);
+    let runs_it = |survey: &&Survey| {
+        rollout::ledgers(site, survey).into_iter().filter_map(current).any(is_own)
+    };
     let reached: Vec<&Survey> = surveys(hosts).filter(runs_it).collect();
     if reached.is_empty() || surveys(hosts).all(|survey| survey.versions.is_empty()) {
         return false;
@@ -69,8 +79,8 @@ fn continues(site: &Site, hosts: &[Surveyed], id: &str, source: Option<&str>) ->
         return source == source_of(id) && reached.iter().all(|survey| survey.is_up_to_date);
     }
 
-    // Without a source, the goal can show that the last rollout was for a canary, or that it missed the hosts
-    // that change now.
+    // Without a source, the goal can show that the last rollout was for a canary, or that it missed
+    // the hosts that change now.
     let up_to_date = surveys(hosts).filter(|survey| survey.is_up_to_date);
     id.ends_with(&goal(site, reached.into_iter())) || id.ends_with(&goal(site, up_to_date))
 }
@@ -78,7 +88,9 @@ fn continues(site: &Site, hosts: &[Surveyed], id: &str, source: Option<&str>) ->
 fn goal<'s>(site: &Site, surveys: impl Iterator<Item = &'s Survey>) -> String {
     hash(
         site,
-        surveys.map(|survey| format!("{} {:?} {:?}", survey.host, survey.node, survey.versions)).collect(),
+        surveys
+            .map(|survey| format!("{} {:?} {:?}", survey.host, survey.node, survey.versions))
+            .collect(),
     )
 }
 
@@ -92,10 +104,11 @@ fn hash(site: &Site, mut lines: Vec<String>) -> String {
     format!("{:08x}", fnv1a(lines.join("\n").bytes()) >> 32)
 }
 
-/// Returns a line for a tree file, or for each one in a directory, including those of hosts that are not
-/// selected. Returns `None` if a host gets further files because of its name.
+/// Returns a line for a tree file, or for each one in a directory, including those of hosts that
+/// are not selected. Returns `None` if a host gets further files because of its name.
 fn describe_files(site: &Site, source: &Path, planned: &[Planned]) -> Option<Vec<String>> {
-    let vars: Vec<_> = site.invocation.values("var").filter_map(|text| variable(text).ok()).collect();
+    let vars: Vec<_> =
+        site.invocation.values("var").filter_map(|text| variable(text).ok()).collect();
     let mut hosts_by_contents: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for (host, file) in tree_files(source) {
         if let Ok(bundle) = Bundle::collect(&file, &host, &vars) {
@@ -106,8 +119,9 @@ fn describe_files(site: &Site, source: &Path, planned: &[Planned]) -> Option<Vec
     let is_complete = planned.iter().all(|step| {
         matches!(&step.preview, Some(Preview::Files(bundle)) if hosts_by_contents.contains_key(&contents(bundle)))
     });
-    is_complete
-        .then(|| hosts_by_contents.iter().map(|(contents, hosts)| format!("{contents} {hosts:?}")).collect())
+    is_complete.then(|| {
+        hosts_by_contents.iter().map(|(contents, hosts)| format!("{contents} {hosts:?}")).collect()
+    })
 }
 
 /// Returns the tree files of `source`, each with the name of the host that it is for.
@@ -118,7 +132,8 @@ fn tree_files(source: &Path) -> Vec<(String, PathBuf)> {
 
     let mut all = Vec::new();
     for dir in input::list(source).unwrap_or_default() {
-        let Some(host) = dir.file_name().and_then(|name| name.to_str()).filter(|name| is_id(name)) else {
+        let Some(host) = dir.file_name().and_then(|name| name.to_str()).filter(|name| is_id(name))
+        else {
             continue;
         };
         let files = input::list(&dir).unwrap_or_default().into_iter().filter(|file| is_toml(file));

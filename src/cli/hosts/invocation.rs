@@ -23,16 +23,20 @@ impl Invocation {
             Invocation { command: command.to_owned(), options: Vec::new(), arguments: Vec::new() };
 
         let mut names = command.split(' ');
-        let Some(mut top) = names.next().and_then(|name| crate::cli::parser().find_subcommand(name).cloned())
+        let Some(mut top) =
+            names.next().and_then(|name| crate::cli::parser().find_subcommand(name).cloned())
         else {
             return invocation;
         };
         top.build();
-        let Some(definition) = names.try_fold(&top, |above, name| above.find_subcommand(name)) else {
+        let Some(definition) = names.try_fold(&top, |above, name| above.find_subcommand(name))
+        else {
             return invocation;
         };
 
-        for arg in definition.get_arguments().filter(|arg| arg.get_help_heading() != Some(super::HEADING)) {
+        for arg in
+            definition.get_arguments().filter(|arg| arg.get_help_heading() != Some(super::HEADING))
+        {
             let id = arg.get_id().as_str();
             if !matches.ids().any(|given| given == id)
                 || matches.value_source(id) != Some(ValueSource::CommandLine)
@@ -40,15 +44,24 @@ impl Invocation {
                 continue;
             }
 
-            let values =
-                matches.get_raw(id).into_iter().flatten().map(|value| value.to_string_lossy().into_owned());
+            let values = matches
+                .get_raw(id)
+                .into_iter()
+                .flatten()
+                .map(|value| value.to_string_lossy().into_owned());
             match arg.get_long().map(str::to_owned) {
                 None => invocation.arguments.extend(values),
-                Some(name) if !arg.get_action().takes_values() => invocation.options.push((name, None)),
-                Some(name) if matches!(name.as_str(), "since" | "until") => {
-                    invocation.options.extend(values.map(|value| (name.clone(), Some(in_utc(value)))));
+                Some(name) if !arg.get_action().takes_values() => {
+                    invocation.options.push((name, None))
                 }
-                Some(name) => invocation.options.extend(values.map(|value| (name.clone(), Some(value)))),
+                Some(name) if matches!(name.as_str(), "since" | "until") => {
+                    invocation
+                        .options
+                        .extend(values.map(|value| (name.clone(), Some(in_utc(value)))));
+                }
+                Some(name) => {
+                    invocation.options.extend(values.map(|value| (name.clone(), Some(value))))
+                }
             }
         }
 
@@ -60,7 +73,10 @@ impl Invocation {
     }
 
     pub(super) fn values<'a>(&'a self, option: &'a str) -> impl Iterator<Item = &'a str> {
-        self.options.iter().filter(move |(name, _)| name == option).filter_map(|(_, value)| value.as_deref())
+        self.options
+            .iter()
+            .filter(move |(name, _)| name == option)
+            .filter_map(|(_, value)| value.as_deref())
     }
 
     /// Returns the invocation with only the options for which `keep` returns true.
@@ -76,8 +92,8 @@ impl Invocation {
         invocation
     }
 
-    /// Returns the command line with these arguments. It has `--` before them, so that no value is taken for
-    /// an option.
+    /// Returns the command line with these arguments. It has `--` before them, so that no value is
+    /// taken for an option.
     pub(super) fn words(&self, arguments: &[String]) -> Vec<String> {
         let options = self.options.iter().map(|(name, value)| match value {
             Some(value) => format!("--{name}={value}"),
@@ -88,11 +104,14 @@ impl Invocation {
     }
 }
 
-/// Converts a time that depends on the time zone, because the host's zone may differ from the operator's.
+/// Converts a time that depends on the time zone, because the host's zone may differ from the
+/// operator's.
 fn in_utc(time: String) -> String {
     let now = clock::wall();
     match moment(&time, now, clock::zone) {
-        Ok(at) if moment(&time, now, |_| 0).ok() != moment(&time, now, |_| 3600).ok() => rfc3339(at),
+        Ok(at) if moment(&time, now, |_| 0).ok() != moment(&time, now, |_| 3600).ok() => {
+            rfc3339(at)
+        }
         _ => time,
     }
 }

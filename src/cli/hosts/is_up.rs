@@ -14,7 +14,8 @@ use crate::ui::page::clause;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;
 
-/// The least time between two attempts while a host is unreachable or a failover group runs nowhere.
+/// The least time between two attempts while a host is unreachable or a failover group runs
+/// nowhere.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The result for one host.
@@ -27,7 +28,8 @@ struct Checked {
 }
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
-    let wait = site.invocation.values("wait").next().and_then(|time| quantities::duration(time).ok());
+    let wait =
+        site.invocation.values("wait").next().and_then(|time| quantities::duration(time).ok());
     let began = Instant::now();
     let wait = wait.unwrap_or_default();
 
@@ -80,7 +82,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     Ok(exit_code(results.iter().filter_map(|one| one.problem.as_ref())))
 }
 
-/// Makes the failures worth another attempt if they may be due to a failover group that changes its node.
+/// Makes the failures worth another attempt if they may be due to a failover group that changes its
+/// node.
 async fn excuse_moves(
     site: &Site,
     hosts: &[Surveyed],
@@ -119,8 +122,9 @@ fn check(
         _ => host.for_query(asked, false)?,
     };
 
-    // A standby keeps the stopped tree of each group that it has run before, so a wait for the whole
-    // host would never end. The whole host is checked afterwards, for the trees that have no daemon.
+    // A standby keeps the stopped tree of each group that it has run before, so a wait for the
+    // whole host would never end. The whole host is checked afterwards, for the trees that have
+    // no daemon.
     let (own, elsewhere) = match host.survey() {
         Some(survey) if asked.is_empty() && survey.problem.is_none() => split_trees(survey),
         _ => (Vec::new(), Vec::new()),
@@ -150,7 +154,8 @@ fn check(
             let (text, problem) = Running::start(&host, &link, &request).await.finish().await;
             let Some(mut problem) = problem else { continue };
 
-            let mut missing = serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
+            let mut missing =
+                serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
             if !missing.is_empty() {
                 missing.retain(|path| elsewhere.iter().all(|group| group != tree_of(path)));
                 let Some(last) = missing.last() else { continue };
@@ -186,13 +191,13 @@ fn is_only_standby(survey: &Survey) -> bool {
     survey.trees.is_empty()
         && !survey.groups.is_empty()
         && survey.groups.iter().all(|group| !survey.owns(group))
-        && survey
-            .verdict
-            .as_ref()
-            .is_none_or(|verdict| matches!(verdict.condition, Condition::Healthy | Condition::Degraded))
+        && survey.verdict.as_ref().is_none_or(|verdict| {
+            matches!(verdict.condition, Condition::Healthy | Condition::Degraded)
+        })
 }
 
-/// Returns a selected failover group that this node does not run and that is not up on another node either.
+/// Returns a selected failover group that this node does not run and that is not up on another node
+/// either.
 fn group_that_is_not_up(survey: &Survey, is_whole: bool) -> Option<(String, Problem)> {
     let group = survey.groups.iter().find(|group| {
         let is_asked = survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
@@ -200,7 +205,8 @@ fn group_that_is_not_up(survey: &Survey, is_whole: bool) -> Option<(String, Prob
         let is_down = match group.owner {
             None => is_whole || is_asked,
             Some(_) => {
-                is_whole && !matches!(group.verdict.condition, Condition::Healthy | Condition::Degraded)
+                is_whole
+                    && !matches!(group.verdict.condition, Condition::Healthy | Condition::Degraded)
             }
         };
         is_down && !survey.owns(group)
@@ -208,6 +214,7 @@ fn group_that_is_not_up(survey: &Survey, is_whole: bool) -> Option<(String, Prob
     let error = format!("not everything is up: {}: {}", group.name, clause(&group.verdict.reason));
     Some((
         group.name.clone(),
-        Problem::with_code(Code::Failed, error).hint(format!("woodward cluster why {}", group.name)),
+        Problem::with_code(Code::Failed, error)
+            .hint(format!("woodward cluster why {}", group.name)),
     ))
 }

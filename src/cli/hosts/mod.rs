@@ -1,7 +1,8 @@
 //! `-H`: runs a command on other hosts.
 //!
-//! Every command first surveys the selected hosts, and decides from that which host gets which request. The
-//! commands themselves know nothing about `-H`: their arguments are passed to the woodward on each host.
+//! Every command first surveys the selected hosts, and decides from that which host gets which
+//! request. The commands themselves know nothing about `-H`: their arguments are passed to the
+//! woodward on each host.
 
 mod apply;
 pub(super) mod bridge;
@@ -38,11 +39,12 @@ use invocation::Invocation;
 use site::Site;
 
 /// The commands that ask all hosts at once. Only `waits` can also change something, on one of them.
-const QUERIES: [&str; 8] = ["status", "is-up", "logs", "events", "why", "incidents", "revisions", "waits"];
+const QUERIES: [&str; 8] =
+    ["status", "is-up", "logs", "events", "why", "incidents", "revisions", "waits"];
 /// The commands that change something, host by host.
 const CHANGES: [&str; 12] = [
-    "start", "stop", "restart", "reload", "signal", "hold", "release", "apply", "rollback", "upgrade",
-    "shutdown", "silence",
+    "start", "stop", "restart", "reload", "signal", "hold", "release", "apply", "rollback",
+    "upgrade", "shutdown", "silence",
 ];
 /// The commands that run here and show the daemons of all hosts together.
 const CONSOLES: [&str; 2] = ["top", "web"];
@@ -55,7 +57,9 @@ const CLUSTER: &str = "cluster";
 const HEADING: &str = "Other hosts";
 
 fn supports(command: &str) -> bool {
-    [&QUERIES[..], &CHANGES, &CONSOLES, &SESSIONS, &[CLUSTER]].iter().any(|names| names.contains(&command))
+    [&QUERIES[..], &CHANGES, &CONSOLES, &SESSIONS, &[CLUSTER]]
+        .iter()
+        .any(|names| names.contains(&command))
 }
 
 /// Adds `-H` and its companions to a command that supports them.
@@ -82,13 +86,19 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
     };
     let mut options = vec![
         host.short('H').action(ArgAction::Append).value_delimiter(','),
-        companion("host-timeout", "Give up on a host that is silent for this time [setting host_timeout]")
-            .value_name("TIME")
-            .value_parser(quantities::duration),
+        companion(
+            "host-timeout",
+            "Give up on a host that is silent for this time [setting host_timeout]",
+        )
+        .value_name("TIME")
+        .value_parser(quantities::duration),
     ];
 
-    let parallel =
-        |help| companion("parallel", help).value_name("N").value_parser(clap::value_parser!(u16).range(1..));
+    let parallel = |help| {
+        companion("parallel", help)
+            .value_name("N")
+            .value_parser(clap::value_parser!(u16).range(1..))
+    };
     if QUERIES.contains(&name) {
         options.push(parallel("Connect to at most N hosts at a time [default: all]"));
     }
@@ -109,7 +119,8 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
     }
     if name == "upgrade" {
         options.push(
-            companion("json", "Print the plan and the results as JSON lines").action(ArgAction::SetTrue),
+            companion("json", "Print the plan and the results as JSON lines")
+                .action(ArgAction::SetTrue),
         );
     }
 
@@ -136,7 +147,8 @@ pub(super) fn intercept(matches: &ArgMatches) -> Next {
     while let Some((below, given)) = matches.subcommand() {
         (name, matches) = (format!("{name} {below}"), given);
     }
-    run(Invocation::new(&name, matches), matches).unwrap_or_else(|failure| Next::Exit(failure.report()))
+    run(Invocation::new(&name, matches), matches)
+        .unwrap_or_else(|failure| Next::Exit(failure.report()))
 }
 
 fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {

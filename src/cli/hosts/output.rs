@@ -29,8 +29,8 @@ const MAX_BATCH: usize = 10_000;
 /// The output of a command on a host, and why the command failed.
 pub(super) type Response = (String, Option<Problem>);
 
-/// Starts `invocation` on each host that has some of its paths. A host that is unreachable has a problem
-/// instead.
+/// Starts `invocation` on each host that has some of its paths. A host that is unreachable has a
+/// problem instead.
 async fn start(
     site: &Site,
     hosts: &[Surveyed],
@@ -41,10 +41,12 @@ async fn start(
         let running = match host.for_query(&invocation.arguments, site.reads_history()) {
             None => continue,
             Some(Err(problem)) => Err(problem),
-            Some(Ok((link, paths))) => {
-                Ok(Running::start(&host.name, &link, &Request::Run(site.command(invocation.words(&paths))))
-                    .await)
-            }
+            Some(Ok((link, paths))) => Ok(Running::start(
+                &host.name,
+                &link,
+                &Request::Run(site.command(invocation.words(&paths))),
+            )
+            .await),
         };
         all.push((host.name.clone(), running));
     }
@@ -52,7 +54,11 @@ async fn start(
 }
 
 /// Runs `invocation` on the hosts, and returns each host's output and problem.
-async fn collect(site: &Site, hosts: &[Surveyed], invocation: &Invocation) -> Vec<(String, Response)> {
+async fn collect(
+    site: &Site,
+    hosts: &[Surveyed],
+    invocation: &Invocation,
+) -> Vec<(String, Response)> {
     let finish = |(host, running): (String, Result<Running, Problem>)| async move {
         match running {
             Ok(running) => (host, running.finish().await),
@@ -73,7 +79,9 @@ pub(super) fn print_pages(site: &Site, all: &[(String, Response)]) -> Code {
         if !(text.is_empty() || is_only_host || site.invocation.has("svg")) {
             report::print(&format!("{}==> {host} <==\n", if number == 0 { "" } else { "\n" }));
         }
-        report::print(&text.lines().map(|line| format!("{}\n", printable(line))).collect::<String>());
+        report::print(
+            &text.lines().map(|line| format!("{}\n", printable(line))).collect::<String>(),
+        );
         if let Some(problem) = problem {
             site::report(site, host, problem);
         }
@@ -84,7 +92,8 @@ pub(super) fn print_pages(site: &Site, all: &[(String, Response)]) -> Code {
 /// Runs `why`.
 pub(super) async fn explain(site: &Site) -> Result<Code, Failure> {
     let hosts = site.survey(&site.query(&site.invocation.arguments)).await?;
-    let answering = hosts.iter().filter(|host| host.for_query(&site.invocation.arguments, false).is_some());
+    let answering =
+        hosts.iter().filter(|host| host.for_query(&site.invocation.arguments, false).is_some());
     if site.invocation.has("svg") && answering.count() > 1 {
         return Err(Failure::usage("cannot draw the incidents of several hosts in one picture")
             .hint("name one host with -H"));
@@ -121,8 +130,11 @@ pub(super) async fn incidents(site: &Site) -> Result<Code, Failure> {
 
         for incident in found.iter_mut().flat_map(|found| &mut found.incidents) {
             // The host is named once, in the first line of each incident.
-            let renamed =
-                if incident.path.is_empty() { host.clone() } else { format!("{host}:{}", incident.path) };
+            let renamed = if incident.path.is_empty() {
+                host.clone()
+            } else {
+                format!("{host}:{}", incident.path)
+            };
             for step in incident.escalations.iter_mut().filter(|step| step.path == incident.path) {
                 step.path.clone_from(&renamed);
             }
@@ -139,7 +151,10 @@ pub(super) async fn incidents(site: &Site) -> Result<Code, Failure> {
     if site.json {
         report::print(&format!("{:#}\n", Value::from(objects)));
     } else if let Some(merged) = lists.into_iter().reduce(Incidents::merge) {
-        report::print(&incidents::page(&merged.limited(count.unwrap_or(DEFAULT_COUNT)), Style::for_stdout()));
+        report::print(&incidents::page(
+            &merged.limited(count.unwrap_or(DEFAULT_COUNT)),
+            Style::for_stdout(),
+        ));
     }
     Ok(exit_code(all.iter().filter_map(|(_, (_, problem))| problem.as_ref())))
 }
@@ -185,7 +200,10 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
     let mut last = VecDeque::new();
     for (number, (_, running)) in sources.iter_mut().enumerate() {
         next.extend(
-            running.line().await.map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
+            running
+                .line()
+                .await
+                .map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
         );
     }
 
@@ -252,8 +270,10 @@ async fn follow(
         // A host's own lines keep their order, even if its clock was set back.
         let mut latest = vec![0; names.len()];
         let mut key = |(number, item): &(usize, Result<String, Problem>)| {
-            latest[*number] =
-                item.as_deref().map_or(u64::MAX, |line| timestamp(line, ahead[*number])).max(latest[*number]);
+            latest[*number] = item
+                .as_deref()
+                .map_or(u64::MAX, |line| timestamp(line, ahead[*number]))
+                .max(latest[*number]);
             latest[*number]
         };
         let mut timed: Vec<_> = batch.drain(..).map(|item| (key(&item), item)).collect();
@@ -319,7 +339,9 @@ impl Printer {
         if printed.is_err() {
             self.flush();
             let note = match with_host(host, json)["dropped"].as_u64() {
-                Some(count) => format!("({count} lines were dropped here: this reader was too slow)"),
+                Some(count) => {
+                    format!("({count} lines were dropped here: this reader was too slow)")
+                }
                 None => json.to_owned(),
             };
             report::print(&site::prefixed(host, &note));

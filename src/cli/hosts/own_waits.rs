@@ -1,7 +1,8 @@
-//! Makes Ctrl-C and `--timeout` cancel a wait for busy services under `-H`, as they do on the host itself.
+//! Makes Ctrl-C and `--timeout` cancel a wait for busy services under `-H`, as they do on the host
+//! itself.
 //!
-//! The bridge cannot leave that to the command, because a deploy must outlive its client to restore the
-//! files.
+//! The bridge cannot leave that to the command, because a deploy must outlive its client to restore
+//! the files.
 
 use tokio::sync::mpsc;
 
@@ -44,7 +45,9 @@ impl OwnWaits {
                 if was_waiting {
                     let error = "cannot apply: timed out waiting for a busy service; the apply was cancelled";
                     let hint = "to interrupt the busy service, repeat the command with --now, or a shutdown without --when-idle";
-                    return Some(Output::Error(Problem::with_code(Code::TryAgain, error).hint(hint)));
+                    return Some(Output::Error(
+                        Problem::with_code(Code::TryAgain, error).hint(hint),
+                    ));
                 }
             }
             Output::Exit(_) => self.has_exited = true,
@@ -53,8 +56,8 @@ impl OwnWaits {
         Some(output)
     }
 
-    /// If the client has left before the result, cancels the waits, including those that a deploy begins
-    /// later.
+    /// If the client has left before the result, cancels the waits, including those that a deploy
+    /// begins later.
     pub(super) async fn cancel_if_abandoned(mut self, mut outputs: mpsc::Receiver<Output>) {
         if self.has_exited {
             return;
@@ -67,12 +70,14 @@ impl OwnWaits {
         }
     }
 
-    /// Returns whether an operation was cancelled. The daemon refuses that once the operation has begun.
+    /// Returns whether an operation was cancelled. The daemon refuses that once the operation has
+    /// begun.
     async fn cancel(&mut self) -> bool {
         let mut is_cancelled = false;
 
         for OwnWait { socket, id } in std::mem::take(&mut self.waits) {
-            is_cancelled |= routes::end_wait("cancel", &id).with("by", &self.by).call(&socket).await.is_ok();
+            is_cancelled |=
+                routes::end_wait("cancel", &id).with("by", &self.by).call(&socket).await.is_ok();
         }
         is_cancelled
     }

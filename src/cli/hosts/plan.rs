@@ -1,5 +1,5 @@
-//! Decides which host gets which command, and in which order, for the commands that change services or
-//! daemons.
+//! Decides which host gets which command, and in which order, for the commands that change services
+//! or daemons.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -52,8 +52,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             None => change.skip(number, why_idle(survey, !paths.is_empty())),
         }
 
-        // If one daemon is silent, the trees of the others are still changed. An ambiguous path changes
-        // nothing.
+        // If one daemon is silent, the trees of the others are still changed. An ambiguous path
+        // changes nothing.
         if !survey.sockets.is_empty()
             && survey.problem.as_ref().is_none_or(|problem| problem.code == Code::TryAgain.number())
         {
@@ -61,7 +61,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
     }
 
-    if command == "start" && fail_without_lease(site, &mut running, &mut change) && !site.keep_going {
+    if command == "start" && fail_without_lease(site, &mut running, &mut change) && !site.keep_going
+    {
         return Ok(change.finish("nothing was started, because a failover group cannot run"));
     }
 
@@ -76,17 +77,20 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             let found = survey.paths();
             let arguments = match command.as_str() {
                 "upgrade" => vec![arguments.clone()],
-                "signal" => found.into_iter().map(|path| vec![path, arguments[1].clone()]).collect(),
-                "silence" if paths.is_empty() => vec![Vec::new()],
-                "silence" => {
-                    paths_to_silence(&paths[0], survey, &running).into_iter().map(|path| vec![path]).collect()
+                "signal" => {
+                    found.into_iter().map(|path| vec![path, arguments[1].clone()]).collect()
                 }
+                "silence" if paths.is_empty() => vec![Vec::new()],
+                "silence" => paths_to_silence(&paths[0], survey, &running)
+                    .into_iter()
+                    .map(|path| vec![path])
+                    .collect(),
                 _ if paths.is_empty() && has_trees(survey) || !found.is_empty() => vec![found],
                 _ => Vec::new(),
             };
-            arguments
-                .iter()
-                .for_each(|arguments| change.add(0, *number, step(site, &site.invocation, arguments)));
+            arguments.iter().for_each(|arguments| {
+                change.add(0, *number, step(site, &site.invocation, arguments))
+            });
         }),
     }
 
@@ -94,9 +98,13 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     Ok(change.run(site.parallel.unwrap_or(if is_whole { usize::MAX } else { 1 })).await)
 }
 
-/// Fails the nodes of each selected failover group for which no selected node has a lease, and removes them
-/// from `running`. Returns whether there are any.
-fn fail_without_lease(site: &Site, running: &mut Vec<(usize, &Survey)>, change: &mut Change<'_>) -> bool {
+/// Fails the nodes of each selected failover group for which no selected node has a lease, and
+/// removes them from `running`. Returns whether there are any.
+fn fail_without_lease(
+    site: &Site,
+    running: &mut Vec<(usize, &Survey)>,
+    change: &mut Change<'_>,
+) -> bool {
     let groups = running.iter().flat_map(|&(_, survey)| &survey.groups);
     let able: HashSet<(String, String)> = groups
         .filter(|group| group.outage.is_none())
@@ -123,10 +131,11 @@ fn fail_without_lease(site: &Site, running: &mut Vec<(usize, &Survey)>, change: 
     running.len() < before
 }
 
-/// Returns the full paths that `asked` stands for on one host. A standby gets the silence of a failover group
-/// too, so that it still applies after a move.
+/// Returns the full paths that `asked` stands for on one host. A standby gets the silence of a
+/// failover group too, so that it still applies after a move.
 fn paths_to_silence(asked: &str, survey: &Survey, running: &[(usize, &Survey)]) -> Vec<String> {
-    let is_in_own_group = |path: &String| survey.groups.iter().any(|group| group.name == tree_of(path));
+    let is_in_own_group =
+        |path: &String| survey.groups.iter().any(|group| group.name == tree_of(path));
     let matches = running.iter().flat_map(|(_, other)| &other.matches);
     let found = matches.flat_map(|one| one.paths.iter().chain(&one.earlier)).cloned();
 
@@ -145,10 +154,13 @@ fn has_trees(survey: &Survey) -> bool {
 }
 
 fn why_idle(survey: &Survey, has_paths: bool) -> String {
-    let is_meant =
-        |group: &&Group| !has_paths || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
+    let is_meant = |group: &&Group| {
+        !has_paths || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name))
+    };
     match survey.groups.iter().filter(|group| !survey.owns(group)).find(is_meant) {
-        Some(Group { name, owner: Some(owner), .. }) => format!("standby for {name}, whose node is {owner}"),
+        Some(Group { name, owner: Some(owner), .. }) => {
+            format!("standby for {name}, whose node is {owner}")
+        }
         Some(Group { name, .. }) => format!("standby for {name}"),
         None if has_paths => "no such path on this host".to_owned(),
         None => "no tree runs on this host".to_owned(),
@@ -160,13 +172,23 @@ fn step(site: &Site, invocation: &Invocation, arguments: &[String]) -> Step {
     words.extend(invocation.has("all").then(|| "--all".to_owned()));
     words.extend(invocation.has("end").then(|| "--end".to_owned()));
     words.extend(arguments.iter().take(MAX_NAMED).cloned());
-    words.extend((arguments.len() > MAX_NAMED).then(|| format!("and {} more", arguments.len() - MAX_NAMED)));
-    Step { description: words.join(" "), request: Request::Run(site.command(invocation.words(arguments))) }
+    words.extend(
+        (arguments.len() > MAX_NAMED).then(|| format!("and {} more", arguments.len() - MAX_NAMED)),
+    );
+    Step {
+        description: words.join(" "),
+        request: Request::Run(site.command(invocation.words(arguments))),
+    }
 }
 
-/// Starts providers before their dependents, and stops them after. A whole failover group is started or
-/// stopped through the cluster, so that no other node takes it over.
-fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], change: &mut Change<'_>) {
+/// Starts providers before their dependents, and stops them after. A whole failover group is
+/// started or stopped through the cluster, so that no other node takes it over.
+fn start_or_stop(
+    site: &Site,
+    hosts: &[Surveyed],
+    running: &[(usize, &Survey)],
+    change: &mut Change<'_>,
+) {
     let levels = Levels::new(running);
     let is_start = site.invocation.command == "start";
     let stage = |unit: &Unit| if is_start { levels.of(unit) } else { usize::MAX - levels.of(unit) };
@@ -180,7 +202,9 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
                 by_stage.entry(stage(&Unit::of(number, survey, &path))).or_default().push(path);
             }
         }
-        by_stage.iter().for_each(|(stage, paths)| change.add(*stage, number, step(site, &on_paths, paths)));
+        by_stage
+            .iter()
+            .for_each(|(stage, paths)| change.add(*stage, number, step(site, &on_paths, paths)));
     }
 
     let mut on_group = site.invocation.clone().keeping(|option| {
@@ -189,7 +213,9 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
     on_group.command = format!("cluster {}", on_group.command);
     let mut groups: Vec<_> = running
         .iter()
-        .flat_map(|&(number, survey)| survey.groups.iter().map(move |group| (number, survey, group)))
+        .flat_map(|&(number, survey)| {
+            survey.groups.iter().map(move |group| (number, survey, group))
+        })
         .collect();
     // Any of a group's nodes can pass the request on, and its owner is preferred.
     groups.stable_sort_by_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
@@ -238,12 +264,14 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
     }
 }
 
-/// Restarts providers before their dependents. A service that could not start again is left running.
+/// Restarts providers before their dependents. A service that could not start again is left
+/// running.
 fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
     let levels = Levels::new(running);
     let selected = |survey: &Survey| {
         if site.invocation.arguments.is_empty() {
-            let owned = survey.groups.iter().filter(|group| survey.owns(group)).map(|group| &group.name);
+            let owned =
+                survey.groups.iter().filter(|group| survey.owns(group)).map(|group| &group.name);
             survey.trees.iter().chain(owned).cloned().collect()
         } else {
             survey.paths()
@@ -255,7 +283,10 @@ fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
         let is_restarted = |provider: &str| {
             running.iter().zip(&all).any(|((_, other), paths)| {
                 paths.iter().any(|path| is_within(provider, path))
-                    && other.rows.iter().any(|row| row["path"] == provider && row["external"] != true)
+                    && other
+                        .rows
+                        .iter()
+                        .any(|row| row["path"] == provider && row["external"] != true)
             })
         };
         let blocked = paths.iter().find_map(|path| {
@@ -265,23 +296,26 @@ fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
 
         if let Some((path, row)) = blocked.filter(|_| !site.invocation.has("no-wait")) {
             let external = row["path"].as_str().unwrap_or_default();
-            let error =
-                format!("cannot restart {path}: it could not start again, because {external} is not ready");
+            let error = format!(
+                "cannot restart {path}: it could not start again, because {external} is not ready"
+            );
             let hint = "start the provider first, or add --no-wait to stop the service now and start it when that is back";
             change.fail(number, Problem::with_code(Code::Failed, error).hint(hint));
-        } else if let Some(level) = paths.iter().map(|path| levels.of(&Unit::of(number, survey, path))).max()
+        } else if let Some(level) =
+            paths.iter().map(|path| levels.of(&Unit::of(number, survey, path))).max()
         {
             change.add(level, number, step(site, &site.invocation, &survey.paths()));
         }
     }
 }
 
-/// Returns the external children that are not ready, and that the running child `path` would wait for after a
-/// stop.
+/// Returns the external children that are not ready, and that the running child `path` would wait
+/// for after a stop.
 fn unready_externals<'r>(rows: &'r [Value], path: &str) -> Vec<&'r Value> {
     let path_of = |row: &Value| row["path"].as_str().unwrap_or_default().to_owned();
     let index = |path: &str| rows.iter().position(|row| row["path"] == path);
-    let Some(at) = index(path).filter(|at| rows[*at]["state"] == "up" && rows[*at]["external"] != true)
+    let Some(at) =
+        index(path).filter(|at| rows[*at]["state"] == "up" && rows[*at]["external"] != true)
     else {
         return Vec::new();
     };
@@ -291,27 +325,31 @@ fn unready_externals<'r>(rows: &'r [Value], path: &str) -> Vec<&'r Value> {
     if above.and_then(index).is_some_and(|above| rows[above]["order"] == "dependencies") {
         let mut next = 0;
         while let Some(&row) = needed.get(next) {
-            for id in rows[row]["after"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+            for id in rows[row]["after"].as_array().into_iter().flatten().filter_map(Value::as_str)
+            {
                 let sibling = index(&format!("{}/{id}", above.unwrap_or_default()));
                 needed.extend(sibling.filter(|sibling| !needed.contains(sibling)));
             }
             next += 1;
         }
     } else {
-        needed
-            .extend((0..at).filter(|earlier| above.is_some() && parent(&path_of(&rows[*earlier])) == above));
+        needed.extend(
+            (0..at).filter(|earlier| above.is_some() && parent(&path_of(&rows[*earlier])) == above),
+        );
     }
 
-    let unready =
-        rows.iter().enumerate().filter(|(_, row)| row["external"] == true && row["state"] == "starting");
+    let unready = rows
+        .iter()
+        .enumerate()
+        .filter(|(_, row)| row["external"] == true && row["state"] == "starting");
     unready
         .filter(|(at, row)| needed.contains(at) || is_within(&path_of(row), path))
         .map(|(_, row)| row)
         .collect()
 }
 
-/// Shuts down dependents before providers, and standby nodes before the nodes that would hand their groups to
-/// them.
+/// Shuts down dependents before providers, and standby nodes before the nodes that would hand their
+/// groups to them.
 fn shut_down(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
     let levels = Levels::new(running);
     for &(number, survey) in running {
@@ -325,8 +363,8 @@ fn shut_down(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>)
         let level = own().map(|tree| levels.of(&Unit::of(number, survey, tree))).min().unwrap_or(0);
         let is_standby = survey.groups.iter().all(|group| !survey.owns(group));
         // In failsafe mode the owner goes first, because it needs its standbys to stop in order.
-        let goes_first =
-            is_standby != survey.groups.iter().any(|group| group.is_in_failsafe_mode && group.is_cut_off);
+        let goes_first = is_standby
+            != survey.groups.iter().any(|group| group.is_in_failsafe_mode && group.is_cut_off);
         change.add(
             usize::MAX - 2 * level - usize::from(goes_first),
             number,

@@ -1,5 +1,5 @@
-//! Finds the providers that the trees of a rollout's hosts would wait for in vain. Each host checks only its
-//! own files, so no host notices that another one needs a service that it removes.
+//! Finds the providers that the trees of a rollout's hosts would wait for in vain. Each host checks
+//! only its own files, so no host notices that another one needs a service that it removes.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -26,7 +26,8 @@ struct Missing<'s> {
     dependents: Vec<String>,
 }
 
-/// Fails the hosts whose new files remove a provider that is still needed, and returns their indices.
+/// Fails the hosts whose new files remove a provider that is still needed, and returns their
+/// indices.
 pub(super) fn refuse_removals(hosts: &[Surveyed], change: &mut Change<'_>) -> BTreeSet<usize> {
     let surveys: Vec<(&str, &Survey)> =
         hosts.iter().filter_map(|host| Some((host.name.as_str(), host.survey()?))).collect();
@@ -41,8 +42,9 @@ pub(super) fn refuse_removals(hosts: &[Surveyed], change: &mut Change<'_>) -> BT
             continue;
         }
 
-        let error =
-            format!("cannot apply: the new files remove {provider}, which is the provider of {dependents}");
+        let error = format!(
+            "cannot apply: the new files remove {provider}, which is the provider of {dependents}"
+        );
         let problem = Problem::with_code(Code::Config, error).hint(
             "change `ready.service` in the same rollout, or also select a host that still has the provider",
         );
@@ -56,7 +58,8 @@ pub(super) fn refuse_removals(hosts: &[Surveyed], change: &mut Change<'_>) -> BT
     refused
 }
 
-/// A standby has no rows of its failover group, but it must not get files that its owner has refused.
+/// A standby has no rows of its failover group, but it must not get files that its owner has
+/// refused.
 fn removes(survey: &Survey, provider: &str) -> bool {
     let tree = tree_of(provider);
     let has_it = current_providers(survey).any(|path| path == provider)
@@ -65,7 +68,8 @@ fn removes(survey: &Survey, provider: &str) -> bool {
 }
 
 fn missing_providers<'s>(surveys: &[(&str, &'s Survey)]) -> Vec<Missing<'s>> {
-    let before: HashSet<&str> = surveys.iter().flat_map(|&(_, survey)| current_providers(survey)).collect();
+    let before: HashSet<&str> =
+        surveys.iter().flat_map(|&(_, survey)| current_providers(survey)).collect();
 
     let mut after = HashSet::new();
     let mut waits: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
@@ -81,31 +85,37 @@ fn missing_providers<'s>(surveys: &[(&str, &'s Survey)]) -> Vec<Missing<'s>> {
     let mut missing = Vec::new();
     for (provider, waiting) in waits.into_iter().filter(|(provider, _)| !after.contains(provider)) {
         let is_removed = before.contains(provider);
-        // A provider can be on a host that was not selected, also in a tree with the dependent's own ID.
+        // A provider can be on a host that was not selected, also in a tree with the dependent's
+        // own ID.
         let tree = tree_of(provider);
-        let is_expected_here = after.contains(tree) && waiting.iter().all(|(_, path)| tree_of(path) != tree);
+        let is_expected_here =
+            after.contains(tree) && waiting.iter().all(|(_, path)| tree_of(path) != tree);
         if is_removed || is_expected_here {
-            let dependents = waiting.iter().map(|(host, path)| format!("{path} on {host}")).collect();
+            let dependents =
+                waiting.iter().map(|(host, path)| format!("{path} on {host}")).collect();
             missing.push(Missing { provider, is_removed, dependents });
         }
     }
     missing
 }
 
-/// Returns the paths that a host provides now. An external child whose path the host's new files wait for has only
-/// stood for a service elsewhere, as a probe in a tree with the provider's ID does.
+/// Returns the paths that a host provides now. An external child whose path the host's new files
+/// wait for has only stood for a service elsewhere, as a probe in a tree with the provider's ID
+/// does.
 fn current_providers(survey: &Survey) -> impl Iterator<Item = &str> {
-    let awaited: HashSet<&str> = survey.planned.iter().filter_map(|row| row["provider"].as_str()).collect();
+    let awaited: HashSet<&str> =
+        survey.planned.iter().filter_map(|row| row["provider"].as_str()).collect();
     let is_own = move |row: &&Value| row["external"] != true || !awaited.contains(path(row));
 
     survey.rows.iter().filter(is_own).filter_map(provided_path)
 }
 
-/// Returns the rows that a host would have after the rollout. An apply keeps the dynamic children of a supervisor
-/// that stays, although no file has them.
+/// Returns the rows that a host would have after the rollout. An apply keeps the dynamic children
+/// of a supervisor that stays, although no file has them.
 fn rows_afterwards(survey: &Survey) -> impl Iterator<Item = &Value> {
     let planned: HashSet<&str> = survey.planned.iter().map(path).collect();
-    let is_dynamic = |row: &&Value| row["strategy"] == "simple_one_for_one" && planned.contains(path(row));
+    let is_dynamic =
+        |row: &&Value| row["strategy"] == "simple_one_for_one" && planned.contains(path(row));
     let dynamic: HashSet<&str> = survey.rows.iter().filter(is_dynamic).map(path).collect();
 
     let stays = move |row: &&Value| {
@@ -115,7 +125,8 @@ fn rows_afterwards(survey: &Survey) -> impl Iterator<Item = &Value> {
     survey.rows.iter().filter(stays).chain(&survey.planned)
 }
 
-/// An external child can have the path of its own provider, in a tree with the same ID on another host.
+/// An external child can have the path of its own provider, in a tree with the same ID on another
+/// host.
 fn provided_path(row: &Value) -> Option<&str> {
     Some(path(row)).filter(|path| row["provider"] != *path)
 }
@@ -130,12 +141,14 @@ mod tests {
 
     use super::*;
 
-    /// Reads rows such as `rig rig/db>data/db`, where `>` names the provider and `*` marks dynamic children.
-    /// An external child with a probe has nothing after the `>`.
+    /// Reads rows such as `rig rig/db>data/db`, where `>` names the provider and `*` marks dynamic
+    /// children. An external child with a probe has nothing after the `>`.
     fn survey(rows: &str, planned: &str) -> Survey {
         let row = |text: &str| match (text.split_once('>'), text.strip_suffix('*')) {
             (Some((path, "")), _) => json!({"path": path, "external": true}),
-            (Some((path, provider)), _) => json!({"path": path, "external": true, "provider": provider}),
+            (Some((path, provider)), _) => {
+                json!({"path": path, "external": true, "provider": provider})
+            }
             (None, Some(path)) => json!({"path": path, "strategy": "simple_one_for_one"}),
             (None, None) => json!({"path": text}),
         };
@@ -165,9 +178,11 @@ mod tests {
             (vec![("data data/db>", "data"), (RIG, RIG)], Some(true)),
         ];
         for (hosts, is_removed) in cases {
-            let surveys: Vec<Survey> = hosts.iter().map(|(rows, planned)| survey(rows, planned)).collect();
+            let surveys: Vec<Survey> =
+                hosts.iter().map(|(rows, planned)| survey(rows, planned)).collect();
             let named: Vec<(&str, &Survey)> = surveys.iter().map(|survey| ("h", survey)).collect();
-            let found: Vec<bool> = missing_providers(&named).iter().map(|one| one.is_removed).collect();
+            let found: Vec<bool> =
+                missing_providers(&named).iter().map(|one| one.is_removed).collect();
             assert_eq!(found, Vec::from_iter(is_removed), "{hosts:?}");
         }
     }

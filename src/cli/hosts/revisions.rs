@@ -50,20 +50,22 @@ pub(super) async fn list(site: &Site) -> Result<Code, Failure> {
     Ok(code)
 }
 
-/// Surveys the selected hosts with their revisions. If the command names a tree, fails unless it may run on
-/// one of them.
+/// Surveys the selected hosts with their revisions. If the command names a tree, fails unless it
+/// may run on one of them.
 pub(super) async fn survey(site: &Site) -> Result<Vec<Surveyed>, Failure> {
     let hosts = site.survey(&Query { with_revisions: true, ..site.query(&[]) }).await?;
     match tree(site).filter(|_| hosts.iter().all(|host| lacks_tree(site, host))) {
-        Some(tree) => Err(Failure::usage(format!("cannot find {tree}: none of the hosts runs this tree"))),
+        Some(tree) => {
+            Err(Failure::usage(format!("cannot find {tree}: none of the hosts runs this tree")))
+        }
         None => Ok(hosts),
     }
 }
 
 /// Returns the tree that the command names.
 pub(super) fn tree(site: &Site) -> Option<&String> {
-    let names_tree =
-        matches!(site.invocation.command.as_str(), "revisions" | "rollback") || site.invocation.has("undo");
+    let names_tree = matches!(site.invocation.command.as_str(), "revisions" | "rollback")
+        || site.invocation.has("undo");
     site.invocation.arguments.first().filter(|_| names_tree)
 }
 

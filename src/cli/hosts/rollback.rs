@@ -1,5 +1,5 @@
-//! `rollback -H`: undoes the last rollout on the hosts that it has reached, or takes all hosts to a named
-//! revision.
+//! `rollback -H`: undoes the last rollout on the hosts that it has reached, or takes all hosts to a
+//! named revision.
 
 use nix::sys::signal::Signal;
 
@@ -42,7 +42,8 @@ pub(super) async fn of_surveyed(site: &Site, hosts: &[Surveyed]) -> Result<Code,
     Ok(code)
 }
 
-/// Undoes a rollout that has just failed, on as many hosts as possible, and adds the results to `failed`.
+/// Undoes a rollout that has just failed, on as many hosts as possible, and adds the results to
+/// `failed`.
 pub(super) async fn after_failure(
     site: &Site,
     hosts: &[Surveyed],
@@ -91,10 +92,16 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
         };
         let mut ways = each_tree(site, hosts, find);
         for (number, host) in hosts.iter().enumerate() {
-            if !revisions::lacks_tree(site, host) && ways.iter().all(|(other, ..)| *other != number) {
-                let error =
-                    format!("cannot roll back: no revision with the digest {digest} has run on this host");
-                ways.push((number, String::new(), Way::Refused(Problem::with_code(Code::Usage, error))));
+            if !revisions::lacks_tree(site, host) && ways.iter().all(|(other, ..)| *other != number)
+            {
+                let error = format!(
+                    "cannot roll back: no revision with the digest {digest} has run on this host"
+                );
+                ways.push((
+                    number,
+                    String::new(),
+                    Way::Refused(Problem::with_code(Code::Usage, error)),
+                ));
             }
         }
         return Ok((ways, None));
@@ -115,22 +122,27 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
         })
     };
     if running().any(|trees| trees.len() > 1) {
-        return Err(
-            Failure::usage("cannot tell which tree is meant").hint("name the tree: woodward rollback TREE")
-        );
+        return Err(Failure::usage("cannot tell which tree is meant")
+            .hint("name the tree: woodward rollback TREE"));
     }
 
     if let Some(to) = to {
         if hosts.len() > 1 {
-            let error = "cannot use --to with several hosts: each host numbers its revisions itself";
+            let error =
+                "cannot use --to with several hosts: each host numbers its revisions itself";
             return Err(Failure::usage(error).hint(hint));
         }
-        let error = |_| Failure::usage("cannot read the command line: --to needs the number of a revision");
+        let error =
+            |_| Failure::usage("cannot read the command line: --to needs the number of a revision");
         let number: u64 = to.parse().map_err(error)?;
-        return Ok((each_tree(site, hosts, |ledger| current(ledger).map(|_| Way::Back(Some(number)))), None));
+        return Ok((
+            each_tree(site, hosts, |ledger| current(ledger).map(|_| Way::Back(Some(number)))),
+            None,
+        ));
     }
 
-    // The hosts were changed one by one, so each goes back by itself, unless that would make them differ.
+    // The hosts were changed one by one, so each goes back by itself, unless that would make them
+    // differ.
     let moves: Vec<_> =
         running().flatten().filter_map(|ledger| current(ledger).zip(way_back(ledger))).collect();
     for (from, to) in &moves {
@@ -138,13 +150,17 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
             [&from.digest, &to.digest].contains(&&other_from.digest) && other_to.digest != to.digest
         };
         if moves.iter().any(diverges) {
-            let error = format!("cannot roll back {}: the hosts would go to different revisions", from.tree);
+            let error = format!(
+                "cannot roll back {}: the hosts would go to different revisions",
+                from.tree
+            );
             return Err(Failure::usage(printable(&error).into_owned()).hint(hint));
         }
     }
 
     let way = |ledger: &[Revision]| {
-        let error = format!("cannot roll back {}: no earlier revision was live", current(ledger)?.tree);
+        let error =
+            format!("cannot roll back {}: no earlier revision was live", current(ledger)?.tree);
         let refused = Way::Refused(Problem::with_code(Code::Usage, error));
         Some(way_back(ledger).map_or(refused, |target| Way::Back(Some(target.number))))
     };
@@ -152,10 +168,9 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
 }
 
 fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> Vec<Planned> {
-    let mut shared: Invocation = site
-        .invocation
-        .clone()
-        .keeping(|option| matches!(option, "socket" | "message" | "no-wait" | "now" | "timeout" | "json"));
+    let mut shared: Invocation = site.invocation.clone().keeping(|option| {
+        matches!(option, "socket" | "message" | "no-wait" | "now" | "timeout" | "json")
+    });
     if let Some(message) = message {
         shared = shared.with("message", Some(message.to_owned()));
     }
@@ -218,7 +233,8 @@ async fn prepare<'a>(
                 change.skip(number, "no such tree runs on this host")
             }
             None if survey.revisions.is_none() => {
-                let error = "cannot roll back: the woodward of this host is too old to have revisions";
+                let error =
+                    "cannot roll back: the woodward of this host is too old to have revisions";
                 let hint = format!(
                     "apply the previous files, or install this release and run woodward upgrade -H {}",
                     host.name
@@ -246,8 +262,8 @@ async fn prepare<'a>(
         }
     }
 
-    // Dependents go back first, unless they would then wait for a provider that only the rollback brings
-    // back.
+    // Dependents go back first, unless they would then wait for a provider that only the rollback
+    // brings back.
     let runs = |provider: &str| {
         let mut rows = surveys(hosts).flat_map(|survey| &survey.rows);
         rows.any(|row| row["path"] == provider && row["external"] != true && row["state"] == "up")
@@ -256,6 +272,14 @@ async fn prepare<'a>(
         .flat_map(|survey| &survey.planned)
         .filter_map(|row| row["provider"].as_str())
         .all(runs);
-    rollout::schedule(site, hosts, planned, &mut change, is_reversed, site.invocation.has("dry-run")).await;
+    rollout::schedule(
+        site,
+        hosts,
+        planned,
+        &mut change,
+        is_reversed,
+        site.invocation.has("dry-run"),
+    )
+    .await;
     change
 }

@@ -1,7 +1,8 @@
-//! What `apply -H` and `rollback -H` share: the last rollout, the check on all hosts, and the order of the
-//! steps.
+//! What `apply -H` and `rollback -H` share: the last rollout, the check on all hosts, and the order
+//! of the steps.
 //!
-//! The hosts are the only record of a rollout. Each stores its ID with the revisions that it creates.
+//! The hosts are the only record of a rollout. Each stores its ID with the revisions that it
+//! creates.
 //!
 //! `identity` derives the ID, `release` finds the hosts that have a release and their way back, and
 //! `control/hosts/revert.rs` restores the files.
@@ -14,7 +15,8 @@ use crate::control::hosts::order::{Levels, Target, rollout_stages};
 use crate::control::hosts::protocol::{Preview, Query, Request, Revision, Survey};
 
 /// Why the other hosts are skipped after a failed check.
-pub(super) const CHECK_FAILED: &str = "nothing was changed, because the check did not pass on every host";
+pub(super) const CHECK_FAILED: &str =
+    "nothing was changed, because the check did not pass on every host";
 
 /// A step that has not been checked yet.
 pub(super) struct Planned {
@@ -27,10 +29,11 @@ pub(super) struct Planned {
     pub step: Step,
 }
 
-/// Returns the revisions of a host by tree, newest first. If the command names a tree, the others are left
-/// out.
+/// Returns the revisions of a host by tree, newest first. If the command names a tree, the others
+/// are left out.
 pub(super) fn ledgers<'s>(site: &Site, survey: &'s Survey) -> Vec<&'s [Revision]> {
-    let all = survey.revisions.as_deref().unwrap_or_default().chunk_by(|one, next| one.tree == next.tree);
+    let all =
+        survey.revisions.as_deref().unwrap_or_default().chunk_by(|one, next| one.tree == next.tree);
     all.filter(|ledger| tree(site).is_none_or(|tree| ledger[0].tree == *tree)).collect()
 }
 
@@ -47,7 +50,8 @@ pub(super) fn newest<'h>(site: &Site, hosts: &'h [Surveyed]) -> Option<&'h str> 
 pub(super) fn last<'h>(site: &Site, hosts: &'h [Surveyed]) -> Option<&'h str> {
     let id = newest(site, hosts)?;
     let is_current = |ledger: &[Revision]| {
-        let mut recent = ledger.iter().take(1).chain(ledger.iter().filter(|revision| revision.in_effect));
+        let mut recent =
+            ledger.iter().take(1).chain(ledger.iter().filter(|revision| revision.in_effect));
         recent.any(|revision| revision.rollout.as_deref() == Some(id))
     };
     surveys(hosts).flat_map(|survey| ledgers(site, survey)).any(is_current).then_some(id)
@@ -56,8 +60,14 @@ pub(super) fn last<'h>(site: &Site, hosts: &'h [Surveyed]) -> Option<&'h str> {
 /// Surveys the hosts again, with their status and the trees that the steps would give them.
 pub(super) async fn preview(site: &Site, hosts: &[Surveyed], planned: &[Planned]) -> Vec<Surveyed> {
     let query = |number: usize| {
-        let previews = planned.iter().filter(|one| one.host == number).filter_map(|one| one.preview.clone());
-        Query { with_rows: true, with_revisions: true, previews: previews.collect(), ..site.query(&[]) }
+        let previews =
+            planned.iter().filter(|one| one.host == number).filter_map(|one| one.preview.clone());
+        Query {
+            with_rows: true,
+            with_revisions: true,
+            previews: previews.collect(),
+            ..site.query(&[])
+        }
     };
     site.survey_again(hosts, query).await
 }
@@ -103,9 +113,13 @@ pub(super) async fn schedule(
         }
     }
 
-    let surveyed: Vec<(usize, &Survey)> =
-        hosts.iter().enumerate().filter_map(|(number, host)| Some((number, host.survey()?))).collect();
-    let planned: Vec<Planned> = planned.into_iter().filter(|one| passed.contains(&one.host)).collect();
+    let surveyed: Vec<(usize, &Survey)> = hosts
+        .iter()
+        .enumerate()
+        .filter_map(|(number, host)| Some((number, host.survey()?)))
+        .collect();
+    let planned: Vec<Planned> =
+        planned.into_iter().filter(|one| passed.contains(&one.host)).collect();
     let targets: Vec<Target<'_>> = planned
         .iter()
         .filter_map(|one| Some((one.host, hosts[one.host].survey()?, one.tree.as_deref())))

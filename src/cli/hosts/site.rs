@@ -15,7 +15,9 @@ use crate::cli::control::selection::is_pattern;
 use crate::control::compat::Hint;
 use crate::control::hosts::link::{Link, Transport};
 use crate::control::hosts::names::{self, is_node};
-use crate::control::hosts::protocol::{self, Command, Group, Match, Output, Query, Request, Survey};
+use crate::control::hosts::protocol::{
+    self, Command, Group, Match, Output, Query, Request, Survey,
+};
 use crate::control::message::Problem;
 use crate::daemon::trees::cannot_read_settings;
 use crate::record::format::printable;
@@ -32,7 +34,8 @@ pub(super) struct Site {
     pub hosts: Vec<String>,
     /// The value of `-H`, quoted for a shell.
     pub selection: String,
-    /// Whether `-H` is the name of one host, rather than a group or a pattern that happens to select one.
+    /// Whether `-H` is the name of one host, rather than a group or a pattern that happens to
+    /// select one.
     pub is_single: bool,
     pub transport: Transport,
     pub parallel: Option<usize>,
@@ -57,7 +60,8 @@ impl Site {
     pub(super) fn new(invocation: Invocation, matches: &ArgMatches) -> Result<Site, Failure> {
         let loaded = settings::load(&[]).map_err(cannot_read_settings)?;
         let groups = Sources::here().host_groups();
-        let selectors: Vec<String> = matches.get_many("host").into_iter().flatten().cloned().collect();
+        let selectors: Vec<String> =
+            matches.get_many("host").into_iter().flatten().cloned().collect();
         let hosts = names::resolve(&selectors, &groups)?;
 
         // Each host takes a few descriptors.
@@ -80,7 +84,11 @@ impl Site {
                 &loaded.settings,
                 matches.get_one::<Duration>("host-timeout").copied(),
             )?,
-            parallel: matches.try_get_one::<u16>("parallel").ok().flatten().map(|count| usize::from(*count)),
+            parallel: matches
+                .try_get_one::<u16>("parallel")
+                .ok()
+                .flatten()
+                .map(|count| usize::from(*count)),
             keep_going: flag("keep-going"),
             json: flag("json"),
             digest: matches.try_get_one::<String>("digest").ok().flatten().cloned(),
@@ -111,15 +119,21 @@ impl Site {
         }
         let found: Vec<&Surveyed> = hosts.iter().filter(|host| !host.paths().is_empty()).collect();
         match found[..] {
-            [host] => Ok((host.name.clone(), host.answer.as_ref().ok().map(|(link, _)| link.clone()))),
-            [] => Err(Failure::usage(format!("cannot {command}: none of the hosts runs this service"))),
-            [first, ..] => Err(Failure::usage(format!("cannot {command} on several hosts at once"))
-                .hint(format!("name one host, as in -H {}", first.name))),
+            [host] => {
+                Ok((host.name.clone(), host.answer.as_ref().ok().map(|(link, _)| link.clone())))
+            }
+            [] => Err(Failure::usage(format!(
+                "cannot {command}: none of the hosts runs this service"
+            ))),
+            [first, ..] => {
+                Err(Failure::usage(format!("cannot {command} on several hosts at once"))
+                    .hint(format!("name one host, as in -H {}", first.name)))
+            }
         }
     }
 
-    /// Surveys the selected hosts, and also the nodes that run a failover group in which one of the paths is.
-    /// Fails if all hosts answer and none has one of the paths.
+    /// Surveys the selected hosts, and also the nodes that run a failover group in which one of the
+    /// paths is. Fails if all hosts answer and none has one of the paths.
     pub(super) async fn survey(&self, query: &Query) -> Result<Vec<Surveyed>, Failure> {
         let mut hosts = self.survey_each(&self.hosts, query).await;
 
@@ -130,10 +144,12 @@ impl Site {
                 .any(|survey| survey.matches.get(number).is_some_and(|one| !one.paths.is_empty()));
             for survey in surveys(&hosts) {
                 let elsewhere = survey.matches.get(number).map_or(&[][..], |one| &one.elsewhere);
-                // A standby node may not know the paths in a group, so an unknown path is looked for on every
-                // owner.
-                let groups =
-                    survey.groups.iter().filter(|group| !is_found || elsewhere.contains(&group.name));
+                // A standby node may not know the paths in a group, so an unknown path is looked
+                // for on every owner.
+                let groups = survey
+                    .groups
+                    .iter()
+                    .filter(|group| !is_found || elsewhere.contains(&group.name));
                 for node in groups.filter_map(|group| group.owner.as_deref()) {
                     let name = self
                         .groups
@@ -148,14 +164,15 @@ impl Site {
                         continue;
                     }
 
-                    // An excluded host may be known here by another name than its node's, so no change takes
-                    // that risk.
+                    // An excluded host may be known here by another name than its node's, so no
+                    // change takes that risk.
                     if !self.excluded.iter().any(|host| !is_query || is_node(host, node)) {
                         owners.push(name);
                     } else if !elsewhere.is_empty() && !self.reads_history() {
                         let asked = &query.paths[number];
-                        let error =
-                            format!("cannot reach {asked}: it runs on {node}, which is not among the hosts");
+                        let error = format!(
+                            "cannot reach {asked}: it runs on {node}, which is not among the hosts"
+                        );
                         let hint = format!(
                             "name that host with -H {name}, or move the failover group to another node"
                         );
@@ -166,7 +183,9 @@ impl Site {
         }
 
         let added = self.survey_each(&owners, &Query { only_groups: true, ..query.clone() }).await;
-        hosts.extend(added.into_iter().filter(|host| host.answer.is_err() || !host.paths().is_empty()));
+        hosts.extend(
+            added.into_iter().filter(|host| host.answer.is_err() || !host.paths().is_empty()),
+        );
         if !is_query {
             self.prefer_providers(&mut hosts, &query.paths);
         }
@@ -177,31 +196,44 @@ impl Site {
 
         for (number, asked) in query.paths.iter().enumerate() {
             let matches = || surveys(&hosts).filter_map(|survey| survey.matches.get(number));
-            let is_group =
-                matches().any(|one| one.elsewhere.iter().any(|group| group == asked.trim_matches('/')));
+            let is_group = matches()
+                .any(|one| one.elsewhere.iter().any(|group| group == asked.trim_matches('/')));
             let command = self.invocation.command.as_str();
-            let is_here =
-                |one: &Match| !one.paths.is_empty() || self.reads_history() && !one.earlier.is_empty();
-            let is_on_standby = command == "silence" && matches().any(|one| !one.elsewhere.is_empty());
-            if matches().any(is_here) || is_on_standby || is_group && matches!(command, "start" | "stop") {
+            let is_here = |one: &Match| {
+                !one.paths.is_empty() || self.reads_history() && !one.earlier.is_empty()
+            };
+            let is_on_standby =
+                command == "silence" && matches().any(|one| !one.elsewhere.is_empty());
+            if matches().any(is_here)
+                || is_on_standby
+                || is_group && matches!(command, "start" | "stop")
+            {
                 continue;
             }
 
-            match surveys(&hosts).find_map(|survey| survey.stopped_group(survey.matches.get(number)?)) {
+            match surveys(&hosts)
+                .find_map(|survey| survey.stopped_group(survey.matches.get(number)?))
+            {
                 // The group's nodes still have its history.
                 Some(_) if is_query => {}
                 Some(Group { name, .. }) => {
-                    let message =
-                        format!("cannot {command} {asked}: the failover group {name} runs on no node");
+                    let message = format!(
+                        "cannot {command} {asked}: the failover group {name} runs on no node"
+                    );
                     return Err(Failure::new(Code::Failed, message)
                         .hint(format!("woodward start {name} -H {}", self.hosts.join(","))));
                 }
                 None => {
-                    // The error of a standby node only names the owner, which has been asked already.
-                    let missing =
-                        matches().filter(|one| one.elsewhere.is_empty()).find_map(|one| one.missing.clone());
-                    let unknown =
-                        || Failure::usage(format!("cannot find {asked}: none of the hosts has this path"));
+                    // The error of a standby node only names the owner, which has been asked
+                    // already.
+                    let missing = matches()
+                        .filter(|one| one.elsewhere.is_empty())
+                        .find_map(|one| one.missing.clone());
+                    let unknown = || {
+                        Failure::usage(format!(
+                            "cannot find {asked}: none of the hosts has this path"
+                        ))
+                    };
                     return Err(missing.map_or_else(unknown, Failure::from));
                 }
             }
@@ -210,22 +242,25 @@ impl Site {
         Ok(hosts)
     }
 
-    /// Returns whether the command shows the past, which a node also has of a failover group that it no
-    /// longer runs.
+    /// Returns whether the command shows the past, which a node also has of a failover group that
+    /// it no longer runs.
     pub(super) fn reads_history(&self) -> bool {
         matches!(self.invocation.command.as_str(), "logs" | "events" | "incidents" | "why")
             && !self.invocation.has("svg")
     }
 
-    /// Drops the external children from the matches of a path that also names a real service. They follow it
-    /// by themselves.
+    /// Drops the external children from the matches of a path that also names a real service. They
+    /// follow it by themselves.
     fn prefer_providers(&self, hosts: &mut [Surveyed], paths: &[String]) {
         for (number, asked) in paths.iter().enumerate() {
             let is_real = surveys(hosts)
                 .filter_map(|survey| survey.matches.get(number))
                 .any(|one| one.paths.len() > one.external.len());
-            // A pattern that starts services must also start the external children that they wait for.
-            if !is_real || is_pattern(asked) && matches!(self.invocation.command.as_str(), "start" | "stop") {
+            // A pattern that starts services must also start the external children that they wait
+            // for.
+            if !is_real
+                || is_pattern(asked) && matches!(self.invocation.command.as_str(), "start" | "stop")
+            {
                 continue;
             }
             for (_, survey) in hosts.iter_mut().filter_map(|host| host.answer.as_mut().ok()) {
@@ -240,8 +275,8 @@ impl Site {
         self.ask(names.iter().map(|name| (name.clone(), None, query.clone())).collect()).await
     }
 
-    /// Surveys the hosts once more, each with the query for its index. Hosts that did not answer keep their
-    /// problem.
+    /// Surveys the hosts once more, each with the query for its index. Hosts that did not answer
+    /// keep their problem.
     pub(super) async fn survey_again(
         &self,
         hosts: &[Surveyed],
@@ -254,7 +289,9 @@ impl Site {
         let mut answers = self.ask(requests.collect()).await.into_iter();
         let renew = |host: &Surveyed| match &host.answer {
             Ok(_) => answers.next(),
-            Err(problem) => Some(Surveyed { name: host.name.clone(), answer: Err(problem.clone()) }),
+            Err(problem) => {
+                Some(Surveyed { name: host.name.clone(), answer: Err(problem.clone()) })
+            }
         };
         hosts.iter().filter_map(renew).collect()
     }
@@ -279,7 +316,8 @@ pub(super) async fn concurrently<T: Send + 'static>(
 ) -> Vec<T> {
     let mut results = Vec::new();
     for task in futures.map(spawn).collect::<Vec<_>>() {
-        results.push(task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())));
+        results
+            .push(task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())));
     }
     results
 }
@@ -310,9 +348,9 @@ impl Surveyed {
         self.survey().map(Survey::paths).unwrap_or_default()
     }
 
-    /// Returns the connection and the arguments for a command that reads about `asked`. Returns `None` if the
-    /// host has none of those paths. With `with_earlier`, the paths of failover groups that run elsewhere
-    /// count too.
+    /// Returns the connection and the arguments for a command that reads about `asked`. Returns
+    /// `None` if the host has none of those paths. With `with_earlier`, the paths of failover
+    /// groups that run elsewhere count too.
     pub(super) fn for_query(
         &self,
         asked: &[String],
@@ -325,12 +363,19 @@ impl Surveyed {
                 Some(Ok((link.clone(), asked.to_vec())))
             }
             Ok((link, survey)) => {
-                let stopped =
-                    asked.iter().zip(&survey.matches).filter(|(_, one)| survey.stopped_group(one).is_some());
-                let mut paths: Vec<String> =
-                    survey.paths().into_iter().chain(stopped.map(|(path, _)| path.clone())).collect();
-                let moved =
-                    survey.matches.iter().filter(|one| with_earlier && survey.stopped_group(one).is_none());
+                let stopped = asked
+                    .iter()
+                    .zip(&survey.matches)
+                    .filter(|(_, one)| survey.stopped_group(one).is_some());
+                let mut paths: Vec<String> = survey
+                    .paths()
+                    .into_iter()
+                    .chain(stopped.map(|(path, _)| path.clone()))
+                    .collect();
+                let moved = survey
+                    .matches
+                    .iter()
+                    .filter(|one| with_earlier && survey.stopped_group(one).is_none());
                 paths.extend(moved.flat_map(|one| one.earlier.clone()));
                 (!paths.is_empty()).then(|| Ok((link.clone(), paths)))
             }
@@ -350,11 +395,17 @@ pub(super) struct Running {
 impl Running {
     pub(super) async fn start(host: &str, link: &Link, request: &Request) -> Running {
         let channel = link.request(request).await;
-        Running { host: host.to_owned(), link: link.clone(), channel, problem: None, has_ended: false }
+        Running {
+            host: host.to_owned(),
+            link: link.clone(),
+            channel,
+            problem: None,
+            has_ended: false,
+        }
     }
 
-    /// Returns the next line of standard output, or `None` at the end. Warnings and progress messages are
-    /// printed.
+    /// Returns the next line of standard output, or `None` at the end. Warnings and progress
+    /// messages are printed.
     pub(super) async fn line(&mut self) -> Option<String> {
         while !self.has_ended {
             match protocol::read(&mut self.channel).await {
@@ -366,13 +417,16 @@ impl Running {
                     );
                 }
                 Ok(Output::Exit(code)) => {
-                    let unexplained = || Problem::new(code, format!("the command exited with {code}"));
+                    let unexplained =
+                        || Problem::new(code, format!("the command exited with {code}"));
                     let problem = self.problem.take();
-                    self.problem =
-                        (code != 0).then(|| Problem { code, ..problem.unwrap_or_else(unexplained) });
+                    self.problem = (code != 0)
+                        .then(|| Problem { code, ..problem.unwrap_or_else(unexplained) });
                     self.has_ended = true;
                 }
-                Err(error) => (self.problem, self.has_ended) = (Some(self.link.problem(&error)), true),
+                Err(error) => {
+                    (self.problem, self.has_ended) = (Some(self.link.problem(&error)), true)
+                }
             }
         }
         None
@@ -431,7 +485,8 @@ pub(super) fn report(site: &Site, host: &str, problem: &Problem) -> Code {
     failure.code
 }
 
-/// Returns the exit code for several hosts. A definite failure is preferred to a host whose state is unknown.
+/// Returns the exit code for several hosts. A definite failure is preferred to a host whose state
+/// is unknown.
 pub(super) fn exit_code<'a>(problems: impl Iterator<Item = &'a Problem>) -> Code {
     let codes = problems.map(|problem| Failure::from(problem.clone()).code);
     codes.min_by_key(|code| matches!(code, Code::NoDaemon | Code::TryAgain)).unwrap_or(Code::Done)

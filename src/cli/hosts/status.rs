@@ -23,8 +23,11 @@ use crate::util::values::pluralize;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
-    let query =
-        Query { with_rows: site.json, with_revisions: true, ..site.query(&site.invocation.arguments) };
+    let query = Query {
+        with_rows: site.json,
+        with_revisions: true,
+        ..site.query(&site.invocation.arguments)
+    };
     let hosts = site.survey(&query).await?;
     if site.invocation.has("watch") {
         return watch(site, hosts, query).await;
@@ -40,8 +43,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     Ok(exit_code(hosts.iter().filter_map(Surveyed::problem)))
 }
 
-/// Redraws the table until the program is interrupted. Each host is polled on its own, so a silent one delays
-/// no other.
+/// Redraws the table until the program is interrupted. Each host is polled on its own, so a silent
+/// one delays no other.
 async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, Failure> {
     let count = hosts.len();
     let hosts = Arc::new(Mutex::new(hosts));
@@ -54,7 +57,8 @@ async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, 
             let mut delay = WATCH_INTERVAL;
             loop {
                 tokio::time::sleep(delay).await;
-                let link = hosts.locked()[number].answer.as_ref().ok().map(|(link, _)| link.clone());
+                let link =
+                    hosts.locked()[number].answer.as_ref().ok().map(|(link, _)| link.clone());
                 let answer = transport.survey(&name, link, &query).await;
                 delay = if answer.is_ok() { WATCH_INTERVAL } else { longer_delay(delay) };
                 hosts.locked()[number].answer = answer;
@@ -81,13 +85,18 @@ fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, RowCondition)> {
     rows
 }
 
-/// Returns the number and the short digest of a host's revision, or the number for each of several trees.
+/// Returns the number and the short digest of a host's revision, or the number for each of several
+/// trees.
 fn revision(host: &Surveyed) -> String {
     let all: Vec<_> = host.survey().into_iter().flat_map(|survey| survey.in_effect()).collect();
     let text = match all[..] {
         [] => "-".to_owned(),
         [only] => format!("{} {:.8}", only.number, only.digest),
-        _ => all.iter().map(|one| format!("{}:{}", one.tree, one.number)).collect::<Vec<_>>().join(" "),
+        _ => all
+            .iter()
+            .map(|one| format!("{}:{}", one.tree, one.number))
+            .collect::<Vec<_>>()
+            .join(" "),
     };
     printable(&text).into_owned()
 }
@@ -112,16 +121,22 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
     let up_width = rows.iter().map(|(_, verdict)| up(verdict).len()).fold(2, usize::max);
     let width = rows.iter().map(|(host, _)| revision(host).len()).fold(8, usize::max);
 
-    let heading =
-        format!("{:<name_width$}  CONDITION  {:>up_width$}  {:<width$}  DETAILS", "HOST", "UP", "REVISION");
+    let heading = format!(
+        "{:<name_width$}  CONDITION  {:>up_width$}  {:<width$}  DETAILS",
+        "HOST", "UP", "REVISION"
+    );
     let mut text = style.paint(Colour::Dim, &heading) + "\n";
     for (host, verdict) in &rows {
-        let condition = style.paint(colour(verdict.condition), &format!("{:<9}", verdict.condition.name()));
-        let reason = style.for_locale(&printable(&(verdict.reason.replace('\n', " ") + &busy_mark(host))));
+        let condition =
+            style.paint(colour(verdict.condition), &format!("{:<9}", verdict.condition.name()));
+        let reason =
+            style.for_locale(&printable(&(verdict.reason.replace('\n', " ") + &busy_mark(host))));
         let name = &host.name;
         let up = up(verdict);
         let revision = revision(host);
-        text += &format!("{name:<name_width$}  {condition}  {up:>up_width$}  {revision:<width$}  {reason}\n");
+        text += &format!(
+            "{name:<name_width$}  {condition}  {up:>up_width$}  {revision:<width$}  {reason}\n"
+        );
     }
 
     let counts: Vec<String> = rows
@@ -131,16 +146,25 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
     text += &format!("\n{}: {}\n", pluralize(rows.len(), "host"), counts.join(", "));
 
     for (host, survey) in rows.iter().filter_map(|(host, _)| Some((host, host.survey()?))) {
-        let layout =
-            Layout { now: survey.now.unwrap_or_default(), columns: columns(), style, show_all: false };
+        let layout = Layout {
+            now: survey.now.unwrap_or_default(),
+            columns: columns(),
+            style,
+            show_all: false,
+        };
         text.extend(problems::format(&survey.open_problems, Some(&host.name), layout));
     }
     text += &waits::lines(hosts);
     text += &drift::lines(&drift::all(site, hosts));
 
-    if let Some((host, _)) = rows.first().filter(|(_, verdict)| verdict.condition != Condition::Healthy) {
+    if let Some((host, _)) =
+        rows.first().filter(|(_, verdict)| verdict.condition != Condition::Healthy)
+    {
         let hint = host.answer.as_ref().err().and_then(|problem| hint_for(&host.name, problem));
-        text += &format!("hint: {}\n", hint.unwrap_or_else(|| format!("woodward status -H {}", host.name)));
+        text += &format!(
+            "hint: {}\n",
+            hint.unwrap_or_else(|| format!("woodward status -H {}", host.name))
+        );
     }
     text
 }
@@ -155,7 +179,8 @@ fn as_json(site: &Site, hosts: &[Surveyed], query: &Query) -> Value {
         };
         let rows: Vec<&Value> =
             host.survey().into_iter().flat_map(|survey| &survey.rows).filter(is_selected).collect();
-        let revisions: Vec<_> = host.survey().into_iter().flat_map(|survey| survey.in_effect()).collect();
+        let revisions: Vec<_> =
+            host.survey().into_iter().flat_map(|survey| survey.in_effect()).collect();
         let open = host.survey().map(|survey| survey.open_problems.clone()).unwrap_or_default();
         json!({
             "open_problems": open.problems, "silences": open.silences,

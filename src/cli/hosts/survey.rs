@@ -93,21 +93,26 @@ pub(super) fn survey(query: &Query) -> Survey {
 
     let running: Vec<String> =
         survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name)).cloned().collect();
-    // A tree that gave up has no daemon any more, but it is the first thing that an operator must see.
+    // A tree that gave up has no daemon any more, but it is the first thing that an operator must
+    // see.
     let mut absent = offline::not_running(&places, None, socket.is_some(), &running);
     // A supervised unit that has failed is reported by the tree that contains it.
-    absent.retain(|last| !last.rows.iter().any(|row| running.iter().any(|tree| is_within(&row.path, tree))));
+    absent.retain(|last| {
+        !last.rows.iter().any(|row| running.iter().any(|tree| is_within(&row.path, tree)))
+    });
     let failed = offline::failed(&absent);
     rows.extend(failed.iter().map(|status| serde_json::json!(status)));
     report.extend(failed);
 
-    let all =
-        ProblemList::merge(absent.iter().map(LastKnown::problems).chain([take(&mut survey.open_problems)]));
+    let all = ProblemList::merge(
+        absent.iter().map(LastKnown::problems).chain([take(&mut survey.open_problems)]),
+    );
     survey.open_problems = if query.paths.is_empty() { all } else { all.about(&survey.paths()) };
     survey.verdict = summarize(&survey, &report, query);
 
     survey.waits = report.waits().into_iter().cloned().collect();
-    survey.busy = report.rows.iter().filter(|row| row.is_busy).map(|row| row.path.clone()).collect();
+    survey.busy =
+        report.rows.iter().filter(|row| row.is_busy).map(|row| row.path.clone()).collect();
     if query.with_rows {
         survey.rows = rows;
     }
@@ -118,10 +123,13 @@ pub(super) fn survey(query: &Query) -> Survey {
 /// Returns an error if a daemon may be running that this user has no access to.
 fn denied_access(places: &Host) -> Option<Problem> {
     let is_denied = |error: std::io::Error| error.kind() == ErrorKind::PermissionDenied;
-    let socket =
-        places.sockets().into_iter().find(|socket| UnixStream::connect(socket).is_err_and(is_denied));
-    let path =
-        socket.or_else(|| places.searched().into_iter().find(|dir| dir.read_dir().is_err_and(is_denied)))?;
+    let socket = places
+        .sockets()
+        .into_iter()
+        .find(|socket| UnixStream::connect(socket).is_err_and(is_denied));
+    let path = socket.or_else(|| {
+        places.searched().into_iter().find(|dir| dir.read_dir().is_err_and(is_denied))
+    })?;
     let error = format!("cannot access {}: it belongs to another user", path.display());
     Some(Problem::with_code(Code::NotPermitted, error).hint(
         "log in as root or as a member of socket_group, or set remote_program = \"sudo -n woodward\" on your machine",
@@ -155,15 +163,18 @@ fn read_daemons(
 
             let knows_a_group = sheet.groups.iter().any(|part| part.epoch > 0);
             if sheet.is_unread() && !knows_a_group && crate::ui::cluster::outage(sheet).is_none() {
-                let error = "cannot tell where the failover groups run: this node has not read etcd yet";
+                let error =
+                    "cannot tell where the failover groups run: this node has not read etcd yet";
                 survey.problem =
                     Some(Problem::with_code(Code::TryAgain, error).hint("try again in a moment"));
             }
 
             let outage = crate::ui::cluster::outage(sheet)
                 .map(|(why, remedy)| Problem::with_code(Code::Failed, why).hint(remedy));
-            for part in
-                sheet.groups.iter().filter(|part| part.candidates.iter().any(|one| one.node == sheet.node))
+            for part in sheet
+                .groups
+                .iter()
+                .filter(|part| part.candidates.iter().any(|one| one.node == sheet.node))
             {
                 let name = part.group.clone();
                 let owner = part.node.clone();
@@ -195,11 +206,13 @@ fn read_daemons(
         let own = Value::Array(own);
         let parsed = Report::deserialize(&own).map_err(|error| invalid_response(&error))?;
         if let Value::Array(own) = own {
-            // An older daemon reports no conditions. The parsed rows have them, and the original ones have
-            // any newer fields.
-            rows.extend(own.into_iter().zip(parsed.iter()).map(|(row, status)| match row.get("condition") {
-                Some(_) => row,
-                None => serde_json::json!(status),
+            // An older daemon reports no conditions. The parsed rows have them, and the original
+            // ones have any newer fields.
+            rows.extend(own.into_iter().zip(parsed.iter()).map(|(row, status)| {
+                match row.get("condition") {
+                    Some(_) => row,
+                    None => serde_json::json!(status),
+                }
             }));
         }
 
@@ -219,9 +232,9 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
 
     let group_of = |path: &str| survey.groups.iter().find(|group| group.name == tree_of(path));
     let mut found = Match::default();
-    found
-        .elsewhere
-        .extend(group_of(asked).filter(|group| !survey.owns(group)).map(|group| group.name.clone()));
+    found.elsewhere.extend(
+        group_of(asked).filter(|group| !survey.owns(group)).map(|group| group.name.clone()),
+    );
     for path in paths {
         match group_of(&path) {
             Some(group) if !survey.owns(group) => {
@@ -236,7 +249,8 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
     if let Some(error) = failure {
         let is_missing = matches!(error, LocateError::Missing(_));
         let failure = crate::util::report::Failure::from(error);
-        let problem = Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) };
+        let problem =
+            Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) };
         if is_missing || !found.elsewhere.is_empty() {
             found.missing = Some(problem);
         } else {
@@ -246,7 +260,8 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
     found
 }
 
-/// Returns the most urgent condition of what the query selects, or `None` if it selects nothing on this host.
+/// Returns the most urgent condition of what the query selects, or `None` if it selects nothing on
+/// this host.
 fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondition> {
     let paths = survey.paths();
     let is_whole = query.paths.is_empty();
@@ -255,21 +270,29 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
     } else {
         report.iter().filter(|status| paths.contains(&status.row.path)).collect()
     };
-    let selected =
-        || report.iter().filter(|status| tops.iter().any(|top| is_within(&status.row.path, &top.row.path)));
-    let explain = |path: &str, verdict: &RowCondition| format!("{path}: {}", clause(&verdict.reason));
+    let selected = || {
+        report
+            .iter()
+            .filter(|status| tops.iter().any(|top| is_within(&status.row.path, &top.row.path)))
+    };
+    let explain =
+        |path: &str, verdict: &RowCondition| format!("{path}: {}", clause(&verdict.reason));
 
     let mut verdicts = Vec::new();
     if let Some(top) = tops.iter().max_by_key(|top| top.verdict.condition.urgency()) {
         let below = selected().filter(|status| {
             is_within(&status.row.path, &top.row.path) && status.row.kind != Kind::Supervisor
         });
-        let cause = below.min_by_key(|status| std::cmp::Reverse(status.verdict.condition.urgency()));
+        let cause =
+            below.min_by_key(|status| std::cmp::Reverse(status.verdict.condition.urgency()));
         let reason = match top.verdict.condition {
-            Condition::Healthy => tops.iter().map(|top| top.row.path.as_str()).collect::<Vec<_>>().join(", "),
+            Condition::Healthy => {
+                tops.iter().map(|top| top.row.path.as_str()).collect::<Vec<_>>().join(", ")
+            }
             Condition::Degraded | Condition::Starting => {
-                let cause =
-                    cause.filter(|cause| cause.verdict.condition != Condition::Healthy).unwrap_or(*top);
+                let cause = cause
+                    .filter(|cause| cause.verdict.condition != Condition::Healthy)
+                    .unwrap_or(*top);
                 explain(&cause.row.path, cause.verdict)
             }
             _ => explain(&top.row.path, top.verdict),
@@ -277,12 +300,14 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
         verdicts.push(RowCondition::new(top.verdict.condition, reason));
     }
 
-    let is_asked =
-        |group: &Group| is_whole || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
+    let is_asked = |group: &Group| {
+        is_whole || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name))
+    };
     for group in &survey.groups {
         let is_selected = is_asked(group) || paths.iter().any(|path| tree_of(path) == group.name);
         if group.is_in_failsafe_mode {
-            // The rows of an older owner do not show the outage. A standby knows the owner without a lease.
+            // The rows of an older owner do not show the outage. A standby knows the owner without
+            // a lease.
             let is_owner = survey.owns(group);
             if is_whole || (is_owner && is_selected) {
                 let role = if is_owner { "" } else { "standby for " };
@@ -296,18 +321,26 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
         if let Some(outage) = group.outage.as_ref().filter(|_| is_selected) {
             // What the node last heard about the group may no longer be true.
             let reason = format!("{} cannot run here: {}", group.name, outage.error);
-            let known = verdicts.iter().chain([&group.verdict]).any(|one| one.condition == Condition::Failed);
-            verdicts
-                .push(RowCondition::new(if known { Condition::Failed } else { Condition::Unknown }, reason));
+            let known = verdicts
+                .iter()
+                .chain([&group.verdict])
+                .any(|one| one.condition == Condition::Failed);
+            verdicts.push(RowCondition::new(
+                if known { Condition::Failed } else { Condition::Unknown },
+                reason,
+            ));
             continue;
         }
 
         let has_tree = report.roots().any(|root| root.row.path.as_str() == group.name.as_str());
         match &group.owner {
-            // After a reboot, etcd still names this node as the owner, although the group does not run here.
+            // After a reboot, etcd still names this node as the owner, although the group does not
+            // run here.
             Some(_) if is_whole && survey.owns(group) && !has_tree => {
-                verdicts
-                    .push(RowCondition::new(group.verdict.condition, explain(&group.name, &group.verdict)));
+                verdicts.push(RowCondition::new(
+                    group.verdict.condition,
+                    explain(&group.name, &group.verdict),
+                ));
             }
             _ if survey.owns(group) || !is_asked(group) => {}
             Some(_) if is_whole && group.verdict.condition != Condition::Healthy => {
@@ -321,8 +354,10 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
                 ));
             }
             Some(_) => {}
-            None => verdicts
-                .push(RowCondition::new(group.verdict.condition, explain(&group.name, &group.verdict))),
+            None => verdicts.push(RowCondition::new(
+                group.verdict.condition,
+                explain(&group.name, &group.verdict),
+            )),
         }
     }
 
@@ -330,15 +365,19 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
         Some(problem) if problem.code == Code::NoDaemon.number() => {
             verdicts.push(RowCondition::new(Condition::Stopped, "woodward is not running"));
         }
-        Some(problem) => verdicts.push(RowCondition::new(Condition::Unknown, problem.error.clone())),
+        Some(problem) => {
+            verdicts.push(RowCondition::new(Condition::Unknown, problem.error.clone()))
+        }
         None if is_whole && verdicts.is_empty() => {
             verdicts.push(RowCondition::new(Condition::Healthy, "no tree runs here"))
         }
         None => {}
     }
 
-    let condition =
-        verdicts.iter().map(|verdict| verdict.condition).max_by_key(|condition| condition.urgency())?;
+    let condition = verdicts
+        .iter()
+        .map(|verdict| verdict.condition)
+        .max_by_key(|condition| condition.urgency())?;
     let reasons: Vec<&str> =
         verdicts.iter().filter(|one| one.condition == condition).map(|one| &*one.reason).collect();
     let services = Some(Count::for_rows(selected().map(|status| status.row)));

@@ -17,14 +17,17 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         return end(site, &hosts, id).await;
     }
     if site.json {
-        let object =
-            |host: &Surveyed| json!({"host": host.name, "waits": waits_of(host), "problem": host.problem()});
+        let object = |host: &Surveyed| json!({"host": host.name, "waits": waits_of(host), "problem": host.problem()});
         report::print(&format!("{:#}\n", hosts.iter().map(object).collect::<Value>()));
         return Ok(code);
     }
 
     let text = lines(&hosts);
-    report::print(if text.is_empty() && code == Code::Done { "no operation is waiting\n" } else { &text });
+    report::print(if text.is_empty() && code == Code::Done {
+        "no operation is waiting\n"
+    } else {
+        &text
+    });
     for host in &hosts {
         if let Some(problem) = host.problem() {
             site::report(site, &host.name, problem);
@@ -33,7 +36,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     Ok(code)
 }
 
-/// Describes the waits of all hosts. An operation that spans hosts appears once, where it was requested.
+/// Describes the waits of all hosts. An operation that spans hosts appears once, where it was
+/// requested.
 pub(super) fn lines(hosts: &[Surveyed]) -> String {
     let mut text = String::new();
 
@@ -51,8 +55,8 @@ fn waits_of(host: &Surveyed) -> &[OpenWait] {
     host.survey().map_or(&[], |survey| &survey.waits)
 }
 
-/// Returns the host on which an operation was requested. The hosts of its dependents list it under the same
-/// ID.
+/// Returns the host on which an operation was requested. The hosts of its dependents list it under
+/// the same ID.
 fn origin<'h>(hosts: &'h [Surveyed], id: &str) -> Option<&'h Surveyed> {
     hosts.iter().find(|host| waits_of(host).iter().any(|wait| wait.id == id && wait.can_cancel))
 }
@@ -61,8 +65,10 @@ async fn end(site: &Site, hosts: &[Surveyed], id: &str) -> Result<Code, Failure>
     let listing = || hosts.iter().find(|host| waits_of(host).iter().any(|wait| wait.id == id));
     let silent = || hosts.iter().find(|host| host.answer.is_err());
     let Some(host) = origin(hosts, id).or_else(listing).or_else(silent) else {
-        return Err(Failure::usage(format!("cannot find the wait {id}: none of these hosts lists it"))
-            .hint(format!("woodward waits -H {}", site.selection)));
+        return Err(Failure::usage(format!(
+            "cannot find the wait {id}: none of these hosts lists it"
+        ))
+        .hint(format!("woodward waits -H {}", site.selection)));
     };
 
     let (link, _) = host.answer.as_ref().map_err(|problem| failure_of(&host.name, problem))?;

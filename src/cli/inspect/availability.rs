@@ -77,8 +77,8 @@ fn show(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down, in which
-/// case the history is used.
+/// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down,
+/// in which case the history is used.
 fn show_unknown_path(
     args: &Args,
     client: &Client,
@@ -95,9 +95,14 @@ fn show_unknown_path(
     }
 }
 
-/// Prints the figures from the histories on disk, if there are any. Returns `failure` either way, because no
-/// daemon was reached.
-fn show_from_history(args: &Args, since: Option<u64>, now: u64, failure: Failure) -> Result<Code, Failure> {
+/// Prints the figures from the histories on disk, if there are any. Returns `failure` either way,
+/// because no daemon was reached.
+fn show_from_history(
+    args: &Args,
+    since: Option<u64>,
+    now: u64,
+    failure: Failure,
+) -> Result<Code, Failure> {
     if args.target.has_explicit_socket() && args.state.is_none() {
         return Err(failure);
     }
@@ -107,7 +112,10 @@ fn show_from_history(args: &Args, since: Option<u64>, now: u64, failure: Failure
         _ => String::new(),
     };
     let asked = |last: offline::LastKnown| {
-        availability_in(&last.timelines(now), &Asked { facts: &[], path: &path, since, now, live: false })
+        availability_in(
+            &last.timelines(now),
+            &Asked { facts: &[], path: &path, since, now, live: false },
+        )
     };
     let found: Vec<Availability> =
         known.into_iter().map(asked).filter(|found| !found.rows.is_empty()).collect();
@@ -120,11 +128,13 @@ fn show_from_history(args: &Args, since: Option<u64>, now: u64, failure: Failure
 
 fn print(args: &Args, found: Vec<Availability>) -> Result<(), Failure> {
     if args.json {
-        let text = serde_json::to_string_pretty(&found).map_err(|error| invalid_response(&error))?;
+        let text =
+            serde_json::to_string_pretty(&found).map_err(|error| invalid_response(&error))?;
         report::print(&(text + "\n"));
         return Ok(());
     }
-    let pages = found.iter().flat_map(|found| pages(found, clock::zone(found.since), Style::for_stdout()));
+    let pages =
+        found.iter().flat_map(|found| pages(found, clock::zone(found.since), Style::for_stdout()));
     report::print(&pages.collect::<Vec<_>>().join("\n"));
     Ok(())
 }

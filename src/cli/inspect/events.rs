@@ -26,14 +26,18 @@ use crate::util::values::durations::compact;
 /// Show the event log
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
-    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'
+    /// [default: all]
     #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
     pub(in crate::cli) paths: Vec<String>,
     /// Keep printing new events until interrupted, or until the time of --until
     #[cfg_attr(feature = "full", arg(short, long))]
     pub(in crate::cli) follow: bool,
     /// Show the last N events of the history [default: the events of the current or last run]
-    #[cfg_attr(feature = "full", arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N"))]
+    #[cfg_attr(
+        feature = "full",
+        arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")
+    )]
     pub(in crate::cli) lines: Option<usize>,
     #[cfg_attr(feature = "full", command(flatten))]
     pub(in crate::cli) filter: filter::Options,
@@ -64,8 +68,13 @@ fn events(args: &Args) -> Result<(), Failure> {
     let mut output = Output { args, filter, printer: Printer::for_stdout() };
     let state = args.state.as_deref();
     let target = &args.target;
-    let scope =
-        Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
+    let scope = Scope {
+        paths: &args.paths,
+        state,
+        target,
+        follow: args.follow,
+        no_response_note: NO_RESPONSE_NOTE,
+    };
     let client = target.client();
     match scope.select(client.as_ref().map_err(Failure::clone))? {
         ResolvedScope::Running(client, queries) => output.show_running(client, &queries),
@@ -84,8 +93,8 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    /// Without options, only the events of the current run are shown. With any option, the history is
-    /// searched.
+    /// Without options, only the events of the current run are shown. With any option, the history
+    /// is searched.
     fn searches_history(&self) -> bool {
         self.filter.is_set() || self.args.lines.is_some_and(|lines| lines > 0)
     }
@@ -95,13 +104,16 @@ impl Output<'_> {
         let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
             // All events are requested, because a change of the clock has no path.
             let mut recent = client.call(endpoint, routes::events(""))?;
-            let directory = self.searches_history().then(|| history_directory(client, endpoint)).flatten();
+            let directory =
+                self.searches_history().then(|| history_directory(client, endpoint)).flatten();
             let Some(directory) = directory else { return Ok(merged(Vec::new(), recent, paths)) };
             let history = self.read_needed(&directory, paths, &mut recent).unwrap_or_default();
             let mut facts = merged(history, recent, paths);
 
-            let others = other_histories::events(&directory, &endpoint.daemon.trees, self.filter.since);
-            let is_selected = |fact: &FactLine| !fact.path.is_empty() && paths::contains(paths, &fact.path);
+            let others =
+                other_histories::events(&directory, &endpoint.daemon.trees, self.filter.since);
+            let is_selected =
+                |fact: &FactLine| !fact.path.is_empty() && paths::contains(paths, &fact.path);
             facts.extend(others.into_iter().flatten().filter(is_selected));
             Ok(facts)
         })?;
@@ -115,7 +127,8 @@ impl Output<'_> {
         }
         report::exit_if_output_closed();
 
-        // The stream begins with the events in memory, so nothing that happened in the meantime is missed.
+        // The stream begins with the events in memory, so nothing that happened in the meantime is
+        // missed.
         let key = |fact: &FactLine| (fact.seq, fact.at, fact.path.clone());
         let mut seen: HashSet<(u64, u64, String)> = facts.iter().map(key).collect();
         let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
@@ -163,8 +176,8 @@ impl Output<'_> {
         }
     }
 
-    /// Reads the history back to `--since`, or until it has the last `-n` events. The older events in
-    /// `recent` are removed.
+    /// Reads the history back to `--since`, or until it has the last `-n` events. The older events
+    /// in `recent` are removed.
     fn read_needed(
         &self,
         directory: &Path,
@@ -217,7 +230,8 @@ impl Output<'_> {
         if self.args.no_reports && fact.is_report() {
             return false;
         }
-        (self.args.json || !fact.is_report()) && self.filter.accepts(fact.at, &fact.text.replace('\n', " "))
+        (self.args.json || !fact.is_report())
+            && self.filter.accepts(fact.at, &fact.text.replace('\n', " "))
     }
 
     fn print(&mut self, facts: &[FactLine]) {
@@ -246,8 +260,8 @@ fn merged(mut all: Vec<FactLine>, recent: Vec<FactLine>, paths: &[String]) -> Ve
     all
 }
 
-/// Reads a daemon's history, which reaches further back than its memory. The result is empty if the caller
-/// may not read it, as is the case for a member of `socket_group`.
+/// Reads a daemon's history, which reaches further back than its memory. The result is empty if the
+/// caller may not read it, as is the case for a member of `socket_group`.
 pub(in crate::cli) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
     history_directory(client, endpoint)
         .and_then(|directory| history::read(&directory).ok())
@@ -256,7 +270,8 @@ pub(in crate::cli) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<
 
 fn history_directory(client: &Client, endpoint: &Endpoint) -> Option<PathBuf> {
     let settings = client.call(endpoint, routes::settings()).unwrap_or_default();
-    let history = settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());
+    let history =
+        settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());
     Some(history?.value.into())
 }
 
@@ -266,7 +281,8 @@ pub(in crate::cli) fn parse_since(text: &str, now: u64) -> Result<u64, Failure> 
     filter::parse_time("--since", text, now)
 }
 
-/// Formats an event as time, path and text. The date is printed on a line of its own when it changes.
+/// Formats an event as time, path and text. The date is printed on a line of its own when it
+/// changes.
 pub(in crate::cli) struct Printer {
     day: String,
     /// Returns the offset from UTC at a given time, which differs between summer and winter.
@@ -277,7 +293,11 @@ pub(in crate::cli) struct Printer {
 impl Printer {
     pub(in crate::cli) fn for_stdout() -> Printer {
         let now = clock::wall();
-        Printer { day: format::day(now, clock::zone(now)), zone: clock::zone, style: Style::for_stdout() }
+        Printer {
+            day: format::day(now, clock::zone(now)),
+            zone: clock::zone,
+            style: Style::for_stdout(),
+        }
     }
 
     pub(in crate::cli) fn format_event(&mut self, fact: &FactLine) -> String {
@@ -306,9 +326,12 @@ mod tests {
 
     #[test]
     fn event_times_are_corrected_after_the_clock_is_set() {
-        let fact =
-            |seq, at, path: &str| FactLine { seq, ..FactLine::note(at, 1, path, 1, "ended", String::new()) };
-        let set = FactLine { seq: 3, ..crate::record::steady::clock_set(NOW, NOW.cast_signed() - 5000) };
+        let fact = |seq, at, path: &str| FactLine {
+            seq,
+            ..FactLine::note(at, 1, path, 1, "ended", String::new())
+        };
+        let set =
+            FactLine { seq: 3, ..crate::record::steady::clock_set(NOW, NOW.cast_signed() - 5000) };
         let history = vec![fact(1, 1000, "t/a"), fact(2, 4000, "t/b"), set];
         let more = vec![fact(1, 1000, "t/a"), fact(4, NOW + 1000, "t/a")];
         let found = merged(history, more, &["t/a".to_owned()]);
@@ -318,13 +341,22 @@ mod tests {
 
     #[test]
     fn an_event_is_printed_on_one_line() {
-        let mut printer = Printer { day: "2026-11-21".to_owned(), zone: |_| 0, style: Style::plain(true) };
-        let fact = |at| FactLine::note(at, 1, "acs/naming", 2, "ended", "ended: SIGKILL".to_owned());
+        let mut printer =
+            Printer { day: "2026-11-21".to_owned(), zone: |_| 0, style: Style::plain(true) };
+        let fact =
+            |at| FactLine::note(at, 1, "acs/naming", 2, "ended", "ended: SIGKILL".to_owned());
         assert_eq!(
             printer.format_event(&fact(NOW)),
             "03:13:20.000  acs/naming              ended: SIGKILL\n"
         );
-        let held = FactLine::note(NOW, 1, "t", 2, "held", "held by ana: \"now\nor \x1b[2Jnever\"".to_owned());
+        let held = FactLine::note(
+            NOW,
+            1,
+            "t",
+            2,
+            "held",
+            "held by ana: \"now\nor \x1b[2Jnever\"".to_owned(),
+        );
         assert_eq!(
             printer.format_event(&held).lines().last(),
             Some("03:13:20.000  t                       held by ana: \"now or never\"")
@@ -335,6 +367,9 @@ mod tests {
             printer.format_event(&fact(NOW - 1)).starts_with("2026-11-21\n03:13:19.999"),
             "before the hour changed"
         );
-        assert!(printer.format_event(&fact(NOW)).starts_with("04:13:20.000"), "the hour has changed");
+        assert!(
+            printer.format_event(&fact(NOW)).starts_with("04:13:20.000"),
+            "the hour has changed"
+        );
     }
 }

@@ -8,7 +8,9 @@ use crate::control::client::routes;
 use crate::control::offline;
 use crate::control::target::{self, Target, invalid_response, query_each};
 use crate::os::clock;
-use crate::record::analysis::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query};
+use crate::record::analysis::incidents::{
+    self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query,
+};
 use crate::record::log_search::filter::{parse_time, parse_until};
 use crate::ui::incidents::page;
 use crate::ui::style::Style;
@@ -21,7 +23,8 @@ use crate::util::report::{self, Code, Failure};
 /// still open.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'
+    /// [default: all]
     #[arg(value_name = "PATH")]
     paths: Vec<String>,
     /// Start at this time: 12h (ago), 22:00 or yesterday [default: 24 hours before the end]
@@ -55,7 +58,8 @@ const NO_RESPONSE_NOTE: &str = "its incidents are missing";
 fn list(args: &Args) -> Result<Code, Failure> {
     let now = clock::wall();
     let since = args.since.as_deref().map(|text| parse_time("--since", text, now)).transpose()?;
-    let until = args.until.as_deref().map(|text| parse_until(text, since.unwrap_or(0), now)).transpose()?;
+    let until =
+        args.until.as_deref().map(|text| parse_until(text, since.unwrap_or(0), now)).transpose()?;
     let since = since.unwrap_or(until.unwrap_or(now).saturating_sub(DEFAULT_RANGE));
     if until.is_some_and(|until| until < since) {
         return Err(Failure::usage("cannot use this time range: --since is later than --until")
@@ -74,8 +78,13 @@ fn list(args: &Args) -> Result<Code, Failure> {
 
     let state = args.state.as_deref();
     let target = &args.target;
-    let scope =
-        Scope { paths: &args.paths, state, target, follow: false, no_response_note: NO_RESPONSE_NOTE };
+    let scope = Scope {
+        paths: &args.paths,
+        state,
+        target,
+        follow: false,
+        no_response_note: NO_RESPONSE_NOTE,
+    };
     let (client, queries) = match scope.select(client.as_ref().map_err(Failure::clone))? {
         ResolvedScope::Running(client, queries) => (client, queries),
         ResolvedScope::Stored { paths, failure, .. } => {
@@ -84,14 +93,15 @@ fn list(args: &Args) -> Result<Code, Failure> {
     };
 
     let found = query_each(&queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
-        let route = routes::incidents(&paths.join(",")).with("since", since).optional("until", until);
+        let route =
+            routes::incidents(&paths.join(",")).with("since", since).optional("until", until);
         client.call(endpoint, route.with("n", query.count))
     })?;
     print(args, found).map(|()| Code::Done)
 }
 
-/// Prints the incidents of the histories on disk. Returns `failure` either way, because no daemon was
-/// reached. Below an answer, it has no hint.
+/// Prints the incidents of the histories on disk. Returns `failure` either way, because no daemon
+/// was reached. Below an answer, it has no hint.
 fn list_stored(args: &Args, query: &Query, failure: Failure) -> Result<Code, Failure> {
     let state = args.state.as_deref();
     let has_socket = args.target.has_explicit_socket();

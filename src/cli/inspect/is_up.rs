@@ -62,8 +62,14 @@ fn check_daemons(args: &Args, paths: &[String], limit: Duration) -> Result<UpChe
     let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
     let state = args.state.as_deref();
     let limit = Some(limit);
-    let wait =
-        Wait { paths: &paths, target: &args.target, limit, proof: Proof::Uptime, state, monitor: None };
+    let wait = Wait {
+        paths: &paths,
+        target: &args.target,
+        limit,
+        proof: Proof::Uptime,
+        state,
+        monitor: None,
+    };
 
     wait.run(|| false).map_err(|failure| {
         if failure.code == Code::Usage
@@ -71,13 +77,18 @@ fn check_daemons(args: &Args, paths: &[String], limit: Duration) -> Result<UpChe
         {
             return Failure { code: Code::Usage, ..elsewhere };
         }
-        // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
+        // If other daemons answer, the path of a tree whose daemon has exited is reported as a
+        // usage error.
         let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
         is_absent.then(|| gave_up_failure(&paths, &args.target, state)).flatten().unwrap_or(failure)
     })
 }
 
-/// Returns the failure to report if one of `paths` is in a failover group that does not run on this node.
+/// Returns the failure to report if one of `paths` is in a failover group that does not run on this
+/// node.
 fn runs_elsewhere(paths: &[&str], target: &Target) -> Option<Failure> {
-    refuse_on_standby(&target.client().ok()?, paths, |path| format!("{path} is not up on this node")).err()
+    refuse_on_standby(&target.client().ok()?, paths, |path| {
+        format!("{path} is not up on this node")
+    })
+    .err()
 }

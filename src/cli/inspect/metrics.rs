@@ -45,7 +45,8 @@ fn print(args: &Args) -> Result<Code, Failure> {
         failed
     };
 
-    let units = if args.target.has_explicit_socket() { None } else { UnitServer::start(&host, false)? };
+    let units =
+        if args.target.has_explicit_socket() { None } else { UnitServer::start(&host, false)? };
     let client = match &units {
         Some(units) => Client::find(None, &units.add_to(&host)).map_err(Failure::from),
         None => args.target.client(),
@@ -67,7 +68,8 @@ fn print(args: &Args) -> Result<Code, Failure> {
         silent => warn_about_silent(silent.as_ref(), "its metrics are missing"),
     }
 
-    let running: Vec<String> = client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect();
+    let running: Vec<String> =
+        client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect();
     report::print(&metrics::text_with_absent(&readings, &failed_trees(&running), args.format));
     Ok(Code::Done)
 }

@@ -1,5 +1,5 @@
-//! `woodward revisions`: lists the configurations that a tree has had, and shows how one differs from the one
-//! before it.
+//! `woodward revisions`: lists the configurations that a tree has had, and shows how one differs
+//! from the one before it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -57,7 +57,8 @@ fn ask_daemons(args: &Args) -> Result<Vec<Listed>, Failure> {
     Ok(all)
 }
 
-/// Reads the revisions of trees that no daemon runs. Fails with the daemons' `failure` if there are none.
+/// Reads the revisions of trees that no daemon runs. Fails with the daemons' `failure` if there are
+/// none.
 fn read_stored(args: &Args, failure: Failure) -> Result<Vec<Listed>, Failure> {
     // The default directory may belong to another daemon than that of an explicit socket.
     let has_default =
@@ -96,7 +97,8 @@ fn show(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Returns the daemon that runs a tree, and the tree's name. Without a name, only one tree may be running.
+/// Returns the daemon that runs a tree, and the tree's name. Without a name, only one tree may be
+/// running.
 pub(in crate::cli) fn daemon_of<'c>(
     client: &'c Client,
     name: Option<&str>,
@@ -148,13 +150,16 @@ fn state(revision: &Listed) -> &'static str {
 fn result(revision: &Listed) -> String {
     let state = state(revision);
     match &revision.error {
-        Some(error) if revision.state != Stage::Superseded => format!("{state}: {}", printable(error)),
+        Some(error) if revision.state != Stage::Superseded => {
+            format!("{state}: {}", printable(error))
+        }
         _ => state.to_owned(),
     }
 }
 
 fn change(revision: &Listed) -> String {
-    let message = revision.message.as_ref().map(|message| format!("  \"{message}\"")).unwrap_or_default();
+    let message =
+        revision.message.as_ref().map(|message| format!("  \"{message}\"")).unwrap_or_default();
     printable(format!("{}{message}", revision.change).trim_start()).into_owned()
 }
 
@@ -165,9 +170,16 @@ fn table(revisions: &[Listed]) -> String {
     };
     let mut rows = vec![["#", "when", "by", "result", "change"].map(str::to_owned)];
     rows.extend(revisions.iter().map(|it| {
-        [it.number.to_string(), when(it), printable(&it.by).into_owned(), shortened(result(it)), change(it)]
+        [
+            it.number.to_string(),
+            when(it),
+            printable(&it.by).into_owned(),
+            shortened(result(it)),
+            change(it),
+        ]
     }));
-    let widths = [0, 1, 2, 3].map(|column| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0));
+    let widths =
+        [0, 1, 2, 3].map(|column| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0));
     let mut text = String::new();
     for row in &rows {
         let mut line = format!("{:>1$}", row[0], widths[0] + 1);
@@ -183,7 +195,8 @@ fn table(revisions: &[Listed]) -> String {
 fn details(revision: &Listed) -> String {
     let Listed { tree, number, digest, by, .. } = revision;
     let mut text = format!("revision {number} of {tree}\n");
-    let rollback = revision.rolled_back_by.map(|number| format!("revision {number}")).unwrap_or_default();
+    let rollback =
+        revision.rolled_back_by.map(|number| format!("revision {number}")).unwrap_or_default();
     let fields = [
         ("when", when(revision)),
         ("by", printable(by).into_owned()),
@@ -224,25 +237,32 @@ fn notices<'r>(revisions: impl Iterator<Item = &'r Listed>) -> String {
         .collect()
 }
 
-/// Returns lines that name the revision in effect of the tree that contains `path`, or of every tree of a
-/// daemon. They are empty for a tree that has never been changed, and for a daemon that has no revisions.
-pub(in crate::cli) fn in_effect(client: &Client, endpoint: &Endpoint, path: Option<&str>) -> String {
+/// Returns lines that name the revision in effect of the tree that contains `path`, or of every
+/// tree of a daemon. They are empty for a tree that has never been changed, and for a daemon that
+/// has no revisions.
+pub(in crate::cli) fn in_effect(
+    client: &Client,
+    endpoint: &Endpoint,
+    path: Option<&str>,
+) -> String {
     let mut all = client.call(endpoint, routes::revisions("")).unwrap_or_default();
     all.retain(|it| it.in_effect && path.is_none_or(|path| format::is_within(path, &it.tree)));
     let lines = all.iter().filter(|it| it.number > 1 || !it.notices.is_empty()).map(|it| {
         let Listed { tree, number, by, .. } = it;
         // The rows above this line show whether the service is still crashing.
         let has_looped = it.state == Stage::Live && it.crash_loop.is_some();
-        let state = if has_looped { "live, not yet steady after repeated crashes" } else { state(it) };
-        let line = format!("revision {number} of {tree} ({state}, by {by}, {}): {}", when(it), change(it));
+        let state =
+            if has_looped { "live, not yet steady after repeated crashes" } else { state(it) };
+        let line =
+            format!("revision {number} of {tree} ({state}, by {by}, {}): {}", when(it), change(it));
         paragraph(&line) + &notices([it].into_iter())
     });
     let text: String = lines.collect();
     if text.is_empty() { text } else { Style::for_stdout().for_locale(&format!("\n{text}")) }
 }
 
-/// Returns a note for each change on disk that the `selected` services at and below `top` have not loaded.
-/// The notes are not wrapped, because they end with a command.
+/// Returns a note for each change on disk that the `selected` services at and below `top` have not
+/// loaded. The notes are not wrapped, because they end with a command.
 pub(in crate::cli) fn changed_code_notes(
     client: &Client,
     endpoint: &Endpoint,
@@ -250,8 +270,11 @@ pub(in crate::cli) fn changed_code_notes(
     selected: &dyn Fn(&String) -> bool,
 ) -> String {
     let mut all = client.call(endpoint, routes::changed_code(top)).unwrap_or_default();
-    // The selection leaves out the services that are about to restart, which does not help all of them.
-    all.iter_mut().filter(|it| it.remedy.is_none()).for_each(|changed| changed.paths.retain(selected));
+    // The selection leaves out the services that are about to restart, which does not help all of
+    // them.
+    all.iter_mut()
+        .filter(|it| it.remedy.is_none())
+        .for_each(|changed| changed.paths.retain(selected));
 
     let note = |changed: &ChangedCode| format!("note: {}\n", printable(&changed.describe()));
     all.iter().filter(|changed| !changed.paths.is_empty()).map(note).collect()

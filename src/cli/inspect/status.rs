@@ -1,4 +1,5 @@
-//! `woodward status`: shows the condition of services, from the daemons, from systemd or from the history.
+//! `woodward status`: shows the condition of services, from the daemons, from systemd or from the
+//! history.
 
 #[cfg(feature = "full")]
 mod units;
@@ -31,8 +32,8 @@ use crate::util::values::durations::compact;
 /// Show the condition of all services, or the named ones in detail
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
-    /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*' [default:
-    /// all]
+    /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*'
+    /// [default: all]
     #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
     pub(in crate::cli) paths: Vec<String>,
     /// List every service, even in large groups, and the trees that have stopped
@@ -97,15 +98,16 @@ fn show(args: &Args) -> Result<StatusOutput, Failure> {
     }
 }
 
-/// Shows everything that the paths and patterns select, each once and in the order of the arguments.
+/// Shows everything that the paths and patterns select, each once and in the order of the
+/// arguments.
 fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Failure> {
     let client = args.target.client();
     let mut parts = Vec::new();
     let mut seen = HashSet::new();
     let mut failure = None;
 
-    // Each argument is resolved separately, because one may name a running tree and the next a tree that has
-    // exited.
+    // Each argument is resolved separately, because one may name a running tree and the next a tree
+    // that has exited.
     for asked in arguments {
         let scope = Scope {
             paths: std::slice::from_ref(asked),
@@ -118,8 +120,10 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
         match scope.select(client.as_ref().map_err(Failure::clone))? {
             ResolvedScope::Running(client, queries) => {
                 for (endpoint, paths) in queries {
-                    // A pattern can match thousands of paths, and one request for everything is then cheaper.
-                    let whole = client.status(endpoint, if let [only] = &paths[..] { only } else { "" })?;
+                    // A pattern can match thousands of paths, and one request for everything is
+                    // then cheaper.
+                    let whole =
+                        client.status(endpoint, if let [only] = &paths[..] { only } else { "" })?;
                     for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
                         let report = whole.subtree(&path);
                         let (report, text) = if args.json {
@@ -145,8 +149,11 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
     }
 
     let text = if args.json {
-        let is_top = |path: &str| !ChildPath::new(path).ancestors().any(|above| seen.contains(above));
-        json(&merged(parts.into_iter().filter(|(path, ..)| is_top(path)).map(|(_, report, _)| report)))?
+        let is_top =
+            |path: &str| !ChildPath::new(path).ancestors().any(|above| seen.contains(above));
+        json(&merged(
+            parts.into_iter().filter(|(path, ..)| is_top(path)).map(|(_, report, _)| report),
+        ))?
     } else {
         parts.into_iter().map(|(.., text)| text).collect::<Vec<_>>().join("\n")
     };
@@ -185,20 +192,31 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
             let silent = client.silent().filter(|_| path.is_none());
             Ok(StatusOutput { text, failure: silent.map(|silent| silent.clone().into()) })
         }
-        // The path may belong to a tree whose own daemon is not running. If another node runs it, an old
-        // history on this node is irrelevant.
+        // The path may belong to a tree whose own daemon is not running. If another node runs it,
+        // an old history on this node is irrelevant.
         Err(failure)
             if failure.code == Code::Usage
-                && path.is_some_and(|path| cluster::locate_remote_in_any(&client, path).is_none()) =>
+                && path
+                    .is_some_and(|path| cluster::locate_remote_in_any(&client, path).is_none()) =>
         {
-            show_last_known(args, path, &running_trees(&client), offline::daemon_not_running(), failure)
+            show_last_known(
+                args,
+                path,
+                &running_trees(&client),
+                offline::daemon_not_running(),
+                failure,
+            )
         }
         Err(failure) => Err(failure),
     }
 }
 
 /// Shows all trees, except for those that are part of an installed tree.
-fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -> Result<String, Failure> {
+fn show_all(
+    args: &Args,
+    client: &Client,
+    is_installed: impl Fn(&str) -> bool,
+) -> Result<String, Failure> {
     let mut pages = Vec::new();
     let mut everything = Report::default();
     let mut lists = Vec::new();
@@ -218,7 +236,8 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
                 pages.push(page + &super::revisions::in_effect(client, endpoint, None));
             }
             if !away.is_empty() {
-                let lines = away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
+                let lines =
+                    away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
 
@@ -235,7 +254,8 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
     let mut absent = absent_trees(args, &running_trees(client), silent);
     absent.retain(|last| !last.rows.first().is_some_and(|root| is_installed(&root.path)));
     if args.json {
-        let is_reported = |last: &&LastKnown| last.is_lost() || silent && last.end_event().is_none();
+        let is_reported =
+            |last: &&LastKnown| last.is_lost() || silent && last.end_event().is_none();
         everything.extend(merged(absent.iter().filter(is_reported).map(last_known_json)));
         return json(&everything);
     }
@@ -247,8 +267,8 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
     Ok(pages.join("\n"))
 }
 
-/// Corrects when a tree was last seen, if it has been removed from a daemon that is still running. The history
-/// of such a daemon is not among those of the absent trees.
+/// Corrects when a tree was last seen, if it has been removed from a daemon that is still running.
+/// The history of such a daemon is not among those of the absent trees.
 fn add_time_in_running_daemon(client: &Client, last: &mut LastKnown) {
     let Some(tree) = last.rows.first().map(|root| root.path.clone()) else { return };
 
@@ -256,8 +276,9 @@ fn add_time_in_running_daemon(client: &Client, last: &mut LastKnown) {
         if client.call(endpoint, routes::revisions(&tree)).is_err() {
             continue;
         }
-        let latest =
-            |events: Vec<FactLine>| events.iter().rfind(|it| is_within(&it.path, &tree)).map(|it| it.at);
+        let latest = |events: Vec<FactLine>| {
+            events.iter().rfind(|it| is_within(&it.path, &tree)).map(|it| it.at)
+        };
         let recent = latest(client.call(endpoint, routes::events("")).unwrap_or_default());
         let seen = recent.or_else(|| latest(super::events::read_history(client, endpoint)));
         last.last_seen = last.last_seen.max(seen.unwrap_or(0));
@@ -269,15 +290,18 @@ fn running_trees(client: &Client) -> Vec<String> {
     client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect()
 }
 
-/// Returns the trees that ran lately and that no daemon reports now. While a daemon is `silent`, trees that
-/// were stopped in an orderly way are left out, so that the trees it may be running stand out.
+/// Returns the trees that ran lately and that no daemon reports now. While a daemon is `silent`,
+/// trees that were stopped in an orderly way are left out, so that the trees it may be running
+/// stand out.
 fn absent_trees(args: &Args, running: &[String], silent: bool) -> Vec<LastKnown> {
-    // With an explicit socket, only the histories in `--state` count, so the settings need not be read.
+    // With an explicit socket, only the histories in `--state` count, so the settings need not be
+    // read.
     let is_elsewhere = args.target.has_explicit_socket();
     if is_elsewhere && args.state.is_none() {
         return Vec::new();
     }
-    let mut trees = offline::not_running(&target::host(), args.state.as_deref(), is_elsewhere, running);
+    let mut trees =
+        offline::not_running(&target::host(), args.state.as_deref(), is_elsewhere, running);
     trees.retain(|last| !silent || last.report().condition() != Condition::Stopped);
     trees
 }
@@ -290,7 +314,8 @@ fn merged(reports: impl Iterator<Item = Report>) -> Report {
 
 /// Returns whether a tree has not stopped in an orderly way.
 fn needs_attention(last: &LastKnown) -> bool {
-    last.report().condition() != Condition::Stopped || LastKnown::count_live_processes(&last.rows) > 0
+    last.report().condition() != Condition::Stopped
+        || LastKnown::count_live_processes(&last.rows) > 0
 }
 
 /// Returns a short note about a tree that ran lately and that no daemon reports now.
@@ -310,8 +335,9 @@ fn absent_tree_note(args: &Args, last: &LastKnown, silent: bool) -> Option<Strin
 }
 
 fn show_one(args: &Args, client: &Client, asked: &str) -> Result<String, Failure> {
-    let (endpoint, path) =
-        client.locate(asked).map_err(|problem| cluster::explain_not_found(client, asked, problem))?;
+    let (endpoint, path) = client
+        .locate(asked)
+        .map_err(|problem| cluster::explain_not_found(client, asked, problem))?;
     let report = client.status(endpoint, &path)?;
     if args.json {
         return json(&with_problems(client, endpoint, &path, report));
@@ -351,7 +377,10 @@ fn details(
         .chain(problems);
     let warnings = sections.fold(String::new(), |text, section| text + "\n" + &section);
 
-    Ok(away + &detail::format_detail(&shown, report.iter().next(), &subtree, looks) + &revision + &warnings)
+    Ok(away
+        + &detail::format_detail(&shown, report.iter().next(), &subtree, looks)
+        + &revision
+        + &warnings)
 }
 
 fn changed_code(client: &Client, endpoint: &Endpoint, top: &str) -> Option<String> {
@@ -365,7 +394,8 @@ fn daemon_notes(client: &Client, endpoint: &Endpoint) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// Describes the operations on a subtree that wait, and the other operations that its services delay.
+/// Describes the operations on a subtree that wait, and the other operations that its services
+/// delay.
 fn waits_around(client: &Client, endpoint: &Endpoint, report: &Report) -> Vec<String> {
     let delaying: HashSet<&str> =
         report.rows.iter().filter(|row| row.delayed.is_some()).map(|row| &*row.path).collect();
@@ -377,21 +407,22 @@ fn waits_around(client: &Client, endpoint: &Endpoint, report: &Report) -> Vec<St
 
     let own = report.waits();
     let others = all.iter().filter(|wait| {
-        own.iter().all(|own| own.id != wait.id) && wait.services.iter().any(|it| delaying.contains(&*it.path))
+        own.iter().all(|own| own.id != wait.id)
+            && wait.services.iter().any(|it| delaying.contains(&*it.path))
     });
     own.iter().copied().chain(others).map(|wait| waits::describe(wait, "")).collect()
 }
 
-/// Returns a line for each runbook of the failed and degraded services. A link that several of them share is
-/// shown once.
+/// Returns a line for each runbook of the failed and degraded services. A link that several of them
+/// share is shown once.
 fn runbooks(report: &Report) -> Option<String> {
     let mut seen = HashSet::new();
     let mut text = String::new();
-    for status in report
-        .iter()
-        .filter(|status| matches!(status.verdict.condition, Condition::Failed | Condition::Degraded))
-    {
-        let link = report.externals.get(&status.row.path).and_then(|fields| fields.runbook.as_ref());
+    for status in report.iter().filter(|status| {
+        matches!(status.verdict.condition, Condition::Failed | Condition::Degraded)
+    }) {
+        let link =
+            report.externals.get(&status.row.path).and_then(|fields| fields.runbook.as_ref());
         if let Some(link) = link.filter(|link| seen.insert(*link)) {
             text += &format!("runbook of {}: {}\n", status.row.path, printable(link));
         }
@@ -399,8 +430,8 @@ fn runbooks(report: &Report) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// Returns a line for everything that a daemon cannot read, keep or deliver, unless it is on the `list`. The
-/// lines are not wrapped, because they may contain a command.
+/// Returns a line for everything that a daemon cannot read, keep or deliver, unless it is on the
+/// `list`. The lines are not wrapped, because they may contain a command.
 fn storage_warnings(client: &Client, endpoint: &Endpoint, list: &ProblemList) -> Option<String> {
     let warnings = client.storage_warnings(endpoint);
     let unlisted = warnings.iter().filter(|text| !list.explains(text));
@@ -452,8 +483,12 @@ fn bare_page<'a>(args: &Args, report: &'a Report, has_other_trees: bool) -> Page
 }
 
 fn draw_problems(args: &Args, list: &ProblemList) -> Option<String> {
-    let layout =
-        Layout { now: clock::wall(), columns: columns(), style: Style::for_stdout(), show_all: args.all };
+    let layout = Layout {
+        now: clock::wall(),
+        columns: columns(),
+        style: Style::for_stdout(),
+        show_all: args.all,
+    };
 
     problems::format(list, None, layout)
 }
@@ -475,8 +510,8 @@ pub(super) fn json(value: &impl serde::Serialize) -> Result<String, Failure> {
     }
 }
 
-/// Shows the last known state of trees that are not `running`, together with the failure `absent`. Fails with
-/// `unknown` if the history has nothing to show.
+/// Shows the last known state of trees that are not `running`, together with the failure `absent`.
+/// Fails with `unknown` if the history has nothing to show.
 fn show_last_known(
     args: &Args,
     path: Option<&str>,
@@ -525,7 +560,8 @@ fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
         .map(|last| draw_last_known(args, last, &last.report(), known.len() > 1))
         .collect();
     let others = || known.iter().filter(|last| !whole(last));
-    let lines: Vec<String> = others().filter_map(|last| absent_tree_note(args, last, false)).collect();
+    let lines: Vec<String> =
+        others().filter_map(|last| absent_tree_note(args, last, false)).collect();
     let old = others().count() - lines.len();
     if !lines.is_empty() {
         pages.push(lines.concat());
@@ -541,12 +577,18 @@ fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
     pages.join("\n")
 }
 
-fn draw_last_known(args: &Args, last: &LastKnown, report: &Report, has_other_trees: bool) -> String {
+fn draw_last_known(
+    args: &Args,
+    last: &LastKnown,
+    report: &Report,
+    has_other_trees: bool,
+) -> String {
     let bare = bare_page(args, report, has_other_trees);
     page(&Page {
         daemon: &format!("last seen {} ago", compact(bare.now.saturating_sub(last.last_seen))),
         leftover_processes: Some(
-            LastKnown::count_live_processes(&report.rows) + last.count_surviving_containers(&report.rows),
+            LastKnown::count_live_processes(&report.rows)
+                + last.count_surviving_containers(&report.rows),
         ),
         ..bare
     })

@@ -15,13 +15,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Followed<'c>(Vec<(&'c Endpoint, u32, i32)>);
 
 impl<'c> Followed<'c> {
-    /// Call this before printing anything. The output can block, and the keeper of a dead daemon cannot be found.
+    /// Call this before printing anything. The output can block, and the keeper of a dead daemon
+    /// cannot be found.
     pub(super) fn new(endpoints: impl Iterator<Item = &'c Endpoint>) -> Followed<'c> {
-        let with_pids = |it: &'c Endpoint| (it, it.daemon.pid, keeper_of(it.daemon.pid.cast_signed()));
+        let with_pids =
+            |it: &'c Endpoint| (it, it.daemon.pid, keeper_of(it.daemon.pid.cast_signed()));
         Followed(endpoints.map(with_pids).collect())
     }
 
-    /// Waits until a daemon has been replaced and all of them answer. Returns false if a woodward has exited.
+    /// Waits until a daemon has been replaced and all of them answer. Returns false if a woodward
+    /// has exited.
     pub(super) fn await_successor(&mut self, client: &Client) -> bool {
         let deadline = clock::now() + TIMEOUT;
         let mut is_replaced = false;
@@ -45,11 +48,14 @@ impl<'c> Followed<'c> {
     }
 }
 
-/// Returns the failure of a command that followed `subject` until no daemon was left. The exit code does not depend on
-/// whether woodward exited during a request or between two requests.
+/// Returns the failure of a command that followed `subject` until no daemon was left. The exit code
+/// does not depend on whether woodward exited during a request or between two requests.
 pub(super) fn connection_closed(subject: &str, last_error: Option<Problem>) -> Failure {
-    last_error.map(Failure::from).filter(|failure| failure.code != Code::NoDaemon).unwrap_or_else(|| {
-        let message = format!("cannot keep following the {subject}: the daemon closed the connection");
-        Failure::new(Code::TryAgain, message)
-    })
+    last_error.map(Failure::from).filter(|failure| failure.code != Code::NoDaemon).unwrap_or_else(
+        || {
+            let message =
+                format!("cannot keep following the {subject}: the daemon closed the connection");
+            Failure::new(Code::TryAgain, message)
+        },
+    )
 }

@@ -44,7 +44,9 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(match args.paths.as_slice() {
-        [] | [_] => why(&args, args.paths.first().map(String::as_str), &mut |why| print(&args, why)),
+        [] | [_] => {
+            why(&args, args.paths.first().map(String::as_str), &mut |why| print(&args, why))
+        }
         _ => explain_several(&args),
     })
 }
@@ -52,8 +54,8 @@ pub fn run(args: Args) -> ExitCode {
 /// Prints an explanation or collects it.
 type Output<'a> = &'a mut dyn FnMut(&Why) -> Result<(), Failure>;
 
-/// Explains each path in turn. A path that cannot be explained does not stop the others, and the first
-/// failure determines the exit code.
+/// Explains each path in turn. A path that cannot be explained does not stop the others, and the
+/// first failure determines the exit code.
 fn explain_several(args: &Args) -> Result<Code, Failure> {
     if args.svg {
         return Err(Failure::usage("cannot draw several incidents in one picture")
@@ -106,7 +108,9 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
             Err(unknown) if cluster::locate_remote_in_any(&client, asked).is_some() => {
                 return Err(cluster::explain_not_found(&client, asked, unknown));
             }
-            Err(unknown) => return explain_unknown_path(args, &client, asked, zone, unknown.into(), output),
+            Err(unknown) => {
+                return explain_unknown_path(args, &client, asked, zone, unknown.into(), output);
+            }
         },
         None => most_urgent_path(&client)?,
     };
@@ -151,13 +155,16 @@ fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
         let report = client.status(endpoint, "")?;
         let facts = client.call(endpoint, routes::events("").with("n", 2000))?;
         let problem = worst_problem(&report, &client.problems_beside(endpoint, "", &report));
-        Ok(problem.or_else(|| choose_subject(&report, &steady(facts))).map(|subject| (endpoint, subject)))
+        Ok(problem
+            .or_else(|| choose_subject(&report, &steady(facts)))
+            .map(|subject| (endpoint, subject)))
     })?;
     // Prefer the most urgent problem, then the most recent event, then the first daemon.
     let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgency, subject.at);
     let most = responses.into_iter().flatten().rev().max_by_key(rank);
     most.map(|(endpoint, subject)| (endpoint, subject.path)).ok_or_else(|| {
-        Failure::usage("cannot look for a problem to explain: no tree is running").hint("woodward status")
+        Failure::usage("cannot look for a problem to explain: no tree is running")
+            .hint("woodward status")
     })
 }
 
@@ -172,8 +179,10 @@ struct Subject {
 
 /// Returns the child with the worst open problem. It outranks every child that is not on the list.
 fn worst_problem(report: &Report, list: &ProblemList) -> Option<Subject> {
-    let problem =
-        list.problems.iter().find(|problem| report.rows.iter().any(|row| row.path == problem.path))?;
+    let problem = list
+        .problems
+        .iter()
+        .find(|problem| report.rows.iter().any(|row| row.path == problem.path))?;
     let urgency = match problem.severity {
         _ if problem.recovering => 5,
         Severity::Critical => 7,
@@ -183,12 +192,13 @@ fn worst_problem(report: &Report, list: &ProblemList) -> Option<Subject> {
     Some(Subject { urgency, at: problem.since, path: problem.path.clone() })
 }
 
-/// Chooses the child to explain if no problem is open. In order of preference, this is a child in trouble, the
-/// latest failure, restart or manual stop, or the tree itself.
+/// Chooses the child to explain if no problem is open. In order of preference, this is a child in
+/// trouble, the latest failure, restart or manual stop, or the tree itself.
 fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
     let Report { rows, conditions, .. } = report;
     let urgent = |row: &Row| match (conditions.get(row).condition, row.state) {
-        // The cause is the service, not the running supervisor above it or the sibling that waits for it.
+        // The cause is the service, not the running supervisor above it or the sibling that waits
+        // for it.
         (_, State::Up | State::Starting) if row.kind == Kind::Supervisor => 0,
         (_, State::Starting | State::Waiting) => u8::from(row.restarts > 0),
         (Condition::Failed, State::Parked) => 4,
@@ -205,7 +215,9 @@ fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
 
     // Among equally urgent problems, choose the oldest.
     let first = rows.iter().filter(|row| urgent(row) > 0).map(needs);
-    if let Some(first) = first.max_by_key(|subject| (subject.urgency, std::cmp::Reverse(subject.at))) {
+    if let Some(first) =
+        first.max_by_key(|subject| (subject.urgency, std::cmp::Reverse(subject.at)))
+    {
         return Some(first);
     }
 
@@ -219,7 +231,8 @@ fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
     };
     let last = facts.iter().filter(|fact| there(&fact.path)).rfind(happened);
     let subject = |at, path: &str| Subject { urgency: 0, at, path: path.to_owned() };
-    last.map(|fact| subject(fact.at, &fact.path)).or_else(|| rows.first().map(|row| subject(0, &row.path)))
+    last.map(|fact| subject(fact.at, &fact.path))
+        .or_else(|| rows.first().map(|row| subject(0, &row.path)))
 }
 
 fn print(args: &Args, why: &Why) -> Result<(), Failure> {
@@ -228,8 +241,9 @@ fn print(args: &Args, why: &Why) -> Result<(), Failure> {
         return Ok(());
     }
     if !args.json {
-        // Times are shown with the UTC offset that applied during the incident. The text includes output of
-        // services and operators' messages, so control characters are neutralized.
+        // Times are shown with the UTC offset that applied during the incident. The text includes
+        // output of services and operators' messages, so control characters are
+        // neutralized.
         let begin = why.facts.first().map_or(why.at, |step| step.fact.at);
         let text = Why { zone: clock::zone(begin), ..why.clone() }.text();
         let lines: Vec<_> = text.lines().map(|line| format::printable(line) + "\n").collect();
@@ -244,8 +258,8 @@ fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down, in which
-/// case the history is used.
+/// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down,
+/// in which case the history is used.
 fn explain_unknown_path(
     args: &Args,
     client: &Client,
@@ -256,15 +270,19 @@ fn explain_unknown_path(
 ) -> Result<Code, Failure> {
     let known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
     match offline::locate(&known, asked) {
-        Ok((_, path)) if unknown.code == Code::Usage => {
-            explain_from_history(args, Some(asked), zone, offline::path_not_running(client, &path), output)
-        }
+        Ok((_, path)) if unknown.code == Code::Usage => explain_from_history(
+            args,
+            Some(asked),
+            zone,
+            offline::path_not_running(client, &path),
+            output,
+        ),
         _ => Err(unknown),
     }
 }
 
-/// Prints the explanation from the history, if there is one. Returns `failure` either way, because no daemon
-/// was reached. Below an answer, it has no hint.
+/// Prints the explanation from the history, if there is one. Returns `failure` either way, because
+/// no daemon was reached. Below an answer, it has no hint.
 fn explain_from_history(
     args: &Args,
     asked: Option<&str>,
@@ -276,7 +294,9 @@ fn explain_from_history(
     let has_socket = args.target.has_explicit_socket();
     let known = offline::last_runs(state, args.target.is_elsewhere());
     let unanswered = || offline::with_history_hint(failure.clone(), state, has_socket);
-    let Some(seen) = known.iter().map(|last| last.last_seen).max() else { return Err(unanswered()) };
+    let Some(seen) = known.iter().map(|last| last.last_seen).max() else {
+        return Err(unanswered());
+    };
 
     let now = clock::wall();
     let (last, path) = match asked {
@@ -291,7 +311,10 @@ fn explain_from_history(
             let all = latest.filter_map(|last| {
                 Some((
                     last,
-                    choose_subject(&Report::of(last.rows.clone(), clock::wall()), last.last_run_events())?,
+                    choose_subject(
+                        &Report::of(last.rows.clone(), clock::wall()),
+                        last.last_run_events(),
+                    )?,
                 ))
             });
             match all.max_by_key(|(_, subject)| (subject.urgency, subject.at)) {
@@ -307,7 +330,8 @@ fn explain_from_history(
             compact(now.saturating_sub(last.last_seen))
         ));
     }
-    let known = Known { path: &path, facts: last.last_run_events(), rows: &[], lines: &[], now, zone };
+    let known =
+        Known { path: &path, facts: last.last_run_events(), rows: &[], lines: &[], now, zone };
     let mut why = explain(&known);
     if let Some(rows) = rows_under_hold(last, &path) {
         // The rows say nothing about the present, so only the answer uses them.
@@ -319,9 +343,14 @@ fn explain_from_history(
 
 /// Returns the rows at and above `path`, if a hold has kept that child down.
 fn rows_under_hold<'a>(last: &'a offline::LastKnown, path: &str) -> Option<Vec<&'a Row>> {
-    let rows: Vec<&Row> =
-        last.rows.iter().map(|it| &it.row).filter(|row| format::is_within(path, &row.path)).collect();
-    let is_down = rows.last().is_some_and(|row| matches!(row.state, State::Stopped | State::Parked));
+    let rows: Vec<&Row> = last
+        .rows
+        .iter()
+        .map(|it| &it.row)
+        .filter(|row| format::is_within(path, &row.path))
+        .collect();
+    let is_down =
+        rows.last().is_some_and(|row| matches!(row.state, State::Stopped | State::Parked));
     let is_held = rows.iter().any(|row| row.held.is_some());
 
     (is_down && is_held && last.end_event().is_none()).then_some(rows)

@@ -1,5 +1,5 @@
-//! Recognizes trees that are installed as systemd units, and divides the paths of a command between those
-//! trees and the daemons.
+//! Recognizes trees that are installed as systemd units, and divides the paths of a command between
+//! those trees and the daemons.
 
 mod redirect;
 
@@ -37,9 +37,11 @@ impl Selected {
         self.tops.iter().any(|top| is_within(path, top))
     }
 
-    /// Returns whether the tree was stopped or never started, as opposed to running or having failed.
+    /// Returns whether the tree was stopped or never started, as opposed to running or having
+    /// failed.
     pub(super) fn is_stopped(&self) -> bool {
-        let roots = self.tops.iter().filter_map(|top| self.units.unit_of(ChildPath::new(top).tree()));
+        let roots =
+            self.tops.iter().filter_map(|top| self.units.unit_of(ChildPath::new(top).tree()));
         let states = self.units.manager().properties("ActiveState,Job", roots);
         states.is_ok_and(|all| {
             all.iter().all(|unit| unit.active_state() == ActiveState::Inactive && !unit.has_job())
@@ -52,7 +54,11 @@ impl Selected {
     }
 
     /// Returns the command line that applies `verb` to the units of `paths`.
-    pub(super) fn systemctl<'p>(&self, verb: &str, paths: impl IntoIterator<Item = &'p str>) -> String {
+    pub(super) fn systemctl<'p>(
+        &self,
+        verb: &str,
+        paths: impl IntoIterator<Item = &'p str>,
+    ) -> String {
         let mut units: Vec<String> = paths.into_iter().map(|path| self.unit(path)).collect();
         units.dedup();
         format!("systemctl{} {verb} {}", self.units.manager().scope_flag(), units.join(" "))
@@ -72,8 +78,8 @@ impl Selected {
 }
 
 impl Division {
-    /// Returns `None` if the command concerns only daemons. A socket, a state directory or another host
-    /// selects a daemon, and so does a path that a daemon knows.
+    /// Returns `None` if the command concerns only daemons. A socket, a state directory or another
+    /// host selects a daemon, and so does a path that a daemon knows.
     pub(super) fn of(
         asked: &[String],
         target: &Target,
@@ -87,9 +93,14 @@ impl Division {
             return Ok(None);
         }
 
-        let mut division = Division { trees: Vec::new(), rest: Vec::new(), client: target.client() };
+        let mut division =
+            Division { trees: Vec::new(), rest: Vec::new(), client: target.client() };
         for units in installed {
-            if !division.endpoints().iter().any(|endpoint| endpoint.daemon.trees.contains(&units.tree)) {
+            if !division
+                .endpoints()
+                .iter()
+                .any(|endpoint| endpoint.daemon.trees.contains(&units.tree))
+            {
                 division.trees.push(Selected { units, tops: Vec::new() });
             }
         }
@@ -108,14 +119,16 @@ impl Division {
         self.client.as_ref().map(Client::endpoints).unwrap_or_default()
     }
 
-    /// Returns whether a path, as a daemon or a history has it, belongs to one of the installed trees.
+    /// Returns whether a path, as a daemon or a history has it, belongs to one of the installed
+    /// trees.
     pub(super) fn covers(&self, path: &str) -> bool {
         self.trees.iter().any(|tree| is_within(path, &tree.units.tree))
     }
 
     /// Returns whether there may be a daemon that is not part of an installed tree.
     pub(super) fn has_other_daemons(&self) -> bool {
-        let is_other = |endpoint: &Endpoint| !endpoint.daemon.trees.iter().any(|tree| self.covers(tree));
+        let is_other =
+            |endpoint: &Endpoint| !endpoint.daemon.trees.iter().any(|tree| self.covers(tree));
         match &self.client {
             Ok(client) => client.silent().is_some() || client.endpoints().iter().any(is_other),
             Err(failure) => failure.code != Code::NoDaemon,
@@ -124,8 +137,8 @@ impl Division {
 
     fn select_everything(&mut self) {
         // The system's units say nothing about the trees that an ordinary user runs.
-        let has_own =
-            self.has_other_daemons() || self.trees.iter().any(|tree| tree.units.scope == Scope::User);
+        let has_own = self.has_other_daemons()
+            || self.trees.iter().any(|tree| tree.units.scope == Scope::User);
         if has_own && !nix::unistd::geteuid().is_root() {
             self.trees.retain(|tree| tree.units.scope == Scope::User);
         }
@@ -137,9 +150,13 @@ impl Division {
     }
 
     fn select(&mut self, asked: &str) -> Result<(), Failure> {
-        let paths = self.trees.iter().flat_map(|tree| &tree.units.nodes).map(|node| node.path.as_str());
-        let mut found =
-            if is_pattern(asked) { matching(asked, paths)? } else { resolve::candidates(asked, paths) };
+        let paths =
+            self.trees.iter().flat_map(|tree| &tree.units.nodes).map(|node| node.path.as_str());
+        let mut found = if is_pattern(asked) {
+            matching(asked, paths)?
+        } else {
+            resolve::candidates(asked, paths)
+        };
 
         if found.is_empty() {
             self.refuse_unknown(asked)?;
@@ -168,9 +185,11 @@ impl Division {
         Ok(())
     }
 
-    /// Fails for a path that exists nowhere on a host without daemons. The usual hint would suggest `run`.
+    /// Fails for a path that exists nowhere on a host without daemons. The usual hint would suggest
+    /// `run`.
     fn refuse_unknown(&self, asked: &str) -> Result<(), Failure> {
-        let has_no_daemon = self.client.as_ref().is_err_and(|failure| failure.code == Code::NoDaemon);
+        let has_no_daemon =
+            self.client.as_ref().is_err_and(|failure| failure.code == Code::NoDaemon);
         if !has_no_daemon {
             return Ok(());
         }
@@ -186,8 +205,9 @@ impl Division {
             Some(path) => format!("did you mean {path}?"),
             None => "list all paths with woodward status".to_owned(),
         };
-        let message =
-            format!("cannot find {asked}: no installed unit has this path, and no daemon is running");
+        let message = format!(
+            "cannot find {asked}: no installed unit has this path, and no daemon is running"
+        );
         Err(Failure::new(Code::NoDaemon, message).hint(hint))
     }
 
@@ -200,8 +220,10 @@ impl Division {
 
         for endpoint in client.endpoints() {
             let rows = client.status(endpoint, "")?.rows;
-            let is_own = |path: &&str| endpoint.daemon.trees.iter().any(|tree| is_within(path, tree));
-            if !matching(asked, rows.iter().map(|row| row.path.as_str()).filter(is_own))?.is_empty() {
+            let is_own =
+                |path: &&str| endpoint.daemon.trees.iter().any(|tree| is_within(path, tree));
+            if !matching(asked, rows.iter().map(|row| row.path.as_str()).filter(is_own))?.is_empty()
+            {
                 return Ok(true);
             }
         }

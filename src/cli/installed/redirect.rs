@@ -1,4 +1,5 @@
-//! Refuses the commands that need a daemon, and names the command that does their job for an installed tree.
+//! Refuses the commands that need a daemon, and names the command that does their job for an
+//! installed tree.
 
 use std::path::PathBuf;
 
@@ -31,9 +32,12 @@ pub(in crate::cli) fn refuse_command(matches: &ArgMatches) -> Result<(), Failure
 
     let path_of = |id| given.try_get_one::<PathBuf>(id).ok().flatten();
     let target = path_of("socket").cloned().map_or_else(Target::any, Target::at);
-    let mut asked = ["paths", "path", "trees", "tree", "remove"].map(|id| values(given, id)).concat();
+    let mut asked =
+        ["paths", "path", "trees", "tree", "remove"].map(|id| values(given, id)).concat();
     // Reading a pipe would take its contents away from the command.
-    asked.extend(path_of("file").filter(|file| file.is_file()).and_then(|file| literal_tree_id(file)));
+    asked.extend(
+        path_of("file").filter(|file| file.is_file()).and_then(|file| literal_tree_id(file)),
+    );
 
     let state = path_of("state").map(PathBuf::as_path);
     let mut division = match Division::of(&asked, &target, state) {
@@ -57,7 +61,8 @@ pub(in crate::cli) fn refuse_command(matches: &ArgMatches) -> Result<(), Failure
         return Ok(());
     }
 
-    let paths: Vec<&str> = division.trees.iter().flat_map(|tree| &tree.tops).map(String::as_str).collect();
+    let paths: Vec<&str> =
+        division.trees.iter().flat_map(|tree| &tree.tops).map(String::as_str).collect();
     let paths = paths.join(", ");
     let hints: Vec<String> = division.trees.iter().map(|tree| hint(command, given, tree)).collect();
     let hint = hints.join("; ");
@@ -65,12 +70,15 @@ pub(in crate::cli) fn refuse_command(matches: &ArgMatches) -> Result<(), Failure
     // The daemons still get the part of the command that is theirs.
     let is_shared = asked.iter().all(|argument| division.rest.contains(argument));
     if has_daemons && is_shared || has_daemon_inside && path_of("file").is_some() {
-        print_stderr(format_args!("warning: this command leaves out the systemd units of {paths}; {hint}"));
+        print_stderr(format_args!(
+            "warning: this command leaves out the systemd units of {paths}; {hint}"
+        ));
         return Ok(());
     }
 
     let code = if has_daemons { Code::Usage } else { Code::NoDaemon };
-    let message = format!("cannot use woodward {command} on {paths}: it is installed as systemd units");
+    let message =
+        format!("cannot use woodward {command} on {paths}: it is installed as systemd units");
     Err(Failure::new(code, message).hint(hint))
 }
 
@@ -88,7 +96,8 @@ fn hint(command: &str, given: &ArgMatches, tree: &Selected) -> String {
     let tops = || tree.tops.iter().map(String::as_str);
     let systemctl = |verb: &str| tree.systemctl(verb, tops());
     let scope = scope_option(&tree.units);
-    let file = values(given, "file").pop().unwrap_or_else(|| tree.units.source.display().to_string());
+    let file =
+        values(given, "file").pop().unwrap_or_else(|| tree.units.source.display().to_string());
     let apply = format!("woodward units apply{scope} {}", quoted(&file));
     let is_set = |id| matches!(given.try_get_one::<bool>(id), Ok(Some(true)));
 
@@ -105,7 +114,9 @@ fn hint(command: &str, given: &ArgMatches, tree: &Selected) -> String {
         }
         "hold" => format!("units have no holds; to keep it down, run {}", systemctl("stop")),
         "release" => format!("units have no holds; to bring it up, run {}", systemctl("start")),
-        "set" => format!("run {} with a limit such as MemoryMax=2G", systemctl("set-property --runtime")),
+        "set" => {
+            format!("run {} with a limit such as MemoryMax=2G", systemctl("set-property --runtime"))
+        }
         "silence" => format!("units have no silences; for maintenance, run {}", systemctl("stop")),
 
         "apply" if !values(given, "remove").is_empty() => {
@@ -119,9 +130,15 @@ fn hint(command: &str, given: &ArgMatches, tree: &Selected) -> String {
 
         "top" => "run woodward status --watch".to_owned(),
         "attach" => {
-            format!("units have no console; to follow the output, run {} -f", tree.journalctl(tops()))
+            format!(
+                "units have no console; to follow the output, run {} -f",
+                tree.journalctl(tops())
+            )
         }
-        "exec" => format!("to enter its namespaces, run nsenter -a -t $({})", systemctl("show -P MainPID")),
+        "exec" => format!(
+            "to enter its namespaces, run nsenter -a -t $({})",
+            systemctl("show -P MainPID")
+        ),
         _ => format!("run {}", tree.journalctl(tops())),
     }
 }

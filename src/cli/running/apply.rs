@@ -81,10 +81,12 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn apply(args: &Args) -> Result<Code, Failure> {
-    // With `--rollback` the daemon enforces the timeout, once for the apply and once for the rollback. The
-    // client's timeout is only a backstop.
-    let backstop = |timeout: Duration| timeout.saturating_mul(2).saturating_add(Duration::from_secs(10));
-    let timeout = args.timeout.timeout.map(|timeout| if args.rollback { backstop(timeout) } else { timeout });
+    // With `--rollback` the daemon enforces the timeout, once for the apply and once for the
+    // rollback. The client's timeout is only a backstop.
+    let backstop =
+        |timeout: Duration| timeout.saturating_mul(2).saturating_add(Duration::from_secs(10));
+    let timeout =
+        args.timeout.timeout.map(|timeout| if args.rollback { backstop(timeout) } else { timeout });
     let wait = WaitMonitor::start("apply", &Timeout { timeout });
     let client = args.target.client()?;
     // With several trees, each forecast is headed by the name of its tree.
@@ -101,17 +103,18 @@ fn apply(args: &Args) -> Result<Code, Failure> {
     send_and_follow(&client, daemons, &expecting(args, args.dry_run), &output, &wait)
 }
 
-/// Returns the daemons to send the request to: the one that runs the tree, or all of them if no file was
-/// given.
+/// Returns the daemons to send the request to: the one that runs the tree, or all of them if no
+/// file was given.
 fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, Failure> {
     let mut all: Vec<&Endpoint> = client.endpoints().iter().collect();
     if let Some(keeper) = args.keeper {
-        all.retain(|endpoint| i32::try_from(endpoint.daemon.pid).is_ok_and(|pid| keeper_of(pid) == keeper));
+        all.retain(|endpoint| {
+            i32::try_from(endpoint.daemon.pid).is_ok_and(|pid| keeper_of(pid) == keeper)
+        });
         if all.is_empty() {
             let error = format!("cannot apply: no daemon of a woodward with pid {keeper} responds");
-            return Err(
-                Failure::new(Code::NoDaemon, error).hint("list the running trees with woodward status")
-            );
+            return Err(Failure::new(Code::NoDaemon, error)
+                .hint("list the running trees with woodward status"));
         }
     }
 
@@ -134,8 +137,8 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
         return Err(ambiguous_daemon_error(file, &id, &all));
     }
 
-    // The file has no literal `id`, or is invalid. Let each daemon read it with its own variables to find the
-    // ID.
+    // The file has no literal `id`, or is invalid. Let each daemon read it with its own variables
+    // to find the ID.
     let mut refused = None;
     let mut id = None;
     for &endpoint in &all {
@@ -151,8 +154,11 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
                 return Ok(vec![endpoint]);
             }
             Ok(()) => {}
-            Err(problem) if problem.code == Code::Usage.number() => refused = refused.or(Some(problem)),
-            // Only the daemon that runs the tree misses a program. It has to record the refusal, for a later rollback.
+            Err(problem) if problem.code == Code::Usage.number() => {
+                refused = refused.or(Some(problem))
+            }
+            // Only the daemon that runs the tree misses a program. It has to record the refusal,
+            // for a later rollback.
             Err(problem) if problem.code == Code::Failed.number() => return Ok(vec![endpoint]),
             Err(problem) => return Err(problem.into()),
         }
@@ -166,17 +172,20 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
 
 /// The error for a new tree when there are several daemons that could take it.
 fn ambiguous_daemon_error(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
-    let sockets: Vec<String> = all.iter().map(|endpoint| endpoint.socket.display().to_string()).collect();
+    let sockets: Vec<String> =
+        all.iter().map(|endpoint| endpoint.socket.display().to_string()).collect();
     let file = file.display();
-    Failure::usage(format!("cannot apply {file}: no tree {id} runs here, and several daemons could take it"))
-        .hint(crate::os::pacemaker::hint_or(format!(
-            "start it with woodward run {file}, or choose a daemon with --socket: {}",
-            sockets.join(", ")
-        )))
+    Failure::usage(format!(
+        "cannot apply {file}: no tree {id} runs here, and several daemons could take it"
+    ))
+    .hint(crate::os::pacemaker::hint_or(format!(
+        "start it with woodward run {file}, or choose a daemon with --socket: {}",
+        sockets.join(", ")
+    )))
 }
 
-/// Returns the only daemon that has an apply to undo. If there is none, returns the error of the first
-/// daemon.
+/// Returns the only daemon that has an apply to undo. If there is none, returns the error of the
+/// first daemon.
 fn daemon_with_undo<'c>(
     client: &Client,
     args: &Args,
@@ -186,7 +195,9 @@ fn daemon_with_undo<'c>(
     let mut refused = None;
     for endpoint in all {
         match client.steps(endpoint, route(args, true)) {
-            Err(problem) if problem.code == Code::Usage.number() => refused = refused.or(Some(problem)),
+            Err(problem) if problem.code == Code::Usage.number() => {
+                refused = refused.or(Some(problem))
+            }
             // Any other error is reported when the real request is sent.
             _ => able.push(endpoint),
         }
@@ -194,7 +205,8 @@ fn daemon_with_undo<'c>(
     if able.len() > 1 {
         let trees: Vec<&str> =
             able.iter().flat_map(|endpoint| &endpoint.daemon.trees).map(String::as_str).collect();
-        let error = format!("cannot undo: several trees have an apply to undo: {}", trees.join(", "));
+        let error =
+            format!("cannot undo: several trees have an apply to undo: {}", trees.join(", "));
         return Err(Failure::usage(error).hint("name the tree: woodward apply --undo TREE"));
     }
     match refused.filter(|_| able.is_empty()) {
@@ -211,13 +223,17 @@ fn tree_to_undo(args: &Args) -> Option<String> {
 
 /// Builds the request, with the digests that the apply must match.
 fn expecting(args: &Args, dry_run: bool) -> Route<Lines> {
-    route(args, dry_run).optional("expect", (!args.expect.is_empty()).then(|| args.expect.join(",")))
+    route(args, dry_run)
+        .optional("expect", (!args.expect.is_empty()).then(|| args.expect.join(",")))
 }
 
 /// Builds the request without `expect`.
 fn route(args: &Args, dry_run: bool) -> Route<Lines> {
-    let file =
-        args.file.as_ref().filter(|_| !args.undo).map(|file| absolute(&follow_pointer(&through_links(file))));
+    let file = args
+        .file
+        .as_ref()
+        .filter(|_| !args.undo)
+        .map(|file| absolute(&follow_pointer(&through_links(file))));
     let timeout = args.timeout.timeout.filter(|_| args.rollback);
     let unset: Vec<_> = args.unset.iter().map(|name| (name.clone(), String::new())).collect();
 

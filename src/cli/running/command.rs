@@ -1,5 +1,5 @@
-//! `woodward run [TREE] -- COMMAND`: supervises a single command in this process, alone or beside a tree. See
-//! [`woodward_keeper::init`] for the rules.
+//! `woodward run [TREE] -- COMMAND`: supervises a single command in this process, alone or beside a
+//! tree. See [`woodward_keeper::init`] for the rules.
 
 use std::cell::LazyCell;
 use std::ffi::{CString, OsString};
@@ -75,7 +75,10 @@ impl Args {
             ("--parent-death", parent_death.is_some()),
             ("--verbose", *verbose),
         ];
-        options.into_iter().find(|(_, is_given)| *is_given && command.is_empty()).map(|(name, _)| name)
+        options
+            .into_iter()
+            .find(|(_, is_given)| *is_given && command.is_empty())
+            .map(|(name, _)| name)
     }
 
     /// Returns whether a command was given.
@@ -86,7 +89,8 @@ impl Args {
 
 /// Runs the command under supervision and returns the exit code.
 pub(in crate::cli) fn run(args: Args) -> ExitCode {
-    to_command(args).map_or_else(|failure| failure.report(), |command| init::supervise(command).into())
+    to_command(args)
+        .map_or_else(|failure| failure.report(), |command| init::supervise(command).into())
 }
 
 /// Runs the trees, and the command as soon as they have started. `socket` is that of their daemon.
@@ -100,8 +104,8 @@ pub(super) fn run_beside(args: Args, trees: &Trees, config: Config, socket: &Pat
     init::supervise_beside(command, config, &await_trees).into()
 }
 
-/// Waits until all trees have started, and their one-shots have succeeded. If the trees exit instead, this
-/// process is terminated.
+/// Waits until all trees have started, and their one-shots have succeeded. If the trees exit
+/// instead, this process is terminated.
 fn await_trees(trees: &Trees, socket: &Path) -> Result<(), Failure> {
     let plans = LazyCell::new(|| plans(trees).map(|(plans, _)| plans).unwrap_or_default());
     loop {
@@ -111,21 +115,29 @@ fn await_trees(trees: &Trees, socket: &Path) -> Result<(), Failure> {
         let Ok(Report { rows, .. }) = client.status(endpoint, "") else { continue };
 
         let mut roots = rows.iter().filter(|row| parent(&row.path).is_none()).peekable();
-        let has_started =
-            roots.peek().is_some() && roots.all(|root| matches!(root.state, State::Up | State::Parked));
+        let has_started = roots.peek().is_some()
+            && roots.all(|root| matches!(root.state, State::Up | State::Parked));
         if !has_started && !waits_only_for_missing_programs(&rows, &plans) {
             continue;
         }
 
         let is_unfinished = |row: &&ChildState| match row.kind {
             Kind::Oneshot => {
-                row.wanted == Wanted::Completed && row.state != State::Done && !is_optional(&plans, row)
+                row.wanted == Wanted::Completed
+                    && row.state != State::Done
+                    && !is_optional(&plans, row)
             }
             _ => parent(&row.path).is_none() && row.state == State::Parked,
         };
         let Some(row) = rows.iter().find(is_unfinished) else { return Ok(()) };
-        if !rows.iter().any(|row| is_in_transition(row) || row.state == State::Parked && row.next.is_some()) {
-            return Err(Failure::new(Code::Failed, format!("cannot run the command: {}", describe(row))));
+        if !rows
+            .iter()
+            .any(|row| is_in_transition(row) || row.state == State::Parked && row.next.is_some())
+        {
+            return Err(Failure::new(
+                Code::Failed,
+                format!("cannot run the command: {}", describe(row)),
+            ));
         }
     }
 }
@@ -133,11 +145,17 @@ fn await_trees(trees: &Trees, socket: &Path) -> Result<(), Failure> {
 /// The plans, which are read only after a failure.
 type Plans<F> = LazyCell<Vec<Plan>, F>;
 
-/// Returns whether the start is held up only by services whose programs cannot be executed. Their retries are
-/// not worth waiting for, unlike those of a `before_start` hook.
-fn waits_only_for_missing_programs(rows: &[ChildState], plans: &Plans<impl FnOnce() -> Vec<Plan>>) -> bool {
+/// Returns whether the start is held up only by services whose programs cannot be executed. Their
+/// retries are not worth waiting for, unlike those of a `before_start` hook.
+fn waits_only_for_missing_programs(
+    rows: &[ChildState],
+    plans: &Plans<impl FnOnce() -> Vec<Plan>>,
+) -> bool {
     let has_no_hook = |path: &str| {
-        plans.iter().flat_map(|plan| &plan.workers).any(|it| it.path == path && it.before_start.is_empty())
+        plans
+            .iter()
+            .flat_map(|plan| &plan.workers)
+            .any(|it| it.path == path && it.before_start.is_empty())
     };
     let is_missing = |row: &ChildState| {
         (row.kind, row.state) == (Kind::Service, State::Backoff)
@@ -153,7 +171,8 @@ fn waits_only_for_missing_programs(rows: &[ChildState], plans: &Plans<impl FnOnc
     rows.iter().any(is_missing) && rows.iter().all(|row| is_settled(row) || is_missing(row))
 }
 
-/// Returns whether a one-shot has failed and is `temporary`. The status does not show the restart type.
+/// Returns whether a one-shot has failed and is `temporary`. The status does not show the restart
+/// type.
 fn is_optional(plans: &Plans<impl FnOnce() -> Vec<Plan>>, row: &ChildState) -> bool {
     let is_temporary = |plan: &Plan| {
         let mut ids = row.path.strip_prefix(&*plan.tree.id)?.strip_prefix('/')?.split('/');

@@ -40,13 +40,17 @@ pub(super) fn mark_disabled(entry: &Path, is_wanted: bool) -> Result<(), Failure
 fn disable(given: &Path) -> Result<(), Failure> {
     let directory = boot_directory()?;
     let by_file = given.is_file().then(|| boot::entry_of_file(given)).flatten();
-    let is_named =
-        |entry: &PathBuf| [boot::tree_of(entry), name_of(entry)].iter().any(|it| Path::new(it) == given);
+    let is_named = |entry: &PathBuf| {
+        [boot::tree_of(entry), name_of(entry)].iter().any(|it| Path::new(it) == given)
+    };
 
-    let Some(entry) = by_file.or_else(|| boot::entries(&directory).into_iter().find(is_named)) else {
-        let message = format!("cannot disable {}: {} has no such tree", given.display(), directory.display());
-        return Err(Failure::usage(message)
-            .hint("name an enabled tree; to keep a single service down, run woodward stop --save PATH"));
+    let Some(entry) = by_file.or_else(|| boot::entries(&directory).into_iter().find(is_named))
+    else {
+        let message =
+            format!("cannot disable {}: {} has no such tree", given.display(), directory.display());
+        return Err(Failure::usage(message).hint(
+            "name an enabled tree; to keep a single service down, run woodward stop --save PATH",
+        ));
     };
     let tree = boot::tree_of(&entry);
     let is_pointer = entry.is_symlink() || follow_pointer(&entry) != entry;
@@ -69,7 +73,10 @@ fn disable(given: &Path) -> Result<(), Failure> {
         report::print(&format!("removed {}\n", entry.display()));
     } else if is_pointer && !entry.is_symlink() {
         mark_disabled(&entry, true)?;
-        report::print(&format!("marked {} as disabled; the running unit still needs it\n", entry.display()));
+        report::print(&format!(
+            "marked {} as disabled; the running unit still needs it\n",
+            entry.display()
+        ));
     } else {
         let remedy = if is_pointer {
             format!("run woodward disable {tree} again when the unit has stopped")

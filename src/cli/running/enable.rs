@@ -1,11 +1,14 @@
-//! `woodward enable`: makes a tree start at boot, with the variables and the environment that it needs.
+//! `woodward enable`: makes a tree start at boot, with the variables and the environment that it
+//! needs.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::control::client::{Client, Endpoint, routes};
 use crate::control::target::{self, Target};
-use crate::daemon::trees::{absolute, cannot_read_settings, linked_directory, through_links, variable};
+use crate::daemon::trees::{
+    absolute, cannot_read_settings, linked_directory, through_links, variable,
+};
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Output, Passes, Plan};
 use crate::record::format::printable;
@@ -47,7 +50,8 @@ pub fn run(args: &Args) -> ExitCode {
 
 pub(super) fn boot_directory() -> Result<PathBuf, Failure> {
     crate::settings::load(&[]).map_err(cannot_read_settings)?;
-    boot::directory().ok_or_else(|| Failure::new(Code::Failed, "cannot find your trees: HOME is not set"))
+    boot::directory()
+        .ok_or_else(|| Failure::new(Code::Failed, "cannot find your trees: HOME is not set"))
 }
 
 fn enable(args: &Args) -> Result<(), Failure> {
@@ -61,8 +65,10 @@ fn enable(args: &Args) -> Result<(), Failure> {
     if let Some((name, _)) =
         unit.iter().filter(|it| it.is_shared()).flat_map(BootUnit::directory_variables).next()
     {
-        let message = format!("cannot enable {id}: woodward.service does not get your {name} at boot");
-        return Err(Failure::new(Code::Failed, message).hint(format!("unset {name}, and repeat the command")));
+        let message =
+            format!("cannot enable {id}: woodward.service does not get your {name} at boot");
+        return Err(Failure::new(Code::Failed, message)
+            .hint(format!("unset {name}, and repeat the command")));
     }
 
     let client = match args.target.client() {
@@ -70,11 +76,13 @@ fn enable(args: &Args) -> Result<(), Failure> {
         client => Some(client?),
     };
     let runs_tree = |endpoint: &&Endpoint| endpoint.daemon.trees.contains(&id);
-    let running =
-        client.as_ref().and_then(|client| Some((client, client.endpoints().iter().find(runs_tree)?)));
+    let running = client
+        .as_ref()
+        .and_then(|client| Some((client, client.endpoints().iter().find(runs_tree)?)));
 
     let mut working_directory = linked_directory().or_else(|| std::env::current_dir().ok());
-    if let Some((environment, directory)) = running.and_then(|(_, endpoint)| manual_start(endpoint)) {
+    if let Some((environment, directory)) = running.and_then(|(_, endpoint)| manual_start(endpoint))
+    {
         working_directory = Some(as_entered(directory, &environment, &file));
         options.environment.extend(environment);
     }
@@ -93,9 +101,14 @@ fn enable(args: &Args) -> Result<(), Failure> {
     }
     super::disable::mark_disabled(&entry, false)?;
     let names: Vec<&str> = environment.keys().map(String::as_str).collect();
-    report::print(&format!("kept {} in {}\n", names.join(", "), boot::environment_file(&entry).display()));
+    report::print(&format!(
+        "kept {} in {}\n",
+        names.join(", "),
+        boot::environment_file(&entry).display()
+    ));
 
-    let inherits_directory = plan.workers.iter().any(|it| it.working_directory.is_none() && !it.task);
+    let inherits_directory =
+        plan.workers.iter().any(|it| it.working_directory.is_none() && !it.task);
     let working_directory = working_directory.filter(|_| inherits_directory);
     if let Some(link) = working_directory.as_ref().filter(|it| input::resolved(it) != **it) {
         print_stderr(format_args!(
@@ -114,7 +127,9 @@ fn enable(args: &Args) -> Result<(), Failure> {
     }
 
     match unit {
-        Some(unit) => enable_unit(&unit, &entry, &plan, working_directory.as_deref(), running.is_some()),
+        Some(unit) => {
+            enable_unit(&unit, &entry, &plan, working_directory.as_deref(), running.is_some())
+        }
         None => {
             explain_missing_unit(&entry, &id, working_directory.as_deref());
             Ok(())
@@ -122,10 +137,12 @@ fn enable(args: &Args) -> Result<(), Failure> {
     }
 }
 
-/// Names the files and directories through which another account could choose what root runs at boot.
+/// Names the files and directories through which another account could choose what root runs at
+/// boot.
 fn warn_about_other_accounts(options: &Options, environment: &Environment) {
     let seen = options.files.seen();
-    let tree_files = seen.contents().map(|(path, _)| encoding::to_path(path)).filter(|path| is_toml(path));
+    let tree_files =
+        seen.contents().map(|(path, _)| encoding::to_path(path)).filter(|path| is_toml(path));
     for file in tree_files.filter(|file| safe_path::is_open_to_others(file)) {
         print_stderr(format_args!(
             "warning: another account can change {}, and so run commands as root at boot\n\
@@ -135,7 +152,9 @@ fn warn_about_other_accounts(options: &Options, environment: &Environment) {
     }
 
     let search_path = environment.get("PATH").into_iter().flat_map(|path| path.split(':'));
-    for directory in search_path.filter(|directory| safe_path::is_open_to_others(Path::new(directory))) {
+    for directory in
+        search_path.filter(|directory| safe_path::is_open_to_others(Path::new(directory)))
+    {
         print_stderr(format_args!(
             "warning: the kept PATH has {directory}, where another account can put programs that root runs at boot\n\
              hint: start woodward without that directory in PATH, and repeat the command"
@@ -143,10 +162,13 @@ fn warn_about_other_accounts(options: &Options, environment: &Environment) {
     }
 }
 
-/// Prints the notes that `status` has about a running tree. They say how a boot would differ from what runs.
+/// Prints the notes that `status` has about a running tree. They say how a boot would differ from
+/// what runs.
 fn print_revision_notes(client: &Client, endpoint: &Endpoint, id: &str) {
     let revisions = client.call(endpoint, routes::revisions("")).unwrap_or_default();
-    for notice in revisions.iter().filter(|it| it.in_effect && it.tree == id).flat_map(|it| &it.notices) {
+    for notice in
+        revisions.iter().filter(|it| it.in_effect && it.tree == id).flat_map(|it| &it.notices)
+    {
         print_stderr(format_args!("note: {}", printable(notice)));
     }
 }
@@ -159,7 +181,8 @@ fn load(file: &Path, options: &Options) -> Result<Plan, Failure> {
         } else {
             "name the tree file, which starts all its services at boot: woodward enable FILE"
         };
-        Failure::new(Code::Config, format!("cannot enable {}: it would not start", file.display())).hint(hint)
+        Failure::new(Code::Config, format!("cannot enable {}: it would not start", file.display()))
+            .hint(hint)
     });
     Ok(loaded?.0)
 }
@@ -172,19 +195,26 @@ fn choose_entry(file: &Path, id: &str) -> Result<PathBuf, Failure> {
     }
 
     let entry = directory.join(format!("{id}.toml"));
-    match boot::entries(&directory).into_iter().find(|other| *other == entry || boot::tree_of(other) == id) {
+    match boot::entries(&directory)
+        .into_iter()
+        .find(|other| *other == entry || boot::tree_of(other) == id)
+    {
         Some(other) => {
             let other = head::follow_pointer(&other);
-            let message =
-                format!("cannot enable {}: {id} already starts from {}", file.display(), other.display());
-            Err(Failure::new(Code::Failed, message).hint(format!("remove {} first", entry.display())))
+            let message = format!(
+                "cannot enable {}: {id} already starts from {}",
+                file.display(),
+                other.display()
+            );
+            Err(Failure::new(Code::Failed, message)
+                .hint(format!("remove {} first", entry.display())))
         }
         None => Ok(entry),
     }
 }
 
-/// Returns the environment and the working directory of a daemon that an operator has started. Those of a
-/// unit are what this command is meant to correct.
+/// Returns the environment and the working directory of a daemon that an operator has started.
+/// Those of a unit are what this command is meant to correct.
 fn manual_start(endpoint: &Endpoint) -> Option<(Environment, PathBuf)> {
     let process = PathBuf::from(format!("/proc/{}", endpoint.daemon.pid));
     let arguments = input::read(&process.join("cmdline")).ok()?;
@@ -198,17 +228,20 @@ fn manual_start(endpoint: &Endpoint) -> Option<(Environment, PathBuf)> {
     Some((environment, process.join("cwd").read_link().ok()?))
 }
 
-/// Returns a daemon's working directory with the symbolic links through which its shell has entered it. If such
-/// a link has been switched since, it still counts as long as it leads to the tree file.
+/// Returns a daemon's working directory with the symbolic links through which its shell has entered
+/// it. If such a link has been switched since, it still counts as long as it leads to the tree
+/// file.
 fn as_entered(directory: PathBuf, environment: &Environment, file: &Path) -> PathBuf {
     let is_valid = |entered: &PathBuf| {
         let target = input::resolved(entered);
-        entered.is_absolute() && (target == directory || target != *entered && file.starts_with(entered))
+        entered.is_absolute()
+            && (target == directory || target != *entered && file.starts_with(entered))
     };
     environment.get("PWD").map(PathBuf::from).filter(is_valid).unwrap_or(directory)
 }
 
-/// Saves the variables of the running tree, or those of `--var`. Returns the plan that the next boot gets.
+/// Saves the variables of the running tree, or those of `--var`. Returns the plan that the next
+/// boot gets.
 fn keep_variables(
     args: &Args,
     file: &Path,
@@ -220,14 +253,19 @@ fn keep_variables(
     if let Some((client, endpoint)) = running {
         if !names.is_empty() {
             let file = shell_quote(&[file.display().to_string()]);
-            return Err(Failure::usage(format!("cannot enable {id} with --var: it is running")).hint(
-                format!("run woodward apply {file} --var NAME=VALUE, and then woodward enable {file}"),
-            ));
+            return Err(Failure::usage(format!("cannot enable {id} with --var: it is running"))
+                .hint(format!(
+                    "run woodward apply {file} --var NAME=VALUE, and then woodward enable {file}"
+                )));
         }
         names = client.call(endpoint, routes::save_variables(id)).map_err(|problem| {
             let is_older = problem.code == Code::Usage.number();
             let failure = Failure::from(problem);
-            if is_older { failure.hint("run woodward upgrade, and repeat the command") } else { failure }
+            if is_older {
+                failure.hint("run woodward upgrade, and repeat the command")
+            } else {
+                failure
+            }
         })?;
     }
 
@@ -237,8 +275,9 @@ fn keep_variables(
     if running.is_some()
         && let Some(name) = names.iter().find(|name| kept.iter().all(|(other, _)| other != *name))
     {
-        let message =
-            format!("cannot enable {id}: {name} is saved in a state directory that a boot does not use");
+        let message = format!(
+            "cannot enable {id}: {name} is saved in a state directory that a boot does not use"
+        );
         return Err(Failure::new(Code::Failed, message)
             .hint("shut the tree down, and repeat the command with --var NAME=VALUE"));
     }
@@ -257,10 +296,12 @@ fn keep_variables(
 /// Returns `PATH` and the variables that the files of a tree refer to, with their present values.
 fn needed_environment(plan: &Plan, options: &Options) -> Environment {
     let seen = options.files.seen();
-    let texts: Vec<_> = seen.contents().map(|(_, content)| String::from_utf8_lossy(content)).collect();
+    let texts: Vec<_> =
+        seen.contents().map(|(_, content)| String::from_utf8_lossy(content)).collect();
     let is_in_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let references = texts.iter().flat_map(|text| text.split("env.").skip(1));
-    let mut names: Vec<&str> = references.filter_map(|rest| rest.split(|c| !is_in_name(c)).next()).collect();
+    let mut names: Vec<&str> =
+        references.filter_map(|rest| rest.split(|c| !is_in_name(c)).next()).collect();
 
     for worker in &plan.workers {
         if let Passes::Names(passed) = &worker.passes {
@@ -287,7 +328,8 @@ fn enable_unit(
     working_directory: Option<&Path>,
     is_running: bool,
 ) -> Result<(), Failure> {
-    // Lingering may start the user's systemd, which must not find the unit enabled and start it now.
+    // Lingering may start the user's systemd, which must not find the unit enabled and start it
+    // now.
     let lingers = unit.linger();
     unit.enable(entry, working_directory)?;
     report::print(&format!("enabled {}\n", unit.name));
@@ -295,7 +337,8 @@ fn enable_unit(
     if unit.is_shared() {
         warn_about_sharing(entry, working_directory);
     }
-    let uses_journal = plan.workers.iter().any(|it| !matches!(it.output, Output::File { .. } | Output::Null));
+    let uses_journal =
+        plan.workers.iter().any(|it| !matches!(it.output, Output::File { .. } | Output::Null));
     if uses_journal && is_journal_unreadable() {
         print_stderr(
             "warning: the journal of this host is volatile, so you cannot read what the unit writes to it, and woodward logs has only recent lines\n\
@@ -308,7 +351,10 @@ fn enable_unit(
     let now = if is_running {
         "it keeps running as it is".to_owned()
     } else if unit.is_shared() && unit.is_active() {
-        format!("to start it now, run woodward apply {}", shell_quote(&[entry.display().to_string()]))
+        format!(
+            "to start it now, run woodward apply {}",
+            shell_quote(&[entry.display().to_string()])
+        )
     } else {
         format!("to start it now, run {}", unit.command("start"))
     };
@@ -332,7 +378,8 @@ fn warn_about_sharing(entry: &Path, working_directory: Option<&Path>) {
     for other in &entries {
         let own = boot::kept_environment(other);
         let tree = boot::tree_of(other);
-        for name in own.keys().filter(|name| *name != "PATH" && shared.get(*name) != own.get(*name)) {
+        for name in own.keys().filter(|name| *name != "PATH" && shared.get(*name) != own.get(*name))
+        {
             print_stderr(format_args!(
                 "warning: at boot, {tree} will get the {name} of another tree, because they share a woodward\n\
                  hint: use a variable of the tree, or an environment_file"
@@ -340,8 +387,9 @@ fn warn_about_sharing(entry: &Path, working_directory: Option<&Path>) {
         }
 
         let options = Options::of_this_process();
-        let workers =
-            tree::read_without_keys(&head::follow_pointer(other), &options).plan.map(|it| it.workers);
+        let workers = tree::read_without_keys(&head::follow_pointer(other), &options)
+            .plan
+            .map(|it| it.workers);
         let mut names: Vec<String> =
             workers.into_iter().flatten().filter_map(|it| it.command.into_iter().next()).collect();
         names.stable_sort();
@@ -374,7 +422,8 @@ fn explain_missing_unit(entry: &Path, id: &str, working_directory: Option<&Path>
         "systemd does not run on this host"
     };
     let program = std::env::current_exe().unwrap_or_else(|_| "woodward".into());
-    let change_directory = working_directory.map(|it| format!("cd {} && ", quoted(it))).unwrap_or_default();
+    let change_directory =
+        working_directory.map(|it| format!("cd {} && ", quoted(it))).unwrap_or_default();
 
     print_stderr(format_args!(
         "warning: no unit was enabled, because {why}; {id} starts at boot only if something runs woodward then\n\

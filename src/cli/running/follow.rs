@@ -35,7 +35,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often it then asks for the outcome.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The line on standard error by which a command under `-H` tells the bridge that the daemon has read the files.
+/// The line on standard error by which a command under `-H` tells the bridge that the daemon has
+/// read the files.
 pub(in crate::cli) const FILES_READ: &str = r#"{"files_read":true}"#;
 
 /// Options for printing the progress of an apply.
@@ -157,7 +158,9 @@ impl<'a> Follower<'a> {
                 let line = serde_json::from_str::<WithWaits<IgnoredAny>>(json);
                 self.forecast(forecast, &line.map(|it| it.waits).unwrap_or_default())
             }
-            Step::Fact(fact) if fact.marks().apply_first && fact.has_kind(EventKind::StartedByApply) => {
+            Step::Fact(fact)
+                if fact.marks().apply_first && fact.has_kind(EventKind::StartedByApply) =>
+            {
                 self.wait.waiting_for(format!("{} to finish", fact.path));
                 let earlier = self.end_first_run();
                 self.ran_first.insert(fact.path.clone());
@@ -195,19 +198,25 @@ impl<'a> Follower<'a> {
             .map_or_else(|| tree.to_owned(), |number| format!("revision {number} of {tree}"))
     }
 
-    /// Returns the line of the one-shot that was running first. The change goes on only if that has succeeded.
+    /// Returns the line of the one-shot that was running first. The change goes on only if that has
+    /// succeeded.
     fn end_first_run(&mut self) -> String {
         self.running_first.take().map(|(path, _)| format!("{path}  done\n")).unwrap_or_default()
     }
 
     /// Returns the line of a one-shot that has run first, for a change that has got no further.
     fn unfinished_first_run(&mut self) -> String {
-        self.running_first.take().map(|(path, text)| format!("{path}  {text}\n")).unwrap_or_default()
+        self.running_first
+            .take()
+            .map(|(path, text)| format!("{path}  {text}\n"))
+            .unwrap_or_default()
     }
 
     fn forecast(&mut self, forecast: Forecast, waits: &[Waits]) -> String {
         let mut text = self.end_first_run();
-        if self.forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !self.is_rolling_back {
+        if self.forecasts.iter().any(|earlier| earlier.tree == forecast.tree)
+            && !self.is_rolling_back
+        {
             self.is_rolling_back = true;
             text.push_str("the apply failed; rolling back\n");
         }
@@ -246,7 +255,8 @@ impl<'a> Follower<'a> {
     fn progress(&mut self, step: Step) -> String {
         let output = self.output;
 
-        // Without a heading, the lines would appear to come from the service or the release that was named last.
+        // Without a heading, the lines would appear to come from the service or the release that
+        // was named last.
         let heading = match &step {
             Step::Outcome { lines, .. } if !lines.is_empty() => {
                 let release = if self.is_rolling_back { " in the failed release" } else { "" };
@@ -257,8 +267,11 @@ impl<'a> Follower<'a> {
         let text = heading + &self.printer.step(&step, clock::wall());
 
         match step {
-            Step::Outcome { path, row: Some(row), problem, .. } if output.wait && row.state == State::Up => {
-                // A running root does not mean that its services are up, so the summary is made later.
+            Step::Outcome { path, row: Some(row), problem, .. }
+                if output.wait && row.state == State::Up =>
+            {
+                // A running root does not mean that its services are up, so the summary is made
+                // later.
                 self.running.push((path, problem.map(|problem| problem.error)));
                 text
             }
@@ -270,7 +283,10 @@ impl<'a> Follower<'a> {
             }
             // A standby node has no row for the tree.
             Step::Outcome { path, row: None, problem: None, .. } if !self.route.has("remove") => {
-                text.replace(&format!("{path} is gone"), &format!("{path} does not run on this host now"))
+                text.replace(
+                    &format!("{path} is gone"),
+                    &format!("{path} does not run on this host now"),
+                )
             }
             _ => text,
         }
@@ -284,8 +300,9 @@ impl<'a> Follower<'a> {
         }
 
         for forecast in self.forecasts.iter().filter(|_| is_text && self.route.has("dry_run")) {
-            let stays =
-                |path: &String| forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay);
+            let stays = |path: &String| {
+                forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay)
+            };
             report::print(&changed_code_notes(client, endpoint, &forecast.tree, &stays));
         }
 
@@ -295,11 +312,13 @@ impl<'a> Follower<'a> {
         }
         for (tree, error) in self.running.iter().filter(|_| is_text) {
             let succeeded = error.is_none();
-            let forecast = self.forecasts.iter().rfind(|forecast| succeeded && forecast.tree == *tree);
+            let forecast =
+                self.forecasts.iter().rfind(|forecast| succeeded && forecast.tree == *tree);
             let is_certain = (succeeded || self.is_rolling_back) && !self.has_taken_port;
             let subject = if succeeded { self.subject(tree) } else { tree.clone() };
             let error = error.as_deref();
-            let summary = final_summary(client, endpoint, tree, &subject, forecast, is_certain, error);
+            let summary =
+                final_summary(client, endpoint, tree, &subject, forecast, is_certain, error);
             report::print(&self.style.for_locale(&summary));
         }
         for (tree, summary) in self.inactive.drain(..) {
@@ -311,7 +330,9 @@ impl<'a> Follower<'a> {
 
     /// Returns the result of the request. If the response was cut off, it asks the next daemon.
     fn finish(self, client: &Client, streamed: Result<(), Failure>) -> Result<(), Failure> {
-        let Follower { endpoint, route, output, printer, forecasts, revisions, has_outcome, .. } = self;
+        let Follower {
+            endpoint, route, output, printer, forecasts, revisions, has_outcome, ..
+        } = self;
         let ended = streamed.and_then(|()| {
             if has_outcome {
                 printer.finish()
@@ -323,18 +344,21 @@ impl<'a> Follower<'a> {
                     .hint("repeat the command, which is safe, or check woodward revisions"))
             }
         });
-        // Only the daemon that was lost could report whether the variables were saved, or what became of
-        // other trees.
+        // Only the daemon that was lost could report whether the variables were saved, or what
+        // became of other trees.
         let is_known = !self.has_invalid_tree
             && !revisions.is_empty()
             && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
         let can_follow = is_known && !has_outcome && output.wait && !route.has("save");
-        can_follow.then(|| follow_again(client, endpoint, &revisions, output)).flatten().unwrap_or(ended)
+        can_follow
+            .then(|| follow_again(client, endpoint, &revisions, output))
+            .flatten()
+            .unwrap_or(ended)
     }
 }
 
-/// Waits for the stored outcome of a revision, after the connection that was to report it has been lost.
-/// Returns `None` if no daemon can determine it.
+/// Waits for the stored outcome of a revision, after the connection that was to report it has been
+/// lost. Returns `None` if no daemon can determine it.
 fn stored_outcome(
     client: &Client,
     endpoint: &Endpoint,
@@ -353,7 +377,8 @@ fn stored_outcome(
                         return Some(Ok(()));
                     };
 
-                    let rollback = match revision.rolled_back_by.and_then(find).map(|it| &it.error) {
+                    let rollback = match revision.rolled_back_by.and_then(find).map(|it| &it.error)
+                    {
                         Some(None) => "; rolled back to the previous configuration".to_owned(),
                         Some(Some(also)) => format!("\nthe rollback failed too: {also}"),
                         None => String::new(),
@@ -376,8 +401,8 @@ fn stored_outcome(
     }
 }
 
-/// Follows the revisions of a request through the next daemon. Returns `None` unless the outcome of each is
-/// known.
+/// Follows the revisions of a request through the next daemon. Returns `None` unless the outcome of
+/// each is known.
 fn follow_again(
     client: &Client,
     endpoint: &Endpoint,
@@ -413,9 +438,9 @@ fn follow_again(
     Some(result)
 }
 
-/// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not
-/// up. Unless it `is_certain`, a tree whose services all look ready is only said to be running. The result
-/// is empty if the `error` that follows names the same services.
+/// Returns the last lines for a running tree: which changes are not in effect yet, and which
+/// services are not up. Unless it `is_certain`, a tree whose services all look ready is only said
+/// to be running. The result is empty if the `error` that follows names the same services.
 fn final_summary(
     client: &Client,
     endpoint: &Endpoint,
@@ -428,8 +453,10 @@ fn final_summary(
     let Ok(rows) = client.call(endpoint, routes::rows(tree)) else {
         return String::new();
     };
-    let pending =
-        forecast.into_iter().flat_map(|it| pending_changes(client, endpoint, it)).map(|line| line + "\n");
+    let pending = forecast
+        .into_iter()
+        .flat_map(|it| pending_changes(client, endpoint, it))
+        .map(|line| line + "\n");
     let down: Vec<&Row> =
         rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.is_as_planned()).collect();
     let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
@@ -443,7 +470,11 @@ fn final_summary(
         }
         1..=MAX_NAMED => format!("{subject} is running, but {}\n", named.join("; ")),
         all => {
-            format!("{subject} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED)
+            format!(
+                "{subject} is running, but {}; {} more are not up\n",
+                named.join("; "),
+                all - MAX_NAMED
+            )
         }
     };
     pending.chain([summary]).collect()
@@ -468,12 +499,14 @@ pub(in crate::cli) fn pending_changes(
     pending.into_iter().filter(|(path, _)| !jobs.contains(path)).map(|(_, line)| line).collect()
 }
 
-/// Returns a line that names the changed keys that take effect only after a restart, if there are any.
+/// Returns a line that names the changed keys that take effect only after a restart, if there are
+/// any.
 fn pending_change(path: &PathForecast) -> Option<String> {
     let pending = path.changed.iter().filter(|changed| changed.change.effect != Effect::Now);
     let keys: Vec<&str> = pending.map(|changed| changed.change.key.as_str()).collect();
-    (path.what == What::Stay && path.generation != 0 && !keys.is_empty())
-        .then(|| format!("not in effect until the next start of {}: {}", path.path, keys.join(", ")))
+    (path.what == What::Stay && path.generation != 0 && !keys.is_empty()).then(|| {
+        format!("not in effect until the next start of {}: {}", path.path, keys.join(", "))
+    })
 }
 
 fn is_affected(path: &PathForecast) -> bool {
@@ -482,7 +515,8 @@ fn is_affected(path: &PathForecast) -> bool {
 
 /// Lists the keys of a path that have changed, such as `command, nice`.
 fn changed_keys(path: &PathForecast) -> Option<String> {
-    let mut keys: Vec<&str> = path.changed.iter().map(|changed| changed.change.key.as_str()).collect();
+    let mut keys: Vec<&str> =
+        path.changed.iter().map(|changed| changed.change.key.as_str()).collect();
     if keys.is_empty() {
         keys.extend(path.values.iter().map(|value| value.key.as_str()));
     }
@@ -490,8 +524,8 @@ fn changed_keys(path: &PathForecast) -> Option<String> {
     (!keys.is_empty()).then(|| list_first(&keys, MAX_NAMED))
 }
 
-/// Formats a forecast in groups: stay, restart, start and stop. Each group shows its number of services, and
-/// lists the paths that are affected. An empty group is left out.
+/// Formats a forecast in groups: stay, restart, start and stop. Each group shows its number of
+/// services, and lists the paths that are affected. An empty group is left out.
 fn format_forecast(forecast: &Forecast, waits: &[Waits]) -> String {
     let waits: BTreeMap<&str, &Waits> = waits.iter().map(|it| (&*it.path, it)).collect();
     let mut out = String::new();
@@ -506,7 +540,10 @@ fn format_forecast(forecast: &Forecast, waits: &[Waits]) -> String {
             listed.push_str(format!("  {}  {why}", path.path).trim_end());
             listed.push('\n');
             listed.extend(
-                path.values.iter().filter(|value| is_informative(path, value)).map(format_changed_value),
+                path.values
+                    .iter()
+                    .filter(|value| is_informative(path, value))
+                    .map(format_changed_value),
             );
             for clause in waits.get(&*path.path).map(|it| it.describe()).unwrap_or_default() {
                 listed.push_str(&format!("    {}\n", printable(&clause)));
@@ -522,7 +559,8 @@ fn format_forecast(forecast: &Forecast, waits: &[Waits]) -> String {
     out
 }
 
-/// Returns false for a key that the path's own line names, and whose values look alike because they are masked.
+/// Returns false for a key that the path's own line names, and whose values look alike because they
+/// are masked.
 fn is_informative(path: &PathForecast, value: &ChangedValue) -> bool {
     let is_masked = [&value.from, &value.to].iter().all(|text| text.as_deref() == Some(HIDDEN));
     !is_masked || path.changed.iter().all(|changed| changed.change.key != value.key)
@@ -538,7 +576,8 @@ fn describe_file(value: &ChangedValue) -> Option<String> {
     Some(format!("{change} file: {}\n", printable(value.file()?)))
 }
 
-/// Formats a changed value, such as `memory_max  "1G" -> "2G"`. Long values are printed on separate lines.
+/// Formats a changed value, such as `memory_max  "1G" -> "2G"`. Long values are printed on separate
+/// lines.
 fn format_changed_value(value: &ChangedValue) -> String {
     if let Some(line) = describe_file(value) {
         return format!("    {line}");
@@ -552,9 +591,11 @@ fn format_changed_value(value: &ChangedValue) -> String {
     }
 }
 
-/// Returns why the apply affects a path, such as `command (acs.toml:12)` or `restarts with acs/naming`.
+/// Returns why the apply affects a path, such as `command (acs.toml:12)` or
+/// `restarts with acs/naming`.
 fn reason(path: &PathForecast) -> String {
-    let mut reasons: Vec<String> = path.with.iter().map(|with| format!("restarts with {with}")).collect();
+    let mut reasons: Vec<String> =
+        path.with.iter().map(|with| format!("restarts with {with}")).collect();
     for changed in &path.changed {
         let place = changed.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
         let then = match (path.what, changed.change.effect) {

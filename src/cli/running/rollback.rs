@@ -70,7 +70,9 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     let client = args.target.client()?;
     let (endpoint, tree) = daemon_of(&client, args.tree.as_deref())?;
     if args.to.as_deref() == Some("") {
-        return Err(Failure::usage("cannot read the command line: --to needs the number of a revision"));
+        return Err(Failure::usage(
+            "cannot read the command line: --to needs the number of a revision",
+        ));
     }
     let mut route = routes::rollback(&tree)
         .flag("no_wait", args.no_wait)
@@ -83,7 +85,9 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     let can_ask = !args.json && !args.dry_run && stdin().is_terminal() && stdout().is_terminal();
     if let Some(choice) = &args.environment {
         route = route.with("environment", choice);
-    } else if can_ask && let Some(question) = question_about_environment(&client, endpoint, route.clone()) {
+    } else if can_ask
+        && let Some(question) = question_about_environment(&client, endpoint, route.clone())
+    {
         // The time that the operator takes to answer does not count toward the timeout.
         drop(wait);
         route = route.optional("environment", confirm(&question)?.then_some("current"));
@@ -94,8 +98,13 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     send_and_follow(&client, vec![endpoint], &route.flag("dry_run", args.dry_run), &output, &wait)
 }
 
-/// Returns what to ask if the rollback would bring back older values, such as a password that was rotated.
-fn question_about_environment(client: &Client, endpoint: &Endpoint, route: Route<Lines>) -> Option<String> {
+/// Returns what to ask if the rollback would bring back older values, such as a password that was
+/// rotated.
+fn question_about_environment(
+    client: &Client,
+    endpoint: &Endpoint,
+    route: Route<Lines>,
+) -> Option<String> {
     let mut number = None;
     let mut names = None;
     // The real request reports any error.
@@ -107,7 +116,11 @@ fn question_about_environment(client: &Client, endpoint: &Endpoint, route: Route
         }
     }
 
-    Some(format!("Revision {} has older values of {}. Keep the current values?", number?, printable(&names?)))
+    Some(format!(
+        "Revision {} has older values of {}. Keep the current values?",
+        number?,
+        printable(&names?)
+    ))
 }
 
 fn confirm(question: &str) -> Result<bool, Failure> {

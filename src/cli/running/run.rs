@@ -1,11 +1,12 @@
 //! `woodward run`: becomes the keeper and starts the daemon.
 //!
-//! This process is the parent of all others and knows nothing about trees. It only needs the ID of the first
-//! tree, which determines the paths of the socket and the state directories.
+//! This process is the parent of all others and knows nothing about trees. It only needs the ID of
+//! the first tree, which determines the paths of the socket and the state directories.
 //!
-//! The daemon is this same program, run with the hidden command `daemon`. It loads all trees before it binds
-//! a socket or starts anything. If a tree is invalid, it prints all errors, and both processes exit with 78.
-//! At boot, it starts the valid trees instead, and reports the others as problems.
+//! The daemon is this same program, run with the hidden command `daemon`. It loads all trees before
+//! it binds a socket or starts anything. If a tree is invalid, it prints all errors, and both
+//! processes exit with 78. At boot, it starts the valid trees instead, and reports the others as
+//! problems.
 
 use std::ffi::{CString, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -18,9 +19,12 @@ use crate::control::client::Client;
 use crate::control::places::{Host, Places, link_socket};
 use crate::control::{BindError, bind::check_available};
 use crate::daemon::existing::{
-    announce_other_trees, forget_killed_container, is_in_unit, keeper_of, own_unit, reject_copied_state,
+    announce_other_trees, forget_killed_container, is_in_unit, keeper_of, own_unit,
+    reject_copied_state,
 };
-use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, options, plans, through_links};
+use crate::daemon::trees::{
+    Trees, absolute, cannot_run_with_settings, options, plans, through_links,
+};
 #[cfg(feature = "full")]
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
@@ -101,8 +105,8 @@ pub fn run(mut args: Args) -> ExitCode {
     let timeout = crate::tools::operations::wait::Timeout { timeout: args.timeout };
     let prepared = prepare(&mut args);
     #[cfg(feature = "full")]
-    let prepared =
-        prepared.map_err(|failure| crate::cli::docs::hints::for_run_of_command(&args.trees.files, failure));
+    let prepared = prepared
+        .map_err(|failure| crate::cli::docs::hints::for_run_of_command(&args.trees.files, failure));
     let (config, places) = match prepared {
         Ok(prepared) => prepared,
         Err(failure) => return end(Err(failure)),
@@ -113,7 +117,8 @@ pub fn run(mut args: Args) -> ExitCode {
             use crate::daemon::surroundings::{unenforced_limits, unordered_shutdown};
 
             let (plans, mut warnings) = crate::cli::develop::check::plans_and_warnings(&args.trees);
-            warnings.extend(unenforced_limits(&plans).into_iter().chain(unordered_shutdown(&plans)));
+            warnings
+                .extend(unenforced_limits(&plans).into_iter().chain(unordered_shutdown(&plans)));
             (plans, warnings)
         };
         match crate::tools::operations::detach::fork_and_wait(&places, &timeout, check) {
@@ -130,7 +135,13 @@ pub fn run(mut args: Args) -> ExitCode {
 fn run_command(mut args: Args) -> ExitCode {
     if args.trees.files.is_empty() {
         let Args { trees: Trees { vars, at, init, .. }, socket, state, set, .. } = &args;
-        if vars.is_empty() && at.is_none() && !init && socket.is_none() && state.is_none() && set.is_empty() {
+        if vars.is_empty()
+            && at.is_none()
+            && !init
+            && socket.is_none()
+            && state.is_none()
+            && set.is_empty()
+        {
             return command::run(args.command);
         }
         let message = "cannot read the command line: one of the given options needs a tree file";
@@ -139,20 +150,26 @@ fn run_command(mut args: Args) -> ExitCode {
 
     #[cfg(feature = "full")]
     if args.detach {
-        return Failure::usage("cannot read the command line: -d cannot be combined with -- COMMAND")
-            .report();
+        return Failure::usage(
+            "cannot read the command line: -d cannot be combined with -- COMMAND",
+        )
+        .report();
     }
 
     // The keeper is not PID 1, but its trees are those of an init.
     args.trees.init = true;
     match prepare(&mut args) {
-        Ok((config, places)) => command::run_beside(args.command, &args.trees, config, &places.socket),
+        Ok((config, places)) => {
+            command::run_beside(args.command, &args.trees, config, &places.socket)
+        }
         Err(failure) => end(Err(failure)),
     }
 }
 
 /// Checks that the trees can be run, and returns the keeper's configuration.
-pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Config, Places), Failure> {
+pub(in crate::cli) fn prepare(
+    args: &mut Args,
+) -> Result<(woodward_keeper::Config, Places), Failure> {
     args.socket = args.socket.take().or_else(socket_from_environment);
     let settings = settings::load(&args.set).map_err(cannot_run_with_settings)?;
     settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
@@ -167,18 +184,24 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     #[cfg(feature = "full")]
     claim(&args.trees, &id, is_deliberate).map_err(without_restart)?;
 
-    // Check an explicit socket before creating anything, so that a refused run leaves nothing behind.
+    // Check an explicit socket before creating anything, so that a refused run leaves nothing
+    // behind.
     args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
 
     let init = args.trees.init || std::process::id() == 1;
     let host = Host::here(&settings);
-    let mut places = host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
-        let failure = Failure::new(Code::NotPermitted, format!("cannot run {id}: {e}"));
-        if init { failure.hint("give the container a writable directory with --tmpfs /run") } else { failure }
-    })?;
+    let mut places =
+        host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
+            let failure = Failure::new(Code::NotPermitted, format!("cannot run {id}: {e}"));
+            if init {
+                failure.hint("give the container a writable directory with --tmpfs /run")
+            } else {
+                failure
+            }
+        })?;
     if places.history.is_none() && !settings.state_directory.as_os_str().is_empty() {
-        // The operator expects this directory to be used, so the daemon must report that it cannot write
-        // there.
+        // The operator expects this directory to be used, so the daemon must report that it cannot
+        // write there.
         places.history = Some(settings.state_directory.join(&id));
     }
 
@@ -191,7 +214,8 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     }
 
     ensure_socket_is_free(&places.socket).map_err(|failure| match check_available(&places.socket) {
-        // This socket is named after the tree, so the tree is running and another socket would not help.
+        // This socket is named after the tree, so the tree is running and another socket would not
+        // help.
         Err(BindError::Running { pid, .. }) if args.socket.is_none() => {
             let usual =
                 "the tree is already running; see woodward status, or change it with woodward apply FILE";
@@ -203,7 +227,11 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
         _ => failure,
     })?;
     if args.socket.is_none() {
-        ensure_trees_are_not_running(ids.as_deref().unwrap_or(std::slice::from_ref(&id)), args, &host)?;
+        ensure_trees_are_not_running(
+            ids.as_deref().unwrap_or(std::slice::from_ref(&id)),
+            args,
+            &host,
+        )?;
     }
 
     reject_copied_state(&places.run, &format!("run {id}"))?;
@@ -227,10 +255,12 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     Ok((woodward_keeper::Config { daemon, state, notify, init, members: os::members }, places))
 }
 
-/// Returns the socket in `WOODWARD_SOCKET`, where the other commands will look for the daemon. A service
-/// inherits the variable from the woodward that runs it, so a socket that is already in use is not an error.
+/// Returns the socket in `WOODWARD_SOCKET`, where the other commands will look for the daemon. A
+/// service inherits the variable from the woodward that runs it, so a socket that is already in use
+/// is not an error.
 fn socket_from_environment() -> Option<PathBuf> {
-    let socket = PathBuf::from(std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty())?);
+    let socket =
+        PathBuf::from(std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty())?);
     if ensure_socket_is_free(&socket).is_err_and(|failure| failure.code == Code::TryAgain) {
         let socket = socket.display();
         print_stderr(format_args!(
@@ -241,7 +271,8 @@ fn socket_from_environment() -> Option<PathBuf> {
     Some(socket)
 }
 
-/// Claims the trees, so that their systemd units do not run them too. `name` is that of the first tree.
+/// Claims the trees, so that their systemd units do not run them too. `name` is that of the first
+/// tree.
 #[cfg(feature = "full")]
 fn claim(trees: &Trees, name: &str, is_deliberate: bool) -> Result<(), Failure> {
     let claims = Claims::read();
@@ -250,7 +281,8 @@ fn claim(trees: &Trees, name: &str, is_deliberate: bool) -> Result<(), Failure> 
     }
 
     let first = trees.at.clone().unwrap_or_else(|| name.to_owned());
-    let mut ids = trees.files.iter().map(|file| id_in(file, trees).unwrap_or_else(|| first.clone()));
+    let mut ids =
+        trees.files.iter().map(|file| id_in(file, trees).unwrap_or_else(|| first.clone()));
     ids.try_for_each(|id| claims.take(&id, is_deliberate))
 }
 
@@ -260,14 +292,15 @@ fn id_in(file: &Path, trees: &Trees) -> Option<String> {
         .or_else(|| head::tree_id(file, &Options { vars: trees.vars.clone(), ..options(trees) }))
 }
 
-/// Takes the files whose trees already run out of those of the `trees` directory, so that the others start.
-/// If that would leave none, the command is refused as a whole.
+/// Takes the files whose trees already run out of those of the `trees` directory, so that the
+/// others start. If that would leave none, the command is refused as a whole.
 #[cfg(feature = "full")]
 fn leave_out_claimed(trees: &mut Trees, settings: &Settings) -> Vec<(PathBuf, Failure)> {
     let claims = Claims::read();
     let host = Host::here(settings);
-    let refusal =
-        |file: &PathBuf| Some((file.clone(), claims.take_installed(&id_in(file, trees)?, &host).err()?));
+    let refusal = |file: &PathBuf| {
+        Some((file.clone(), claims.take_installed(&id_in(file, trees)?, &host).err()?))
+    };
 
     let refused: Vec<(PathBuf, Failure)> = trees.files.iter().filter_map(refusal).collect();
     if refused.len() == trees.files.len() {
@@ -283,8 +316,8 @@ fn leave_out_claimed(_: &mut Trees, _: &Settings) -> Vec<(PathBuf, Failure)> {
     Vec::new()
 }
 
-/// Gives a refusal the exit code after which systemd does not restart woodward's units. They would be refused
-/// again at once, and the boot would wait for them for ever.
+/// Gives a refusal the exit code after which systemd does not restart woodward's units. They would
+/// be refused again at once, and the boot would wait for them for ever.
 fn without_restart(refusal: Failure) -> Failure {
     let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some() && own_unit().is_some();
     if is_supervised { Failure { code: Code::Config, ..refusal } } else { refusal }
@@ -292,7 +325,11 @@ fn without_restart(refusal: Failure) -> Failure {
 
 /// Like [`without_restart`], unless the daemon `pid` belongs to this unit and is about to exit.
 fn refused_by(pid: i32, refusal: Failure) -> Failure {
-    if own_unit().is_some_and(|unit| is_in_unit(pid, &unit)) { refusal } else { without_restart(refusal) }
+    if own_unit().is_some_and(|unit| is_in_unit(pid, &unit)) {
+        refusal
+    } else {
+        without_restart(refusal)
+    }
 }
 
 /// The trees that a command line stands for.
@@ -305,8 +342,8 @@ struct Identity {
     refused: Vec<(PathBuf, Failure)>,
 }
 
-/// Identifies the trees, and usually reads each file only once. If no files were given, fills in those
-/// installed on this host. A copy that `is_deliberate` also gets those that already run.
+/// Identifies the trees, and usually reads each file only once. If no files were given, fills in
+/// those installed on this host. A copy that `is_deliberate` also gets those that already run.
 fn identify(
     trees: &mut Trees,
     settings: &Settings,
@@ -317,8 +354,11 @@ fn identify(
     if trees.files.is_empty() {
         trees.files = installed_tree_files(&settings.trees)?;
     }
-    let refused =
-        if is_directory && !is_deliberate { leave_out_claimed(trees, settings) } else { Vec::new() };
+    let refused = if is_directory && !is_deliberate {
+        leave_out_claimed(trees, settings)
+    } else {
+        Vec::new()
+    };
 
     let ids = tree_ids(trees);
     let id = match ids.iter().flatten().next() {
@@ -330,8 +370,9 @@ fn identify(
     Ok(Identity { id, ids, refused })
 }
 
-/// Returns the name under which services of the `trees` directory are still running, and otherwise `first`.
-/// Another tree may have become the first since they started, and a new run state would start them twice.
+/// Returns the name under which services of the `trees` directory are still running, and otherwise
+/// `first`. Another tree may have become the first since they started, and a new run state would
+/// start them twice.
 fn name_in_use(first: String, settings: &Settings, state: Option<&Path>) -> String {
     let runs = Host::here(settings).runs_with_services(state);
     if runs.contains_key(&first) {
@@ -359,7 +400,8 @@ fn first_id(trees: &Trees, settings: &Settings) -> Result<String, Failure> {
         return Ok(at.replace('/', "+"));
     }
 
-    let first = trees.files.first().ok_or_else(|| Failure::usage("cannot run: no tree file given"))?;
+    let first =
+        trees.files.first().ok_or_else(|| Failure::usage("cannot run: no tree file given"))?;
     let options = || Options { vars: trees.vars.clone(), ..options(trees) };
     if let Some(id) = literal_tree_id(first).or_else(|| head::tree_id(first, &options())) {
         return Ok(id);
@@ -383,28 +425,35 @@ pub(in crate::cli) fn tree_ids(trees: &Trees) -> Option<Vec<String>> {
 
 /// Returns the name under which `woodward run` stores the state of these trees.
 #[cfg(feature = "full")]
-pub(in crate::cli) fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure> {
+pub(in crate::cli) fn state_name(
+    trees: &mut Trees,
+    state: Option<&Path>,
+) -> Result<String, Failure> {
     let settings = settings::load(&[]).map_err(cannot_read_settings)?.settings;
     identify(trees, &settings, state, false).map(|identity| identity.id)
 }
 
-/// Returns a hint if the tree `id` runs from none of the given files. An apply would then replace another copy of
-/// the project, such as production with staging.
+/// Returns a hint if the tree `id` runs from none of the given files. An apply would then replace
+/// another copy of the project, such as production with staging.
 fn other_copy_hint(id: &str, args: &Args, host: &Host) -> Option<String> {
     let runs = host.runs_with_services(args.state.as_deref());
-    let file_in =
-        |run: &PathBuf| Some(Applied::kept(run)?.sources().iter().find(|it| it.id == id)?.file.clone());
+    let file_in = |run: &PathBuf| {
+        Some(Applied::kept(run)?.sources().iter().find(|it| it.id == id)?.file.clone())
+    };
     let running = runs.values().find_map(file_in)?;
 
     let real = |file: &Path| input::resolved(&head::follow_pointer(&absolute(file)));
     if args.trees.files.iter().any(|file| real(file) == real(&running)) {
         return None;
     }
-    Some(format!("{id} runs from {}; to run this file beside it, give it another `id`", running.display()))
+    Some(format!(
+        "{id} runs from {}; to run this file beside it, give it another `id`",
+        running.display()
+    ))
 }
 
-/// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory of
-/// another session, or be named after another tree.
+/// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory
+/// of another session, or be named after another tree.
 fn ensure_trees_are_not_running(ids: &[String], args: &Args, host: &Host) -> Result<(), Failure> {
     for socket in host.own_sockets() {
         // The socket of a killed daemon may accept a request, and would never answer it.
@@ -414,12 +463,17 @@ fn ensure_trees_are_not_running(ids: &[String], args: &Args, host: &Host) -> Res
         let Ok(client) = Client::find(Some(&socket), host) else { continue };
         for daemon in client.endpoints().iter().map(|endpoint| &endpoint.daemon) {
             let pid = daemon.pid.cast_signed();
-            if let Some(id) = ids.iter().find(|id| daemon.trees.contains(id) && !is_soon_orphan(pid)) {
+            if let Some(id) =
+                ids.iter().find(|id| daemon.trees.contains(id) && !is_soon_orphan(pid))
+            {
                 let pid = keeper_of(pid);
                 let socket = socket.display();
-                let message = format!("cannot run {id}: it is already running (pid {pid}, socket {socket})");
+                let message =
+                    format!("cannot run {id}: it is already running (pid {pid}, socket {socket})");
                 let hint = other_copy_hint(id, args, host).unwrap_or_else(|| {
-                    format!("change it with woodward apply FILE, or stop it with woodward shutdown {id}")
+                    format!(
+                        "change it with woodward apply FILE, or stop it with woodward shutdown {id}"
+                    )
                 });
                 return Err(refused_by(pid, Failure::new(Code::TryAgain, message).hint(hint)));
             }
@@ -428,12 +482,13 @@ fn ensure_trees_are_not_running(ids: &[String], args: &Args, host: &Host) -> Res
     Ok(())
 }
 
-/// Fails if another daemon is listening on `socket`. The daemon binds the socket later, but a second
-/// `woodward run` should fail before it becomes a keeper.
+/// Fails if another daemon is listening on `socket`. The daemon binds the socket later, but a
+/// second `woodward run` should fail before it becomes a keeper.
 fn ensure_socket_is_free(socket: &Path) -> Result<(), Failure> {
     match check_available(socket) {
         Ok(()) => Ok(()),
-        // The keeper of this daemon was killed. The daemon will exit, or the next keeper will terminate it.
+        // The keeper of this daemon was killed. The daemon will exit, or the next keeper will
+        // terminate it.
         Err(BindError::Running { pid, .. }) if is_soon_orphan(pid) => Ok(()),
         Err(BindError::Running { socket, pid }) => {
             let error = BindError::Running { socket, pid: keeper_of(pid) };
@@ -444,14 +499,15 @@ fn ensure_socket_is_free(socket: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Like [`is_orphan`], but first waits briefly for the keeper to exit. On a busy machine, a killed keeper
-/// remains the parent for a moment.
+/// Like [`is_orphan`], but first waits briefly for the keeper to exit. On a busy machine, a killed
+/// keeper remains the parent for a moment.
 fn is_soon_orphan(pid: i32) -> bool {
     const DYING: Duration = Duration::from_millis(300);
     is_orphan(pid) || os::ends_within(keeper_of(pid), DYING) && is_orphan(pid)
 }
 
-/// Returns whether `pid` is a `woodward daemon` that has lost its keeper, or has exited since it responded.
+/// Returns whether `pid` is a `woodward daemon` that has lost its keeper, or has exited since it
+/// responded.
 fn is_orphan(pid: i32) -> bool {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.is_empty() || line.split(|b| *b == 0).nth(1) == Some(b"daemon") && keeper_of(pid) == pid
@@ -460,8 +516,8 @@ fn is_orphan(pid: i32) -> bool {
 /// Builds the command line of the daemon.
 fn daemon_command(args: &Args, places: &Places, notified: bool) -> Result<Vec<CString>, Failure> {
     let failed = |why: String| Failure::new(Code::Failed, format!("cannot run: {why}"));
-    let program =
-        std::env::current_exe().map_err(|e| failed(format!("cannot find the woodward executable: {e}")))?;
+    let program = std::env::current_exe()
+        .map_err(|e| failed(format!("cannot find the woodward executable: {e}")))?;
 
     let mut line: Vec<OsString> = vec![program.into(), "daemon".into()];
     for (option, path) in [

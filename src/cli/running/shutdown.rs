@@ -74,7 +74,8 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     let selected = select_daemons(args, &client, stops_unit.as_ref())?;
     selected.iter().for_each(|endpoint| announce_other_trees(&args.trees, &endpoint.daemon.trees));
 
-    let warnings = selected.iter().filter(|endpoint| warn_before_shutdown(&client, endpoint)).count();
+    let warnings =
+        selected.iter().filter(|endpoint| warn_before_shutdown(&client, endpoint)).count();
     if warnings > 0 && !args.json {
         // The time that the operator takes to answer does not count toward the timeout.
         drop(wait);
@@ -104,8 +105,10 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
 
 /// Says which of a daemon's trees will stop although the command line names only others.
 fn announce_other_trees(asked: &[String], running: &[String]) {
-    let (named, others): (Vec<&str>, Vec<&str>) =
-        running.iter().map(String::as_str).partition(|tree| asked.iter().any(|asked| asked == tree));
+    let (named, others): (Vec<&str>, Vec<&str>) = running
+        .iter()
+        .map(String::as_str)
+        .partition(|tree| asked.iter().any(|asked| asked == tree));
     if !named.is_empty() && !others.is_empty() {
         report::print_stderr(format_args!(
             "warning: {} shares its woodward with other trees; shutting it down also stops: {}\n\
@@ -117,8 +120,8 @@ fn announce_other_trees(asked: &[String], running: &[String]) {
     }
 }
 
-/// Returns the unit whose `ExecStop=` is running this command, if any. systemd sets `SERVICE_RESULT` in that
-/// case.
+/// Returns the unit whose `ExecStop=` is running this command, if any. systemd sets
+/// `SERVICE_RESULT` in that case.
 fn unit_being_stopped() -> Option<Unit> {
     std::env::var_os("SERVICE_RESULT")?;
     Unit::containing(i32::try_from(std::process::id()).ok()?)
@@ -135,7 +138,8 @@ fn select_daemons<'c>(
     }
 
     if let Some(own) = stops_unit.filter(|_| args.trees.is_empty()) {
-        // This unit's daemon may have exited already. The daemon of another unit must not be chosen instead.
+        // This unit's daemon may have exited already. The daemon of another unit must not be chosen
+        // instead.
         let unit = |endpoint: &Endpoint| Unit::containing(i32::try_from(endpoint.daemon.pid).ok()?);
         all.retain(|endpoint| unit(endpoint).is_none_or(|unit| unit == *own));
     }
@@ -150,14 +154,17 @@ fn select_daemons<'c>(
     let trees: Vec<&String> = all.iter().flat_map(|endpoint| &endpoint.daemon.trees).collect();
     if args.trees.is_empty() {
         let silent = silent.map_or(String::new(), |silent| format!("\n{}", silent.error));
-        let message =
-            format!("cannot choose a woodward to shut down; several are running:{}{silent}", listed(&trees));
+        let message = format!(
+            "cannot choose a woodward to shut down; several are running:{}{silent}",
+            listed(&trees)
+        );
         return Err(Failure::usage(message).hint("run woodward shutdown TREE, or add --all"));
     }
 
     let mut found: Vec<&Endpoint> = Vec::new();
     for asked in &args.trees {
-        let Some(endpoint) = all.iter().find(|endpoint| endpoint.daemon.trees.contains(asked)) else {
+        let Some(endpoint) = all.iter().find(|endpoint| endpoint.daemon.trees.contains(asked))
+        else {
             if stops_unit.is_some() {
                 continue;
             }
@@ -165,7 +172,8 @@ fn select_daemons<'c>(
                 // The tree may belong to the daemon that does not respond.
                 return Err(Failure::from(silent.clone()));
             }
-            let failure = Failure::usage(format!("cannot shut down {asked}: no such tree is running"));
+            let failure =
+                Failure::usage(format!("cannot shut down {asked}: no such tree is running"));
             return Err(failure.hint(match client.locate(asked) {
                 Ok((_, path)) => format!("to stop part of a tree, run woodward stop {path}"),
                 Err(_) if asked == "all" => "woodward shutdown --all".to_owned(),

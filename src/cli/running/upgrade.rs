@@ -70,7 +70,8 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         let membership = Membership::of(&client, endpoint);
         wait.waiting_for(format!("the daemon to test {}", file.display()));
         let asked = client.follow(endpoint, routes::upgrade(&file), |_| Ok(()));
-        let lives = || client.call(endpoint, routes::about()).is_ok_and(|d| d.pid == endpoint.daemon.pid);
+        let lives =
+            || client.call(endpoint, routes::about()).is_ok_and(|d| d.pid == endpoint.daemon.pid);
         if let Err(problem) = asked
             && lives()
         {
@@ -82,19 +83,24 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         wait.waiting_for("the new daemon to respond");
         let timeout = args.timeout.timeout.unwrap_or(TIMEOUT);
         let Some(daemon) = wait_for_new_daemon(&client, endpoint, timeout) else {
-            let why = format!("{}: the new daemon is not responding", endpoint.daemon.trees.join(", "));
+            let why =
+                format!("{}: the new daemon is not responding", endpoint.daemon.trees.join(", "));
             left_out(cannot(why).hint("see the standard error of woodward run"));
             continue;
         };
 
         let trees = daemon.trees.join(", ");
 
-        // The PID that the daemon reports is that of another process if it runs in another PID namespace.
+        // The PID that the daemon reports is that of another process if it runs in another PID
+        // namespace.
         let pid = client.wait(replaceable_daemon_pid(&endpoint.socket));
         let running = pid.and_then(|pid| inode(Path::new(&format!("/proc/{pid}/exe"))).ok());
         if running.is_some_and(|running| running != wanted) {
             let why = format!("{trees}: the keeper could not execute {}", file.display());
-            left_out(cannot(why).hint("see the standard error of woodward run; the services are unaffected"));
+            left_out(
+                cannot(why)
+                    .hint("see the standard error of woodward run; the services are unaffected"),
+            );
             continue;
         }
 
@@ -106,8 +112,12 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             }
         }
 
-        let [before, after] = [&endpoint.daemon, &daemon].map(|d| describe(&d.woodward, d.commit.as_deref()));
-        print(&format!("{trees}: woodward {before} replaced by {after}, daemon pid {}\n", daemon.pid));
+        let [before, after] =
+            [&endpoint.daemon, &daemon].map(|d| describe(&d.woodward, d.commit.as_deref()));
+        print(&format!(
+            "{trees}: woodward {before} replaced by {after}, daemon pid {}\n",
+            daemon.pid
+        ));
     }
 
     // A daemon that does not respond was not upgraded.
@@ -117,12 +127,16 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     Ok(code)
 }
 
-/// Tells root which users have daemons of their own. Root does not search their directories for daemons.
+/// Tells root which users have daemons of their own. Root does not search their directories for
+/// daemons.
 fn name_other_users(file: &Path) {
     for uid in crate::control::target::host().other_users() {
-        let user =
-            accounts::user_numbered(uid).ok().flatten().map_or_else(|| format!("#{uid}"), |user| user.name);
-        let command = ["sudo", "-i", "-u", &user, &file.display().to_string(), "upgrade"].map(str::to_owned);
+        let user = accounts::user_numbered(uid)
+            .ok()
+            .flatten()
+            .map_or_else(|| format!("#{uid}"), |user| user.name);
+        let command =
+            ["sudo", "-i", "-u", &user, &file.display().to_string(), "upgrade"].map(str::to_owned);
         print_stderr(format_args!(
             "note: the daemons of {user} are not upgraded; run {}",
             shell_quote(&command)

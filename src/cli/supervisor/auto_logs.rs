@@ -12,24 +12,28 @@ use crate::util::values::fnv1a;
 
 pub(super) struct AutoLogs {
     directory: PathBuf,
-    /// The part of the names that distinguishes this configuration's files from others in the directory.
+    /// The part of the names that distinguishes this configuration's files from others in the
+    /// directory.
     mark: String,
 }
 
 impl AutoLogs {
-    /// Returns `None` if there is neither a `childlogdir` nor a writable directory for temporary files.
+    /// Returns `None` if there is neither a `childlogdir` nor a writable directory for temporary
+    /// files.
     pub fn new(childlogdir: Option<PathBuf>, tree: &str) -> Option<AutoLogs> {
-        let named = ["TMPDIR", "TEMP", "TMP"].into_iter().filter_map(std::env::var_os).map(PathBuf::from);
+        let named =
+            ["TMPDIR", "TEMP", "TMP"].into_iter().filter_map(std::env::var_os).map(PathBuf::from);
         let mut candidates = named.chain(["/tmp", "/var/tmp"].map(PathBuf::from));
-        let is_usable =
-            |directory: &PathBuf| directory.is_dir() && access(directory, AccessFlags::W_OK).is_ok();
+        let is_usable = |directory: &PathBuf| {
+            directory.is_dir() && access(directory, AccessFlags::W_OK).is_ok()
+        };
 
         let directory = absolute(&childlogdir.or_else(|| candidates.find(is_usable))?);
         Some(AutoLogs { directory, mark: format!("_{:08x}_", fnv1a(tree.bytes()) >> 32) })
     }
 
-    /// Returns the variables for the conversion. The names are random, because other users may share the
-    /// directory.
+    /// Returns the variables for the conversion. The names are random, because other users may
+    /// share the directory.
     pub fn variables(&self) -> [(String, String); 2] {
         let suffix = format!("{}{:08x}", self.mark, RandomState::new().hash_one(0) >> 32);
         [

@@ -1,4 +1,5 @@
-//! Combines the options of `supervisord` with the sections of its file that configure the daemon itself.
+//! Combines the options of `supervisord` with the sections of its file that configure the daemon
+//! itself.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,12 +34,13 @@ impl Configuration {
     }
 
     pub fn number(&self, key: &str) -> Result<Option<u32>, String> {
-        let parse = |text: String| text.parse().map_err(|_| format!("{key}: {text} is not a number"));
+        let parse =
+            |text: String| text.parse().map_err(|_| format!("{key}: {text} is not a number"));
         self.get(key)?.map(parse).transpose()
     }
 
-    /// Returns the level of the activity log, and woodward's own `log_level` if that differs from its
-    /// default.
+    /// Returns the level of the activity log, and woodward's own `log_level` if that differs from
+    /// its default.
     fn log_levels(&self) -> Result<(Level, Option<&'static str>), String> {
         Ok(match self.get("loglevel")?.map(|level| level.to_lowercase()).as_deref() {
             Some("critical") => (Level::Critical, Some("error")),
@@ -62,14 +64,16 @@ impl Configuration {
         let mut warnings = Vec::new();
         for option in ["directory", "umask"] {
             if self.options.contains_key(option) && self.is_on("nodaemon")? {
-                warnings
-                    .push(format!("--{option} has no effect, because supervisord runs in the foreground"));
+                warnings.push(format!(
+                    "--{option} has no effect, because supervisord runs in the foreground"
+                ));
             }
         }
 
         if self.get("logfile")?.is_some_and(|file| file == "syslog") {
             warnings.push(
-                "logfile=syslog names a file, because woodward cannot send this log to syslog".to_owned(),
+                "logfile=syslog names a file, because woodward cannot send this log to syslog"
+                    .to_owned(),
             );
         }
         if self.number("logfile_backups")?.is_some_and(|count| count > MAX_BACKUPS) {
@@ -78,12 +82,20 @@ impl Configuration {
         Ok(warnings)
     }
 
-    /// Returns the options for the daemon. The umask must already be set. `directory` is the one in which the
-    /// command was started.
-    pub fn drop_in(&self, log_file: &Path, directory: PathBuf, own_socket: &Path) -> Result<DropIn, String> {
-        let Sections { socket, port, warnings } = Sections::read(&self.file, &directory, own_socket)?;
-        let is_stdout = matches!(log_file.to_str(), Some("/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1"));
-        let max_size = self.get("logfile_maxbytes")?.map_or(Ok(50 << 20), |size| OwnSettings::size(&size))?;
+    /// Returns the options for the daemon. The umask must already be set. `directory` is the one in
+    /// which the command was started.
+    pub fn drop_in(
+        &self,
+        log_file: &Path,
+        directory: PathBuf,
+        own_socket: &Path,
+    ) -> Result<DropIn, String> {
+        let Sections { socket, port, warnings } =
+            Sections::read(&self.file, &directory, own_socket)?;
+        let is_stdout =
+            matches!(log_file.to_str(), Some("/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1"));
+        let max_size =
+            self.get("logfile_maxbytes")?.map_or(Ok(50 << 20), |size| OwnSettings::size(&size))?;
 
         Ok(DropIn {
             log_file: (!is_stdout).then(|| log_file.to_owned()),
@@ -103,9 +115,11 @@ impl Configuration {
     }
 }
 
-/// Returns the ignored signals of this process, without those for which supervisord installs a handler.
+/// Returns the ignored signals of this process, without those for which supervisord installs a
+/// handler.
 fn inherited_ignored_signals() -> Option<u64> {
-    let handled = [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGHUP, libc::SIGCHLD, libc::SIGUSR2];
+    let handled =
+        [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGHUP, libc::SIGCHLD, libc::SIGUSR2];
     let ignored = u64::from_str_radix(&own_status("SigIgn:")?, 16).ok()?;
 
     Some(handled.into_iter().fold(ignored, |mask, signal| mask & !(1 << (signal - 1))))

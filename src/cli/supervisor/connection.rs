@@ -84,7 +84,9 @@ impl Server {
         let address = named.or_else(|| own_socket.clone().map(Address::Socket));
 
         let is_own = |address: &Address| match address {
-            Address::Socket(socket) => own_socket.is_some_and(|own| absolute(&own) == absolute(socket)),
+            Address::Socket(socket) => {
+                own_socket.is_some_and(|own| absolute(&own) == absolute(socket))
+            }
             Address::Port(host, number) => own_port.is_some_and(|own| serves(&own, host, *number)),
         };
         let is_own_address = url.is_none() && address.as_ref().is_some_and(is_own);
@@ -97,15 +99,22 @@ impl Server {
 
     pub fn connect(&self) -> Result<Connection, Problem> {
         let local = |socket, takes_any| {
-            Local::open(socket, self.file.as_deref(), takes_any).map(Box::new).map(Connection::Local)
+            Local::open(socket, self.file.as_deref(), takes_any)
+                .map(Box::new)
+                .map(Connection::Local)
         };
 
         match &self.address {
             None => local(None, !self.is_file_given),
-            Some(Address::Socket(socket)) if self.is_own_address && !socket.exists() => local(None, false),
+            Some(Address::Socket(socket)) if self.is_own_address && !socket.exists() => {
+                local(None, false)
+            }
             Some(address @ Address::Socket(socket)) => match local(Some(socket), true) {
-                // A real supervisord does not have the control API. Only a woodward that is in trouble has a hint.
-                Err(problem) if problem.code == Code::TryAgain.number() && problem.hint.is_none() => {
+                // A real supervisord does not have the control API. Only a woodward that is in
+                // trouble has a hint.
+                Err(problem)
+                    if problem.code == Code::TryAgain.number() && problem.hint.is_none() =>
+                {
                     Remote::open(address).map(Connection::Remote)
                 }
                 connection => connection,
@@ -151,8 +160,8 @@ impl Connection {
         }
     }
 
-    /// Returns the groups that the file has removed, changed and added, in this order, each with the word that
-    /// `reread` prints.
+    /// Returns the groups that the file has removed, changed and added, in this order, each with
+    /// the word that `reread` prints.
     pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Problem> {
         match self {
             Connection::Local(local) => local.differences(),
@@ -185,13 +194,19 @@ impl Connection {
     /// Returns the PID of supervisord.
     pub fn pid(&self) -> Result<Value, Problem> {
         match self {
-            Connection::Local(local) => Ok(keeper_of(local.endpoint.daemon.pid.cast_signed()).into()),
+            Connection::Local(local) => {
+                Ok(keeper_of(local.endpoint.daemon.pid.cast_signed()).into())
+            }
             Connection::Remote(remote) => remote.ask("getPID", &[]),
         }
     }
 
     /// Calls a method of the XML-RPC interface, for an action that the control API does not have.
-    pub fn call(&self, method: &str, arguments: &[Value]) -> Result<Result<Value, RpcFault>, Problem> {
+    pub fn call(
+        &self,
+        method: &str,
+        arguments: &[Value],
+    ) -> Result<Result<Value, RpcFault>, Problem> {
         match self {
             Connection::Local(local) => {
                 rpc::call(&Address::Socket(local.endpoint.socket.clone()), method, arguments)

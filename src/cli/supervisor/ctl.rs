@@ -65,8 +65,11 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
         rpc::log_in(&username, &get("password").unwrap_or_default());
     }
 
-    let server =
-        Server::new(options.get("serverurl"), file.as_deref().zip(settings.as_ref()), given.is_some())?;
+    let server = Server::new(
+        options.get("serverurl"),
+        file.as_deref().zip(settings.as_ref()),
+        given.is_some(),
+    )?;
     if line.is_empty() || options.contains_key("interactive") {
         if get("history_file").is_some() {
             print_stderr(
@@ -134,7 +137,9 @@ fn act(server: &Server, line: &str) -> u8 {
         }
     };
 
-    if !arguments.is_empty() && matches!(name, "version" | "reread" | "avail" | "reload" | "shutdown") {
+    if !arguments.is_empty()
+        && matches!(name, "version" | "reread" | "avail" | "reload" | "shutdown")
+    {
         print_line(format_args!("Error: {name} accepts no arguments"));
         return 1;
     }
@@ -145,7 +150,8 @@ fn act(server: &Server, line: &str) -> u8 {
             Err(problem) => (1, problem),
         },
         Err(problem) if problem.code == Code::NotPermitted.number() => (1, problem),
-        // The real supervisorctl has another code for a refused connection than for a missing socket.
+        // The real supervisorctl has another code for a refused connection than for a missing
+        // socket.
         Err(problem) if server.is_port() && unreachable == 7 => (4, problem),
         Err(problem) => (unreachable, problem),
     };

@@ -117,8 +117,8 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
         log.map_err(|error| format!("cannot open {}: {error}", log_file.display()))
     };
     if in_foreground && !log_file.exists() {
-        // Scripts expect the file even if `loglevel` leaves it empty. The daemon reports if it cannot write
-        // it.
+        // Scripts expect the file even if `loglevel` leaves it empty. The daemon reports if it
+        // cannot write it.
         let _ = open_log();
     }
     let log = if in_foreground { None } else { Some(open_log()?) };
@@ -146,7 +146,8 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     }
 
     if let Some(log) = log
-        && let Some(pid) = detach(&log).map_err(|error| format!("cannot run in the background: {error}"))?
+        && let Some(pid) =
+            detach(&log).map_err(|error| format!("cannot run in the background: {error}"))?
     {
         return wait_for_start(Pid::from_raw(pid), &places.socket, &log_file);
     }
@@ -182,12 +183,17 @@ fn remove_pid_file(path: &Path, pid: &str) -> io::Result<()> {
     if text == pid { safe_path::locate(path)?.remove() } else { Ok(()) }
 }
 
-/// Returns the ID of the tree. It names the socket and the state, which differ between the configurations of
-/// one host.
+/// Returns the ID of the tree. It names the socket and the state, which differ between the
+/// configurations of one host.
 fn tree_id(file: &Path) -> String {
     match file.to_str() {
-        Some("/etc/supervisord.conf" | "/etc/supervisor/supervisord.conf") => "supervisord".to_owned(),
-        _ => format!("supervisord-{:08x}", fnv1a(file.as_os_str().as_encoded_bytes().iter().copied()) >> 32),
+        Some("/etc/supervisord.conf" | "/etc/supervisor/supervisord.conf") => {
+            "supervisord".to_owned()
+        }
+        _ => format!(
+            "supervisord-{:08x}",
+            fnv1a(file.as_os_str().as_encoded_bytes().iter().copied()) >> 32
+        ),
     }
 }
 
@@ -201,15 +207,19 @@ fn trees(file: PathBuf, id: String, own: &Configuration, auto_logs: Option<&Auto
     Trees { files: vec![file], vars, at: None, init: true }
 }
 
-/// Applies `--minfds` and `--minprocs` to this process, from which the programs inherit them. The keys of the
-/// file become limits of the tree.
+/// Applies `--minfds` and `--minprocs` to this process, from which the programs inherit them. The
+/// keys of the file become limits of the tree.
 fn raise_limits(own: &Configuration) -> Result<(), String> {
-    for (option, resource) in [("minfds", Resource::RLIMIT_NOFILE), ("minprocs", Resource::RLIMIT_NPROC)] {
+    for (option, resource) in
+        [("minfds", Resource::RLIMIT_NOFILE), ("minprocs", Resource::RLIMIT_NPROC)]
+    {
         if own.options.contains_key(option) {
             let least = own.number(option)?.unwrap_or(0).into();
             getrlimit(resource)
                 .and_then(|(soft, hard)| setrlimit(resource, soft.max(least), hard.max(least)))
-                .map_err(|error| format!("cannot raise the limit for --{option} to {least}: {error}"))?;
+                .map_err(|error| {
+                    format!("cannot raise the limit for --{option} to {least}: {error}")
+                })?;
         }
     }
     Ok(())
@@ -226,17 +236,23 @@ fn become_user(name: &str) -> Result<(), String> {
     unistd::setgroups(&groups.into_iter().map(Gid::from_raw).collect::<Vec<_>>())
         .and_then(|()| unistd::setgid(Gid::from_raw(user.gid)))
         .and_then(|()| unistd::setuid(Uid::from_raw(user.uid)))
-        // The change hides this process's entries in /proc from the new user, and the daemon reads them.
+        // The change hides this process's entries in /proc from the new user, and the daemon reads
+        // them.
         .and_then(|()| nix::sys::prctl::set_dumpable(true))
         .map_err(|error| cannot(&error))
 }
 
-/// Checks the path of the socket, and removes a link or an empty file from it. Images often create such a
-/// file.
+/// Checks the path of the socket, and removes a link or an empty file from it. Images often create
+/// such a file.
 fn clear_socket(socket: &Path) -> Result<(), String> {
-    if safe_path::resolve(socket).and_then(|entry| UnixStream::connect(entry.socket_address(socket)?)).is_ok()
+    if safe_path::resolve(socket)
+        .and_then(|entry| UnixStream::connect(entry.socket_address(socket)?))
+        .is_ok()
     {
-        return Err(format!("cannot start: another program is already listening on {}", socket.display()));
+        return Err(format!(
+            "cannot start: another program is already listening on {}",
+            socket.display()
+        ));
     }
 
     let is_unused = |old: &Metadata| old.is_symlink() || old.is_file() && old.len() == 0;
@@ -248,13 +264,17 @@ fn clear_socket(socket: &Path) -> Result<(), String> {
     crate::control::bind::check_available(socket).map_err(|error| error.to_string())
 }
 
-/// Waits until the background process answers, so that `supervisorctl` can be the next command of a script.
+/// Waits until the background process answers, so that `supervisorctl` can be the next command of a
+/// script.
 fn wait_for_start(pid: Pid, socket: &Path, log: &Path) -> Result<u8, String> {
     woodward_keeper::first::unblock();
     let host = target::host();
     while Client::find(Some(socket), &host).is_err() {
         if waitpid(pid, Some(WaitPidFlag::WNOHANG)) != Ok(WaitStatus::StillAlive) {
-            return Err(format!("cannot start: the background process has exited; see {}", log.display()));
+            return Err(format!(
+                "cannot start: the background process has exited; see {}",
+                log.display()
+            ));
         }
         Client::pause(POLL_INTERVAL);
     }

@@ -30,7 +30,8 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
     let all = connection.processes()?;
     let mut code = 0;
     let names = if names.contains(&"all") { &[] } else { names };
-    let is_known = |name: &str| is_in_use(&all, name) || differences.iter().any(|(group, _)| group == name);
+    let is_known =
+        |name: &str| is_in_use(&all, name) || differences.iter().any(|(group, _)| group == name);
     for name in names.iter().filter(|name| !is_known(name)) {
         print_line(format_args!("ERROR: no such group: {name}"));
         code = 1;
@@ -60,7 +61,8 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
     Ok(code)
 }
 
-/// Stops a group before it is removed, so that other clients can see and signal its processes until they exit.
+/// Stops a group before it is removed, so that other clients can see and signal its processes until
+/// they exit.
 fn stop_group(connection: &Connection, name: &str) -> Result<(), Problem> {
     let all = connection.processes()?;
     let active: Vec<&Process> = all.iter().filter(|process| is_active(process, name)).collect();

@@ -1,4 +1,5 @@
-//! Finds a woodward on this host, and sends it the requests of `supervisorctl` through the control API.
+//! Finds a woodward on this host, and sends it the requests of `supervisorctl` through the control
+//! API.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -25,9 +26,13 @@ pub(super) struct Local {
 }
 
 impl Local {
-    /// Connects to the tree of `file`, in the daemon at `socket` or else in any daemon. With `takes_any`, the
-    /// only tree of any supervisord configuration will do.
-    pub fn open(socket: Option<&Path>, file: Option<&Path>, takes_any: bool) -> Result<Local, Problem> {
+    /// Connects to the tree of `file`, in the daemon at `socket` or else in any daemon. With
+    /// `takes_any`, the only tree of any supervisord configuration will do.
+    pub fn open(
+        socket: Option<&Path>,
+        file: Option<&Path>,
+        takes_any: bool,
+    ) -> Result<Local, Problem> {
         let socket = socket.map(Path::to_owned).or_else(|| Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
 
@@ -39,9 +44,9 @@ impl Local {
         }
 
         let wanted = file.and_then(|file| file.canonicalize().ok());
-        let same = found
-            .iter()
-            .position(|(_, it)| wanted.is_some() && Path::new(&it.file).canonicalize().ok() == wanted);
+        let same = found.iter().position(|(_, it)| {
+            wanted.is_some() && Path::new(&it.file).canonicalize().ok() == wanted
+        });
         let at = same.or((takes_any && found.len() == 1).then_some(0)).ok_or_else(|| {
             Problem::with_code(
                 Code::NoDaemon,
@@ -55,8 +60,9 @@ impl Local {
 
     /// Returns the groups that the file has now.
     fn groups_in_file(&self) -> Result<Vec<Group>, Problem> {
-        let listings =
-            self.client.call(&self.endpoint, routes::programs(&self.tree).flag("from_file", true))?;
+        let listings = self
+            .client
+            .call(&self.endpoint, routes::programs(&self.tree).flag("from_file", true))?;
         Ok(listings.into_iter().flat_map(|listing| listing.groups).collect())
     }
 
@@ -101,7 +107,11 @@ impl Local {
     }
 
     /// Sends a command for all of these processes at once.
-    pub fn command(&self, verb: SupervisorctlCommand, processes: &[&Process]) -> Result<Errors, Problem> {
+    pub fn command(
+        &self,
+        verb: SupervisorctlCommand,
+        processes: &[&Process],
+    ) -> Result<Errors, Problem> {
         let (command, signal) = match verb {
             SupervisorctlCommand::Start => ("start", None),
             SupervisorctlCommand::Stop => ("stop", None),
@@ -112,13 +122,16 @@ impl Local {
 
         let mut names = HashMap::new();
         for group in &self.groups {
-            names.extend(group.processes.iter().map(|it| ((&group.name, &it.name), it.path.as_str())));
+            names.extend(
+                group.processes.iter().map(|it| ((&group.name, &it.name), it.path.as_str())),
+            );
         }
         let paths: Vec<&str> = processes.iter().map(|it| names[&(&it.group, &it.name)]).collect();
 
         let mut errors =
             self.send(|path| routes::command(command, path).optional("signal", signal), &paths)?;
-        let named = |(process, path): (&&Process, &str)| Some((process.full_name(), errors.remove(path)?));
+        let named =
+            |(process, path): (&&Process, &str)| Some((process.full_name(), errors.remove(path)?));
         Ok(processes.iter().zip(paths).filter_map(named).collect())
     }
 
@@ -129,12 +142,14 @@ impl Local {
         paths: &[&str],
     ) -> Result<HashMap<String, CommandError>, Problem> {
         let request = |path: &&str| (&self.endpoint, route(path));
-        let unanswered =
-            |path: &&str| ((*path).to_owned(), CommandError::Other("the daemon did not answer".to_owned()));
+        let unanswered = |path: &&str| {
+            ((*path).to_owned(), CommandError::Other("the daemon did not answer".to_owned()))
+        };
         let mut errors: HashMap<String, CommandError> = paths.iter().map(unanswered).collect();
         let mut program_errors = HashMap::new();
 
-        // The batches stay below the usual limit on open files, and below the daemon's limit on connections.
+        // The batches stay below the usual limit on open files, and below the daemon's limit on
+        // connections.
         let batch_size = if nix::unistd::geteuid().is_root() { 500 } else { 100 };
         for batch in paths.chunks(batch_size) {
             self.client.stream_all(batch.iter().map(request).collect(), |line| {
@@ -146,10 +161,13 @@ impl Local {
                     }
                     Ok(Step::Outcome { path, problem, .. }) => {
                         errors.remove(&path);
-                        let program = program_errors.remove(&path).flatten().map(CommandError::Program);
-                        let other =
-                            |it: Problem| CommandError::Other(with_program_names(&it.error).into_owned());
-                        errors.extend(problem.map(|it| (path, program.unwrap_or_else(|| other(it)))));
+                        let program =
+                            program_errors.remove(&path).flatten().map(CommandError::Program);
+                        let other = |it: Problem| {
+                            CommandError::Other(with_program_names(&it.error).into_owned())
+                        };
+                        errors
+                            .extend(problem.map(|it| (path, program.unwrap_or_else(|| other(it)))));
                     }
                     _ => {}
                 }
@@ -159,8 +177,8 @@ impl Local {
         Ok(errors)
     }
 
-    /// Requests a change of the groups or of the daemon. It has no timeout, because programs may take long to
-    /// stop.
+    /// Requests a change of the groups or of the daemon. It has no timeout, because programs may
+    /// take long to stop.
     pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
         let route = routes::change_programs(&self.tree, action).optional("group", group);
         self.client.follow(&self.endpoint, route, |_| Ok(()))

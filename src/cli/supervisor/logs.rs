@@ -32,15 +32,21 @@ pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, Probl
     let all = connection.processes()?;
     let mut code = 0;
     for name in or_all(names) {
-        let Some(selection) = select(&all, name).ok().filter(|found| !found.is_many || *name == "all") else {
+        let Some(selection) =
+            select(&all, name).ok().filter(|found| !found.is_many || *name == "all")
+        else {
             print_line(format_args!("{name}: ERROR (no such process)"));
             code = 1;
             continue;
         };
 
         for name in selection.processes.iter().map(|info| info.full_name()) {
-            let is_cleared = connection.call("supervisor.clearProcessLogs", &[name.as_str().into()])?.is_ok();
-            print_line(format_args!("{name}: {}", if is_cleared { "cleared" } else { "ERROR (failed)" }));
+            let is_cleared =
+                connection.call("supervisor.clearProcessLogs", &[name.as_str().into()])?.is_ok();
+            print_line(format_args!(
+                "{name}: {}",
+                if is_cleared { "cleared" } else { "ERROR (failed)" }
+            ));
             code = if is_cleared { code } else { 1 };
         }
     }
@@ -53,7 +59,9 @@ pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8
         [option] => option.strip_prefix('-').and_then(|bytes| bytes.parse().ok()),
         _ => return usage_error("too many arguments", 1),
     };
-    let Some(bytes) = bytes else { return usage_error(&format!("bad argument {}", arguments.concat()), 1) };
+    let Some(bytes) = bytes else {
+        return usage_error(&format!("bad argument {}", arguments.concat()), 1);
+    };
 
     let read = |offset: Value| connection.call("supervisor.readLog", &[offset, 0.into()]);
     print_file("supervisord", &read, bytes, arguments == ["-f"])
@@ -100,12 +108,19 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
     let (name, stream) = match rest {
         [name] => (name, "stdout".to_owned()),
         [name, stream] => (name, stream.to_lowercase()),
-        _ => return usage_error(if rest.is_empty() { "too few arguments" } else { "too many arguments" }, 1),
+        _ => {
+            return usage_error(
+                if rest.is_empty() { "too few arguments" } else { "too many arguments" },
+                1,
+            );
+        }
     };
     if stream != "stdout" && stream != "stderr" {
         return usage_error(&format!("bad channel '{stream}'"), 1);
     }
-    let Ok(bytes) = option.filter(|option| *option != "f").map_or(Ok(TAIL_BYTES), str::parse::<usize>) else {
+    let Ok(bytes) =
+        option.filter(|option| *option != "f").map_or(Ok(TAIL_BYTES), str::parse::<usize>)
+    else {
         return usage_error(&format!("bad argument -{}", option.unwrap_or_default()), 1);
     };
 
@@ -128,7 +143,8 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
     let Connection::Local(local) = connection else {
         return print_file(name, &read, bytes, option == Some("f"));
     };
-    let Some((path, _)) = local.service_of(process).filter(|(_, logs)| logs.contains(&stream)) else {
+    let Some((path, _)) = local.service_of(process).filter(|(_, logs)| logs.contains(&stream))
+    else {
         print_line(format_args!("{name}: ERROR (no log file)"));
         return Ok(1);
     };
@@ -150,8 +166,10 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
             print_line("");
             return Ok(0);
         }
-        // Output such as that to `/dev/stdout` is only in memory, and a file may appear only with the first start.
-        Err(problem) if problem.code == MISSING || follows && problem.code == Code::Failed.number() => {}
+        // Output such as that to `/dev/stdout` is only in memory, and a file may appear only with
+        // the first start.
+        Err(problem)
+            if problem.code == MISSING || follows && problem.code == Code::Failed.number() => {}
         Err(problem) => {
             print_line(format_args!("{name}: ERROR ({})", problem.error));
             return Ok(1);
@@ -159,7 +177,8 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
     }
 
     // Lines have no stream if both streams go to the same place.
-    let text_of = |line: Line| line.stream.is_none_or(|own| own == stream).then(|| line.text + "\n");
+    let text_of =
+        |line: Line| line.stream.is_none_or(|own| own == stream).then(|| line.text + "\n");
     if follows {
         local.client.follow(&local.endpoint, routes::logs(path).following(), |json| {
             print_output(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
@@ -171,11 +190,17 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
 
     let lines = local.client.call(&local.endpoint, routes::logs(path).with("n", u32::MAX))?;
     let text: String = lines.into_iter().filter_map(text_of).collect();
-    print_output(&(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]) + "\n"));
+    print_output(
+        &(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]) + "\n"),
+    );
     Ok(0)
 }
 
 /// Prints a program's output. A script gets it unchanged, as from the real `supervisorctl`.
 fn print_output(text: &str) {
-    if std::io::stdout().is_terminal() { report::print(text) } else { report::print_unfiltered(text) }
+    if std::io::stdout().is_terminal() {
+        report::print(text)
+    } else {
+        report::print_unfiltered(text)
+    }
 }

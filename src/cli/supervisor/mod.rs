@@ -1,11 +1,11 @@
-//! The commands that woodward offers when it is called as `supervisord` or `supervisorctl`. Their options,
-//! output and exit codes are those of supervisor 4.3, because scripts depend on them.
+//! The commands that woodward offers when it is called as `supervisord` or `supervisorctl`. Their
+//! options, output and exit codes are those of supervisor 4.3, because scripts depend on them.
 //!
-//! `tree/syntax/foreign.rs` converts a `supervisord.conf` with `import/direct.rs` while it is read, and the
-//! snapshot keeps the converted text. `runtime/supervisord/programs.rs` adds or removes one group of that
-//! text as an apply. `plan/supervisord.rs` defines where supervisord's behaviour replaces woodward's, and
-//! `runtime/supervisord` turns the engine's facts into its log lines and listener events. `control/rpc`
-//! serves its XML-RPC interface.
+//! `tree/syntax/foreign.rs` converts a `supervisord.conf` with `import/direct.rs` while it is read,
+//! and the snapshot keeps the converted text. `runtime/supervisord/programs.rs` adds or removes one
+//! group of that text as an apply. `plan/supervisord.rs` defines where supervisord's behaviour
+//! replaces woodward's, and `runtime/supervisord` turns the engine's facts into its log lines and
+//! listener events. `control/rpc` serves its XML-RPC interface.
 
 mod auto_logs;
 mod configuration;
@@ -35,9 +35,11 @@ pub(super) fn main() -> Option<ExitCode> {
         _ => return None,
     };
     let args: VecDeque<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
-    // A copy of the program under this name starts itself as the daemon. supervisord itself takes no
-    // arguments.
-    if name == "supervisord" && args.front().is_some_and(|first| first == "daemon" || first == "trial") {
+    // A copy of the program under this name starts itself as the daemon. supervisord itself takes
+    // no arguments.
+    if name == "supervisord"
+        && args.front().is_some_and(|first| first == "daemon" || first == "trial")
+    {
         return None;
     }
 
@@ -65,8 +67,12 @@ fn parse_options(
                 let (long, value) =
                     long.split_once('=').map_or((long, None), |(long, value)| (long, Some(value)));
                 // A long option may be abbreviated.
-                let matching: Vec<&Known> = known.iter().filter(|known| known.1.starts_with(long)).collect();
-                (matching.iter().find(|known| known.1 == long || matching.len() == 1).copied(), value)
+                let matching: Vec<&Known> =
+                    known.iter().filter(|known| known.1.starts_with(long)).collect();
+                (
+                    matching.iter().find(|known| known.1 == long || matching.len() == 1).copied(),
+                    value,
+                )
             }
             None => {
                 let mut rest = arg[1..].chars();
@@ -78,10 +84,13 @@ fn parse_options(
             }
         };
 
-        let &(_, name, has_value) = found.ok_or_else(|| format!("option {arg} is not supported"))?;
+        let &(_, name, has_value) =
+            found.ok_or_else(|| format!("option {arg} is not supported"))?;
         let value = match (has_value, attached) {
             (true, Some(value)) => value.to_owned(),
-            (true, None) => args.pop_front().ok_or_else(|| format!("option {arg} needs a value"))?,
+            (true, None) => {
+                args.pop_front().ok_or_else(|| format!("option {arg} needs a value"))?
+            }
             (false, Some(_)) if arg.starts_with("--") => {
                 return Err(format!("option --{name} takes no value"));
             }
@@ -96,8 +105,8 @@ fn parse_options(
     Ok(options)
 }
 
-/// Returns the absolute path of the configuration file: the given one, or the first one on supervisor's
-/// search path.
+/// Returns the absolute path of the configuration file: the given one, or the first one on
+/// supervisor's search path.
 fn find_file(given: Option<&String>) -> Result<PathBuf, String> {
     // The program may be a link, and it is the place of that link that counts.
     let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
@@ -105,11 +114,15 @@ fn find_file(given: Option<&String>) -> Result<PathBuf, String> {
         Some(name)
     } else {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path).map(|directory| directory.join(&name)).find(|file| file.is_file())
+        std::env::split_paths(&path)
+            .map(|directory| directory.join(&name))
+            .find(|file| file.is_file())
     };
-    let program =
-        program.or_else(|| std::env::current_exe().ok()).and_then(|path| std::path::absolute(path).ok());
-    let prefix = program.as_deref().and_then(|program| program.parent()?.parent()).unwrap_or(Path::new("/"));
+    let program = program
+        .or_else(|| std::env::current_exe().ok())
+        .and_then(|path| std::path::absolute(path).ok());
+    let prefix =
+        program.as_deref().and_then(|program| program.parent()?.parent()).unwrap_or(Path::new("/"));
 
     let candidates = match given {
         Some(file) => vec![PathBuf::from(file)],
@@ -128,12 +141,15 @@ fn find_file(given: Option<&String>) -> Result<PathBuf, String> {
             .collect(),
     };
 
-    candidates.iter().find(|file| file.is_file()).and_then(|file| std::path::absolute(file).ok()).ok_or_else(
-        || {
-            let names: Vec<String> = candidates.iter().map(|file| file.display().to_string()).collect();
+    candidates
+        .iter()
+        .find(|file| file.is_file())
+        .and_then(|file| std::path::absolute(file).ok())
+        .ok_or_else(|| {
+            let names: Vec<String> =
+                candidates.iter().map(|file| file.display().to_string()).collect();
             format!("could not find config file {}", names.join(", "))
-        },
-    )
+        })
 }
 
 fn print_line(text: impl std::fmt::Display) {

@@ -1,10 +1,12 @@
-//! The actions of `supervisorctl` that show or control processes. Where several names fail, the last one sets
-//! the exit code.
+//! The actions of `supervisorctl` that show or control processes. Where several names fail, the
+//! last one sets the exit code.
 
 use super::connection::{Connection, Process, SupervisorctlCommand};
 use super::print_line;
 use crate::control::message::Problem;
-use crate::control::processes::{CommandError, can_be_signalled, full_name, is_running, signal_number};
+use crate::control::processes::{
+    CommandError, can_be_signalled, full_name, is_running, signal_number,
+};
 use crate::record::events::typed::ProgramError;
 use crate::util::report;
 use crate::util::sort::StableSort;
@@ -12,8 +14,8 @@ use crate::util::sort::StableSort;
 /// The processes that one argument names.
 pub(super) struct Selection<'a> {
     pub processes: Vec<&'a Process>,
-    /// Whether it names a group or `all`. Processes that are already in the wanted state are then skipped
-    /// silently.
+    /// Whether it names a group or `all`. Processes that are already in the wanted state are then
+    /// skipped silently.
     pub is_many: bool,
 }
 
@@ -63,11 +65,17 @@ pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, Prob
             }
         }
     }
-    let width = shown.iter().map(|info| info.full_name().chars().count()).max().unwrap_or(0).max(30) + 3;
-    let line =
-        |info: &&Process| format!("{:<width$}{:<10}{}\n", info.full_name(), info.state, info.description);
+    let width =
+        shown.iter().map(|info| info.full_name().chars().count()).max().unwrap_or(0).max(30) + 3;
+    let line = |info: &&Process| {
+        format!("{:<width$}{:<10}{}\n", info.full_name(), info.state, info.description)
+    };
     report::print(&shown.iter().map(line).collect::<String>());
-    Ok(if shown.iter().any(|info| matches!(&*info.state, "STOPPED" | "EXITED" | "FATAL")) { 3 } else { code })
+    Ok(if shown.iter().any(|info| matches!(&*info.state, "STOPPED" | "EXITED" | "FATAL")) {
+        3
+    } else {
+        code
+    })
 }
 
 /// What differs between `start`, `stop` and `signal`.
@@ -109,7 +117,9 @@ impl Command<'_> {
             };
 
             let (why, status) = self.inapplicable;
-            if let Some(info) = processes.first().filter(|info| !is_many && !(self.applies)(&info.state)) {
+            if let Some(info) =
+                processes.first().filter(|info| !is_many && !(self.applies)(&info.state))
+            {
                 print_line(format_args!("{}: ERROR ({why})", info.full_name()));
                 code = if status == 0 { code } else { status };
             }
@@ -118,12 +128,14 @@ impl Command<'_> {
             processes.stable_sort_by_key(|info| info.priority);
             let errors = connection.command(self.verb, name, &processes)?;
 
-            // supervisorctl reports errors that it finds at once before those that take a failed run.
+            // supervisorctl reports errors that it finds at once before those that take a failed
+            // run.
             let mut results: Vec<_> = processes
                 .iter()
                 .map(|info| (info, errors.get(&info.full_name()).map(|error| self.describe(error))))
                 .collect();
-            results.stable_sort_by_key(|(_, failure)| failure.is_some_and(|(_, status)| status == 7));
+            results
+                .stable_sort_by_key(|(_, failure)| failure.is_some_and(|(_, status)| status == 7));
             for (info, failure) in results {
                 match failure {
                     Some((why, status)) => {
@@ -179,7 +191,8 @@ pub(super) fn restart(connection: &Connection, names: &[&str]) -> Result<u8, Pro
 }
 
 pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, Problem> {
-    let Some((signal, names)) = arguments.split_first().filter(|(_, names)| !names.is_empty()) else {
+    let Some((signal, names)) = arguments.split_first().filter(|(_, names)| !names.is_empty())
+    else {
         return usage_error("signal requires a signal name and a process name", 1);
     };
     let Some(number) = signal_number(signal) else {
@@ -208,7 +221,8 @@ pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, Problem
         match select(&all, name) {
             Ok(Selection { processes, is_many }) if !is_many || *name == "all" => {
                 processes.iter().for_each(|info| print_line(info.pid));
-                code = if !is_many && processes.iter().any(|info| info.pid == 0) { 7 } else { code };
+                code =
+                    if !is_many && processes.iter().any(|info| info.pid == 0) { 7 } else { code };
             }
             _ => {
                 print_line(format_args!("No such process {name}"));

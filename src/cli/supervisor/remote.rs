@@ -1,4 +1,5 @@
-//! Sends the requests of `supervisorctl` through XML-RPC, to the port of a woodward or to a real supervisord.
+//! Sends the requests of `supervisorctl` through XML-RPC, to the port of a woodward or to a real
+//! supervisord.
 
 use serde_json::Value;
 
@@ -75,12 +76,17 @@ impl Remote {
 
     pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Problem> {
         let lists = self.ask("reloadConfig", &[])?;
-        let names =
-            |(at, word): (usize, &'static str)| items(&lists[0][at]).map(move |name| (text(name), word));
-        Ok([(2, "disappeared"), (1, "changed"), (0, "available")].into_iter().flat_map(names).collect())
+        let names = |(at, word): (usize, &'static str)| {
+            items(&lists[0][at]).map(move |name| (text(name), word))
+        };
+        Ok([(2, "disappeared"), (1, "changed"), (0, "available")]
+            .into_iter()
+            .flat_map(names)
+            .collect())
     }
 
-    /// Sends a command for the `processes` that `name` selects. The server orders them by their priorities.
+    /// Sends a command for the `processes` that `name` selects. The server orders them by their
+    /// priorities.
     pub fn command(
         &self,
         verb: SupervisorctlCommand,
@@ -92,14 +98,20 @@ impl Remote {
             SupervisorctlCommand::Stop => ("stop", None),
             SupervisorctlCommand::Signal(number) => ("signal", Some(number.to_string())),
         };
-        let (scope, name) = if name == "all" { ("AllProcesses", None) } else { ("Process", Some(name)) };
-        let arguments: Vec<Value> = name.into_iter().chain(signal.as_deref()).map(Value::from).collect();
+        let (scope, name) =
+            if name == "all" { ("AllProcesses", None) } else { ("Process", Some(name)) };
+        let arguments: Vec<Value> =
+            name.into_iter().chain(signal.as_deref()).map(Value::from).collect();
 
         let for_all = |code: i64, text: &str| {
             let error = || command_error(RpcFault { code, text: text.to_owned() });
-            processes.iter().filter_map(|process| Some((process.full_name(), error()?))).collect::<Errors>()
+            processes
+                .iter()
+                .filter_map(|process| Some((process.full_name(), error()?)))
+                .collect::<Errors>()
         };
-        let results = match rpc::call(&self.0, &format!("supervisor.{method}{scope}"), &arguments)? {
+        let results = match rpc::call(&self.0, &format!("supervisor.{method}{scope}"), &arguments)?
+        {
             Ok(Value::Array(results)) => results,
             Ok(_) => return Ok(Errors::new()),
             Err(fault) => return Ok(for_all(fault.code, &fault.text)),

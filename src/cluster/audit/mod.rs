@@ -1,16 +1,18 @@
 //! Checks the nodes' event logs for two epochs of a failover group that overlapped (split brain).
 //!
-//! An epoch runs on a node from `group_starting` until `group_down`, or until the node's lease ends. For two
-//! runs on the same node, the order of the log shows which came first. For runs on different nodes there are
-//! two kinds of proof:
+//! An epoch runs on a node from `group_starting` until `group_down`, or until the node's lease
+//! ends. For two runs on the same node, the order of the log shows which came first. For runs on
+//! different nodes there are two kinds of proof:
 //!
-//! * **By cause**: the earlier owner logged the end of its run, and *after that* logged that it handed the
-//!   group over. The later epoch is that handover or a later one, so no clock is involved.
-//! * **By clocks**: by the nodes' wall clocks, the gap between the two runs is larger than the possible clock
-//!   error. Moves that both nodes logged show the offset between their clocks.
+//! * **By cause**: the earlier owner logged the end of its run, and *after that* logged that it
+//!   handed the group over. The later epoch is that handover or a later one, so no clock is
+//!   involved.
+//! * **By clocks**: by the nodes' wall clocks, the gap between the two runs is larger than the
+//!   possible clock error. Moves that both nodes logged show the offset between their clocks.
 //!
-//! Anything else is reported as unproved, with the evidence that is missing. The protocol's guarantee that
-//! nothing runs past its lease does not count as proof, because that guarantee is what is being audited.
+//! Anything else is reported as unproved, with the evidence that is missing. The protocol's
+//! guarantee that nothing runs past its lease does not count as proof, because that guarantee is
+//! what is being audited.
 //!
 //! [`nodes`] works out which logs belong to the same node.
 
@@ -80,23 +82,26 @@ pub struct Proof {
     pub epoch: u64,
     /// The kind of proof: `order`, `cause` or `clocks`.
     pub by: &'static str,
-    /// The milliseconds from the end of the earlier run to the start of the later one, by their nodes'
-    /// clocks.
+    /// The milliseconds from the end of the earlier run to the start of the later one, by their
+    /// nodes' clocks.
     pub gap: i64,
 }
 
-/// Audits every group that the logs mention. `error` is the largest assumed difference between two nodes'
-/// clocks, in milliseconds.
+/// Audits every group that the logs mention. `error` is the largest assumed difference between two
+/// nodes' clocks, in milliseconds.
 pub fn audit(records: &[NodeLog], error: u64) -> Vec<Audit> {
     let groups: BTreeSet<&str> = (records.iter().flat_map(|record| &record.facts))
-        .filter(|fact| fact.has_kind(EventKind::GroupStarting) || fact.has_kind(EventKind::GroupGiven))
+        .filter(|fact| {
+            fact.has_kind(EventKind::GroupStarting) || fact.has_kind(EventKind::GroupGiven)
+        })
         .filter(|fact| !fact.path.is_empty())
         .map(|fact| fact.path.as_str())
         .collect();
     let clocks = Clocks::estimate(records, error);
     let names = &node_names(records);
 
-    let audits = groups.iter().map(|group| Auditor { group, records, names, clocks: &clocks }.audit());
+    let audits =
+        groups.iter().map(|group| Auditor { group, records, names, clocks: &clocks }.audit());
     audits.filter(|audit| !audit.lives.is_empty() || !audit.unproved.is_empty()).collect()
 }
 
@@ -125,7 +130,8 @@ enum Sequencing {
 
 impl Auditor<'_> {
     fn audit(&self) -> Audit {
-        let mut lives: Vec<EpochRun> = (0..self.records.len()).flat_map(|n| self.runs_in_log(n)).collect();
+        let mut lives: Vec<EpochRun> =
+            (0..self.records.len()).flat_map(|n| self.runs_in_log(n)).collect();
         lives.stable_sort_by(|a, b| (a.epoch, &a.node).cmp(&(b.epoch, &b.node)));
         let mut proofs = Vec::new();
         let mut overlaps = Vec::new();
@@ -133,8 +139,8 @@ impl Auditor<'_> {
         unproved.extend(self.stray_starts());
         let mut last: BTreeMap<usize, &EpochRun> = BTreeMap::new();
         for life in &lives {
-            // It is enough to compare with each node's last run. Its earlier runs ended before that one
-            // began, or have been reported already.
+            // It is enough to compare with each node's last run. Its earlier runs ended before that
+            // one began, or have been reported already.
             let before: Vec<&EpochRun> = last.values().copied().collect();
             let latest = before.iter().map(|earlier| earlier.epoch).max();
             for earlier in before {
@@ -179,7 +185,9 @@ impl Auditor<'_> {
 
         for (n, fact) in record.facts.iter().enumerate() {
             let own = fact.path == self.group;
-            let open = lives.last_mut().filter(|life| life.until.is_none() && life.at_the_latest.is_none());
+            let open = lives
+                .last_mut()
+                .filter(|life| life.until.is_none() && life.at_the_latest.is_none());
             match (fact.event_kind(), open) {
                 (EventKind::GroupStarting, _) if own => {
                     let Some(epoch) = fact.epoch() else { continue };
@@ -194,17 +202,20 @@ impl Auditor<'_> {
                         at_the_latest: None,
                     });
                 }
-                // This event names its epoch, so it overrides an end that was inferred from other events. Two
-                // machines may have shared this node name.
+                // This event names its epoch, so it overrides an end that was inferred from other
+                // events. Two machines may have shared this node name.
                 (EventKind::GroupDown, _) if own => {
                     let epoch = fact.epoch();
-                    let ended = |life: &&mut EpochRun| Some(life.epoch) == epoch && life.until.is_none();
+                    let ended =
+                        |life: &&mut EpochRun| Some(life.epoch) == epoch && life.until.is_none();
                     if let Some(life) = lives.iter_mut().rfind(ended) {
-                        (life.until, life.lines.1, life.how) = (Some(fact.at), Some(n), fact.text.clone());
+                        (life.until, life.lines.1, life.how) =
+                            (Some(fact.at), Some(n), fact.text.clone());
                     }
                 }
                 (EventKind::TermOver, Some(life)) if own => {
-                    (life.until, life.lines.1, life.how) = (Some(fact.at), Some(n), fact.text.clone());
+                    (life.until, life.lines.1, life.how) =
+                        (Some(fact.at), Some(n), fact.text.clone());
                 }
                 // A node kills all its groups before it rejoins.
                 (EventKind::ClusterJoined, Some(life)) => {
@@ -213,7 +224,9 @@ impl Auditor<'_> {
                 }
                 (EventKind::DaemonStarted, open) => {
                     let now = fact.boot().map(str::to_owned);
-                    if let Some(life) = open.filter(|_| boot.is_some() && now.is_some() && boot != now) {
+                    if let Some(life) =
+                        open.filter(|_| boot.is_some() && now.is_some() && boot != now)
+                    {
                         (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
                         life.how = "has no recorded stop, but its node rebooted later".to_owned();
                     }
@@ -230,8 +243,9 @@ impl Auditor<'_> {
     fn check_sequence(&self, a: &EpochRun, b: &EpochRun) -> Sequencing {
         let names = format!("epoch {} on {} and epoch {} on {}", a.epoch, a.node, b.epoch, b.node);
         // During an outage of etcd, an operator can stop and start a group within one epoch.
-        let is_restart =
-            a.record == b.record && a.until.is_some() && a.lines.1.is_some_and(|end| end <= b.lines.0);
+        let is_restart = a.record == b.record
+            && a.until.is_some()
+            && a.lines.1.is_some_and(|end| end <= b.lines.0);
         if a.epoch == b.epoch && !is_restart {
             return Sequencing::Overlap(format!("{names}: one epoch has two owners"));
         }
@@ -239,7 +253,9 @@ impl Auditor<'_> {
         let gap = |until: u64| b.from as i64 - self.clocks.convert(a.record, b.record, until);
         if a.record == b.record {
             return match a.lines.1 {
-                Some(end) if end <= b.lines.0 => Sequencing::Proved("order", gap(a.until.unwrap_or(b.from))),
+                Some(end) if end <= b.lines.0 => {
+                    Sequencing::Proved("order", gap(a.until.unwrap_or(b.from)))
+                }
                 Some(_) => Sequencing::Overlap(format!(
                     "{names}: the later epoch started before the earlier one had stopped"
                 )),
@@ -257,9 +273,12 @@ impl Auditor<'_> {
             (Some(gap), _) if gap > error && !self.clocks.was_set_back(a, b) => {
                 Sequencing::Proved("clocks", gap)
             }
-            (Some(gap), _) if gap < -error && !self.clocks.was_set_back(a, b) => Sequencing::Overlap(
-                format!("{names}: {} started {} ms before {} had stopped ({})", b.node, -gap, a.node, a.how),
-            ),
+            (Some(gap), _) if gap < -error && !self.clocks.was_set_back(a, b) => {
+                Sequencing::Overlap(format!(
+                    "{names}: {} started {} ms before {} had stopped ({})",
+                    b.node, -gap, a.node, a.how
+                ))
+            }
             (Some(_), _) if self.clocks.was_set_back(a, b) => Sequencing::Unproved(format!(
                 "{names}: their order is unknown, because a clock was set back between the stop and the start"
             )),
@@ -275,8 +294,8 @@ impl Auditor<'_> {
         }
     }
 
-    /// Returns whether the owner of `a` logged a handover after `a` ended, to the epoch of `b` or an earlier
-    /// one.
+    /// Returns whether the owner of `a` logged a handover after `a` ended, to the epoch of `b` or
+    /// an earlier one.
     fn was_handed_over(&self, a: &EpochRun, b: &EpochRun) -> bool {
         let Some(end) = a.lines.1 else { return false };
         self.records[a.record].facts[end..].iter().any(|fact| {
@@ -288,8 +307,8 @@ impl Auditor<'_> {
         })
     }
 
-    /// Returns a clause that says for how long the owner of `b` saw no heartbeat from the owner of `a`, or an
-    /// empty string.
+    /// Returns a clause that says for how long the owner of `b` saw no heartbeat from the owner of
+    /// `a`, or an empty string.
     fn describe_silence(&self, a: &EpochRun, b: &EpochRun) -> String {
         let facts = &self.records[b.record].facts[..=b.lines.0];
         let silent = facts.iter().rev().find_map(|fact| match fact.event() {
@@ -304,8 +323,8 @@ impl Auditor<'_> {
         })
     }
 
-    /// Reports the first service on each node that was started outside all runs of its group. Events before
-    /// the first run are ignored.
+    /// Reports the first service on each node that was started outside all runs of its group.
+    /// Events before the first run are ignored.
     fn stray_starts(&self) -> Vec<String> {
         let below = format!("{}/", self.group);
         let mut found = Vec::new();
@@ -313,27 +332,33 @@ impl Auditor<'_> {
             let lives = self.runs_in_log(n);
             let Some(first) = lives.first().map(|life| life.lines.0) else { continue };
             let within = |n: usize| {
-                lives.iter().any(|life| life.lines.0 <= n && life.lines.1.is_none_or(|end| n <= end))
+                lives
+                    .iter()
+                    .any(|life| life.lines.0 <= n && life.lines.1.is_none_or(|end| n <= end))
             };
             let stray = record.facts.iter().enumerate().skip(first).find(|(n, fact)| {
                 fact.has_kind(EventKind::Started) && fact.path.starts_with(&below) && !within(*n)
             });
             if let Some((_, fact)) = stray {
-                found.push(format!("{} was started on {} outside any epoch", fact.path, record.node));
+                found.push(format!(
+                    "{} was started on {} outside any epoch",
+                    fact.path, record.node
+                ));
             }
         }
         found
     }
 }
 
-/// What is known about the offsets between the nodes' wall clocks. A node is identified by the index of its
-/// log.
+/// What is known about the offsets between the nodes' wall clocks. A node is identified by the
+/// index of its log.
 #[derive(Debug)]
 pub struct Clocks {
-    /// The largest assumed difference between two clocks beyond their measured offset, in milliseconds.
+    /// The largest assumed difference between two clocks beyond their measured offset, in
+    /// milliseconds.
     error: u64,
-    /// For each pair of nodes, how far the second clock is ahead, and the number of common moves from which
-    /// that was measured.
+    /// For each pair of nodes, how far the second clock is ahead, and the number of common moves
+    /// from which that was measured.
     offsets: BTreeMap<(usize, usize), (i64, usize)>,
     /// For each node, the indices of the events at which its clock had been set back.
     backward_steps: Vec<Vec<usize>>,
@@ -348,8 +373,11 @@ impl Clocks {
         for (a, of_a) in records.iter().enumerate() {
             for (b, of_b) in records.iter().enumerate().filter(|(b, _)| *b != a) {
                 let given = |record: &NodeLog| -> BTreeMap<(String, u64), u64> {
-                    let given = record.facts.iter().filter(|fact| fact.has_kind(EventKind::GroupGiven));
-                    given.filter_map(|fact| Some(((fact.path.clone(), fact.epoch()?), fact.at))).collect_map()
+                    let given =
+                        record.facts.iter().filter(|fact| fact.has_kind(EventKind::GroupGiven));
+                    given
+                        .filter_map(|fact| Some(((fact.path.clone(), fact.epoch()?), fact.at)))
+                        .collect_map()
                 };
                 let (of_a, of_b) = (given(of_a), given(of_b));
                 let mut ahead: Vec<i64> = of_a
@@ -375,8 +403,8 @@ impl Clocks {
         at as i64 + known.filter(|(_, n)| *n >= MIN_COMMON_MOVES).map_or(0, |(ahead, _)| *ahead)
     }
 
-    /// Returns whether a clock was set back during run `a` or at the start of run `b`. If so, the clocks
-    /// prove nothing.
+    /// Returns whether a clock was set back during run `a` or at the start of run `b`. If so, the
+    /// clocks prove nothing.
     fn was_set_back(&self, a: &EpochRun, b: &EpochRun) -> bool {
         let within = |life: &EpochRun, from: usize, until: usize| {
             self.backward_steps[life.record].iter().any(|n| (from..=until).contains(n))

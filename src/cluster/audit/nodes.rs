@@ -1,13 +1,13 @@
 //! Groups event logs by node and merges them, so that each event appears once.
 //!
-//! A log can come in many forms: the daemon's response next to a copy of it, last week's copy, the files of a
-//! rotated history, or one file to which a nightly job appends. Two logs belong to the same node if they
-//! share an event that can happen only once, which recognizes a renamed machine. Failing that, they belong
-//! together if they have the same node name.
+//! A log can come in many forms: the daemon's response next to a copy of it, last week's copy, the
+//! files of a rotated history, or one file to which a nightly job appends. Two logs belong to the
+//! same node if they share an event that can happen only once, which recognizes a renamed machine.
+//! Failing that, they belong together if they have the same node name.
 //!
-//! A timestamp does not identify an event, because timestamps are corrected by the current clock whenever a
-//! log is printed. The log that ends last supplies the timestamps. Events from other logs are inserted
-//! relative to the events that both logs share, and otherwise by time.
+//! A timestamp does not identify an event, because timestamps are corrected by the current clock
+//! whenever a log is printed. The log that ends last supplies the timestamps. Events from other
+//! logs are inserted relative to the events that both logs share, and otherwise by time.
 
 use std::collections::{HashMap, HashSet};
 
@@ -17,10 +17,12 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Event;
 use crate::util::sort::StableSort;
 
-/// Merges `sources` into one log per node. A source may repeat events of other sources or of itself.
+/// Merges `sources` into one log per node. A source may repeat events of other sources or of
+/// itself.
 pub fn merge_by_node(sources: Vec<Vec<FactLine>>) -> Vec<NodeLog> {
     let mut pieces: Vec<Segment> = sources.into_iter().flat_map(split_into_segments).collect();
-    pieces.stable_sort_by_key(|piece| std::cmp::Reverse(piece.facts.last().map(|last| last.fact.at)));
+    pieces
+        .stable_sort_by_key(|piece| std::cmp::Reverse(piece.facts.last().map(|last| last.fact.at)));
     let mut nodes: Vec<Segment> = Vec::new();
     for piece in pieces {
         let same = nodes.iter().position(|node| node.shares_unique_event(&piece));
@@ -30,7 +32,10 @@ pub fn merge_by_node(sources: Vec<Vec<FactLine>>) -> Vec<NodeLog> {
         }
     }
     let facts = |noted: Vec<KeyedEvent>| noted.into_iter().map(|noted| noted.fact).collect();
-    nodes.into_iter().map(|Segment { node, facts: noted }| NodeLog { node, facts: facts(noted) }).collect()
+    nodes
+        .into_iter()
+        .map(|Segment { node, facts: noted }| NodeLog { node, facts: facts(noted) })
+        .collect()
 }
 
 /// A sequence of events from one node, in order and without repetitions.
@@ -48,14 +53,17 @@ struct KeyedEvent {
     boot: Option<String>,
 }
 
-/// Splits a source wherever another log begins in it. Returns nothing if the source has no cluster events.
+/// Splits a source wherever another log begins in it. Returns nothing if the source has no cluster
+/// events.
 fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
-    let Some(node) = source.iter().rev().find_map(author).map(str::to_owned) else { return Vec::new() };
+    let Some(node) = source.iter().rev().find_map(author).map(str::to_owned) else {
+        return Vec::new();
+    };
     let mut parts = Vec::new();
     let mut part = Vec::<FactLine>::new();
     let mut tracker = SegmentTracker::default();
-    // The index at which time last went backward. A clock was set, the machine has no battery-backed clock,
-    // or another log begins there.
+    // The index at which time last went backward. A clock was set, the machine has no
+    // battery-backed clock, or another log begins there.
     let mut back = None;
     for fact in source {
         let before = part.last().filter(|last| last.at > fact.at);
@@ -91,7 +99,8 @@ impl SegmentTracker {
 
     /// Returns whether `fact` has a lower epoch or term than an event before it.
     fn is_out_of_order(&self, fact: &FactLine) -> bool {
-        epoch_or_term(fact).is_some_and(|number| self.last.get(&fact.path).is_some_and(|last| *last > number))
+        epoch_or_term(fact)
+            .is_some_and(|number| self.last.get(&fact.path).is_some_and(|last| *last > number))
     }
 
     fn add(&mut self, fact: &FactLine) {
@@ -119,11 +128,12 @@ pub(super) fn author(fact: &FactLine) -> Option<&str> {
 
 /// Returns whether the event comes from the daemon's cluster task.
 fn is_cluster_event(fact: &FactLine) -> bool {
-    fact.is_of_group() || matches!(fact.event_kind(), EventKind::ClusterJoined | EventKind::TermOver)
+    fact.is_of_group()
+        || matches!(fact.event_kind(), EventKind::ClusterJoined | EventKind::TermOver)
 }
 
-/// Returns whether the event can occur only once: terms and epochs are numbered, and each daemon numbers its
-/// events.
+/// Returns whether the event can occur only once: terms and epochs are numbered, and each daemon
+/// numbers its events.
 fn is_unique(fact: &FactLine) -> bool {
     fact.epoch().is_some()
         || matches!(
@@ -174,13 +184,15 @@ impl Segment {
     /// Inserts the events of `other` that this segment lacks.
     fn merge(&mut self, other: Segment) {
         let places = self.indices_of(&other);
-        let ahead = |place: usize, fact: &FactLine| self.facts[place].fact.at as i64 - fact.at as i64;
+        let ahead =
+            |place: usize, fact: &FactLine| self.facts[place].fact.at as i64 - fact.at as i64;
         let common = other.facts.iter().zip(&places).filter(|(noted, _)| is_unique(&noted.fact));
-        let common: HashMap<usize, i64> =
-            common.filter_map(|(noted, place)| Some(((*place)?, ahead((*place)?, &noted.fact)))).collect();
+        let common: HashMap<usize, i64> = common
+            .filter_map(|(noted, place)| Some(((*place)?, ahead((*place)?, &noted.fact))))
+            .collect();
 
-        // Work backward: the clock offset measured at a shared event applies to the earlier events of the
-        // same boot.
+        // Work backward: the clock offset measured at a shared event applies to the earlier events
+        // of the same boot.
         let mut by = common.iter().max().map_or(0, |(_, by)| *by);
         let mut behind = Vec::new();
         for (mut noted, place) in other.facts.into_iter().zip(places).rev() {
@@ -195,8 +207,9 @@ impl Segment {
                 }
                 None => {
                     noted.fact.at = noted.fact.at.saturating_add_signed(by);
-                    let later =
-                        |own: &KeyedEvent| (own.fact.at, own.fact.seq) > (noted.fact.at, noted.fact.seq);
+                    let later = |own: &KeyedEvent| {
+                        (own.fact.at, own.fact.seq) > (noted.fact.at, noted.fact.seq)
+                    };
                     while self.facts.last().is_some_and(later)
                         && !common.contains_key(&(self.facts.len() - 1))
                     {

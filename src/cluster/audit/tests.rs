@@ -7,9 +7,11 @@ type Line<'a> = (u64, &'a str, &'a str, &'a [(&'a str, &'a str)]);
 fn record(node: &str, lines: &[Line<'_>]) -> NodeLog {
     let fact = |(at, path, kind, fields): &Line<'_>| {
         let fact = FactLine::note(*at, 0, path, 0, kind, kind.replace('_', " "));
-        fields.iter().fold(fact.with("node", node), |fact, (name, value)| match value.parse::<u64>() {
-            Ok(number) => fact.with(name, number),
-            Err(_) => fact.with(name, *value),
+        fields.iter().fold(fact.with("node", node), |fact, (name, value)| {
+            match value.parse::<u64>() {
+                Ok(number) => fact.with(name, number),
+                Err(_) => fact.with(name, *value),
+            }
         })
     };
     NodeLog { node: node.to_owned(), facts: lines.iter().map(fact).collect() }
@@ -44,7 +46,10 @@ fn a_planned_move_is_proved_by_cause_despite_clock_skew() {
         ],
     );
     let found = audit_one_group(&[a, b]);
-    assert_eq!((proof_kinds(&found), found.overlaps.len(), found.unproved.len()), (vec!["cause"], 0, 0));
+    assert_eq!(
+        (proof_kinds(&found), found.overlaps.len(), found.unproved.len()),
+        (vec!["cause"], 0, 0)
+    );
 }
 
 #[test]
@@ -71,18 +76,24 @@ fn a_takeover_is_proved_by_clocks_if_the_gap_exceeds_their_error() {
     assert!(found.proofs.is_empty() && found.overlaps.is_empty());
     assert!(found.unproved[0].contains("51 ms apart"), "{:?}", found.unproved);
     let found = audit_one_group(&[dead(9400), b]);
-    assert!(found.overlaps[0].contains("b started 399 ms before a had stopped"), "{:?}", found.overlaps);
+    assert!(
+        found.overlaps[0].contains("b started 399 ms before a had stopped"),
+        "{:?}",
+        found.overlaps
+    );
 }
 
 #[test]
 fn an_owner_whose_log_is_missing_is_named() {
-    let moved: Line<'_> = (2000, "acs", "group_given", &[("epoch", "20"), ("from", "a"), ("to", "b")]);
+    let moved: Line<'_> =
+        (2000, "acs", "group_given", &[("epoch", "20"), ("from", "a"), ("to", "b")]);
     let a = record("a", &[(1000, "acs", "group_starting", &[("epoch", "10")]), moved]);
     let b = record("b", &[moved, (2010, "acs", "group_starting", &[("epoch", "20")])]);
     let missing = |records: &[NodeLog]| -> Vec<String> {
         let unproved = audit_one_group(records).unproved;
-        let nodes =
-            unproved.iter().filter_map(|text| text.strip_prefix("the event log of ")?.split(' ').next());
+        let nodes = unproved
+            .iter()
+            .filter_map(|text| text.strip_prefix("the event log of ")?.split(' ').next());
         nodes.map(str::to_owned).collect()
     };
 
@@ -94,7 +105,8 @@ fn an_owner_whose_log_is_missing_is_named() {
 
 #[test]
 fn a_forged_overlap_is_found() {
-    // The log of node a was altered: its stop comes after the start on b, and its handover before the stop.
+    // The log of node a was altered: its stop comes after the start on b, and its handover before
+    // the stop.
     let a = record(
         "a",
         &[
@@ -144,15 +156,17 @@ fn a_run_without_a_logged_end_is_unproved() {
 
 #[test]
 fn clock_offsets_are_measured_from_moves_that_both_nodes_logged() {
-    // The clock of b is 10 s ahead: without the correction the takeover would look safe by ten seconds too
-    // much.
+    // The clock of b is 10 s ahead: without the correction the takeover would look safe by ten
+    // seconds too much.
     let moves = |ahead: u64, node: &str| -> NodeLog {
         let ends: &[(&str, &str)] = &[("node", node)];
         let mut record = record(node, &[]);
         for n in 1..=3u64 {
             let fact = FactLine::note(n * 1000 + ahead, 0, "acs", 0, "group_given", String::new());
             let fact = fact.with("epoch", n).with("from", "x").with("to", "y");
-            record.facts.push(ends.iter().fold(fact, |fact, (name, value)| fact.with(name, *value)));
+            record
+                .facts
+                .push(ends.iter().fold(fact, |fact, (name, value)| fact.with(name, *value)));
         }
         record
     };
@@ -209,7 +223,11 @@ fn numbered_events(node: &str, lines: &[Line<'_>]) -> Vec<FactLine> {
     let mut facts = record(node, lines).facts;
     let mut seq = 0;
     for fact in &mut facts {
-        seq = if fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows") { 1 } else { seq + 1 };
+        seq = if fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows") {
+            1
+        } else {
+            seq + 1
+        };
         fact.seq = seq;
     }
     facts
@@ -243,7 +261,8 @@ fn overlapping_copies_of_a_log_are_merged_into_one_node() {
     }
 
     let all = numbered_events("a", &lines);
-    let found = |records: &[NodeLog]| serde_json::to_value(audit_one_group(records)).expect("plain values");
+    let found =
+        |records: &[NodeLog]| serde_json::to_value(audit_one_group(records)).expect("plain values");
     let alone = audit_one_group(&nodes::merge_by_node(vec![all.clone()]));
     assert_eq!((alone.lives.len(), proof_kinds(&alone).len()), (6, 5));
     assert!(alone.overlaps.is_empty() && alone.unproved.is_empty(), "{alone:?}");
@@ -252,8 +271,8 @@ fn overlapping_copies_of_a_log_are_merged_into_one_node() {
     let len = all.len();
     let part = |from: usize, to: usize| all[from..to].to_vec();
 
-    // The log as it was printed before the clock was corrected. The clock was one minute slow in the first
-    // boot and two in the second.
+    // The log as it was printed before the clock was corrected. The clock was one minute slow in
+    // the first boot and two in the second.
     let before = |facts: &[FactLine]| -> Vec<FactLine> {
         let late = |fact: &FactLine| if fact.at < 400_000 { 60_000 } else { 120_000 };
         facts.iter().map(|fact| FactLine { at: fact.at - late(fact), ..fact.clone() }).collect()
@@ -268,11 +287,21 @@ fn overlapping_copies_of_a_log_are_merged_into_one_node() {
         for from in [0, cut / 2, cut] {
             let (old, new) = (part(0, cut), part(from, len));
             ways.push((format!("{from}, {cut}: two files"), vec![old.clone(), new.clone()]));
-            ways.push((format!("{from}, {cut}: one file"), vec![[old.clone(), new.clone()].concat()]));
-            ways.push((format!("{from}, {cut}: the newer first"), vec![[new.clone(), old.clone()].concat()]));
+            ways.push((
+                format!("{from}, {cut}: one file"),
+                vec![[old.clone(), new.clone()].concat()],
+            ));
+            ways.push((
+                format!("{from}, {cut}: the newer first"),
+                vec![[new.clone(), old.clone()].concat()],
+            ));
             // The clock offset can only be measured for a boot that appears in both logs.
-            if all[from..cut].iter().any(|fact| fact.at < 400_000 && fact.number("epoch").is_some()) {
-                ways.push((format!("{from}, {cut}: another clock"), vec![new.clone(), before(&old)]));
+            if all[from..cut].iter().any(|fact| fact.at < 400_000 && fact.number("epoch").is_some())
+            {
+                ways.push((
+                    format!("{from}, {cut}: another clock"),
+                    vec![new.clone(), before(&old)],
+                ));
             }
         }
         ways.push((
@@ -299,7 +328,10 @@ fn overlapping_copies_of_a_log_are_merged_into_one_node() {
     assert_eq!((records.len(), records[0].node.as_str()), (1, "a"));
     let found = audit_one_group(&records);
     assert!(found.overlaps.is_empty() && found.unproved.is_empty(), "{found:?}");
-    assert_eq!((found.lives[0].node.as_str(), found.lives[5].node.as_str()), ("a.example.org", "a"));
+    assert_eq!(
+        (found.lives[0].node.as_str(), found.lives[5].node.as_str()),
+        ("a.example.org", "a")
+    );
 }
 
 #[test]
@@ -329,13 +361,19 @@ fn two_machines_with_one_name_are_not_mistaken_for_duplicate_logs() {
         ];
         numbered_events("a", lines)
     };
-    let found =
-        audit_one_group(&nodes::merge_by_node(vec![machine(1000, "one", "10"), machine(2000, "two", "10")]));
+    let found = audit_one_group(&nodes::merge_by_node(vec![
+        machine(1000, "one", "10"),
+        machine(2000, "two", "10"),
+    ]));
     assert!(found.overlaps[0].contains("one epoch has two owners"), "{found:?}");
-    let found =
-        audit_one_group(&nodes::merge_by_node(vec![machine(1000, "one", "10"), machine(2000, "two", "20")]));
+    let found = audit_one_group(&nodes::merge_by_node(vec![
+        machine(1000, "one", "10"),
+        machine(2000, "two", "20"),
+    ]));
     assert!(found.overlaps[0].contains("started before the earlier one had stopped"), "{found:?}");
-    let found =
-        audit_one_group(&nodes::merge_by_node(vec![machine(1000, "one", "10"), machine(9000, "two", "20")]));
+    let found = audit_one_group(&nodes::merge_by_node(vec![
+        machine(1000, "one", "10"),
+        machine(9000, "two", "20"),
+    ]));
     assert_eq!((found.overlaps.len(), proof_kinds(&found)), (0, vec!["order"]));
 }

@@ -1,5 +1,5 @@
-//! The UDP port for failsafe messages, and the status of failsafe mode for the rest of the daemon. The
-//! protocol is in [`woodward_engine::cluster::failsafe`].
+//! The UDP port for failsafe messages, and the status of failsafe mode for the rest of the daemon.
+//! The protocol is in [`woodward_engine::cluster::failsafe`].
 
 mod wire;
 
@@ -44,8 +44,8 @@ pub(crate) struct Port {
 }
 
 impl Port {
-    /// Checks the settings and reads the key. Returns `None` if neither is set, and a clause with a hint on
-    /// failure.
+    /// Checks the settings and reads the key. Returns `None` if neither is set, and a clause with a
+    /// hint on failure.
     pub(crate) fn new(
         address: &str,
         key_file: &Path,
@@ -59,28 +59,41 @@ impl Port {
                 return Err((why.to_owned(), "set both, or neither"));
             }
         }
-        let is_reachable = |address: &SocketAddr| !address.ip().is_unspecified() && address.port() != 0;
+        let is_reachable =
+            |address: &SocketAddr| !address.ip().is_unspecified() && address.port() != 0;
         let address = address.parse::<SocketAddr>().ok().filter(is_reachable).ok_or_else(|| {
-            let why = format!("`failsafe_address` is \"{address}\", which other nodes cannot send to");
+            let why =
+                format!("`failsafe_address` is \"{address}\", which other nodes cannot send to");
             (why, "use an IP address of this node and a port, such as \"10.0.0.1:7421\"")
         })?;
-        let hint = "write the output of `openssl rand -hex 32` to that file, and copy it to all nodes";
-        let problem = |why: String| (format!("the failsafe key {}: {why}", key_file.display()), hint);
-        let secret = crate::settings::file::read(key_file).map_err(|error| problem(error.to_string()))?;
+        let hint =
+            "write the output of `openssl rand -hex 32` to that file, and copy it to all nodes";
+        let problem =
+            |why: String| (format!("the failsafe key {}: {why}", key_file.display()), hint);
+        let secret =
+            crate::settings::file::read(key_file).map_err(|error| problem(error.to_string()))?;
         if secret.trim_ascii().len() < MIN_SECRET_SIZE {
             return Err(problem(format!("it is shorter than {MIN_SECRET_SIZE} bytes")));
         }
-        Ok(Some(Port { address, key: Key::new(cluster, secret.trim_ascii()), socket: Arc::default() }))
+        Ok(Some(Port {
+            address,
+            key: Key::new(cluster, secret.trim_ascii()),
+            socket: Arc::default(),
+        }))
     }
 
-    /// Binds the socket, and keeps trying if it cannot, because the interface may get its address later.
+    /// Binds the socket, and keeps trying if it cannot, because the interface may get its address
+    /// later.
     async fn bind(&self, record: &Record) -> &UdpSocket {
         let mut is_reported = false;
         loop {
             match UdpSocket::bind(self.address).await {
                 Ok(socket) => return self.socket.get_or_init(|| socket),
                 Err(error) if !std::mem::replace(&mut is_reported, true) => {
-                    let text = format!("cannot listen on the `failsafe_address` {}: {error}", self.address);
+                    let text = format!(
+                        "cannot listen on the `failsafe_address` {}: {error}",
+                        self.address
+                    );
                     record.note("", 0, "failsafe_unavailable", text);
                     record.keep();
                 }
@@ -166,7 +179,9 @@ impl Failsafe {
             (&before, &now, "failsafe_ended", "is no longer in failsafe mode"),
         ];
         for (with, without, kind, text) in changes {
-            for (group, _) in with.iter().filter(|one| one.1 == Status::Active && !without.contains(one)) {
+            for (group, _) in
+                with.iter().filter(|one| one.1 == Status::Active && !without.contains(one))
+            {
                 record.note(group, 0, kind, text.to_owned());
                 record.keep();
             }

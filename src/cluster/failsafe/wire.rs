@@ -1,4 +1,5 @@
-//! The encoding of failsafe messages: one datagram with a keyed BLAKE2s tag, followed by a JSON object.
+//! The encoding of failsafe messages: one datagram with a keyed BLAKE2s tag, followed by a JSON
+//! object.
 
 use std::time::Duration;
 
@@ -82,25 +83,31 @@ impl Key {
         self.sign(&serde_json::to_vec(&json).unwrap_or_default())
     }
 
-    /// Returns the message in a datagram, or `None` if it is not authentic. Nothing is parsed before that is
-    /// known.
+    /// Returns the message in a datagram, or `None` if it is not authentic. Nothing is parsed
+    /// before that is known.
     pub(super) fn decode(&self, datagram: &[u8]) -> Option<Message> {
-        let (tag, body) = datagram.split_at_checked(TAG_SIZE).filter(|_| datagram.len() <= MAX_SIZE)?;
+        let (tag, body) =
+            datagram.split_at_checked(TAG_SIZE).filter(|_| datagram.len() <= MAX_SIZE)?;
         self.mac(body).verify_slice(tag).ok()?;
         let json: MessageJson = serde_json::from_slice(body).ok()?;
         let mut message = Message::default();
         (message.is_promise, message.is_leaving) = (json.promise, json.leaving);
         (message.owner, message.address) = (json.owner.into(), json.address.into());
         (message.standby, message.group) = (json.standby.into(), json.group.into());
-        (message.epoch, message.term, message.sent) = (Epoch(json.epoch), Term(json.term), Time(json.sent));
-        (message.hold, message.wait) = (Duration::from_millis(json.hold), Duration::from_millis(json.wait));
-        message.phase =
-            PHASES.iter().find(|(_, name)| Some(*name) == json.phase.as_deref()).map(|(phase, _)| *phase);
+        (message.epoch, message.term, message.sent) =
+            (Epoch(json.epoch), Term(json.term), Time(json.sent));
+        (message.hold, message.wait) =
+            (Duration::from_millis(json.hold), Duration::from_millis(json.wait));
+        message.phase = PHASES
+            .iter()
+            .find(|(_, name)| Some(*name) == json.phase.as_deref())
+            .map(|(phase, _)| *phase);
         Some(message)
     }
 }
 
-/// Checks that only a datagram with the right tag is accepted, and that its message survives a round trip.
+/// Checks that only a datagram with the right tag is accepted, and that its message survives a
+/// round trip.
 ///
 /// The fuzzer cannot guess a tag, so the input is also signed.
 #[cfg(any(test, fuzzing))]

@@ -78,10 +78,12 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Connects to the proxy and sends the preamble. Returns the stream once the proxy has accepted the token.
+/// Connects to the proxy and sends the preamble. Returns the stream once the proxy has accepted the
+/// token.
 fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
-    let cannot =
-        |why: &dyn std::fmt::Display| Failure::new(Code::Failed, format!("cannot connect to {proxy}: {why}"));
+    let cannot = |why: &dyn std::fmt::Display| {
+        Failure::new(Code::Failed, format!("cannot connect to {proxy}: {why}"))
+    };
     // The token is read for each connection, because a running group may get a new one.
     let preamble = Preamble { group: group.to_owned(), epoch: super::token()? };
     let mut stream = connect_to_any(proxy).map_err(|e| cannot(&e))?;
@@ -90,7 +92,10 @@ fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
     // Read byte by byte, so that nothing after the line is consumed.
     let mut line = Vec::new();
     let mut byte = [0];
-    while line.len() < MAX_LINE && stream.read(&mut byte).map_err(|e| cannot(&e))? == 1 && byte != *b"\n" {
+    while line.len() < MAX_LINE
+        && stream.read(&mut byte).map_err(|e| cannot(&e))? == 1
+        && byte != *b"\n"
+    {
         line.extend(byte);
     }
     parse_response(&String::from_utf8_lossy(&line)).map_err(|why| cannot(&why))?;
@@ -99,8 +104,8 @@ fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
     Ok(stream)
 }
 
-/// Connects to the first address of `proxy` that accepts. A name may resolve to IPv6 while the proxy listens
-/// only on IPv4.
+/// Connects to the first address of `proxy` that accepts. A name may resolve to IPv6 while the
+/// proxy listens only on IPv4.
 fn connect_to_any(proxy: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let mut why = io::Error::other("no address");
     for address in proxy.to_socket_addrs()? {
@@ -121,8 +126,8 @@ fn forward_both_ways(client: &TcpStream, proxy: &TcpStream) {
     let one = |from: &TcpStream, to: &TcpStream| match forward(from, to) {
         Ok(()) => _ = to.shutdown(Shutdown::Write),
         Err(_) => {
-            // Reset both connections, so that the remaining peer does not mistake this for a clean end of the
-            // data.
+            // Reset both connections, so that the remaining peer does not mistake this for a clean
+            // end of the data.
             [client, proxy].into_iter().for_each(reset_when_closed);
             // Wake the thread for the other direction, which reads from `to` and writes to `from`.
             let _ = to.shutdown(Shutdown::Read);
@@ -160,7 +165,8 @@ mod tests {
     /// Returns both ends of a TCP connection.
     fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let one = TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");
+        let one =
+            TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");
         (one, listener.accept().expect("accepted").0)
     }
 

@@ -1,5 +1,5 @@
-//! `woodward guard lock`: a lock file next to a shared resource, which records the epoch that is using the
-//! resource.
+//! `woodward guard lock`: a lock file next to a shared resource, which records the epoch that is
+//! using the resource.
 //!
 //! ```text
 //! woodward lock 1
@@ -8,13 +8,13 @@
 //! node h2
 //! ```
 //!
-//! The file is never locked with `flock` and never removed. A guard with a higher epoch replaces it, and a
-//! guard with a lower epoch stops. So no guard ever waits for a dead one.
+//! The file is never locked with `flock` and never removed. A guard with a higher epoch replaces
+//! it, and a guard with a lower epoch stops. So no guard ever waits for a dead one.
 //!
-//! The new file is written and synced (`O_EXCL`, `fsync`) *before* the old one is read, which keeps the
-//! window between the read and the rename very short. The file is then read back. If an older guard was
-//! frozen in exactly that window, the newer guard finds the wrong epoch at its next check and restores its
-//! own.
+//! The new file is written and synced (`O_EXCL`, `fsync`) *before* the old one is read, which keeps
+//! the window between the read and the rename very short. The file is then read back. If an older
+//! guard was frozen in exactly that window, the newer guard finds the wrong epoch at its next check
+//! and restores its own.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -62,7 +62,9 @@ pub struct Args {
 /// Runs `guard lock`: takes the lock, then runs the command until it exits or the lock is lost.
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     if args.fuse < args.every * 2 {
-        return Err(Failure::usage("cannot guard: --fuse must be at least twice as long as --every"));
+        return Err(Failure::usage(
+            "cannot guard: --fuse must be at least twice as long as --every",
+        ));
     }
 
     let lock = Lock {
@@ -75,16 +77,17 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     };
     lock.take().map_err(|why| lock.failure("take", &why))?;
 
-    let cannot =
-        |e: io::Error| Failure::new(Code::Failed, format!("cannot run {}: {e}", args.command[0].display()));
+    let cannot = |e: io::Error| {
+        Failure::new(Code::Failed, format!("cannot run {}: {e}", args.command[0].display()))
+    };
     let mut dead_man_timer = DeadManTimer::arm(args.fuse).map_err(cannot)?;
     let mut command = BoundCommand::start(&args.command).map_err(cannot)?;
 
     let (loss_sender, losses) = channel();
     let every = args.every;
     let mut looking = lock.clone();
-    // The file is watched on another thread. A hung file server is not a reason to kill the command, and must
-    // not block this loop.
+    // The file is watched on another thread. A hung file server is not a reason to kill the
+    // command, and must not block this loop.
     std::thread::spawn(move || looking.watch(every, &loss_sender));
 
     loop {
@@ -158,7 +161,10 @@ struct Lock {
 impl Lock {
     fn failure(&self, what: &str, why: &LockError) -> Failure {
         let ours = self.record.epoch;
-        Failure::new(Code::Failed, format!("cannot {what} {} under token {ours}: {why}", self.file.display()))
+        Failure::new(
+            Code::Failed,
+            format!("cannot {what} {} under token {ours}: {why}", self.file.display()),
+        )
     }
 
     /// Reads and parses the file. Returns `None` if it does not exist.
@@ -183,13 +189,16 @@ impl Lock {
         }
     }
 
-    /// Returns whether this guard must write the file, because it is missing or has an older epoch. Fails if
-    /// another guard holds it.
+    /// Returns whether this guard must write the file, because it is missing or has an older epoch.
+    /// Fails if another guard holds it.
     fn needs_write(&self) -> Result<bool, LockError> {
         let Some(found) = self.current()? else { return Ok(true) };
         let ours = &self.record;
         if found.group != ours.group {
-            return Err(LockError::Lost(format!("the lock file belongs to failover group {}", found.group)));
+            return Err(LockError::Lost(format!(
+                "the lock file belongs to failover group {}",
+                found.group
+            )));
         }
         let another = found.node.is_some() && ours.node.is_some() && found.node != ours.node;
         if found.epoch > ours.epoch || found.epoch == ours.epoch && another {
@@ -206,7 +215,8 @@ impl Lock {
         for _ in 0..ATTEMPTS {
             let text = self.record.to_string();
             let access = Access::Masked(atomic_file::ORDINARY);
-            let staged = Staged::write(&new, &self.file, text.as_bytes(), &access).map_err(LockError::Io)?;
+            let staged =
+                Staged::write(&new, &self.file, text.as_bytes(), &access).map_err(LockError::Io)?;
             if !self.needs_write()? {
                 return Ok(());
             }
@@ -218,8 +228,8 @@ impl Lock {
         Err(LockError::Lost("other processes keep overwriting the lock file".into()))
     }
 
-    /// Checks the file periodically and sends to `lost` when the lock is lost. An unreadable file does not
-    /// count as lost, because the command cannot write to that storage either.
+    /// Checks the file periodically and sends to `lost` when the lock is lost. An unreadable file
+    /// does not count as lost, because the command cannot write to that storage either.
     fn watch(&mut self, every: Duration, lost: &Sender<LockError>) {
         let mut silent = false;
         loop {
@@ -295,7 +305,11 @@ mod tests {
         let mut other = lock(dir.path(), 9, "h1");
         other.record.group = "other".into();
         other.take().expect_err("it is the lock of g");
-        assert_eq!(fs::read_dir(dir.path()).expect("it is there").count(), 1, "nothing else is left");
+        assert_eq!(
+            fs::read_dir(dir.path()).expect("it is there").count(),
+            1,
+            "nothing else is left"
+        );
         fs::write(dir.path().join("lock"), "precious").expect("it can be written");
         lock(dir.path(), 9, "h1").take().expect_err("what is not ours is left alone");
     }

@@ -6,8 +6,8 @@
 //!    or   WOODWARD/1 refused: WHY\n      and the connection is closed
 //! ```
 //!
-//! Both lines are ASCII and at most [`MAX_LINE`] bytes long. The client may send data without waiting for the
-//! response.
+//! Both lines are ASCII and at most [`MAX_LINE`] bytes long. The client may send data without
+//! waiting for the response.
 
 /// The maximum length of a line in bytes, including the newline.
 pub(super) const MAX_LINE: usize = 256;
@@ -74,20 +74,31 @@ mod tests {
         let one = Preamble { group: "acs-1.main".into(), epoch: u64::MAX };
         assert_eq!(Preamble::parse(one.line().trim_end().as_bytes()), Some(one));
         assert_eq!(parse_response(format_response(None).trim_end()), Ok(()));
-        assert_eq!(parse_response(format_response(Some("too\nold")).trim_end()), Err("tooold".to_owned()));
+        assert_eq!(
+            parse_response(format_response(Some("too\nold")).trim_end()),
+            Err("tooold".to_owned())
+        );
         assert!(parse_response("220 mail.example ESMTP").is_err());
     }
 
     #[test]
     fn malformed_preambles_are_rejected() {
-        for line in
-            ["", "WOODWARD/1", "WOODWARD/1 acs", "WOODWARD/1 acs x", "WOODWARD/1 acs -1", "WOODWARD/1 acs +1"]
-        {
+        for line in [
+            "",
+            "WOODWARD/1",
+            "WOODWARD/1 acs",
+            "WOODWARD/1 acs x",
+            "WOODWARD/1 acs -1",
+            "WOODWARD/1 acs +1",
+        ] {
             assert_eq!(Preamble::parse(line.as_bytes()), None, "{line}");
         }
-        for line in
-            ["WOODWARD/2 acs 1", "WOODWARD/1  1", "WOODWARD/1 acs 1 2", "WOODWARD/1 acs 99999999999999999999"]
-        {
+        for line in [
+            "WOODWARD/2 acs 1",
+            "WOODWARD/1  1",
+            "WOODWARD/1 acs 1 2",
+            "WOODWARD/1 acs 99999999999999999999",
+        ] {
             assert_eq!(Preamble::parse(line.as_bytes()), None, "{line}");
         }
         assert_eq!(Preamble::parse(b"\xff\xfe"), None);

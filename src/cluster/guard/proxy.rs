@@ -1,9 +1,10 @@
-//! `woodward guard proxy`: a TCP proxy in front of a shared resource. It refuses a client whose fencing token
-//! is older than one that it has already seen.
+//! `woodward guard proxy`: a TCP proxy in front of a shared resource. It refuses a client whose
+//! fencing token is older than one that it has already seen.
 //!
-//! The proxy has one thread, and nothing runs between checking the newest epoch and writing data. Once a
-//! newer epoch has been saved, no further byte of an older connection reaches the resource, and only then is
-//! the newer connection accepted. Data that was forwarded before cannot be taken back.
+//! The proxy has one thread, and nothing runs between checking the newest epoch and writing data.
+//! Once a newer epoch has been saved, no further byte of an older connection reaches the resource,
+//! and only then is the newer connection accepted. Data that was forwarded before cannot be taken
+//! back.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -59,7 +60,8 @@ pub struct Args {
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     let newest = TokenStore::open(args.group, args.state)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| Failure::new(Code::Failed, format!("cannot start the proxy: {e}")))?;
+    let runtime =
+        runtime.map_err(|e| Failure::new(Code::Failed, format!("cannot start the proxy: {e}")))?;
     runtime.block_on(serve(&args.listen, args.to, newest))
 }
 
@@ -104,8 +106,8 @@ async fn handle_connection(mut client: TcpStream, from: SocketAddr, shared: Shar
     }
 }
 
-/// Sends the refusal and waits until the client closes. Closing with unread data would reset the connection
-/// and discard the response.
+/// Sends the refusal and waits until the client closes. Closing with unread data would reset the
+/// connection and discard the response.
 async fn refuse(client: &mut TcpStream, why: &str) -> io::Result<()> {
     client.write_all(format_response(Some(why)).as_bytes()).await?;
     client.shutdown().await?;
@@ -142,8 +144,8 @@ struct Session {
     newest: watch::Receiver<u64>,
 }
 
-/// Reads the preamble, saves a newer epoch, connects to the resource and sends `ok`. Returns `None` if the
-/// client sent nothing.
+/// Reads the preamble, saves a newer epoch, connects to the resource and sends `ok`. Returns `None`
+/// if the client sent nothing.
 ///
 /// The time that saving the epoch takes does not count toward a timeout.
 async fn open_session(
@@ -151,16 +153,22 @@ async fn open_session(
     to: &str,
     newest: &Mutex<TokenStore>,
 ) -> Result<Option<Session>, Refusal> {
-    let opening = timeout(TIMEOUT, read_preamble(client)).await.map_err(|_| Refusal::TimedOut)??;
+    let opening =
+        timeout(TIMEOUT, read_preamble(client)).await.map_err(|_| Refusal::TimedOut)??;
     let Some((Preamble { group, epoch }, rest)) = opening else { return Ok(None) };
     let receiver = newest.locked().admit(&group, epoch).map_err(Refusal::Rejected)?;
     let connected = async {
         let resource = TcpStream::connect(to).await;
-        let resource = resource.map_err(|e| Refusal::Rejected(format!("cannot reach {to}: {e}")))?;
+        let resource =
+            resource.map_err(|e| Refusal::Rejected(format!("cannot reach {to}: {e}")))?;
         let mut let_in = Session { resource, epoch, newest: receiver };
         // A newer epoch may have arrived while connecting.
         if let_in.is_outdated() {
-            return Err(Refusal::Rejected(outdated_message(epoch, &group, *let_in.newest.borrow())));
+            return Err(Refusal::Rejected(outdated_message(
+                epoch,
+                &group,
+                *let_in.newest.borrow(),
+            )));
         }
         client.write_all(format_response(None).as_bytes()).await?;
         let (_, mut resource) = let_in.resource.split();
@@ -170,8 +178,8 @@ async fn open_session(
     timeout(TIMEOUT, connected).await.map_err(|_| Refusal::TimedOut)?
 }
 
-/// Reads the preamble and returns it with the data that followed it. Returns `None` if the client sent
-/// nothing.
+/// Reads the preamble and returns it with the data that followed it. Returns `None` if the client
+/// sent nothing.
 async fn read_preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u8>)>, Refusal> {
     let mut received = Vec::new();
     let end = loop {
@@ -179,7 +187,9 @@ async fn read_preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u
             break end;
         }
         if received.len() >= MAX_LINE {
-            return Err(Refusal::Rejected("the connection did not start with a guard handshake".into()));
+            return Err(Refusal::Rejected(
+                "the connection did not start with a guard handshake".into(),
+            ));
         }
         client.readable().await?;
         let mut piece = [0; MAX_LINE];
@@ -191,8 +201,9 @@ async fn read_preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u
             Err(e) => return Err(e.into()),
         }
     };
-    let preamble = Preamble::parse(&received[..end])
-        .ok_or_else(|| Refusal::Rejected("the connection did not start with a guard handshake".into()))?;
+    let preamble = Preamble::parse(&received[..end]).ok_or_else(|| {
+        Refusal::Rejected("the connection did not start with a guard handshake".into())
+    })?;
     Ok(Some((preamble, received.split_off(end + 1))))
 }
 
@@ -217,9 +228,11 @@ impl Session {
             }
         };
         if cut {
-            // Reset both connections at once, so that neither peer mistakes this for a clean end of the data.
+            // Reset both connections at once, so that neither peer mistakes this for a clean end of
+            // the data.
             for stream in [&*client, &self.resource] {
-                let _ = setsockopt(stream, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 });
+                let _ =
+                    setsockopt(stream, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 });
             }
         }
     }
@@ -243,8 +256,8 @@ async fn pump(
     }
 }
 
-/// Writes `bytes`, checking the newest epoch immediately before each write. No other task can run between the
-/// check and the write.
+/// Writes `bytes`, checking the newest epoch immediately before each write. No other task can run
+/// between the check and the write.
 async fn write_if_current(
     mut bytes: &[u8],
     to: &mut WriteHalf<'_>,
@@ -280,8 +293,8 @@ struct TokenStore {
     only_group: Option<String>,
     groups: BTreeMap<String, watch::Sender<u64>>,
     file: Option<PathBuf>,
-    /// A lock that keeps a second proxy from using the same file, because each would trust only its own
-    /// tokens.
+    /// A lock that keeps a second proxy from using the same file, because each would trust only
+    /// its own tokens.
     _lock: Option<Flock<File>>,
 }
 
@@ -289,20 +302,23 @@ impl TokenStore {
     fn open(only_group: Option<String>, file: Option<PathBuf>) -> Result<TokenStore, Failure> {
         let mut newest = TokenStore { only_group, groups: BTreeMap::new(), file, _lock: None };
         let Some(file) = &newest.file else { return Ok(newest) };
-        let cannot =
-            |why: String| Failure::new(Code::Failed, format!("cannot use {}: {why}", file.display()));
+        let cannot = |why: String| {
+            Failure::new(Code::Failed, format!("cannot use {}: {why}", file.display()))
+        };
         let name = with_suffix(file, ".lock");
         let lock = File::options().create(true).truncate(false).write(true).open(&name);
         let lock = lock.map_err(|e| cannot(e.to_string()))?;
-        let lock = Flock::lock(lock, FlockArg::LockExclusiveNonblock)
-            .map_err(|_| cannot("another proxy uses it".into()).hint("give each proxy its own state file"))?;
+        let lock = Flock::lock(lock, FlockArg::LockExclusiveNonblock).map_err(|_| {
+            cannot("another proxy uses it".into()).hint("give each proxy its own state file")
+        })?;
         let text = match fs::read_to_string(file) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => String::new(),
             Err(e) => return Err(cannot(e.to_string())),
         };
         for (n, line) in text.lines().enumerate() {
-            let read = line.split_once(' ').and_then(|(group, epoch)| Some((group, epoch.parse().ok()?)));
+            let read =
+                line.split_once(' ').and_then(|(group, epoch)| Some((group, epoch.parse().ok()?)));
             let (group, epoch) = read.filter(|(group, _)| is_name(group)).ok_or_else(|| {
                 cannot(format!("line {} is not `GROUP TOKEN`: {line:?}", n + 1)).hint(
                     "write the newest fencing token into the file; if you delete the file, the proxy will accept outdated tokens",
@@ -314,8 +330,8 @@ impl TokenStore {
         Ok(newest)
     }
 
-    /// Admits a token unless it is outdated. A newer token is saved before it takes effect, and then
-    /// connections with older tokens are notified.
+    /// Admits a token unless it is outdated. A newer token is saved before it takes effect, and
+    /// then connections with older tokens are notified.
     fn admit(&mut self, group: &str, epoch: u64) -> Result<watch::Receiver<u64>, String> {
         if self.only_group.as_deref().is_some_and(|only| only != group) {
             return Err(format!("this proxy does not accept the group {group}"));
@@ -343,12 +359,20 @@ impl TokenStore {
 
     fn save(&self, group: &str, epoch: u64) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
-        let mut all: BTreeMap<&str, u64> =
-            self.groups.iter().map(|(group, sender)| (group.as_str(), *sender.borrow())).collect_map();
+        let mut all: BTreeMap<&str, u64> = self
+            .groups
+            .iter()
+            .map(|(group, sender)| (group.as_str(), *sender.borrow()))
+            .collect_map();
         all.insert(group, epoch);
         let text: String = all.iter().map(|(group, epoch)| format!("{group} {epoch}\n")).collect();
-        atomic_file::replace_via(&with_suffix(file, ".new"), file, text.as_bytes(), atomic_file::ORDINARY)
-            .map(drop)
+        atomic_file::replace_via(
+            &with_suffix(file, ".new"),
+            file,
+            text.as_bytes(),
+            atomic_file::ORDINARY,
+        )
+        .map(drop)
     }
 }
 
@@ -375,7 +399,9 @@ mod tests {
         crate::os::tests::wait_for_pending_execs();
         let mut newest = open().expect("it can be used again");
         assert!(
-            newest.admit("a", 6).is_err() && newest.admit("a", 7).is_ok() && newest.admit("b", 4).is_ok()
+            newest.admit("a", 6).is_err()
+                && newest.admit("a", 7).is_ok()
+                && newest.admit("b", 4).is_ok()
         );
         fs::remove_dir_all(dir.path()).expect("it can be removed");
         assert!(newest.admit("a", 8).is_err(), "it cannot be written down");

@@ -1,7 +1,8 @@
-//! Finds what is wrong in the cluster, as a pure function of this node's events and its latest view.
+//! Finds what is wrong in the cluster, as a pure function of this node's events and its latest
+//! view.
 //!
-//! A failover group that is not known to run anywhere is a fault, unless operators have decided that. The
-//! monitor measures how long each fault lasts, and `texts` has the wording.
+//! A failover group that is not known to run anywhere is a fault, unless operators have decided
+//! that. The monitor measures how long each fault lasts, and `texts` has the wording.
 
 mod release;
 mod survival;
@@ -34,7 +35,8 @@ const ELECTION: u64 = 5_000;
 const REJOIN: u64 = 10_000;
 /// The least time for the nodes of a failsafe group to hear from each other.
 const CONTACT: u64 = 30_000;
-/// The time for anything else to resolve itself, such as a takeover or a boot in which etcd starts last.
+/// The time for anything else to resolve itself, such as a takeover or a boot in which etcd starts
+/// last.
 const GENERAL: u64 = 60_000;
 /// How long a node without etcd assumes that another node runs a group, or has announced its loss.
 const ISOLATION: u64 = 300_000;
@@ -54,7 +56,8 @@ pub(super) struct ClusterProblems {
     is_loss_announced: bool,
     is_leaving: bool,
     etcd: EtcdState,
-    /// Until when this node counts as isolated. It needs a moment to rejoin after its network is back.
+    /// Until when this node counts as isolated. It needs a moment to rejoin after its network is
+    /// back.
     isolated_until: Time,
     /// What would keep the groups from surviving the loss of their hosts.
     survival: Survey,
@@ -66,7 +69,8 @@ pub(super) struct ClusterProblems {
     unfenced: BTreeMap<Name, String>,
     /// The groups whose killed processes have not exited.
     stuck: BTreeMap<Name, Epoch>,
-    /// The groups without a node according to events. They count only for a caller that provides no view.
+    /// The groups without a node according to events. They count only for a caller that provides
+    /// no view.
     broken: BTreeMap<Name, String>,
 }
 
@@ -84,20 +88,32 @@ fn after(time: u64, finding: Finding) -> Finding {
     Finding { opens_after: Some(time), ..finding }
 }
 
-/// Returns whether a group has moved because something failed. A group that follows another one is not
-/// announced separately.
+/// Returns whether a group has moved because something failed. A group that follows another one is
+/// not announced separately.
 fn is_failover(why: &Why) -> bool {
     match why {
-        Why::Dead { .. } | Why::Rejoined | Why::GaveUp(_) | Why::Late | Why::NoLink(_) | Why::Rollback(_) => {
-            true
-        }
-        Why::First | Why::Moved(_) | Why::Drained(_) | Why::Left | Why::Failback | Why::Follows(_) => false,
+        Why::Dead { .. }
+        | Why::Rejoined
+        | Why::GaveUp(_)
+        | Why::Late
+        | Why::NoLink(_)
+        | Why::Rollback(_) => true,
+        Why::First
+        | Why::Moved(_)
+        | Why::Drained(_)
+        | Why::Left
+        | Why::Failback
+        | Why::Follows(_) => false,
         Why::Stopped(_) | Why::Broken(_) => false,
     }
 }
 
 fn is_alive(view: &View, node: &Name) -> bool {
-    if *node == view.me { view.term.is_some() } else { matches!(sight(view, node), Sight::Fresh { .. }) }
+    if *node == view.me {
+        view.term.is_some()
+    } else {
+        matches!(sight(view, node), Sight::Fresh { .. })
+    }
 }
 
 fn owner_of<'a>(view: &'a View, group: &Name) -> Option<&'a Name> {
@@ -125,7 +141,8 @@ impl ClusterProblems {
                 self.is_store_away = true;
                 self.away_since = self.now();
             }
-            // After an outage that outlasted its lease, a node rejoins instead of reporting `StoreBack`.
+            // After an outage that outlasted its lease, a node rejoins instead of reporting
+            // `StoreBack`.
             Fact::StoreBack | Fact::Joined { .. } => {
                 self.is_store_away = false;
                 self.is_loss_announced = false;
@@ -135,7 +152,9 @@ impl ClusterProblems {
                 self.is_store_away = false;
                 self.barred = Some(texts::barred(&self.me, fact));
             }
-            Fact::Fenced { node, result: Err(why) } => drop(self.unfenced.insert(node.clone(), why.clone())),
+            Fact::Fenced { node, result: Err(why) } => {
+                drop(self.unfenced.insert(node.clone(), why.clone()))
+            }
             Fact::Fenced { node, .. } | Fact::NodeBack { node } => drop(self.unfenced.remove(node)),
             Fact::Stuck { group, epoch } => drop(self.stuck.insert(group.clone(), *epoch)),
             Fact::Down { group, .. } | Fact::Active { group, .. } => drop(self.stuck.remove(group)),
@@ -153,7 +172,8 @@ impl ClusterProblems {
             }
             Fact::Given { group, from, to: Some(to), why, .. } => {
                 self.broken.remove(group);
-                // Both the deciding node and the new owner log a move, and the new owner announces it.
+                // Both the deciding node and the new owner log a move, and the new owner announces
+                // it.
                 let is_news = from.as_ref() != Some(to) || matches!(why, Why::GaveUp(_));
                 if *to == self.me && is_news && is_failover(why) {
                     return Some(texts::failover(group, from.as_deref(), to, why));
@@ -167,8 +187,9 @@ impl ClusterProblems {
 
     pub(super) fn set_view(&mut self, view: Arc<View>, failsafe: Arc<Vec<(Name, Status)>>) {
         self.has_had_lease |= view.term.is_some();
-        self.unfenced
-            .retain(|node, _| view.fences.iter().any(|(of, state)| of == node && *state != Fenced::Off));
+        self.unfenced.retain(|node, _| {
+            view.fences.iter().any(|(of, state)| of == node && *state != Fenced::Off)
+        });
         self.stuck.retain(|group, epoch| {
             view.register
                 .state(group)
@@ -205,15 +226,17 @@ impl ClusterProblems {
         self.now() < self.isolated_until
     }
 
-    /// Returns whether the fault may be this node's own network, so that another node can run a group. If the
-    /// hosts of etcd answer, they show that etcd fails for every node.
+    /// Returns whether the fault may be this node's own network, so that another node can run a
+    /// group. If the hosts of etcd answer, they show that etcd fails for every node.
     fn may_run_elsewhere(&self, group: &Name) -> bool {
         self.is_isolated() && self.backed.contains(group)
     }
 
-    /// Returns whether etcd fails for every node, so that the node which had a group announces its loss.
+    /// Returns whether etcd fails for every node, so that the node which had a group announces its
+    /// loss.
     fn is_announced_by_owner(&self, view: &View, group: &Name) -> bool {
-        let is_standby = self.has_had_lease && self.backed.contains(group) && is_elsewhere(view, group);
+        let is_standby =
+            self.has_had_lease && self.backed.contains(group) && is_elsewhere(view, group);
 
         is_standby && self.is_cut_off() && self.etcd.contact.is_down
     }
@@ -227,12 +250,15 @@ impl ClusterProblems {
         let mut survey = self.survival.clone();
         let groups = self.view.iter().flat_map(|view| &view.groups);
         survey.groups = groups.map(|group| group.name.to_string()).collect();
-        survey.faults.extend(self.stuck.keys().map(|group| after(CERTAIN, texts::stuck(group, &self.me))));
+        survey
+            .faults
+            .extend(self.stuck.keys().map(|group| after(CERTAIN, texts::stuck(group, &self.me))));
 
         if let Some(view) = &self.view {
             view.groups.iter().for_each(|group| self.survey_group(view, group, &mut survey));
         } else {
-            let broken = self.broken.iter().map(|(group, why)| texts::nowhere(group, None, why.clone()));
+            let broken =
+                self.broken.iter().map(|(group, why)| texts::nowhere(group, None, why.clone()));
             survey.faults.extend(broken.map(|finding| after(CERTAIN, finding)));
         }
         self.survey_node(&mut survey);
@@ -247,7 +273,8 @@ impl ClusterProblems {
     }
 
     fn is_cut_off(&self) -> bool {
-        self.is_store_away || self.view.as_ref().is_some_and(|view| view.absence == Some(Absence::NoStore))
+        self.is_store_away
+            || self.view.as_ref().is_some_and(|view| view.absence == Some(Absence::NoStore))
     }
 
     fn survey_node(&self, survey: &mut Survey) {
@@ -255,7 +282,8 @@ impl ClusterProblems {
         if self.is_cut_off() && self.view.as_ref().is_none_or(|view| view.pause.is_none()) {
             let is_failsafe = self.failsafe.iter().any(|(_, status)| *status == Status::Active);
             let wait = if self.is_store_away || self.has_had_lease { ELECTION } else { GENERAL };
-            let mut finding = after(wait, texts::store_away(&self.me, is_failsafe, &self.etcd.contact));
+            let mut finding =
+                after(wait, texts::store_away(&self.me, is_failsafe, &self.etcd.contact));
             if let Some(details) = &mut finding.cluster {
                 let is_left_to_owners = |view: &View| {
                     let groups = || view.groups.iter().map(|group| &group.name);
@@ -269,16 +297,22 @@ impl ClusterProblems {
         }
         survey.faults.extend(self.barred.clone().map(|finding| after(CERTAIN, finding)));
 
-        // A new daemon has to fail at fencing again before it knows, and meanwhile a group stays down.
-        let is_any_down = survey.faults.iter().any(|finding| finding.kind == ProblemKind::GroupBroken);
+        // A new daemon has to fail at fencing again before it knows, and meanwhile a group stays
+        // down.
+        let is_any_down =
+            survey.faults.iter().any(|finding| finding.kind == ProblemKind::GroupBroken);
         if !self.unfenced.is_empty() {
             survey.faults.push(after(CERTAIN, texts::unfenced(&self.unfenced)));
         }
 
-        let is_member = !self.is_cut_off() && self.view.as_ref().is_none_or(|view| view.term.is_some());
-        for kind in
-            [ProblemKind::StoreAway, ProblemKind::StoreOlder, ProblemKind::NameTaken, ProblemKind::NodeFenced]
-        {
+        let is_member =
+            !self.is_cut_off() && self.view.as_ref().is_none_or(|view| view.term.is_some());
+        for kind in [
+            ProblemKind::StoreAway,
+            ProblemKind::StoreOlder,
+            ProblemKind::NameTaken,
+            ProblemKind::NodeFenced,
+        ] {
             let is_over = is_member && !(kind == ProblemKind::NodeFenced && is_any_down);
             let condition = if is_over { Condition::Healthy } else { Condition::Unknown };
             survey.conditions.insert(key_of(&kind, ""), condition);
@@ -296,12 +330,19 @@ impl ClusterProblems {
                 Condition::Unknown
             }
         };
-        for kind in [ProblemKind::GroupBroken, ProblemKind::GroupStuck, ProblemKind::FailsafeUnavailable] {
+        for kind in
+            [ProblemKind::GroupBroken, ProblemKind::GroupStuck, ProblemKind::FailsafeUnavailable]
+        {
             survey.conditions.insert(key_of(&kind, name), condition);
         }
 
         self.survey_cleanups(view, group, condition, survey);
-        release::survey(view, group, self.sources.iter().find(|source| source.id == **name), survey);
+        release::survey(
+            view,
+            group,
+            self.sources.iter().find(|source| source.id == **name),
+            survey,
+        );
 
         let is_here = owner_of(view, name) == Some(&self.me);
         if let Some(Status::Unavailable(why)) = self.failsafe_status(name).filter(|_| is_here) {
@@ -309,7 +350,9 @@ impl ClusterProblems {
             if view.term.is_none()
                 || standbys.any(|node| is_out_of_service(view, node) && !is_alive(view, node))
             {
-                survey.conditions.insert(key_of(&ProblemKind::FailsafeUnavailable, name), Condition::Unknown);
+                survey
+                    .conditions
+                    .insert(key_of(&ProblemKind::FailsafeUnavailable, name), Condition::Unknown);
             } else {
                 let wait = view.register.wait_for(&self.me).unwrap_or_default().as_millis() as u64;
                 survey.faults.push(after(CONTACT.max(2 * wait), texts::no_failsafe(name, why)));
@@ -317,9 +360,16 @@ impl ClusterProblems {
         }
     }
 
-    fn survey_cleanups(&self, view: &View, group: &Group, condition: Condition, survey: &mut Survey) {
+    fn survey_cleanups(
+        &self,
+        view: &View,
+        group: &Group,
+        condition: Condition,
+        survey: &mut Survey,
+    ) {
         let subject = |node: &Name| format!("cleanup {node} {}", group.name);
-        let without_failure = if view.term.is_some() { Condition::Healthy } else { Condition::Unknown };
+        let without_failure =
+            if view.term.is_some() { Condition::Healthy } else { Condition::Unknown };
         for node in &group.nodes {
             survey
                 .conditions
@@ -328,11 +378,13 @@ impl ClusterProblems {
 
         for (node, failure) in view.register.failed_cleanups(&group.name) {
             let is_retried = view.register.owner(&group.name).is_some_and(|(_, owner)| {
-                owner.node.as_ref() == Some(&node) && matches!(owner.why, Why::GaveUp(_) | Why::Late)
+                owner.node.as_ref() == Some(&node)
+                    && matches!(owner.why, Why::GaveUp(_) | Why::Late)
             });
             let is_down = is_retried && condition == Condition::Starting;
 
-            let mut finding = after(CERTAIN, texts::failed_cleanup(&group.name, &node, failure, is_down));
+            let mut finding =
+                after(CERTAIN, texts::failed_cleanup(&group.name, &node, failure, is_down));
             if let Some(details) = &mut finding.cluster {
                 details.subject = subject(&node);
                 details.is_delegated = node != self.me && is_alive(view, &node);
@@ -352,12 +404,17 @@ impl ClusterProblems {
         let node = owner.and_then(|owner| owner.node.as_ref());
         let is_here = node == Some(&self.me);
 
-        let is_stopped = node.is_none() && owner.is_some_and(|owner| matches!(owner.why, Why::Stopped(_)));
+        let is_stopped =
+            node.is_none() && owner.is_some_and(|owner| matches!(owner.why, Why::Stopped(_)));
         let is_retained = node.is_some()
             && view.register.state(name).is_some_and(|state| {
-                state.phase == Phase::Stopped && assignment.is_some_and(|(epoch, _)| epoch == state.epoch)
+                state.phase == Phase::Stopped
+                    && assignment.is_some_and(|(epoch, _)| epoch == state.epoch)
             });
-        if is_stopped || is_retained || view.register.wish(name).is_some_and(|request| request.is_stop()) {
+        if is_stopped
+            || is_retained
+            || view.register.wish(name).is_some_and(|request| request.is_stop())
+        {
             return GroupHealth::NoFault(Condition::Stopped);
         }
         if self.failsafe_status(name) == Some(&Status::Active) {
@@ -373,7 +430,8 @@ impl ClusterProblems {
             }
 
             // The view gives an owner whose failsafe messages arrive the time of the view itself.
-            let is_in_contact = node.is_some_and(|node| sight(view, node) == Sight::Fresh { at: view.now });
+            let is_in_contact =
+                node.is_some_and(|node| sight(view, node) == Sight::Fresh { at: view.now });
             let hears_owner =
                 !is_here && (is_in_contact || self.failsafe_status(name) == Some(&Status::Ready));
             if hears_owner || self.barred.is_some() {
@@ -381,16 +439,20 @@ impl ClusterProblems {
             }
             let was_killed = is_here && self.has_had_lease;
             let wait = match () {
-                () if self.may_run_elsewhere(name) || self.is_announced_by_owner(view, name) => ISOLATION,
+                () if self.may_run_elsewhere(name) || self.is_announced_by_owner(view, name) => {
+                    ISOLATION
+                }
                 () if was_killed && self.is_cut_off() && self.etcd.contact.is_down => CERTAIN,
-                // A node that has etcd has given its lease up, and the takeover takes `wait` and the fencing.
+                // A node that has etcd has given its lease up, and the takeover takes `wait` and
+                // the fencing.
                 () if was_killed && self.is_cut_off() => REJOIN,
                 () => GENERAL,
             };
             return down(texts::unseen(name, &self.me, was_killed), wait);
         }
 
-        // A daemon that was started during a pause has a lease, but has never read the cluster state.
+        // A daemon that was started during a pause has a lease, but has never read the cluster
+        // state.
         if owner.is_none() && self.is_cut_off() {
             return GroupHealth::NoFault(Condition::Unknown);
         }
@@ -402,7 +464,8 @@ impl ClusterProblems {
         {
             let mut finding = texts::waits_for_disk(name, &clause, view.stale_holder(group));
             if let Some(details) = &mut finding.cluster {
-                details.is_delegated = reporter.is_some_and(|it| *it != self.me && group.nodes.contains(it));
+                details.is_delegated =
+                    reporter.is_some_and(|it| *it != self.me && group.nodes.contains(it));
             }
             return down(finding, REJOIN);
         }
@@ -419,7 +482,9 @@ impl ClusterProblems {
         } else if self.is_cut_off() || view.pause.is_some() {
             GroupHealth::NoFault(Condition::Unknown)
         } else {
-            let cause = format!("Its node {node} sends no heartbeats, and no other node has taken it over.");
+            let cause = format!(
+                "Its node {node} sends no heartbeats, and no other node has taken it over."
+            );
             down(texts::nowhere(name, Some(node), cause), GENERAL)
         }
     }
@@ -428,18 +493,21 @@ impl ClusterProblems {
 fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> GroupHealth {
     let name = &group.name;
     let has_failed = |node: &Name| {
-        let is_dead = *node != view.me && matches!(sight(view, node), Sight::Silent { .. } | Sight::Fenced);
-        view.register.avoid(name, node).is_some() || is_dead && view.register.drained(node).is_none()
+        let is_dead =
+            *node != view.me && matches!(sight(view, node), Sight::Silent { .. } | Sight::Fenced);
+        view.register.avoid(name, node).is_some()
+            || is_dead && view.register.drained(node).is_none()
     };
     let has_failure = group.nodes.iter().any(has_failed);
 
-    let is_decided =
-        view.register.maintenance().is_some() || group.nodes.iter().all(|node| is_out_of_service(view, node));
+    let is_decided = view.register.maintenance().is_some()
+        || group.nodes.iter().all(|node| is_out_of_service(view, node));
     if is_decided && !has_failure {
         return GroupHealth::NoFault(Condition::Stopped);
     }
 
-    let cause = owner.map_or_else(|| "It has not been placed.".to_owned(), |owner| messages::why(&owner.why));
+    let cause = owner
+        .map_or_else(|| "It has not been placed.".to_owned(), |owner| messages::why(&owner.why));
     let mut finding = texts::nowhere(name, owner.and_then(|owner| owner.from.as_deref()), cause);
     if let Some((details, owner)) = finding.cluster.as_mut().zip(owner) {
         details.is_delegated =
@@ -447,5 +515,8 @@ fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> G
     }
 
     let has_candidate = group.nodes.iter().any(|node| view.why_not(name, node).is_empty());
-    down(finding, if has_failure && !has_candidate && view.term.is_some() { CERTAIN } else { GENERAL })
+    down(
+        finding,
+        if has_failure && !has_candidate && view.term.is_some() { CERTAIN } else { GENERAL },
+    )
 }

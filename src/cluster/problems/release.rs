@@ -37,8 +37,8 @@ impl ReleaseChange {
         // The previous node may not have published yet that its release has failed.
         let has_failed = matches!(why, Why::GaveUp(_) | Why::Late | Why::Rollback(_));
         let obstacle = release_obstacle(register, &group, &to, &from)?;
-        let needs_update =
-            !has_failed && matches!(obstacle, Obstacle::OtherRelease { outdated, .. } if outdated == to);
+        let needs_update = !has_failed
+            && matches!(obstacle, Obstacle::OtherRelease { outdated, .. } if outdated == to);
 
         Some(ReleaseChange { group, from, to, why, comparison, needs_update })
     }
@@ -55,12 +55,23 @@ impl ReleaseChange {
         let ReleaseChange { group, from, to, .. } = self;
         let text = format!("changes its release: {to} has {} than {from}", self.release());
 
-        FactLine::new(at, 0, group, 0, Event::ReleaseChanged { from: Some(from), to: Some(to) }, text)
+        FactLine::new(
+            at,
+            0,
+            group,
+            0,
+            Event::ReleaseChanged { from: Some(from), to: Some(to) },
+            text,
+        )
     }
 
-    /// Adds the change to the alert about a failover. Other moves get one too, unless an operator chose the
-    /// node.
-    pub(in crate::cluster) fn alert(&self, failover: Option<Finding>, sources: &[Source]) -> Option<Finding> {
+    /// Adds the change to the alert about a failover. Other moves get one too, unless an operator
+    /// chose the node.
+    pub(in crate::cluster) fn alert(
+        &self,
+        failover: Option<Finding>,
+        sources: &[Source],
+    ) -> Option<Finding> {
         if matches!(self.why, Why::Moved(_)) {
             return None;
         }
@@ -70,8 +81,11 @@ impl ReleaseChange {
         alert.headline = Some(format!("{}, which has {}", alert.summary(), self.release()));
         if let Some(advice) = alert.advice.as_mut().filter(|_| self.needs_update) {
             let source = sources.iter().find(|source| source.id == **group);
-            advice.text =
-                format!("{} {}", texts::how_to_update(&update_command(source, false, to)), advice.text);
+            advice.text = format!(
+                "{} {}",
+                texts::how_to_update(&update_command(source, false, to)),
+                advice.text
+            );
         }
 
         Some(alert)
@@ -82,40 +96,50 @@ impl ReleaseChange {
 pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey: &mut Survey) {
     let name = &group.name;
     let key = key_of(&ProblemKind::NodeOutdated, name);
-    let Some(owner) = last_owner(&view.register, name).filter(|_| view.register.revision > 0) else {
+    let Some(owner) = last_owner(&view.register, name).filter(|_| view.register.revision > 0)
+    else {
         survey.conditions.insert(key, Condition::Unknown);
         return;
     };
 
     let compare = |node: &Name| view.register.compare_release(name, node, owner);
-    let differing: Vec<&Name> = group.nodes.iter().filter(|node| compare(node) != Comparison::Same).collect();
-    survey.conditions.insert(key, if differing.is_empty() { Condition::Healthy } else { Condition::Unknown });
+    let differing: Vec<&Name> =
+        group.nodes.iter().filter(|node| compare(node) != Comparison::Same).collect();
+    survey
+        .conditions
+        .insert(key, if differing.is_empty() { Condition::Healthy } else { Condition::Unknown });
 
     // A node that is down can be updated only when it is back.
     let standbys: Vec<&str> =
         differing.iter().filter(|node| is_alive(view, node)).map(|node| &***node).collect();
-    let obstacles: Vec<Obstacle> =
-        differing.iter().filter_map(|node| release_obstacle(&view.register, name, node, owner)).collect();
-    if obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Deploying(node) if is_alive(view, node)))
+    let obstacles: Vec<Obstacle> = differing
+        .iter()
+        .filter_map(|node| release_obstacle(&view.register, name, node, owner))
+        .collect();
+    if obstacles
+        .iter()
+        .any(|obstacle| matches!(obstacle, Obstacle::Deploying(node) if is_alive(view, node)))
     {
         return;
     }
 
     let failed = obstacles.iter().find_map(texts::failed_release);
-    let mut finding = match (failed, differing.iter().find(|node| compare(node) == Comparison::Newer)) {
-        (Some(failed), _) => after(NEXT_NODE, failed),
-        // A rollout reaches the owner last, and may have to wait there.
-        (None, Some(newer)) => {
-            let command = update_command(source, **newer == view.me, owner);
-            after(GENERAL, texts::outdated_owner(name, owner, newer, command))
-        }
-        (None, None) if standbys.is_empty() => return,
-        (None, None) => {
-            let standbys = standbys.join(",");
-            let command = update_command(source, compare(&view.me) == Comparison::Same, &standbys);
-            after(NEXT_NODE, texts::outdated_standbys(name, &standbys, owner, command))
-        }
-    };
+    let mut finding =
+        match (failed, differing.iter().find(|node| compare(node) == Comparison::Newer)) {
+            (Some(failed), _) => after(NEXT_NODE, failed),
+            // A rollout reaches the owner last, and may have to wait there.
+            (None, Some(newer)) => {
+                let command = update_command(source, **newer == view.me, owner);
+                after(GENERAL, texts::outdated_owner(name, owner, newer, command))
+            }
+            (None, None) if standbys.is_empty() => return,
+            (None, None) => {
+                let standbys = standbys.join(",");
+                let command =
+                    update_command(source, compare(&view.me) == Comparison::Same, &standbys);
+                after(NEXT_NODE, texts::outdated_standbys(name, &standbys, owner, command))
+            }
+        };
 
     if let Some(details) = &mut finding.cluster {
         details.is_delegated = *owner != view.me && is_alive(view, owner);
@@ -123,7 +147,8 @@ pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey
     survey.faults.push(finding);
 }
 
-/// Returns the command that updates `nodes`. Only a node that `is_current` knows the right variables.
+/// Returns the command that updates `nodes`. Only a node that `is_current` knows the right
+/// variables.
 fn update_command(source: Option<&Source>, is_current: bool, nodes: &str) -> String {
     let file = source.and_then(|source| source.file.file_name()?.to_str()).unwrap_or("FILE");
 

@@ -66,10 +66,14 @@ fn without_etcd(view: View) -> View {
     View { term: None, absence: Some(Absence::NoStore), ..view }
 }
 
-/// Returns the faults of a node that has been a member, each with the seconds after which it is a problem.
+/// Returns the faults of a node that has been a member, each with the seconds after which it is a
+/// problem.
 fn faults(view: View, failsafe: Option<Status>) -> String {
     let mut problems = ClusterProblems { has_had_lease: true, ..ClusterProblems::new("a".into()) };
-    problems.set_view(Arc::new(view), Arc::new(Vec::from_iter(failsafe.map(|status| ("g".into(), status)))));
+    problems.set_view(
+        Arc::new(view),
+        Arc::new(Vec::from_iter(failsafe.map(|status| ("g".into(), status)))),
+    );
 
     describe(&problems)
 }
@@ -89,7 +93,11 @@ fn a_group_without_a_node_is_a_fault_unless_operators_have_decided_it() {
         ("stopped", view(None, Why::Stopped(String::new()), Sight::Fenced), ""),
         ("drained and shut down", drained(broken(Sight::Absent)), ""),
         ("drained and dead", drained(broken(Sight::Fenced)), "group_broken 3"),
-        ("gave up", with(broken(Sight::Absent), Key::Avoid("g".into(), "a".into()), avoid), "group_broken 3"),
+        (
+            "gave up",
+            with(broken(Sight::Absent), Key::Avoid("g".into(), "a".into()), avoid),
+            "group_broken 3",
+        ),
         ("booting", broken(Sight::Fenced), "group_broken 60"),
         ("not taken over", view(Some("b"), Why::First, Sight::Fenced), "group_broken 60"),
         (
@@ -97,7 +105,11 @@ fn a_group_without_a_node_is_a_fault_unless_operators_have_decided_it() {
             without_etcd(view(Some("a"), Why::First, ALIVE)),
             "group_broken 10, store_away 5",
         ),
-        ("drained, and then without etcd", without_etcd(drained(broken(Sight::Absent))), "store_away 5"),
+        (
+            "drained, and then without etcd",
+            without_etcd(drained(broken(Sight::Absent))),
+            "store_away 5",
+        ),
         (
             "hears the owner",
             without_etcd(view(Some("b"), Why::First, Sight::Fresh { at: Time(1) })),
@@ -120,10 +132,12 @@ fn the_owner_alone_announces_an_outage_unless_a_host_may_have_died_with_etcd() {
         ("b", true, "group_broken 300, store_away 5", true),
         ("b", false, "group_broken 60, store_away 5", false),
     ] {
-        let mut problems = ClusterProblems { has_had_lease: true, ..ClusterProblems::new("a".into()) };
+        let mut problems =
+            ClusterProblems { has_had_lease: true, ..ClusterProblems::new("a".into()) };
         problems.backed.insert("g".into());
         problems.etcd.contact.is_down = is_down;
-        problems.set_view(Arc::new(without_etcd(view(Some(owner), Why::First, ALIVE))), Arc::default());
+        problems
+            .set_view(Arc::new(without_etcd(view(Some(owner), Why::First, ALIVE))), Arc::default());
 
         assert_eq!(describe(&problems), expected);
         assert_eq!(
@@ -184,9 +198,13 @@ fn only_the_new_owner_announces_a_move_and_only_after_a_failure() {
     let advice = announce("a", dead).and_then(|event| event.advice).expect("it is announced");
     assert!(advice.text.starts_with("Make sure that b is off"), "{advice:?}");
 
-    for why in
-        [Why::First, Why::Moved(Order::default()), Why::Drained(Order::default()), Why::Left, Why::Failback]
-    {
+    for why in [
+        Why::First,
+        Why::Moved(Order::default()),
+        Why::Drained(Order::default()),
+        Why::Left,
+        Why::Failback,
+    ] {
         assert_eq!(announce("a", why), None);
     }
 }

@@ -1,5 +1,5 @@
-//! The wording of the cluster's problems. It is for someone who has just been woken up: what happened, why,
-//! and what to do.
+//! The wording of the cluster's problems. It is for someone who has just been woken up: what
+//! happened, why, and what to do.
 
 use std::collections::BTreeMap;
 
@@ -48,14 +48,18 @@ impl Text<'_> {
 
     /// Returns a fault whose end is announced with this kind and headline.
     fn until(self, kind: EventKind, recovery: String) -> Finding {
-        let details =
-            ClusterDetails { recovery, recovery_kind: kind.name().to_owned(), ..ClusterDetails::default() };
+        let details = ClusterDetails {
+            recovery,
+            recovery_kind: kind.name().to_owned(),
+            ..ClusterDetails::default()
+        };
         Finding { cluster: Some(details), ..self.once() }
     }
 }
 
 fn with_route(mut finding: Finding, from: Option<&str>, to: &str) -> Finding {
-    finding.cluster.get_or_insert_default().route = Some([from.unwrap_or(NO_NODE), to].map(str::to_owned));
+    finding.cluster.get_or_insert_default().route =
+        Some([from.unwrap_or(NO_NODE), to].map(str::to_owned));
     finding
 }
 
@@ -63,9 +67,13 @@ pub(super) fn failover(group: &str, from: Option<&str>, to: &str, why: &Why) -> 
     let previous = from.unwrap_or("its previous node");
     let advice = match why {
         Why::Dead { fenced: Some(false), .. } => {
-            format!("Make sure that {previous} is off, because it could not be fenced. Then repair it.")
+            format!(
+                "Make sure that {previous} is off, because it could not be fenced. Then repair it."
+            )
         }
-        Why::NoLink(device) => format!("Check the cable and the switch port of {device} on {previous}."),
+        Why::NoLink(device) => {
+            format!("Check the cable and the switch port of {device} on {previous}.")
+        }
         Why::GaveUp(_) | Why::Late | Why::Rollback(_) => {
             format!(
                 "Run `woodward why {group}` on {previous} to find the cause. That node is tried again later."
@@ -122,8 +130,8 @@ pub(super) fn nowhere(group: &str, from: Option<&str>, cause: String) -> Finding
     with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), from, NO_NODE)
 }
 
-/// Describes a group that must not start, because another node has its disk or may have it, or because the mount on
-/// `stale_holder` is stale.
+/// Describes a group that must not start, because another node has its disk or may have it, or
+/// because the mount on `stale_holder` is stale.
 pub(super) fn waits_for_disk(group: &str, clause: &str, stale_holder: Option<&Name>) -> Finding {
     let (cause, advice) = match stale_holder {
         Some(node) => (
@@ -145,11 +153,13 @@ pub(super) fn waits_for_disk(group: &str, clause: &str, stale_holder: Option<&Na
     };
 
     let headline = format!("{group} is down on all nodes, because {clause}");
-    let text = Text { kind: ProblemKind::GroupBroken, severity: Critical, group, headline, cause, advice };
+    let text =
+        Text { kind: ProblemKind::GroupBroken, severity: Critical, group, headline, cause, advice };
     with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), None, NO_NODE)
 }
 
-/// Describes a group for a node without a lease, which cannot distinguish an outage from its own isolation.
+/// Describes a group for a node without a lease, which cannot distinguish an outage from its own
+/// isolation.
 pub(super) fn unseen(group: &str, me: &str, was_killed: bool) -> Finding {
     let cause = if was_killed {
         format!("It was killed when {me} lost its lease, and {me} has seen no takeover since.")
@@ -181,7 +191,8 @@ pub(super) fn store_away(me: &str, is_failsafe: bool, contact: &Contact) -> Find
     };
 
     let mut faults = contact.seats.iter().filter_map(|seat| seat.fault.as_deref());
-    let (headline, cause, repair) = match faults.find(|fault| is_full(fault) || is_separate(fault)) {
+    let (headline, cause, repair) = match faults.find(|fault| is_full(fault) || is_separate(fault))
+    {
         Some(fault) if is_full(fault) => (
             format!("etcd is full and refuses the heartbeats of {me}"),
             format!("etcd has reached its quota, so {me} cannot write to it"),
@@ -228,16 +239,18 @@ pub(super) fn barred(me: &str, fact: &Fact) -> Finding {
     };
 
     let cause = messages::fact(fact).1;
-    let text = Text { kind, severity: Critical, group: "", headline, cause, advice: advice.to_owned() };
+    let text =
+        Text { kind, severity: Critical, group: "", headline, cause, advice: advice.to_owned() };
     text.until(EventKind::ClusterJoined, format!("{me} has joined the cluster"))
 }
 
 pub(super) fn unfenced(nodes: &BTreeMap<Name, String>) -> Finding {
     let names = nodes.keys().map(|node| &**node).collect::<Vec<_>>().join(", ");
-    let causes: Vec<String> = nodes.iter().map(|(node, why)| format!("cannot fence {node}: {why}")).collect();
-    let steps = nodes
-        .keys()
-        .map(|node| format!("Make sure that {node} is off, then run `woodward cluster confirm {node}`. "));
+    let causes: Vec<String> =
+        nodes.iter().map(|(node, why)| format!("cannot fence {node}: {why}")).collect();
+    let steps = nodes.keys().map(|node| {
+        format!("Make sure that {node} is off, then run `woodward cluster confirm {node}`. ")
+    });
 
     let text = Text {
         kind: ProblemKind::NodeFenced,
@@ -245,7 +258,8 @@ pub(super) fn unfenced(nodes: &BTreeMap<Name, String>) -> Finding {
         group: "",
         headline: format!("{names} cannot be fenced"),
         cause: causes.join("; "),
-        advice: steps.collect::<String>() + "Groups that require fencing wait, and woodward keeps trying.",
+        advice: steps.collect::<String>()
+            + "Groups that require fencing wait, and woodward keeps trying.",
     };
     text.until(EventKind::ProblemClosed, format!("the fencing of {names} is no longer pending"))
 }
@@ -256,27 +270,36 @@ pub(super) fn stuck(group: &str, me: &str) -> Finding {
         severity: Critical,
         group,
         headline: format!("{group} cannot be killed on {me}"),
-        cause: "A process is stuck in the kernel, possibly on a failed disk or file server.".to_owned(),
-        advice: format!("If the group is needed, power off {me}, so that another node can take over."),
+        cause: "A process is stuck in the kernel, possibly on a failed disk or file server."
+            .to_owned(),
+        advice: format!(
+            "If the group is needed, power off {me}, so that another node can take over."
+        ),
     };
     text.until(EventKind::GroupActive, format!("{group} is up again"))
 }
 
-/// Describes an `after_stop` hook that has failed. It is critical if it keeps a failed group from moving.
+/// Describes an `after_stop` hook that has failed. It is critical if it keeps a failed group from
+/// moving.
 pub(super) fn failed_cleanup(group: &str, node: &str, failure: &str, is_down: bool) -> Finding {
     let text = Text {
         kind: ProblemKind::FailoverUnavailable,
         severity: if is_down { Critical } else { Warning },
         group,
         headline: format!("the cleanup of {group} has failed on {node}"),
-        cause: format!("{failure}. {node} may still hold the group's disk, so no failback is attempted."),
+        cause: format!(
+            "{failure}. {node} may still hold the group's disk, so no failback is attempted."
+        ),
         advice: format!(
             "Read `woodward logs {group}` on {node}, and remove the cause of the failure. If the group has not run on \
              another node since, clean up manually. Otherwise power off {node} if it still has a shared disk. Then run `woodward cluster forgive {group} {node}`, with which you \
              vouch that nothing is left there that another node must not use too."
         ),
     };
-    text.until(EventKind::ProblemClosed, format!("the failed cleanup of {group} on {node} no longer counts"))
+    text.until(
+        EventKind::ProblemClosed,
+        format!("the failed cleanup of {group} on {node} no longer counts"),
+    )
 }
 
 pub(super) fn no_failsafe(group: &str, why: &str) -> Finding {
@@ -291,7 +314,10 @@ pub(super) fn no_failsafe(group: &str, why: &str) -> Finding {
                  port of their `failsafe_address`."
                 .to_owned(),
     };
-    text.until(EventKind::ProblemClosed, format!("failsafe mode is no longer a problem for {group}"))
+    text.until(
+        EventKind::ProblemClosed,
+        format!("failsafe mode is no longer a problem for {group}"),
+    )
 }
 
 /// Describes an obstacle to a failover, which affects these groups.
@@ -300,7 +326,9 @@ pub(super) fn no_failover(obstacle: &Obstacle, groups: &[&Name]) -> Finding {
     let verb = if obstacle.is_doubt() { "may not" } else { "would not" };
     let names = groups.iter().map(|group| &***group).collect::<Vec<_>>().join(", ");
     let (group, cause) = match groups {
-        [] if obstacle.is_for_job() => ("", "After a failover, the job would not do its work.".to_owned()),
+        [] if obstacle.is_for_job() => {
+            ("", "After a failover, the job would not do its work.".to_owned())
+        }
         [] => ("", "Until this is fixed, the cluster tolerates fewer faults.".to_owned()),
         [group] => (&***group, format!("{group} {verb} survive the loss of its host.")),
         _ => ("", format!("{names} {verb} survive the loss of their hosts.")),
@@ -309,10 +337,15 @@ pub(super) fn no_failover(obstacle: &Obstacle, groups: &[&Name]) -> Finding {
         Obstacle::Dead(node) => {
             (ProblemKind::NodeDead, EventKind::NodeBack, format!("{node} is no longer missing"))
         }
-        _ => (ProblemKind::FailoverUnavailable, EventKind::ProblemClosed, format!("Resolved: {clause}")),
+        _ => (
+            ProblemKind::FailoverUnavailable,
+            EventKind::ProblemClosed,
+            format!("Resolved: {clause}"),
+        ),
     };
 
-    let text = Text { kind, severity: Warning, group, headline: clause, cause, advice: obstacle.advice() };
+    let text =
+        Text { kind, severity: Warning, group, headline: clause, cause, advice: obstacle.advice() };
     let mut finding = text.until(end, recovery);
     if let Some(advice) = &mut finding.advice {
         "woodward cluster status".clone_into(&mut advice.command);
@@ -336,14 +369,17 @@ pub(in crate::cluster) fn lost_orders(me: &str, orders: &[String]) -> Finding {
     text.once()
 }
 
-/// Describes a stop during an outage of etcd, of which the node that took the group over knew nothing.
+/// Describes a stop during an outage of etcd, of which the node that took the group over knew
+/// nothing.
 pub(in crate::cluster) fn overridden_stop(group: &str, node: &str) -> Finding {
     let text = Text {
         kind: ProblemKind::OrderLost,
         severity: Warning,
         group,
         headline: format!("{group} was started on {node} although an operator had stopped it"),
-        cause: format!("{group} was stopped while etcd was unreachable, so {node} never heard of the stop"),
+        cause: format!(
+            "{group} was stopped while etcd was unreachable, so {node} never heard of the stop"
+        ),
         advice: format!("If it must not run, run `woodward cluster stop {group}`."),
     };
     text.once()
@@ -353,13 +389,25 @@ pub(super) fn how_to_update(command: &str) -> String {
     format!("Run `{command}` with the files and the `--var` options of the current release.")
 }
 
-pub(super) fn outdated_standbys(group: &str, standbys: &str, owner: &str, command: String) -> Finding {
-    let cause = format!("A failover would replace the release on {owner}, and the group does not fail back.");
+pub(super) fn outdated_standbys(
+    group: &str,
+    standbys: &str,
+    owner: &str,
+    command: String,
+) -> Finding {
+    let cause = format!(
+        "A failover would replace the release on {owner}, and the group does not fail back."
+    );
     outdated(group, standbys, cause, command)
 }
 
 pub(super) fn outdated_owner(group: &str, owner: &str, newer: &str, command: String) -> Finding {
-    outdated(group, owner, format!("The group runs there, and the release on {newer} is newer."), command)
+    outdated(
+        group,
+        owner,
+        format!("The group runs there, and the release on {newer} is newer."),
+        command,
+    )
 }
 
 /// Describes an obstacle if it is a release that has failed.
@@ -367,7 +415,8 @@ pub(super) fn failed_release(obstacle: &Obstacle) -> Option<Finding> {
     let Obstacle::FailedRelease { node, other, group } = obstacle else { return None };
     let headline = format!("the release of {group} on {node} has failed");
     let cause = format!("It differs from the earlier release on {other}.");
-    let advice = Advice { command: format!("woodward why {group} -H {node}"), text: obstacle.advice() };
+    let advice =
+        Advice { command: format!("woodward why {group} -H {node}"), text: obstacle.advice() };
 
     Some(different_releases(group, headline, cause, advice))
 }
@@ -376,7 +425,12 @@ fn outdated(group: &str, nodes: &str, cause: String, command: String) -> Finding
     let advice = Advice { text: how_to_update(&command), command };
     let verb = if nodes.contains(',') { "have" } else { "has" };
 
-    different_releases(group, format!("{nodes} {verb} a different release of {group}"), cause, advice)
+    different_releases(
+        group,
+        format!("{nodes} {verb} a different release of {group}"),
+        cause,
+        advice,
+    )
 }
 
 fn different_releases(group: &str, headline: String, cause: String, advice: Advice) -> Finding {
@@ -388,7 +442,8 @@ fn different_releases(group: &str, headline: String, cause: String, advice: Advi
         cause,
         advice: String::new(),
     };
-    let finding = text.until(EventKind::ProblemClosed, format!("all nodes have the same release of {group}"));
+    let finding =
+        text.until(EventKind::ProblemClosed, format!("all nodes have the same release of {group}"));
 
     Finding { advice: Some(advice), ..finding }
 }

@@ -1,9 +1,9 @@
-//! The encoding of the cluster state in the store: keys like `/woodward/CLUSTER/node/h1/beat`, and JSON
-//! values.
+//! The encoding of the cluster state in the store: keys like `/woodward/CLUSTER/node/h1/beat`, and
+//! JSON values.
 //!
-//! Decoding ignores fields that a newer woodward adds. A value that cannot be decoded yields an error for the
-//! caller to report. It is never fatal, because any client with write access can put invalid data into the
-//! store.
+//! Decoding ignores fields that a newer woodward adds. A value that cannot be decoded yields an
+//! error for the caller to report. It is never fatal, because any client with write access can put
+//! invalid data into the store.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use woodward_engine::cluster::register::{
 };
 use woodward_engine::cluster::{Epoch, Key, Name, Term, Timing, Value};
 
-/// The common prefix of one cluster's keys. It lets several clusters share a store without seeing each other.
+/// The common prefix of one cluster's keys. It lets several clusters share a store without seeing
+/// each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prefix(String);
 
@@ -46,16 +47,20 @@ impl Prefix {
         format!("{}0", &self.0[..self.0.len() - 1])
     }
 
-    /// Returns key ranges, each with an exclusive end, that cover all keys except those of nodes other than
-    /// `nodes`. The keys of nodes sort last.
-    pub(super) fn ranges<'n>(&self, nodes: impl Iterator<Item = &'n Name>) -> Vec<(String, String)> {
+    /// Returns key ranges, each with an exclusive end, that cover all keys except those of nodes
+    /// other than `nodes`. The keys of nodes sort last.
+    pub(super) fn ranges<'n>(
+        &self,
+        nodes: impl Iterator<Item = &'n Name>,
+    ) -> Vec<(String, String)> {
         let prefix = &self.0;
-        let of_nodes = nodes.map(|node| (format!("{prefix}node/{node}/"), format!("{prefix}node/{node}0")));
+        let of_nodes =
+            nodes.map(|node| (format!("{prefix}node/{node}/"), format!("{prefix}node/{node}0")));
         of_nodes.chain([(prefix.clone(), format!("{prefix}node/"))]).collect()
     }
 
-    /// Returns the key that holds the revision offset. It belongs to the store and is not part of the cluster
-    /// state.
+    /// Returns the key that holds the revision offset. It belongs to the store and is not part of
+    /// the cluster state.
     pub fn base(&self) -> String {
         format!("{}base", self.0)
     }
@@ -121,9 +126,10 @@ pub fn value(value: &Value) -> String {
         Value::Probe(probe) => serde_json::to_string(&ProbeJson::from(probe)),
         Value::Move(request) => serde_json::to_string(&MoveRequestJson::from(request)),
         Value::Order(order) => serde_json::to_string(&RequesterJson::from(order)),
-        Value::Pause(Pause { order, lasts }) => {
-            serde_json::to_string(&MaintenanceJson { order: order.into(), pause: Some(millis(*lasts)) })
-        }
+        Value::Pause(Pause { order, lasts }) => serde_json::to_string(&MaintenanceJson {
+            order: order.into(),
+            pause: Some(millis(*lasts)),
+        }),
         Value::Off(Off { order, term }) => {
             serde_json::to_string(&OffJson { term: term.0, order: order.into() })
         }
@@ -215,8 +221,8 @@ enum WhyJson {
     Rejoined,
     GaveUp {
         words: String,
-        /// The interface that lost its link. Earlier releases cannot decode a new kind of reason, so they
-        /// read this one as a failure.
+        /// The interface that lost its link. Earlier releases cannot decode a new kind of reason,
+        /// so they read this one as a failure.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         link: Option<String>,
     },
@@ -290,8 +296,8 @@ struct MoveRequestJson {
     order: RequesterJson,
 }
 
-/// Maintenance mode or a pause. A release that does not know `pause` reads it as maintenance mode, which also
-/// suspends automatic actions.
+/// Maintenance mode or a pause. A release that does not know `pause` reads it as maintenance mode,
+/// which also suspends automatic actions.
 #[derive(Serialize, Deserialize)]
 struct MaintenanceJson {
     #[serde(flatten)]
@@ -337,7 +343,11 @@ impl From<&Member> for MemberJson {
             wait: millis(member.timing.wait),
             groups: member.groups.iter().map(|group| group.to_string()).collect(),
             apart: member.apart.iter().map(|(a, b)| (a.to_string(), b.to_string())).collect(),
-            versions: member.versions.iter().map(|(of, is)| (of.to_string(), is.to_string())).collect(),
+            versions: member
+                .versions
+                .iter()
+                .map(|(of, is)| (of.to_string(), is.to_string()))
+                .collect(),
             lost_links: member.lost_links.as_ref().map(|lost| {
                 lost.iter().map(|(group, device)| (group.to_string(), device.to_string())).collect()
             }),
@@ -355,9 +365,9 @@ impl From<MemberJson> for Member {
             groups: words.groups.into_iter().map(Name::from).collect(),
             apart: words.apart.into_iter().map(|(a, b)| (a.into(), b.into())).collect(),
             versions: words.versions.into_iter().map(|(of, is)| (of.into(), is.into())).collect(),
-            lost_links: words
-                .lost_links
-                .map(|lost| lost.into_iter().map(|(group, device)| (group.into(), device.into())).collect()),
+            lost_links: words.lost_links.map(|lost| {
+                lost.into_iter().map(|(group, device)| (group.into(), device.into())).collect()
+            }),
             since: words.since,
         }
     }
@@ -394,9 +404,10 @@ impl From<&Why> for WhyJson {
             Why::Dead { silent, fenced } => WhyJson::Dead { silent: *silent, fenced: *fenced },
             Why::Rejoined => WhyJson::Rejoined,
             Why::GaveUp(words) => WhyJson::GaveUp { words: words.clone(), link: None },
-            Why::NoLink(device) => {
-                WhyJson::GaveUp { words: format!("{device} lost its link"), link: Some(device.to_string()) }
-            }
+            Why::NoLink(device) => WhyJson::GaveUp {
+                words: format!("{device} lost its link"),
+                link: Some(device.to_string()),
+            },
             Why::Late => WhyJson::Late,
             Why::Moved(order) => WhyJson::Moved(order.into()),
             Why::Drained(order) => WhyJson::Drained(order.into()),
@@ -545,8 +556,14 @@ mod tests {
                 Value::Pause(Pause { order: order(), lasts: Duration::from_millis(7_200_000) }),
             ),
             (Key::Off(h1.clone()), Value::Off(Off { order: order(), term: Term(7) })),
-            (Key::Avoid(db.clone(), h1.clone()), Value::Avoid(Avoid { why: "gave up".to_owned(), since: 2 })),
-            (Key::Probe(db.clone()), Value::Probe(Probe { node: h1.clone(), epoch: Epoch(7), result: None })),
+            (
+                Key::Avoid(db.clone(), h1.clone()),
+                Value::Avoid(Avoid { why: "gave up".to_owned(), since: 2 }),
+            ),
+            (
+                Key::Probe(db.clone()),
+                Value::Probe(Probe { node: h1.clone(), epoch: Epoch(7), result: None }),
+            ),
             (
                 Key::Probe(db.clone()),
                 Value::Probe(Probe { node: h1.clone(), epoch: Epoch(7), result: Some(Ok(())) }),
@@ -560,12 +577,20 @@ mod tests {
                 }),
             ),
             (Key::Move(db.clone()), Value::Move(Wish { to: None, order: order() })),
-            (Key::Move(db.clone()), Value::Move(Wish { to: Some(h1.clone()), order: Order::default() })),
+            (
+                Key::Move(db.clone()),
+                Value::Move(Wish { to: Some(h1.clone()), order: Order::default() }),
+            ),
         ];
 
         for phase in [Phase::Starting, Phase::Active, Phase::Stopping, Phase::Stopped] {
-            let state =
-                State { epoch: Epoch(9), phase, start_took: Some(1), stop_took: None, since: u64::MAX };
+            let state = State {
+                epoch: Epoch(9),
+                phase,
+                start_took: Some(1),
+                stop_took: None,
+                since: u64::MAX,
+            };
             all.push((Key::State(db.clone()), Value::State(state)));
         }
 
@@ -587,7 +612,8 @@ mod tests {
             Why::Broken("h1: gave up".to_owned()),
         ];
         for why in whys {
-            let owner = Owner { node: None, from: Some(h1.clone()), why, by: "h2".into(), since: 5 };
+            let owner =
+                Owner { node: None, from: Some(h1.clone()), why, by: "h2".into(), since: 5 };
             all.push((Key::Owner(db.clone()), Value::Owner(owner.clone())));
             all.push((
                 Key::Owner(db.clone()),
@@ -604,7 +630,11 @@ mod tests {
         for (key, written) in sample_entries() {
             let stood = prefix.key(&key);
             let text = value(&written);
-            assert_eq!(prefix.read(stood.as_bytes(), text.as_bytes()), Ok((key, written)), "{stood} {text}");
+            assert_eq!(
+                prefix.read(stood.as_bytes(), text.as_bytes()),
+                Ok((key, written)),
+                "{stood} {text}"
+            );
             assert!(stood.as_str() > prefix.first() && stood < prefix.behind(), "{stood}");
         }
     }
@@ -613,12 +643,19 @@ mod tests {
     fn fields_from_a_newer_release_are_ignored() {
         let prefix = Prefix::of("c");
         let key = "/woodward/c/group/db/owner";
-        let text = r#"{"node":"h1","weather":[1],"why":{"is":"dead","silent":3,"mood":"sad"},"by":"h2"}"#;
+        let text =
+            r#"{"node":"h1","weather":[1],"why":{"is":"dead","silent":3,"mood":"sad"},"by":"h2"}"#;
         let (_, read) = prefix.read(key.as_bytes(), text.as_bytes()).expect("it is read");
         let why = Why::Dead { silent: 3, fenced: None };
         assert_eq!(
             read,
-            Value::Owner(Owner { node: Some("h1".into()), from: None, why, by: "h2".into(), since: 0 })
+            Value::Owner(Owner {
+                node: Some("h1".into()),
+                from: None,
+                why,
+                by: "h2".into(),
+                since: 0
+            })
         );
     }
 
@@ -632,10 +669,18 @@ mod tests {
             let text = value(written);
             for cut in 0..text.len() {
                 let result = prefix.read(stood.as_bytes(), &text.as_bytes()[..cut]);
-                assert!(result.is_err() || matches!(key, Key::Beat(_)), "{stood}: {cut} bytes of {text}");
+                assert!(
+                    result.is_err() || matches!(key, Key::Beat(_)),
+                    "{stood}: {cut} bytes of {text}"
+                );
             }
-            for malformed in ["null", "-1", "\"x\"", "[[[]]]", "{}", "\u{0}", "{\"why\":{\"is\":\"joy\"}}"] {
-                assert!(prefix.read(stood.as_bytes(), malformed.as_bytes()).is_err(), "{stood}: {malformed}");
+            for malformed in
+                ["null", "-1", "\"x\"", "[[[]]]", "{}", "\u{0}", "{\"why\":{\"is\":\"joy\"}}"]
+            {
+                assert!(
+                    prefix.read(stood.as_bytes(), malformed.as_bytes()).is_err(),
+                    "{stood}: {malformed}"
+                );
             }
             assert!(prefix.read(stood.as_bytes(), &[0xff, 0xfe]).is_err());
         }
@@ -654,7 +699,11 @@ mod tests {
             assert!(prefix.read(key.as_bytes(), b"1").is_err());
         }
 
-        let result = prefix.read(b"/woodward/c/node/h1/beat", b"x").expect_err("it is not a number");
-        assert!(result.to_string().starts_with("cannot read /woodward/c/node/h1/beat in etcd: "), "{result}");
+        let result =
+            prefix.read(b"/woodward/c/node/h1/beat", b"x").expect_err("it is not a number");
+        assert!(
+            result.to_string().starts_with("cannot read /woodward/c/node/h1/beat in etcd: "),
+            "{result}"
+        );
     }
 }

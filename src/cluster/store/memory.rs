@@ -1,5 +1,6 @@
-//! An in-memory store with the same revisions that etcd would assign. All handles derived from one store see
-//! the same data. It is for tests, and for embedding programs whose nodes are threads of one process.
+//! An in-memory store with the same revisions that etcd would assign. All handles derived from one
+//! store see the same data. It is for tests, and for embedding programs whose nodes are threads of
+//! one process.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -11,8 +12,8 @@ use woodward_engine::cluster::{Answer, Condition, Key, Transaction, Value, Write
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
 use crate::util::sync::Locked;
 
-/// A handle to an in-memory store. [`Memory::cut_off`] affects a handle and its clones, but not a handle from
-/// [`Memory::another`].
+/// A handle to an in-memory store. [`Memory::cut_off`] affects a handle and its clones, but not a
+/// handle from [`Memory::another`].
 #[derive(Clone, Debug)]
 pub struct Memory {
     shared: Arc<Mutex<Shared>>,
@@ -70,8 +71,8 @@ impl Memory {
         Memory { shared: self.shared.clone(), handle: shared.handles - 1 }
     }
 
-    /// Cuts this handle off from the store, or reconnects it. While it is cut off, transactions are not
-    /// applied and return `Unknown`, reads fail, and watches pause.
+    /// Cuts this handle off from the store, or reconnects it. While it is cut off, transactions are
+    /// not applied and return `Unknown`, reads fail, and watches pause.
     pub fn cut_off(&self, away: bool) {
         let mut shared = self.lock();
         shared.cut_off.retain(|handle| *handle != self.handle);
@@ -98,7 +99,11 @@ impl Memory {
 impl Shared {
     fn commit(&mut self, transaction: Transaction) -> Answer {
         let revision_of = |key: &Key| self.entries.get(key).map_or(0, |(revision, _)| *revision);
-        if !transaction.conditions.iter().all(|Condition::At(key, revision)| revision_of(key) == *revision) {
+        if !transaction
+            .conditions
+            .iter()
+            .all(|Condition::At(key, revision)| revision_of(key) == *revision)
+        {
             return Answer::Refused;
         }
         let revision = self.revision + 1;
@@ -160,8 +165,10 @@ impl Store for Memory {
         Box::pin(ready(if away {
             Err(StoreError::Away { member: "memory".to_owned(), why: "it is cut off".to_owned() })
         } else {
-            let entries =
-                shared.entries.iter().map(|(key, (revision, value))| (key.clone(), *revision, value.clone()));
+            let entries = shared
+                .entries
+                .iter()
+                .map(|(key, (revision, value))| (key.clone(), *revision, value.clone()));
             Ok(Snapshot { revision: shared.revision, entries: entries.collect() })
         }))
     }
@@ -210,12 +217,21 @@ mod tests {
     async fn a_transaction_is_applied_only_if_all_conditions_are_met() {
         let store = Memory::new();
         let key = Key::Beat("h1".into());
-        assert_eq!(store.commit(put(vec![Condition::At(key.clone(), 0)], 1), true).await, Answer::Done(2));
-        assert_eq!(store.commit(put(vec![Condition::At(key.clone(), 0)], 2), true).await, Answer::Refused);
+        assert_eq!(
+            store.commit(put(vec![Condition::At(key.clone(), 0)], 1), true).await,
+            Answer::Done(2)
+        );
+        assert_eq!(
+            store.commit(put(vec![Condition::At(key.clone(), 0)], 2), true).await,
+            Answer::Refused
+        );
         let both = vec![Condition::At(key.clone(), 2), Condition::At(Key::Maintenance, 1)];
         assert_eq!(store.commit(put(both, 3), false).await, Answer::Refused);
         let other = store.another();
-        assert_eq!(other.commit(put(vec![Condition::At(key.clone(), 2)], 4), false).await, Answer::Done(3));
+        assert_eq!(
+            other.commit(put(vec![Condition::At(key.clone(), 2)], 4), false).await,
+            Answer::Done(3)
+        );
         let entries = vec![(key.clone(), 3, Value::Beat(4))];
         assert_eq!(store.read().await, Ok(Snapshot { revision: 3, entries }));
         let gone = Transaction { conditions: Vec::new(), writes: vec![Write::Delete(key)] };
@@ -232,7 +248,10 @@ mod tests {
         for n in 1..=3 {
             store.another().commit(put(Vec::new(), n), false).await;
         }
-        assert_eq!(received(&mut early), [changed(2, Some(1)), changed(3, Some(2)), changed(4, Some(3))]);
+        assert_eq!(
+            received(&mut early),
+            [changed(2, Some(1)), changed(3, Some(2)), changed(4, Some(3))]
+        );
         assert_eq!(received(&mut store.watch(2)), [changed(3, Some(2)), changed(4, Some(3))]);
         store.compact(4);
         assert_eq!(received(&mut store.watch(2)), [Watched::Lost]);

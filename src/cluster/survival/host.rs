@@ -1,8 +1,10 @@
-//! Checks whether this host has the programs, users and directories that the services of a group need.
+//! Checks whether this host has the programs, users and directories that the services of a group
+//! need.
 //!
-//! A path on the disk of a `mount` child is not checked. In a tree without such a child, neither is a path below a
-//! `noauto` mount point once a hook or a one-shot has had the chance to mount it. The file systems that only
-//! scheduled jobs use are reported separately, because the group can run without them.
+//! A path on the disk of a `mount` child is not checked. In a tree without such a child, neither is
+//! a path below a `noauto` mount point once a hook or a one-shot has had the chance to mount it.
+//! The file systems that only scheduled jobs use are reported separately, because the group can run
+//! without them.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -33,9 +35,11 @@ enum Need {
 }
 
 impl Need {
-    /// Returns a clause if this host lacks it. It blocks on the file system and on the name service.
+    /// Returns a clause if this host lacks it. It blocks on the file system and on the name
+    /// service.
     fn check(&self) -> Option<String> {
-        let silent = |path: &Path| format!("the file system of {} does not respond", path.display());
+        let silent =
+            |path: &Path| format!("the file system of {} does not respond", path.display());
         let look = |kind: &str, path: &Path| match hang::stat(path) {
             Ok(_) => None,
             Err(error) if hang::is_unanswered(&error) => Some(silent(path)),
@@ -48,7 +52,9 @@ impl Need {
             Need::Program { name, search_path, base } => {
                 match programs::search_with(name, search_path, base, None, hang::stat) {
                     Ok(Ok(_)) => None,
-                    Ok(Err(programs::Missing::Unknown)) => Some(format!("the program {name} is missing")),
+                    Ok(Err(programs::Missing::Unknown)) => {
+                        Some(format!("the program {name} is missing"))
+                    }
                     Ok(Err(programs::Missing::Refused)) => {
                         Some(format!("the program {name} is not executable"))
                     }
@@ -57,9 +63,8 @@ impl Need {
             }
             Need::File(path) => look("file", path),
             Need::Directory(path) => look("directory", path),
-            Need::User(name) => {
-                (!matches!(accounts::user(name), Ok(Some(_)))).then(|| format!("the user {name} is missing"))
-            }
+            Need::User(name) => (!matches!(accounts::user(name), Ok(Some(_))))
+                .then(|| format!("the user {name} is missing")),
             Need::Group(name) => (!matches!(accounts::group(name), Ok(Some(_))))
                 .then(|| format!("the group {name} is missing")),
         }
@@ -112,8 +117,9 @@ pub(super) struct Lacks {
 
 impl<'a> Needs<'a> {
     fn report(&mut self, clause: Option<String>) {
-        let new =
-            clause.filter(|clause| self.lacks.needs.len() < MAX_NAMED && !self.lacks.needs.contains(clause));
+        let new = clause.filter(|clause| {
+            self.lacks.needs.len() < MAX_NAMED && !self.lacks.needs.contains(clause)
+        });
         self.lacks.needs.extend(new);
     }
 
@@ -150,11 +156,14 @@ impl<'a> Needs<'a> {
             }
             self.report_storage(format!("the file system of {point} does not respond"));
         } else if is_exclusive && self.usage.has_mounted(directory) {
-            self.report_on_mount(Some(format!("{point} is `noauto`, but is mounted on this standby too")));
+            self.report_on_mount(Some(format!(
+                "{point} is `noauto`, but is mounted on this standby too"
+            )));
         }
     }
 
-    /// Returns whether a path can be checked, and reports the mount point above it if that should be mounted.
+    /// Returns whether a path can be checked, and reports the mount point above it if that should
+    /// be mounted.
     fn is_visible(&mut self, path: &Path) -> bool {
         let Some(point) = self.host.bare.above(path) else { return true };
         let is_mounted_later = match &self.declared[..] {
@@ -175,7 +184,9 @@ impl<'a> Needs<'a> {
         // The arguments of a template are not known yet.
         let is_open = |text: &str| text.contains("${");
         let is_exempt = match (&need, need.path()) {
-            (Need::User(name) | Need::Group(name), _) => is_open(name) || name.parse::<u32>().is_ok(),
+            (Need::User(name) | Need::Group(name), _) => {
+                is_open(name) || name.parse::<u32>().is_ok()
+            }
             (Need::Program { name, .. }, None) => is_open(name),
             (_, Some(path)) => is_open(&path.to_string_lossy()) || !self.is_visible(&path),
             _ => false,
@@ -184,7 +195,9 @@ impl<'a> Needs<'a> {
         if is_exempt {
             return;
         }
-        if self.is_job && need.path().is_some_and(|path| self.host.own_mount(&path).is_some_and(has_server)) {
+        if self.is_job
+            && need.path().is_some_and(|path| self.host.own_mount(&path).is_some_and(has_server))
+        {
             self.report_on_mount(need.check());
         } else {
             self.report(need.check());
@@ -193,7 +206,8 @@ impl<'a> Needs<'a> {
 
     fn add_command(&mut self, worker: &WorkerPlan, command: &[String]) {
         // A name with `@` is a closure of the embedding program.
-        let Some(name) = command.first().filter(|name| !name.starts_with('@') && !is_internal_hook(command))
+        let Some(name) =
+            command.first().filter(|name| !name.starts_with('@') && !is_internal_hook(command))
         else {
             return;
         };
@@ -208,7 +222,8 @@ impl<'a> Needs<'a> {
             base: base.clone(),
         });
 
-        if let Some(script) = script_of(command).map(|script| base.join(script)).filter(|it| it.is_absolute())
+        if let Some(script) =
+            script_of(command).map(|script| base.join(script)).filter(|it| it.is_absolute())
         {
             self.add(Need::File(script));
         }
@@ -262,7 +277,8 @@ impl<'a> Needs<'a> {
         self.add_directories(worker);
         self.report(self.usage.check_network(worker, self.host));
         // An optional path that was missing at the last apply is not needed.
-        let named = worker.files.iter().filter(|it| it.digest.is_some_and(had_files)).map(|it| &it.path);
+        let named =
+            worker.files.iter().filter(|it| it.digest.is_some_and(had_files)).map(|it| &it.path);
         let credentials = worker.credentials.iter().map(|(_, file)| file);
         named.chain(credentials).for_each(|file| self.add(Need::File(file.clone())));
 
@@ -292,15 +308,20 @@ impl<'a> Needs<'a> {
 }
 
 fn has_server(mount: &Mount) -> bool {
-    ["nfs", "cifs", "smb", "fuse", "ceph", "9p", "lustre"].iter().any(|it| mount.file_system.starts_with(it))
+    ["nfs", "cifs", "smb", "fuse", "ceph", "9p", "lustre"]
+        .iter()
+        .any(|it| mount.file_system.starts_with(it))
 }
 
-/// Returns whether the server of a file system does not answer. Unlike `stat`, `statvfs` is not cached.
+/// Returns whether the server of a file system does not answer. Unlike `stat`, `statvfs` is not
+/// cached.
 fn is_hung(mount: &Mount) -> bool {
-    let ask = |point: &Path| nix::sys::statvfs::statvfs(point).map(drop).map_err(std::io::Error::from);
+    let ask =
+        |point: &Path| nix::sys::statvfs::statvfs(point).map(drop).map_err(std::io::Error::from);
 
     has_server(mount)
-        && hang::within(&mount.point, SERVER_TIMEOUT, ask).is_err_and(|error| hang::is_unanswered(&error))
+        && hang::within(&mount.point, SERVER_TIMEOUT, ask)
+            .is_err_and(|error| hang::is_unanswered(&error))
 }
 
 /// Returns the command that `woodward guard` would run.
@@ -314,12 +335,14 @@ fn guarded_by(command: &[String]) -> Option<&[String]> {
 /// Returns the script that a command gives to a well-known interpreter.
 fn script_of(command: &[String]) -> Option<&String> {
     let (program, arguments) = command.split_first()?;
-    let name = program.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let name =
+        program.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
     let is_interpreter = matches!(name, "python" | "perl" | "ruby" | "php")
         || command_line::is_shell(name) && name != "busybox";
 
     // Other options may take a value, or replace the script.
-    let script = arguments.iter().find(|argument| !matches!(argument.as_str(), "-u" | "-eu" | "-x"))?;
+    let script =
+        arguments.iter().find(|argument| !matches!(argument.as_str(), "-u" | "-eu" | "-x"))?;
     (is_interpreter && !script.starts_with(['-', '+'])).then_some(script)
 }
 
@@ -351,11 +374,16 @@ mod tests {
     use super::*;
 
     fn lacks(workers: &[WorkerPlan]) -> String {
-        super::lacks(workers, &Host::read(Default::default()), &Usage::default()).needs.join(", and ")
+        super::lacks(workers, &Host::read(Default::default()), &Usage::default())
+            .needs
+            .join(", and ")
     }
 
     fn worker(command: &str) -> WorkerPlan {
-        WorkerPlan { command: command.split(' ').map(str::to_owned).collect(), ..WorkerPlan::default() }
+        WorkerPlan {
+            command: command.split(' ').map(str::to_owned).collect(),
+            ..WorkerPlan::default()
+        }
     }
 
     #[test]
@@ -365,7 +393,10 @@ mod tests {
         placed.working_directory = Some("/no/such".into());
 
         assert_eq!(lacks(&[worker("sleep 1"), worker("sh -c /no/such")]), "");
-        assert_eq!(lacks(&[worker("/no/such"), worker("/no/such")]), "the program /no/such is missing");
+        assert_eq!(
+            lacks(&[worker("/no/such"), worker("/no/such")]),
+            "the program /no/such is missing"
+        );
         assert_eq!(lacks(&[worker("sh /no/such.sh")]), "the file /no/such.sh is missing");
         assert_eq!(
             lacks(&[placed]),

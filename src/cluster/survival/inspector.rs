@@ -34,8 +34,9 @@ const MIN_HOST_INTERVAL: Duration = Duration::from_millis(200);
 const ETCD_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval until etcd has responded for the first time.
 const FIRST_ETCD_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a member must fail before this node stops publishing that it can use it. A member often dies with
-/// the owner of a group, and rewriting the membership record just then could delay the takeover.
+/// How long a member must fail before this node stops publishing that it can use it. A member often
+/// dies with the owner of a group, and rewriting the membership record just then could delay the
+/// takeover.
 const MEMBER_GRACE: Duration = Duration::from_secs(30);
 /// A certificate is reported this long before it expires, in milliseconds.
 const RENEWAL_TIME: u64 = 14 * 24 * 3_600_000;
@@ -75,7 +76,12 @@ impl Inspector {
     }
 
     /// Checks this host, forever.
-    pub(in crate::cluster) async fn check_host(self, dispatcher: Handle, os: Os, view: Arc<ArcSwap<View>>) {
+    pub(in crate::cluster) async fn check_host(
+        self,
+        dispatcher: Handle,
+        os: Os,
+        view: Arc<ArcSwap<View>>,
+    ) {
         let mut sockets = BTreeMap::new();
         loop {
             let (plan_number, before, foreign) = {
@@ -90,8 +96,11 @@ impl Inspector {
 
             let groups;
             (groups, sockets) = checked.await.unwrap_or_default();
-            let interval =
-                if groups.values().any(|it| it.storage.is_some()) { MOUNT_INTERVAL } else { HOST_INTERVAL };
+            let interval = if groups.values().any(|it| it.storage.is_some()) {
+                MOUNT_INTERVAL
+            } else {
+                HOST_INTERVAL
+            };
             {
                 let mut results = self.0.results.locked();
                 if results.plan_number == plan_number && results.groups != groups {
@@ -111,7 +120,8 @@ impl Inspector {
         self.0.outdated.notify_one();
     }
 
-    /// Sets the mount points on which a `mount` child would find another file system than fstab names.
+    /// Sets the mount points on which a `mount` child would find another file system than fstab
+    /// names.
     pub(in crate::cluster) fn set_foreign_mounts(&self, mounts: Vec<(Name, PathBuf)>) {
         self.0.results.locked().foreign_mounts = mounts;
         self.check_again();
@@ -162,7 +172,8 @@ impl Inspector {
         });
 
         let fence_fault = |look: &Look| {
-            let of_node: Vec<Look> = looks.iter().filter(|other| other.node == look.node).cloned().collect();
+            let of_node: Vec<Look> =
+                looks.iter().filter(|other| other.node == look.node).cloned().collect();
             let fault = look.fault.as_ref().filter(|_| !can_fence(&of_node))?;
             Some((Name::from(look.node.as_str()), format!("{}: {fault}", look.agent)))
         };
@@ -171,7 +182,8 @@ impl Inspector {
             groups: results.groups.clone(),
             fence_faults: looks.iter().filter_map(fence_fault).collect_map(),
             members,
-            certificate: inventory.and_then(|it| expiry_warning(it.certificate.as_ref()?, clock::wall())),
+            certificate: inventory
+                .and_then(|it| expiry_warning(it.certificate.as_ref()?, clock::wall())),
         }
     }
 }
@@ -186,8 +198,9 @@ fn check_groups(
     sockets: &mut BTreeMap<Name, OwnSockets>,
 ) -> BTreeMap<Name, GroupCheck> {
     let headers = dispatcher.plan_headers();
-    let host =
-        Host::read(headers.iter().map(|plan| (plan.tree.id.to_string(), plan.failover.is_some())).collect());
+    let host = Host::read(
+        headers.iter().map(|plan| (plan.tree.id.to_string(), plan.failover.is_some())).collect(),
+    );
 
     let mut groups = BTreeMap::new();
     for failover in crate::cluster::failovers(&headers) {
@@ -198,11 +211,18 @@ fn check_groups(
         // A group that is down has unmounted its disks, so what it has used still applies.
         let usage = match os.tree_group(name).filter(|_| is_active_here(view, name)) {
             Some(cgroup) => {
-                let usage =
-                    Usage::of(&plan.workers, &host, &cgroup, sockets.entry(name.clone()).or_default());
-                (usage != Usage::default()).then(|| serde_json::to_string(&usage).unwrap_or_default())
+                let usage = Usage::of(
+                    &plan.workers,
+                    &host,
+                    &cgroup,
+                    sockets.entry(name.clone()).or_default(),
+                );
+                (usage != Usage::default())
+                    .then(|| serde_json::to_string(&usage).unwrap_or_default())
             }
-            None => before.get(name).filter(|_| owner == Some(&view.me)).and_then(|it| it.usage.clone()),
+            None => {
+                before.get(name).filter(|_| owner == Some(&view.me)).and_then(|it| it.usage.clone())
+            }
         };
 
         let other = owner.filter(|owner| **owner != view.me);
@@ -212,7 +232,8 @@ fn check_groups(
             host::lacks(&plan.workers, &host, &parsed);
         for (_, point) in foreign_mounts.iter().filter(|(group, _)| group == name) {
             if declared_points(&plan.workers).contains(point) {
-                let clause = format!("{} has another file system than /etc/fstab names", point.display());
+                let clause =
+                    format!("{} has another file system than /etc/fstab names", point.display());
                 lacks.push(clause.clone());
                 storage.get_or_insert(clause);
             }
@@ -235,8 +256,9 @@ fn check_groups(
             _ => None,
         });
 
-        let is_failing = services()
-            .any(|child| child.cause().is_some_and(Cause::is_failure) && !child.works(Moment::now()));
+        let is_failing = services().any(|child| {
+            child.cause().is_some_and(Cause::is_failure) && !child.works(Moment::now())
+        });
 
         groups.insert(
             name.clone(),

@@ -1,8 +1,8 @@
-//! Decides whether a failover group would survive the loss of its host, as a pure function of this node's
-//! view and of what it knows about etcd.
+//! Decides whether a failover group would survive the loss of its host, as a pure function of this
+//! node's view and of what it knows about etcd.
 //!
-//! Each node checks what only it can see, and publishes the result. All nodes therefore reach the same
-//! verdict. What has not been checked counts as unknown, and never as fine.
+//! Each node checks what only it can see, and publishes the result. All nodes therefore reach the
+//! same verdict. What has not been checked counts as unknown, and never as fine.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -85,7 +85,9 @@ impl Survival {
 
         match self.verdict {
             Answer::Yes => {
-                format!("was checked for the loss of {host}, and no obstacle was found: {reason}, {proof}")
+                format!(
+                    "was checked for the loss of {host}, and no obstacle was found: {reason}, {proof}"
+                )
             }
             Answer::No => format!("would not survive the loss of {host}: {reason}"),
             Answer::Unknown => format!("is not known to survive the loss of {host}: {reason}"),
@@ -109,10 +111,9 @@ impl Assessment {
     /// Returns whether there may be more obstacles, because no standby has been checked.
     pub(super) fn is_incomplete(&self) -> bool {
         self.standby.is_none() && self.obstacles.first() != Some(&Obstacle::Alone)
-            || self
-                .obstacles
-                .iter()
-                .any(|obstacle| matches!(obstacle, Obstacle::Unchecked(_) | Obstacle::OlderWoodward(_)))
+            || self.obstacles.iter().any(|obstacle| {
+                matches!(obstacle, Obstacle::Unchecked(_) | Obstacle::OlderWoodward(_))
+            })
     }
 
     pub(crate) fn survival(&self) -> Survival {
@@ -123,7 +124,9 @@ impl Assessment {
 
         let (verdict, reason) = match &self.standby {
             _ if is_certain => (Answer::No, reasons.join("; ")),
-            Some(standby) if reasons.is_empty() => (Answer::Yes, format!("{standby} would take over")),
+            Some(standby) if reasons.is_empty() => {
+                (Answer::Yes, format!("{standby} would take over"))
+            }
             _ => (Answer::Unknown, reasons.join("; ")),
         };
         Survival {
@@ -144,7 +147,9 @@ pub(super) fn last_owner<'r>(register: &'r Register, group: &Name) -> Option<&'r
 
 /// Returns whether a group is up on this node.
 pub(super) fn is_active_here(view: &View, group: &Name) -> bool {
-    view.term.is_some() && node_of(view, group) == Some(&view.me) && is_in_phase(view, group, Phase::Active)
+    view.term.is_some()
+        && node_of(view, group) == Some(&view.me)
+        && is_in_phase(view, group, Phase::Active)
 }
 
 /// Returns the obstacle if a node has mounted a disk of a group that it does not run.
@@ -152,7 +157,12 @@ fn mount_on(register: &Register, group: &Name, node: &Name) -> Option<Obstacle> 
     let stale = register.stale_mount(group, node);
     let point = stale.map(str::to_owned).or_else(|| register.mounted_disk(group, node))?;
 
-    Some(Obstacle::DiskMounted { node: node.clone(), group: group.clone(), point, is_stale: stale.is_some() })
+    Some(Obstacle::DiskMounted {
+        node: node.clone(),
+        group: group.clone(),
+        point,
+        is_stale: stale.is_some(),
+    })
 }
 
 /// Returns the obstacle that a node has found on its own host, if any.
@@ -162,7 +172,8 @@ pub(super) fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<
     }
 
     let published = Published::of(register, node);
-    let Some(what) = published.lacks(group).filter(|what| !what.is_empty()).map(str::to_owned) else {
+    let Some(what) = published.lacks(group).filter(|what| !what.is_empty()).map(str::to_owned)
+    else {
         let what = published.jobs_lack(group)?.to_owned();
         return Some(Obstacle::JobLacks { node: node.clone(), group: group.clone(), what });
     };
@@ -176,8 +187,8 @@ pub(super) fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<
     })
 }
 
-/// Returns why a standby has another release of a group than its owner, if it has. A release that has failed
-/// or is still being deployed never makes the other node outdated.
+/// Returns why a standby has another release of a group than its owner, if it has. A release that
+/// has failed or is still being deployed never makes the other node outdated.
 pub(super) fn release_obstacle(
     register: &Register,
     group: &Name,
@@ -193,9 +204,11 @@ pub(super) fn release_obstacle(
 
     Some(match [newer, older].into_iter().find(|node| published(node).is_deploying(group)) {
         Some(node) => Obstacle::Deploying(node.clone()),
-        None if published(newer).has_release_failed(group) => {
-            Obstacle::FailedRelease { node: newer.clone(), other: older.clone(), group: group.clone() }
-        }
+        None if published(newer).has_release_failed(group) => Obstacle::FailedRelease {
+            node: newer.clone(),
+            other: older.clone(),
+            group: group.clone(),
+        },
         None => Obstacle::OtherRelease { standby: standby.clone(), outdated: older.clone() },
     })
 }
@@ -215,23 +228,30 @@ impl Evidence<'_> {
         let mut assessments = Vec::new();
 
         for group in &view.groups {
-            let Some(host) = view.register.owner(&group.name).and_then(|(_, owner)| owner.node.as_ref())
+            let Some(host) =
+                view.register.owner(&group.name).and_then(|(_, owner)| owner.node.as_ref())
             else {
                 continue;
             };
-            let is_stopping = view.register.wish(&group.name).is_some_and(|request| request.is_stop());
+            let is_stopping =
+                view.register.wish(&group.name).is_some_and(|request| request.is_stop());
             if is_stopping || !self.etcd.is_cut_off && !self.is_alive(host) {
                 continue;
             }
 
-            let preview = previews.entry(host).or_insert_with(|| view.foresee(std::slice::from_ref(host)));
-            let standby =
-                preview.iter().find(|one| one.group == group.name).and_then(|one| one.to.clone().ok());
+            let preview =
+                previews.entry(host).or_insert_with(|| view.foresee(std::slice::from_ref(host)));
+            let standby = preview
+                .iter()
+                .find(|one| one.group == group.name)
+                .and_then(|one| one.to.clone().ok());
             let obstacles = self.obstacles(group, host, standby.as_ref());
-            let last_ran =
-                standby.as_ref().and_then(|node| Published::of(&view.register, node).ran(&group.name));
-            let lack =
-                |node: &Name| Some((node.to_string(), lack_of(&view.register, &group.name, node)?.clause()));
+            let last_ran = standby
+                .as_ref()
+                .and_then(|node| Published::of(&view.register, node).ran(&group.name));
+            let lack = |node: &Name| {
+                Some((node.to_string(), lack_of(&view.register, &group.name, node)?.clause()))
+            };
             let standby_obstacles =
                 group.nodes.iter().filter(|node| *node != host).filter_map(lack).collect_map();
             assessments.push(Assessment {
@@ -277,14 +297,23 @@ impl Evidence<'_> {
         found.extend(of_standbys);
 
         found.extend(self.etcd_risks());
-        found
-            .extend([Some(host), standby].into_iter().flatten().find_map(|node| self.certificate_risk(node)));
+        found.extend(
+            [Some(host), standby]
+                .into_iter()
+                .flatten()
+                .find_map(|node| self.certificate_risk(node)),
+        );
         found
     }
 
-    /// Returns why `standby` would fail to take a group over from the `dead` nodes, although placement
-    /// chooses it, and what is not known about that.
-    pub(crate) fn takeover_obstacles(&self, group: &Name, standby: &Name, dead: &[Name]) -> Vec<Obstacle> {
+    /// Returns why `standby` would fail to take a group over from the `dead` nodes, although
+    /// placement chooses it, and what is not known about that.
+    pub(crate) fn takeover_obstacles(
+        &self,
+        group: &Name,
+        standby: &Name,
+        dead: &[Name],
+    ) -> Vec<Obstacle> {
         let node = || standby.clone();
         let published = Published::of(&self.view.register, standby);
         let mut found = Vec::from_iter(self.quorum_loss(dead));
@@ -292,13 +321,16 @@ impl Evidence<'_> {
         let register = &self.view.register;
         let owner = last_owner(register, group).map(|owner| Published::of(register, owner));
         let is_behind = owner.is_some_and(|owner| self_check::is_behind(published, group, owner));
-        let is_older = owner.is_some_and(|owner| self_check::ignores_usage(published, group, owner));
+        let is_older =
+            owner.is_some_and(|owner| self_check::ignores_usage(published, group, owner));
         match published.lacks(group) {
             _ if !published.exists() => found.push(Obstacle::OlderWoodward(node())),
             Some("") if is_older => found.push(Obstacle::OlderWoodward(node())),
             Some("") if is_behind => found.push(Obstacle::Unchecked(node())),
             None => found.push(Obstacle::Unchecked(node())),
-            Some(_) => found.extend(lack_of(register, group, standby).filter(|it| !it.is_for_job())),
+            Some(_) => {
+                found.extend(lack_of(register, group, standby).filter(|it| !it.is_for_job()))
+            }
         }
         if let Some(device) = self.view.register.lost_link(group, standby) {
             found.push(Obstacle::NoLink { node: node(), device: device.clone() });
@@ -321,7 +353,8 @@ impl Evidence<'_> {
         };
         if self.etcd.inventory.is_none() {
             found.push(Obstacle::Unchecked(self.view.me.clone()));
-        } else if let Some(unchecked) = dead.iter().chain([standby]).find(|node| !is_checked(node)) {
+        } else if let Some(unchecked) = dead.iter().chain([standby]).find(|node| !is_checked(node))
+        {
             found.push(Obstacle::Unchecked(unchecked.clone()));
         } else if let Some(reached) = published.reached()
             && found.is_empty()
@@ -388,8 +421,8 @@ impl Evidence<'_> {
         self.etcd.inventory.as_ref().map_or(&[], |inventory| &inventory.voters)
     }
 
-    /// Returns whether a member runs on the host of `node`. An earlier woodward does not publish that, so
-    /// names count too.
+    /// Returns whether a member runs on the host of `node`. An earlier woodward does not publish
+    /// that, so names count too.
     fn is_hosted(&self, voter: &Voter, node: &Name) -> bool {
         let is_node = |name: &String| {
             let has_domain = |long: &str, short: &str| long.split('.').next() == Some(short);
@@ -400,7 +433,8 @@ impl Evidence<'_> {
         published.contains(&voter.id) || is_node(&voter.name) || voter.hosts.iter().any(is_node)
     }
 
-    /// Returns whether a member works. Other nodes vouch for a member that is not in this node's settings.
+    /// Returns whether a member works. Other nodes vouch for a member that is not in this node's
+    /// settings.
     fn is_up(&self, voter: &Voter) -> bool {
         let Contact { working, failing, .. } = &self.etcd.contact;
         let vouches = |(node, _): &(Name, Sight)| {
@@ -408,12 +442,14 @@ impl Evidence<'_> {
             *node != self.view.me && self.is_alive(node) && reached().contains(&voter.id)
         };
 
-        working.contains(&voter.id) || !failing.contains(&voter.id) && self.view.seen.iter().any(vouches)
+        working.contains(&voter.id)
+            || !failing.contains(&voter.id) && self.view.seen.iter().any(vouches)
     }
 
     fn surviving_members<'s>(&'s self, dead: &'s [Name]) -> impl Iterator<Item = &'s Voter> {
-        let survives =
-            |voter: &&Voter| self.is_up(voter) && !dead.iter().any(|node| self.is_hosted(voter, node));
+        let survives = |voter: &&Voter| {
+            self.is_up(voter) && !dead.iter().any(|node| self.is_hosted(voter, node))
+        };
         self.voters().iter().filter(survives)
     }
 
@@ -442,8 +478,10 @@ impl Evidence<'_> {
             return None;
         }
 
-        let (down, absences): (Vec<String>, Vec<Option<Obstacle>>) = self.members_down().into_iter().unzip();
-        let cause = absences.into_iter().collect::<Option<Vec<Obstacle>>>().and_then(|mut all| all.pop());
+        let (down, absences): (Vec<String>, Vec<Option<Obstacle>>) =
+            self.members_down().into_iter().unzip();
+        let cause =
+            absences.into_iter().collect::<Option<Vec<Obstacle>>>().and_then(|mut all| all.pop());
         Some(Obstacle::NoQuorum { left, all, down, cause: cause.map(Box::new) })
     }
 
@@ -451,7 +489,8 @@ impl Evidence<'_> {
     pub(super) fn etcd_risks(&self) -> Vec<Obstacle> {
         let Some(inventory) = &self.etcd.inventory else { return Vec::new() };
         let mut usages = inventory.usage.iter();
-        let full = usages.find(|usage| u128::from(usage.size) * 100 >= u128::from(usage.quota) * NEARLY_FULL);
+        let full = usages
+            .find(|usage| u128::from(usage.size) * 100 >= u128::from(usage.quota) * NEARLY_FULL);
 
         let separate = inventory.disagreeing.clone().map(Obstacle::Separate);
         separate.into_iter().chain(full.cloned().map(Obstacle::NearlyFull)).collect()

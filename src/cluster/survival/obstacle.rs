@@ -1,4 +1,5 @@
-//! The reasons why a failover group would not survive the loss of its host, and what to do about each.
+//! The reasons why a failover group would not survive the loss of its host, and what to do about
+//! each.
 
 use woodward_engine::cluster::Name;
 
@@ -78,7 +79,8 @@ pub(crate) enum Obstacle {
     NoMemberLeft(Name),
 
     // Faults of etcd.
-    /// Only `left` of `all` members would remain. `cause` is the absence of a node that explains those `down`.
+    /// Only `left` of `all` members would remain. `cause` is the absence of a node that explains
+    /// those `down`.
     NoQuorum {
         left: usize,
         all: usize,
@@ -110,7 +112,10 @@ impl Obstacle {
     pub(crate) fn is_doubt(&self) -> bool {
         matches!(
             self,
-            Obstacle::CutOff(_) | Obstacle::Overdue(_) | Obstacle::Unchecked(_) | Obstacle::OlderWoodward(_)
+            Obstacle::CutOff(_)
+                | Obstacle::Overdue(_)
+                | Obstacle::Unchecked(_)
+                | Obstacle::OlderWoodward(_)
         )
     }
 
@@ -120,8 +125,13 @@ impl Obstacle {
 
     pub(super) fn is_planned(&self) -> bool {
         match self {
-            Obstacle::Suspended { .. } | Obstacle::Alone | Obstacle::Drained(_) | Obstacle::Left(_) => true,
-            Obstacle::NoQuorum { cause, .. } => cause.as_ref().is_some_and(|cause| cause.is_planned()),
+            Obstacle::Suspended { .. }
+            | Obstacle::Alone
+            | Obstacle::Drained(_)
+            | Obstacle::Left(_) => true,
+            Obstacle::NoQuorum { cause, .. } => {
+                cause.as_ref().is_some_and(|cause| cause.is_planned())
+            }
             _ => false,
         }
     }
@@ -135,32 +145,45 @@ impl Obstacle {
             Obstacle::Drained(node) => format!("{node} is drained"),
             Obstacle::Left(node) => format!("{node} is not in the cluster"),
             Obstacle::Dead(node) => format!("{node} is dead"),
-            Obstacle::Ineligible { node, group, why, .. } => format!("{node} cannot take {group} ({why})"),
+            Obstacle::Ineligible { node, group, why, .. } => {
+                format!("{node} cannot take {group} ({why})")
+            }
             Obstacle::OtherRelease { standby, .. } => format!("{standby} has a different release"),
-            Obstacle::Deploying(node) => format!("the releases differ while a deploy is under way on {node}"),
+            Obstacle::Deploying(node) => {
+                format!("the releases differ while a deploy is under way on {node}")
+            }
             Obstacle::FailedRelease { node, other, .. } => {
                 format!("the release on {node} has failed, and {other} has a different release")
             }
             Obstacle::Lacks { node, group, what } => format!("{node} cannot start {group}: {what}"),
-            Obstacle::JobLacks { node, group, what } => format!("{node} cannot run a job of {group}: {what}"),
+            Obstacle::JobLacks { node, group, what } => {
+                format!("{node} cannot run a job of {group}: {what}")
+            }
             Obstacle::DiskMounted { node, group, point, is_stale } => {
                 let stale = if *is_stale { ", and that mount is stale" } else { "" };
-                format!("{node} has the disk of {group}: {point} is mounted on this standby too{stale}")
+                format!(
+                    "{node} has the disk of {group}: {point} is mounted on this standby too{stale}"
+                )
             }
             Obstacle::NoData { node, group, what } => {
                 format!("{node} would start {group} without its data: {what}")
             }
             Obstacle::NoLink { node, device } => format!("{node} has no link on {device}"),
-            Obstacle::CannotFence { node, victim, why } => format!("{node} cannot fence {victim}: {why}"),
+            Obstacle::CannotFence { node, victim, why } => {
+                format!("{node} cannot fence {victim}: {why}")
+            }
             Obstacle::NoMemberLeft(node) => {
                 format!("{node} can use none of the etcd members that would remain")
             }
             Obstacle::NoQuorum { left, all, down, .. } => {
-                let quorum = format!("etcd would lose its quorum, with {left} of {all} members left");
+                let quorum =
+                    format!("etcd would lose its quorum, with {left} of {all} members left");
                 if down.is_empty() { quorum } else { format!("{}, so {quorum}", unusable(down)) }
             }
             Obstacle::MembersDown(down) => unusable(down),
-            Obstacle::Separate([one, other]) => format!("{one} and {other} list different etcd members"),
+            Obstacle::Separate([one, other]) => {
+                format!("{one} and {other} list different etcd members")
+            }
             Obstacle::NearlyFull(Usage { member, size, quota }) => {
                 let percent = u128::from(*size) * 100 / u128::from(*quota).max(1);
                 format!(
@@ -168,7 +191,9 @@ impl Obstacle {
                     show_size(*quota)
                 )
             }
-            Obstacle::Certificate { node, warning } => format!("{warning}, and {node} needs it for etcd"),
+            Obstacle::Certificate { node, warning } => {
+                format!("{warning}, and {node} needs it for etcd")
+            }
             Obstacle::CutOff(node) => format!("{node} has no contact with etcd"),
             Obstacle::Overdue(node) => format!("{node} has missed its last heartbeats"),
             Obstacle::Unchecked(node) => format!("{node} has not finished its checks"),

@@ -1,4 +1,5 @@
-//! What a node has found out about itself. The engine's `Check` is the form in which it publishes that.
+//! What a node has found out about itself. The engine's `Check` is the form in which it publishes
+//! that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,8 @@ use crate::util::values::fnv1a;
 /// The results of this node's checks for one group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::cluster) struct GroupCheck {
-    /// What this host lacks, once the current tree has been checked. The text is empty if it lacks nothing.
+    /// What this host lacks, once the current tree has been checked. The text is empty if it lacks
+    /// nothing.
     pub lacks: Option<String>,
     /// Whether it lacks only the data, so that the group would start.
     pub starts_empty: bool,
@@ -21,7 +23,8 @@ pub(in crate::cluster) struct GroupCheck {
     pub unmounted: Option<String>,
     /// A mount point that does not respond, while a service of the group is failing on this node.
     pub hung: Option<String>,
-    /// The part of `lacks` that rules out a planned move: a file system that is not mounted, or that hangs.
+    /// The part of `lacks` that rules out a planned move: a file system that is not mounted, or
+    /// that hangs.
     pub storage: Option<String>,
     /// What only scheduled jobs lack. It has no effect on where the group runs.
     pub jobs: Option<String>,
@@ -72,7 +75,8 @@ impl SelfCheck {
         for (group, check) in &self.groups {
             checks.extend(check.lacks.as_deref().map(|what| Check::Lacks { group, what }));
             checks.extend(check.usage.as_deref().map(|json| Check::Usage { group, json }));
-            checks.extend(check.unmounted.as_deref().map(|point| Check::Unmounted { group, point }));
+            checks
+                .extend(check.unmounted.as_deref().map(|point| Check::Unmounted { group, point }));
             checks.extend(check.hung.as_deref().map(|point| Check::Hung { group, point }));
             checks.extend(check.storage.as_deref().map(|what| Check::Storage { group, what }));
             checks.extend(check.jobs.as_deref().map(|what| Check::JobsLack { group, what }));

@@ -1,4 +1,5 @@
-//! Tests the verdict for a pair `a` and `b` with three etcd members, in which `a` runs the group `g`.
+//! Tests the verdict for a pair `a` and `b` with three etcd members, in which `a` runs the group
+//! `g`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,8 +30,11 @@ fn fit(hosted: u64) -> SelfCheck {
 }
 
 fn lacking(what: &str, usage: Option<&str>) -> BTreeMap<Name, GroupCheck> {
-    let check =
-        GroupCheck { lacks: Some(what.to_owned()), usage: usage.map(str::to_owned), ..GroupCheck::default() };
+    let check = GroupCheck {
+        lacks: Some(what.to_owned()),
+        usage: usage.map(str::to_owned),
+        ..GroupCheck::default()
+    };
     BTreeMap::from([("g".into(), check)])
 }
 
@@ -60,14 +64,16 @@ impl Site {
             seen: vec![("a".into(), ALIVE), ("b".into(), ALIVE)],
         };
 
-        let voters = [1, 2, 3].map(|id| Voter { id, name: format!("m{id}"), ..Voter::default() }).into();
+        let voters =
+            [1, 2, 3].map(|id| Voter { id, name: format!("m{id}"), ..Voter::default() }).into();
         let etcd = EtcdState {
             inventory: Some(Arc::new(Inventory { voters, ..Inventory::default() })),
             contact: Contact { working: BTreeSet::from([1, 2, 3]), ..Contact::default() },
             is_cut_off: false,
         };
 
-        let site = Site { view, etcd }.publishing("a", fit(1).entries()).publishing("b", fit(2).entries());
+        let site =
+            Site { view, etcd }.publishing("a", fit(1).entries()).publishing("b", fit(2).entries());
         site.assigned(None, Why::First)
     }
 
@@ -78,8 +84,13 @@ impl Site {
     }
 
     fn assigned(self, from: Option<&str>, why: Why) -> Site {
-        let owner =
-            Owner { node: Some("a".into()), from: from.map(Name::from), why, by: "a".into(), since: 0 };
+        let owner = Owner {
+            node: Some("a".into()),
+            from: from.map(Name::from),
+            why,
+            by: "a".into(),
+            since: 0,
+        };
         self.with(Key::Owner("g".into()), Value::Owner(owner))
     }
 
@@ -138,7 +149,8 @@ impl Site {
 fn alerts(problems: &ClusterProblems) -> String {
     let faults = problems.survey().faults;
     let own = faults.iter().filter(|fault| !fault.cluster.as_ref().unwrap().is_delegated);
-    let describe = |fault: &Finding| format!("{} {}", fault.kind, fault.opens_after.unwrap() / 1000);
+    let describe =
+        |fault: &Finding| format!("{} {}", fault.kind, fault.opens_after.unwrap() / 1000);
 
     own.map(describe).collect::<Vec<_>>().join(", ")
 }
@@ -197,7 +209,8 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
             "failover_unavailable 900",
         ),
         (
-            site().publishing("a", SelfCheck { groups: lacking("", Some("{}")), ..fit(1) }.entries()),
+            site()
+                .publishing("a", SelfCheck { groups: lacking("", Some("{}")), ..fit(1) }.entries()),
             "Unknown: b has not finished its checks",
             "failover_unavailable 900",
         ),
@@ -206,7 +219,11 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
                 .publishing("a", SelfCheck { groups: lacking("", Some("{}")), ..fit(1) }.entries())
                 .publishing(
                     "b",
-                    fit(2).entries().into_iter().filter(|(name, _)| !name.contains("basis")).collect(),
+                    fit(2)
+                        .entries()
+                        .into_iter()
+                        .filter(|(name, _)| !name.contains("basis"))
+                        .collect(),
                 ),
             "Unknown: b runs an older woodward, which does not make all checks",
             "failover_unavailable 900",
@@ -241,7 +258,12 @@ fn a_release_that_has_failed_or_is_being_deployed_is_not_to_be_spread() {
     let versions = |hosted: u64, number: u64, record: TrackRecord| {
         let mut release = Release::default();
         (release.files, release.deployed) = (number, number);
-        fit(hosted).entries().into_iter().chain([release.entry("g")]).chain(record.entries("g")).collect()
+        fit(hosted)
+            .entries()
+            .into_iter()
+            .chain([release.entry("g")])
+            .chain(record.entries("g"))
+            .collect()
     };
     let fine = TrackRecord::default();
     let failed = TrackRecord { has_failed: true, ..fine };
@@ -255,7 +277,9 @@ fn a_release_that_has_failed_or_is_being_deployed_is_not_to_be_spread() {
         ((1, fine), (2, failed), "rollback g -H b", "node_outdated 15"),
         ((2, deploying), (1, fine), "Wait for the deploy", ""),
     ] {
-        let site = Site::new().publishing("a", versions(1, a.0, a.1)).publishing("b", versions(2, b.0, b.1));
+        let site = Site::new()
+            .publishing("a", versions(1, a.0, a.1))
+            .publishing("b", versions(2, b.0, b.1));
         let survival = Evidence { view: &site.view, etcd: &site.etcd }.assess()[0].survival();
         assert!(survival.advice.as_ref().unwrap().contains(advice), "{survival:?}");
         assert_eq!(site.alerts(), alerts);
@@ -276,7 +300,10 @@ fn a_fault_is_announced_by_one_node_and_a_death_once() {
 
     let taken_over = Site::new().assigned(Some("b"), Why::Dead { silent: 3000, fenced: None });
     let taken_over = taken_over.seeing(Sight::Fenced).without_member(2);
-    assert_eq!((taken_over.verdict().as_str(), taken_over.alerts().as_str()), ("No: b is dead", ""));
+    assert_eq!(
+        (taken_over.verdict().as_str(), taken_over.alerts().as_str()),
+        ("No: b is dead", "")
+    );
 
     // The node has come back since, so this is another death.
     assert_eq!(taken_over.standby(fit(2)).alerts(), "node_dead 15");
@@ -284,7 +311,9 @@ fn a_fault_is_announced_by_one_node_and_a_death_once() {
 
 #[test]
 fn an_isolated_owner_sends_one_warning_and_waits_with_the_critical_alert() {
-    for (is_isolated, expected) in [(true, "group_broken 300"), (false, "group_broken 10, store_away 5")] {
+    for (is_isolated, expected) in
+        [(true, "group_broken 300"), (false, "group_broken 10, store_away 5")]
+    {
         let mut site = Site::new();
         let mut problems = ClusterProblems::new("a".into());
         site.show_to(&mut problems);

@@ -1,7 +1,8 @@
 //! What a group uses on the node that runs it, and how a standby differs from that.
 //!
-//! A tree file does not show whether a directory has a disk of its own, or whether a probed port belongs to the
-//! service. The active node sees both, and publishes them. Nothing is guessed from command lines.
+//! A tree file does not show whether a directory has a disk of its own, or whether a probed port
+//! belongs to the service. The active node sees both, and publishes them. Nothing is guessed from
+//! command lines.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -56,8 +57,9 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn read(trees: HashMap<String, bool>) -> Host {
         let namespace = fs::read_link("/proc/self/ns/net").unwrap_or_default();
-        let noauto =
-            fstab::mount_points().into_iter().filter(|point| point.is_noauto && !point.is_shareable());
+        let noauto = fstab::mount_points()
+            .into_iter()
+            .filter(|point| point.is_noauto && !point.is_shareable());
 
         Host {
             bare: BareMounts::read(),
@@ -87,11 +89,14 @@ fn address_of(worker: &WorkerPlan) -> Option<SocketAddr> {
     });
     let health = worker.health.as_ref().and_then(Health::probe);
 
-    sockets::Address::parse(&socket.or_else(|| worker.ready.iter().chain(health).find_map(probed_address))?)
-        .ok()
+    sockets::Address::parse(
+        &socket.or_else(|| worker.ready.iter().chain(health).find_map(probed_address))?,
+    )
+    .ok()
 }
 
-/// Remembers which listening sockets belong to a group, because finding that out reads all its descriptors.
+/// Remembers which listening sockets belong to a group, because finding that out reads all its
+/// descriptors.
 #[derive(Clone, Default)]
 pub(super) struct OwnSockets {
     known: Listeners,
@@ -102,8 +107,10 @@ impl OwnSockets {
     fn listens_on(&mut self, address: SocketAddr, cgroup: &TreeGroup, host: &Host) -> bool {
         let sockets = host.listeners.in_the_way_of(address);
         if !sockets.are_all_in(&self.known) {
-            *self =
-                OwnSockets { known: host.listeners.clone(), own: host.listeners.held_by(cgroup.processes()) };
+            *self = OwnSockets {
+                known: host.listeners.clone(),
+                own: host.listeners.held_by(cgroup.processes()),
+            };
         }
 
         !sockets.is_empty() && !self.own.in_the_way_of(address).is_empty()
@@ -126,9 +133,13 @@ impl Usage {
         for worker in workers {
             for directory in worker.awaited_directories() {
                 let mount = host.own_mount(directory).filter(|_| hang::stat(directory).is_ok());
-                let Some(mount) = mount.filter(|_| usage.directories.len() < MAX_ENTRIES) else { continue };
+                let Some(mount) = mount.filter(|_| usage.directories.len() < MAX_ENTRIES) else {
+                    continue;
+                };
                 usage.directories.insert(directory.display().to_string(), mount.is_writable());
-                usage.users.extend(worker.identity.user.as_ref().and_then(|it| Some((it.clone(), uid(it)?))));
+                usage.users.extend(
+                    worker.identity.user.as_ref().and_then(|it| Some((it.clone(), uid(it)?))),
+                );
             }
 
             if let Some(address) = address_of(worker).filter(|_| usage.ports.len() < MAX_ENTRIES)
@@ -138,7 +149,8 @@ impl Usage {
                 usage.network.clone_from(&host.network);
             }
 
-            let is_local = |path: &String| host.trees.get(ChildPath::new(path).tree()) == Some(&false);
+            let is_local =
+                |path: &String| host.trees.get(ChildPath::new(path).tree()) == Some(&false);
             usage.providers.extend(external::provider(worker).filter(is_local));
         }
 
@@ -150,13 +162,16 @@ impl Usage {
         self.directories.contains_key(&directory.display().to_string())
     }
 
-    /// Returns a clause if a directory has a mount of its own on the active node, and is missing on this host.
+    /// Returns a clause if a directory has a mount of its own on the active node, and is missing on
+    /// this host.
     pub(super) fn check_data(&self, directory: &Path) -> Option<String> {
         let name = directory.display().to_string();
         let is_missing = self.has_mounted(directory)
             && hang::stat(directory).is_err_and(|error| error.kind() == ErrorKind::NotFound);
 
-        is_missing.then(|| format!("the directory {name} is missing, and is on a mount on the active node"))
+        is_missing.then(|| {
+            format!("the directory {name} is missing, and is on a mount on the active node")
+        })
     }
 
     /// Returns a clause if a service could not use such a directory on this host.
@@ -178,7 +193,10 @@ impl Usage {
 
         let is_written = worker.working_directory.as_deref() != Some(directory)
             || worker.directories.iter().any(|listed| listed == directory);
-        if is_written && is_writable_there && host.own_mount(directory).is_some_and(|it| !it.is_writable()) {
+        if is_written
+            && is_writable_there
+            && host.own_mount(directory).is_some_and(|it| !it.is_writable())
+        {
             return Some(format!("the file system of {name} is read-only"));
         }
 
@@ -192,7 +210,8 @@ impl Usage {
         let user = worker.identity.user.as_ref()?;
         let (there, here) = (*self.users.get(user)?, uid(user)?);
 
-        (there != here).then(|| format!("the user {user} has the ID {here}, but {there} on the active node"))
+        (there != here)
+            .then(|| format!("the user {user} has the ID {here}, but {there} on the active node"))
     }
 
     /// Returns a clause if a service could not listen on its port here, or would lose its provider.
@@ -200,8 +219,9 @@ impl Usage {
         if let Some(provider) = external::provider(worker) {
             let is_lost = self.providers.contains(&provider)
                 && !host.trees.contains_key(ChildPath::new(&provider).tree());
-            return is_lost
-                .then(|| format!("the provider {provider} runs on the active node, and does not fail over"));
+            return is_lost.then(|| {
+                format!("the provider {provider} runs on the active node, and does not fail over")
+            });
         }
 
         let (port, address) = (*self.ports.get(&worker.path)?, address_of(worker)?);
@@ -235,7 +255,10 @@ mod tests {
         let expected = format!("the port {} of g/a is in use", address.port());
         assert_eq!(elsewhere.check_network(&worker, &host), Some(expected));
         assert_eq!(Usage::default().check_network(&worker, &host), None);
-        assert_eq!(Usage { network: host.network.clone(), ..elsewhere }.check_network(&worker, &host), None);
+        assert_eq!(
+            Usage { network: host.network.clone(), ..elsewhere }.check_network(&worker, &host),
+            None
+        );
     }
 
     #[test]
@@ -257,15 +280,30 @@ mod tests {
         };
 
         assert_eq!(usage.check_directory(&worker, &share, &host("rw")), None);
-        assert!(usage.check_directory(&worker, &share, &host("ro")).unwrap().ends_with("is read-only"));
+        assert!(
+            usage.check_directory(&worker, &share, &host("ro")).unwrap().ends_with("is read-only")
+        );
         worker.identity.user = Some("nobody".to_owned());
         assert!(
-            usage.check_directory(&worker, &share, &host("rw")).unwrap().contains("but 7 on the active node")
+            usage
+                .check_directory(&worker, &share, &host("rw"))
+                .unwrap()
+                .contains("but 7 on the active node")
         );
 
-        worker.external =
-            Some(Box::new(external::External { provider: Some("p/db".into()), ..Default::default() }));
-        assert!(usage.check_network(&worker, &host("rw")).unwrap().contains("p/db runs on the active node"));
-        assert_eq!(usage.check_network(&worker, &Host::read(HashMap::from([("p".into(), false)]))), None);
+        worker.external = Some(Box::new(external::External {
+            provider: Some("p/db".into()),
+            ..Default::default()
+        }));
+        assert!(
+            usage
+                .check_network(&worker, &host("rw"))
+                .unwrap()
+                .contains("p/db runs on the active node")
+        );
+        assert_eq!(
+            usage.check_network(&worker, &Host::read(HashMap::from([("p".into(), false)]))),
+            None
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Carries out the engine's effects. Slow work runs in the background, and its result is another input event.
+//! Carries out the engine's effects. Slow work runs in the background, and its result is another
+//! input event.
 
 use std::time::Duration;
 
@@ -54,8 +55,12 @@ impl Task {
             Effect::Start { group, epoch, term } => {
                 self.send_to_runner(&group, RunnerMessage::Start { epoch, term })
             }
-            Effect::Keep { group, epoch } => self.send_to_runner(&group, RunnerMessage::Keep { epoch }),
-            Effect::Stop { group, epoch } => self.send_to_runner(&group, RunnerMessage::Stop { epoch }),
+            Effect::Keep { group, epoch } => {
+                self.send_to_runner(&group, RunnerMessage::Keep { epoch })
+            }
+            Effect::Stop { group, epoch } => {
+                self.send_to_runner(&group, RunnerMessage::Stop { epoch })
+            }
             Effect::Probe { group } => self.probe(group),
             Effect::Prepare { group, epoch } => self.run_before_move(group, epoch),
             Effect::Fence { node, groups } => self.fence(node, &groups),
@@ -64,12 +69,15 @@ impl Task {
                     self.requesters.insert(id, Requester::Leave(answer));
                 }
                 // The caller may have gone away.
-                Some(Requester::Client(answer) | Requester::Leave(answer)) => drop(answer.send(result)),
+                Some(Requester::Client(answer) | Requester::Leave(answer)) => {
+                    drop(answer.send(result))
+                }
                 Some(Requester::Internal) | None => {}
             },
             Effect::Left => self.has_left = true,
             Effect::Fact(fact) => {
-                // The engine has discarded its copy, and other writers may make etcd's revision catch up.
+                // The engine has discarded its copy, and other writers may make etcd's revision
+                // catch up.
                 if matches!(fact, Fact::StoreOlder { .. }) {
                     self.memory.remind(&mut self.cluster);
                 }
@@ -87,11 +95,13 @@ impl Task {
     fn probe(&mut self, group: Name) {
         let plans = self.dispatcher.plan_headers();
         let own = failovers(&plans).find(|failover| failover.group.name == group);
-        let probe: Vec<Vec<String>> = own.and_then(|failover| failover.probe.clone()).into_iter().collect();
+        let probe: Vec<Vec<String>> =
+            own.and_then(|failover| failover.probe.clone()).into_iter().collect();
         let os = self.os.clone();
         let name = format!("+probe-{group}");
         self.spawn_event(async move {
-            let result = command::run_all(&os, &name, &probe, PROBE_TIMEOUT).await.map_err(|(_, why)| why);
+            let result =
+                command::run_all(&os, &name, &probe, PROBE_TIMEOUT).await.map_err(|(_, why)| why);
             Event::Probed { group, result }
         });
     }
@@ -107,21 +117,31 @@ impl Task {
         self.handovers.insert(group.clone(), sender);
         let stop = self.cluster.view().register.wish(&group).map(|request| request.order.clone());
 
-        // The engine withdraws a cancelled move or stop, but it cannot tell a cancelled drain from a failed
-        // one.
+        // The engine withdraws a cancelled move or stop, but it cannot tell a cancelled drain from
+        // a failed one.
         let drained = matches!(why, Some(Why::Drained(_))).then(|| self.node.clone());
         let events = self.event_sender.clone();
         let undrain = move || {
             if let Some(node) = drained.clone() {
                 // The receiver is gone only when the daemon is exiting.
-                let _ = events.send(Event::Request { id: ReqId(0), request: Request::Undrain { node } });
+                let _ = events
+                    .send(Event::Request { id: ReqId(0), request: Request::Undrain { node } });
             }
         };
 
         self.spawn_event(async move {
             let result = match why {
                 Some(why) => {
-                    deferral::prepare(handles, group.to_string(), why, stop, commands, wanted, undrain).await
+                    deferral::prepare(
+                        handles,
+                        group.to_string(),
+                        why,
+                        stop,
+                        commands,
+                        wanted,
+                        undrain,
+                    )
+                    .await
                 }
                 None => Err("it is no longer needed".to_owned()),
             };
@@ -167,10 +187,11 @@ impl Task {
         let _ = self.event_sender.send(event);
     }
 
-    /// Reads the cluster state in the background, retrying until it succeeds. A watch starts from the result.
+    /// Reads the cluster state in the background, retrying until it succeeds. A watch starts from
+    /// the result.
     ///
-    /// The engine repeats its request until it has a snapshot, so this does not start a second read while one
-    /// is in progress.
+    /// The engine repeats its request until it has a snapshot, so this does not start a second read
+    /// while one is in progress.
     fn read_cluster_state(&mut self) {
         self.watch.close();
         if std::mem::replace(&mut self.read_in_progress, true) {

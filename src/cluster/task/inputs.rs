@@ -1,4 +1,5 @@
-//! Turns the messages of etcd, the keeper, the dispatcher and clients into the engine's input events.
+//! Turns the messages of etcd, the keeper, the dispatcher and clients into the engine's input
+//! events.
 
 use woodward_engine::ReqId;
 use woodward_engine::cluster::failsafe::Status;
@@ -29,9 +30,10 @@ impl Task {
             let is_leaving =
                 self.requesters.values().any(|requester| matches!(requester, Requester::Leave(_)));
             let failover = plan.and_then(|plan| plan.failover.as_ref());
-            if is_leaving && failover.is_some_and(|failover| failover.group.fencing != Fencing::None) {
-                let text =
-                    "warning: its cleanup has failed, so the node that takes over will power off this host";
+            if is_leaving
+                && failover.is_some_and(|failover| failover.group.fencing != Fencing::None)
+            {
+                let text = "warning: its cleanup has failed, so the node that takes over will power off this host";
                 self.record.note(group, 0, "hook_failed", text.to_owned());
             }
         }
@@ -39,21 +41,25 @@ impl Task {
         self.handle_event(event);
     }
 
-    /// Passes on to the engine what a group has left on this host, and returns the hook that has failed.
+    /// Passes on to the engine what a group has left on this host, and returns the hook that has
+    /// failed.
     pub(super) fn read_cleanup(&mut self, group: &Name) -> Option<String> {
         let current = std::cell::LazyCell::new(|| self.dispatcher.plan_of(group));
         let is_obsolete = |path: &str, hook: usize| {
             let Some(plan) = &*current else { return false };
             let planned = ChildPath::new(path).planned();
-            let exists =
-                plan.workers.iter().any(|worker| worker.path == planned && hook < worker.after_stop.len());
+            let exists = plan
+                .workers
+                .iter()
+                .any(|worker| worker.path == planned && hook < worker.after_stop.len());
             !exists && !uses_undeclared_disk(&plan.workers)
         };
-        let failure = failed_hooks::failure(&self.runner_context.run, group, is_obsolete).map(|why| {
-            let plans = self.dispatcher.plan_headers();
-            let plan = plans.iter().find(|plan| *plan.tree.id == **group);
-            crate::util::secrets::hide(plan.map_or(&[][..], |plan| &plan.secrets[..]), &why)
-        });
+        let failure =
+            failed_hooks::failure(&self.runner_context.run, group, is_obsolete).map(|why| {
+                let plans = self.dispatcher.plan_headers();
+                let plan = plans.iter().find(|plan| *plan.tree.id == **group);
+                crate::util::secrets::hide(plan.map_or(&[][..], |plan| &plan.secrets[..]), &why)
+            });
 
         let is_pending = self.runner_context.unfinished.locked().contains(group);
         self.cluster.set_cleanup(group, is_pending, failure.clone());
@@ -74,12 +80,16 @@ impl Task {
     pub(super) fn handle_watch(&mut self, event: Event) {
         let read_at = if let Event::Read { revision, .. } = event { Some(revision) } else { None };
         let changes_state = match &event {
-            Event::Changed { changes, .. } => changes.iter().any(|(key, _)| matches!(key, Key::State(_))),
+            Event::Changed { changes, .. } => {
+                changes.iter().any(|(key, _)| matches!(key, Key::State(_)))
+            }
             _ => true,
         };
         let is_heartbeat = matches!(&event, Event::Changed { changes, .. } if changes.iter().all(|(key, _)| matches!(key, Key::Beat(_))));
         let changes_owner = match &event {
-            Event::Changed { changes, .. } => changes.iter().any(|(key, _)| matches!(key, Key::Owner(_))),
+            Event::Changed { changes, .. } => {
+                changes.iter().any(|(key, _)| matches!(key, Key::Owner(_)))
+            }
             _ => true,
         };
         self.handle_event(event);
@@ -93,7 +103,8 @@ impl Task {
             self.inspector.check_again();
         }
 
-        // The engine may have asked for another read at once, and the watch then starts from that one.
+        // The engine may have asked for another read at once, and the watch then starts from that
+        // one.
         if let Some(revision) = read_at.filter(|_| !self.read_in_progress) {
             self.watch.continue_from(revision, &mut self.cluster);
         }
@@ -126,8 +137,8 @@ impl Task {
         }
     }
 
-    /// Restores the addresses and the gate after the kernel has refused a renewal, which means that another
-    /// program has removed them.
+    /// Restores the addresses and the gate after the kernel has refused a renewal, which means that
+    /// another program has removed them.
     fn repair_network(&self, refused: Refusal) {
         let Refusal { messages, errno } = refused;
         let why = std::io::Error::from_raw_os_error(errno);
@@ -135,7 +146,9 @@ impl Task {
         let text = match self.network.restore_gate() {
             Ok(false) => return,
             Ok(true) => {
-                format!("{messages} parts of the nftables gate were missing ({why}) and have been restored")
+                format!(
+                    "{messages} parts of the nftables gate were missing ({why}) and have been restored"
+                )
             }
             Err(error) => {
                 format!(
@@ -190,7 +203,8 @@ impl Task {
     fn add_runners(&mut self, config: &Config) {
         for group in &config.groups {
             if !self.runners.contains_key(&group.name) {
-                let (runner, sender) = GroupRunner::launch(&group.name, self.runner_context.clone(), None);
+                let (runner, sender) =
+                    GroupRunner::launch(&group.name, self.runner_context.clone(), None);
                 self.jobs.spawn(boxed(runner));
                 self.runners.insert(group.name.clone(), sender);
             }
@@ -210,9 +224,12 @@ impl Task {
         self.submit_request(request, asked);
     }
 
-    /// Records which groups stop because this node is leaving. A signal has no client that could be warned.
+    /// Records which groups stop because this node is leaving. A signal has no client that could be
+    /// warned.
     fn warn_of_stopped_groups(&self) {
-        for (group, _) in self.cluster.failsafe_status().iter().filter(|(_, it)| *it == Status::Active) {
+        for (group, _) in
+            self.cluster.failsafe_status().iter().filter(|(_, it)| *it == Status::Active)
+        {
             let text = format!(
                 "this shutdown stops {group}, which runs in failsafe mode; it stays down until one of its nodes reaches etcd"
             );

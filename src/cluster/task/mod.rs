@@ -7,12 +7,12 @@
 //! 3. Carries out the effects.
 //! 4. Publishes the new view.
 //!
-//! A turn never awaits. Transactions, reads and commands run as separate futures, so that nothing delays a
-//! heartbeat. Timers have the lowest priority: all pending input is handled before a node is found to be
-//! silent.
+//! A turn never awaits. Transactions, reads and commands run as separate futures, so that nothing
+//! delays a heartbeat. Timers have the lowest priority: all pending input is handled before a node
+//! is found to be silent.
 //!
-//! [`setup`] builds the loop, [`inputs`] translates what it receives, and [`effects`] performs step 3.
-//! [`trials`] has the services of a group judged after its start.
+//! [`setup`] builds the loop, [`inputs`] translates what it receives, and [`effects`] performs step
+//! 3. [`trials`] has the services of a group judged after its start.
 
 mod effects;
 mod inputs;
@@ -122,7 +122,8 @@ pub(super) struct Task {
     lease_events: UnboundedReceiver<LeaseEvent>,
     news: UnboundedReceiver<News>,
     requesters: HashMap<ReqId, Requester>,
-    /// The groups whose handover is being prepared. Dropping the sender ends a wait for busy services.
+    /// The groups whose handover is being prepared. Dropping the sender ends a wait for busy
+    /// services.
     handovers: HashMap<Name, oneshot::Sender<()>>,
     last_request: u64,
     view: Arc<ArcSwap<View>>,
@@ -208,7 +209,8 @@ impl Task {
             }
         }
 
-        // The daemon exits as soon as it has the response, which would kill hooks that are still running.
+        // The daemon exits as soon as it has the response, which would kill hooks that are still
+        // running.
         let _idle = self.late_hooks_lock.write().await;
         for (_, asked) in self.requesters.drain() {
             if let Requester::Leave(answer) = asked {
@@ -218,7 +220,8 @@ impl Task {
         }
     }
 
-    /// Starts the checks of the disks. Until their first result, any group with a cleanup may have a disk here.
+    /// Starts the checks of the disks. Until their first result, any group with a cleanup may have
+    /// a disk here.
     fn watch_disks(&mut self) -> UnboundedReceiver<disks::Reports> {
         for plan in self.dispatcher.plans() {
             if plan.workers.iter().any(|worker| worker.cleanup_commands().next().is_some()) {
@@ -263,7 +266,12 @@ impl Task {
         self.saved.set_failsafe(self.cluster.saved_failsafe());
         self.stops.set(self.cluster.unstored_stops());
         self.ended_term.set(self.cluster.ended_term());
-        self.saved.write(self.dispatcher.durable(), self.keeper, self.cluster.saved(), self.cluster.timing());
+        self.saved.write(
+            self.dispatcher.durable(),
+            self.keeper,
+            self.cluster.saved(),
+            self.cluster.timing(),
+        );
         let has_events = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
         effects.drain(..).for_each(|effect| self.carry_out(effect));
         self.effects = effects;
@@ -282,15 +290,19 @@ impl Task {
         }
     }
 
-    /// Returns the engine's configuration for the current trees, with their releases and this node's checks.
+    /// Returns the engine's configuration for the current trees, with their releases and this
+    /// node's checks.
     fn current_config(&mut self) -> Config {
-        let mut config = config(&self.node, &self.dispatcher.plan_headers(), self.after, &self.settings);
+        let mut config =
+            config(&self.node, &self.dispatcher.plan_headers(), self.after, &self.settings);
         let view = self.view.load_full();
         for group in &config.groups {
-            let Some(mut release) = self.releases.of(&self.dispatcher, &group.name, &self.node) else {
+            let Some(mut release) = self.releases.of(&self.dispatcher, &group.name, &self.node)
+            else {
                 continue;
             };
-            release.deployed = self.memory.order_deploy(&group.name, release.deployed, &view.register);
+            release.deployed =
+                self.memory.order_deploy(&group.name, release.deployed, &view.register);
             config.versions.push(release.entry(&group.name));
 
             if let Some(deployment) = Deployment::of(&self.dispatcher, &group.name) {
@@ -314,8 +326,9 @@ impl Task {
 
     fn report_lasting_silences(&mut self) {
         let wait = self.cluster.timing().wait;
-        for death in
-            self.deaths.take_due(clock::lasting(), wait, |node| explains_silence(&self.cluster, node))
+        for death in self
+            .deaths
+            .take_due(clock::lasting(), wait, |node| explains_silence(&self.cluster, node))
         {
             self.report(&death);
             self.record.keep();
@@ -327,7 +340,8 @@ impl Task {
         self.record_fact(fact);
 
         let is_new_owner = matches!(fact, Fact::Given { to: Some(to), .. } if *to == self.node);
-        let change = is_new_owner.then(|| ReleaseChange::of(fact, &self.cluster.view().register)).flatten();
+        let change =
+            is_new_owner.then(|| ReleaseChange::of(fact, &self.cluster.view().register)).flatten();
         match change {
             Some(change) => {
                 self.record.fact(change.event(clock::wall()));
@@ -386,7 +400,8 @@ impl Task {
 
 /// Returns whether the heartbeats of `node` are missing because it or this node has lost etcd.
 fn explains_silence(cluster: &Cluster, node: &Name) -> bool {
-    let is_alive = |(name, sight): &(Name, Sight)| name == node && matches!(sight, Sight::Fresh { .. });
+    let is_alive =
+        |(name, sight): &(Name, Sight)| name == node && matches!(sight, Sight::Fresh { .. });
     cluster.is_cut_off() || cluster.informed_view().seen.iter().any(is_alive)
 }
 

@@ -38,8 +38,13 @@ impl Task {
         }
     }
 
-    /// Reports the stops among `before` that etcd never got, and that a takeover has now overridden.
-    pub(super) fn report_overridden_stops(&self, before: &BTreeMap<Name, Epoch>, register: &Register) {
+    /// Reports the stops among `before` that etcd never got, and that a takeover has now
+    /// overridden.
+    pub(super) fn report_overridden_stops(
+        &self,
+        before: &BTreeMap<Name, Epoch>,
+        register: &Register,
+    ) {
         for (group, stopped) in
             before.iter().filter(|(it, _)| !self.cluster.unstored_stops().contains_key(*it))
         {

@@ -35,9 +35,15 @@ use crate::runtime::Handle;
 use crate::runtime::changes::release::Releases;
 use crate::util::task::boxed;
 
-/// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use that
-/// daemon's timing, which is `recorded` if it saved that too.
-fn resume(config: Config, saved: Saved, recorded: Option<Timing>, lease: &Lease, now: Time) -> Cluster {
+/// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use
+/// that daemon's timing, which is `recorded` if it saved that too.
+fn resume(
+    config: Config,
+    saved: Saved,
+    recorded: Option<Timing>,
+    lease: &Lease,
+    now: Time,
+) -> Cluster {
     let cautious = || cautious_timing(config.timing, saved.deadline.since(now));
     let timing = recorded.or_else(|| config.lasting.then(cautious)).unwrap_or(config.timing);
     lease.resume(recorded.unwrap_or(config.timing).hold);
@@ -57,7 +63,8 @@ impl Task {
     ) -> (Task, Arc<ArcSwap<View>>) {
         let now = clock::lasting();
         let lasting = prepared.lease.found().is_some_and(|found| found.means.lengthens);
-        let Prepared { node, os, lease, run, after, settings, saved, file, network, news, .. } = prepared;
+        let Prepared { node, os, lease, run, after, settings, saved, file, network, news, .. } =
+            prepared;
         let config = Config { lasting, ..config(&node, &prepared.plans, after, &settings) };
 
         let notified = dispatcher.clone();
@@ -103,7 +110,8 @@ impl Task {
 
         let stops = StopsFile::open(&runner_context, cluster.saved().is_some());
         cluster.resume_stops(stops.get());
-        let memory = Memory::open(&runner_context, prepared.etcd.clone(), cluster.saved().is_some());
+        let memory =
+            Memory::open(&runner_context, prepared.etcd.clone(), cluster.saved().is_some());
         memory.remind(&mut cluster);
         memory.resume_mounts(&mut cluster);
         let ended_term = EndedTermFile::open(&runner_context, cluster.saved().is_some());

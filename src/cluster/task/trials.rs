@@ -1,5 +1,5 @@
-//! Has the services of a group judged after an operator has started or moved it, and passes the verdict to
-//! the engine, which returns a group that has failed.
+//! Has the services of a group judged after an operator has started or moved it, and passes the
+//! verdict to the engine, which returns a group that has failed.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -15,7 +15,8 @@ use crate::cluster::starts::{Start, Starts};
 use crate::runtime::verdict::{self, Goal, Judge, Proof, Retries};
 use crate::util::task::boxed;
 
-/// A tree that terminates has this long to report it, so that its own reason counts and not the judge's.
+/// A tree that terminates has this long to report it, so that its own reason counts and not the
+/// judge's.
 const GRACE: Duration = Duration::from_millis(500);
 
 pub(super) struct Trials {
@@ -59,7 +60,9 @@ impl Task {
             Fact::Starting { group, epoch } => self.cluster.begin_trial(group, *epoch),
             Fact::Active { group, epoch, .. } => self.judge_start(group, *epoch),
             Fact::Stopping { group, .. } | Fact::Down { group, .. } => self.trials.forget(group),
-            Fact::TermOver { groups, .. } => groups.iter().for_each(|group| self.trials.forget(group)),
+            Fact::TermOver { groups, .. } => {
+                groups.iter().for_each(|group| self.trials.forget(group))
+            }
             _ => {}
         }
     }
@@ -74,13 +77,21 @@ impl Task {
         let pending = Start { epoch: epoch.0, is_pending: true, failure: None };
         self.trials.starts.set(group, pending.clone());
 
-        let (dispatcher, sender, tree) = (self.dispatcher.clone(), self.trials.sender.clone(), group.clone());
+        let (dispatcher, sender, tree) =
+            (self.dispatcher.clone(), self.trials.sender.clone(), group.clone());
         let judge = self.jobs.spawn(boxed(async move {
-            let goal = Goal::all_up(&tree, dispatcher.uptimes(Proof::Uptime, &tree), Retries::WithinLimits);
+            let goal = Goal::all_up(
+                &tree,
+                dispatcher.uptimes(Proof::Uptime, &tree),
+                Retries::WithinLimits,
+            );
             let goal = Goal { excuses_decisions: true, grace: GRACE, ..goal };
             let mut judge = Judge::new(goal, verdict::Phase::CarriedOut);
-            let failure =
-                dispatcher.await_verdict(&mut judge, &tree).await.err().map(|unmet| unmet.history());
+            let failure = dispatcher
+                .await_verdict(&mut judge, &tree)
+                .await
+                .err()
+                .map(|unmet| unmet.history());
 
             // Sending fails only if the task has exited.
             let _ = sender.send((tree, Start { is_pending: false, failure, ..pending }));
@@ -93,21 +104,25 @@ impl Task {
             return;
         }
 
-        // A group that was no better on its previous node would otherwise make that node impossible to drain.
+        // A group that was no better on its previous node would otherwise make that node impossible
+        // to drain.
         let failure = start.failure.clone().filter(|_| !self.trials.troubled.contains(&group));
         self.cluster.end_trial(&group, Epoch(start.epoch), failure.map_or(Ok(()), Err));
         self.trials.starts.set(&group, start);
         self.handle_event(Event::Tick);
     }
 
-    /// Remembers which groups of other nodes are not healthy. Their notes are dropped when they stop.
+    /// Remembers which groups of other nodes are not healthy. Their notes are dropped when they
+    /// stop.
     pub(super) fn note_troubled_groups(&mut self) {
         let view = self.view.load();
 
         for group in view.groups.iter().map(|group| &group.name) {
             let Some((epoch, owner)) = view.register.owner(group) else { continue };
-            let is_active =
-                view.register.state(group).is_some_and(|it| it.epoch == epoch && it.phase == Phase::Active);
+            let is_active = view
+                .register
+                .state(group)
+                .is_some_and(|it| it.epoch == epoch && it.phase == Phase::Active);
             if !is_active || owner.node.as_ref() == Some(&view.me) {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Applies a change through the released [`DaemonApi`] alone, for programs that implement it themselves.
+//! Applies a change through the released [`DaemonApi`] alone, for programs that implement it
+//! themselves.
 
 use std::collections::HashMap;
 
@@ -10,7 +11,8 @@ use crate::runtime::changes::{Following, Outcome, Terms, Update};
 use crate::util::report::{Code, Failure};
 use crate::util::task::spawn;
 
-/// Passes a request to another implementation of the released [`DaemonApi`], which has no revisions.
+/// Passes a request to another implementation of the released [`DaemonApi`], which has no
+/// revisions.
 pub(super) async fn submit(
     daemon: &impl DaemonApi,
     operation: Operation,
@@ -20,7 +22,9 @@ pub(super) async fn submit(
     let facts = Some(daemon.follow_facts());
     let reloads = match operation {
         _ if !expect.is_empty() => return Err(Refused::Closed),
-        Operation::Wanted(Wanted::File(file, vars)) => daemon.apply(file, vars, dry, who.clone()).await?,
+        Operation::Wanted(Wanted::File(file, vars)) => {
+            daemon.apply(file, vars, dry, who.clone()).await?
+        }
         Operation::Wanted(wanted) => daemon.change(wanted, dry, who.clone()).await?,
         Operation::Remove(tree) => daemon.remove_tree(tree, dry, who.clone()).await?,
         _ => return Err(Refused::Closed),
@@ -44,9 +48,10 @@ pub(super) async fn submit(
             reloads.into_iter().filter_map(|reload| Some((reload.forecast.tree, reload.done?)))
         {
             let failure = match done.await {
-                Ok(Reply::Error(kind)) => {
-                    Some(Failure::new(Code::Failed, format!("cannot apply {tree}: {}", kind.clause())))
-                }
+                Ok(Reply::Error(kind)) => Some(Failure::new(
+                    Code::Failed,
+                    format!("cannot apply {tree}: {}", kind.clause()),
+                )),
                 Ok(_) => None,
                 Err(_) => Some(Failure::new(Code::TryAgain, Refused::Closed.to_string())),
             };

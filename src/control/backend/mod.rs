@@ -1,7 +1,8 @@
 //! The daemon as the handlers see it.
 //!
-//! [`DaemonApi`] is released, and other programs may implement it, so it cannot gain the operations of newer
-//! features. [`Backend`] contains it and adds them. It also defines what they mean for such a program.
+//! [`DaemonApi`] is released, and other programs may implement it, so it cannot gain the operations
+//! of newer features. [`Backend`] contains it and adds them. It also defines what they mean for
+//! such a program.
 
 #[cfg(feature = "full")]
 mod foreign_apply;
@@ -62,7 +63,8 @@ impl<H: DaemonApi> Backend<H> {
 
     /// Returns the runtime, for a feature that only woodward's own daemon has.
     pub(super) fn handle(&self) -> Result<Handle, Problem> {
-        let error = "cannot handle the request: the program that serves this socket does not support it";
+        let error =
+            "cannot handle the request: the program that serves this socket does not support it";
         self.runtime.clone().ok_or_else(|| Problem::with_code(Code::Failed, error))
     }
 
@@ -89,7 +91,8 @@ impl<H: DaemonApi> Backend<H> {
         }
     }
 
-    /// Returns a view with at least the rows at and below `top`, and those that their conditions depend on.
+    /// Returns a view with at least the rows at and below `top`, and those that their conditions
+    /// depend on.
     pub(super) fn view_around(&self, top: &str) -> Arc<View> {
         self.runtime.as_ref().map_or_else(|| self.view(), |runtime| runtime.view_around(top))
     }
@@ -110,11 +113,14 @@ impl<H: DaemonApi> Backend<H> {
 
         let mut impact = siblings::planned_impact(self.plan_of(path).as_deref(), path, &verb);
         if matches!(verb, Verb::Restart { .. }) {
-            // Another program's engine cannot be asked, so nothing is expected of a child that is down or held.
+            // Another program's engine cannot be asked, so nothing is expected of a child that is
+            // down or held.
             let view = self.view();
-            let is_left_alone =
-                |row: &&Row| row.held.is_some() || matches!(row.state, State::Stopped | State::Parked);
-            let others = view.rows().filter(is_left_alone).filter(|row| !is_within(path, &row.path));
+            let is_left_alone = |row: &&Row| {
+                row.held.is_some() || matches!(row.state, State::Stopped | State::Parked)
+            };
+            let others =
+                view.rows().filter(is_left_alone).filter(|row| !is_within(path, &row.path));
             impact.stays_down = others.map(|row| row.path.clone()).collect();
             impact.starts.retain(|sibling| !impact.stays_down.contains(sibling));
         }
@@ -129,11 +135,14 @@ impl<H: DaemonApi> Backend<H> {
         if let Some(runtime) = &self.runtime
             && !starts.is_empty()
             && refusal.is_none()
-            && let Some(forecast) =
-                runtime.forecast(path, move |engine, now, id| engine.forecast_request(now, id, &verb)).await
+            && let Some(forecast) = runtime
+                .forecast(path, move |engine, now, id| engine.forecast_request(now, id, &verb))
+                .await
         {
-            let started =
-                forecast.children.iter().filter(|it| matches!(it.change, Change::Restarts | Change::Starts));
+            let started = forecast
+                .children
+                .iter()
+                .filter(|it| matches!(it.change, Change::Restarts | Change::Starts));
             let started: HashSet<&String> = started.map(|it| &it.path).collect();
             starts.retain(|sibling| started.contains(sibling));
         }
@@ -142,18 +151,24 @@ impl<H: DaemonApi> Backend<H> {
 
     /// Returns a plan that has at least the child at `path` and the supervisors above it.
     pub(super) fn plan_excerpt(&self, path: &str) -> Option<Arc<Plan>> {
-        self.runtime.as_ref().map_or_else(|| self.plan_of(path), |runtime| runtime.plan_excerpt(path))
+        self.runtime
+            .as_ref()
+            .map_or_else(|| self.plan_of(path), |runtime| runtime.plan_excerpt(path))
     }
 
-    /// Returns paths of rows and of planned services, including all that end with `end`. If there is no such
-    /// path, it returns all paths, so that a similar one can be suggested.
+    /// Returns paths of rows and of planned services, including all that end with `end`. If there
+    /// is no such path, it returns all paths, so that a similar one can be suggested.
     pub(super) fn candidate_paths(&self, end: &str) -> (Vec<String>, Vec<Arc<str>>) {
         let indexed = self.runtime.as_ref().map(|runtime| runtime.paths_matching(end));
-        let all = || (self.view().rows().map(|row| row.path.clone()).collect(), self.planned_paths());
-        indexed.filter(|(rows, planned)| !rows.is_empty() || !planned.is_empty()).unwrap_or_else(all)
+        let all =
+            || (self.view().rows().map(|row| row.path.clone()).collect(), self.planned_paths());
+        indexed
+            .filter(|(rows, planned)| !rows.is_empty() || !planned.is_empty())
+            .unwrap_or_else(all)
     }
 
-    /// Returns the last `count` lines of one generation only, because the next one may already be writing.
+    /// Returns the last `count` lines of one generation only, because the next one may already be
+    /// writing.
     pub(super) async fn last_lines(&self, path: &str, generation: u64, count: usize) -> Vec<Line> {
         let path = [path.to_owned()];
         self.read_out(&path).await;
@@ -163,7 +178,8 @@ impl<H: DaemonApi> Backend<H> {
         crate::record::masked_excerpt(&lines, count, self.plan_excerpt(&path[0]).as_deref())
     }
 
-    /// Returns the first `count` lines that were printed at and below `path` since the wall clock showed `since`.
+    /// Returns the first `count` lines that were printed at and below `path` since the wall clock
+    /// showed `since`.
     pub(super) async fn lines_since(&self, path: &str, since: u64, count: usize) -> Vec<Line> {
         let path = [path.to_owned()];
         self.read_out(&path).await;
@@ -180,8 +196,10 @@ impl<H: DaemonApi> Backend<H> {
             return runtime.uptimes(proof, path);
         }
 
-        let concerned =
-            self.heads().into_iter().filter(|head| path.is_empty() || is_within(path, &head.tree.id));
+        let concerned = self
+            .heads()
+            .into_iter()
+            .filter(|head| path.is_empty() || is_within(path, &head.tree.id));
         let plans: Vec<_> = concerned.filter_map(|head| self.plan_of(&head.tree.id)).collect();
         Uptimes::new(proof, plans.iter().map(|plan| &plan.tree))
     }
@@ -219,7 +237,8 @@ impl<H: DaemonApi> Backend<H> {
         self.runtime.as_ref().is_some_and(|runtime| runtime.has_saved_stop(path))
     }
 
-    /// Asks for permission to interrupt services. Returns `None` if no service of this daemon can be busy.
+    /// Asks for permission to interrupt services. Returns `None` if no service of this daemon can
+    /// be busy.
     pub(super) fn defer(
         &self,
         interruption: Interruption,
@@ -236,7 +255,11 @@ impl<H: DaemonApi> Backend<H> {
 
     /// Submits a change of the configuration.
     #[cfg(feature = "full")]
-    pub(super) async fn submit(&self, operation: Operation, terms: Terms) -> Result<Following, Refused> {
+    pub(super) async fn submit(
+        &self,
+        operation: Operation,
+        terms: Terms,
+    ) -> Result<Following, Refused> {
         match &self.runtime {
             Some(runtime) => Ok(runtime.changes().submit(operation, terms)),
             None => foreign_apply::submit(&self.api, operation, terms).await,

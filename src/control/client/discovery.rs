@@ -1,4 +1,5 @@
-//! Finds the running daemons, and queries them all at once, so that a hung daemon does not hide the others.
+//! Finds the running daemons, and queries them all at once, so that a hung daemon does not hide the
+//! others.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -17,7 +18,8 @@ use crate::control::places::Host;
 use crate::util::report::Code;
 use crate::util::task::boxed;
 
-/// The shorter timeout that applies once another daemon has responded, so that its answer is not held back.
+/// The shorter timeout that applies once another daemon has responded, so that its answer is not
+/// held back.
 const TIMEOUT_BESIDE_OTHERS: Duration = Duration::from_secs(2);
 
 /// A daemon that has responded.
@@ -29,7 +31,8 @@ pub struct Endpoint {
     pub daemon: Daemon,
 }
 
-/// The fields of `GET /v1` that [`Daemon`] cannot gain, because it is public. Older daemons omit them.
+/// The fields of `GET /v1` that [`Daemon`] cannot gain, because it is public. Older daemons omit
+/// them.
 #[derive(Default, Deserialize)]
 pub(super) struct Details {
     #[serde(default)]
@@ -44,7 +47,8 @@ pub(super) struct Details {
 /// The details of the daemons that were found, by socket.
 pub(super) type DetailsBySocket = BTreeMap<PathBuf, Details>;
 
-/// The daemons that responded, of which there is at least one, and the error for those that did not.
+/// The daemons that responded, of which there is at least one, and the error for those that did
+/// not.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     /// The daemons that responded, sorted by socket name.
@@ -54,8 +58,8 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Keeps the endpoints whose entry in `results` is a success, and adds the errors to `silent`. Fails if
-    /// no endpoint is left.
+    /// Keeps the endpoints whose entry in `results` is a success, and adds the errors to `silent`.
+    /// Fails if no endpoint is left.
     pub fn without_silent<T>(&self, results: Vec<Result<T, Problem>>) -> Result<Answers, Problem> {
         let mut endpoints = Vec::new();
         let mut silent = Vec::from_iter(self.silent.clone());
@@ -72,8 +76,8 @@ impl Answers {
     }
 }
 
-/// Returns the running daemons, or only the one at `socket` if that is given. This is the async form of
-/// [`Client::find`](super::Client::find).
+/// Returns the running daemons, or only the one at `socket` if that is given. This is the async
+/// form of [`Client::find`](super::Client::find).
 pub async fn find(socket: Option<&Path>, host: &Host) -> Result<Vec<Endpoint>, Problem> {
     look(socket, host).await.map(|answers| answers.endpoints)
 }
@@ -87,12 +91,14 @@ pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem
     found.map(|(answers, _)| answers)
 }
 
-/// Queries these daemons again, because one may have hung since it was found. Returns those that respond, and
-/// the error for the others.
+/// Queries these daemons again, because one may have hung since it was found. Returns those that
+/// respond, and the error for the others.
 pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
     let mut there = Vec::new();
     let mut away = Vec::new();
-    for (socket, answer) in identify_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await {
+    for (socket, answer) in
+        identify_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await
+    {
         match answer {
             Ok((endpoint, _)) => there.push(endpoint),
             Err(miss) => away.push(miss.into_problem(&socket)),
@@ -101,16 +107,20 @@ pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
     (there, together(away))
 }
 
-/// Sends the same GET request to all daemons at once, and returns the results in the same order. Once one
-/// daemon has responded, the others get a shorter timeout.
+/// Sends the same GET request to all daemons at once, and returns the results in the same order.
+/// Once one daemon has responded, the others get a shorter timeout.
 pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
     endpoints: &[Endpoint],
     uri: &'static str,
 ) -> Vec<Result<T, Problem>> {
     let sockets = endpoints.iter().map(|one| one.socket.clone()).collect();
     let answers =
-        query_concurrently(sockets, |socket| async move { get(Method::GET, &socket, uri).await }).await;
-    answers.into_iter().map(|(socket, answer)| answer.map_err(|miss| miss.into_problem(&socket))).collect()
+        query_concurrently(sockets, |socket| async move { get(Method::GET, &socket, uri).await })
+            .await;
+    answers
+        .into_iter()
+        .map(|(socket, answer)| answer.map_err(|miss| miss.into_problem(&socket)))
+        .collect()
 }
 
 /// Queries one socket for its trees.
@@ -143,7 +153,8 @@ pub(super) async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocke
         for other in &endpoints[at + 1..] {
             if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
                 let (one, other) = (one.socket.display(), other.socket.display());
-                let error = format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
+                let error =
+                    format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
                 return Err(Problem::with_code(Code::Usage, error)
                     .hint("choose one with --socket PATH or WOODWARD_SOCKET"));
             }
@@ -165,7 +176,8 @@ pub(super) async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocke
     }
 
     let looked: Vec<String> = host.searched().iter().map(|dir| dir.display().to_string()).collect();
-    let error = format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
+    let error =
+        format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
     let mut hint = crate::os::pacemaker::hint_or(
         "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere",
     );
@@ -180,10 +192,14 @@ pub(super) async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocke
 
 /// Merges several problems into one, with the code and hint of the first.
 pub fn together(problems: Vec<Problem>) -> Option<Problem> {
-    problems.into_iter().reduce(|first, next| Problem { error: first.error + "\n" + &next.error, ..first })
+    problems
+        .into_iter()
+        .reduce(|first, next| Problem { error: first.error + "\n" + &next.error, ..first })
 }
 
-async fn identify_all(sockets: Vec<PathBuf>) -> Vec<(PathBuf, Result<(Endpoint, Details), RequestError>)> {
+async fn identify_all(
+    sockets: Vec<PathBuf>,
+) -> Vec<(PathBuf, Result<(Endpoint, Details), RequestError>)> {
     query_concurrently(sockets, |socket| async move { identify(&socket).await }).await
 }
 
@@ -221,7 +237,10 @@ async fn query_concurrently<
     for (at, socket) in sockets.into_iter().enumerate() {
         let answer = match answers.remove(&at) {
             Some(answer) => answer,
-            None => Err(RequestError::TimedOut(TIMEOUT_BESIDE_OTHERS, replaceable_daemon_pid(&socket).await)),
+            None => Err(RequestError::TimedOut(
+                TIMEOUT_BESIDE_OTHERS,
+                replaceable_daemon_pid(&socket).await,
+            )),
         };
         all.push((socket, answer));
     }
@@ -230,5 +249,8 @@ async fn query_concurrently<
 
 async fn identify(socket: &Path) -> Result<(Endpoint, Details), RequestError> {
     let body = fetch(TIMEOUT, Method::GET, socket, "/v1").await?;
-    Ok((Endpoint { socket: socket.to_owned(), daemon: parse(&body)? }, parse(&body).unwrap_or_default()))
+    Ok((
+        Endpoint { socket: socket.to_owned(), daemon: parse(&body)? },
+        parse(&body).unwrap_or_default(),
+    ))
 }

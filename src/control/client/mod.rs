@@ -1,10 +1,10 @@
 //! The client of the control API: finds the running daemons and sends requests to them.
 //!
-//! If a socket is given, only that daemon is used. Otherwise every socket in the caller's own directories and
-//! in `/run/woodward` is queried for its trees, and the PATH argument selects the daemon. The methods of
-//! [`Client`] block, and drive the connections on a single-threaded runtime. They are built on the async
-//! functions in `discovery`, which finds the daemons, and in `request`, which talks to one daemon.
-//! `routes` has every request with the type of its response.
+//! If a socket is given, only that daemon is used. Otherwise every socket in the caller's own
+//! directories and in `/run/woodward` is queried for its trees, and the PATH argument selects the
+//! daemon. The methods of [`Client`] block, and drive the connections on a single-threaded runtime.
+//! They are built on the async functions in `discovery`, which finds the daemons, and in `request`,
+//! which talks to one daemon. `routes` has every request with the type of its response.
 
 mod discovery;
 mod request;
@@ -38,7 +38,8 @@ pub use request::{ask, encode, follow, lines, open, silent};
 use request::{fetch, parse};
 use routes::{Lines, Route};
 
-/// The exit code for a usage error, which a daemon also returns if it does not have the requested item.
+/// The exit code for a usage error, which a daemon also returns if it does not have the requested
+/// item.
 pub const MISSING: u8 = Code::Usage.number();
 
 /// A blocking client for one or more daemons.
@@ -50,7 +51,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Finds the running daemons, or only the one at `socket` if that is given. Fails if none responds.
+    /// Finds the running daemons, or only the one at `socket` if that is given. Fails if none
+    /// responds.
     pub fn find(socket: Option<&Path>, host: &Host) -> Result<Client, Problem> {
         match socket {
             Some(socket) => Client::at(socket),
@@ -66,10 +68,9 @@ impl Client {
     fn with(
         discovery: impl Future<Output = Result<(Answers, DetailsBySocket), Problem>>,
     ) -> Result<Client, Problem> {
-        let runtime = Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| Problem::with_code(Code::Failed, format!("cannot query a daemon: {error}")))?;
+        let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| {
+            Problem::with_code(Code::Failed, format!("cannot query a daemon: {error}"))
+        })?;
         let (Answers { endpoints, silent }, details) = runtime.block_on(discovery)?;
         Ok(Client { runtime, endpoints, silent, details })
     }
@@ -84,13 +85,14 @@ impl Client {
         &self.endpoints
     }
 
-    /// Returns the error for daemons that did not respond. Their trees may be running, but their state is
-    /// unknown.
+    /// Returns the error for daemons that did not respond. Their trees may be running, but their
+    /// state is unknown.
     pub fn silent(&self) -> Option<&Problem> {
         self.silent.as_ref()
     }
 
-    /// Returns both [`Client::endpoints`] and [`Client::silent`], for callers that use the async functions.
+    /// Returns both [`Client::endpoints`] and [`Client::silent`], for callers that use the async
+    /// functions.
     pub fn answers(&self) -> Answers {
         Answers { endpoints: self.endpoints.clone(), silent: self.silent.clone() }
     }
@@ -116,18 +118,23 @@ impl Client {
                 if let Some(silent) = &self.silent {
                     return Err(silent.clone());
                 }
-                let problem = Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
+                let problem =
+                    Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
                 Err(problem.hint(self.hint_for_missing(asked, nearest)))
             }
             _ => {
                 let paths: Vec<String> = all.into_iter().map(|(_, path)| path).collect();
                 let error = format!("{asked} is ambiguous; it matches:{}", resolve::listed(&paths));
-                Err(Problem { paths, ..Problem::with_code(Code::Usage, error).hint("use a longer path") })
+                Err(Problem {
+                    paths,
+                    ..Problem::with_code(Code::Usage, error).hint("use a longer path")
+                })
             }
         }
     }
 
-    /// Returns the path that `asked` stands for if it is written as systemd or supervisord would write it.
+    /// Returns the path that `asked` stands for if it is written as systemd or supervisord would
+    /// write it.
     pub(crate) fn locate_foreign(&self, asked: &str) -> Option<String> {
         self.locate(&resolve::from_foreign(asked)?).ok().map(|(_, path)| path)
     }
@@ -147,20 +154,22 @@ impl Client {
         }
     }
 
-    /// Like [`Client::locate`], for queries about the past. It also finds the dynamic children that finished
-    /// last, which `/v1/find` leaves out because no command can act on them.
+    /// Like [`Client::locate`], for queries about the past. It also finds the dynamic children that
+    /// finished last, which `/v1/find` leaves out because no command can act on them.
     pub(crate) fn locate_recorded(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
         let problem = match self.locate(asked) {
             Err(problem) if problem.code == MISSING && problem.paths.is_empty() => problem,
             result => return result,
         };
 
-        let explained = |endpoint| Some((endpoint, self.call(endpoint, routes::why(asked)).ok()?.path));
+        let explained =
+            |endpoint| Some((endpoint, self.call(endpoint, routes::why(asked)).ok()?.path));
         self.endpoints.iter().find_map(explained).ok_or(problem)
     }
 
-    /// Like [`Client::locate`], for commands that change something. While a daemon is not responding, only a
-    /// full path is accepted, because a suffix could also match one of that daemon's paths.
+    /// Like [`Client::locate`], for commands that change something. While a daemon is not
+    /// responding, only a full path is accepted, because a suffix could also match one of that
+    /// daemon's paths.
     pub fn locate_to_change(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
         let (endpoint, path) = self.locate(asked)?;
         match &self.silent {
@@ -185,11 +194,12 @@ impl Client {
         self.request(Method::GET, &endpoint.socket, uri)
     }
 
-    /// Returns the status of `top` and everything below it. `top` is a full path, or empty for all trees.
+    /// Returns the status of `top` and everything below it. `top` is a full path, or empty for all
+    /// trees.
     pub(crate) fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, Problem> {
         match self.get(endpoint, &(routes::status(top).uri + "?compact")) {
-            // An older daemon refuses the parameter. It may also report no conditions, which depend on the
-            // rest of the tree.
+            // An older daemon refuses the parameter. It may also report no conditions, which depend
+            // on the rest of the tree.
             Err(problem) if problem.code == MISSING => {
                 Ok(self.call(endpoint, routes::status(""))?.subtree(top))
             }
@@ -197,7 +207,8 @@ impl Client {
         }
     }
 
-    /// Returns the details of the child at the full path `path`. Its rows and siblings may be missing.
+    /// Returns the details of the child at the full path `path`. Its rows and siblings may be
+    /// missing.
     pub(crate) fn show_briefly(&self, endpoint: &Endpoint, path: &str) -> Result<Shown, Problem> {
         let uri = routes::show(path).uri;
         match self.get(endpoint, &format!("{uri}?brief")) {
@@ -207,17 +218,23 @@ impl Client {
         }
     }
 
-    /// Returns the open problems of a daemon. An older daemon, the small build and an embedded tree keep no
-    /// list.
+    /// Returns the open problems of a daemon. An older daemon, the small build and an embedded tree
+    /// keep no list.
     pub(crate) fn problems(&self, endpoint: &Endpoint) -> Option<ProblemList> {
         self.call(endpoint, routes::problems()).ok()
     }
 
-    /// Returns the open problems of a daemon, given the status of its subtree `top`. They are not requested
-    /// while all is well, because the daemon would survey all of its trees.
-    pub(crate) fn problems_beside(&self, endpoint: &Endpoint, top: &str, report: &Report) -> ProblemList {
+    /// Returns the open problems of a daemon, given the status of its subtree `top`. They are not
+    /// requested while all is well, because the daemon would survey all of its trees.
+    pub(crate) fn problems_beside(
+        &self,
+        endpoint: &Endpoint,
+        top: &str,
+        report: &Report,
+    ) -> ProblemList {
         let is_well = report.roots().all(|root| root.verdict.condition == Condition::Healthy);
-        let has_problems = self.details.get(&endpoint.socket).and_then(|details| details.has_problems);
+        let has_problems =
+            self.details.get(&endpoint.socket).and_then(|details| details.has_problems);
 
         let listed = match has_problems {
             Some(false) | None if is_well => return ProblemList::default(),
@@ -225,14 +242,19 @@ impl Client {
             None => None,
         };
         // The root cause of a part of a tree may be outside of that part.
-        let derived = || (!top.contains('/')).then(|| ProblemList::derive(report, crate::os::clock::wall()));
+        let derived =
+            || (!top.contains('/')).then(|| ProblemList::derive(report, crate::os::clock::wall()));
 
         listed.or_else(derived).unwrap_or_default().about(&[top.to_owned()])
     }
 
-    /// Returns what a daemon could not read or keep when it was found. An older daemon reports nothing.
+    /// Returns what a daemon could not read or keep when it was found. An older daemon reports
+    /// nothing.
     pub(crate) fn storage_warnings(&self, endpoint: &Endpoint) -> Vec<String> {
-        self.details.get(&endpoint.socket).map(|details| details.warnings.clone()).unwrap_or_default()
+        self.details
+            .get(&endpoint.socket)
+            .map(|details| details.warnings.clone())
+            .unwrap_or_default()
     }
 
     /// Returns the notes that a daemon had when it was found.
@@ -257,21 +279,27 @@ impl Client {
         self.request(Method::POST, &endpoint.socket, uri)
     }
 
-    fn request<T: DeserializeOwned>(&self, method: Method, socket: &Path, uri: &str) -> Result<T, Problem> {
+    fn request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        socket: &Path,
+        uri: &str,
+    ) -> Result<T, Problem> {
         let body = self.runtime.block_on(fetch(request::TIMEOUT, method, socket, uri));
         body.and_then(|body| parse(&body)).map_err(|miss| miss.into_problem(socket))
     }
 
-    /// Sends requests to several daemons at once, and calls `line` for each JSON line of their responses.
-    /// Returns when all responses have ended, or at the first error.
+    /// Sends requests to several daemons at once, and calls `line` for each JSON line of their
+    /// responses. Returns when all responses have ended, or at the first error.
     pub fn stream(
         &self,
         method: &Method,
         questions: Vec<(&Endpoint, String)>,
         line: impl FnMut(&str) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
-        let requests =
-            questions.into_iter().map(|(endpoint, uri)| (endpoint, Route::new(method.clone(), uri)));
+        let requests = questions
+            .into_iter()
+            .map(|(endpoint, uri)| (endpoint, Route::new(method.clone(), uri)));
         self.stream_all(requests.collect(), line)
     }
 
@@ -295,7 +323,11 @@ impl Client {
     }
 
     /// Returns all steps of the response to a command or a change.
-    pub(crate) fn steps(&self, endpoint: &Endpoint, route: Route<Lines>) -> Result<Vec<Step>, Problem> {
+    pub(crate) fn steps(
+        &self,
+        endpoint: &Endpoint,
+        route: Route<Lines>,
+    ) -> Result<Vec<Step>, Problem> {
         let mut steps = Vec::new();
         self.follow(endpoint, route, |json| {
             steps.push(serde_json::from_str(json).map_err(|error| invalid_response(&error))?);

@@ -1,4 +1,5 @@
-//! Sends one request to one daemon, and turns each way in which it can fail into an error with a hint.
+//! Sends one request to one daemon, and turns each way in which it can fail into an error with a
+//! hint.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -41,8 +42,8 @@ pub(crate) fn act_for(operator: String) {
     let _ = REQUESTER.set(Some(operator));
 }
 
-/// Returns `uri` with the operator that this process acts for, or `None` if there is none or `uri` names one
-/// already.
+/// Returns `uri` with the operator that this process acts for, or `None` if there is none or `uri`
+/// names one already.
 pub(crate) fn with_requester(uri: &str) -> Option<String> {
     let by = REQUESTER.get_or_init(|| std::env::var(REQUESTER_VARIABLE).ok()).as_ref()?;
     let separator = if uri.contains('?') { '&' } else { '?' };
@@ -51,18 +52,22 @@ pub(crate) fn with_requester(uri: &str) -> Option<String> {
 }
 
 /// Sends one request to the daemon at `socket` and parses the JSON response.
-pub async fn ask<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, Problem> {
+pub async fn ask<T: DeserializeOwned>(
+    method: Method,
+    socket: &Path,
+    uri: &str,
+) -> Result<T, Problem> {
     get(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
 }
 
-/// Sends a request to the daemon at `socket` and returns the response for streaming. There is no timeout,
-/// because some responses take long.
+/// Sends a request to the daemon at `socket` and returns the response for streaming. There is no
+/// timeout, because some responses take long.
 pub async fn open(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, Problem> {
     send(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
 }
 
-/// Sends a request to the daemon at `socket` and forwards the lines of the response, until it ends or the
-/// receiver is dropped.
+/// Sends a request to the daemon at `socket` and forwards the lines of the response, until it ends
+/// or the receiver is dropped.
 pub async fn follow(
     method: Method,
     socket: &Path,
@@ -85,12 +90,22 @@ pub async fn silent(socket: &Path, time: Duration) -> Problem {
     RequestError::TimedOut(time, replaceable_daemon_pid(socket).await).into_problem(socket)
 }
 
-/// Percent-encodes `text` for use in a URL. The characters that are common in paths stay as they are.
+/// Percent-encodes `text` for use in a URL. The characters that are common in paths stay as they
+/// are.
 pub fn encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'/' | b':' | b'@' | b',' => {
+            b'a'..=b'z'
+            | b'A'..=b'Z'
+            | b'0'..=b'9'
+            | b'-'
+            | b'_'
+            | b'.'
+            | b'/'
+            | b':'
+            | b'@'
+            | b',' => {
                 encoded.push(char::from(byte));
             }
             _ => encoded.push_str(&format!("%{byte:02X}")),
@@ -128,22 +143,26 @@ impl RequestError {
 
         match self {
             RequestError::Refused(problem) => problem,
-            RequestError::Connect(error) if error.kind() == ErrorKind::PermissionDenied => Problem::new(
-                NOT_PERMITTED,
-                format!("cannot access the daemon at {socket}: it belongs to another user"),
-            )
-            .hint(ACCESS_HINT),
+            RequestError::Connect(error) if error.kind() == ErrorKind::PermissionDenied => {
+                Problem::new(
+                    NOT_PERMITTED,
+                    format!("cannot access the daemon at {socket}: it belongs to another user"),
+                )
+                .hint(ACCESS_HINT)
+            }
             RequestError::Connect(error) => {
                 let why = match error.kind() {
                     ErrorKind::NotFound => "no such socket".to_owned(),
                     ErrorKind::ConnectionRefused => "no process is listening on it".to_owned(),
                     _ => error.to_string(),
                 };
-                Problem::with_code(Code::NoDaemon, format!("cannot reach a daemon at {socket}: {why}")).hint(
-                    crate::os::pacemaker::hint_or(
-                        "start one with woodward run FILE, or choose another --socket",
-                    ),
+                Problem::with_code(
+                    Code::NoDaemon,
+                    format!("cannot reach a daemon at {socket}: {why}"),
                 )
+                .hint(crate::os::pacemaker::hint_or(
+                    "start one with woodward run FILE, or choose another --socket",
+                ))
             }
             RequestError::TimedOut(time, pid) => {
                 let time = durations::span(time);
@@ -155,10 +174,11 @@ impl RequestError {
                 });
                 Problem { hint, ..Problem::with_code(Code::TryAgain, error) }
             }
-            RequestError::Disconnected => {
-                Problem::with_code(Code::TryAgain, format!("lost the connection to the daemon at {socket}"))
-                    .hint("try again; after a crash or an upgrade, a new daemon starts within moments")
-            }
+            RequestError::Disconnected => Problem::with_code(
+                Code::TryAgain,
+                format!("lost the connection to the daemon at {socket}"),
+            )
+            .hint("try again; after a crash or an upgrade, a new daemon starts within moments"),
             RequestError::InvalidResponse(why) => Problem::with_code(
                 Code::TryAgain,
                 format!("invalid response from the daemon at {socket}: {why}"),
@@ -167,8 +187,8 @@ impl RequestError {
     }
 }
 
-/// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would replace.
-/// Returns `None` for a program that embeds woodward.
+/// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would
+/// replace. Returns `None` for a program that embeds woodward.
 pub(crate) async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
     let pid = listener_pid(socket).await?;
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -205,8 +225,8 @@ pub(super) async fn fetch(
     }
 }
 
-/// Sends the SIGCHLD that Linux holds back while a thread of a killed daemon is stuck in the kernel. The keeper of
-/// an idle tree has no other reason to look at its daemon.
+/// Sends the SIGCHLD that Linux holds back while a thread of a killed daemon is stuck in the
+/// kernel. The keeper of an idle tree has no other reason to look at its daemon.
 async fn wake_keeper_of_killed_daemon(socket: &Path) {
     if let Some(pid) = listener_pid(socket).await
         && os::is_dying(pid)
@@ -250,7 +270,11 @@ async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError
 }
 
 /// Sends one request on a new connection. An unsuccessful response is turned into its [`Problem`].
-async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
+async fn send(
+    method: Method,
+    socket: &Path,
+    uri: &str,
+) -> Result<Response<Incoming>, RequestError> {
     if let Some(named) = with_requester(uri).filter(|_| method == Method::POST) {
         match send_as_is(method.clone(), socket, &named).await {
             Err(RequestError::Refused(problem)) if compat::refuses_parameter(&problem, "by") => {}
@@ -260,7 +284,11 @@ async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incom
     send_as_is(method, socket, uri).await
 }
 
-async fn send_as_is(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
+async fn send_as_is(
+    method: Method,
+    socket: &Path,
+    uri: &str,
+) -> Result<Response<Incoming>, RequestError> {
     if let Err(exceeded) = crate::util::input::limits::REQUEST_URL.check(uri.len()) {
         return Err(RequestError::Refused(Problem::with_code(
             Code::Usage,
@@ -269,7 +297,8 @@ async fn send_as_is(method: Method, socket: &Path, uri: &str) -> Result<Response
     }
     let stream = loop {
         match UnixStream::connect(socket).await.and_then(|stream| check_listener(socket, stream)) {
-            // The daemon's listen backlog is full, because it has not accepted connections for a while.
+            // The daemon's listen backlog is full, because it has not accepted connections for a
+            // while.
             Err(error) if error.kind() == ErrorKind::WouldBlock => sleep(RETRY_DELAY).await,
             connected => break connected.map_err(RequestError::Connect)?,
         }

@@ -1,7 +1,9 @@
-//! The routes of the control API, each with the type of its response. Commands build their requests only here.
+//! The routes of the control API, each with the type of its response. Commands build their requests
+//! only here.
 //!
-//! A function takes the parameters that every caller gives, and the methods of [`Route`] add optional ones.
-//! An empty `path`, `top` or `tree` selects all trees. `docs/openapi.json` describes every parameter.
+//! A function takes the parameters that every caller gives, and the methods of [`Route`] add
+//! optional ones. An empty `path`, `top` or `tree` selects all trees. `docs/openapi.json` describes
+//! every parameter.
 
 use std::fmt::Display;
 use std::marker::PhantomData;
@@ -65,7 +67,9 @@ impl<T> Route<T> {
 
     /// Adds a parameter for each pair, whose name is appended to `prefix`.
     pub(crate) fn with_all(self, prefix: &str, pairs: &[(String, String)]) -> Route<T> {
-        pairs.iter().fold(self, |route, (name, value)| route.with(&format!("{prefix}{name}"), value))
+        pairs
+            .iter()
+            .fold(self, |route, (name, value)| route.with(&format!("{prefix}{name}"), value))
     }
 
     fn unless_empty(self, name: &str, value: &str) -> Route<T> {
@@ -74,7 +78,9 @@ impl<T> Route<T> {
 
     /// Returns whether the request has this parameter.
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.uri.split(['?', '&']).any(|pair| pair.split_once('=').is_some_and(|(own, _)| own == name))
+        self.uri
+            .split(['?', '&'])
+            .any(|pair| pair.split_once('=').is_some_and(|(own, _)| own == name))
     }
 
     /// Reads the response as another type, such as one with fewer fields.
@@ -293,7 +299,10 @@ mod full {
     }
 
     pub(crate) fn silence(path: &str, time: Duration) -> Route<Silence> {
-        post("/v1/silence").unless_empty("path", path).flag("all", path.is_empty()).with("for", millis(time))
+        post("/v1/silence")
+            .unless_empty("path", path)
+            .flag("all", path.is_empty())
+            .with("for", millis(time))
     }
 
     pub(crate) fn unsilence(path: &str) -> Route<Vec<Silence>> {

@@ -11,9 +11,14 @@ use crate::control::message::Daemon;
 #[test]
 fn an_unknown_path_reports_the_unresponsive_daemon() {
     let runtime = Builder::new_current_thread().build().unwrap();
-    let silent = RequestError::TimedOut(TIMEOUT, None).into_problem(Path::new("/run/woodward/acs.sock"));
-    let client =
-        Client { runtime, endpoints: Vec::new(), silent: Some(silent.clone()), details: BTreeMap::new() };
+    let silent =
+        RequestError::TimedOut(TIMEOUT, None).into_problem(Path::new("/run/woodward/acs.sock"));
+    let client = Client {
+        runtime,
+        endpoints: Vec::new(),
+        silent: Some(silent.clone()),
+        details: BTreeMap::new(),
+    };
     assert_eq!(client.locate("acs").unwrap_err(), silent);
 }
 
@@ -28,17 +33,24 @@ fn changes_need_a_full_path_while_a_daemon_is_unresponsive() {
         for mut stream in listener.incoming().flatten() {
             let _ = stream.read(&mut [0; 4096]);
             let found = r#"{"paths":["shop/web"],"nearest":null}"#;
-            let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{found}", found.len());
+            let _ =
+                write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{found}", found.len());
         }
     });
 
-    let daemon = r#"{"woodward":"0.1.0","pid":1,"host":"h","started":"","trees":["shop"],"dropped":0}"#;
+    let daemon =
+        r#"{"woodward":"0.1.0","pid":1,"host":"h","started":"","trees":["shop"],"dropped":0}"#;
     let daemon: Daemon = serde_json::from_str(daemon).unwrap();
-    let silent =
-        Some(RequestError::TimedOut(TIMEOUT, None).into_problem(Path::new("/run/woodward/site.sock")));
+    let silent = Some(
+        RequestError::TimedOut(TIMEOUT, None).into_problem(Path::new("/run/woodward/site.sock")),
+    );
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    let mut client =
-        Client { runtime, endpoints: vec![Endpoint { socket, daemon }], silent, details: BTreeMap::new() };
+    let mut client = Client {
+        runtime,
+        endpoints: vec![Endpoint { socket, daemon }],
+        silent,
+        details: BTreeMap::new(),
+    };
 
     let path = |found: Result<(&Endpoint, String), Problem>| found.map(|(_, path)| path);
     assert_eq!(path(client.locate("web")).unwrap(), "shop/web");
@@ -52,7 +64,9 @@ fn changes_need_a_full_path_while_a_daemon_is_unresponsive() {
 
 #[tokio::test]
 async fn discovery_finds_responsive_daemons_and_names_hung_ones() {
-    use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, listen, socket};
+    use nix::sys::socket::{
+        AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, listen, socket,
+    };
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     let dir = tempfile::tempdir().unwrap();
@@ -69,7 +83,8 @@ async fn discovery_finds_responsive_daemons_and_names_hung_ones() {
     let _hangs = std::os::unix::net::UnixListener::bind(dir.path().join("a.sock")).unwrap();
     // This daemon has hung for so long that its listen backlog is full.
     let full = dir.path().join("c.sock");
-    let listener = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
+    let listener =
+        socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
     bind(std::os::fd::AsRawFd::as_raw_fd(&listener), &UnixAddr::new(&full).unwrap()).unwrap();
     listen(&listener, Backlog::new(0).unwrap()).unwrap();
     let mut waiting = Vec::new();
@@ -82,8 +97,14 @@ async fn discovery_finds_responsive_daemons_and_names_hung_ones() {
     let Answers { endpoints, silent } = look(None, &host).await.unwrap();
     assert_eq!(endpoints.iter().map(|one| &one.daemon.trees[0]).collect::<Vec<_>>(), ["b"]);
     let silent = silent.unwrap();
-    let named: Vec<bool> = silent.error.lines().map(|line| line.ends_with(".sock: silent for 2s")).collect();
-    assert_eq!((named, silent.code), (vec![true, true], Code::TryAgain.number()), "{}", silent.error);
+    let named: Vec<bool> =
+        silent.error.lines().map(|line| line.ends_with(".sock: silent for 2s")).collect();
+    assert_eq!(
+        (named, silent.code),
+        (vec![true, true], Code::TryAgain.number()),
+        "{}",
+        silent.error
+    );
 }
 
 #[tokio::test]
@@ -102,7 +123,8 @@ async fn a_daemon_exit_during_streaming_is_a_lost_connection() {
         let (followed, ()) = tokio::join!(follow(Method::GET, &socket, "/v1/logs", &lines), serve);
         let problem = followed.unwrap_err();
         assert!(
-            problem.error.starts_with("lost the connection to the daemon") && problem.hint.is_some(),
+            problem.error.starts_with("lost the connection to the daemon")
+                && problem.hint.is_some(),
             "{problem:?}"
         );
         assert_eq!(problem.code, Code::TryAgain.number());

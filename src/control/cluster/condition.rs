@@ -1,5 +1,5 @@
-//! The condition of failover groups: where a group is placed, combined with the verdict that its owner has
-//! published.
+//! The condition of failover groups: where a group is placed, combined with the verdict that its
+//! owner has published.
 
 use std::collections::HashMap;
 
@@ -11,11 +11,13 @@ use woodward_engine::cluster::{Name, Register};
 use super::sheet::{Part, Seen, Sheet};
 use crate::cluster::starts::Start;
 use crate::cluster::survival::{Assessment, Survival};
-use crate::record::analysis::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
+use crate::record::analysis::condition::Condition::{
+    Degraded, Failed, Healthy, Starting, Stopped, Unknown,
+};
 use crate::record::analysis::condition::RowCondition;
 
-/// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are kept beside
-/// it.
+/// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are
+/// kept beside it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
 pub(crate) struct ClusterReport {
@@ -38,10 +40,14 @@ pub(crate) enum Failsafe {
 }
 
 impl ClusterReport {
-    /// Computes the verdict of each group. `published` returns the verdict of a group's owner. Owners publish
-    /// none for a healthy group.
-    pub(crate) fn assess(sheet: Sheet, published: impl Fn(&str) -> Option<RowCondition>) -> ClusterReport {
-        let verdict = |part: &Part| (part.group.clone(), assess(&sheet, part, published(&part.group)));
+    /// Computes the verdict of each group. `published` returns the verdict of a group's owner.
+    /// Owners publish none for a healthy group.
+    pub(crate) fn assess(
+        sheet: Sheet,
+        published: impl Fn(&str) -> Option<RowCondition>,
+    ) -> ClusterReport {
+        let verdict =
+            |part: &Part| (part.group.clone(), assess(&sheet, part, published(&part.group)));
         ClusterReport {
             verdicts: sheet.groups.iter().map(verdict).collect(),
             failsafe: HashMap::new(),
@@ -54,21 +60,29 @@ impl ClusterReport {
 
     /// Adds whether the groups would survive the loss of their hosts.
     pub(crate) fn with_survival(mut self, assessments: &[Assessment]) -> ClusterReport {
-        self.survival = assessments.iter().map(|one| (one.group.to_string(), one.survival())).collect();
+        self.survival =
+            assessments.iter().map(|one| (one.group.to_string(), one.survival())).collect();
         self
     }
 
-    /// Returns whether a group would survive the loss of its host, with that host. Only a node that has the
-    /// tree of a running group knows that.
+    /// Returns whether a group would survive the loss of its host, with that host. Only a node that
+    /// has the tree of a running group knows that.
     pub(crate) fn survival<'r>(&'r self, part: &'r Part) -> Option<(&'r Survival, &'r str)> {
         self.survival.get(&part.group).zip(part.node.as_deref())
     }
 
     /// Adds the verdict on the start of each group, which its owner has `published`.
-    pub(crate) fn with_starts(mut self, published: impl Fn(&str) -> Option<Start>) -> ClusterReport {
+    pub(crate) fn with_starts(
+        mut self,
+        published: impl Fn(&str) -> Option<Start>,
+    ) -> ClusterReport {
         let start = |part: &Part| published(&part.group).filter(|start| start.epoch == part.epoch);
-        self.starts =
-            self.sheet.groups.iter().filter_map(|part| Some((part.group.clone(), start(part)?))).collect();
+        self.starts = self
+            .sheet
+            .groups
+            .iter()
+            .filter_map(|part| Some((part.group.clone(), start(part)?)))
+            .collect();
         self
     }
 
@@ -76,15 +90,17 @@ impl ClusterReport {
         self.starts.get(&part.group)
     }
 
-    /// Returns whether the reporting node has a lease that etcd is renewing. Release 0.3 does not report that
-    /// it is cut off, but a group of its own in failsafe mode shows it.
+    /// Returns whether the reporting node has a lease that etcd is renewing. Release 0.3 does not
+    /// report that it is cut off, but a group of its own in failsafe mode shows it.
     pub(crate) fn has_etcd(&self) -> bool {
         let runs_on_promises = |part: &Part| {
             part.node.as_ref() == Some(&self.sheet.node)
                 && matches!(self.failsafe(part), Some(Failsafe::Active))
         };
 
-        self.sheet.term.is_some() && !self.is_cut_off && !self.sheet.groups.iter().any(runs_on_promises)
+        self.sheet.term.is_some()
+            && !self.is_cut_off
+            && !self.sheet.groups.iter().any(runs_on_promises)
     }
 
     /// Adds the state of failsafe mode.
@@ -108,15 +124,18 @@ impl ClusterReport {
         self
     }
 
-    /// Marks the report of a node without etcd, and removes what that node would blame on the others.
+    /// Marks the report of a node without etcd, and removes what that node would blame on the
+    /// others.
     pub(crate) fn without_etcd(mut self) -> ClusterReport {
         self.is_cut_off = true;
         let me = self.sheet.node.clone();
 
         for part in &mut self.sheet.groups {
             let is_failsafe = matches!(self.failsafe.get(&part.group), Some(Failsafe::Active));
-            // A short delay of etcd must not make a command believe that the group has nowhere to go.
-            let blamed = part.candidates.iter_mut().filter(|one| is_failsafe || !one.why_not.is_empty());
+            // A short delay of etcd must not make a command believe that the group has nowhere to
+            // go.
+            let blamed =
+                part.candidates.iter_mut().filter(|one| is_failsafe || !one.why_not.is_empty());
             for candidate in blamed.filter(|one| part.node.as_ref() != Some(&one.node)) {
                 candidate.why_not = vec![if candidate.node == me {
                     "cannot reach etcd".to_owned()
@@ -127,10 +146,12 @@ impl ClusterReport {
                 }];
             }
 
-            if let Some(verdict) = self.verdicts.get_mut(&part.group).filter(|it| it.condition == Unknown)
+            if let Some(verdict) =
+                self.verdicts.get_mut(&part.group).filter(|it| it.condition == Unknown)
                 && let Some(node) = &part.node
             {
-                verdict.reason = format!("It was last seen on {node}, and {me} cannot reach etcd.").into();
+                verdict.reason =
+                    format!("It was last seen on {node}, and {me} cannot reach etcd.").into();
             }
         }
         self
@@ -139,7 +160,9 @@ impl ClusterReport {
     /// Returns the groups that run in failsafe mode, and stop if the reporting node does.
     pub(crate) fn groups_at_risk(&self) -> impl Iterator<Item = &Part> {
         self.sheet.groups.iter().filter(|part| {
-            matches!(self.failsafe(part), Some(Failsafe::Active)) && part.node.is_some() && !is_retained(part)
+            matches!(self.failsafe(part), Some(Failsafe::Active))
+                && part.node.is_some()
+                && !is_retained(part)
         })
     }
 
@@ -170,8 +193,12 @@ impl From<ClusterReport> for Value {
             {
                 group.extend(verdict);
                 group.extend(report.start(part).map(|start| ("start".to_owned(), json!(start))));
-                group.extend(report.failsafe(part).map(|state| ("failsafe".to_owned(), json!(state))));
-                group.extend(report.survival(part).map(|(it, _)| ("survival".to_owned(), json!(it))));
+                group.extend(
+                    report.failsafe(part).map(|state| ("failsafe".to_owned(), json!(state))),
+                );
+                group.extend(
+                    report.survival(part).map(|(it, _)| ("survival".to_owned(), json!(it))),
+                );
             }
         }
         whole
@@ -209,7 +236,10 @@ pub(super) fn failed_cleanup(register: &Register, group: &str) -> Option<RowCond
 }
 
 pub(super) fn in_failsafe_mode(node: &str) -> RowCondition {
-    RowCondition::new(Degraded, format!("It is running in failsafe mode, because {node} cannot reach etcd."))
+    RowCondition::new(
+        Degraded,
+        format!("It is running in failsafe mode, because {node} cannot reach etcd."),
+    )
 }
 
 /// Returns whether an operator has stopped a group, and its node keeps it until etcd responds.
@@ -217,8 +247,8 @@ pub(crate) fn is_retained(part: &Part) -> bool {
     part.node.is_some() && part.phase.as_deref() == Some("stopped")
 }
 
-/// Returns whether the tree of a group was removed from all nodes, so that only the cluster state remembers
-/// it.
+/// Returns whether the tree of a group was removed from all nodes, so that only the cluster state
+/// remembers it.
 pub(crate) fn is_retired(sheet: &Sheet, part: &Part) -> bool {
     sheet.engine.is_none()
         && part.node.is_none()
@@ -236,14 +266,19 @@ pub(crate) fn why_nowhere_to_go(sheet: &Sheet, part: &Part) -> Option<String> {
     let is_other = |node: &str| part.node.as_deref() != Some(node);
     // A node without the group's tree does not know its candidates, only which nodes have the tree.
     if part.candidates.is_empty() {
-        let mut able = sheet.nodes.iter().filter(|node| node.state == Seen::Alive && node.drained.is_none());
+        let mut able =
+            sheet.nodes.iter().filter(|node| node.state == Seen::Alive && node.drained.is_none());
         let exists = able.any(|node| is_other(&node.name) && node.trees.contains(&part.group));
         return (!exists).then(|| "no other node that has its tree is available".to_owned());
     }
     let others = part.candidates.iter().filter(|one| is_other(&one.node));
     let reasons = others.map(|one| Some(format!("{}: {}", one.node, one.why_not.first()?)));
     let reasons = reasons.collect::<Option<Vec<String>>>()?;
-    Some(if reasons.is_empty() { "`nodes` lists no other node".to_owned() } else { reasons.join("; ") })
+    Some(if reasons.is_empty() {
+        "`nodes` lists no other node".to_owned()
+    } else {
+        reasons.join("; ")
+    })
 }
 
 fn assess(sheet: &Sheet, part: &Part, published: Option<RowCondition>) -> RowCondition {
@@ -257,7 +292,9 @@ fn assess(sheet: &Sheet, part: &Part, published: Option<RowCondition>) -> RowCon
             () if sheet.engine.is_none() && part.by.is_none() => {
                 RowCondition::new(Starting, "It has not been placed yet.")
             }
-            () => RowCondition::new(Failed, format!("It is not running on any node: {}.", part.why)),
+            () => {
+                RowCondition::new(Failed, format!("It is not running on any node: {}.", part.why))
+            }
         };
     };
 
@@ -266,15 +303,17 @@ fn assess(sheet: &Sheet, part: &Part, published: Option<RowCondition>) -> RowCon
     }
     let is_cut_off = *name == sheet.node && sheet.term.is_none();
     if is_cut_off || sheet.node(name).is_none_or(|node| node.state != Seen::Alive) {
-        let state =
-            if sheet.engine.is_some() { "is offline or has no quorum" } else { "sends no heartbeats" };
+        let state = if sheet.engine.is_some() {
+            "is offline or has no quorum"
+        } else {
+            "sends no heartbeats"
+        };
         return RowCondition::new(Unknown, format!("Its node {name} {state}."));
     }
 
     match part.phase.as_deref() {
-        Some("active") => {
-            published.unwrap_or_else(|| RowCondition::new(Healthy, format!("It is running on {name}.")))
-        }
+        Some("active") => published
+            .unwrap_or_else(|| RowCondition::new(Healthy, format!("It is running on {name}."))),
         Some("stopping") => RowCondition::new(Stopped, format!("It is being stopped on {name}.")),
         Some("stopped") => RowCondition::new(Stopped, format!("It is stopped on {name}.")),
         _ => RowCondition::new(Starting, format!("It is starting on {name}.")),

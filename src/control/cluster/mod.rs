@@ -1,8 +1,9 @@
-//! `/v1/cluster`: the cluster status as this node sees it, and operator commands that are written to the
-//! cluster state.
+//! `/v1/cluster`: the cluster status as this node sees it, and operator commands that are written
+//! to the cluster state.
 //!
-//! A command is answered once it is stored in the cluster state and this node has seen it there. The affected
-//! nodes act when their watches report it, and the result appears in later status responses.
+//! A command is answered once it is stored in the cluster state and this node has seen it there.
+//! The affected nodes act when their watches report it, and the result appears in later status
+//! responses.
 
 pub(crate) mod condition;
 pub(super) mod outage;
@@ -46,8 +47,13 @@ pub(super) async fn show<H: DaemonApi>(
     params.finish()?;
     let handle = cluster_handle(&server)?;
     handle.refresh().await;
-    let sheet =
-        Sheet::of(&handle.view(), &server.cluster_name(), handle.members(), clock::lasting(), clock::wall());
+    let sheet = Sheet::of(
+        &handle.view(),
+        &server.cluster_name(),
+        handle.members(),
+        clock::lasting(),
+        clock::wall(),
+    );
     let sheet = Sheet { agents: handle.looks(), ..sheet };
     let report = ClusterReport::assess(sheet, |group| {
         handle
@@ -61,7 +67,8 @@ pub(super) async fn show<H: DaemonApi>(
     Ok(json(StatusCode::OK, &if handle.is_cut_off() { report.without_etcd() } else { report }))
 }
 
-/// `GET /v1/cluster/fence?node=`: tests the fence agents of a node without changing its power state.
+/// `GET /v1/cluster/fence?node=`: tests the fence agents of a node without changing its power
+/// state.
 pub(super) async fn test_fence_agents<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -71,8 +78,8 @@ pub(super) async fn test_fence_agents<H: DaemonApi>(
     Ok(json(StatusCode::OK, &cluster_handle(&server)?.look(&node).await))
 }
 
-/// `GET /v1/cluster/record`: returns the cluster events and service starts in this node's whole history, for
-/// an audit.
+/// `GET /v1/cluster/record`: returns the cluster events and service starts in this node's whole
+/// history, for an audit.
 pub(super) async fn record<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
@@ -93,7 +100,8 @@ pub(super) async fn record<H: DaemonApi>(
     Ok(json(StatusCode::OK, &facts))
 }
 
-/// `GET /v1/cluster/foresee?dead=A,B`: predicts where the failover groups would go if these nodes failed.
+/// `GET /v1/cluster/foresee?dead=A,B`: predicts where the failover groups would go if these nodes
+/// failed.
 pub(super) async fn preview<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -105,10 +113,12 @@ pub(super) async fn preview<H: DaemonApi>(
     let view = handle.view();
     let dead: Vec<Name> = dead.split(',').map(Name::from).collect();
     let known = |node: &Name| {
-        view.register.member(node).is_some() || view.groups.iter().any(|group| group.nodes.contains(node))
+        view.register.member(node).is_some()
+            || view.groups.iter().any(|group| group.nodes.contains(node))
     };
     if let Some(stranger) = dead.iter().find(|node| !known(node)) {
-        let error = format!("cannot predict the failure of {stranger}: there is no node with that name");
+        let error =
+            format!("cannot predict the failure of {stranger}: there is no node with that name");
         return Err(Problem::with_code(Code::Usage, error).hint("woodward cluster status"));
     }
     let placed = outage::foresee(&handle, &dead)?;
@@ -142,7 +152,9 @@ pub(super) async fn handle_command<H: DaemonApi>(
         "move" => (Request::Move { group: group()?, to: node.clone(), order }, group()?),
         "drain" => (Request::Drain { node: named()?, order }, named()?),
         "undrain" => (Request::Undrain { node: named()? }, named()?),
-        "maintenance" => (Request::Maintain { on, order }, Name::from(if on { "on" } else { "off" })),
+        "maintenance" => {
+            (Request::Maintain { on, order }, Name::from(if on { "on" } else { "off" }))
+        }
         "forgive" => (Request::Forgive { group: group()?, node: node.clone() }, group()?),
         "stop" => (Request::Stop { group: group()?, order }, group()?),
         "start" => (Request::Start { group: group()? }, group()?),
@@ -159,8 +171,11 @@ pub(super) async fn handle_command<H: DaemonApi>(
             }
         },
         other => {
-            return Err(Problem::with_code(Code::Usage, format!("cannot {other}: unknown cluster command"))
-                .hint(COMMANDS));
+            return Err(Problem::with_code(
+                Code::Usage,
+                format!("cannot {other}: unknown cluster command"),
+            )
+            .hint(COMMANDS));
         }
     };
 
@@ -168,7 +183,8 @@ pub(super) async fn handle_command<H: DaemonApi>(
     outage::check(&handle, &request, &format!("{verb} {what}")).await?;
 
     let submit = async {
-        // The request is checked against the view, which may concern nodes that this node does not watch.
+        // The request is checked against the view, which may concern nodes that this node does not
+        // watch.
         handle.refresh().await;
         handle.request(request).await
     };
@@ -179,8 +195,9 @@ pub(super) async fn handle_command<H: DaemonApi>(
             Err(problem.hint("woodward cluster status"))
         }
         Err(_) => {
-            let error =
-                format!("cannot {verb} {what} yet: etcd does not respond; the request may still take effect");
+            let error = format!(
+                "cannot {verb} {what} yet: etcd does not respond; the request may still take effect"
+            );
             Err(Problem::with_code(Code::TryAgain, error).hint("woodward cluster status"))
         }
     }
@@ -188,10 +205,13 @@ pub(super) async fn handle_command<H: DaemonApi>(
 
 fn cluster_handle<H: DaemonApi>(server: &ServerState<H>) -> Result<Handle, Problem> {
     server.cluster.clone().ok_or_else(|| {
-        Problem::with_code(Code::Usage, "cannot run cluster commands: this node is not part of a cluster")
-            .hint(format!(
-                "add a [failover] table to a tree and set `etcd` in {}",
-                crate::settings::file_to_edit()
-            ))
+        Problem::with_code(
+            Code::Usage,
+            "cannot run cluster commands: this node is not part of a cluster",
+        )
+        .hint(format!(
+            "add a [failover] table to a tree and set `etcd` in {}",
+            crate::settings::file_to_edit()
+        ))
     })
 }

@@ -58,19 +58,28 @@ fn obstacle(handle: &Handle, request: &Request) -> Option<(String, String)> {
             Request::Drain { node, .. } if *node == owner => how_to_move(handle, &owner),
             _ => continue,
         };
-        return Some((format!("{owner} cannot reach etcd, and keeps {group} in failsafe mode"), hint));
+        return Some((
+            format!("{owner} cannot reach etcd, and keeps {group} in failsafe mode"),
+            hint,
+        ));
     }
 
     // Without a lease, the engine itself refuses. With one, it would judge the request by outdated
     // heartbeats.
     (handle.is_cut_off() && view.term.is_some()).then(|| {
-        (format!("etcd does not respond to {me}"), "repair etcd, or use a node that can reach it".to_owned())
+        (
+            format!("etcd does not respond to {me}"),
+            "repair etcd, or use a node that can reach it".to_owned(),
+        )
     })
 }
 
 fn how_to_move(handle: &Handle, owner: &str) -> String {
-    let condition = if handle.is_cut_off() { "if a standby can reach etcd, it" } else { "a standby" };
-    format!("repair etcd or the link to it; {condition} also takes over after woodward shutdown on {owner}")
+    let condition =
+        if handle.is_cut_off() { "if a standby can reach etcd, it" } else { "a standby" };
+    format!(
+        "repair etcd or the link to it; {condition} also takes over after woodward shutdown on {owner}"
+    )
 }
 
 /// Fails if an outage keeps a request from taking effect. It waits for the end of a short one.
@@ -93,30 +102,35 @@ pub(in crate::control) async fn check(
     }
 }
 
-/// Predicts what happens if the `dead` nodes fail. An owner that needs a promise of one of them loses its
-/// lease.
+/// Predicts what happens if the `dead` nodes fail. An owner that needs a promise of one of them
+/// loses its lease.
 pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, Problem> {
     let view = handle.view();
     let me = &view.me;
     let promised = promised_groups(handle);
 
-    let needs =
-        |group: &Name, node: &Name| view.groups.iter().any(|it| it.name == *group && it.nodes.contains(node));
+    let needs = |group: &Name, node: &Name| {
+        view.groups.iter().any(|it| it.name == *group && it.nodes.contains(node))
+    };
     let missing_standby = |owner: &Name| {
-        let is_needed = |node: &&Name| promised.iter().any(|(group, of)| of == owner && needs(group, node));
+        let is_needed =
+            |node: &&Name| promised.iter().any(|(group, of)| of == owner && needs(group, node));
         dead.iter().find(is_needed).filter(|_| !dead.contains(owner))
     };
     let mut failing = dead.to_vec();
     failing.extend(
-        promised.iter().map(|(_, owner)| owner).filter(|owner| missing_standby(owner).is_some()).cloned(),
+        promised
+            .iter()
+            .map(|(_, owner)| owner)
+            .filter(|owner| missing_standby(owner).is_some())
+            .cloned(),
     );
 
     let mut foreseen = view.foresee(&failing);
     if handle.is_cut_off() && view.pause.is_none() && (promised.is_empty() || foreseen.is_empty()) {
         let error = format!("cannot predict the outcome: {me} cannot reach etcd");
-        return Err(
-            Problem::with_code(Code::TryAgain, error).hint("repair etcd, or use a node that can reach it")
-        );
+        return Err(Problem::with_code(Code::TryAgain, error)
+            .hint("repair etcd, or use a node that can reach it"));
     }
 
     for one in &mut foreseen {
@@ -128,7 +142,8 @@ pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, P
         let Err(why) = &mut one.to else { continue };
 
         if let Some(standby) = missing_standby(&one.from) {
-            *why = format!("in failsafe mode, {} loses its lease without {standby}; {why}", one.from);
+            *why =
+                format!("in failsafe mode, {} loses its lease without {standby}; {why}", one.from);
         }
         one.order = 0;
         one.predicted = None;
@@ -137,8 +152,8 @@ pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, P
     Ok(foreseen.iter().map(|one| Foretold::of(&view, one)).collect())
 }
 
-/// Returns the status rows in which the groups that run here in failsafe mode are degraded, or `None` if
-/// there are no such groups.
+/// Returns the status rows in which the groups that run here in failsafe mode are degraded, or
+/// `None` if there are no such groups.
 pub(in crate::control) fn degraded_rows(
     handle: &Handle,
     rows: impl FnOnce() -> Vec<u8>,

@@ -1,4 +1,5 @@
-//! Corrects the preview of a failure, which only places groups, by what would keep a takeover from working.
+//! Corrects the preview of a failure, which only places groups, by what would keep a takeover from
+//! working.
 
 use woodward_engine::cluster::Name;
 use woodward_engine::cluster::failsafe::Status;
@@ -9,8 +10,13 @@ use crate::cluster::lookup::node_of;
 use crate::cluster::survival::Evidence;
 use crate::cluster::survival::obstacle::Obstacle;
 
-/// Adds the obstacles to the takeovers from the `dead` nodes, and the groups that would stop with etcd.
-pub(super) fn with_obstacles(handle: &Handle, dead: &[Name], mut forecasts: Vec<Foretold>) -> Vec<Foretold> {
+/// Adds the obstacles to the takeovers from the `dead` nodes, and the groups that would stop with
+/// etcd.
+pub(super) fn with_obstacles(
+    handle: &Handle,
+    dead: &[Name],
+    mut forecasts: Vec<Foretold>,
+) -> Vec<Foretold> {
     if handle.is_cut_off() {
         return forecasts;
     }
@@ -20,7 +26,8 @@ pub(super) fn with_obstacles(handle: &Handle, dead: &[Name], mut forecasts: Vec<
 
     for forecast in &mut forecasts {
         let Some(standby) = forecast.to.as_deref().map(Name::from) else { continue };
-        let obstacles = evidence.takeover_obstacles(&forecast.group.as_str().into(), &standby, dead);
+        let obstacles =
+            evidence.takeover_obstacles(&forecast.group.as_str().into(), &standby, dead);
 
         let is_empty_start = |obstacle: &&Obstacle| matches!(obstacle, Obstacle::NoData { .. });
         if let Some(obstacle) = obstacles.iter().find(|it| !it.is_doubt() && !is_empty_start(it)) {
@@ -40,18 +47,23 @@ pub(super) fn with_obstacles(handle: &Handle, dead: &[Name], mut forecasts: Vec<
         }
     }
 
-    let Some(loss) = evidence.quorum_loss(dead).filter(|_| view.pause.is_none()) else { return forecasts };
+    let Some(loss) = evidence.quorum_loss(dead).filter(|_| view.pause.is_none()) else {
+        return forecasts;
+    };
     let failsafe = handle.failsafe();
     let has_promises = |group: &Name| {
-        let loses_a_node =
-            view.groups.iter().any(|it| it.name == *group && it.nodes.iter().any(|it| dead.contains(it)));
+        let loses_a_node = view
+            .groups
+            .iter()
+            .any(|it| it.name == *group && it.nodes.iter().any(|it| dead.contains(it)));
         !loses_a_node && failsafe.iter().any(|(of, status)| of == group && *status == Status::Ready)
     };
 
     for (node, _) in view.seen.iter().filter(|(node, _)| !dead.contains(node)) {
         let is_here = |group: &&Name| node_of(&view, group) == Some(node);
-        let groups =
-            || view.register.member(node).into_iter().flat_map(|member| &member.groups).filter(is_here);
+        let groups = || {
+            view.register.member(node).into_iter().flat_map(|member| &member.groups).filter(is_here)
+        };
         // All groups of a node share one lease.
         if groups().all(has_promises) {
             continue;

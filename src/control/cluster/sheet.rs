@@ -1,13 +1,16 @@
 //! The cluster status as one node sees it, in the JSON form that `woodward cluster` shows.
 //!
-//! It is built from the cluster's published view, without any I/O. Durations are in milliseconds. Timestamps
-//! are in milliseconds since the Unix epoch, by the wall clock of the node that wrote them.
+//! It is built from the cluster's published view, without any I/O. Durations are in milliseconds.
+//! Timestamps are in milliseconds since the Unix epoch, by the wall clock of the node that wrote
+//! them.
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 use woodward_engine::cluster::register::{Order, Phase, Why};
 use woodward_engine::cluster::release::Comparison;
-use woodward_engine::cluster::{Absence, Fenced, Fencing, Foreseen, Group, Key, Name, Sight, Timing, View};
+use woodward_engine::cluster::{
+    Absence, Fenced, Fencing, Foreseen, Group, Key, Name, Sight, Timing, View,
+};
 
 use crate::cluster::looks::Look;
 use crate::cluster::lookup::{node_of, sight};
@@ -37,8 +40,8 @@ pub struct Sheet {
     pub absence: Option<Away>,
     /// The operator who turned on maintenance mode, in which nothing happens automatically.
     pub maintenance: Option<Word>,
-    /// The time left of a pause, during which services keep running without etcd. `None` if the cluster is
-    /// not paused.
+    /// The time left of a pause, during which services keep running without etcd. `None` if the
+    /// cluster is not paused.
     #[serde(default)]
     pub pause: Option<u64>,
     /// The members of the etcd cluster.
@@ -62,7 +65,8 @@ pub struct Sheet {
 pub enum Away {
     /// etcd does not respond.
     NoStore,
-    /// etcd is at an older revision than the node has already seen, because it was restored or emptied.
+    /// etcd is at an older revision than the node has already seen, because it was restored or
+    /// emptied.
     StoreOlder,
     /// etcd was replaced by a different cluster.
     StoreReplaced,
@@ -124,8 +128,8 @@ pub struct Node {
     pub name: String,
     /// Its observed state.
     pub state: Seen,
-    /// The time since its last heartbeat was seen. `None` if none was ever seen, or if this is the reporting
-    /// node.
+    /// The time since its last heartbeat was seen. `None` if none was ever seen, or if this is the
+    /// reporting node.
     pub silent: Option<u64>,
     /// The operator who drained it, if it is drained.
     pub drained: Option<Word>,
@@ -135,8 +139,8 @@ pub struct Node {
     pub joined: Option<u64>,
     /// The node that ended that term.
     pub fenced_by: Option<String>,
-    /// The result of powering it off after that: `off`, `tried` or `failed`. `None` if that is not required,
-    /// or if another node is responsible.
+    /// The result of powering it off after that: `off`, `tried` or `failed`. `None` if that is not
+    /// required, or if another node is responsible.
     #[serde(default)]
     pub power: Option<String>,
     /// Its timing profile: `beat`, `hold` and `wait`.
@@ -164,8 +168,9 @@ pub struct Part {
     pub by: Option<String>,
     /// The reason for the assignment, as a clause.
     pub why: String,
-    /// `starting`, `active`, `stopping` or `stopped`. `None` if no phase is known for this epoch, or if the
-    /// owner is not alive. A group without a node is `stopped` if it stays down until an operator starts it.
+    /// `starting`, `active`, `stopping` or `stopped`. `None` if no phase is known for this epoch,
+    /// or if the owner is not alive. A group without a node is `stopped` if it stays down
+    /// until an operator starts it.
     pub phase: Option<String>,
     /// The start of that phase, by the owner's wall clock.
     pub phase_since: Option<u64>,
@@ -180,17 +185,20 @@ pub struct Part {
     /// What must happen before another node can take the group over, as a clause.
     #[serde(default)]
     pub waits: Option<String>,
-    /// The nodes whose version of the tree differs from the reporting node's, or from each other's.
+    /// The nodes whose version of the tree differs from the reporting node's, or from each
+    /// other's.
     #[serde(default)]
     pub differ: Vec<String>,
-    /// The nodes in the group's list, most preferred first, with what keeps the group from running on each.
+    /// The nodes in the group's list, most preferred first, with what keeps the group from running
+    /// on each.
     pub candidates: Vec<Candidate>,
 }
 
 /// An operator's request to move a failover group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Wish {
-    /// The target node, or `None` for any other node. It is `no node` for a request to stop the group.
+    /// The target node, or `None` for any other node. It is `no node` for a request to stop the
+    /// group.
     pub to: Option<String>,
     /// The operator who requested the move, and the reason.
     pub by: Word,
@@ -238,13 +246,13 @@ pub struct Foretold {
     pub from: String,
     /// The node that it would move to, or `None` if it would stay down.
     pub to: Option<String>,
-    /// If it would stay down, why each node cannot take it. Otherwise a note if `to` is only an estimate or
-    /// has another release.
+    /// If it would stay down, why each node cannot take it. Otherwise a note if `to` is only an
+    /// estimate or has another release.
     pub why: Option<String>,
     /// Its position in the start order on the new node, starting at 1.
     pub order: usize,
-    /// The predicted time from the failure until the group is up again. `None` if its start was never
-    /// measured, or if it waits for fencing.
+    /// The predicted time from the failure until the group is up again. `None` if its start was
+    /// never measured, or if it waits for fencing.
     pub predicted: Option<u64>,
     /// The part of that time that the start takes, based on the last start.
     pub start_took: Option<u64>,
@@ -283,8 +291,8 @@ impl From<Seat> for Member {
 }
 
 impl Sheet {
-    /// Builds the status from a view. `now` is on the clock that the view uses, and `wall` is in milliseconds
-    /// since the Unix epoch.
+    /// Builds the status from a view. `now` is on the clock that the view uses, and `wall` is in
+    /// milliseconds since the Unix epoch.
     pub fn of(view: &View, cluster: &str, store: Vec<Seat>, now: Time, wall: u64) -> Sheet {
         let left = |deadline: Time| ms(deadline.since(now));
         Sheet {
@@ -299,20 +307,23 @@ impl Sheet {
             pause: view.pause.map(left),
             store: store.into_iter().map(Member::from).collect(),
             nodes: node_names(view).iter().map(|node| node_status(view, node, now)).collect(),
-            groups: group_names(view).iter().map(|group| group_status(view, group, now, wall)).collect(),
+            groups: group_names(view)
+                .iter()
+                .map(|group| group_status(view, group, now, wall))
+                .collect(),
             agents: Vec::new(),
             differ: differing_nodes(view, &Name::default()),
         }
     }
 
-    /// Returns whether the daemon has not heard from etcd since its start, and so does not know where the
-    /// groups are.
+    /// Returns whether the daemon has not heard from etcd since its start, and so does not know
+    /// where the groups are.
     pub(crate) fn is_unread(&self) -> bool {
         self.engine.is_none() && self.revision == 0
     }
 
-    /// Returns whether a group is up as far as this node can tell: its owner is alive and reports it as
-    /// active.
+    /// Returns whether a group is up as far as this node can tell: its owner is alive and reports
+    /// it as active.
     pub fn is_up(&self, part: &Part) -> bool {
         let node = part.node.as_deref().and_then(|node| self.node(node));
         let own = part.node.as_deref() == Some(&self.node);
@@ -339,9 +350,12 @@ impl Foretold {
         let why = match &foreseen.to {
             Err(why) => Some(why.clone()),
             Ok(to)
-                if view.register.compare_release(&foreseen.group, to, &foreseen.from) != Comparison::Same =>
+                if view.register.compare_release(&foreseen.group, to, &foreseen.from)
+                    != Comparison::Same =>
             {
-                Some(format!("this changes the release, because its files or variables differ on {to}"))
+                Some(format!(
+                    "this changes the release, because its files or variables differ on {to}"
+                ))
             }
             Ok(_) if view.groups.iter().any(|group| group.name == foreseen.group) => None,
             Ok(to) => Some(format!(
@@ -391,8 +405,8 @@ fn group_names(view: &View) -> Vec<Name> {
 
 /// Returns the observed state of a node and the time since its last heartbeat.
 ///
-/// A node whose heartbeats are missing is not reported as alive. It may still be running, during a pause or
-/// because this node is the one cut off, but that cannot be known.
+/// A node whose heartbeats are missing is not reported as alive. It may still be running, during a
+/// pause or because this node is the one cut off, but that cannot be known.
 fn observed_state(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
     let timing = view.register.member(name).map_or(Timing::NORMAL, |member| member.timing);
     match sight(view, name) {
@@ -408,22 +422,31 @@ fn observed_state(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
     }
 }
 
-/// Returns the nodes whose version of the tree `of` differs from this node's. With an empty name, compares
-/// the settings instead. If this node has no version, the first member is the reference.
+/// Returns the nodes whose version of the tree `of` differs from this node's. With an empty name,
+/// compares the settings instead. If this node has no version, the first member is the reference.
 fn differing_nodes(view: &View, of: &Name) -> Vec<String> {
     let members = node_names(view).into_iter().filter_map(|node| {
         let member = view.register.member(&node).filter(|member| member.fenced.is_none())?;
-        let version =
-            member.versions.iter().find(|(name, _)| name == of).map(|(_, version)| version.clone())?;
+        let version = member
+            .versions
+            .iter()
+            .find(|(name, _)| name == of)
+            .map(|(_, version)| version.clone())?;
         Some((node, version))
     });
     let members: Vec<(Name, Name)> = members.collect();
-    let own =
-        members.iter().find(|(node, _)| *node == view.me).or(members.first()).map(|(_, own)| own.clone());
-    let owner = view.register.owner(of).and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref()));
+    let own = members
+        .iter()
+        .find(|(node, _)| *node == view.me)
+        .or(members.first())
+        .map(|(_, own)| own.clone());
+    let owner =
+        view.register.owner(of).and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref()));
     if let Some(owner) = owner {
-        // Releases are compared with the owner's, because only the owner knows which variables are saved.
-        let differs = |node: &Name| view.register.compare_release(of, node, owner) != Comparison::Same;
+        // Releases are compared with the owner's, because only the owner knows which variables are
+        // saved.
+        let differs =
+            |node: &Name| view.register.compare_release(of, node, owner) != Comparison::Same;
         let differs_from_own = |node: &Name| match (differs(node), differs(&view.me)) {
             (true, true) => view.register.compare_release(of, node, &view.me) != Comparison::Same,
             (other, own) => other != own,
@@ -474,7 +497,8 @@ fn node_status(view: &View, name: &Name, now: Time) -> Node {
         power: power.map(str::to_owned),
         timing: timing.map(|timing| [timing.beat, timing.hold, timing.wait].map(ms)),
         groups: group_names(view).iter().filter(|group| has(group)).map(Name::to_string).collect(),
-        trees: member.map_or(Vec::new(), |member| member.groups.iter().map(Name::to_string).collect()),
+        trees: member
+            .map_or(Vec::new(), |member| member.groups.iter().map(Name::to_string).collect()),
     }
 }
 
@@ -491,8 +515,10 @@ fn group_status(view: &View, name: &Name, now: Time, wall: u64) -> Part {
         .and_then(|owner| owner.node.as_ref())
         .is_none_or(|node| observed_state(view, node, now).0 == Seen::Alive);
     let phase = state.filter(|state| state.epoch.0 == epoch && at_work);
-    let is_stopped = owner.is_some_and(|owner| owner.node.is_none() && matches!(owner.why, Why::Stopped(_)));
-    let shown_phase = if is_stopped { Some(Phase::Stopped) } else { phase.map(|state| state.phase) };
+    let is_stopped =
+        owner.is_some_and(|owner| owner.node.is_none() && matches!(owner.why, Why::Stopped(_)));
+    let shown_phase =
+        if is_stopped { Some(Phase::Stopped) } else { phase.map(|state| state.phase) };
 
     let text = |name: &Option<Name>| name.as_deref().map(str::to_owned);
     Part {

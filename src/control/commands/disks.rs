@@ -1,4 +1,5 @@
-//! Checks a `stop` that includes `mount` children. The engine knows only their proxies, which always stop.
+//! Checks a `stop` that includes `mount` children. The engine knows only their proxies, which
+//! always stop.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -12,13 +13,15 @@ use crate::util::{fstab, mounts};
 
 /// Returns the mount points of the children at and below `path` that are in the mount table.
 fn mounted_within<'a>(plan: &'a Plan, path: &str) -> Vec<&'a Path> {
-    let is_mounted =
-        |point: &Path| mounts::read().is_ok_and(|table| mounts::at(&table, &fstab::resolve(point)).is_some());
+    let is_mounted = |point: &Path| {
+        mounts::read().is_ok_and(|table| mounts::at(&table, &fstab::resolve(point)).is_some())
+    };
     let workers = plan.workers.iter().filter(|worker| is_within(&worker.path, path));
     workers.filter_map(|worker| worker.mount.as_deref()).filter(|point| is_mounted(point)).collect()
 }
 
-/// Refuses a stop that would leave a service running on a disk. The `followers` stop together with `path`.
+/// Refuses a stop that would leave a service running on a disk. The `followers` stop together with
+/// `path`.
 pub(super) fn in_use(
     plan: &Plan,
     path: &str,
@@ -31,27 +34,34 @@ pub(super) fn in_use(
     }
 
     let rows = rows();
-    let running: HashSet<&str> =
-        rows.iter().filter(|row| is_running(row) && row.pid.is_some()).map(|row| row.path.as_str()).collect();
+    let running: HashSet<&str> = rows
+        .iter()
+        .filter(|row| is_running(row) && row.pid.is_some())
+        .map(|row| row.path.as_str())
+        .collect();
     let stops = |it: &str| is_within(it, path) || followers.iter().any(|top| is_within(it, top));
     let is_on_disk = |directory: &Path| points.iter().any(|point| directory.starts_with(point));
 
-    let users = plan.workers.iter().rev().filter(|worker| worker.awaited_directories().any(is_on_disk));
+    let users =
+        plan.workers.iter().rev().filter(|worker| worker.awaited_directories().any(is_on_disk));
     let users: Vec<&str> =
         users.map(|worker| &*worker.path).filter(|it| running.contains(it) && !stops(it)).collect();
     let why = format!("{} is still running on the disk", users.first()?);
     Some(cannot("stop", path, &why).hint(format!("first run woodward stop {}", users.join(" "))))
 }
 
-/// Returns the error of a stop whose unmount has reported `failure`, or whose disk an earlier stop has left mounted.
+/// Returns the error of a stop whose unmount has reported `failure`, or whose disk an earlier stop
+/// has left mounted.
 pub(super) fn not_released(plan: &Plan, path: &str, failure: Option<String>) -> Option<Problem> {
     let why = match failure {
         Some(why) => why,
-        // A standby may have a share mounted, and the cluster keeps its own record of failed unmounts.
+        // A standby may have a share mounted, and the cluster keeps its own record of failed
+        // unmounts.
         None if plan.failover.is_some() => return None,
         None => format!("{} is still mounted", mounted_within(plan, path).first()?.display()),
     };
-    let hint =
-        format!("free the disk, then repeat the unmount with woodward start {path} and woodward stop {path}");
+    let hint = format!(
+        "free the disk, then repeat the unmount with woodward start {path} and woodward stop {path}"
+    );
     Some(cannot("stop", path, &why).hint(hint))
 }

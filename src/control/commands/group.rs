@@ -1,5 +1,5 @@
-//! `start` for a failover group that does not run on this node. The cluster chooses a node, so the result is
-//! in the cluster status and not in this node's rows.
+//! `start` for a failover group that does not run on this node. The cluster chooses a node, so the
+//! result is in the cluster status and not in this node's rows.
 
 use std::time::Duration;
 
@@ -45,8 +45,12 @@ impl<H: DaemonApi> CommandTask<H> {
 
     /// Starts the group, and sends the outcome once it is up on some node or has no node left.
     pub(super) async fn start_group(self, cluster: Handle) {
-        self.send(&Step::Plan { path: self.path.clone(), goes_along: Vec::new(), stays_up: Vec::new() })
-            .await;
+        self.send(&Step::Plan {
+            path: self.path.clone(),
+            goes_along: Vec::new(),
+            stays_up: Vec::new(),
+        })
+        .await;
 
         let plan = self.daemon.plan_of(&self.path);
         let goal = self.goal(
@@ -76,8 +80,8 @@ impl<H: DaemonApi> CommandTask<H> {
         self.send(&self.outcome(&self.path, problem, Vec::new())).await;
     }
 
-    /// Sends the verdict on the services of a group that is active here. A group is active even if one of its
-    /// services is parked.
+    /// Sends the verdict on the services of a group that is active here. A group is active even if
+    /// one of its services is parked.
     async fn judge_services(&self, goal: Goal) {
         let follower = Follower {
             task: self,
@@ -100,7 +104,8 @@ impl<H: DaemonApi> CommandTask<H> {
     async fn request_placement(&self, cluster: &Handle) -> Result<u64, Problem> {
         let request = Request::Start { group: Name::from(self.path.as_str()) };
 
-        // After a stop, this node owns the group until its hooks have run. An earlier request would be lost.
+        // After a stop, this node owns the group until its hooks have run. An earlier request would
+        // be lost.
         let epoch = loop {
             outage::check(cluster, &request, &format!("start {}", self.path)).await?;
             let sheet = self.cluster_status(cluster).await?;
@@ -115,10 +120,12 @@ impl<H: DaemonApi> CommandTask<H> {
         match timeout(TIMEOUT, cluster.request(request)).await {
             Ok(Ok(())) => Ok(epoch),
             Ok(Err(why)) => {
-                // The cluster refuses to start a group that has a node, but `start` may be repeated.
+                // The cluster refuses to start a group that has a node, but `start` may be
+                // repeated.
                 let sheet = self.cluster_status(cluster).await?;
-                let is_placed =
-                    sheet.group(&self.path).is_some_and(|part| part.node.is_some() && part.wish.is_none());
+                let is_placed = sheet
+                    .group(&self.path)
+                    .is_some_and(|part| part.node.is_some() && part.wish.is_none());
 
                 if is_placed { Ok(epoch) } else { Err(refusal::cannot("start", &self.path, &why)) }
             }
@@ -126,13 +133,18 @@ impl<H: DaemonApi> CommandTask<H> {
         }
     }
 
-    async fn wait_for_placement(&self, cluster: &Handle, epoch_before: u64) -> Result<Placement, Problem> {
+    async fn wait_for_placement(
+        &self,
+        cluster: &Handle,
+        epoch_before: u64,
+    ) -> Result<Placement, Problem> {
         let cannot = |why: &str| refusal::cannot("start", &self.path, why);
         let mut verdict_due = clock::now() + VERDICT_DELAY;
 
         loop {
             let sheet = self.cluster_status(cluster).await?;
-            let part = sheet.group(&self.path).ok_or_else(|| cannot("the cluster has no such group"))?;
+            let part =
+                sheet.group(&self.path).ok_or_else(|| cannot("the cluster has no such group"))?;
             let is_active = part.phase.as_deref() == Some("active");
             let is_new = part.epoch > epoch_before;
 
@@ -140,49 +152,75 @@ impl<H: DaemonApi> CommandTask<H> {
                 verdict_due = clock::now() + VERDICT_DELAY;
             }
             let start = cluster.start(&self.path).filter(|start| start.epoch == part.epoch);
-            let is_pending = start.as_ref().map_or(is_new && clock::now() < verdict_due, |it| it.is_pending);
+            let is_pending =
+                start.as_ref().map_or(is_new && clock::now() < verdict_due, |it| it.is_pending);
             // The failure of an earlier start may have been repaired since.
-            let failure =
-                start.and_then(|it| it.failure).filter(|_| is_new || cluster.trouble(&self.path).is_some());
+            let failure = start
+                .and_then(|it| it.failure)
+                .filter(|_| is_new || cluster.trouble(&self.path).is_some());
 
             match &part.node {
                 Some(node) if is_active && *node == sheet.node => return Ok(Placement::Here),
                 Some(_) if is_active && is_pending => {}
-                Some(node) if is_active && sheet.node(node).is_some_and(|it| it.state == Seen::Alive) => {
+                Some(node)
+                    if is_active && sheet.node(node).is_some_and(|it| it.state == Seen::Alive) =>
+                {
                     if let Some(why) = failure {
                         let problem = cannot(&format!("{} is on {node}, but {why}", self.path));
                         return Err(problem.hint(format!("woodward why {} -H {node}", self.path)));
                     }
 
                     let text = format!("is active on {node}");
-                    let event =
-                        FactLine::note(clock::wall(), 0, &self.path, 0, EventKind::GroupActive.name(), text);
-                    self.send(&Step::Fact(event.with_part(Marks { remote: true, ..Marks::default() }))).await;
+                    let event = FactLine::note(
+                        clock::wall(),
+                        0,
+                        &self.path,
+                        0,
+                        EventKind::GroupActive.name(),
+                        text,
+                    );
+                    self.send(&Step::Fact(
+                        event.with_part(Marks { remote: true, ..Marks::default() }),
+                    ))
+                    .await;
                     return Ok(Placement::Elsewhere);
                 }
-                Some(_) if is_retained(part) => return Err(cannot("an operator has stopped it again")),
+                Some(_) if is_retained(part) => {
+                    return Err(cannot("an operator has stopped it again"));
+                }
                 None if is_new && is_stopped(part) => return Err(cannot(&part.why)),
                 _ => {}
             }
 
-            // The request first leaves the group without a node. That is final only if no node can take it.
-            if let Some(why) = why_nowhere_to_go(&sheet, part).filter(|_| is_new && part.node.is_none()) {
+            // The request first leaves the group without a node. That is final only if no node can
+            // take it.
+            if let Some(why) =
+                why_nowhere_to_go(&sheet, part).filter(|_| is_new && part.node.is_none())
+            {
                 return Err(cannot(&format!("no node is able to run it: {why}")));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Returns the current cluster status. Without a lease, this node cannot know that it is current.
+    /// Returns the current cluster status. Without a lease, this node cannot know that it is
+    /// current.
     async fn cluster_status(&self, cluster: &Handle) -> Result<Sheet, Problem> {
         cluster.refresh().await;
         let sheet = Sheet::of(&cluster.view(), "", Vec::new(), clock::lasting(), clock::wall());
 
-        if sheet.term.is_some() { Ok(sheet) } else { Err(self.not_yet("this node has no lease from etcd")) }
+        if sheet.term.is_some() {
+            Ok(sheet)
+        } else {
+            Err(self.not_yet("this node has no lease from etcd"))
+        }
     }
 
     fn is_stopped_here(&self) -> bool {
-        self.daemon.view_around(&self.path).row(&self.path).is_some_and(|row| row.state == State::Stopped)
+        self.daemon
+            .view_around(&self.path)
+            .row(&self.path)
+            .is_some_and(|row| row.state == State::Stopped)
     }
 
     fn not_yet(&self, why: &str) -> Problem {

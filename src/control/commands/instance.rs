@@ -10,7 +10,12 @@ use crate::runtime::{Handle, Who};
 use crate::util::task::spawn;
 
 impl<H: DaemonApi> CommandTask<H> {
-    pub(super) async fn start_instance(&self, runtime: &Handle, arguments: Vec<(String, String)>, who: Who) {
+    pub(super) async fn start_instance(
+        &self,
+        runtime: &Handle,
+        arguments: Vec<(String, String)>,
+        who: Who,
+    ) {
         let began = clock::now();
         let facts = self.daemon.follow_facts();
         let (instance, reply) = runtime.add_child(&self.path, NewChild::Instance(arguments), who);
@@ -19,7 +24,12 @@ impl<H: DaemonApi> CommandTask<H> {
         // Other clients start instances too, so only the events of this one are followed.
         let accepted = instance.path().await;
         let path = accepted.clone().unwrap_or_else(|| self.path.clone());
-        let task = CommandTask { daemon: self.daemon.clone(), path, sender: self.sender.clone(), cut: None };
+        let task = CommandTask {
+            daemon: self.daemon.clone(),
+            path,
+            sender: self.sender.clone(),
+            cut: None,
+        };
         let follower = Follower {
             task: &task,
             verb: "start",
@@ -33,7 +43,9 @@ impl<H: DaemonApi> CommandTask<H> {
             Some(path) => {
                 let uptimes = runtime.uptimes(Proof::TrialUnlessOtp, &path);
                 let goal = Goal { uptimes, began, ..Goal::start(&path, &[]) };
-                follower.until_instance_is_up(request, Judge::new(goal, Phase::Requested), &instance).await
+                follower
+                    .until_instance_is_up(request, Judge::new(goal, Phase::Requested), &instance)
+                    .await
             }
             None => follower.until_reply(request).await,
         };

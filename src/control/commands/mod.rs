@@ -1,6 +1,7 @@
-//! Handles the commands that act on a child, such as `start` and `stop`. The request goes to the engine, its
-//! events are streamed to the client, and the outcome comes last. If the client disconnects, the work
-//! continues. Only a wait for busy services is cancelled, unless the client has asked to keep it.
+//! Handles the commands that act on a child, such as `start` and `stop`. The request goes to the
+//! engine, its events are streamed to the client, and the outcome comes last. If the client
+//! disconnects, the work continues. Only a wait for busy services is cancelled, unless the client
+//! has asked to keep it.
 
 mod disks;
 #[cfg(feature = "full")]
@@ -60,14 +61,20 @@ impl ChildCommand {
             },
             "stop" if params.flag("save")? => ChildCommand::SavedStop,
             "stop" => ChildCommand::Engine("stop", Verb::Stop { with_dependents: false }),
-            "restart" => ChildCommand::Engine("restart", Verb::Restart { only: params.flag("only")? }),
+            "restart" => {
+                ChildCommand::Engine("restart", Verb::Restart { only: params.flag("only")? })
+            }
             "hold" => {
                 let time = params.parsed("for", "a time such as 2h", |text| duration(text).ok())?;
-                ChildCommand::Engine("hold", Verb::Hold { until: time.map(|time| daemon.now() + time) })
+                ChildCommand::Engine(
+                    "hold",
+                    Verb::Hold { until: time.map(|time| daemon.now() + time) },
+                )
             }
             "release" => ChildCommand::Engine("release", Verb::Release),
             "signal" => {
-                let signal = params.parsed("signal", "a signal such as SIGUSR1", |text| signal(text).ok())?;
+                let signal = params
+                    .parsed("signal", "a signal such as SIGUSR1", |text| signal(text).ok())?;
                 let signal = signal.ok_or_else(|| {
                     Problem::with_code(
                         Code::Usage,
@@ -78,8 +85,11 @@ impl ChildCommand {
             }
             "reload" => ChildCommand::ServiceAction("reload", ServiceAction::Reload),
             other => {
-                return Err(Problem::with_code(Code::Usage, format!("unknown command \"{other}\""))
-                    .hint("start, stop, restart, hold, release, signal, reload"));
+                return Err(Problem::with_code(
+                    Code::Usage,
+                    format!("unknown command \"{other}\""),
+                )
+                .hint("start, stop, restart, hold, release, signal, reload"));
             }
         })
     }
@@ -118,7 +128,8 @@ impl ChildCommand {
         }
     }
 
-    /// Returns why the command is not even sent to the engine. `plan` is that of the tree of `path`.
+    /// Returns why the command is not even sent to the engine. `plan` is that of the tree of
+    /// `path`.
     fn refusal(
         &self,
         daemon: &Backend<impl DaemonApi>,
@@ -135,8 +146,13 @@ impl ChildCommand {
         }
 
         let starts = matches!(self, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
-        let is_job = || plan.workers.iter().any(|worker| worker.schedule.is_some() && *worker.path == *path);
-        if starts && is_job() { refusal::of_job(self.name(), path, &daemon.states_around("")) } else { None }
+        let is_job =
+            || plan.workers.iter().any(|worker| worker.schedule.is_some() && *worker.path == *path);
+        if starts && is_job() {
+            refusal::of_job(self.name(), path, &daemon.states_around(""))
+        } else {
+            None
+        }
     }
 
     /// Returns the request that the engine gets for an existing child.
@@ -203,8 +219,8 @@ pub(super) async fn handle_command<H: DaemonApi>(
     Ok(response)
 }
 
-/// Starts or stops the child at the full path `path`, and returns the lines that a client would get. The work
-/// continues if they are not read to the end.
+/// Starts or stops the child at the full path `path`, and returns the lines that a client would
+/// get. The work continues if they are not read to the end.
 pub(super) fn start_or_stop<H: DaemonApi>(
     daemon: H,
     starts: bool,
@@ -241,7 +257,8 @@ pub(super) fn follow_wait<H: DaemonApi>(daemon: Backend<H>, wait: OpenWait) -> R
 
 /// What carries a command out.
 enum Execution {
-    /// This request, for this user. Busy services stay protected for as long as the deferral exists.
+    /// This request, for this user. Busy services stay protected for as long as the deferral
+    /// exists.
     Here(Who, Option<Deferral>),
     /// The operation whose wait has this ID.
     Elsewhere(String),
@@ -266,7 +283,11 @@ impl Execution {
             Execution::Here(who, _deferral) => command.carry_out(daemon, path, who, stores).await,
             Execution::Elsewhere(id) => {
                 let runtime = daemon.handle().map_err(|_| CommandError::Lost)?;
-                runtime.operation_over(&id).await.map(|()| Reply::Ok).map_err(CommandError::Cancelled)
+                runtime
+                    .operation_over(&id)
+                    .await
+                    .map(|()| Reply::Ok)
+                    .map_err(CommandError::Cancelled)
             }
         }
     }
@@ -284,8 +305,8 @@ enum CommandError {
 }
 
 impl CommandError {
-    /// Returns the error for the client. `about` is the child that the command is about, and `path` the
-    /// requested one.
+    /// Returns the error for the client. `about` is the child that the command is about, and `path`
+    /// the requested one.
     fn into_problem(self, verb: &str, about: &str, path: &str) -> Problem {
         match self {
             CommandError::ServiceAction(error @ ServiceActionError::NoReload(_)) => {
@@ -298,18 +319,21 @@ impl CommandError {
             }
             CommandError::ServiceAction(
                 error @ (ServiceActionError::NotRunning { .. } | ServiceActionError::Failed { .. }),
-            ) => Problem::with_code(Code::Failed, error.to_string()).hint(format!("woodward why {about}")),
+            ) => Problem::with_code(Code::Failed, error.to_string())
+                .hint(format!("woodward why {about}")),
             CommandError::Instance(InstanceError::Closed(_))
-            | CommandError::ServiceAction(ServiceActionError::Closed(_)) => {
-                Problem::with_code(Code::TryAgain, format!("cannot {verb} {about}: the daemon is stopping"))
-            }
+            | CommandError::ServiceAction(ServiceActionError::Closed(_)) => Problem::with_code(
+                Code::TryAgain,
+                format!("cannot {verb} {about}: the daemon is stopping"),
+            ),
             CommandError::Instance(error @ InstanceError::Arguments { .. }) => {
                 Problem::with_code(Code::Usage, error.to_string())
                     .hint(format!("woodward start {path} --arg NAME=VALUE"))
             }
             CommandError::Saving(failure) => super::revisions::problem(failure),
             CommandError::Cancelled(why) => {
-                let code = if why == Cancellation::Stopping { Code::TryAgain } else { Code::Failed };
+                let code =
+                    if why == Cancellation::Stopping { Code::TryAgain } else { Code::Failed };
                 Problem::with_code(code, format!("cannot {verb} {about}: {why}"))
             }
             CommandError::Lost => refusal::cannot(verb, about, "the daemon lost the request"),
@@ -333,8 +357,8 @@ struct CommandTask<H> {
 }
 
 impl<H: DaemonApi> CommandTask<H> {
-    /// Serves a command as soon as no service that it interrupts is busy, or at once with `now`. If the
-    /// wait `is_attached`, a disconnect cancels it.
+    /// Serves a command as soon as no service that it interrupts is busy, or at once with `now`. If
+    /// the wait `is_attached`, a disconnect cancels it.
     async fn serve_when_idle(
         self,
         command: ChildCommand,
@@ -349,8 +373,11 @@ impl<H: DaemonApi> CommandTask<H> {
             ChildCommand::SavedStop => Some(Operation::Stop { save: true }),
             ChildCommand::Instance(_) | ChildCommand::ServiceAction(..) => None,
         };
-        let interruption =
-            operation.map(|operation| Interruption { operation, path: self.path.clone(), who: who.clone() });
+        let interruption = operation.map(|operation| Interruption {
+            operation,
+            path: self.path.clone(),
+            who: who.clone(),
+        });
         let Some(mut deferral) =
             interruption.and_then(|interruption| self.daemon.defer(interruption, now, wait_id))
         else {
@@ -385,7 +412,8 @@ impl<H: DaemonApi> CommandTask<H> {
         let Err(why) = result else {
             return self.serve(command, Execution::Here(who, Some(deferral)), wait).await;
         };
-        let problem = CommandError::Cancelled(why).into_problem(command.name(), &self.path, &self.path);
+        let problem =
+            CommandError::Cancelled(why).into_problem(command.name(), &self.path, &self.path);
         self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
     }
 
@@ -396,8 +424,11 @@ impl<H: DaemonApi> CommandTask<H> {
         let goes_along = if verb == "stop" { impact.stops.clone() } else { impact.starts.clone() };
         let stays_up = impact.stays_up.clone();
         let refused = command.refusal(&self.daemon, &self.path, plan.as_deref(), &impact);
-        let announced =
-            if refused.is_some() || impact.refusal.is_some() { Vec::new() } else { goes_along.clone() };
+        let announced = if refused.is_some() || impact.refusal.is_some() {
+            Vec::new()
+        } else {
+            goes_along.clone()
+        };
         self.send(&Step::Plan { path: self.path.clone(), goes_along: announced, stays_up }).await;
 
         if wait
@@ -428,14 +459,17 @@ impl<H: DaemonApi> CommandTask<H> {
             seen: SeenEvents::default(),
         };
 
-        // Even without waiting for the services, success must mean that the stored decision has changed.
+        // Even without waiting for the services, success must mean that the stored decision has
+        // changed.
         let stores = matches!(command, ChildCommand::SavedStop)
             || (verb == "start" && self.daemon.has_saved_stop(&self.path));
         let request = spawn(execution.run(command, self.daemon.clone(), self.path.clone(), stores));
 
         let outcome = match goal {
             _ if !wait => follower.until_accepted(request, stores).await,
-            Some(goal) => follower.until_verdict(request, Judge::new(goal, Phase::Requested), top).await,
+            Some(goal) => {
+                follower.until_verdict(request, Judge::new(goal, Phase::Requested), top).await
+            }
             None => follower.until_reply(request).await,
         };
         if let Some(outcome) = outcome {
@@ -443,12 +477,19 @@ impl<H: DaemonApi> CommandTask<H> {
         }
     }
 
-    /// Returns what a command has to achieve at and below `top`, or `None` if its reply is its result.
+    /// Returns what a command has to achieve at and below `top`, or `None` if its reply is its
+    /// result.
     ///
-    /// The engine replies as OTP does: a supervisor has started even if one of its children is parked, and
-    /// the reply to a restart does not cover the siblings that restart with the child. An operator expects
-    /// more.
-    fn goal(&self, command: &ChildCommand, top: &str, impact: &Impact, plan: Option<&Plan>) -> Option<Goal> {
+    /// The engine replies as OTP does: a supervisor has started even if one of its children is
+    /// parked, and the reply to a restart does not cover the siblings that restart with the
+    /// child. An operator expects more.
+    fn goal(
+        &self,
+        command: &ChildCommand,
+        top: &str,
+        impact: &Impact,
+        plan: Option<&Plan>,
+    ) -> Option<Goal> {
         let before = || self.daemon.states_around(top);
         let goal = match command {
             ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }) => {
@@ -456,7 +497,11 @@ impl<H: DaemonApi> CommandTask<H> {
             }
             // The released API does not require another program's view to show a stop.
             ChildCommand::Engine(_, Verb::Stop { .. }) | ChildCommand::SavedStop => {
-                return self.daemon.handle().is_ok().then(|| Goal::stop(&self.path, &before()).with(impact));
+                return self
+                    .daemon
+                    .handle()
+                    .is_ok()
+                    .then(|| Goal::stop(&self.path, &before()).with(impact));
             }
             _ => return None,
         };

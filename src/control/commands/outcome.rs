@@ -27,10 +27,11 @@ use crate::runtime::verdict::{
 };
 use woodward_engine::Exit;
 
-/// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time the
-/// request counts as accepted.
+/// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time
+/// the request counts as accepted.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a reload waits for the output of the service, which is where it reports a broken configuration.
+/// How long a reload waits for the output of the service, which is where it reports a broken
+/// configuration.
 const RELOAD_TIME: Duration = Duration::from_millis(300);
 /// The number of output lines reported with a failed start.
 const LAST_LINES: usize = 5;
@@ -68,7 +69,9 @@ pub(super) struct Concern {
 impl Concern {
     fn select(&self, fact: &FactLine) -> Option<Step> {
         if self.wait_id.is_some() && fact.marks().wait == self.wait_id.as_deref() {
-            return Some(Step::Fact(fact.clone().with_part(Marks { own: true, ..Marks::default() })));
+            return Some(Step::Fact(
+                fact.clone().with_part(Marks { own: true, ..Marks::default() }),
+            ));
         }
 
         let is_loss = is_about_cut_work(fact) && is_below_any(&fact.path, &self.stopped);
@@ -87,8 +90,13 @@ pub(super) struct Follower<'a, H> {
 }
 
 impl<H: DaemonApi> Follower<'_, H> {
-    /// Returns the outcome as soon as the work has begun. With `stores`, a saved stop must have changed too.
-    pub(super) async fn until_accepted(mut self, mut request: Request, stores: bool) -> Option<Step> {
+    /// Returns the outcome as soon as the work has begun. With `stores`, a saved stop must have
+    /// changed too.
+    pub(super) async fn until_accepted(
+        mut self,
+        mut request: Request,
+        stores: bool,
+    ) -> Option<Step> {
         let under_way = sleep(REFUSAL_TIMEOUT);
         tokio::pin!(under_way);
 
@@ -167,8 +175,9 @@ impl<H: DaemonApi> Follower<'_, H> {
 
         // Another command may have started a service again.
         let rows = daemon.states_around(path);
-        containers
-            .retain(|container| !rows.iter().any(|row| row.path == container.path && row.pid.is_some()));
+        containers.retain(|container| {
+            !rows.iter().any(|row| row.path == container.path && row.pid.is_some())
+        });
         if containers.is_empty() {
             return None;
         }
@@ -259,8 +268,9 @@ impl<H: DaemonApi> Follower<'_, H> {
         let Follower { task, verb, seen, .. } = self;
         let about = seen.instance.as_deref().filter(|_| self.starts_instance).unwrap_or(&task.path);
         let mut failed = seen.failed;
-        let failure =
-            seen.failure.map(|(path, why)| if path == about { why } else { format!("{path}: {why}") });
+        let failure = seen
+            .failure
+            .map(|(path, why)| if path == about { why } else { format!("{path}: {why}") });
 
         let problem: Option<Problem> = match ending {
             Ending::Abandoned => return None,
@@ -282,9 +292,14 @@ impl<H: DaemonApi> Follower<'_, H> {
             )),
             Ending::EndedEarly(early) => {
                 failed = Some((about.to_owned(), early.run.generation));
-                Some(refusal::cannot(verb, about, &early.to_string()).hint(format!("woodward why {about}")))
+                Some(
+                    refusal::cannot(verb, about, &early.to_string())
+                        .hint(format!("woodward why {about}")),
+                )
             }
-            Ending::PortTaken(why) => Some(refusal::cannot(verb, about, &why).hint(TakenPort::HINT)),
+            Ending::PortTaken(why) => {
+                Some(refusal::cannot(verb, about, &why).hint(TakenPort::HINT))
+            }
             Ending::Unmet(unmet) => {
                 if seen.exited.contains(&unmet.generation()) {
                     failed = Some((unmet.cause.path.clone(), unmet.generation()));
@@ -303,7 +318,8 @@ impl<H: DaemonApi> Follower<'_, H> {
     async fn forward_queued(&mut self) {
         self.task.daemon.caught_up().await;
 
-        // Only the events that are queued now are forwarded, so that a busy tree cannot delay the outcome.
+        // Only the events that are queued now are forwarded, so that a busy tree cannot delay the
+        // outcome.
         for _ in 0..self.facts.len() {
             match self.facts.try_recv() {
                 Ok(fact) => {
@@ -367,7 +383,8 @@ impl SeenEvents {
             Event::Starting { .. } if self.instance.is_none() && fact.path.contains('#') => {
                 self.instance = Some(fact.path.clone());
             }
-            // A service that exits right after it was ready is parked without a `start_failed` event.
+            // A service that exits right after it was ready is parked without a `start_failed`
+            // event.
             Event::Parked { .. } if self.exited.contains(&fact.generation) => {
                 self.failed = Some((fact.path.clone(), fact.generation));
             }
@@ -375,7 +392,8 @@ impl SeenEvents {
                 self.exited.insert(fact.generation);
             }
             Event::JobFailed { .. } => {
-                self.failed = self.exited.iter().max().map(|generation| (fact.path.clone(), *generation));
+                self.failed =
+                    self.exited.iter().max().map(|generation| (fact.path.clone(), *generation));
                 self.has_failed_job = true;
             }
             Event::StartFailed { .. } => {

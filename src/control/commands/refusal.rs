@@ -16,7 +16,8 @@ pub(super) fn cannot(verb: &str, path: &str, why: &str) -> Problem {
     Problem::with_code(Code::Failed, format!("cannot {verb} {path}: {why}"))
 }
 
-/// Explains an error from the engine. `failure` is the reason for the last failed start during the command.
+/// Explains an error from the engine. `failure` is the reason for the last failed start during the
+/// command.
 pub(super) fn of_engine(
     verb: &str,
     path: &str,
@@ -49,7 +50,8 @@ fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> Problem {
         return cannot(verb, path, "it is stopped").hint(format!("woodward start {path}"));
     }
 
-    let running = find(rows, path).filter(|row| is_running(row) && matches!(verb, "start" | "restart"));
+    let running =
+        find(rows, path).filter(|row| is_running(row) && matches!(verb, "start" | "restart"));
     if let Some(cause) = running.and_then(|row| stuck_dependency(row, rows)) {
         let why = format!("it could not start again, because its dependency {}", describe(&cause));
         return cannot(verb, path, &why).hint(format!("woodward start {}", cause.path));
@@ -63,8 +65,8 @@ fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> Problem {
     cannot(verb, path, &format!("{name} is held")).hint(format!("woodward release {held}"))
 }
 
-/// Refuses to run a job whose dependency is stopped or parked. The engine would queue the run, which would
-/// then start at some later time although the request has failed.
+/// Refuses to run a job whose dependency is stopped or parked. The engine would queue the run,
+/// which would then start at some later time although the request has failed.
 pub(super) fn of_job(verb: &str, path: &str, rows: &[ChildState]) -> Option<Problem> {
     let row = find(rows, path).filter(|row| matches!(row.state, State::Done | State::Stopped))?;
     find(rows, parent(path)?).filter(|above| is_running(above))?;
@@ -72,9 +74,14 @@ pub(super) fn of_job(verb: &str, path: &str, rows: &[ChildState]) -> Option<Prob
     Some(of_dependency(verb, path, &stuck_dependency(row, rows)?))
 }
 
-/// Predicts that a child which is down stays down, because its dependency is stopped or parked and is not
-/// among the siblings that the command `starts`.
-pub(super) fn of_blocked(verb: &str, path: &str, starts: &[String], rows: &[ChildState]) -> Option<Problem> {
+/// Predicts that a child which is down stays down, because its dependency is stopped or parked and
+/// is not among the siblings that the command `starts`.
+pub(super) fn of_blocked(
+    verb: &str,
+    path: &str,
+    starts: &[String],
+    rows: &[ChildState],
+) -> Option<Problem> {
     let row = find(rows, path).filter(|row| matches!(row.state, State::Waiting | State::Parked))?;
     let cause = stuck_dependency(row, rows).filter(|cause| cause.state != State::Waiting)?;
 
@@ -87,7 +94,8 @@ fn of_dependency(verb: &str, path: &str, cause: &ChildState) -> Problem {
         .hint(format!("woodward start {}", cause.path))
 }
 
-/// Refuses a command for a tree whose file could not be read at boot. `records` begins with its root.
+/// Refuses a command for a tree whose file could not be read at boot. `records` begins with its
+/// root.
 pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<Problem> {
     let root = records.first()?;
     let cause = root.cause().filter(|cause| matches!(cause, Cause::InvalidConfiguration { .. }))?;
@@ -98,7 +106,10 @@ pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<Prob
 /// Returns an error if a hold further up keeps restarts suspended after a release.
 pub(super) fn of_release(path: &str, rows: &[ChildState]) -> Option<Problem> {
     let held = &nearest_held(rows, parent(path)?)?.path;
-    Some(cannot("release", path, &format!("{held} is still held")).hint(format!("woodward release {held}")))
+    Some(
+        cannot("release", path, &format!("{held} is still held"))
+            .hint(format!("woodward release {held}")),
+    )
 }
 
 pub(super) fn is_running(row: &Row) -> bool {
@@ -110,7 +121,10 @@ fn find<'a>(rows: &'a [ChildState], path: &str) -> Option<&'a ChildState> {
 }
 
 fn nearest_held<'a>(rows: &'a [ChildState], path: &str) -> Option<&'a ChildState> {
-    ChildPath::new(path).with_ancestors().filter_map(|path| find(rows, path)).find(|row| row.held.is_some())
+    ChildPath::new(path)
+        .with_ancestors()
+        .filter_map(|path| find(rows, path))
+        .find(|row| row.held.is_some())
 }
 
 /// Returns a direct or indirect dependency of `row` that will not come up without an operator.
@@ -120,7 +134,9 @@ fn stuck_dependency(row: &Row, rows: &[ChildState]) -> Option<ChildState> {
 
     let needed = row.after.iter().filter_map(|id| roots.get(&format!("{above}/{id}")));
     let mut causes = needed.map(|needed| roots.root_of(needed));
-    causes.find(|cause| matches!(cause.state, State::Parked | State::Stopped | State::Waiting)).cloned()
+    causes
+        .find(|cause| matches!(cause.state, State::Parked | State::Stopped | State::Waiting))
+        .cloned()
 }
 
 /// Returns the command that helps after an error from the engine.
@@ -130,7 +146,8 @@ fn hint(kind: ErrorKind, path: &str, rows: &[ChildState]) -> Option<String> {
         ErrorKind::Noproc => {
             // Only the topmost supervisor that is down can be started.
             let is_down = |path: &&str| {
-                find(rows, path).is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
+                find(rows, path)
+                    .is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
             };
             let down = ChildPath::new(path).ancestors().take_while(is_down);
             let above = down.last().or(parent(path))?;

@@ -6,8 +6,8 @@ use crate::record::format::is_within;
 use crate::record::view::{Kind, State, View};
 use crate::runtime::{ServiceAction, ServiceActionError, Who};
 
-/// Reloads the services at and below `path` in start order. It stops at the first failure, so that a broken
-/// configuration does not reach the remaining services.
+/// Reloads the services at and below `path` in start order. It stops at the first failure, so that
+/// a broken configuration does not reach the remaining services.
 pub(super) async fn reload<H: DaemonApi>(
     daemon: &Backend<H>,
     path: &str,
@@ -18,7 +18,8 @@ pub(super) async fn reload<H: DaemonApi>(
         return reload_when_ready(daemon, path, who).await;
     }
     let mut outcome = Err(ServiceActionError::NoReload(path.to_owned()));
-    for row in view.rows().filter(|row| row.kind != Kind::Supervisor && is_within(&row.path, path)) {
+    for row in view.rows().filter(|row| row.kind != Kind::Supervisor && is_within(&row.path, path))
+    {
         match reload_when_ready(daemon, &row.path, who).await {
             Ok(()) => outcome = Ok(()),
             Err(ServiceActionError::NoReload(_) | ServiceActionError::NoWorker(_)) => {}
@@ -30,15 +31,16 @@ pub(super) async fn reload<H: DaemonApi>(
     outcome
 }
 
-/// Reloads one service. The dispatcher refuses a service that is still starting, so this retries until the
-/// start is over.
+/// Reloads one service. The dispatcher refuses a service that is still starting, so this retries
+/// until the start is over.
 async fn reload_when_ready<H: DaemonApi>(
     daemon: &Backend<H>,
     path: &str,
     who: &Who,
 ) -> Result<(), ServiceActionError> {
-    let starting =
-        |view: &View| view.row(path).filter(|row| row.state == State::Starting).map(|row| row.generation);
+    let starting = |view: &View| {
+        view.row(path).filter(|row| row.state == State::Starting).map(|row| row.generation)
+    };
     daemon.caught_up().await;
     let generation = starting(&daemon.view_around(path));
     let outcome = daemon.act(path, ServiceAction::Reload, who.clone()).await;

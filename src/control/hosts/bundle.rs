@@ -1,4 +1,5 @@
-//! Collects a tree file with its layers, its includes and the files that its services name, to be sent to a host.
+//! Collects a tree file with its layers, its includes and the files that its services name, to be
+//! sent to a host.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -19,8 +20,8 @@ use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 use crate::util::values::encoding::to_path;
 
-/// The tree is read as if it were below this directory. A path outside it was therefore written as an
-/// absolute path, and names a file on the host.
+/// The tree is read as if it were below this directory. A path outside it was therefore written as
+/// an absolute path, and names a file on the host.
 const VIRTUAL_ROOT: &str = "/.woodward-copy";
 
 /// The files of one tree.
@@ -48,19 +49,32 @@ pub(crate) struct File {
 }
 
 impl Bundle {
-    /// Collects the files that `file` refers to on a host with the short name `host`. Errors in their
-    /// contents are left for the host to find, because only it knows its variables and its environment.
-    pub(crate) fn collect(file: &Path, host: &str, vars: &[(String, String)]) -> Result<Bundle, Failure> {
+    /// Collects the files that `file` refers to on a host with the short name `host`. Errors in
+    /// their contents are left for the host to find, because only it knows its variables and
+    /// its environment.
+    pub(crate) fn collect(
+        file: &Path,
+        host: &str,
+        vars: &[(String, String)],
+    ) -> Result<Bundle, Failure> {
         let cannot = |file: &Path, why: String| {
-            Failure::new(Code::Config, format!("cannot read {}: {why}", tree::relative(file).display()))
+            Failure::new(
+                Code::Config,
+                format!("cannot read {}: {why}", tree::relative(file).display()),
+            )
         };
-        let real = normalize(&std::path::absolute(file).map_err(|error| cannot(file, error.to_string()))?);
+        let real =
+            normalize(&std::path::absolute(file).map_err(|error| cannot(file, error.to_string()))?);
         let root = to_virtual(&real);
         let recorder = Arc::new(Recorder::default());
         recorder.record(&real);
         let files = Files::default().overlaid(recorder.clone()).hashing(Hashing::Lenient);
-        let options =
-            Options { vars: vars.to_vec(), host: host.to_owned(), files, ..Options::of_this_process() };
+        let options = Options {
+            vars: vars.to_vec(),
+            host: host.to_owned(),
+            files,
+            ..Options::of_this_process()
+        };
         let id = tree::read_without_keys(&root, &options).plan.map(|plan| plan.tree.id.to_string());
         let mut files = BTreeMap::new();
         for (path, read) in std::mem::take(&mut *recorder.0.locked()) {
@@ -85,14 +99,15 @@ impl Bundle {
     }
 }
 
-/// Reads the named paths that were written relative to the tree file. One that does not exist here is left to
-/// the host.
+/// Reads the named paths that were written relative to the tree file. One that does not exist here
+/// is left to the host.
 fn read_named(recorded: &Recorded, dir: &Path) -> Result<BTreeMap<PathBuf, Listing>, Failure> {
     /// The contents that have been read, by digest, so that the bundles of all hosts share them.
     static SHARED: Mutex<BTreeMap<u64, Contents>> = Mutex::new(BTreeMap::new());
 
-    let left_out =
-        LeftOut::new(recorded.left_out().into_iter().map(|it| to_real(&it).unwrap_or(it)).collect());
+    let left_out = LeftOut::new(
+        recorded.left_out().into_iter().map(|it| to_real(&it).unwrap_or(it)).collect(),
+    );
     let mut named = BTreeMap::new();
     let mut size = 0;
 
@@ -116,7 +131,8 @@ fn read_named(recorded: &Recorded, dir: &Path) -> Result<BTreeMap<PathBuf, Listi
 /// The contents and the permissions of a file, or why it cannot be read.
 type RecordedFile = Result<(Vec<u8>, u32), String>;
 
-/// Maps each path below [`VIRTUAL_ROOT`] to a real file, reads that file, and records it under its real path.
+/// Maps each path below [`VIRTUAL_ROOT`] to a real file, reads that file, and records it under its
+/// real path.
 #[derive(Debug, Default)]
 struct Recorder(Mutex<BTreeMap<PathBuf, RecordedFile>>);
 

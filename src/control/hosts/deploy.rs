@@ -1,9 +1,9 @@
 //! Keeps a host's files in step with its revisions while several `apply -H` commands overlap.
 //!
-//! A lock covers the time from storing the files until the daemon has read them, so no deploy submits
-//! another's files. The deploys then go on side by side, because a fix must be able to supersede a release
-//! that hangs. The files on disk belong to the newest deploy. It inherits the files to go back to from the
-//! deploy that it overtook, whose own files may be bad too.
+//! A lock covers the time from storing the files until the daemon has read them, so no deploy
+//! submits another's files. The deploys then go on side by side, because a fix must be able to
+//! supersede a release that hangs. The files on disk belong to the newest deploy. It inherits the
+//! files to go back to from the deploy that it overtook, whose own files may be bad too.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -35,7 +35,8 @@ pub(crate) struct Deploy {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Live,
-    /// The revision was refused, has failed or was superseded. Its files stay only if the daemon runs them.
+    /// The revision was refused, has failed or was superseded. Its files stay only if the daemon
+    /// runs them.
     NotLive,
     /// Like `NotLive`, but `--rollback` was given, so the files must not stay.
     Abandoned,
@@ -70,10 +71,12 @@ impl Deploy {
         Deploy::store(Installation::prepare(bundle)?, lock)
     }
 
-    /// Like [`Deploy::begin`], with the files of a stored revision. Returns `None` if this user cannot read
-    /// them.
+    /// Like [`Deploy::begin`], with the files of a stored revision. Returns `None` if this user
+    /// cannot read them.
     pub(crate) fn begin_rollback(revert: &Revert) -> Result<Option<(Deploy, File)>, Problem> {
-        let Some(destination) = Destination::of_running(revert.socket.clone())?.remove(&revert.tree) else {
+        let Some(destination) =
+            Destination::of_running(revert.socket.clone())?.remove(&revert.tree)
+        else {
             return Ok(None);
         };
         let lock = lock(&destination.run)?;
@@ -92,7 +95,9 @@ impl Deploy {
         }
 
         let stored = deploy.installation.store()?;
-        if let Err(problem) = deploy.record(&Newest { bridge: this_process(), previous, previous_named }) {
+        if let Err(problem) =
+            deploy.record(&Newest { bridge: this_process(), previous, previous_named })
+        {
             drop(stored.undo());
             return Err(problem);
         }
@@ -115,18 +120,20 @@ impl Deploy {
                     return Ok(Finished::Kept);
                 }
 
-                // A service that has not restarted may be in a directory that was replaced, so that very
-                // directory must come back.
+                // A service that has not restarted may be in a directory that was replaced, so that
+                // very directory must come back.
                 let restored = match stored.filter(|_| previous_named == named.digests_before()) {
                     Some(stored) => stored.named.undo(),
                     None => Replacements::restore(file, &previous_named),
                 };
                 previous.write().and(restored)?;
 
-                // If the release has only added files, the daemon has gone back while they were still there.
-                let has_gone_back = last_rollback(run, &self.installation.tree) > self.earlier_rollback;
-                let needs_rollback =
-                    !previous_named.is_empty() && (has_gone_back || self.installation.is_in_effect());
+                // If the release has only added files, the daemon has gone back while they were
+                // still there.
+                let has_gone_back =
+                    last_rollback(run, &self.installation.tree) > self.earlier_rollback;
+                let needs_rollback = !previous_named.is_empty()
+                    && (has_gone_back || self.installation.is_in_effect());
                 Ok(if needs_rollback { Finished::RestoredForRollback } else { Finished::Restored })
             }
             // If the later deploy fails, it goes back to this revision.
@@ -170,7 +177,8 @@ fn this_process() -> (i32, u64) {
 /// Waits for the lock on the tree files of the daemon whose run state is in `run`.
 fn lock(run: &Path) -> Result<File, Problem> {
     let path = run.join("copying.lock");
-    // The file is opened only for reading, because root may have created it for a daemon of another user.
+    // The file is opened only for reading, because root may have created it for a daemon of another
+    // user.
     let file = File::options()
         .read(true)
         .custom_flags(nix::libc::O_CREAT | nix::libc::O_NOFOLLOW)

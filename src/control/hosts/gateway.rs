@@ -1,7 +1,8 @@
-//! Makes the daemons of other hosts appear as sockets in a private directory, so that a local client works
-//! unchanged.
+//! Makes the daemons of other hosts appear as sockets in a private directory, so that a local
+//! client works unchanged.
 //!
-//! A lost connection is opened again. Meanwhile the host's sockets answer every request with the reason.
+//! A lost connection is opened again. Meanwhile the host's sockets answer every request with the
+//! reason.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -50,8 +51,8 @@ pub(crate) enum Mode {
 pub(crate) struct Gateway(PathBuf);
 
 impl Gateway {
-    /// Connects to the hosts that have no link on `runtime` yet. Fails if none of them has a daemon that
-    /// answers.
+    /// Connects to the hosts that have no link on `runtime` yet. Fails if none of them has a daemon
+    /// that answers.
     pub(crate) fn open(
         runtime: Runtime,
         transport: &Transport,
@@ -68,7 +69,11 @@ impl Gateway {
         for (number, (name, link)) in hosts.iter().enumerate() {
             let connecting =
                 Problem::with_code(Code::TryAgain, format!("cannot reach {name}: no answer yet"));
-            let host = Arc::new(Forwarded { name: name.clone(), mode, answer: Mutex::new(Err(connecting)) });
+            let host = Arc::new(Forwarded {
+                name: name.clone(),
+                mode,
+                answer: Mutex::new(Err(connecting)),
+            });
             let stem = gateway.0.join(format!("{number:05}"));
             runtime.spawn(boxed(host.maintain(
                 link.clone(),
@@ -93,7 +98,8 @@ impl Gateway {
                 }
             }
         }
-        crate::control::client::together(problems).map_or(Ok(gateway), |problem| Err(problem.into()))
+        crate::control::client::together(problems)
+            .map_or(Ok(gateway), |problem| Err(problem.into()))
     }
 
     /// Returns the directories in which a client finds exactly the forwarded daemons.
@@ -124,7 +130,9 @@ pub(crate) fn create_directory() -> std::io::Result<PathBuf> {
             .and_then(|name| name.strip_prefix(DIRECTORY_PREFIX)?.split_once('-')?.0.parse().ok());
         if pid.is_some_and(|pid| {
             nix::sys::signal::kill(Pid::from_raw(pid), None) == Err(nix::errno::Errno::ESRCH)
-        }) && entry.metadata().is_ok_and(|meta| meta.is_dir() && meta.uid() == geteuid().as_raw())
+        }) && entry
+            .metadata()
+            .is_ok_and(|meta| meta.is_dir() && meta.uid() == geteuid().as_raw())
         {
             let _ = fs::remove_dir_all(entry.path());
         }
@@ -141,7 +149,8 @@ struct Forwarded {
 }
 
 impl Forwarded {
-    /// Keeps one local socket for each daemon of the host, and one more while there is a problem to report.
+    /// Keeps one local socket for each daemon of the host, and one more while there is a problem to
+    /// report.
     async fn maintain(
         self: Arc<Self>,
         mut link: Option<Link>,
@@ -206,8 +215,8 @@ impl Forwarded {
         let (link, survey) = answer.as_ref().map_err(Problem::clone)?;
         let socket = survey.sockets.get(number).ok_or_else(|| {
             let problem = survey.problem.clone();
-            let problem =
-                problem.unwrap_or_else(|| Problem::with_code(Code::NoDaemon, "the daemon has exited"));
+            let problem = problem
+                .unwrap_or_else(|| Problem::with_code(Code::NoDaemon, "the daemon has exited"));
             Problem { error: format!("{}: {}", self.name, problem.error), ..problem }
         })?;
         Ok((link.clone(), socket.clone()))
@@ -237,7 +246,8 @@ impl Forwarded {
         request: hyper::http::request::Parts,
     ) -> Result<Response, Problem> {
         let (link, socket) = self.daemon(number)?;
-        let failed = |error: &dyn std::fmt::Display| link.problem(&std::io::Error::other(error.to_string()));
+        let failed =
+            |error: &dyn std::fmt::Display| link.problem(&std::io::Error::other(error.to_string()));
         let prefix = format!("{}:", self.name);
         let channel = link.request(&Request::Connect(socket)).await;
 
@@ -245,10 +255,11 @@ impl Forwarded {
         let uri = uri.parse::<Uri>().map_err(|error| failed(&error))?;
         // The names of failover groups are the same on every node, and stay as they are.
         let prefix = if uri.path().starts_with("/v1/cluster") { String::new() } else { prefix };
-        let (head, mut body) = request_once(channel, request.method, uri, &[(KEEP_WAITING, "true")])
-            .await
-            .map_err(|error| failed(&error))?
-            .into_parts();
+        let (head, mut body) =
+            request_once(channel, request.method, uri, &[(KEEP_WAITING, "true")])
+                .await
+                .map_err(|error| failed(&error))?
+                .into_parts();
 
         let (lines, mut response) = json_lines_response();
         *response.status_mut() = head.status;
@@ -259,7 +270,8 @@ impl Forwarded {
         spawn(async move {
             let mut rest = Vec::new();
             loop {
-                let frame = tokio::select! { frame = body.frame() => frame, () = lines.closed() => return };
+                let frame =
+                    tokio::select! { frame = body.frame() => frame, () = lines.closed() => return };
                 let Some(Ok(frame)) = frame else { break };
                 let Ok(data) = frame.into_data() else { continue };
                 let end = memchr::memrchr(b'\n', &data).map(|at| rest.len() + at + 1);
@@ -267,7 +279,8 @@ impl Forwarded {
                 let Some(end) = end else { continue };
 
                 let complete = rest[..end].split_inclusive(|byte| *byte == b'\n');
-                let renamed: Vec<u8> = complete.flat_map(|line| rename::response(line, &prefix)).collect();
+                let renamed: Vec<u8> =
+                    complete.flat_map(|line| rename::response(line, &prefix)).collect();
                 rest.drain(..end);
                 let _ = lines.send(renamed.into()).await;
             }
@@ -280,7 +293,10 @@ impl Forwarded {
     }
 }
 
-async fn proxy(State((host, number)): State<(Arc<Forwarded>, usize)>, request: extract::Request) -> Response {
+async fn proxy(
+    State((host, number)): State<(Arc<Forwarded>, usize)>,
+    request: extract::Request,
+) -> Response {
     // With this code, clients show the host's services as unknown instead of hiding them.
     let unknown = |problem| Problem { code: Code::TryAgain.number(), ..problem }.into_response();
     host.forward(number, request.into_parts().0).await.unwrap_or_else(unknown)

@@ -1,8 +1,8 @@
 //! Checks and stores a [`Bundle`] on the host that receives it.
 //!
-//! The tree file replaces the file that the running tree was read from. `${dir}` therefore keeps its value,
-//! and the host starts with the new tree after a reboot. The check reads the new files as if they were in
-//! place, and writes nothing.
+//! The tree file replaces the file that the running tree was read from. `${dir}` therefore keeps
+//! its value, and the host starts with the new tree after a reboot. The check reads the new files
+//! as if they were in place, and writes nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, ErrorKind};
@@ -32,8 +32,8 @@ use crate::util::input;
 use crate::util::report::Code;
 use crate::util::sort::StableSort;
 
-/// The contents and the permissions of files, by their real paths. `None` stands for a file that does not
-/// exist.
+/// The contents and the permissions of files, by their real paths. `None` stands for a file that
+/// does not exist.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct FileSet(pub BTreeMap<PathBuf, Option<(Vec<u8>, u32)>>);
 
@@ -49,7 +49,8 @@ pub(crate) struct Installation {
     pub tree: String,
     /// The hash of the tree's files.
     pub(super) version: u64,
-    /// All files of the bundle, the ones that differ from the disk, and the contents that these replace.
+    /// All files of the bundle, the ones that differ from the disk, and the contents that these
+    /// replace.
     pub(super) staged: FileSet,
     pub(super) new: FileSet,
     pub(super) old: FileSet,
@@ -64,7 +65,8 @@ pub(crate) struct Stored {
 }
 
 impl Installation {
-    /// Finds the place for `bundle` and checks the tree there, with the daemon's variables and environment.
+    /// Finds the place for `bundle` and checks the tree there, with the daemon's variables and
+    /// environment.
     pub(crate) fn prepare(bundle: &Bundle) -> Result<Installation, Problem> {
         Installation::with_plan(bundle).map(|(installation, _)| installation)
     }
@@ -73,7 +75,8 @@ impl Installation {
         Installation::at(Destination::find(bundle)?, bundle)
     }
 
-    /// Checks `bundle` as the first tree of a daemon that has yet to start from the directory `trees`.
+    /// Checks `bundle` as the first tree of a daemon that has yet to start from the directory
+    /// `trees`.
     pub(crate) fn first(bundle: &Bundle, trees: &Path) -> Result<(Installation, Plan), Problem> {
         let destination = Destination {
             socket: PathBuf::new(),
@@ -94,31 +97,44 @@ impl Installation {
         vars.retain(|(name, _)| !bundle.vars.iter().any(|(given, _)| given == name));
         vars.extend(bundle.vars.iter().cloned());
         let dir = file.parent().unwrap_or(&file);
-        let listings = bundle.named.iter().map(|(name, it)| (normalize(&dir.join(name)), it.clone()));
+        let listings =
+            bundle.named.iter().map(|(name, it)| (normalize(&dir.join(name)), it.clone()));
         let overlay = Arc::new(staged::Staged::new(&file, staged.clone(), listings.collect()));
         let options = overlay.options(applied.options(), Hashing::Strict);
-        let plan = tree::load(&file, &Options { vars, ..options }).map(|(plan, _)| plan).map_err(|all| {
-            let errors = all.iter().filter(|one| one.severity == Severity::Error);
-            let details: String = errors.map(|error| format!("\n{error}")).collect();
-            Problem::with_code(
-                Code::Config,
-                format!("cannot apply {}: it is invalid{details}", bundle.name.display()),
-            )
-        })?;
+        let plan = tree::load(&file, &Options { vars, ..options }).map(|(plan, _)| plan).map_err(
+            |all| {
+                let errors = all.iter().filter(|one| one.severity == Severity::Error);
+                let details: String = errors.map(|error| format!("\n{error}")).collect();
+                Problem::with_code(
+                    Code::Config,
+                    format!("cannot apply {}: it is invalid{details}", bundle.name.display()),
+                )
+            },
+        )?;
 
         let cannot = |why: String| {
-            Problem::with_code(Code::Usage, format!("cannot apply {}: {why}", bundle.name.display()))
+            Problem::with_code(
+                Code::Usage,
+                format!("cannot apply {}: {why}", bundle.name.display()),
+            )
         };
         match source {
             Some(source) if *source.id != *plan.tree.id => {
-                return Err(cannot(format!("{} holds the running tree {}", file.display(), source.id))
-                    .hint("give the new tree's file another name"));
+                return Err(cannot(format!(
+                    "{} holds the running tree {}",
+                    file.display(),
+                    source.id
+                ))
+                .hint("give the new tree's file another name"));
             }
             None if plan.pacemaker.is_some()
                 || plan.failover.is_some() && !accepts_failover_group(&applied) =>
             {
-                let what =
-                    if plan.pacemaker.is_some() { "a Pacemaker tree" } else { "the first failover group" };
+                let what = if plan.pacemaker.is_some() {
+                    "a Pacemaker tree"
+                } else {
+                    "the first failover group"
+                };
                 return Err(cannot(format!("{what} cannot be added to a running daemon"))
                     .hint("copy the file to that host, and restart woodward there"));
             }
@@ -161,11 +177,14 @@ impl Installation {
 
         let tree = plan.tree.id.to_string();
         let version = plan.version;
-        Ok((Installation { socket, file, summary, run, tree, version, staged, new, old, named }, plan))
+        Ok((
+            Installation { socket, file, summary, run, tree, version, staged, new, old, named },
+            plan,
+        ))
     }
 
-    /// Stores the files. The tree file comes last, because it makes a reboot start the new release. After a
-    /// failure, nothing has changed.
+    /// Stores the files. The tree file comes last, because it makes a reboot start the new release.
+    /// After a failure, nothing has changed.
     pub(crate) fn store(&self) -> Result<Stored, Problem> {
         let stored = Stored { named: self.named.carry_out()?, old: self.old.clone() };
         match self.new.write() {
@@ -180,7 +199,8 @@ impl Installation {
     /// Returns whether the daemon's configuration was read from these files.
     pub(super) fn is_in_effect(&self) -> bool {
         let Some(applied) = Applied::kept(&self.run) else { return false };
-        let submitted = applied.named_files(&self.tree).and_then(|(_, named)| named.submitted_version);
+        let submitted =
+            applied.named_files(&self.tree).and_then(|(_, named)| named.submitted_version);
         submitted == Some(self.version)
             || running_plan(&applied, &self.file).is_some_and(|plan| plan.version == self.version)
     }
@@ -201,8 +221,13 @@ fn check_writable(path: &Path) -> Result<(), Problem> {
 /// Fails if a new file at `path` would start as a tree at the next boot.
 fn check_no_new_tree(path: &Path, trees: &Path) -> Result<(), Problem> {
     if is_toml(path) && path.parent() == Some(&real_path(trees)) && !path.exists() {
-        let error = format!("cannot store {}: woodward would start it as a tree of its own", path.display());
-        return Err(Problem::with_code(Code::Config, error).hint("move that file into a subdirectory"));
+        let error = format!(
+            "cannot store {}: woodward would start it as a tree of its own",
+            path.display()
+        );
+        return Err(
+            Problem::with_code(Code::Config, error).hint("move that file into a subdirectory")
+        );
     }
     Ok(())
 }
@@ -218,8 +243,11 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    /// Returns the place of each running tree whose daemon's run state is readable, by the tree's ID.
-    pub(super) fn of_running(socket: Option<PathBuf>) -> Result<BTreeMap<String, Destination>, Problem> {
+    /// Returns the place of each running tree whose daemon's run state is readable, by the tree's
+    /// ID.
+    pub(super) fn of_running(
+        socket: Option<PathBuf>,
+    ) -> Result<BTreeMap<String, Destination>, Problem> {
         let socket = socket.or_else(|| target::Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
         let mut all = BTreeMap::new();
@@ -269,7 +297,8 @@ impl Destination {
             let file = source.map(|source| source.file.clone());
             let is_running = file.is_some();
             let file = file.unwrap_or_else(|| trees.join(&bundle.name));
-            let destination = Destination { socket: endpoint.socket.clone(), run, trees, applied, file };
+            let destination =
+                Destination { socket: endpoint.socket.clone(), run, trees, applied, file };
 
             if is_running {
                 return Ok(destination);
@@ -292,7 +321,8 @@ impl Destination {
 /// Returns a daemon's run state and its `trees` setting.
 fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf), Problem> {
     let settings = client.call(endpoint, routes::settings())?;
-    let path = |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
+    let path =
+        |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
     let run = path("run state").unwrap_or_default();
     named_files::leave_out_own(&run, path("history").as_deref());
     Ok((run, path("trees").unwrap_or_default()))
@@ -323,8 +353,8 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
         staged.0.insert(path, Some((bytes, content.mode)));
     }
 
-    // A layer takes effect by existing. So layers that were copied earlier must go when their originals have
-    // gone, while the host's own layers stay.
+    // A layer takes effect by existing. So layers that were copied earlier must go when their
+    // originals have gone, while the host's own layers stay.
     for layer in copied_layers(file) {
         staged.0.entry(layer).or_insert(None);
     }
@@ -348,19 +378,26 @@ fn hidden_sibling(file: &Path, extension: &str) -> PathBuf {
 
 /// Resolves the symbolic links in the part of `path` that exists.
 pub(super) fn real_path(path: &Path) -> PathBuf {
-    let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    let resolve =
+        |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
     normalize(&path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned()))
 }
 
-/// A daemon joins a cluster only at its start, so a running one takes a failover group only if it has one.
+/// A daemon joins a cluster only at its start, so a running one takes a failover group only if it
+/// has one.
 fn accepts_failover_group(applied: &Applied) -> bool {
-    let mut plans = applied.sources().iter().filter_map(|source| running_plan(applied, &source.file));
+    let mut plans =
+        applied.sources().iter().filter_map(|source| running_plan(applied, &source.file));
     applied.sources().is_empty() || plans.any(|plan| plan.failover.is_some())
 }
 
 pub(super) fn running_plan(applied: &Applied, file: &Path) -> Option<Plan> {
     let source = applied.sources().iter().find(|source| source.file == file)?;
-    tree::read_without_keys(file, &Options { vars: source.vars.clone(), ..applied.options_as_seen() }).plan
+    tree::read_without_keys(
+        file,
+        &Options { vars: source.vars.clone(), ..applied.options_as_seen() },
+    )
+    .plan
 }
 
 /// Names the services that are added, changed or removed.
@@ -425,5 +462,6 @@ impl FileSet {
 fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     atomic_file::create_directory(path.parent().unwrap_or(path), 0o777)?;
     let temporary = hidden_sibling(path, &format!("{}.new", std::process::id()));
-    Staged::write(&temporary, path, bytes, &Access::Exact(mode & 0o644).unless_existing(path))?.commit()
+    Staged::write(&temporary, path, bytes, &Access::Exact(mode & 0o644).unless_existing(path))?
+        .commit()
 }

@@ -1,5 +1,8 @@
 //! One ssh connection to the bridge on a host.
-#![allow(clippy::disallowed_methods, reason = "a client starts ssh, and there is no keeper in this process")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a client starts ssh, and there is no keeper in this process"
+)]
 
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
@@ -33,8 +36,8 @@ const MAX_PREAMBLE: u64 = 1 << 20;
 const MAX_ERRORS: usize = 4096;
 /// The time that ssh gets to exit after it has closed the connection.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The options that keep the user's configuration for interactive logins out of the connection. scp sets them
-/// too.
+/// The options that keep the user's configuration for interactive logins out of the connection. scp
+/// sets them too.
 const SSH_OPTIONS: [&str; 3] =
     ["-oClearAllForwardings=yes", "-oRemoteCommand=none", "-oPermitLocalCommand=no"];
 /// How the lines begin with which ssh reports a closed connection without giving a cause.
@@ -47,16 +50,16 @@ const CLOSED: [&str; 5] = [
 ];
 /// Begins the reason for a connection that the server closed before the login.
 const DROPPED: &str = "the server closed the connection before the login";
-/// How many dropped connections are retried at a time. By default, sshd drops some while ten logins are under
-/// way.
+/// How many dropped connections are retried at a time. By default, sshd drops some while ten logins
+/// are under way.
 const RETRY_SLOTS: usize = 5;
 /// The delays before the retries of a dropped connection, in milliseconds.
 const RETRY_DELAYS: [u64; 5] = [100, 300, 600, 1200, 2400];
 /// A host's clock counts as wrong if it is off by more milliseconds than this.
 const CLOCK_TOLERANCE: u64 = 2000;
 
-/// Returns the time to wait after another failed connection. Many failed logins in a row would get the
-/// operator banned.
+/// Returns the time to wait after another failed connection. Many failed logins in a row would get
+/// the operator banned.
 pub(crate) fn longer_delay(delay: Duration) -> Duration {
     (delay * 2).min(Duration::from_secs(30))
 }
@@ -72,7 +75,10 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    pub(crate) fn new(settings: &Settings, timeout: Option<Duration>) -> Result<Transport, Failure> {
+    pub(crate) fn new(
+        settings: &Settings,
+        timeout: Option<Duration>,
+    ) -> Result<Transport, Failure> {
         let words = |key: &str, text: &str| {
             shlex::split(text).filter(|words| !words.is_empty()).ok_or_else(|| {
                 Failure::new(
@@ -125,7 +131,8 @@ impl Transport {
             };
 
             let asked = clock::wall();
-            let survey = protocol::read(&mut link.request(&Request::Survey(query.clone())).await).await;
+            let survey =
+                protocol::read(&mut link.request(&Request::Survey(query.clone())).await).await;
             let mut survey: Survey = survey.map_err(|error| link.problem(&error))?;
 
             // The host reads its clock last, but the response may have been slow.
@@ -139,8 +146,9 @@ impl Transport {
 
         timeout(self.timeout, ask).await.unwrap_or_else(|_| {
             let why = format!("no answer within {}", span(self.timeout));
-            Err(Problem::of_connection(Code::TryAgain, &format!("cannot reach {host}"), &why)
-                .hint(format!("check the host with ssh {host} woodward status, or raise --host-timeout")))
+            Err(Problem::of_connection(Code::TryAgain, &format!("cannot reach {host}"), &why).hint(
+                format!("check the host with ssh {host} woodward status, or raise --host-timeout"),
+            ))
         })
     }
 
@@ -162,8 +170,8 @@ impl Transport {
         let watched = link.clone();
         let silence = self.timeout.max(4 * HEARTBEAT_INTERVAL);
 
-        // When this program exits, ssh sees the end of its input and exits too. Killing it would also cut the
-        // other sessions of a shared connection.
+        // When this program exits, ssh sees the end of its input and exits too. Killing it would
+        // also cut the other sessions of a shared connection.
         let child = ssh.process.0.take();
         spawn(async move {
             let error = watched.mux.receive(reader, silence, drop).await;
@@ -179,8 +187,8 @@ impl Transport {
         Ok(link)
     }
 
-    /// Starts ssh. The host name is an argument of its own, and the remote command is the same for every
-    /// request.
+    /// Starts ssh. The host name is an argument of its own, and the remote command is the same for
+    /// every request.
     fn spawn(&self, host: &str) -> io::Result<(Ssh, UnixStream)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let (errors, error_writer) = io::pipe()?;
@@ -276,7 +284,8 @@ impl Ssh {
         let _ = timeout(EXIT_TIMEOUT, &mut self.reading).await;
         let stderr = String::from_utf8_lossy(&self.stderr.locked()).into_owned();
         let lines = || {
-            let is_error = |line: &&str| !line.is_empty() && !line.starts_with("Warning: Permanently added");
+            let is_error =
+                |line: &&str| !line.is_empty() && !line.starts_with("Warning: Permanently added");
             stderr.lines().map(str::trim).filter(is_error)
         };
         // Behind a jump host, the cause is followed by the complaints of the outer ssh.
@@ -302,7 +311,8 @@ impl Drop for Ssh {
 }
 
 fn kill_descendants(pid: u32) {
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let children =
+        std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     for child in children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()) {
         kill_descendants(child);
         let _ = kill(Pid::from_raw(child as i32), Signal::SIGKILL);
@@ -319,7 +329,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Opens a channel and sends its request. If the connection is lost, reading the response fails.
+    /// Opens a channel and sends its request. If the connection is lost, reading the response
+    /// fails.
     pub(crate) async fn request(&self, request: &Request) -> BufReader<DuplexStream> {
         let mut channel = self.mux.open();
         let _ = protocol::write(&mut channel, request).await;
@@ -330,10 +341,12 @@ impl Link {
     pub(crate) fn problem(&self, error: &io::Error) -> Problem {
         let host = &self.host;
         match self.lost.get() {
-            Some(why) => {
-                Problem::of_connection(Code::TryAgain, &format!("lost the connection to {host}"), why)
-                    .hint(format!("woodward status -H {host}"))
-            }
+            Some(why) => Problem::of_connection(
+                Code::TryAgain,
+                &format!("lost the connection to {host}"),
+                why,
+            )
+            .hint(format!("woodward status -H {host}")),
             None => Problem::of_connection(
                 Code::TryAgain,
                 &format!("cannot read the response of {host}"),

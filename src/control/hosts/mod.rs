@@ -5,11 +5,13 @@
 //!                       (mux: many channels on stdio)      └── woodward COMMAND, run on that host
 //! ```
 //!
-//! A command opens one ssh connection per host. Each channel on it starts with a [`protocol::Request`].
-//! Commands run on the host itself, because they also read its log files, its history and its processes.
-//! Interactive clients reach the sockets through the [`gateway`] instead.
+//! A command opens one ssh connection per host. Each channel on it starts with a
+//! [`protocol::Request`]. Commands run on the host itself, because they also read its log files,
+//! its history and its processes. Interactive clients reach the sockets through the [`gateway`]
+//! instead.
 //!
-//! For an apply, `copy` transfers the files that services name, and `deploy` decides which files stay on a host.
+//! For an apply, `copy` transfers the files that services name, and `deploy` decides which files
+//! stay on a host.
 
 pub(crate) mod bundle;
 pub(crate) mod copy;
@@ -35,8 +37,8 @@ use crate::util::report::{Code, Failure};
 pub(crate) struct Process(pub Option<Child>);
 
 impl Process {
-    /// Waits for the exit of a process that has closed its output. Returns `None` if it is still running
-    /// after `timeout`.
+    /// Waits for the exit of a process that has closed its output. Returns `None` if it is still
+    /// running after `timeout`.
     pub(crate) async fn exit_status(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let child = self.0.as_mut()?;
         let exit = async {
@@ -64,5 +66,7 @@ impl Drop for Process {
 /// Returns the runtime that drives the connections.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::new(Code::Failed, format!("cannot connect to other hosts: {error}")))
+    runtime.map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot connect to other hosts: {error}"))
+    })
 }

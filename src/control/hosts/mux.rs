@@ -1,8 +1,8 @@
 //! Carries many byte streams over one connection.
 //!
-//! A frame is a kind (1 byte), a channel (4 bytes), a length (4 bytes) and that many bytes. Only the client
-//! opens channels. A sender has at most [`WINDOW`] unacknowledged frames per channel, so a slow reader holds
-//! up only its own channel.
+//! A frame is a kind (1 byte), a channel (4 bytes), a length (4 bytes) and that many bytes. Only
+//! the client opens channels. A sender has at most [`WINDOW`] unacknowledged frames per channel, so
+//! a slow reader holds up only its own channel.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -80,8 +80,8 @@ impl Mux {
         self.send(HEARTBEAT, 0, &[]);
     }
 
-    /// Reads frames until the connection fails or is silent for `silence`. `accept` gets the channels that
-    /// the peer opens.
+    /// Reads frames until the connection fails or is silent for `silence`. `accept` gets the
+    /// channels that the peer opens.
     pub(crate) async fn receive(
         self: &Arc<Mux>,
         mut reader: impl AsyncRead + Unpin,
@@ -89,18 +89,21 @@ impl Mux {
         mut accept: impl FnMut(DuplexStream),
     ) -> io::Error {
         loop {
-            let (kind, id, data) = match tokio::time::timeout(silence, read_frame(&mut reader)).await {
-                Ok(Ok(frame)) => frame,
-                Ok(Err(error)) => return error,
-                Err(_) => return ErrorKind::TimedOut.into(),
-            };
+            let (kind, id, data) =
+                match tokio::time::timeout(silence, read_frame(&mut reader)).await {
+                    Ok(Ok(frame)) => frame,
+                    Ok(Err(error)) => return error,
+                    Err(_) => return ErrorKind::TimedOut.into(),
+                };
             if kind == OPEN {
                 accept(self.attach(id));
                 continue;
             }
             match (kind, self.channels.locked().get_mut(&id)) {
                 (DATA, Some(Channel { incoming: Some(incoming), .. })) => {
-                    let Ok(()) = incoming.try_send(data) else { return ErrorKind::InvalidData.into() };
+                    let Ok(()) = incoming.try_send(data) else {
+                        return ErrorKind::InvalidData.into();
+                    };
                 }
                 (END, Some(channel)) => channel.incoming = None,
                 (ACKNOWLEDGE, Some(channel)) => channel.window.add_permits(1),
@@ -118,14 +121,18 @@ impl Mux {
     fn send(&self, kind: u8, id: u32, data: &[u8]) {
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
         // If the writer has failed, `receive` fails too and reports it.
-        let _ = self.frames.send([&[kind][..], &id.to_be_bytes(), &length.to_be_bytes(), data].concat());
+        let _ = self
+            .frames
+            .send([&[kind][..], &id.to_be_bytes(), &length.to_be_bytes(), data].concat());
     }
 
     fn attach(self: &Arc<Mux>, id: u32) -> DuplexStream {
         let (theirs, ours) = tokio::io::duplex(MAX_FRAME);
         let (incoming, mut received) = mpsc::channel::<Vec<u8>>(WINDOW);
         let window = Arc::new(Semaphore::new(WINDOW));
-        self.channels.locked().insert(id, Channel { incoming: Some(incoming), window: window.clone() });
+        self.channels
+            .locked()
+            .insert(id, Channel { incoming: Some(incoming), window: window.clone() });
 
         let mux = self.clone();
         spawn(async move {
@@ -143,7 +150,8 @@ impl Mux {
 
             let inbound = async {
                 while let Some(data) = received.recv().await {
-                    // Data for a reader that has gone is discarded until the peer has seen our `END`.
+                    // Data for a reader that has gone is discarded until the peer has seen our
+                    // `END`.
                     let _ = writer.write_all(&data).await;
                     mux.send(ACKNOWLEDGE, id, &[]);
                 }

@@ -7,8 +7,8 @@ use crate::util::report::Failure;
 
 /// Returns the hosts that `selectors` name, each once and in the order given.
 ///
-/// A selector is `all`, a group, a pattern over the hosts of all groups, or a host name. With `!` in front,
-/// its hosts are left out.
+/// A selector is `all`, a group, a pattern over the hosts of all groups, or a host name. With `!`
+/// in front, its hosts are left out.
 pub(crate) fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<String>, Failure> {
     let mut hosts = Vec::new();
     let mut seen = HashSet::new();
@@ -16,22 +16,32 @@ pub(crate) fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<Strin
     for selector in selectors.iter().map(|selector| selector.trim()) {
         match selector.strip_prefix('!') {
             Some(selector) => excluded.push((selector, expand(selector, groups)?)),
-            None => {
-                hosts.extend(expand(selector, groups)?.into_iter().filter(|host| seen.insert(host.clone())))
-            }
+            None => hosts.extend(
+                expand(selector, groups)?.into_iter().filter(|host| seen.insert(host.clone())),
+            ),
         }
     }
     for (selector, names) in excluded {
         // A misspelled exclusion would change the very host that it was meant to protect.
-        if !names.iter().any(|name| seen.contains(name) || groups.hosts().any(|known| known == name)) {
-            return Err(Failure::usage(format!("cannot leave out {selector}: it is not among the hosts"))
-                .hint("write the name as it is in the [hosts] table"));
+        if !names
+            .iter()
+            .any(|name| seen.contains(name) || groups.hosts().any(|known| known == name))
+        {
+            return Err(Failure::usage(format!(
+                "cannot leave out {selector}: it is not among the hosts"
+            ))
+            .hint("write the name as it is in the [hosts] table"));
         }
         hosts.retain(|host| !names.contains(host));
     }
     if hosts.is_empty() {
-        return Err(Failure::usage(format!("cannot use -H {}: it selects no host", selectors.join(",")))
-            .hint("list the hosts in the [hosts] table of the settings, or name them as in -H dv01,dv02"));
+        return Err(Failure::usage(format!(
+            "cannot use -H {}: it selects no host",
+            selectors.join(",")
+        ))
+        .hint(
+            "list the hosts in the [hosts] table of the settings, or name them as in -H dv01,dv02",
+        ));
     }
     Ok(hosts)
 }
@@ -70,7 +80,9 @@ fn without_user(host: &str) -> &str {
 
 /// Returns whether `host`, which may have a user and a domain, is the cluster node `node`.
 pub(crate) fn is_node(host: &str, node: &str) -> bool {
-    without_user(host).strip_prefix(node).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    without_user(host)
+        .strip_prefix(node)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 #[cfg(test)]
@@ -83,12 +95,15 @@ mod tests {
         let mut groups = Groups::default();
         groups.set("central", list("ops@gas01,gas02"));
         groups.set("antennas", list("dv01,dv02,gas02"));
-        let hosts = |selectors: &str| resolve(&list(selectors), &groups).map(|hosts| hosts.join(","));
+        let hosts =
+            |selectors: &str| resolve(&list(selectors), &groups).map(|hosts| hosts.join(","));
         assert_eq!(hosts("all").unwrap(), "ops@gas01,gas02,dv01,dv02");
         assert_eq!(hosts("dv02,antennas,other").unwrap(), "dv02,dv01,gas02,other");
         assert_eq!(hosts("gas*").unwrap(), "ops@gas01,gas02");
         assert_eq!(hosts("!central,all").unwrap(), "dv01,dv02");
-        for wrong in ["-oProxyCommand=x", "a@-b", "a;b", "a b", "$(x)", "", "x*", "!dv01", "all,!dv9"] {
+        for wrong in
+            ["-oProxyCommand=x", "a@-b", "a;b", "a b", "$(x)", "", "x*", "!dv01", "all,!dv9"]
+        {
             assert!(hosts(wrong).is_err(), "{wrong}");
         }
         assert!(is_node("ops@gas01.example.org", "gas01") && !is_node("gas011", "gas01"));

@@ -5,11 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use super::protocol::{Survey, tree_of};
 use crate::util::sort::StableSort;
 
-/// The level of each tree of each host. A tree's level is higher than those of the trees that it depends on.
-/// Trees that depend on each other have the same level.
+/// The level of each tree of each host. A tree's level is higher than those of the trees that it
+/// depends on. Trees that depend on each other have the same level.
 ///
-/// A probe does not specify which tree it waits for. So trees with probed external children, and the trees
-/// that depend on them, have higher levels than all others.
+/// A probe does not specify which tree it waits for. So trees with probed external children, and
+/// the trees that depend on them, have higher levels than all others.
 pub(crate) struct Levels {
     levels: HashMap<Unit, usize>,
     /// The lowest level that a tree can have if it waits for a probe.
@@ -36,8 +36,8 @@ impl Unit {
 }
 
 impl Levels {
-    /// Computes the levels from the `provider` fields in the status rows of the hosts, and in their planned
-    /// rows.
+    /// Computes the levels from the `provider` fields in the status rows of the hosts, and in their
+    /// planned rows.
     pub(crate) fn new(surveys: &[(usize, &Survey)]) -> Levels {
         let mut numbers: HashMap<Unit, usize> = HashMap::new();
         let mut number = |unit: Unit| {
@@ -51,7 +51,11 @@ impl Levels {
         let mut probing = BTreeSet::new();
         for &(host, survey) in surveys {
             for group in &survey.groups {
-                groups.entry(&group.name).or_default().push(number(Unit::of(host, survey, &group.name)));
+                groups.entry(&group.name).or_default().push(number(Unit::of(
+                    host,
+                    survey,
+                    &group.name,
+                )));
             }
             for row in survey.rows.iter().chain(&survey.planned) {
                 let path = row["path"].as_str().unwrap_or_default();
@@ -67,8 +71,9 @@ impl Levels {
         let mut edges = vec![BTreeSet::new(); numbers.len()];
         for (unit, path) in needs {
             // A group that runs nowhere has no rows.
-            edges[unit]
-                .extend(providers.get(path).or_else(|| groups.get(tree_of(path))).into_iter().flatten());
+            edges[unit].extend(
+                providers.get(path).or_else(|| groups.get(tree_of(path))).into_iter().flatten(),
+            );
         }
 
         let levels = levels(&edges, &probing);
@@ -81,16 +86,20 @@ impl Levels {
     }
 }
 
-/// A step of a rollout: the index of a host, its survey, and the tree that changes, or `None` for all its
-/// trees.
+/// A step of a rollout: the index of a host, its survey, and the tree that changes, or `None` for
+/// all its trees.
 pub(crate) type Target<'a> = (usize, &'a Survey, Option<&'a str>);
 
-/// Returns the stage of each step of a rollout. Providers come before their dependents, or after them if
-/// `is_reversed`.
+/// Returns the stage of each step of a rollout. Providers come before their dependents, or after
+/// them if `is_reversed`.
 ///
-/// A standby node cannot try a release, so it directly follows the node that runs its group. A failure
-/// elsewhere then cannot leave the two with different releases.
-pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed: bool) -> Vec<usize> {
+/// A standby node cannot try a release, so it directly follows the node that runs its group. A
+/// failure elsewhere then cannot leave the two with different releases.
+pub(crate) fn rollout_stages(
+    levels: &Levels,
+    steps: &[Target<'_>],
+    is_reversed: bool,
+) -> Vec<usize> {
     let level = |&(host, survey, tree): &Target<'_>| {
         let all = survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name));
         let of = |tree: &str| levels.of(&Unit::of(host, survey, tree));
@@ -98,7 +107,8 @@ pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed:
         if is_reversed { usize::MAX - level } else { level }
     };
     let groups = |&(host, survey, tree): &Target<'_>, owned: bool| -> Vec<Unit> {
-        let changed = survey.groups.iter().filter(|group| tree.is_none_or(|tree| group.name == tree));
+        let changed =
+            survey.groups.iter().filter(|group| tree.is_none_or(|tree| group.name == tree));
         changed
             .filter(|group| survey.owns(group) == owned)
             .map(|group| Unit::of(host, survey, &group.name))
@@ -109,7 +119,8 @@ pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed:
     let mut keys = Vec::new();
     for (number, step) in steps.iter().enumerate() {
         let standing_by = groups(step, false);
-        let owners = (0..steps.len()).filter(|other| owned[*other].iter().any(|it| standing_by.contains(it)));
+        let owners = (0..steps.len())
+            .filter(|other| owned[*other].iter().any(|it| standing_by.contains(it)));
         keys.push(match owners.map(|owner| (level(&steps[owner]), owner, true)).max() {
             _ if !owned[number].is_empty() => (level(step), number, false),
             Some(after_owner) => after_owner,
@@ -121,8 +132,8 @@ pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed:
     keys.iter().map(|key| distinct.range(..*key).count()).collect()
 }
 
-/// Returns the length of the longest chain of dependencies below each node, with each cycle counted as one
-/// node. The number of nodes is added for each node that reaches one in `probing`.
+/// Returns the length of the longest chain of dependencies below each node, with each cycle counted
+/// as one node. The number of nodes is added for each node that reaches one in `probing`.
 fn levels(edges: &[BTreeSet<usize>], probing: &BTreeSet<usize>) -> Vec<usize> {
     let reachable = |from: usize| {
         let mut seen = BTreeSet::from([from]);
@@ -133,8 +144,8 @@ fn levels(edges: &[BTreeSet<usize>], probing: &BTreeSet<usize>) -> Vec<usize> {
         seen
     };
     let reach: Vec<BTreeSet<usize>> = (0..edges.len()).map(reachable).collect();
-    // A node reaches more nodes than any dependency outside its own cycle, so this order puts dependencies
-    // first.
+    // A node reaches more nodes than any dependency outside its own cycle, so this order puts
+    // dependencies first.
     let mut order: Vec<usize> = (0..edges.len()).collect();
     order.stable_sort_by_key(|node| reach[*node].len());
     let mut levels = vec![0; edges.len()];
@@ -154,7 +165,8 @@ mod tests {
 
     #[test]
     fn members_of_a_cycle_share_a_level() {
-        let edges = [&[1][..], &[2], &[1, 3], &[], &[4]].map(|edges| edges.iter().copied().collect());
+        let edges =
+            [&[1][..], &[2], &[1, 3], &[], &[4]].map(|edges| edges.iter().copied().collect());
         assert_eq!(levels(&edges, &BTreeSet::new()), [2, 1, 1, 0, 0]);
         assert_eq!(levels(&edges, &BTreeSet::from([1])), [7, 6, 6, 0, 0]);
     }

@@ -1,4 +1,5 @@
-//! Describes the trees that a host is about to get, so that a rollout can be ordered by their dependencies.
+//! Describes the trees that a host is about to get, so that a rollout can be ordered by their
+//! dependencies.
 
 use std::path::Path;
 
@@ -11,8 +12,9 @@ use crate::plan::Plan;
 use crate::tree::named_files::Hashing;
 use crate::tree::{self, Options};
 
-/// Fills in the versions and the planned rows. A tree that cannot be read is left out, and its check reports
-/// why. `first_trees` is the directory for the trees of a host that has no daemon yet.
+/// Fills in the versions and the planned rows. A tree that cannot be read is left out, and its
+/// check reports why. `first_trees` is the directory for the trees of a host that has no daemon
+/// yet.
 pub(crate) fn describe(query: &Query, first_trees: Option<&Path>, survey: &mut Survey) {
     let mut all = Vec::new();
     for preview in &query.previews {
@@ -21,9 +23,13 @@ pub(crate) fn describe(query: &Query, first_trees: Option<&Path>, survey: &mut S
 
     for plan in all {
         survey.versions.insert(plan.tree.id.to_string(), plan.version);
-        survey.planned.extend(plan.supervisors.iter().map(|supervisor| json!({"path": supervisor.path})));
+        survey
+            .planned
+            .extend(plan.supervisors.iter().map(|supervisor| json!({"path": supervisor.path})));
         survey.planned.extend(plan.workers.iter().map(|worker| match &worker.external {
-            Some(external) => json!({"path": worker.path, "external": true, "provider": external.provider}),
+            Some(external) => {
+                json!({"path": worker.path, "external": true, "provider": external.provider})
+            }
             None => json!({"path": worker.path}),
         }));
     }
@@ -31,7 +37,8 @@ pub(crate) fn describe(query: &Query, first_trees: Option<&Path>, survey: &mut S
     if !query.previews.is_empty() {
         let running = Destination::of_running(query.socket.clone()).unwrap_or_default();
         survey.is_up_to_date = survey.versions.iter().all(|(tree, version)| {
-            let plan = running.get(tree).and_then(|place| running_plan(&place.applied, &place.file));
+            let plan =
+                running.get(tree).and_then(|place| running_plan(&place.applied, &place.file));
             plan.is_some_and(|plan| plan.version == *version)
         });
     }
@@ -46,13 +53,16 @@ fn plans(
     let running = || Destination::of_running(query.socket.clone()).unwrap_or_default();
     match preview {
         Preview::Files(bundle) => {
-            let checked = first_trees
-                .map_or_else(|| Installation::with_plan(bundle), |it| Installation::first(bundle, it));
+            let checked = first_trees.map_or_else(
+                || Installation::with_plan(bundle),
+                |it| Installation::first(bundle, it),
+            );
             checked.into_iter().map(|(_, plan)| plan).collect()
         }
         Preview::Reread(vars) => {
             let reread = |Destination { applied, file, .. }: Destination| {
-                let mut all = applied.sources().iter().find(|source| source.file == file)?.vars.clone();
+                let mut all =
+                    applied.sources().iter().find(|source| source.file == file)?.vars.clone();
                 all.retain(|(name, _)| vars.iter().all(|(given, _)| given != name));
                 all.extend(vars.iter().cloned());
                 let options = applied.options();
@@ -62,9 +72,11 @@ fn plans(
             running().into_values().filter_map(reread).collect()
         }
         Preview::Revision(target) => {
-            let restored =
-                running().remove(&target.tree).and_then(|place| revert::restore(place, target).ok()?);
-            let has_files = restored.as_ref().is_some_and(|(it, _)| !it.named.digests_before().is_empty());
+            let restored = running()
+                .remove(&target.tree)
+                .and_then(|place| revert::restore(place, target).ok()?);
+            let has_files =
+                restored.as_ref().is_some_and(|(it, _)| !it.named.digests_before().is_empty());
             restorable.extend(has_files.then(|| target.tree.clone()));
             restored.and_then(|(_, plan)| plan).into_iter().collect()
         }

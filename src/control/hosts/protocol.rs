@@ -39,8 +39,8 @@ pub(crate) enum Request {
     Check(Bundle),
     /// Stores the files, and runs the command with the stored tree file as its last argument.
     Apply(Bundle, Command),
-    /// Runs a command that rolls a tree back or removes it, and makes the files on disk follow. Only a host
-    /// that reports its revisions knows this request.
+    /// Runs a command that rolls a tree back or removes it, and makes the files on disk follow.
+    /// Only a host that reports its revisions knows this request.
     Revert(Revert, Command),
     /// Lists the named files that a rollback restores. It is only sent for [`Survey::restorable`].
     CheckRevert(Revert),
@@ -66,8 +66,8 @@ pub(crate) enum Preview {
     Revision(Revert),
 }
 
-/// The fields of `GET /v1/revisions` that hosts are compared by. A later release may have further states and
-/// causes.
+/// The fields of `GET /v1/revisions` that hosts are compared by. A later release may have further
+/// states and causes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Revision {
@@ -159,17 +159,18 @@ pub(crate) struct Survey {
     pub busy: Vec<String>,
     /// The status rows that the verdict is about.
     pub rows: Vec<Value>,
-    /// Why the survey is incomplete: no daemon is running, one does not answer, or a path is ambiguous.
+    /// Why the survey is incomplete: no daemon is running, one does not answer, or a path is
+    /// ambiguous.
     pub problem: Option<Problem>,
     /// The nodes of the host's cluster.
     pub members: Vec<String>,
-    /// The revisions of each tree, newest first. It is `None` unless they were requested and every daemon has
-    /// them.
+    /// The revisions of each tree, newest first. It is `None` unless they were requested and every
+    /// daemon has them.
     pub revisions: Option<Vec<Revision>>,
     /// For each previewed tree that is valid, a hash of its files.
     pub versions: BTreeMap<String, u64>,
-    /// The trees whose previewed revision needs named files that the bridge can restore. Their daemon would
-    /// refuse a dry run.
+    /// The trees whose previewed revision needs named files that the bridge can restore. Their
+    /// daemon would refuse a dry run.
     pub restorable: Vec<String>,
     /// Whether every previewed tree already runs with those files.
     pub is_up_to_date: bool,
@@ -190,8 +191,8 @@ pub(crate) struct Group {
     /// The node that runs it.
     pub owner: Option<String>,
     pub verdict: RowCondition,
-    /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may then be out
-    /// of date.
+    /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may
+    /// then be out of date.
     #[serde(default)]
     pub outage: Option<Problem>,
     /// Whether the group is running in failsafe mode. The nodes then hear from its owner directly.
@@ -213,7 +214,8 @@ pub(crate) struct Match {
     pub paths: Vec<String>,
     /// The failover groups that contain the path and do not run on this host.
     pub elsewhere: Vec<String>,
-    /// The full paths in those groups. This host has their history from the times when it ran them.
+    /// The full paths in those groups. This host has their history from the times when it ran
+    /// them.
     pub earlier: Vec<String>,
     /// Those of `paths` that are external children.
     pub external: Vec<String>,
@@ -234,13 +236,20 @@ impl Survey {
 
     /// Returns the failover group of a match if no node runs that group.
     pub(crate) fn stopped_group(&self, found: &Match) -> Option<&Group> {
-        self.groups.iter().find(|group| group.owner.is_none() && found.elsewhere.contains(&group.name))
+        self.groups
+            .iter()
+            .find(|group| group.owner.is_none() && found.elsewhere.contains(&group.name))
     }
 
     /// Returns the full paths of all matches.
     pub(crate) fn paths(&self) -> Vec<String> {
         let mut seen = std::collections::HashSet::new();
-        self.matches.iter().flat_map(|one| &one.paths).filter(|path| seen.insert(*path)).cloned().collect()
+        self.matches
+            .iter()
+            .flat_map(|one| &one.paths)
+            .filter(|path| seen.insert(*path))
+            .cloned()
+            .collect()
     }
 }
 
@@ -258,7 +267,9 @@ pub(crate) async fn write(
     channel.write_all(&line).await
 }
 
-pub(crate) async fn read<T: DeserializeOwned>(channel: &mut (impl AsyncBufRead + Unpin)) -> io::Result<T> {
+pub(crate) async fn read<T: DeserializeOwned>(
+    channel: &mut (impl AsyncBufRead + Unpin),
+) -> io::Result<T> {
     let mut line = Vec::new();
     // The largest message is a tree with all its files in Base64.
     channel.take(2 * TOTAL_FILE_SIZE.max as u64).read_until(b'\n', &mut line).await?;

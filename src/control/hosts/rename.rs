@@ -1,8 +1,8 @@
-//! Puts the host's name in front of the paths in a daemon's responses, and takes it off the paths in
-//! requests.
+//! Puts the host's name in front of the paths in a daemon's responses, and takes it off the paths
+//! in requests.
 //!
-//! Hosts often run trees with the same id. As `dv01:acs` and `dv02:acs`, they are different trees to a
-//! client.
+//! Hosts often run trees with the same id. As `dv01:acs` and `dv02:acs`, they are different trees
+//! to a client.
 
 use serde_json::Value;
 
@@ -41,8 +41,12 @@ pub(super) fn request(uri: &str, prefix: &str) -> String {
         .find_map(|start| Some(format!("{start}{}", without(route.strip_prefix(start)?))))
         .unwrap_or_else(|| route.to_owned());
     let parameter = |pair: &str| match pair.strip_prefix("path=") {
-        Some(paths) => format!("path={}", paths.split(',').map(without).collect::<Vec<_>>().join(",")),
-        None => pair.strip_prefix("tree=").map_or(pair.to_owned(), |tree| format!("tree={}", without(tree))),
+        Some(paths) => {
+            format!("path={}", paths.split(',').map(without).collect::<Vec<_>>().join(","))
+        }
+        None => pair
+            .strip_prefix("tree=")
+            .map_or(pair.to_owned(), |tree| format!("tree={}", without(tree))),
     };
     format!("{route}?{}", query.split('&').map(parameter).collect::<Vec<_>>().join("&"))
 }
@@ -62,7 +66,9 @@ fn add_prefix(value: &mut Value, field: &str, prefix: &str) {
         Value::Array(items) => items.iter_mut().for_each(|item| add_prefix(item, field, prefix)),
         // These two fields hold the id of a sibling in some messages.
         Value::String(id) if matches!(field, "after" | "waits_for") && !id.contains('/') => {}
-        Value::String(path) if !path.is_empty() && PATH_FIELDS.contains(&field) => path.insert_str(0, prefix),
+        Value::String(path) if !path.is_empty() && PATH_FIELDS.contains(&field) => {
+            path.insert_str(0, prefix)
+        }
         _ => {}
     }
 }
@@ -74,7 +80,10 @@ mod tests {
     #[test]
     fn only_paths_are_renamed() {
         assert_eq!(request("/v1/show/h:t/a", "h:"), "/v1/show/t/a?");
-        assert_eq!(request("/v1/logs?path=h:t/a,h:t/b&text=h:t", "h:"), "/v1/logs?path=t/a,t/b&text=h:t");
+        assert_eq!(
+            request("/v1/logs?path=h:t/a,h:t/b&text=h:t", "h:"),
+            "/v1/logs?path=t/a,t/b&text=h:t"
+        );
         let line = response(br#"[{"goes_along":["t/b"],"path":"t/a","text":"t/a"}]"#, "h:");
         assert_eq!(line, b"[{\"goes_along\":[\"h:t/b\"],\"path\":\"h:t/a\",\"text\":\"t/a\"}]\n");
     }

@@ -1,6 +1,8 @@
-//! Makes the files on a host follow a rollback or the removal of a tree, so that a reboot starts what runs.
+//! Makes the files on a host follow a rollback or the removal of a tree, so that a reboot starts
+//! what runs.
 //!
-//! No edit is lost. A file is replaced or removed only if a stored revision has its present contents.
+//! No edit is lost. A file is replaced or removed only if a stored revision has its present
+//! contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,7 +10,8 @@ use std::sync::Arc;
 
 use super::copy::{Kept, Replacement, Replacements};
 use super::install::{
-    Destination, FileSet, Installation, cannot_write, copied_layers, is_layer, read_if_exists, real_path,
+    Destination, FileSet, Installation, cannot_write, copied_layers, is_layer, read_if_exists,
+    real_path,
 };
 use super::protocol::Revert;
 use super::staged::Staged;
@@ -20,8 +23,8 @@ use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::values::encoding::{from_path, to_path};
 
-/// Returns the files of a revision as an installation, and their plan. Returns `None` if the revision cannot
-/// be read.
+/// Returns the files of a revision as an installation, and their plan. Returns `None` if the
+/// revision cannot be read.
 pub(super) fn restore(
     destination: Destination,
     revert: &Revert,
@@ -33,11 +36,15 @@ pub(super) fn restore(
 
     let on_disk = |path: &Path| read_if_exists(path).map_err(|error| cannot_write(path, &error));
     let is_stored = |path: &Path, bytes: &[u8]| {
-        revisions.values().any(|revision| revision.files.get(path).is_some_and(|stored| stored == bytes))
+        revisions
+            .values()
+            .any(|revision| revision.files.get(path).is_some_and(|stored| stored == bytes))
     };
     let read = |overlay: &Arc<Staged>| {
-        let options =
-            Options { vars: target.source.vars.clone(), ..overlay.options(applied.options(), Hashing::Off) };
+        let options = Options {
+            vars: target.source.vars.clone(),
+            ..overlay.options(applied.options(), Hashing::Off)
+        };
         options.files.record_named(&file, target.named.clone());
         (tree::read_without_keys(&file, &options).plan, options.files.used().paths())
     };
@@ -49,7 +56,10 @@ pub(super) fn restore(
     for (path, bytes) in &target.files {
         match on_disk(path)? {
             Some((present, _)) if !is_stored(path, &present) => {
-                summary.push(format!("{} was edited on this host, and stays as it is", path.display()));
+                summary.push(format!(
+                    "{} was edited on this host, and stays as it is",
+                    path.display()
+                ));
             }
             _ => drop(staged.0.insert(real_path(path), Some((bytes.clone(), mode)))),
         }
@@ -59,7 +69,9 @@ pub(super) fn restore(
     let overlay = Arc::new(Staged::new(&file, staged.clone(), BTreeMap::new()));
     for path in read(&overlay).1.iter().map(|path| to_path(path)) {
         let is_later = summary.is_empty() && !target.files.contains_key(&path);
-        if is_later && on_disk(&path).ok().flatten().is_some_and(|(present, _)| is_stored(&path, &present)) {
+        if is_later
+            && on_disk(&path).ok().flatten().is_some_and(|(present, _)| is_stored(&path, &present))
+        {
             staged.0.insert(real_path(&path), None);
         }
     }
@@ -83,15 +95,19 @@ pub(super) fn restore(
     let overlay = Arc::new(Staged::new(&file, staged.clone(), BTreeMap::new()));
     let plan = read(&overlay).0;
     let running = applied.named_files(&revert.tree).map(|(_, running)| running).unwrap_or_default();
-    let named = Replacements::plan(kept_files(&file, &target.named, &running)?.unwrap_or_default())?;
+    let named =
+        Replacements::plan(kept_files(&file, &target.named, &running)?.unwrap_or_default())?;
 
     let tree = revert.tree.clone();
     let version = plan.as_ref().map_or(0, |plan| plan.version);
-    Ok(Some((Installation { socket, file, summary, run, tree, version, staged, new, old, named }, plan)))
+    Ok(Some((
+        Installation { socket, file, summary, run, tree, version, staged, new, old, named },
+        plan,
+    )))
 }
 
-/// Returns the replacements that give the named paths the kept files of `target`, or `None` if some are not
-/// kept. The daemon then refuses the rollback.
+/// Returns the replacements that give the named paths the kept files of `target`, or `None` if some
+/// are not kept. The daemon then refuses the rollback.
 fn kept_files(
     file: &Path,
     target: &Recorded,
@@ -132,7 +148,8 @@ fn kept_files(
 /// Returns what a rollback does to the files that the services name.
 pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, Problem> {
     let destination = Destination::of_running(revert.socket.clone())?.remove(&revert.tree);
-    let restored = destination.map(|destination| restore(destination, revert)).transpose()?.flatten();
+    let restored =
+        destination.map(|destination| restore(destination, revert)).transpose()?.flatten();
     Ok(restored.map(|(installation, _)| installation.named.describe()).unwrap_or_default())
 }
 
@@ -151,7 +168,8 @@ impl Retiring {
         let Destination { applied, file, .. } =
             Destination::of_running(revert.socket.clone()).ok()?.remove(&revert.tree)?;
         let start = applied.start_command()?;
-        let is_in_directory = start.directory.as_deref().is_some_and(|trees| Some(trees) == file.parent());
+        let is_in_directory =
+            start.directory.as_deref().is_some_and(|trees| Some(trees) == file.parent());
         Some(Retiring { is_in_directory, is_named: start.files.contains(&file), file })
     }
 
@@ -159,15 +177,17 @@ impl Retiring {
     pub(crate) fn finish(&self) -> Result<Option<String>, Problem> {
         let file = self.file.display();
         if !self.is_in_directory || !self.file.exists() {
-            let warning =
-                format!("warning: the tree returns at the next start, because woodward run names {file}");
+            let warning = format!(
+                "warning: the tree returns at the next start, because woodward run names {file}"
+            );
             return Ok((self.is_named && !self.is_in_directory).then_some(warning));
         }
         let removed = self.file.with_extension("toml.removed");
         if let Some((bytes, mode)) =
             read_if_exists(&self.file).map_err(|error| cannot_write(&self.file, &error))?
         {
-            atomic_file::replace(&removed, bytes, mode).map_err(|error| cannot_write(&removed, &error))?;
+            atomic_file::replace(&removed, bytes, mode)
+                .map_err(|error| cannot_write(&removed, &error))?;
         }
         atomic_file::remove(&self.file).map_err(|error| cannot_write(&self.file, &error))?;
         Ok(Some(format!("moved {file} to {}", removed.display())))

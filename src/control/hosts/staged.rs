@@ -27,7 +27,11 @@ pub(super) struct Staged {
 }
 
 impl Staged {
-    pub(super) fn new(tree_file: &Path, files: FileSet, named: BTreeMap<PathBuf, Listing>) -> Staged {
+    pub(super) fn new(
+        tree_file: &Path,
+        files: FileSet,
+        named: BTreeMap<PathBuf, Listing>,
+    ) -> Staged {
         let tree_file = tree_file.to_owned();
         Staged { tree_file, files, named, replacements: Mutex::default() }
     }
@@ -46,7 +50,8 @@ impl Staged {
 impl Overlay for Staged {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let real = real_path(path);
-        // The path may lead through a directory that exists only in this set, as in `new/../host.env`.
+        // The path may lead through a directory that exists only in this set, as in
+        // `new/../host.env`.
         let Some(content) = self.files.0.get(&real) else { return input::read(&real) };
         content.as_ref().map(|(bytes, _)| bytes.clone()).ok_or_else(|| ErrorKind::NotFound.into())
     }
@@ -57,7 +62,8 @@ impl Overlay for Staged {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             entries => entries?,
         };
-        for (path, content) in self.files.0.iter().filter(|(path, _)| path.parent() == Some(&real)) {
+        for (path, content) in self.files.0.iter().filter(|(path, _)| path.parent() == Some(&real))
+        {
             let entry = real.join(path.file_name().unwrap_or_default());
             entries.retain(|other| other.file_name() != entry.file_name());
             entries.extend(content.is_some().then_some(entry));
@@ -71,10 +77,12 @@ impl Overlay for Staged {
 
     fn digest(&self, path: &Path, left_out: &Arc<LeftOut>) -> Option<io::Result<u64>> {
         let listing = self.named.get(&normalize(path))?;
-        Some(Replacement::compare(&self.tree_file, path, listing, left_out, None).map(|replacement| {
-            let digest = replacement.after;
-            self.replacements.locked().push(replacement);
-            digest
-        }))
+        Some(Replacement::compare(&self.tree_file, path, listing, left_out, None).map(
+            |replacement| {
+                let digest = replacement.after;
+                self.replacements.locked().push(replacement);
+                digest
+            },
+        ))
     }
 }

@@ -57,8 +57,9 @@ impl Address {
             let number = if rest.is_empty() { 80 } else { uri.port_u16()? };
             Some(Address::Port(host.to_lowercase(), number))
         };
-        uri.and_then(port)
-            .ok_or_else(|| format!("cannot connect to {url}: expected unix://FILE or http://HOST:PORT"))
+        uri.and_then(port).ok_or_else(|| {
+            format!("cannot connect to {url}: expected unix://FILE or http://HOST:PORT")
+        })
     }
 
     /// Sends a request, and returns the whole response.
@@ -118,9 +119,9 @@ pub(crate) fn call(
     );
 
     let is_query = method.starts_with("supervisor.get") || method.starts_with("supervisor.read");
-    let response = address
-        .exchange(&request, is_query.then_some(TIMEOUT))
-        .map_err(|error| Problem::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}")))?;
+    let response = address.exchange(&request, is_query.then_some(TIMEOUT)).map_err(|error| {
+        Problem::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}"))
+    })?;
 
     let mut headers = [httparse::EMPTY_HEADER; 128];
     let mut head = httparse::Response::new(&mut headers);
@@ -133,7 +134,9 @@ pub(crate) fn call(
         Some(401) => Problem::with_code(Code::NotPermitted, WRONG_PASSWORD),
         _ => Problem::with_code(
             Code::Failed,
-            format!("cannot call {method}: the server at {address} was not started as `supervisord`"),
+            format!(
+                "cannot call {method}: the server at {address} was not started as `supervisord`"
+            ),
         ),
     })
 }

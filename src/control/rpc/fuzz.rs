@@ -11,13 +11,17 @@ pub(crate) fn message(data: &[u8]) {
     }
     let body = String::from_utf8_lossy(&data[head.map_or(0, |head| head.length)..]);
 
-    // Writing replaces the characters that XML lacks, so only the second round trip changes nothing.
+    // Writing replaces the characters that XML lacks, so only the second round trip changes
+    // nothing.
     if let Some((_, arguments)) = xml::read_call(&body)
         && let Some(written) = within_limits(xml::write_call("method", &arguments))
     {
         let (_, again) = xml::read_call(&written).expect("a written call can be read");
         assert_eq!(again.len(), arguments.len());
-        assert_eq!(xml::read_call(&xml::write_call("method", &again)).map(|(_, third)| third), Some(again));
+        assert_eq!(
+            xml::read_call(&xml::write_call("method", &again)).map(|(_, third)| third),
+            Some(again)
+        );
     }
 
     let Some(result) = xml::read_response(&body) else { return };

@@ -51,7 +51,8 @@ async fn read_part(
         let metadata = file.metadata()?;
         let (start, end) = range(metadata.len(), metadata.ino());
 
-        let length = usize::try_from(end.min(metadata.len()).saturating_sub(start)).unwrap_or(usize::MAX);
+        let length =
+            usize::try_from(end.min(metadata.len()).saturating_sub(start)).unwrap_or(usize::MAX);
         RPC_RESPONSE.check(length)?;
         let mut bytes = vec![0; length];
         file.read_exact_at(&mut bytes, start.min(metadata.len()))?;
@@ -64,25 +65,37 @@ fn fault(error: &io::Error) -> RpcFault {
     if is_missing(error) { NO_FILE.into() } else { FAILED.with(error) }
 }
 
-/// Reads `length` bytes from `offset`. A length of 0 means the rest, and a negative offset counts from the end.
-pub(super) async fn read(file: Option<PathBuf>, offset: i64, length: i64) -> Result<Value, RpcFault> {
+/// Reads `length` bytes from `offset`. A length of 0 means the rest, and a negative offset counts
+/// from the end.
+pub(super) async fn read(
+    file: Option<PathBuf>,
+    offset: i64,
+    length: i64,
+) -> Result<Value, RpcFault> {
     let file = file.ok_or(NO_FILE)?;
     if length < 0 || offset < 0 && length != 0 {
         return Err(BAD_ARGUMENTS.into());
     }
 
     let range = move |size: u64, _| {
-        let start =
-            if offset < 0 { size.saturating_sub(offset.unsigned_abs()) } else { offset.unsigned_abs() };
+        let start = if offset < 0 {
+            size.saturating_sub(offset.unsigned_abs())
+        } else {
+            offset.unsigned_abs()
+        };
         (start, if length == 0 { size } else { start.saturating_add(length.unsigned_abs()) })
     };
     let (_, _, bytes) = read_part(file, range).await.map_err(|error| fault(&error))?;
     Ok(String::from_utf8_lossy(&bytes).into())
 }
 
-/// Returns the last `length` bytes unless the log ends at `offset`, the size, and whether more than `length`
-/// bytes follow `offset`.
-pub(super) async fn tail(file: Option<PathBuf>, offset: i64, length: i64) -> Result<Value, RpcFault> {
+/// Returns the last `length` bytes unless the log ends at `offset`, the size, and whether more than
+/// `length` bytes follow `offset`.
+pub(super) async fn tail(
+    file: Option<PathBuf>,
+    offset: i64,
+    length: i64,
+) -> Result<Value, RpcFault> {
     let overflows = move |size: u64| i128::from(size) > i128::from(offset) + i128::from(length);
     let range = move |size: u64, _| {
         let has_news = overflows(size) || i128::from(size) > i128::from(offset);
@@ -121,18 +134,25 @@ pub(in crate::control) struct Cursor {
 
 impl Cursor {
     /// Returns the last `length` bytes of a log, and the position after them.
-    pub(in crate::control) async fn open(file: PathBuf, length: u64) -> io::Result<(Vec<u8>, Cursor)> {
+    pub(in crate::control) async fn open(
+        file: PathBuf,
+        length: u64,
+    ) -> io::Result<(Vec<u8>, Cursor)> {
         let range = move |size: u64, _| (size.saturating_sub(length), size);
         let (offset, inode, bytes) = read_part(file.clone(), range).await?;
         Ok((bytes, Cursor { file, inode, offset }))
     }
 
-    /// Returns the bytes that have been added. A file that was rotated or cleared is read from its beginning.
+    /// Returns the bytes that have been added. A file that was rotated or cleared is read from its
+    /// beginning.
     pub(in crate::control) async fn advance(&mut self) -> Vec<u8> {
         let (inode, offset) = (self.inode, self.offset);
-        let start = move |size: u64, now: u64| if now == inode && size >= offset { offset } else { 0 };
+        let start =
+            move |size: u64, now: u64| if now == inode && size >= offset { offset } else { 0 };
         let range = move |size, now| (start(size, now), start(size, now) + MAX_CHUNK);
-        let Ok((size, now, mut bytes)) = read_part(self.file.clone(), range).await else { return Vec::new() };
+        let Ok((size, now, mut bytes)) = read_part(self.file.clone(), range).await else {
+            return Vec::new();
+        };
 
         // A character that is cut off is left for the next read.
         let cut = bytes.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
@@ -143,18 +163,22 @@ impl Cursor {
 }
 
 /// Sends the end of a log and everything that is added to it, until the client disconnects.
-pub(super) async fn follow(stream: &mut dyn Stream, file: Option<PathBuf>) -> Result<(), StatusCode> {
+pub(super) async fn follow(
+    stream: &mut dyn Stream,
+    file: Option<PathBuf>,
+) -> Result<(), StatusCode> {
     let file = file.ok_or(StatusCode::NOT_FOUND)?;
-    let (mut bytes, mut cursor) = Cursor::open(file, FOLLOW_FROM).await.map_err(|_| StatusCode::NOT_FOUND)?;
+    let (mut bytes, mut cursor) =
+        Cursor::open(file, FOLLOW_FROM).await.map_err(|_| StatusCode::NOT_FOUND)?;
 
-    let head =
-        "HTTP/1.1 200 OK\r\nContent-Type: text/plain;charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain;charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n";
     let mut is_connected = send(stream, head.as_bytes()).await;
     while is_connected {
         is_connected = if bytes.is_empty() {
             !matches!(timeout(POLL_INTERVAL, stream.read(&mut [0; 256])).await, Ok(Ok(0) | Err(_)))
         } else {
-            send(stream, &[format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n"].concat()).await
+            send(stream, &[format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n"].concat())
+                .await
         };
         bytes = cursor.advance().await;
     }

@@ -1,5 +1,5 @@
-//! The methods of the interface with their signatures and faults, and those that concern the daemon and its
-//! groups. [`super::processes`] has those that concern processes.
+//! The methods of the interface with their signatures and faults, and those that concern the daemon
+//! and its groups. [`super::processes`] has those that concern processes.
 
 use std::fmt::Display;
 
@@ -42,7 +42,10 @@ const CANT_REREAD: FaultKind = FaultKind(92, "CANT_REREAD");
 
 impl FaultKind {
     pub(super) fn with(self, detail: impl Display) -> RpcFault {
-        RpcFault { code: self.0, text: format!("{}: {}", self.1, with_program_names(&detail.to_string())) }
+        RpcFault {
+            code: self.0,
+            text: format!("{}: {}", self.1, with_program_names(&detail.to_string())),
+        }
     }
 }
 
@@ -52,8 +55,9 @@ impl From<FaultKind> for RpcFault {
     }
 }
 
-/// Each method with its signature and its help. A signature has the first letters of the types of the result
-/// and of the arguments, with `S` for a struct. A boolean argument is `wait`, which is optional.
+/// Each method with its signature and its help. A signature has the first letters of the types of
+/// the result and of the arguments, with `S` for a struct. A boolean argument is `wait`, which is
+/// optional.
 const METHODS: [(&str, &str, &str); 41] = [
     ("supervisor.addProcessGroup", "bs", "Adds a group of the file."),
     ("supervisor.clearAllProcessLogs", "a", "Empties the logs of all processes."),
@@ -74,7 +78,11 @@ const METHODS: [(&str, &str, &str); 41] = [
     ("supervisor.readProcessLog", "ssii", "The same as readProcessStdoutLog."),
     ("supervisor.readProcessStderrLog", "ssii", "Reads the error log of a process."),
     ("supervisor.readProcessStdoutLog", "ssii", "Reads the output log of a process."),
-    ("supervisor.reloadConfig", "a", "Returns the groups that the file has added, changed and removed."),
+    (
+        "supervisor.reloadConfig",
+        "a",
+        "Returns the groups that the file has added, changed and removed.",
+    ),
     ("supervisor.removeProcessGroup", "bs", "Removes a stopped group."),
     ("supervisor.restart", "b", "Stops all processes, and starts those of the file."),
     ("supervisor.sendProcessStdin", "bss", "Writes to the input of a process."),
@@ -125,7 +133,8 @@ struct Arguments {
 
 impl Arguments {
     fn check(method: &str, given: &[Value]) -> Result<Arguments, RpcFault> {
-        let (_, signature, _) = METHODS.iter().find(|known| known.0 == method).ok_or(UNKNOWN_METHOD)?;
+        let (_, signature, _) =
+            METHODS.iter().find(|known| known.0 == method).ok_or(UNKNOWN_METHOD)?;
         let types = &signature[1..];
         if !(types.trim_end_matches('b').len()..=types.len()).contains(&given.len()) {
             return Err(INCORRECT_PARAMETERS.into());
@@ -138,8 +147,12 @@ impl Arguments {
             let wrong = || INCORRECT_PARAMETERS.with(value);
             match (letter, value) {
                 ('s', Value::String(text)) => arguments.texts[nth].clone_from(text),
-                ('s', Value::Number(number)) if takes_signal => arguments.texts[nth] = number.to_string(),
-                ('i', Value::String(text)) => arguments.numbers[nth] = text.parse().map_err(|_| wrong())?,
+                ('s', Value::Number(number)) if takes_signal => {
+                    arguments.texts[nth] = number.to_string()
+                }
+                ('i', Value::String(text)) => {
+                    arguments.numbers[nth] = text.parse().map_err(|_| wrong())?
+                }
                 // Some clients send every number as a double.
                 ('i', _) => {
                     let whole = value.as_i64().or_else(|| Some(value.as_f64()? as i64));
@@ -176,7 +189,9 @@ impl Call<'_> {
             let given = call["params"].as_array().map_or(&[][..], Vec::as_slice);
             let result = match call["methodName"].as_str() {
                 None => Err(INCORRECT_PARAMETERS.with("No methodName")),
-                Some(MULTICALL) => Err(INCORRECT_PARAMETERS.with("Recursive system.multicall forbidden")),
+                Some(MULTICALL) => {
+                    Err(INCORRECT_PARAMETERS.with("Recursive system.multicall forbidden"))
+                }
                 Some(method) => Box::pin(self.run_one(method, given)).await,
             };
             // Unlike the usual convention, supervisord does not wrap a result in an array.
@@ -196,7 +211,9 @@ impl Call<'_> {
         let Arguments { texts: [name, text], numbers: [offset, length], no_wait } =
             Arguments::check(method, given)?;
         let Server { handle, tree, options, .. } = self.server;
-        let Some(method) = method.strip_prefix("supervisor.") else { return describe_methods(method, &name) };
+        let Some(method) = method.strip_prefix("supervisor.") else {
+            return describe_methods(method, &name);
+        };
 
         handle.wait_until_view_is_current().await;
         let is_stopping = handle.view().row(tree).is_some_and(|root| root.state == State::Stopping);
@@ -215,7 +232,9 @@ impl Call<'_> {
             _ if method.starts_with("stop") => Some(Action::Stop { waits: !no_wait }),
             "signalAllProcesses" => Some(Action::Signal(&name)),
             "signalProcess" | "signalProcessGroup" => Some(Action::Signal(&text)),
-            "clearProcessLog" | "clearProcessLogs" | "clearAllProcessLogs" => Some(Action::ClearLogs),
+            "clearProcessLog" | "clearProcessLogs" | "clearAllProcessLogs" => {
+                Some(Action::ClearLogs)
+            }
             "sendProcessStdin" => Some(Action::Input(&text)),
             _ => None,
         };
@@ -226,13 +245,19 @@ impl Call<'_> {
         match method {
             "getAPIVersion" | "getVersion" => return Ok("3.0".into()),
             "getSupervisorVersion" => return Ok(VERSION.into()),
-            "getIdentification" => return Ok(options.identifier.as_deref().unwrap_or("supervisor").into()),
+            "getIdentification" => {
+                return Ok(options.identifier.as_deref().unwrap_or("supervisor").into());
+            }
             "getPID" => return Ok(handle.supervisord_pid().into()),
-            "getState" => return Ok(record([("statecode", 1.into()), ("statename", "RUNNING".into())])),
+            "getState" => {
+                return Ok(record([("statecode", 1.into()), ("statename", "RUNNING".into())]));
+            }
             "getProcessInfo" | "getAllProcessInfo" => return self.describe(scope),
             "getAllConfigInfo" => return self.configuration().await,
             "reloadConfig" => return self.differences().await,
-            "readLog" | "readMainLog" => return logs::read(options.log_file.clone(), offset, length).await,
+            "readLog" | "readMainLog" => {
+                return logs::read(options.log_file.clone(), offset, length).await;
+            }
             _ if method.starts_with("read") => {
                 return logs::read(self.log_file(&name, channel).await?, offset, length).await;
             }
@@ -265,7 +290,10 @@ impl Call<'_> {
         let tree = self.server.tree.clone();
 
         let listings = run_blocking(move || groups.list(Some(&tree), true)).await;
-        listings.map_err(|refused| CANT_REREAD.with(refused))?.pop().ok_or_else(|| SHUTDOWN_STATE.into())
+        listings
+            .map_err(|refused| CANT_REREAD.with(refused))?
+            .pop()
+            .ok_or_else(|| SHUTDOWN_STATE.into())
     }
 
     async fn differences(&self) -> Result<Value, RpcFault> {
@@ -274,9 +302,15 @@ impl Call<'_> {
         let differences = differences(&running.groups, &in_file.groups);
 
         let names = |wanted: &str| {
-            differences.iter().filter(|(_, word)| *word == wanted).map(|(name, _)| *name).collect::<Value>()
+            differences
+                .iter()
+                .filter(|(_, word)| *word == wanted)
+                .map(|(name, _)| *name)
+                .collect::<Value>()
         };
-        Ok(Value::Array(vec![Value::Array(["available", "changed", "disappeared"].map(names).into())]))
+        Ok(Value::Array(vec![Value::Array(
+            ["available", "changed", "disappeared"].map(names).into(),
+        )]))
     }
 
     async fn configuration(&self) -> Result<Value, RpcFault> {
@@ -288,8 +322,11 @@ impl Call<'_> {
         let mut all = Vec::new();
         for group in groups {
             for process in &group.processes {
-                let mut fields =
-                    details.get(&process.path).cloned().unwrap_or_default().to_fields(&self.server.asked);
+                let mut fields = details
+                    .get(&process.path)
+                    .cloned()
+                    .unwrap_or_default()
+                    .to_fields(&self.server.asked);
                 for (name, value) in [
                     ("name", process.name.as_str().into()),
                     ("group", group.name.as_str().into()),
@@ -338,7 +375,8 @@ impl Call<'_> {
     /// Checks the file, and restarts all programs in the background.
     async fn restart(&self) -> Result<(), RpcFault> {
         let handle = self.server.handle.clone();
-        let reload = handle.program_groups().reload(self.server.tree.clone(), self.who.clone()).await;
+        let reload =
+            handle.program_groups().reload(self.server.tree.clone(), self.who.clone()).await;
         let reload = reload.map_err(|refusal| CANT_REREAD.with(refusal.failure.message))?;
 
         spawn(async move {
@@ -356,7 +394,8 @@ fn describe_methods(method: &str, name: &str) -> Result<Value, RpcFault> {
         return Ok(METHODS.iter().map(|known| known.0).collect());
     }
 
-    let (_, signature, help) = METHODS.iter().find(|known| known.0 == name).ok_or(SIGNATURE_UNSUPPORTED)?;
+    let (_, signature, help) =
+        METHODS.iter().find(|known| known.0 == name).ok_or(SIGNATURE_UNSUPPORTED)?;
     Ok(if method == "system.methodHelp" {
         (*help).into()
     } else {

@@ -1,8 +1,8 @@
 //! supervisord's XML-RPC interface, for a daemon that was started as `supervisord`.
 //!
-//! It is served on the socket of `[unix_http_server]` and on the port of `[inet_http_server]`, each with its
-//! password. The daemon's own socket has it too, for the clients that have all rights there. Both builds use
-//! this server, which answers one request on each connection.
+//! It is served on the socket of `[unix_http_server]` and on the port of `[inet_http_server]`, each
+//! with its password. The daemon's own socket has it too, for the clients that have all rights
+//! there. Both builds use this server, which answers one request on each connection.
 //!
 //! | Request | Response |
 //! |---|---|
@@ -47,7 +47,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a failed `accept`, which usually means that there is no free descriptor.
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
-/// The error for a client without the right password. Its first words are those of the real `supervisorctl`.
+/// The error for a client without the right password. Its first words are those of the real
+/// `supervisorctl`.
 pub(in crate::control) const WRONG_PASSWORD: &str =
     "Server requires authentication: the username or the password is missing or wrong";
 
@@ -103,14 +104,16 @@ impl Head {
         let httparse::Status::Complete(length) = request.parse(bytes)? else { return Ok(None) };
 
         let header = |name: &str| {
-            let found = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
+            let found =
+                request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
             std::str::from_utf8(found.value).ok()
         };
         let credentials = header("authorization").and_then(|value| {
             let (_, encoded) =
                 value.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
             let text = String::from_utf8(Base64::decode_vec(encoded.trim()).ok()?).ok()?;
-            text.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
+            text.split_once(':')
+                .map(|(username, password)| (username.to_owned(), password.to_owned()))
         });
 
         let target = request.path.unwrap_or_default();
@@ -136,7 +139,8 @@ pub(crate) fn bind(port: &Port) -> Result<std::net::TcpListener, String> {
     let listener = addresses.and_then(|addresses| {
         // supervisord uses only IPv4, so its clients expect `localhost` there.
         let (first, second): (Vec<_>, Vec<_>) = addresses.partition(std::net::SocketAddr::is_ipv4);
-        let listener = std::net::TcpListener::bind(if first.is_empty() { &second[..] } else { &first[..] })?;
+        let listener =
+            std::net::TcpListener::bind(if first.is_empty() { &second[..] } else { &first[..] })?;
         listener.set_nonblocking(true).map(|()| listener)
     });
     listener.map_err(|error| format!("cannot listen on {host}:{}: {error}", port.number))
@@ -168,8 +172,8 @@ pub(crate) async fn serve_port(
 }
 
 impl Server {
-    /// Returns the server for the socket of `[unix_http_server]`, or else for the daemon's own. Returns `None`
-    /// unless the daemon was started as `supervisord`.
+    /// Returns the server for the socket of `[unix_http_server]`, or else for the daemon's own.
+    /// Returns `None` unless the daemon was started as `supervisord`.
     pub(super) fn for_socket(handle: Handle, socket: Option<&Socket>) -> Option<Arc<Server>> {
         Server::new(handle, socket.and_then(Socket::required_login), socket.is_some())
     }
@@ -177,11 +181,18 @@ impl Server {
     fn new(handle: Handle, login: Option<Login>, is_public: bool) -> Option<Arc<Server>> {
         let options = handle.record().drop_in()?.clone();
         let tree = handle.program_groups().drop_in_tree()?;
-        Some(Arc::new(Server { handle, tree, options, asked: asked_here("".as_ref()), login, is_public }))
+        Some(Arc::new(Server {
+            handle,
+            tree,
+            options,
+            asked: asked_here("".as_ref()),
+            login,
+            is_public,
+        }))
     }
 
-    /// Returns whether the request that begins with these bytes is for this interface, and not for the control
-    /// API on the same socket.
+    /// Returns whether the request that begins with these bytes is for this interface, and not for
+    /// the control API on the same socket.
     pub(super) fn is_meant_by(&self, head: &[u8]) -> bool {
         let target = head.split(|byte| matches!(byte, b' ' | b'?')).nth(1).unwrap_or_default();
         if self.is_public { !target.starts_with(b"/v1") } else { target == b"/RPC2" }
@@ -194,13 +205,20 @@ impl Server {
 
     fn admits(&self, head: &Head) -> bool {
         self.login.as_ref().is_none_or(|login| {
-            head.credentials.as_ref().is_some_and(|(username, password)| login.admits(username, password))
+            head.credentials
+                .as_ref()
+                .is_some_and(|(username, password)| login.admits(username, password))
         })
     }
 
-    /// Answers one request. `client` is the name or the address under which its commands are recorded. A client
-    /// that `is_limited` cannot stop the daemon's other trees.
-    pub(super) async fn serve(&self, mut stream: Box<dyn Stream>, client: String, is_limited: bool) {
+    /// Answers one request. `client` is the name or the address under which its commands are
+    /// recorded. A client that `is_limited` cannot stop the daemon's other trees.
+    pub(super) async fn serve(
+        &self,
+        mut stream: Box<dyn Stream>,
+        client: String,
+        is_limited: bool,
+    ) {
         let who = Who { by: format!("{client} through XML-RPC"), text: None };
         let call = Call { server: self, who, is_limited, shuts_down: false };
         let result = match timeout(REQUEST_TIMEOUT, self.read_request(&mut *stream)).await {
@@ -214,7 +232,8 @@ impl Server {
             // Closing a connection with unread data could discard the response.
             let _ = stream.shutdown().await;
             let mut ignored = vec![0; 4096];
-            let drain = async { while stream.read(&mut ignored).await.is_ok_and(|length| length > 0) {} };
+            let drain =
+                async { while stream.read(&mut ignored).await.is_ok_and(|length| length > 0) {} };
             let _ = timeout(Duration::from_secs(1), drain).await;
         }
     }
@@ -236,8 +255,11 @@ impl Server {
         if !self.admits(&head) {
             return Err(StatusCode::UNAUTHORIZED);
         }
-        let length =
-            if head.method == "POST" { head.body_length.ok_or(StatusCode::LENGTH_REQUIRED)? } else { 0 };
+        let length = if head.method == "POST" {
+            head.body_length.ok_or(StatusCode::LENGTH_REQUIRED)?
+        } else {
+            0
+        };
         RPC_REQUEST.check(length).map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?;
         if head.expects_continue {
             send(stream, b"HTTP/1.1 100 Continue\r\n\r\n").await;
@@ -262,12 +284,13 @@ impl Server {
 
         match (head.method.as_str(), segments.as_slice()) {
             ("POST", ["RPC2"]) => {
-                let (method, arguments) =
-                    xml::read_call(&String::from_utf8_lossy(body)).ok_or(StatusCode::BAD_REQUEST)?;
+                let (method, arguments) = xml::read_call(&String::from_utf8_lossy(body))
+                    .ok_or(StatusCode::BAD_REQUEST)?;
                 let result = call.run(&method, &arguments).await;
                 respond(stream, StatusCode::OK, "text/xml", &xml::write_response(result)).await;
 
-                // A daemon without running programs exits at once, so the response has to come first.
+                // A daemon without running programs exits at once, so the response has to come
+                // first.
                 if call.shuts_down {
                     self.handle.end(Some(call.who));
                 }
@@ -277,11 +300,14 @@ impl Server {
                 logs::follow(stream, file.ok().flatten()).await?
             }
             ("GET", ["mainlogtail"]) => logs::follow(stream, self.options.log_file.clone()).await?,
-            // A query is an action of supervisord's web page, which must not seem to have succeeded.
+            // A query is an action of supervisord's web page, which must not seem to have
+            // succeeded.
             ("GET", ["" | "index.html"]) if !head.has_query => {
                 respond(stream, StatusCode::OK, "text/plain", HOME_PAGE).await
             }
-            ("HEAD", ["" | "index.html"]) => respond(stream, StatusCode::OK, "text/plain", "").await,
+            ("HEAD", ["" | "index.html"]) => {
+                respond(stream, StatusCode::OK, "text/plain", "").await
+            }
             (_, ["RPC2"]) => return Err(StatusCode::METHOD_NOT_ALLOWED),
             _ => respond(stream, StatusCode::NOT_FOUND, "text/plain", HOME_PAGE).await,
         }
@@ -291,7 +317,13 @@ impl Server {
 
 async fn read_more(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> Result<(), StatusCode> {
     bytes.reserve(1024);
-    stream.read_buf(bytes).await.ok().filter(|length| *length > 0).map(drop).ok_or(StatusCode::BAD_REQUEST)
+    stream
+        .read_buf(bytes)
+        .await
+        .ok()
+        .filter(|length| *length > 0)
+        .map(drop)
+        .ok_or(StatusCode::BAD_REQUEST)
 }
 
 /// Returns false if the client has disconnected or does not read.
@@ -300,8 +332,11 @@ async fn send(stream: &mut dyn Stream, bytes: &[u8]) -> bool {
 }
 
 async fn respond(stream: &mut dyn Stream, status: StatusCode, content_type: &str, body: &str) {
-    let challenge =
-        if status == StatusCode::UNAUTHORIZED { "WWW-Authenticate: Basic realm=\"default\"\r\n" } else { "" };
+    let challenge = if status == StatusCode::UNAUTHORIZED {
+        "WWW-Authenticate: Basic realm=\"default\"\r\n"
+    } else {
+        ""
+    };
     let head = format!(
         "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n{challenge}Connection: close\r\n\r\n",
         body.len()

@@ -7,8 +7,8 @@ use serde_json::Value;
 use tokio::sync::mpsc::Receiver;
 
 use super::methods::{
-    ALREADY_STARTED, BAD_NAME, BAD_SIGNAL, Call, FAILED, NO_FILE, NOT_EXECUTABLE, NOT_RUNNING, SPAWN_ERROR,
-    SUCCESS, record,
+    ALREADY_STARTED, BAD_NAME, BAD_SIGNAL, Call, FAILED, NO_FILE, NOT_EXECUTABLE, NOT_RUNNING,
+    SPAWN_ERROR, SUCCESS, record,
 };
 use super::{RpcFault, logs};
 use crate::control::commands::start_or_stop;
@@ -56,7 +56,9 @@ impl Scope<'_> {
             },
         };
 
-        all.retain(|info| info.group == group && process.is_none_or(|process| info.process.name == process));
+        all.retain(|info| {
+            info.group == group && process.is_none_or(|process| info.process.name == process)
+        });
         if all.is_empty() { Err(BAD_NAME.with(name)) } else { Ok((all, process.is_some())) }
     }
 }
@@ -73,7 +75,8 @@ fn state_code(state: &str) -> i64 {
     }
 }
 
-/// Reads the lines of a start or a stop until its outcome or, unless the client `waits`, until it has begun.
+/// Reads the lines of a start or a stop until its outcome or, unless the client `waits`, until it
+/// has begun.
 async fn outcome(mut lines: Receiver<Bytes>, waits: bool) -> Result<(), CommandError> {
     let mut program_error = None;
     while let Some(line) = lines.recv().await {
@@ -85,7 +88,9 @@ async fn outcome(mut lines: Receiver<Bytes>, waits: bool) -> Result<(), CommandE
             },
             Ok(Step::Outcome { problem: None, .. }) => return Ok(()),
             Ok(Step::Outcome { problem: Some(problem), .. }) => {
-                return Err(program_error.map_or(CommandError::Other(problem.error), CommandError::Program));
+                return Err(
+                    program_error.map_or(CommandError::Other(problem.error), CommandError::Program)
+                );
             }
             _ => {}
         }
@@ -98,7 +103,8 @@ impl Call<'_> {
         let handle = &self.server.handle;
         let mut all = processes::list(&listing.groups, handle.states_around(&listing.tree));
 
-        // A listener must find the state that its event has announced, which is measured with another clock.
+        // A listener must find the state that its event has announced, which is measured with
+        // another clock.
         for info in all.iter_mut().filter(|info| info.state == "STARTING") {
             if info.row.as_ref().is_some_and(|row| row.state == State::Up)
                 && handle.last_run(&info.process.path).is_running
@@ -114,7 +120,11 @@ impl Call<'_> {
     }
 
     /// Returns the log of a process's `stdout` or `stderr`, after its output so far has been read.
-    pub(super) async fn log_file(&self, name: &str, channel: &str) -> Result<Option<PathBuf>, RpcFault> {
+    pub(super) async fn log_file(
+        &self,
+        name: &str,
+        channel: &str,
+    ) -> Result<Option<PathBuf>, RpcFault> {
         let listing = self.running()?;
         let (found, _) = Scope::Named(name).select(self.processes(&listing), false)?;
         let paths: Vec<String> = found.iter().map(|info| info.process.path.clone()).collect();
@@ -131,15 +141,19 @@ impl Call<'_> {
         let listing = self.running()?;
         let (found, is_single) = scope.select(self.processes(&listing), false)?;
 
-        let mut all: Vec<Value> = found.iter().map(|info| self.describe_one(&listing, info)).collect();
+        let mut all: Vec<Value> =
+            found.iter().map(|info| self.describe_one(&listing, info)).collect();
         Ok(if is_single { all.swap_remove(0) } else { all.into() })
     }
 
     fn describe_one(&self, listing: &Listing, info: &Info<'_>) -> Value {
         let now = clock::wall();
         let run = self.server.handle.last_run(&info.process.path);
-        let running_since =
-            info.row.as_ref().filter(|row| row.pid.is_some()).map(|row| now.saturating_sub(age(row)) / 1000);
+        let running_since = info
+            .row
+            .as_ref()
+            .filter(|row| row.pid.is_some())
+            .map(|row| now.saturating_sub(age(row)) / 1000);
         let start = if run.start > 0 { run.start } else { running_since.unwrap_or(0) };
 
         let description = match info.state {
@@ -165,8 +179,13 @@ impl Call<'_> {
         ])
     }
 
-    /// Returns true for a single process, and otherwise the result for each process to which the action applies.
-    pub(super) async fn act(&self, scope: Scope<'_>, action: Action<'_>) -> Result<Value, RpcFault> {
+    /// Returns true for a single process, and otherwise the result for each process to which the
+    /// action applies.
+    pub(super) async fn act(
+        &self,
+        scope: Scope<'_>,
+        action: Action<'_>,
+    ) -> Result<Value, RpcFault> {
         let listing = self.running()?;
         let allows_group = !matches!(action, Action::Input(_) | Action::ClearLogs);
         let (mut found, is_single) = scope.select(self.processes(&listing), allows_group)?;
@@ -178,20 +197,29 @@ impl Call<'_> {
             Action::ClearLogs => true,
         };
         if let (true, Scope::Named(name), false) = (is_single, scope, found.iter().all(applies)) {
-            return Err(
-                if matches!(action, Action::Start { .. }) { ALREADY_STARTED } else { NOT_RUNNING }.with(name)
-            );
+            return Err(if matches!(action, Action::Start { .. }) {
+                ALREADY_STARTED
+            } else {
+                NOT_RUNNING
+            }
+            .with(name));
         }
         found.retain(applies);
-        let group_priority =
-            |info: &Info<'_>| listing.groups.iter().find(|it| it.name == info.group).map(|it| it.priority);
+        let group_priority = |info: &Info<'_>| {
+            listing.groups.iter().find(|it| it.name == info.group).map(|it| it.priority)
+        };
         found.stable_sort_by_key(|info| (group_priority(info), info.group, info.process.priority));
 
         // All starts or stops begin before the first outcome is awaited.
         let begin = |info: &Info<'_>| {
             let starts = matches!(action, Action::Start { .. });
             (starts || matches!(action, Action::Stop { .. })).then(|| {
-                start_or_stop(self.server.handle.clone(), starts, info.process.path.clone(), self.who.clone())
+                start_or_stop(
+                    self.server.handle.clone(),
+                    starts,
+                    info.process.path.clone(),
+                    self.who.clone(),
+                )
             })
         };
         let begun: Vec<_> = found.iter().map(begin).collect();
@@ -227,19 +255,21 @@ impl Call<'_> {
 
         match (action, lines) {
             (Action::Start { waits } | Action::Stop { waits }, Some(lines)) => {
-                outcome(lines, waits).await.map_err(|error| self.fault(listing, info, action, error))
+                outcome(lines, waits)
+                    .await
+                    .map_err(|error| self.fault(listing, info, action, error))
             }
             (Action::Signal(name), _) => {
                 let signal = processes::signal_number(name).ok_or_else(|| BAD_SIGNAL.with(name))?;
                 if signal == 0 {
                     return Ok(());
                 }
-                handle.act(path, ServiceAction::Signal(signal), self.who.clone()).await.map_err(|error| {
-                    match error {
+                handle.act(path, ServiceAction::Signal(signal), self.who.clone()).await.map_err(
+                    |error| match error {
                         ServiceActionError::NotRunning { .. } => NOT_RUNNING.with(info.name()),
                         error => FAILED.with(error),
-                    }
-                })
+                    },
+                )
             }
             (Action::Input(_), _) if info.pid() == 0 => Err(NOT_RUNNING.with(info.name())),
             (Action::Input(text), _) => {
@@ -259,7 +289,13 @@ impl Call<'_> {
         }
     }
 
-    fn fault(&self, listing: &Listing, info: &Info<'_>, action: Action<'_>, error: CommandError) -> RpcFault {
+    fn fault(
+        &self,
+        listing: &Listing,
+        info: &Info<'_>,
+        action: Action<'_>,
+        error: CommandError,
+    ) -> RpcFault {
         let command = self.key(listing, info, "command").unwrap_or_default();
         let program = command.split_whitespace().next().unwrap_or_default();
 

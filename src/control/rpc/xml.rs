@@ -7,7 +7,8 @@ use serde_json::{Map, Value};
 use super::RpcFault;
 use crate::util::input::xml::check_size;
 
-/// Returns the method and the arguments of a request, or `None` if it is malformed or nested too deeply.
+/// Returns the method and the arguments of a request, or `None` if it is malformed or nested too
+/// deeply.
 pub(super) fn read_call(text: &str) -> Option<(String, Vec<Value>)> {
     let document = parse(text)?;
     let call = Some(document.root_element()).filter(|root| root.has_tag_name("methodCall"))?;
@@ -61,14 +62,18 @@ fn read_value(value: Node<'_, '_>) -> Option<Value> {
         "double" => text.trim().parse::<f64>().ok()?.into(),
         "nil" => Value::Null,
         "base64" => {
-            let bytes = Base64::decode_vec(&text.split_ascii_whitespace().collect::<String>()).ok()?;
+            let bytes =
+                Base64::decode_vec(&text.split_ascii_whitespace().collect::<String>()).ok()?;
             String::from_utf8_lossy(&bytes).into()
         }
-        "array" => Value::Array(elements(child(typed, "data")?).map(read_value).collect::<Option<_>>()?),
+        "array" => {
+            Value::Array(elements(child(typed, "data")?).map(read_value).collect::<Option<_>>()?)
+        }
         "struct" => {
             let mut members = Map::new();
             for member in elements(typed) {
-                members.insert(text_of(child(member, "name")?), read_value(child(member, "value")?)?);
+                members
+                    .insert(text_of(child(member, "name")?), read_value(child(member, "value")?)?);
             }
             Value::Object(members)
         }
@@ -105,12 +110,15 @@ fn write_params(out: &mut String, values: &[Value]) {
     *out += "</params>\n";
 }
 
-/// Appends a value. The line breaks are where supervisord has them, because shell scripts search the response.
+/// Appends a value. The line breaks are where supervisord has them, because shell scripts search
+/// the response.
 pub(super) fn write_value(out: &mut String, value: &Value) {
     *out += "<value>";
     match value {
         Value::Null => *out += "<nil/>",
-        Value::Bool(value) => *out += if *value { "<boolean>1</boolean>" } else { "<boolean>0</boolean>" },
+        Value::Bool(value) => {
+            *out += if *value { "<boolean>1</boolean>" } else { "<boolean>0</boolean>" }
+        }
         Value::Number(number) if number.is_f64() => *out += &format!("<double>{number}</double>"),
         Value::Number(number) => *out += &format!("<int>{number}</int>"),
         Value::String(text) => {

@@ -22,7 +22,8 @@ use crate::util::report::Code;
 pub(in crate::control) struct Access {
     /// The group whose members have all rights on the daemon's own socket.
     group: Option<Gid>,
-    /// Whether the client's process has `group`. A container gets groups that `/etc/group` does not list.
+    /// Whether the client's process has `group`. A container gets groups that `/etc/group` does
+    /// not list.
     has_group: bool,
     supervisorctl: Option<Arc<Socket>>,
 }
@@ -37,13 +38,14 @@ impl Access {
     }
 
     pub(super) fn for_connection(&self, stream: &impl AsFd) -> Access {
-        let has_group =
-            self.group.is_some_and(|group| peer_groups::of(stream.as_fd()).contains(&group.as_raw()));
+        let has_group = self
+            .group
+            .is_some_and(|group| peer_groups::of(stream.as_fd()).contains(&group.as_raw()));
         Access { has_group, ..self.clone() }
     }
 
-    /// Returns the rights that a client other than root and the daemon's user has without a password. This may
-    /// look up its groups.
+    /// Returns the rights that a client other than root and the daemon's user has without a
+    /// password. This may look up its groups.
     fn rights_of(&self, peer: &Peer) -> Option<Rights> {
         match &self.supervisorctl {
             // As under supervisord, the socket's mode has decided who can connect.
@@ -66,8 +68,9 @@ pub(super) enum Rights {
     },
 }
 
-/// Returns whether `supervisorctl` could have sent this request. Other endpoints, such as `exec`, and other
-/// parameters, such as `save`, would give a client more power than it has under supervisord.
+/// Returns whether `supervisorctl` could have sent this request. Other endpoints, such as `exec`,
+/// and other parameters, such as `save`, would give a client more power than it has under
+/// supervisord.
 fn is_for_supervisorctl(tree: &str, endpoint: &str, params: &Params) -> bool {
     let allowed: &[&str] = match endpoint {
         "/v1" => &[],
@@ -75,7 +78,9 @@ fn is_for_supervisorctl(tree: &str, endpoint: &str, params: &Params) -> bool {
         "/v1/logs" => &["path", "n", "follow", "file"],
         "/v1/start" | "/v1/stop" => &["path"],
         "/v1/signal" => &["path", "signal"],
-        _ if endpoint.strip_prefix("/v1/status/").is_some_and(|path| is_within(path, tree)) => &["compact"],
+        _ if endpoint.strip_prefix("/v1/status/").is_some_and(|path| is_within(path, tree)) => {
+            &["compact"]
+        }
         _ => return false,
     };
     let is_allowed = |(name, value): (&str, &str)| match name {
@@ -111,11 +116,14 @@ impl Peer {
             return Ok(Peer { rights: Some(Rights::All), ..peer });
         }
 
-        // Users and groups may come from a directory server that hangs. Look them up on a thread, so that
-        // only this client waits.
+        // Users and groups may come from a directory server that hangs. Look them up on a thread,
+        // so that only this client waits.
         let needs_password = access.supervisorctl.is_some();
-        let look_up =
-            move || Peer { name: Some(peer.name()), rights: access.rights_of(&peer), ..peer.clone() };
+        let look_up = move || Peer {
+            name: Some(peer.name()),
+            rights: access.rights_of(&peer),
+            ..peer.clone()
+        };
         let peer = run_blocking(look_up).await;
         match peer.rights {
             Some(_) => Ok(peer),
@@ -132,8 +140,8 @@ impl Peer {
         Some(Peer { uid, gid, name: None, rights: Some(Rights::Supervisorctl { tree }) })
     }
 
-    /// Fails unless the peer's rights cover a request. For a request that `changes` something, the returned
-    /// peer has its name resolved.
+    /// Fails unless the peer's rights cover a request. For a request that `changes` something, the
+    /// returned peer has its name resolved.
     pub(in crate::control) async fn authorize(
         self,
         endpoint: &str,
@@ -142,8 +150,13 @@ impl Peer {
     ) -> Result<Peer, Problem> {
         match &self.rights {
             Some(Rights::All) => {}
-            Some(Rights::Supervisorctl { tree }) if is_for_supervisorctl(tree, endpoint, params) => {}
-            _ => return Err(self.denial("this socket gives other users only the actions of supervisorctl")),
+            Some(Rights::Supervisorctl { tree })
+                if is_for_supervisorctl(tree, endpoint, params) => {}
+            _ => {
+                return Err(
+                    self.denial("this socket gives other users only the actions of supervisorctl")
+                );
+            }
         }
 
         if !changes || self.name.is_some() {
@@ -163,7 +176,8 @@ impl Peer {
     fn denial(&self, why: &str) -> Problem {
         let hint = "run the command as the daemon's user, as root, or as a member of the group in the `socket_group` setting";
 
-        Problem::with_code(Code::NotPermitted, format!("access denied for {}: {why}", self.name())).hint(hint)
+        Problem::with_code(Code::NotPermitted, format!("access denied for {}: {why}", self.name()))
+            .hint(hint)
     }
 
     /// Returns whether the peer is the daemon's own user or root.
@@ -187,8 +201,8 @@ impl Peer {
         own == Some(group) || of_user().is_some_and(|groups| groups.contains(&group.as_raw()))
     }
 
-    /// Returns the requester and the reason for a request. A client such as the web console names the user
-    /// that it acts for in `by=`.
+    /// Returns the requester and the reason for a request. A client such as the web console names
+    /// the user that it acts for in `by=`.
     pub(in crate::control) fn requester(&self, params: &mut Params) -> Who {
         let own = self.name();
         let by = match params.take("by").filter(|by| *by != own) {

@@ -1,8 +1,9 @@
 //! Admits the connections of a control socket, for the servers of both builds.
 //!
-//! A connection reaches a server only if it is within the limits of its client, the client has rights, and
-//! its request has begun. Any other connection is closed, so it cannot hold a descriptor that supervision
-//! needs. A request for supervisord's XML-RPC interface goes to [`rpc`] instead.
+//! A connection reaches a server only if it is within the limits of its client, the client has
+//! rights, and its request has begun. Any other connection is closed, so it cannot hold a
+//! descriptor that supervision needs. A request for supervisord's XML-RPC interface goes to [`rpc`]
+//! instead.
 
 use std::io::ErrorKind;
 use std::os::fd::{AsRawFd, RawFd};
@@ -32,7 +33,8 @@ use crate::util::task::{boxed, spawn};
 pub(in crate::control) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that a refused client has for sending its request and receiving the reason.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of connections beyond the limits that can wait for that reason. Others are closed at once.
+/// The number of connections beyond the limits that can wait for that reason. Others are closed at
+/// once.
 const MAX_REFUSALS: u64 = 8;
 /// The number of connections that root and the daemon's own user get when descriptors are scarce.
 const MAX_IN_RESERVE: u64 = 4;
@@ -67,7 +69,8 @@ pub(in crate::control) struct Connections {
     listener: Listener,
     access: Access,
     rpc: Option<Arc<rpc::Server>>,
-    /// Each connection is examined in its own task, because a lookup of groups or a client may hang.
+    /// Each connection is examined in its own task, because a lookup of groups or a client may
+    /// hang.
     pending: JoinSet<Option<Connection>>,
 }
 
@@ -80,7 +83,8 @@ impl Connections {
         Connections {
             listener: Listener::new(listener, config),
             access: Access::of(config),
-            rpc: handle.and_then(|handle| rpc::Server::for_socket(handle, config.supervisorctl.as_ref())),
+            rpc: handle
+                .and_then(|handle| rpc::Server::for_socket(handle, config.supervisorctl.as_ref())),
             pending: JoinSet::new(),
         }
     }
@@ -114,7 +118,10 @@ impl Connections {
 }
 
 /// Counts a new connection, unless that would exceed a limit.
-pub(in crate::control) fn take_tickets(descriptor: RawFd, client: Option<UCred>) -> Option<Tickets> {
+pub(in crate::control) fn take_tickets(
+    descriptor: RawFd,
+    client: Option<UCred>,
+) -> Option<Tickets> {
     let limit = descriptor_limit();
     let uid = client.map(|client| client.uid());
     let (reserve, mut shares) = match uid {
@@ -126,14 +133,16 @@ pub(in crate::control) fn take_tickets(descriptor: RawFd, client: Option<UCred>)
             ((limit / 6).min(256), vec![(Holder::User(uid), limit / 2)])
         }
         _ => {
-            let shares =
-                [(Holder::User(uid), (limit / 8).min(1024)), (Holder::OtherUsers, (limit / 4).min(4096))];
+            let shares = [
+                (Holder::User(uid), (limit / 8).min(1024)),
+                (Holder::OtherUsers, (limit / 4).min(4096)),
+            ];
             ((limit / 4).min(512), shares.to_vec())
         }
     };
 
-    // Linux assigns the lowest free number, so this keeps the highest descriptors from clients, however many
-    // the services use.
+    // Linux assigns the lowest free number, so this keeps the highest descriptors from clients,
+    // however many the services use.
     if u64::from(descriptor.cast_unsigned()) >= limit - reserve {
         // The administrator must still be able to find out what uses them, and to stop it.
         uid.filter(|&uid| uid == 0 || uid == geteuid().as_raw())?;
@@ -214,7 +223,11 @@ fn refuse_excess(stream: UnixStream, client: Option<UCred>) {
     let count = REFUSED.fetch_add(1, Ordering::Relaxed) + 1;
     if count.is_power_of_two() {
         let uid = client.map(|client| client.uid());
-        tracing::warn!(uid, count, "refused a client of the control socket: too many connections are open");
+        tracing::warn!(
+            uid,
+            count,
+            "refused a client of the control socket: too many connections are open"
+        );
     }
 
     let Some(ticket) = CONNECTIONS.take(Holder::Refusals, MAX_REFUSALS) else { return };
@@ -246,10 +259,13 @@ async fn refuse(mut stream: UnixStream, problem: &Problem) {
     let _ = timeout(REFUSAL_TIMEOUT, exchange).await;
 }
 
-/// Reads until the headers end, the client stops sending, or the request is too large for the small build.
+/// Reads until the headers end, the client stops sending, or the request is too large for the small
+/// build.
 pub(in crate::control) async fn read_head(stream: &mut UnixStream) -> std::io::Result<Vec<u8>> {
     let mut head = Vec::with_capacity(1024);
-    while memchr::memmem::find(&head, b"\r\n\r\n").is_none() && SMALL_REQUEST.check(head.len()).is_ok() {
+    while memchr::memmem::find(&head, b"\r\n\r\n").is_none()
+        && SMALL_REQUEST.check(head.len()).is_ok()
+    {
         if stream.read_buf(&mut head).await? == 0 {
             break;
         }

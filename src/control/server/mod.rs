@@ -1,8 +1,8 @@
 //! The server of the control API.
 //!
-//! The handlers are the same in both builds. The full build routes requests to them with axum, and the small
-//! build with `control/small.rs`, which defines minimal versions of the axum types that this module
-//! re-exports.
+//! The handlers are the same in both builds. The full build routes requests to them with axum, and
+//! the small build with `control/small.rs`, which defines minimal versions of the axum types that
+//! this module re-exports.
 
 mod access;
 pub(super) mod admission;
@@ -57,7 +57,8 @@ pub struct ServerConfig {
     /// The handle of this node's cluster task, if it is in a cluster.
     #[cfg(feature = "full")]
     pub cluster: Option<cluster::Handle>,
-    /// The systemd unit that is stopped when woodward is shut down, or `None` if it cannot be shut down.
+    /// The systemd unit that is stopped when woodward is shut down, or `None` if it cannot be shut
+    /// down.
     #[cfg(feature = "full")]
     pub own_unit: Option<OwnUnit>,
     /// The sender of test alerts. The default has no channels.
@@ -106,9 +107,11 @@ impl<H: DaemonApi> ServerState<H> {
 
 /// Runs blocking work on its own thread, so that other requests are served meanwhile.
 ///
-/// If no thread can be created, the work runs on the current one. So a service that has used up all threads
-/// can still be stopped.
-pub(super) async fn run_blocking<T: Send + 'static>(work: impl Fn() -> T + Clone + Send + 'static) -> T {
+/// If no thread can be created, the work runs on the current one. So a service that has used up all
+/// threads can still be stopped.
+pub(super) async fn run_blocking<T: Send + 'static>(
+    work: impl Fn() -> T + Clone + Send + 'static,
+) -> T {
     let (sender, receiver) = oneshot::channel();
     let there = work.clone();
     // If the thread cannot be created, the sender is dropped at once.

@@ -18,8 +18,8 @@ use crate::record::events::kinds::EventKind;
 use crate::settings::Setting;
 use crate::util::report::Code;
 
-/// Returns all full paths that `asked` matches. This includes children that are planned but do not currently
-/// exist, such as a temporary child that has exited.
+/// Returns all full paths that `asked` matches. This includes children that are planned but do not
+/// currently exist, such as a temporary child that has exited.
 fn candidates<H: DaemonApi>(daemon: &Backend<H>, asked: &str) -> Found {
     let (rows, planned) = daemon.candidate_paths(asked.trim_matches('/'));
     choose(asked, &Vec::from_iter(rows.iter().map(String::as_str)), &planned)
@@ -30,12 +30,18 @@ fn choose(asked: &str, rows: &[&str], planned: &[Arc<str>]) -> Found {
     let planned = || planned.iter().map(|path| &**path);
     let mut found = resolve::candidates(asked, rows());
     let there: HashSet<&str> = found.iter().copied().collect();
-    found.extend(resolve::candidates(asked, planned()).into_iter().filter(|path| !there.contains(path)));
+    found.extend(
+        resolve::candidates(asked, planned()).into_iter().filter(|path| !there.contains(path)),
+    );
     if let Some(exact) = found.iter().find(|path| **path == asked.trim_matches('/')) {
         found = vec![exact];
     }
-    let nearest = if found.is_empty() { resolve::nearest(asked, rows().chain(planned())) } else { None };
-    Found { paths: found.into_iter().map(str::to_owned).collect(), nearest: nearest.map(str::to_owned) }
+    let nearest =
+        if found.is_empty() { resolve::nearest(asked, rows().chain(planned())) } else { None };
+    Found {
+        paths: found.into_iter().map(str::to_owned).collect(),
+        nearest: nearest.map(str::to_owned),
+    }
 }
 
 /// Resolves `asked` to exactly one full path, or fails with a hint.
@@ -47,7 +53,8 @@ pub(in crate::control) fn resolve_one<H: DaemonApi>(
     match paths.len() {
         1 => Ok(paths.swap_remove(0)),
         0 => {
-            let problem = Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
+            let problem =
+                Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
             Err(match nearest {
                 Some(path) => problem.hint(format!("did you mean {path}?")),
                 None => problem.hint("woodward status"),
@@ -55,12 +62,16 @@ pub(in crate::control) fn resolve_one<H: DaemonApi>(
         }
         _ => {
             let error = format!("{asked} is ambiguous; it matches: {}", paths.join(", "));
-            Err(Problem { paths, ..Problem::with_code(Code::Usage, error).hint("use a longer path") })
+            Err(Problem {
+                paths,
+                ..Problem::with_code(Code::Usage, error).hint("use a longer path")
+            })
         }
     }
 }
 
-/// Like [`resolve_one`], for queries about the past. It also finds the dynamic children that finished last.
+/// Like [`resolve_one`], for queries about the past. It also finds the dynamic children that
+/// finished last.
 pub(in crate::control) fn resolve_recorded<H: DaemonApi>(
     daemon: &Backend<H>,
     asked: &str,
@@ -70,7 +81,8 @@ pub(in crate::control) fn resolve_recorded<H: DaemonApi>(
         result => return result,
     };
 
-    let finished = daemon.handle().map(|runtime| runtime.record().finished_paths()).unwrap_or_default();
+    let finished =
+        daemon.handle().map(|runtime| runtime.record().finished_paths()).unwrap_or_default();
     match resolve::candidates(asked, finished.iter().map(String::as_str))[..] {
         [path] => Ok(path.to_owned()),
         [] => Err(problem),
@@ -105,7 +117,8 @@ pub(in crate::control) async fn about<H: DaemonApi>(
     let warnings = server.daemon.storage_warnings();
     #[cfg(feature = "full")]
     let warnings =
-        [warnings, server.alert_tester.channels().iter().filter_map(|one| one.warning()).collect()].concat();
+        [warnings, server.alert_tester.channels().iter().filter_map(|one| one.warning()).collect()]
+            .concat();
     answer["warnings"] = warnings.into();
 
     let notes = server.daemon.notes();
@@ -180,7 +193,8 @@ pub(in crate::control) async fn why<H: DaemonApi>(
     let path = resolve_recorded(&server.daemon, &asked)?;
     let explain = || server.daemon.why(&path, zone.unwrap_or(0));
     let mut why = explain();
-    // The answer quotes the output of a child that has exited, and some of it may still be in the pipe.
+    // The answer quotes the output of a child that has exited, and some of it may still be in the
+    // pipe.
     let exits = why
         .facts
         .iter()
@@ -195,7 +209,8 @@ pub(in crate::control) async fn why<H: DaemonApi>(
 
     if why.next.is_some()
         && let Ok(runtime) = server.daemon.handle()
-        && let Some(escalation) = runtime.forecast(&path, woodward_engine::Engine::forecast_escalation).await
+        && let Some(escalation) =
+            runtime.forecast(&path, woodward_engine::Engine::forecast_escalation).await
     {
         why.mention_escalation(&escalation);
     }

@@ -26,13 +26,18 @@ fn response(status: StatusCode, content_type: &'static str, body: Body) -> Respo
     response
 }
 
-/// Returns a JSON response. It ends with a newline, so that the output of `curl` looks right in a terminal.
+/// Returns a JSON response. It ends with a newline, so that the output of `curl` looks right in a
+/// terminal.
 pub(in crate::control) fn json<T: Serialize + ?Sized>(status: StatusCode, body: &T) -> Response {
     match serde_json::to_vec(body) {
         Ok(text) => raw_json(status, text),
         Err(error) => {
             let text = error.to_string().into_bytes();
-            response(StatusCode::INTERNAL_SERVER_ERROR, "text/plain; charset=utf-8", Body::from(text))
+            response(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "text/plain; charset=utf-8",
+                Body::from(text),
+            )
         }
     }
 }
@@ -64,7 +69,8 @@ pub(in crate::control) fn problem_response(problem: &Problem) -> Response {
 /// Logs that a handler has panicked, and returns the response for its request.
 pub(in crate::control) fn internal_error(error: &JoinError) -> Response {
     tracing::error!(%error, "internal error while handling a request");
-    let problem = Problem::with_code(Code::Failed, "cannot handle the request: internal error in woodward")
-        .hint("please report this bug, with the daemon's standard error");
+    let problem =
+        Problem::with_code(Code::Failed, "cannot handle the request: internal error in woodward")
+            .hint("please report this bug, with the daemon's standard error");
     json(StatusCode::INTERNAL_SERVER_ERROR, &problem)
 }

@@ -15,15 +15,15 @@ use tokio::sync::mpsc;
 
 use super::admission::{Connection, Connections};
 use super::{
-    Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error, problem_response,
-    queries,
+    Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error,
+    problem_response, queries,
 };
 use crate::control::api::DaemonApi;
 use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::control::{
-    apply, chaos, cluster, commands, follow, impact, incidents, problems, programs, request_size, revisions,
-    show, shutdown, stream, test_alert, upgrade, uptime, usage, wait, waits,
+    apply, chaos, cluster, commands, follow, impact, incidents, problems, programs, request_size,
+    revisions, show, shutdown, stream, test_alert, upgrade, uptime, usage, wait, waits,
 };
 use crate::net::counted::Counted;
 use crate::net::server::serve_client;
@@ -104,8 +104,8 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .with_state(server)
 }
 
-/// Middleware that waits for the view to be up to date. A client that follows events and then queries the
-/// status misses nothing in between.
+/// Middleware that waits for the view to be up to date. A client that follows events and then
+/// queries the status misses nothing in between.
 async fn wait_for_current_view<H: DaemonApi>(
     State(daemon): State<H>,
     request: Request,
@@ -124,7 +124,8 @@ async fn authorize(
     let uri = request.uri().clone();
     let peer = peer.authorize(uri.path(), &params, request.method() != Method::GET).await?;
     request.extensions_mut().insert(ConnectInfo(peer));
-    // Run the handler in its own task, so that a panic produces a response instead of closing the connection.
+    // Run the handler in its own task, so that a panic produces a response instead of closing the
+    // connection.
     Ok(spawn(next.run(request)).await.unwrap_or_else(|error| internal_error(&error)))
 }
 
@@ -140,7 +141,8 @@ async fn no_such_route(request: Request) -> Problem {
 }
 
 async fn wrong_method(request: Request) -> Problem {
-    let error = format!("cannot handle {} {}: method not allowed", request.method(), request.uri().path());
+    let error =
+        format!("cannot handle {} {}: method not allowed", request.method(), request.uri().path());
     Problem::with_code(Code::Usage, error)
         .hint("use GET to query, and POST for start, stop, restart, hold, release, signal, reload")
 }

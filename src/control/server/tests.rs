@@ -1,5 +1,5 @@
-//! Tests the server and the client against each other over real sockets, with a fake daemon that has no
-//! processes.
+//! Tests the server and the client against each other over real sockets, with a fake daemon that
+//! has no processes.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -66,9 +66,11 @@ impl FakeDaemon {
         let listener = bind(socket, None).unwrap();
         std::thread::spawn(move || {
             self.thread.set(std::thread::current().id()).unwrap();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                serve(self, UnixListener::from_std(listener).unwrap(), ServerConfig::default()).await
+                serve(self, UnixListener::from_std(listener).unwrap(), ServerConfig::default())
+                    .await
             })
         });
     }
@@ -91,7 +93,11 @@ impl DaemonApi for FakeDaemon {
 
     fn planned_paths(&self) -> Vec<Arc<str>> {
         let plans = self.heads();
-        plans.iter().flat_map(|plan| &plan.workers).map(|worker| worker.path.as_str().into()).collect()
+        plans
+            .iter()
+            .flat_map(|plan| &plan.workers)
+            .map(|worker| worker.path.as_str().into())
+            .collect()
     }
 
     fn now(&self) -> Time {
@@ -99,8 +105,10 @@ impl DaemonApi for FakeDaemon {
     }
 
     fn facts(&self, path: &str) -> Vec<Arc<FactLine>> {
-        let note =
-            |n: u64| FactLine { seq: n, ..FactLine::note(n, 1, "t/a", 2, "ready", format!("fact {n}")) };
+        let note = |n: u64| FactLine {
+            seq: n,
+            ..FactLine::note(n, 1, "t/a", 2, "ready", format!("fact {n}"))
+        };
         (1..=3).map(note).filter(|fact| is_within(&fact.path, path)).map(Arc::new).collect()
     }
 
@@ -135,11 +143,19 @@ impl DaemonApi for FakeDaemon {
     }
 
     fn memory(&self, _: &str, _: u64, _: i32) -> Option<message::Memory> {
-        assert!(self.thread.get() != Some(&std::thread::current().id()), "this would block other requests");
+        assert!(
+            self.thread.get() != Some(&std::thread::current().id()),
+            "this would block other requests"
+        );
         Some(message::Memory { bytes: 4096, group: true })
     }
 
-    async fn act(&self, path: &str, action: ServiceAction, _: Who) -> Result<(), ServiceActionError> {
+    async fn act(
+        &self,
+        path: &str,
+        action: ServiceAction,
+        _: Who,
+    ) -> Result<(), ServiceActionError> {
         match action {
             ServiceAction::Reload => Err(ServiceActionError::NoReload(path.to_owned())),
             ServiceAction::Signal(_) => Ok(()),
@@ -161,7 +177,8 @@ impl DaemonApi for FakeDaemon {
 
     async fn request(&self, path: &str, verb: Verb, who: Who) -> Result<Reply, Closed> {
         self.requests.lock().unwrap().push((path.to_owned(), verb, who));
-        let fact = FactLine::note(9, 1, path, 2, "start_failed", "start failed: exit 42".to_owned());
+        let fact =
+            FactLine::note(9, 1, path, 2, "start_failed", "start failed: exit 42".to_owned());
         if !matches!(self.reply, Reply::Error(ErrorKind::Held)) {
             // There may be no subscriber.
             let _ = self.facts.send(Arc::new(fact));
@@ -182,7 +199,10 @@ impl DaemonApi for FakeDaemon {
             self.facts.send(Arc::new(fact)).unwrap();
             let (answer, done) = tokio::sync::oneshot::channel();
             answer.send(Reply::Ok).unwrap();
-            Reload { forecast: Forecast { tree, paths: Vec::new(), digest: None }, done: Some(done) }
+            Reload {
+                forecast: Forecast { tree, paths: Vec::new(), digest: None },
+                done: Some(done),
+            }
         };
         Ok(self.heads().into_iter().map(reload).collect())
     }
@@ -330,7 +350,9 @@ fn responses_and_errors_are_json() {
 #[test]
 fn malformed_http_does_not_break_the_server() {
     let served = start_server(FakeDaemon::with_paths(PATHS));
-    for nonsense in [&b"\x00\xff\xfe\r\n\r\n"[..], b"GET / HTTP/9.9\r\n\r\n", b"GET /%%% HTTP/1.1\r\n", b""] {
+    for nonsense in
+        [&b"\x00\xff\xfe\r\n\r\n"[..], b"GET / HTTP/9.9\r\n\r\n", b"GET /%%% HTTP/1.1\r\n", b""]
+    {
         let mut stream = UnixStream::connect(&served.socket).unwrap();
         stream.write_all(nonsense).unwrap();
         drop(stream);
@@ -362,7 +384,12 @@ fn a_command_reaches_the_engine_with_its_requester() {
     let fake = FakeDaemon::with_paths(PATHS);
     let asked = fake.requests.clone();
     let served = start_server(fake);
-    check(&served.socket, "POST /v1/hold?path=g/b&for=2s&text=being%20moved", "200", "\"problem\":null");
+    check(
+        &served.socket,
+        "POST /v1/hold?path=g/b&for=2s&text=being%20moved",
+        "200",
+        "\"problem\":null",
+    );
     check(&served.socket, "POST /v1/restart?path=t/a&only=true", "200", "\"what\":\"outcome\"");
     let name = Peer { uid: Some(geteuid().as_raw()), gid: None, name: None, rights: None }.name();
     let who = |text: Option<&str>| Who { by: name.clone(), text: text.map(str::to_owned) };
@@ -395,8 +422,10 @@ fn a_failed_start_returns_its_reason_and_its_own_output() {
 
 #[test]
 fn a_no_wait_request_still_reports_a_refusal() {
-    let refused =
-        start_server(FakeDaemon { reply: Reply::Error(ErrorKind::Held), ..FakeDaemon::with_paths(PATHS) });
+    let refused = start_server(FakeDaemon {
+        reply: Reply::Error(ErrorKind::Held),
+        ..FakeDaemon::with_paths(PATHS)
+    });
     check(
         &refused.socket,
         "POST /v1/start?path=t/a&no_wait=true",
@@ -425,7 +454,9 @@ fn an_instance_with_missing_arguments_is_a_usage_error() {
 
 #[test]
 fn only_the_same_user_and_root_have_access() {
-    let may = |uid: Option<u32>| Peer { uid, gid: Some(7), name: None, rights: None }.is_allowed(1000, None);
+    let may = |uid: Option<u32>| {
+        Peer { uid, gid: Some(7), name: None, rights: None }.is_allowed(1000, None)
+    };
     assert!(may(Some(1000)) && may(Some(0)));
     assert!(!may(Some(1001)) && !may(None));
 }
@@ -438,9 +469,11 @@ fn members_of_the_socket_group_have_access() {
     };
     assert!(may(1001, 50) && may(1000, 7));
     assert!(!may(1001, 7));
-    // The user's group list counts too: the user `daemon` is in its own group, whatever the group ID of the
-    // process is.
-    let Ok(Some(daemon)) = User::from_name("daemon") else { panic!("every system has a user daemon") };
+    // The user's group list counts too: the user `daemon` is in its own group, whatever the group
+    // ID of the process is.
+    let Ok(Some(daemon)) = User::from_name("daemon") else {
+        panic!("every system has a user daemon")
+    };
     let peer = Peer { uid: Some(daemon.uid.as_raw()), gid: Some(4711), name: None, rights: None };
     assert!(peer.is_allowed(1000, Some(daemon.gid)));
 }
@@ -487,8 +520,8 @@ fn a_slow_follower_is_told_how_many_lines_it_missed() {
         reader.read_line(&mut text).unwrap();
     }
 
-    // Send more than the socket, the batches and the broadcast can hold while the client is not reading. The
-    // sender never blocks.
+    // Send more than the socket, the batches and the broadcast can hold while the client is not
+    // reading. The sender never blocks.
     let long = "x".repeat(64 * 1024);
     for seq in 4..300 {
         sender.send(Arc::new(Line { text: long.clone(), ..(*line(seq)).clone() })).unwrap();
@@ -552,8 +585,9 @@ fn the_path_selects_the_daemon() {
     crate::os::tests::wait_for_pending_execs();
     let client = Client::find(None, &host(&[dir.path()])).unwrap();
     assert_eq!(client.endpoints().len(), 2);
-    let located =
-        |asked: &str| client.locate(asked).map(|(endpoint, path)| (endpoint.daemon.trees[0].clone(), path));
+    let located = |asked: &str| {
+        client.locate(asked).map(|(endpoint, path)| (endpoint.daemon.trees[0].clone(), path))
+    };
     assert_eq!(located("x").unwrap(), ("one".to_owned(), "one/x".to_owned()));
     assert_eq!(located("two/a").unwrap(), ("two".to_owned(), "two/a".to_owned()));
     let several = located("a").unwrap_err();
@@ -568,7 +602,11 @@ fn the_same_tree_id_in_two_daemons_requires_a_socket() {
     FakeDaemon::with_paths(&["t", "t/a"]).serve(&dir.path().join("two.sock"));
     let problem = Client::find(None, &host(&[dir.path()])).err().unwrap();
     assert_eq!(problem.code, 64);
-    assert!(problem.error.contains("one.sock") && problem.error.contains("two.sock"), "{}", problem.error);
+    assert!(
+        problem.error.contains("one.sock") && problem.error.contains("two.sock"),
+        "{}",
+        problem.error
+    );
     assert!(Client::find(Some(&dir.path().join("two.sock")), &host(&[])).is_ok());
 }
 
@@ -582,7 +620,12 @@ fn without_a_daemon_the_error_lists_the_searched_directories() {
     assert!(problem.error.contains(dir.path().to_str().unwrap()), "{}", problem.error);
     let missing = dir.path().join("missing.sock");
     let problem = Client::find(Some(&missing), &host(&[])).err().unwrap();
-    assert_eq!((problem.code, problem.error.contains("no such socket")), (69, true), "{}", problem.error);
+    assert_eq!(
+        (problem.code, problem.error.contains("no such socket")),
+        (69, true),
+        "{}",
+        problem.error
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The client's side of the stream: `woodward attach` and `woodward exec`, after their options have been
-//! parsed.
+//! The client's side of the stream: `woodward attach` and `woodward exec`, after their options have
+//! been parsed.
 //!
 //! The client is one thread that polls the connection, its standard input and its signals.
 
@@ -37,8 +37,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes that are read at once.
 const PIECE: usize = 32 << 10;
-/// The number of bytes of a paste that wait for the service. Beyond that, the terminal is not read, even for
-/// Ctrl-].
+/// The number of bytes of a paste that wait for the service. Beyond that, the terminal is not read,
+/// even for Ctrl-].
 const MAX_UNSENT: usize = 16 << 20;
 /// How long a client that detaches waits for the service to take the rest of its input.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,7 +88,8 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
 
     let mut client = Client::new(on_terminal, deadline)?;
     (client.is_console, client.is_silent) = (true, is_sending);
-    (client.reads_input, client.discards_input) = (on_terminal || !(read_only || is_sending), read_only);
+    (client.reads_input, client.discards_input) =
+        (on_terminal || !(read_only || is_sending), read_only);
     if on_terminal {
         let how = if read_only { ", read-only" } else { "" };
         client.notice(&format!("attached to {}{how}; Ctrl-] detaches", connection.path));
@@ -124,12 +125,14 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         if !read_only {
             request.mode = if client.is_typist { AttachMode::Type } else { AttachMode::Wait };
         }
-        (request.size, request.no_screen) = (WindowSize::of(io::stdout()).filter(|_| on_terminal), true);
+        (request.size, request.no_screen) =
+            (WindowSize::of(io::stdout()).filter(|_| on_terminal), true);
         let path = std::mem::take(&mut connection.path);
-        connection = match client.reconnect(&Service { socket: service.socket, path: &path }, &request)? {
-            Ok(connection) => connection,
-            Err(code) => return Ok(code),
-        };
+        connection =
+            match client.reconnect(&Service { socket: service.socket, path: &path }, &request)? {
+                Ok(connection) => connection,
+                Err(code) => return Ok(code),
+            };
         client.notice("attached again");
     }
 }
@@ -145,7 +148,9 @@ pub(crate) fn exec(service: &Service<'_>, options: ExecOptions) -> Result<u8, Fa
     let request = Frame::json(frame::REQUEST, &ExecRequest { command: options.command, terminal });
     if request.payload.len() > frame::MAX_PAYLOAD {
         let limit = frame::MAX_PAYLOAD >> 10;
-        return Err(Failure::usage(format!("cannot run the command: it is longer than {limit} KiB")));
+        return Err(Failure::usage(format!(
+            "cannot run the command: it is longer than {limit} KiB"
+        )));
     }
     let mut connection = Connection::open(service, "exec", request, deadline)?;
     let what = format!("finish the command in {}", connection.path);
@@ -184,8 +189,8 @@ impl Connection {
         deadline: Option<Time>,
     ) -> Result<Connection, Failure> {
         let at = service.socket.display();
-        let connected =
-            UnixStream::connect(service.socket).and_then(|stream| check_listener(service.socket, stream));
+        let connected = UnixStream::connect(service.socket)
+            .and_then(|stream| check_listener(service.socket, stream));
         let stream = connected.map_err(|error| {
             let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
             let code = if is_denied { Code::NotPermitted } else { Code::NoDaemon };
@@ -200,12 +205,18 @@ impl Connection {
         };
 
         let left = deadline.map_or(RESPONSE_TIMEOUT, |deadline| deadline.since(clock::now()));
-        match connection.handshake(verb, service.path, &request, left.clamp(RETRY_DELAY, RESPONSE_TIMEOUT)) {
+        match connection.handshake(
+            verb,
+            service.path,
+            &request,
+            left.clamp(RETRY_DELAY, RESPONSE_TIMEOUT),
+        ) {
             Ok(Ok(())) => Ok(connection),
             Ok(Err(problem)) => Err(problem.into()),
-            Err(error) => {
-                Err(Failure::new(Code::TryAgain, format!("no response from the daemon at {at}: {error}")))
-            }
+            Err(error) => Err(Failure::new(
+                Code::TryAgain,
+                format!("no response from the daemon at {at}: {error}"),
+            )),
         }
     }
 
@@ -288,7 +299,8 @@ impl Connection {
 
     fn send(&mut self, frame: &Frame) {
         self.unacknowledged += usize::from(frame.kind == frame::INPUT);
-        // If the daemon has closed the connection, its last frames are still to be read, and they say why.
+        // If the daemon has closed the connection, its last frames are still to be read, and they
+        // say why.
         let _ = self.stream.write_all(&frame.encode());
     }
 }
@@ -312,14 +324,15 @@ struct Client {
     reads_input: bool,
     /// Whether input is read only to find the key that detaches.
     discards_input: bool,
-    /// Set when the operator has pressed the key that detaches. It is the time until which earlier input is
-    /// still delivered.
+    /// Set when the operator has pressed the key that detaches. It is the time until which earlier
+    /// input is still delivered.
     detaches_by: Option<Time>,
 }
 
 impl Client {
     fn new(on_terminal: bool, deadline: Option<Time>) -> Result<Client, Failure> {
-        let cannot = |error| Failure::new(Code::Failed, format!("cannot set up the terminal: {error}"));
+        let cannot =
+            |error| Failure::new(Code::Failed, format!("cannot set up the terminal: {error}"));
         Ok(Client {
             raw_mode: on_terminal.then(RawMode::enter).transpose().map_err(cannot)?,
             deadline,
@@ -335,19 +348,23 @@ impl Client {
 
     /// Relays between the connection and the standard streams until one of them ends.
     fn run(&mut self, connection: &mut Connection) -> Result<Ending, Failure> {
-        let invalid =
-            |error| Failure::new(Code::TryAgain, format!("cannot parse the daemon's response: {error}"));
+        let invalid = |error| {
+            Failure::new(Code::TryAgain, format!("cannot parse the daemon's response: {error}"))
+        };
         loop {
             while let Some(frame) = Frame::take(&mut connection.received).map_err(invalid)? {
                 let written = match frame.kind {
                     frame::OUTPUT => self.show(&frame.payload),
                     frame::ERRORS => io::stderr().write_all(&frame.payload),
                     frame::EXIT => return Ok(Ending::Exit(frame.parse().map_err(invalid)?)),
-                    frame::PROBLEM => return Err(frame.parse::<Problem>().map_err(invalid)?.into()),
+                    frame::PROBLEM => {
+                        return Err(frame.parse::<Problem>().map_err(invalid)?.into());
+                    }
                     kind => {
                         match kind {
                             frame::ACK => {
-                                connection.unacknowledged = connection.unacknowledged.saturating_sub(1)
+                                connection.unacknowledged =
+                                    connection.unacknowledged.saturating_sub(1)
                             }
                             frame::TYPIST => self.is_typist = frame.parse().map_err(invalid)?,
                             frame::NOTICE => self.notice(&String::from_utf8_lossy(&frame.payload)),
@@ -359,13 +376,21 @@ impl Client {
 
                 match written {
                     Ok(()) => {}
-                    // The reader has gone away, as with `| head`. A local command would die of SIGPIPE.
+                    // The reader has gone away, as with `| head`. A local command would die of
+                    // SIGPIPE.
                     Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                         let is_watching = self.is_console && self.discards_input;
-                        return Ok(Ending::Exit(if is_watching { 0 } else { 128 + libc::SIGPIPE as u8 }));
+                        return Ok(Ending::Exit(if is_watching {
+                            0
+                        } else {
+                            128 + libc::SIGPIPE as u8
+                        }));
                     }
                     Err(error) => {
-                        return Err(Failure::new(Code::Failed, format!("cannot write the output: {error}")));
+                        return Err(Failure::new(
+                            Code::Failed,
+                            format!("cannot write the output: {error}"),
+                        ));
                     }
                 }
             }
@@ -403,7 +428,8 @@ impl Client {
         let give_up = clock::now() + RECONNECT_TIMEOUT;
         let give_up = self.deadline.map_or(give_up, |deadline| deadline.min(give_up));
         loop {
-            // Input is discarded until it pauses, so that the next daemon does not get the end of a paste.
+            // Input is discarded until it pauses, so that the next daemon does not get the end of a
+            // paste.
             let mut until = clock::now() + RETRY_DELAY;
             loop {
                 match self.wait(None, Some(until))? {
@@ -413,16 +439,22 @@ impl Client {
                     None => {}
                 }
             }
-            match Connection::open(service, "attach", Frame::json(frame::REQUEST, request), Some(give_up)) {
+            match Connection::open(
+                service,
+                "attach",
+                Frame::json(frame::REQUEST, request),
+                Some(give_up),
+            ) {
                 Err(failure)
-                    if matches!(failure.code, Code::NoDaemon | Code::TryAgain) && clock::now() < give_up => {}
+                    if matches!(failure.code, Code::NoDaemon | Code::TryAgain)
+                        && clock::now() < give_up => {}
                 opened => return opened.map(Ok),
             }
         }
     }
 
-    /// Waits for data from the daemon, for input or for a signal, and handles the last two. Without a
-    /// connection, input is discarded.
+    /// Waits for data from the daemon, for input or for a signal, and handles the last two. Without
+    /// a connection, input is discarded.
     fn wait(
         &mut self,
         mut connection: Option<&mut Connection>,
@@ -433,7 +465,8 @@ impl Client {
             return Ok(Some(Ending::TimedOut));
         }
 
-        let has_room = connection.as_ref().is_none_or(|connection| connection.unacknowledged < INPUT_WINDOW);
+        let has_room =
+            connection.as_ref().is_none_or(|connection| connection.unacknowledged < INPUT_WINDOW);
         // The key that detaches must work even if the service has stopped reading.
         let may_detach = self.is_console
             && self.raw_mode.is_some()
@@ -449,17 +482,24 @@ impl Client {
             sources.iter().flatten().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)).collect();
         // `poll` counts whole milliseconds, and must not return before the deadline.
         let left = left.map(|left| left + Duration::from_millis(1));
-        let timeout =
-            left.map_or(PollTimeout::NONE, |left| PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX));
+        let timeout = left.map_or(PollTimeout::NONE, |left| {
+            PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX)
+        });
         match poll(&mut polled, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
-            Err(error) => return Err(Failure::new(Code::Failed, format!("cannot wait for input: {error}"))),
+            Err(error) => {
+                return Err(Failure::new(Code::Failed, format!("cannot wait for input: {error}")));
+            }
         }
         let mut results = polled.iter().map(|fd| fd.any().unwrap_or(true));
         let [has_data, has_input, has_signal] =
             sources.map(|fd| fd.is_some() && results.next() == Some(true));
 
-        let signal = self.raw_mode.as_ref().filter(|_| has_signal).and_then(|raw| raw.signals.receive().ok());
+        let signal = self
+            .raw_mode
+            .as_ref()
+            .filter(|_| has_signal)
+            .and_then(|raw| raw.signals.receive().ok());
         match (signal.map(i32::from), &mut connection, WindowSize::of(io::stdout())) {
             (Some(libc::SIGWINCH), Some(connection), Some(size)) => {
                 connection.send(&Frame::json(frame::RESIZE, &size))
@@ -471,11 +511,15 @@ impl Client {
         if has_input && let Some(ending) = self.forward_input(connection.as_deref_mut())? {
             return Ok(Some(ending));
         }
-        let is_closed = has_data && connection.is_some_and(|connection| connection.receive().is_err());
+        let is_closed =
+            has_data && connection.is_some_and(|connection| connection.receive().is_err());
         Ok(is_closed.then_some(Ending::Disconnected))
     }
 
-    fn forward_input(&mut self, connection: Option<&mut Connection>) -> Result<Option<Ending>, Failure> {
+    fn forward_input(
+        &mut self,
+        connection: Option<&mut Connection>,
+    ) -> Result<Option<Ending>, Failure> {
         let mut piece = [0; PIECE];
         let length = match nix::unistd::read(io::stdin(), &mut piece) {
             Ok(length) => length,
@@ -483,7 +527,10 @@ impl Client {
             // `nohup` leaves a standard input that is open only for writing.
             Err(Errno::EBADF | Errno::EIO) => 0,
             Err(error) => {
-                return Err(Failure::new(Code::Failed, format!("cannot read standard input: {error}")));
+                return Err(Failure::new(
+                    Code::Failed,
+                    format!("cannot read standard input: {error}"),
+                ));
             }
         };
 
@@ -492,8 +539,10 @@ impl Client {
             return Ok(Some(Ending::Exit(128 + libc::SIGHUP as u8)));
         }
 
-        let detach =
-            piece[..length].iter().position(|key| *key == DETACH).filter(|_| self.is_console && on_terminal);
+        let detach = piece[..length]
+            .iter()
+            .position(|key| *key == DETACH)
+            .filter(|_| self.is_console && on_terminal);
         let keys = &piece[..detach.unwrap_or(length)];
         let is_connected = connection.is_some();
         match connection {
@@ -534,7 +583,10 @@ impl Client {
             _ if self.is_silent => {}
             None => print_stderr(text),
             Some(_) => {
-                let line = format!("{}{text}\r\n", if self.shown.is_at_line_start() { "" } else { "\r\n" });
+                let line = format!(
+                    "{}{text}\r\n",
+                    if self.shown.is_at_line_start() { "" } else { "\r\n" }
+                );
                 self.shown.push(line.as_bytes());
                 print_stderr_unfiltered(&line);
             }

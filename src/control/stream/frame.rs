@@ -1,5 +1,5 @@
-//! The frames of the stream. Each has one byte for its kind, its length as a big-endian `u32`, and that many
-//! bytes of payload. A receiver ignores kinds that it does not know.
+//! The frames of the stream. Each has one byte for its kind, its length as a big-endian `u32`, and
+//! that many bytes of payload. A receiver ignores kinds that it does not know.
 
 use std::io;
 

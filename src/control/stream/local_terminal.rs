@@ -7,7 +7,8 @@ use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 
 use crate::os::own_process::signal_pipe::SignalPipe;
 
-/// The signals that the client handles itself, because it must restore the terminal before it exits.
+/// The signals that the client handles itself, because it must restore the terminal before it
+/// exits.
 const SIGNALS: [Signal; 5] =
     [Signal::SIGWINCH, Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
 

@@ -1,8 +1,8 @@
 //! The byte stream of `attach` and `exec`.
 //!
 //! A client sends `POST /v1/attach?path=` or `POST /v1/exec?path=` with the header
-//! `Upgrade: woodward-stream`. After the response 101, both sides exchange [frames](frame). No descriptors
-//! are passed, so the stream works through anything that relays bytes.
+//! `Upgrade: woodward-stream`. After the response 101, both sides exchange [frames](frame). No
+//! descriptors are passed, so the stream works through anything that relays bytes.
 
 pub(crate) mod client;
 mod frame;
@@ -18,8 +18,9 @@ use crate::runtime::{AttachMode, ClientTerminal};
 /// The value of the `Upgrade` header.
 const PROTOCOL: &str = "woodward-stream";
 
-/// The number of `Input` frames that a client may send before the first of them is acknowledged. This keeps
-/// the daemon reading, so that it notices a disconnect even if the process does not read its input.
+/// The number of `Input` frames that a client may send before the first of them is acknowledged.
+/// This keeps the daemon reading, so that it notices a disconnect even if the process does not read
+/// its input.
 const INPUT_WINDOW: usize = 8;
 
 /// The first frame of `attach`.
@@ -31,9 +32,11 @@ struct AttachRequest {
     size: Option<WindowSize>,
     /// Whether keys such as Ctrl-C reach the service.
     control_keys: bool,
-    /// Whether input that cannot be typed ends the stream with an error, instead of causing a notice.
+    /// Whether input that cannot be typed ends the stream with an error, instead of causing a
+    /// notice.
     strict: bool,
-    /// Whether to leave out the last screenful, because the client has it already or does not show it.
+    /// Whether to leave out the last screenful, because the client has it already or does not show
+    /// it.
     no_screen: bool,
 }
 

@@ -18,19 +18,22 @@ fn accept<H: DaemonApi>(
     mut params: Params,
     upgrade: Option<&str>,
 ) -> Result<Session, Problem> {
-    let cannot = |code, why: &str| Problem::with_code(code, format!("cannot handle {endpoint}: {why}"));
+    let cannot =
+        |code, why: &str| Problem::with_code(code, format!("cannot handle {endpoint}: {why}"));
     let asked = params.required("path")?;
     let who = peer.requester(&mut params);
     params.finish()?;
     let path = resolve_one(&server.daemon, &asked)?;
     if upgrade != Some(PROTOCOL) {
-        return Err(cannot(Code::Usage, "the request does not upgrade the connection")
-            .hint(format!("send the header Upgrade: {PROTOCOL}, or use woodward attach or woodward exec")));
+        return Err(cannot(Code::Usage, "the request does not upgrade the connection").hint(
+            format!("send the header Upgrade: {PROTOCOL}, or use woodward attach or woodward exec"),
+        ));
     }
     let handle = server.daemon.handle()?;
     let action = if endpoint.ends_with("/exec") { Action::Exec } else { Action::Attach };
-    // In the full build, a member of the socket group can apply a tree file, and can therefore run any
-    // command already. The small build has no `apply`, so there these endpoints would grant a new privilege.
+    // In the full build, a member of the socket group can apply a tree file, and can therefore run
+    // any command already. The small build has no `apply`, so there these endpoints would grant
+    // a new privilege.
     let is_trusted = cfg!(feature = "full") || peer.is_owner_or_root();
     Ok(Session { handle, action, path, who, is_trusted })
 }
@@ -59,8 +62,8 @@ pub(in crate::control) async fn upgrade<H: DaemonApi>(
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-/// The handler of the small build. `received` is everything that has been read from `stream`. If the request
-/// is refused, the connection is returned for the response.
+/// The handler of the small build. `received` is everything that has been read from `stream`. If
+/// the request is refused, the connection is returned for the response.
 #[cfg(not(feature = "full"))]
 pub(in crate::control) async fn upgrade<H: DaemonApi>(
     server: &ServerState<H>,
@@ -75,14 +78,16 @@ pub(in crate::control) async fn upgrade<H: DaemonApi>(
     let frames = received.split_off(end);
     let head = String::from_utf8_lossy(&received);
     let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-    let protocol =
-        headers.find(|(name, _)| name.eq_ignore_ascii_case("upgrade")).map(|(_, value)| value.trim());
+    let protocol = headers
+        .find(|(name, _)| name.eq_ignore_ascii_case("upgrade"))
+        .map(|(_, value)| value.trim());
     let session = match accept(server, peer, endpoint, params, protocol) {
         Ok(session) => session,
         Err(problem) => return Err((problem, stream)),
     };
-    let response =
-        format!("HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n\r\n");
+    let response = format!(
+        "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n\r\n"
+    );
     if stream.write_all(response.as_bytes()).await.is_ok() {
         session.serve(stream, frames).await;
     }

@@ -1,7 +1,7 @@
 //! The daemon's side of the stream, from the first frame on.
 //!
-//! Reading, typing and writing run concurrently, so that neither a slow client nor a process that does not
-//! read its input holds up the other direction.
+//! Reading, typing and writing run concurrently, so that neither a slow client nor a process that
+//! does not read its input holds up the other direction.
 
 use std::convert::Infallible;
 use std::io;
@@ -101,17 +101,20 @@ impl Reader {
     }
 
     async fn request<T: DeserializeOwned>(&mut self) -> Result<T, Abort> {
-        let frame =
-            tokio::time::timeout(REQUEST_TIMEOUT, self.next()).await.map_err(|_| Abort::Disconnected)??;
-        let invalid =
-            |why: &dyn std::fmt::Display| Failure::usage(format!("cannot read the request: {why}")).into();
+        let frame = tokio::time::timeout(REQUEST_TIMEOUT, self.next())
+            .await
+            .map_err(|_| Abort::Disconnected)??;
+        let invalid = |why: &dyn std::fmt::Display| {
+            Failure::usage(format!("cannot read the request: {why}")).into()
+        };
         match frame.kind {
             frame::REQUEST => frame.parse().map_err(|error| invalid(&error)),
             _ => Err(invalid(&"the first frame is not a request")),
         }
     }
 
-    /// Handles frames until the client disconnects. Input goes to `input`, where `None` marks its end.
+    /// Handles frames until the client disconnects. Input goes to `input`, where `None` marks its
+    /// end.
     async fn dispatch(
         &mut self,
         input: mpsc::Sender<Option<Vec<u8>>>,
@@ -132,7 +135,8 @@ impl Reader {
 
 type Sink = WriteHalf<Box<dyn Duplex>>;
 
-/// The sending half. It keeps what it has not sent yet, so a cancelled send cannot leave half a frame.
+/// The sending half. It keeps what it has not sent yet, so a cancelled send cannot leave half a
+/// frame.
 struct Writer(Mutex<(Sink, Vec<u8>)>);
 
 impl Writer {
@@ -151,7 +155,8 @@ impl Writer {
 }
 
 impl Session {
-    /// Serves a connection that has been upgraded. `received` has the bytes that followed the HTTP request.
+    /// Serves a connection that has been upgraded. `received` has the bytes that followed the HTTP
+    /// request.
     pub(super) async fn serve(
         self,
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -172,16 +177,22 @@ impl Session {
             Err(Abort::Disconnected) => return,
         };
         if writer.send(last).await.is_ok() && writer.0.lock().await.0.shutdown().await.is_ok() {
-            // Closing a socket that has unread input resets it, and a relay could then drop the last frames.
-            let _ =
-                tokio::time::timeout(LINGER, tokio::io::copy(&mut reader.half, &mut tokio::io::sink())).await;
+            // Closing a socket that has unread input resets it, and a relay could then drop the
+            // last frames.
+            let _ = tokio::time::timeout(
+                LINGER,
+                tokio::io::copy(&mut reader.half, &mut tokio::io::sink()),
+            )
+            .await;
         }
     }
 }
 
 fn not_permitted(what: &str, session: &Session) -> Abort {
     let message = format!("cannot {what} {}: access denied for {}", session.path, session.who.by);
-    Failure::new(Code::NotPermitted, message).hint("run the command as woodward's user or as root").into()
+    Failure::new(Code::NotPermitted, message)
+        .hint("run the command as woodward's user or as root")
+        .into()
 }
 
 async fn attach(session: Session, reader: &mut Reader, writer: &Writer) -> Result<u8, Abort> {
@@ -190,7 +201,8 @@ async fn attach(session: Session, reader: &mut Reader, writer: &Writer) -> Resul
         return Err(not_permitted("type into", &session));
     }
     let Session { handle, path, who, .. } = session;
-    let (attachment, screen, events) = handle.attach(&path, request.mode, request.size, who).await?;
+    let (attachment, screen, events) =
+        handle.attach(&path, request.mode, request.size, who).await?;
     writer.send(Frame::new(frame::ACCEPTED, path.as_str())).await?;
     if !request.no_screen {
         for piece in screen.chunks(PIECE) {
@@ -199,7 +211,10 @@ async fn attach(session: Session, reader: &mut Reader, writer: &Writer) -> Resul
     }
     if !attachment.has_terminal() && !request.strict {
         writer
-            .send(Frame::new(frame::NOTICE, format!("{path} is not running; waiting for it to start")))
+            .send(Frame::new(
+                frame::NOTICE,
+                format!("{path} is not running; waiting for it to start"),
+            ))
             .await?;
     }
     let (sender, input) = mpsc::channel(INPUT_WINDOW + 1);
@@ -229,7 +244,8 @@ async fn show_console(
             Ok(ConsoleEvent::Notice(_, except)) if except == Some(attachment.number()) => continue,
             Ok(ConsoleEvent::Notice(text, _)) => Frame::new(frame::NOTICE, &*text),
             Err(RecvError::Lagged(_)) => {
-                // Continue with the newest output. The oldest that is left would be overtaken again at once.
+                // Continue with the newest output. The oldest that is left would be overtaken again
+                // at once.
                 events = events.resubscribe();
                 Frame::new(frame::NOTICE, "output was skipped because this client reads too slowly")
             }
@@ -289,7 +305,10 @@ async fn type_input(
             Err(why) if is_batch => {
                 // A paste that went on after a gap would begin in the middle of a command.
                 writer
-                    .send(Frame::new(frame::NOTICE, format!("the rest of the paste was not sent: {why}")))
+                    .send(Frame::new(
+                        frame::NOTICE,
+                        format!("the rest of the paste was not sent: {why}"),
+                    ))
                     .await?;
                 while let Ok(next) = tokio::time::timeout(PASTE_GAP, input.recv()).await {
                     if next.ok_or(Abort::Disconnected)?.is_none() {
@@ -347,7 +366,8 @@ async fn exec(session: Session, reader: &mut Reader, writer: &Writer) -> Result<
 
     let ran: Result<(), Abort> = run.await;
     let Some(finished) = finished else {
-        // Closing the streams first hangs up the terminal, which also reaches a shell's foreground job.
+        // Closing the streams first hangs up the terminal, which also reaches a shell's foreground
+        // job.
         drop((pty, pipes));
         process.hang_up().await;
         return ran.and(Err(Abort::Disconnected));
@@ -360,7 +380,8 @@ async fn exec(session: Session, reader: &mut Reader, writer: &Writer) -> Result<
     Ok(finished.code)
 }
 
-/// Writes the client's input to a command's pipe or terminal. The pipe is closed at the end of the input.
+/// Writes the client's input to a command's pipe or terminal. The pipe is closed at the end of the
+/// input.
 async fn copy_input(
     mut input: mpsc::Receiver<Option<Vec<u8>>>,
     mut pipe: Option<Nonblocking>,
@@ -372,7 +393,8 @@ async fn copy_input(
             pipe = None;
             continue;
         };
-        // Without an acknowledgement, the client stops reading input that the command no longer takes.
+        // Without an acknowledgement, the client stops reading input that the command no longer
+        // takes.
         if let Some(target) = pipe.as_ref().or(terminal)
             && target.write_all(&bytes).await.is_ok()
         {

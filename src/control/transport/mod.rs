@@ -1,5 +1,5 @@
-//! The client's side of one HTTP exchange. The full build uses hyper. The small build has a minimal client
-//! with the same interface.
+//! The client's side of one HTTP exchange. The full build uses hyper. The small build has a minimal
+//! client with the same interface.
 
 #[cfg(feature = "full")]
 mod full;

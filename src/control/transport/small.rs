@@ -1,5 +1,5 @@
-//! Sends a request without an HTTP library. It reads the two kinds of response that daemons send: those with
-//! a `content-length`, and chunked ones.
+//! Sends a request without an HTTP library. It reads the two kinds of response that daemons send:
+//! those with a `content-length`, and chunked ones.
 
 use std::io;
 
@@ -39,15 +39,18 @@ pub async fn send(
     method: Method,
     uri: &str,
 ) -> Result<Response<Incoming>, TransportError> {
-    let login = crate::control::rpc::authorization().map(|value| format!("authorization: {value}\r\n"));
+    let login =
+        crate::control::rpc::authorization().map(|value| format!("authorization: {value}\r\n"));
     let login = login.unwrap_or_default();
     let head = format!("{method} {uri} HTTP/1.1\r\nhost: w\r\n{KEEP_WAITING}: true\r\n{login}\r\n");
     stream.write_all(head.as_bytes()).await?;
-    let mut body = Incoming { reader: BufReader::new(stream), remaining: 0, has_more_chunks: false };
+    let mut body =
+        Incoming { reader: BufReader::new(stream), remaining: 0, has_more_chunks: false };
     let line = body.read_line().await?;
     let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));
-    let status =
-        status.and_then(|status| status.parse::<StatusCode>().ok()).ok_or_else(|| invalid("status line"))?;
+    let status = status
+        .and_then(|status| status.parse::<StatusCode>().ok())
+        .ok_or_else(|| invalid("status line"))?;
     while let Some((name, value)) = body.read_line().await?.to_ascii_lowercase().split_once(':') {
         match name {
             "content-length" => {
@@ -103,7 +106,8 @@ impl Incoming {
 mod tests {
     use super::*;
 
-    /// Returns the status and body that are read from `response`, after which the server closes its side.
+    /// Returns the status and body that are read from `response`, after which the server closes its
+    /// side.
     async fn receive(response: &str) -> Result<(u16, String), TransportError> {
         let (client, mut server) = UnixStream::pair().unwrap();
         server.write_all(response.as_bytes()).await.unwrap();
@@ -121,13 +125,16 @@ mod tests {
     #[tokio::test]
     async fn complete_responses_are_read_and_truncated_ones_are_errors() {
         let sized = "HTTP/1.1 400 Bad Request\r\nContent-Length: 3\r\n\r\n{}\n";
-        let chunked =
-            "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\n1\n\r\nA\r\n123456789\n\r\n0\r\n";
+        let chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\n1\n\r\nA\r\n123456789\n\r\n0\r\n";
         assert_eq!(receive(sized).await, Ok((400, "{}\n".to_owned())));
         assert_eq!(receive(chunked).await, Ok((200, "1\n123456789\n".to_owned())));
         for response in [sized, chunked] {
             for length in 0..response.len() {
-                assert_eq!(receive(&response[..length]).await, Err(TransportError::Disconnected), "{length}");
+                assert_eq!(
+                    receive(&response[..length]).await,
+                    Err(TransportError::Disconnected),
+                    "{length}"
+                );
             }
         }
         assert_eq!(receive("SSH-2.0\r\n").await, Err(invalid("status line")));

@@ -1,8 +1,8 @@
 //! Watches the service directory in etcd, and passes its keys to the dispatcher.
 //!
-//! The providers of one tree share a watch, and the offers of one host are confirmed together. Separate
-//! watches notice a dead etcd member seconds apart, so a service that restarts with two providers would restart
-//! twice for one failover.
+//! The providers of one tree share a watch, and the offers of one host are confirmed together.
+//! Separate watches notice a dead etcd member seconds apart, so a service that restarts with two
+//! providers would restart twice for one failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -55,8 +55,8 @@ impl Watch {
         matches!(self.topics.values().next(), Some(Topic::Providers(_)))
     }
 
-    /// Returns the topic of a watched key, and the key without the prefix of that topic. Returns `None` for
-    /// the offers of the tree's other providers.
+    /// Returns the topic of a watched key, and the key without the prefix of that topic. Returns
+    /// `None` for the offers of the tree's other providers.
     fn locate(&self, key: &str) -> Option<(&Topic, String)> {
         let whole = format!("{}{key}", self.prefix);
         let (prefix, topic) = self.topics.range::<String, _>(..=&whole).next_back()?;
@@ -99,7 +99,8 @@ pub(super) async fn follow(
         let report = |event| match event {
             KeyEvent::Listed(entries) => {
                 if watch.has_providers() {
-                    unconfirmed.set(entries.iter().filter(|offer| watch.locate(&offer.key).is_some()));
+                    unconfirmed
+                        .set(entries.iter().filter(|offer| watch.locate(&offer.key).is_some()));
                 }
                 watch.listings(entries).for_each(|update| dispatcher.update_directory(update));
                 if was_lost {
@@ -114,7 +115,8 @@ pub(super) async fn follow(
             KeyEvent::Deleted(key) => {
                 unconfirmed.forget(&key);
                 change(&key, None);
-                // If an operator has deleted the whole directory, the provider waits for a new claim.
+                // If an operator has deleted the whole directory, the provider waits for a new
+                // claim.
                 if watch.has_providers() && watch.locate(&key).is_some() {
                     rewrite.notify_one();
                 }
@@ -140,10 +142,12 @@ pub(super) async fn follow(
     }
 }
 
-/// The offers that a watch has found at its beginning, and whose hosts have shown no sign of life since.
+/// The offers that a watch has found at its beginning, and whose hosts have shown no sign of life
+/// since.
 ///
-/// etcd gives every lease its full time when it starts, so such an offer may date from before a power cut. All
-/// offers of a daemon have the same expiry, so one renewal or one write confirms them all.
+/// etcd gives every lease its full time when it starts, so such an offer may date from before a
+/// power cut. All offers of a daemon have the same expiry, so one renewal or one write confirms
+/// them all.
 #[derive(Default)]
 struct Unconfirmed {
     offers: Mutex<BTreeMap<Option<Expiry>, BTreeMap<String, StoredKey>>>,
@@ -154,7 +158,10 @@ impl Unconfirmed {
     fn set<'a>(&self, listed: impl Iterator<Item = &'a StoredKey>) {
         let mut offers = self.offers.locked();
         for offer in listed {
-            offers.entry(offer.expiry.clone()).or_default().insert(offer.key.clone(), offer.clone());
+            offers
+                .entry(offer.expiry.clone())
+                .or_default()
+                .insert(offer.key.clone(), offer.clone());
         }
         self.listed.notify_one();
     }
@@ -185,7 +192,9 @@ impl Unconfirmed {
             for expiry in expiries {
                 if let Some(expiry) = &expiry {
                     let Ok(left) = etcd.time_left(expiry).await else { continue };
-                    if !last_seen.insert(expiry.clone(), left).is_some_and(|last| left.is_renewed_since(last))
+                    if !last_seen
+                        .insert(expiry.clone(), left)
+                        .is_some_and(|last| left.is_renewed_since(last))
                     {
                         continue;
                     }
@@ -218,7 +227,10 @@ mod tests {
         let prefixes: Vec<&str> = watches.iter().map(|watch| watch.prefix.as_str()).collect();
 
         assert_eq!(prefixes, ["dependents/acs/", "providers/acs-b/manager//", "providers/acs/"]);
-        assert_eq!(watches.iter().map(Watch::has_providers).collect::<Vec<_>>(), [false, true, true]);
+        assert_eq!(
+            watches.iter().map(Watch::has_providers).collect::<Vec<_>>(),
+            [false, true, true]
+        );
     }
 
     #[test]

@@ -1,7 +1,9 @@
-//! Connects the dispatcher to the service directory in etcd. See [`crate::runtime::hosts::directory`].
+//! Connects the dispatcher to the service directory in etcd. See
+//! [`crate::runtime::hosts::directory`].
 //!
-//! A task holds each watch open ([`following`]), and one task writes. While nothing changes, the only requests
-//! are the renewal of a provider's offers, and one every few minutes that keeps a dependent's login.
+//! A task holds each watch open ([`following`]), and one task writes. While nothing changes, the
+//! only requests are the renewal of a provider's offers, and one every few minutes that keeps a
+//! dependent's login.
 
 mod following;
 
@@ -37,8 +39,9 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest delay while etcd refuses the requests, which only an operator can change.
 const MAX_REFUSED_DELAY: Duration = Duration::from_secs(30);
-/// etcd ends an unused login after five minutes. A login costs it a tenth of a second, and all dependents of
-/// a provider would need one within the few seconds that they have to report busy work.
+/// etcd ends an unused login after five minutes. A login costs it a tenth of a second, and all
+/// dependents of a provider would need one within the few seconds that they have to report busy
+/// work.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(200);
 /// How long an exiting daemon waits for its last writes.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,8 +49,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The connection to the directory, before the dispatcher has started.
 pub(super) struct Directory {
     etcd: Etcd,
-    /// The start of all keys. It is outside the cluster state, where earlier releases warn about unknown
-    /// keys.
+    /// The start of all keys. It is outside the cluster state, where earlier releases warn about
+    /// unknown keys.
     root: String,
     pub(super) node: String,
     /// Whether it has been logged that etcd denies access, as a notice and as a warning.
@@ -56,11 +59,15 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Logs once that etcd denies access to the directory. It is a warning only if a dependency
-    /// `is_affected`, because every daemon looks for dependents, even in an installation that has none.
+    /// `is_affected`, because every daemon looks for dependents, even in an installation that has
+    /// none.
     fn log_denial(&self, error: &StoreError, is_affected: bool) {
         let root = &self.root;
-        let is_denied = matches!(error, StoreError::Refused { why, .. } if why.contains(root.as_str()));
-        if !is_denied || self.has_logged_denial[usize::from(is_affected)].swap(true, Ordering::Relaxed) {
+        let is_denied =
+            matches!(error, StoreError::Refused { why, .. } if why.contains(root.as_str()));
+        if !is_denied
+            || self.has_logged_denial[usize::from(is_affected)].swap(true, Ordering::Relaxed)
+        {
             return;
         }
         if is_affected {
@@ -90,7 +97,8 @@ pub(super) fn prepare(
     is_first_start: bool,
 ) -> Result<Option<Directory>, Failure> {
     let mut workers = plans.iter().flat_map(|plan| &plan.workers);
-    let dependent = workers.find(|worker| external::provider(worker).is_some()).filter(|_| is_first_start);
+    let dependent =
+        workers.find(|worker| external::provider(worker).is_some()).filter(|_| is_first_start);
     let opened = if settings.etcd.0.is_empty() {
         Err(Failure::new(Code::Config, "the `etcd` setting is empty").hint(format!(
             "set etcd = [\"http://10.0.0.1:2379\", ...] in {}",
@@ -106,8 +114,10 @@ pub(super) fn prepare(
             Ok(Some(Directory { etcd, root, node, has_logged_denial: Default::default() }))
         }
         (Err(mut failure), Some(worker)) => {
-            failure.message =
-                format!("cannot run {}: it has `ready.service`, but {}", worker.path, failure.message);
+            failure.message = format!(
+                "cannot run {}: it has `ready.service`, but {}",
+                worker.path, failure.message
+            );
             Err(failure)
         }
         (Err(_), None) => Ok(None),
@@ -152,8 +162,8 @@ struct Writer {
     dispatcher: Handle,
     cluster: Option<cluster::Handle>,
     watches: BTreeMap<Watch, AbortHandle>,
-    /// The keys of this host, each with its value as the dispatcher wanted it, or `None` if etcd may have
-    /// another value.
+    /// The keys of this host, each with its value as the dispatcher wanted it, or `None` if etcd
+    /// may have another value.
     written: BTreeMap<String, Option<String>>,
     /// The expiry of the offers, and when to renew it.
     expiry: Option<(Expiry, Instant)>,
@@ -162,7 +172,11 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(mut self, mut changes: watch::Receiver<Wanted>, mut finished: oneshot::Receiver<()>) {
+    async fn run(
+        mut self,
+        mut changes: watch::Receiver<Wanted>,
+        mut finished: oneshot::Receiver<()>,
+    ) {
         let mut delay = FIRST_RETRY_DELAY;
         let mut has_failed = false;
         let mut is_last = false;
@@ -229,7 +243,8 @@ impl Writer {
             self.watches.entry(watch).or_insert_with_key(|watch| {
                 let directory = self.directory.clone();
                 let dispatcher = self.dispatcher.clone();
-                spawn(follow(directory, watch.clone(), dispatcher, self.rewrite.clone())).abort_handle()
+                spawn(follow(directory, watch.clone(), dispatcher, self.rewrite.clone()))
+                    .abort_handle()
             });
         }
     }
@@ -274,14 +289,17 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the expiry for the offers after granting or renewing it, or `None` if there are no offers.
+    /// Returns the expiry for the offers after granting or renewing it, or `None` if there are no
+    /// offers.
     async fn current_expiry(&mut self, wanted: &Wanted) -> Result<Option<Expiry>, StoreError> {
         let current = self.expiry.take();
         let next = Instant::now() + RENEWAL_INTERVAL;
         self.expiry = match current {
             _ if wanted.offers.is_empty() => None,
             Some((expiry, at)) if Instant::now() < at => Some((expiry, at)),
-            Some((expiry, _)) if self.directory.etcd.renew_expiry(&expiry).await? => Some((expiry, next)),
+            Some((expiry, _)) if self.directory.etcd.renew_expiry(&expiry).await? => {
+                Some((expiry, next))
+            }
             _ => {
                 self.distrust_written();
                 Some((self.directory.etcd.grant_expiry(OFFER_LIFETIME).await?, next))
@@ -290,8 +308,8 @@ impl Writer {
         Ok(self.expiry.as_ref().map(|(expiry, _)| expiry.clone()))
     }
 
-    /// Adds the incident and the cause of a provider's last change, which `woodward why` shows on the other
-    /// hosts.
+    /// Adds the incident and the cause of a provider's last change, which `woodward why` shows on
+    /// the other hosts.
     fn explain(&self, path: &str, offer: &Offer) -> Offer {
         if offer.cause.is_some() {
             return offer.clone();
@@ -310,7 +328,9 @@ impl Writer {
             Why::Moved(order) => format!("by {}", messages::person(order)),
             Why::Failback => "to return to a preferred node".to_owned(),
             Why::Follows(other) => {
-                format!("because of its failover group's `with` or `apart` placement rule for group {other}")
+                format!(
+                    "because of its failover group's `with` or `apart` placement rule for group {other}"
+                )
             }
             why => {
                 let from = owner.from.as_deref().unwrap_or("its node");

@@ -1,5 +1,5 @@
-//! Reads the sections of a `supervisord.conf` that configure its socket and its port, at the start and at each
-//! reload.
+//! Reads the sections of a `supervisord.conf` that configure its socket and its port, at the start
+//! and at each reload.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,14 +25,19 @@ pub(crate) struct Sections {
 }
 
 impl Sections {
-    /// Reads the sections. A relative path refers to `directory`. The daemon's `own_socket` keeps its rights
-    /// even if the file names it.
-    pub(crate) fn read(file: &OwnSettings, directory: &Path, own_socket: &Path) -> Result<Sections, String> {
+    /// Reads the sections. A relative path refers to `directory`. The daemon's `own_socket` keeps
+    /// its rights even if the file names it.
+    pub(crate) fn read(
+        file: &OwnSettings,
+        directory: &Path,
+        own_socket: &Path,
+    ) -> Result<Sections, String> {
         let mut socket = socket(file, directory)?;
         let mut warnings = warnings(file);
         if socket.take_if(|socket| socket.file == absolute(own_socket)).is_some() {
-            warnings
-                .push(format!("[{SOCKET}] has no effect, because its file is woodward's own control socket"));
+            warnings.push(format!(
+                "[{SOCKET}] has no effect, because its file is woodward's own control socket"
+            ));
         }
 
         Ok(Sections { socket, port: port(file)?, warnings })
@@ -43,14 +48,19 @@ impl Sections {
 pub(crate) fn start_keys(file: &OwnSettings) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     for key in START_KEYS.split(' ') {
-        values.insert(key.to_owned(), file.get("supervisord", key).ok().flatten().unwrap_or_default());
+        values.insert(
+            key.to_owned(),
+            file.get("supervisord", key).ok().flatten().unwrap_or_default(),
+        );
     }
     values
 }
 
 fn login(file: &OwnSettings, section: &str) -> Result<Option<Login>, String> {
     match (file.get(section, "username")?, file.get(section, "password")?) {
-        (Some(username), Some(password)) if !username.is_empty() => Ok(Some(Login::new(username, &password))),
+        (Some(username), Some(password)) if !username.is_empty() => {
+            Ok(Some(Login::new(username, &password)))
+        }
         (Some(_), Some(_)) | (None, None) => Ok(None),
         _ => Err(format!("[{section}] needs both username and password, or neither")),
     }
@@ -77,7 +87,8 @@ pub(crate) fn socket(file: &OwnSettings, directory: &Path) -> Result<Option<Sock
     if let Some(owner) = get("chown")? {
         let invalid = |error| format!("chown={owner}: {error}");
         let mut names = owner.splitn(2, ':');
-        socket.uid = names.next().map(user_numbers).transpose().map_err(invalid)?.map(|(uid, _)| uid);
+        socket.uid =
+            names.next().map(user_numbers).transpose().map_err(invalid)?.map(|(uid, _)| uid);
         socket.gid = names.next().map(group_number).transpose().map_err(invalid)?;
     }
     Ok(Some(socket))
@@ -87,15 +98,17 @@ fn warnings(file: &OwnSettings) -> Vec<String> {
     let mut warnings = Vec::new();
     for (section, keys) in file.sections() {
         let get = |key: &str| file.get(section, key).ok().flatten();
-        let mut warn =
-            |what: &str, why: &str| warnings.push(format!("{what}[{section}] has no effect, because {why}"));
+        let mut warn = |what: &str, why: &str| {
+            warnings.push(format!("{what}[{section}] has no effect, because {why}"))
+        };
 
         let known: &[&str] = match section {
             SOCKET => &["file", "username", "password", "chmod", "chown"],
             PORT => &["port", "username", "password"],
             "rpcinterface:supervisor" => {
                 let factory = get("supervisor.rpcinterface_factory");
-                if factory.is_some_and(|it| it != "supervisor.rpcinterface:make_main_rpcinterface") {
+                if factory.is_some_and(|it| it != "supervisor.rpcinterface:make_main_rpcinterface")
+                {
                     warn("", "woodward cannot load plugins of supervisord");
                 }
                 continue;
@@ -113,7 +126,8 @@ fn warnings(file: &OwnSettings) -> Vec<String> {
         for key in keys.iter().filter(|key| !known.contains(key)) {
             warn(&format!("{key} in "), "supervisord has no such key");
         }
-        if get("username").is_some_and(|it| it.is_empty()) && get("password").is_some_and(|it| !it.is_empty())
+        if get("username").is_some_and(|it| it.is_empty())
+            && get("password").is_some_and(|it| !it.is_empty())
         {
             warn("password in ", "username is empty");
         }

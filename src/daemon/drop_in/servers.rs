@@ -1,5 +1,5 @@
-//! Serves the socket of `[unix_http_server]` and the port of `[inet_http_server]`, and replaces them when a
-//! reload changes these sections.
+//! Serves the socket of `[unix_http_server]` and the port of `[inet_http_server]`, and replaces
+//! them when a reload changes these sections.
 
 use std::io;
 use std::net::TcpListener;
@@ -35,7 +35,8 @@ pub(in crate::daemon) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds what the file asks for. Programs that are already running need supervision even if that fails.
+    /// Binds what the file asks for. Programs that are already running need supervision even if
+    /// that fails.
     pub(in crate::daemon) fn bind(args: &Args, is_successor: bool) -> Result<Listeners, Failure> {
         let DropIn { socket, port, .. } = options(args).unwrap_or_default();
         let (listeners, errors) = Listeners::bind_each(socket, port);
@@ -67,7 +68,8 @@ impl Listeners {
         (listeners, errors)
     }
 
-    /// Serves the listeners until the returned future is awaited, which also removes the socket file.
+    /// Serves the listeners until the returned future is awaited, which also removes the socket
+    /// file.
     pub(in crate::daemon) fn serve(
         self,
         args: &Args,
@@ -77,7 +79,10 @@ impl Listeners {
         let (stop, stopped) = oneshot::channel::<()>();
         let task = handle.record().drop_in().cloned().map(|options| {
             handle.program_groups().create_automatic_logs();
-            options.warnings.iter().for_each(|line| handle.record().log_activity(Level::Critical, line));
+            options
+                .warnings
+                .iter()
+                .for_each(|line| handle.record().log_activity(Level::Critical, line));
 
             let mut servers = Servers {
                 handle: handle.clone(),
@@ -124,13 +129,17 @@ struct Servers {
     options: DropIn,
     socket: Running<Socket>,
     port: Running<Port>,
-    /// The port that this daemon could not bind at its start. A killed daemon keeps it while one of its threads
-    /// hangs on a file server.
+    /// The port that this daemon could not bind at its start. A killed daemon keeps it while one
+    /// of its threads hangs on a file server.
     awaited_port: Option<Port>,
 }
 
 impl Servers {
-    async fn run(mut self, mut reloads: UnboundedReceiver<ServerReload>, mut stopped: oneshot::Receiver<()>) {
+    async fn run(
+        mut self,
+        mut reloads: UnboundedReceiver<ServerReload>,
+        mut stopped: oneshot::Receiver<()>,
+    ) {
         loop {
             let (file, answer) = tokio::select! {
                 Some(reload) = reloads.recv() => reload,
@@ -164,7 +173,8 @@ impl Servers {
                     port.number
                 ));
             }
-            self.port = Some((port.clone(), spawn(rpc::serve_port(self.handle.clone(), listener, port))));
+            self.port =
+                Some((port.clone(), spawn(rpc::serve_port(self.handle.clone(), listener, port))));
         }
     }
 
@@ -179,14 +189,20 @@ impl Servers {
         let own_socket = self.own_socket.clone();
         let read = spawn_blocking(move || {
             let file = OwnSettings::read(asked_here(&file));
-            Sections::read(&file, &directory, &own_socket).map(|sections| (sections, start_keys(&file)))
+            Sections::read(&file, &directory, &own_socket)
+                .map(|sections| (sections, start_keys(&file)))
         });
-        let (Sections { socket, port, warnings }, keys) = read.await.map_err(|error| error.to_string())??;
+        let (Sections { socket, port, warnings }, keys) =
+            read.await.map_err(|error| error.to_string())??;
 
         self.replace(&socket, &port).await?;
         warnings.iter().for_each(|line| self.warn(line));
-        for (key, _) in
-            self.options.start_keys.iter().flatten().filter(|(key, old)| keys.get(*key) != Some(*old))
+        for (key, _) in self
+            .options
+            .start_keys
+            .iter()
+            .flatten()
+            .filter(|(key, old)| keys.get(*key) != Some(*old))
         {
             self.warn(&format!(
                 "the change of {key} in [supervisord] has no effect until supervisord is started again"
@@ -206,10 +222,15 @@ impl Servers {
         Ok(())
     }
 
-    /// Replaces the servers whose sections differ. The old ones close first, because they may have the same
-    /// address.
-    async fn replace(&mut self, socket: &Option<Socket>, port: &Option<Port>) -> Result<(), String> {
-        let old_socket = close(self.socket.take_if(|(old, _)| Some(&*old) != socket.as_ref())).await;
+    /// Replaces the servers whose sections differ. The old ones close first, because they may have
+    /// the same address.
+    async fn replace(
+        &mut self,
+        socket: &Option<Socket>,
+        port: &Option<Port>,
+    ) -> Result<(), String> {
+        let old_socket =
+            close(self.socket.take_if(|(old, _)| Some(&*old) != socket.as_ref())).await;
         let old_port = close(self.port.take_if(|(old, _)| Some(&*old) != port.as_ref())).await;
 
         let new_socket = if self.socket.is_none() { socket.clone() } else { None };

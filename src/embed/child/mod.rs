@@ -1,4 +1,5 @@
-//! The builders for the children of a tree, with the options that all kinds share. The defaults are OTP's.
+//! The builders for the children of a tree, with the options that all kinds share. The defaults are
+//! OTP's.
 
 mod planner;
 mod service;
@@ -24,8 +25,9 @@ const RESUME: &str = "@resume";
 /// The definition of a child of a supervisor. Use it through the aliases [`Service`], [`Task`] and
 /// [`Supervisor`].
 ///
-/// Each child has an ID, which must be unique among its siblings and may contain ASCII letters, digits and
-/// `_.:@-`. The IDs from the root down form the child's path, such as `site/cameras/left`.
+/// Each child has an ID, which must be unique among its siblings and may contain ASCII letters,
+/// digits and `_.:@-`. The IDs from the root down form the child's path, such as
+/// `site/cameras/left`.
 #[derive(Clone, Debug)]
 pub struct Child<K> {
     id: String,
@@ -44,10 +46,11 @@ pub struct Child<K> {
 pub type Service = Child<Process>;
 /// A child that is an async function of your program.
 ///
-/// The function is called at each start and receives a [`Context`](super::Context). Returning `Ok` is a
-/// normal exit, and an error or a panic is a crash.
+/// The function is called at each start and receives a [`Context`](super::Context). Returning `Ok`
+/// is a normal exit, and an error or a panic is a crash.
 pub type Task = Child<Routine>;
-/// A child that starts, restarts and stops children of its own. The root of a tree is also a supervisor.
+/// A child that starts, restarts and stops children of its own. The root of a tree is also a
+/// supervisor.
 pub type Supervisor = Child<Group>;
 
 /// The type parameter of [`Child`] for a [`Service`].
@@ -71,8 +74,8 @@ pub struct Work {
     checks: Vec<(String, CheckFn)>,
 }
 
-/// Implemented by the kinds of child that can have readiness and health checks: those of [`Service`] and
-/// [`Task`].
+/// Implemented by the kinds of child that can have readiness and health checks: those of
+/// [`Service`] and [`Task`].
 pub trait Worker {
     #[doc(hidden)]
     fn work(&mut self) -> &mut Work;
@@ -146,8 +149,8 @@ impl<K> Child<K> {
         self
     }
 
-    /// Sets the restart type, which decides after which exits the child is restarted. The default is
-    /// [`Restart::Permanent`].
+    /// Sets the restart type, which decides after which exits the child is restarted. The default
+    /// is [`Restart::Permanent`].
     ///
     /// # Examples
     /// ```
@@ -201,8 +204,8 @@ impl<K> Child<K> {
 
     /// Names the siblings, by ID, that must be ready before this child starts.
     ///
-    /// If a child of a supervisor's definition uses this, that supervisor starts its children in dependency
-    /// order instead of list order.
+    /// If a child of a supervisor's definition uses this, that supervisor starts its children in
+    /// dependency order instead of list order.
     ///
     /// # Examples
     /// ```
@@ -220,11 +223,12 @@ impl<K> Child<K> {
         self
     }
 
-    /// Names the siblings, by ID, that this child starts after and stops before, but does not need. When they start
-    /// together, it waits only for their first attempts. Their failures neither restart it nor delay its restarts.
+    /// Names the siblings, by ID, that this child starts after and stops before, but does not need.
+    /// When they start together, it waits only for their first attempts. Their failures neither
+    /// restart it nor delay its restarts.
     ///
-    /// Like [`Child::after`], this makes the supervisor use dependency order. It has no effect on a child that is
-    /// added to a running supervisor in list order.
+    /// Like [`Child::after`], this makes the supervisor use dependency order. It has no effect on a
+    /// child that is added to a running supervisor in list order.
     ///
     /// # Examples
     /// ```
@@ -236,7 +240,10 @@ impl<K> Child<K> {
     ///     .child(service("camera"))
     ///     .child(service("archiver").optional_after(["camera"]));
     /// ```
-    pub fn optional_after<I: Into<String>>(mut self, siblings: impl IntoIterator<Item = I>) -> Self {
+    pub fn optional_after<I: Into<String>>(
+        mut self,
+        siblings: impl IntoIterator<Item = I>,
+    ) -> Self {
         self.optional_after.extend(siblings.into_iter().map(Into::into));
         self
     }
@@ -297,12 +304,13 @@ fn period_in_seconds(period: Duration) -> u32 {
 }
 
 impl<K: Worker> Child<K> {
-    /// Gives the child a restart limit of its own, so that its crashes do not count toward its supervisor's.
-    /// After more than `intensity` restarts within `period`, the child is parked, and the rest of the tree
-    /// keeps running. See also [`Child::retry_after`].
+    /// Gives the child a restart limit of its own, so that its crashes do not count toward its
+    /// supervisor's. After more than `intensity` restarts within `period`, the child is parked,
+    /// and the rest of the tree keeps running. See also [`Child::retry_after`].
     ///
     /// The limit covers a failed first start only if the supervisor has
-    /// [`initial_start(InitialStart::Retry)`](Child::initial_start). Set that for a device that may be off.
+    /// [`initial_start(InitialStart::Retry)`](Child::initial_start). Set that for a device that may
+    /// be off.
     ///
     /// # Examples
     /// ```
@@ -322,8 +330,8 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// Sets the readiness condition, and how long the child may take to meet it. Siblings that start after
-    /// this child wait until it is ready.
+    /// Sets the readiness condition, and how long the child may take to meet it. Siblings that
+    /// start after this child wait until it is ready.
     ///
     /// By default, a child is ready as soon as it has started.
     ///
@@ -350,15 +358,16 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// Sets a health check that is repeated once the child is ready. An unhealthy child is stopped and then
-    /// treated as if it had crashed.
+    /// Sets a health check that is repeated once the child is ready. An unhealthy child is stopped
+    /// and then treated as if it had crashed.
     ///
-    /// A [`Probe`](super::Probe) is run every 10 s with a timeout of 3 s, and 3 consecutive failures make the
-    /// child unhealthy. Pass a [`Health`] for other times. [`Builder::start`](super::Builder::start) refuses
-    /// a probe that cannot be repeated, such as [`Probe::Log`](super::Probe::Log).
+    /// A [`Probe`](super::Probe) is run every 10 s with a timeout of 3 s, and 3 consecutive
+    /// failures make the child unhealthy. Pass a [`Health`] for other times.
+    /// [`Builder::start`](super::Builder::start) refuses a probe that cannot be repeated, such
+    /// as [`Probe::Log`](super::Probe::Log).
     ///
-    /// A child has either a health check or a [watchdog](Child::watchdog). The later call replaces the
-    /// earlier one.
+    /// A child has either a health check or a [watchdog](Child::watchdog). The later call replaces
+    /// the earlier one.
     ///
     /// # Examples
     /// ```
@@ -375,8 +384,8 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// Makes the health check, the watchdog and the memory mark only report. An unhealthy child is then
-    /// degraded, and keeps running.
+    /// Makes the health check, the watchdog and the memory mark only report. An unhealthy child is
+    /// then degraded, and keeps running.
     ///
     /// # Examples
     /// ```
@@ -391,8 +400,8 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// Makes the child's [`Probe::Corbaloc`](super::Probe::Corbaloc) probes call an operation without
-    /// arguments, instead of only locating the object. An exception is a failure.
+    /// Makes the child's [`Probe::Corbaloc`](super::Probe::Corbaloc) probes call an operation
+    /// without arguments, instead of only locating the object. An exception is a failure.
     ///
     /// # Examples
     /// ```
@@ -427,9 +436,9 @@ impl<K: Worker> Child<K> {
         self.health(Health { check: Check::Watchdog(time), every, timeout, misses: 1, start_after })
     }
 
-    /// Makes a restart, stop or removal that would interrupt this child wait while `condition` is met, for at
-    /// most `max`. Dropping the future of such a call cancels it. A crash or the stop of the whole tree never
-    /// waits.
+    /// Makes a restart, stop or removal that would interrupt this child wait while `condition` is
+    /// met, for at most `max`. Dropping the future of such a call cancels it. A crash or the
+    /// stop of the whole tree never waits.
     ///
     /// The condition is checked every second. [`Probe::File`] is met while the file exists, and
     /// [`Probe::Notify`] after a service has sent `X_WOODWARD_BUSY=1`.
@@ -445,8 +454,11 @@ impl<K: Worker> Child<K> {
     pub fn busy(mut self, condition: impl Into<Condition>, max: Duration) -> Self {
         let Condition(condition) = condition.into();
         let name = format!("{CHECK_PREFIX}busy");
-        let probe =
-            if condition.closure.is_some() { Probe::Exec(vec![name.clone()]) } else { condition.definition };
+        let probe = if condition.closure.is_some() {
+            Probe::Exec(vec![name.clone()])
+        } else {
+            condition.definition
+        };
         let work = self.kind.work();
         work.plan.busy = Some(Box::new(Busy::new(probe, max)));
         work.checks.extend(condition.closure.map(|check| (name, check)));
@@ -455,12 +467,12 @@ impl<K: Worker> Child<K> {
 
     /// Asks a [busy](Child::busy) child to finish its work instead of only waiting for a pause.
     ///
-    /// `drain` is called when an operation begins to wait, and must keep the child from beginning new work.
-    /// `resume` is called if that run of the child is still alive when the last such operation ends. A new
-    /// run must accept work by itself.
+    /// `drain` is called when an operation begins to wait, and must keep the child from beginning
+    /// new work. `resume` is called if that run of the child is still alive when the last such
+    /// operation ends. A new run must accept work by itself.
     ///
-    /// Each call may take 30 s. A failed call is repeated every 5 s, so repeating it must be harmless. The
-    /// tree is refused if the child has no busy condition.
+    /// Each call may take 30 s. A failed call is repeated every 5 s, so repeating it must be
+    /// harmless. The tree is refused if the child has no busy condition.
     ///
     /// # Examples
     /// ```

@@ -29,7 +29,8 @@ pub struct BuildError {
     pub why: String,
 }
 
-/// Validates a tree and converts it into a plan. Its task functions and checks are added to `tasks`.
+/// Validates a tree and converts it into a plan. Its task functions and checks are added to
+/// `tasks`.
 pub(in crate::embed) fn to_plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildError> {
     let mut builder = Planner::default();
     validate_id(&tree.id, &tree.id)?;
@@ -55,8 +56,8 @@ pub(in crate::embed) fn to_plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<
     })
 }
 
-/// Validates a child and converts it into a subtree that can be added below the supervisor at the path
-/// `above`.
+/// Validates a child and converts it into a subtree that can be added below the supervisor at the
+/// path `above`.
 pub(in crate::embed) fn to_branch(child: &AnyChild, above: &str) -> Result<Branch, BuildError> {
     let mut builder = Planner::default();
     let child = builder.child(child, above)?;
@@ -76,7 +77,8 @@ struct Planner {
 impl Planner {
     fn supervisor(&mut self, of: &Supervisor, path: &str) -> Result<spec::Supervisor, BuildError> {
         let wrong = |why: String| Err(BuildError { path: path.to_owned(), why });
-        self.supervisors.push(SupervisorPlan { path: path.to_owned(), description: of.description.clone() });
+        self.supervisors
+            .push(SupervisorPlan { path: path.to_owned(), description: of.description.clone() });
 
         let flags = spec::Supervisor { retry_after: of.retry_after, ..of.kind.flags.clone() };
         if flags.retry_after.is_some() && flags.exhausted != Exhausted::Park {
@@ -89,8 +91,8 @@ impl Planner {
             if children.iter().any(|known| known.id == made.id) {
                 return wrong(format!("two children are called {:?}", made.id));
             }
-            let can_end =
-                made.restart != Restart::Permanent && of.kind.flags.auto_shutdown != AutoShutdown::Never;
+            let can_end = made.restart != Restart::Permanent
+                && of.kind.flags.auto_shutdown != AutoShutdown::Never;
             if made.significant && !can_end {
                 return wrong(format!(
                     "{:?} is significant, but it is permanent or its supervisor has no auto_shutdown",
@@ -107,20 +109,25 @@ impl Planner {
                     let children = spec::Children::Template(Box::new(child));
                     Ok(spec::Supervisor { children, ..flags })
                 }
-                None => {
-                    wrong("simple_one_for_one needs exactly one service or task as its template".to_owned())
-                }
+                None => wrong(
+                    "simple_one_for_one needs exactly one service or task as its template"
+                        .to_owned(),
+                ),
             };
         }
 
         let unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
-        let named = || children.iter().flat_map(|child| child.after.iter().chain(child.optional_after()));
+        let named =
+            || children.iter().flat_map(|child| child.after.iter().chain(child.optional_after()));
         if let Some(id) = named().map(|id| &**id).find(unknown) {
             return wrong(format!("a child must start after {id:?}, which does not exist"));
         }
         for child in &children {
             if let Some(id) = child.optional_after().iter().find(|id| child.after.contains(id)) {
-                return wrong(format!("{:?} has {id:?} in both `after` and `optional_after`", child.id));
+                return wrong(format!(
+                    "{:?} has {id:?} in both `after` and `optional_after`",
+                    child.id
+                ));
             }
         }
         if outline::is_cyclic(&children) {
@@ -141,7 +148,9 @@ impl Planner {
         let path = format!("{above}/{id}");
         validate_id(id, &path)?;
         Ok(match child {
-            AnyChild::Supervisor(child) => child.spec(spec::Kind::Supervisor(self.supervisor(child, &path)?)),
+            AnyChild::Supervisor(child) => {
+                child.spec(spec::Kind::Supervisor(self.supervisor(child, &path)?))
+            }
             AnyChild::Service(child) => {
                 if child.kind.0.plan.command.is_empty() {
                     return Err(BuildError { path, why: "its command is empty".to_owned() });
@@ -155,13 +164,17 @@ impl Planner {
         })
     }
 
-    fn worker<K>(&mut self, path: String, child: &Child<K>, work: &Work) -> Result<spec::Kind, BuildError> {
+    fn worker<K>(
+        &mut self,
+        path: String,
+        child: &Child<K>,
+        work: &Work,
+    ) -> Result<spec::Kind, BuildError> {
         let Work { mut plan, mut worker, checks } = work.clone();
         if let Some(Health { check: Check::Probe(probe), .. }) = &plan.health
             && !probe.repeats()
         {
-            let why =
-                "its health check must be a probe that can be repeated: Tcp, Unix, Http, Exec or Corbaloc";
+            let why = "its health check must be a probe that can be repeated: Tcp, Unix, Http, Exec or Corbaloc";
             return Err(BuildError { path, why: why.to_owned() });
         }
 
@@ -177,7 +190,10 @@ impl Planner {
 
         if checks.iter().any(|(name, _)| name == super::DRAIN) {
             let Some(busy) = &mut plan.busy else {
-                return Err(BuildError { path, why: "it has `drain` but no `busy` condition".to_owned() });
+                return Err(BuildError {
+                    path,
+                    why: "it has `drain` but no `busy` condition".to_owned(),
+                });
             };
             busy.drain = Some(vec![super::DRAIN.to_owned()]);
             busy.resume = Some(vec![super::RESUME.to_owned()]);
@@ -186,14 +202,18 @@ impl Planner {
         match &mut worker.limit {
             Some(limit) => limit.retry_after = child.retry_after,
             None if child.retry_after.is_some() => {
-                return Err(BuildError { path, why: "it has `retry_after` but no `limit`".to_owned() });
+                return Err(BuildError {
+                    path,
+                    why: "it has `retry_after` but no `limit`".to_owned(),
+                });
             }
             None => {}
         }
 
         worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();
         worker.key =
-            Key(u32::try_from(self.workers.len()).expect("the tree has too many services and tasks"));
+            Key(u32::try_from(self.workers.len())
+                .expect("the tree has too many services and tasks"));
         let named = checks.into_iter().map(|(name, check)| (format!("{path}{name}"), check));
         self.branch.checks.extend(named);
         self.workers.push(WorkerPlan { path, description: child.description.clone(), ..plan });

@@ -15,9 +15,10 @@ use crate::util::sort::StableSort;
 use crate::util::values::encoding;
 
 impl Child<Process> {
-    /// Creates a service from a program and its arguments. The program runs without a shell and inherits this
-    /// program's environment, except for the variables that a service manager has addressed to this program,
-    /// such as `NOTIFY_SOCKET` and `LISTEN_FDS`. A name without a slash is looked up in `PATH`.
+    /// Creates a service from a program and its arguments. The program runs without a shell and
+    /// inherits this program's environment, except for the variables that a service manager has
+    /// addressed to this program, such as `NOTIFY_SOCKET` and `LISTEN_FDS`. A name without a
+    /// slash is looked up in `PATH`.
     ///
     /// # Examples
     /// ```
@@ -31,7 +32,10 @@ impl Child<Process> {
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
-    pub fn new<I: Into<String>>(id: impl Into<String>, command: impl IntoIterator<Item = I>) -> Service {
+    pub fn new<I: Into<String>>(
+        id: impl Into<String>,
+        command: impl IntoIterator<Item = I>,
+    ) -> Service {
         let inherited = crate::os::own_environment().filter(|(name, _)| !is_private_variable(name));
         let mut environment: Vec<_> = inherited.collect();
         environment.stable_sort();
@@ -48,9 +52,9 @@ impl Child<Process> {
         Child::with_kind(id, Process(Work { plan, worker, checks: Vec::new() }), shutdown)
     }
 
-    /// Creates a service from a program alone, like [`std::process::Command::new`]. The program can be a
-    /// [`Path`](std::path::Path), and need not be UTF-8. Add its arguments with [`arg`](Child::arg) and
-    /// [`args`](Child::args).
+    /// Creates a service from a program alone, like [`std::process::Command::new`]. The program can
+    /// be a [`Path`](std::path::Path), and need not be UTF-8. Add its arguments with
+    /// [`arg`](Child::arg) and [`args`](Child::args).
     ///
     /// # Examples
     /// ```
@@ -63,7 +67,8 @@ impl Child<Process> {
         Service::new(id, [plan_text(program)])
     }
 
-    /// Appends an argument to the command. It can be a [`Path`](std::path::Path), and need not be UTF-8.
+    /// Appends an argument to the command. It can be a [`Path`](std::path::Path), and need not be
+    /// UTF-8.
     ///
     /// # Examples
     /// ```
@@ -88,8 +93,8 @@ impl Child<Process> {
         self.plan(|plan| plan.command.extend(arguments.into_iter().map(plan_text)))
     }
 
-    /// Like [`environment`](Child::environment), for a value that is a [`Path`](std::path::Path) or not
-    /// UTF-8.
+    /// Like [`environment`](Child::environment), for a value that is a [`Path`](std::path::Path) or
+    /// not UTF-8.
     ///
     /// # Examples
     /// ```
@@ -131,11 +136,11 @@ impl Child<Process> {
         self
     }
 
-    /// Runs the service as this user, given by name or number, with that user's groups. Unless it is the
-    /// program's own user, the program must run as root.
+    /// Runs the service as this user, given by name or number, with that user's groups. Unless it
+    /// is the program's own user, the program must run as root.
     ///
-    /// The service gets that user's `HOME`, `USER`, `LOGNAME` and `SHELL`, and does not inherit the variables
-    /// of the program's login session.
+    /// The service gets that user's `HOME`, `USER`, `LOGNAME` and `SHELL`, and does not inherit the
+    /// variables of the program's login session.
     ///
     /// # Examples
     /// ```
@@ -146,8 +151,10 @@ impl Child<Process> {
     pub fn user(self, user: impl Into<String>) -> Service {
         let user = user.into();
         let is_own = std::env::var("USER").is_ok_and(|own| own == user);
-        let is_personal = |name: &str| is_login_variable(name) || is_session_variable(name) && !is_own;
-        let personal: Vec<_> = crate::os::own_environment().filter(|(name, _)| is_personal(name)).collect();
+        let is_personal =
+            |name: &str| is_login_variable(name) || is_session_variable(name) && !is_own;
+        let personal: Vec<_> =
+            crate::os::own_environment().filter(|(name, _)| is_personal(name)).collect();
 
         self.plan(|plan| {
             Arc::make_mut(&mut plan.environment).retain(|variable| !personal.contains(variable));
@@ -167,8 +174,8 @@ impl Child<Process> {
         self.plan(|plan| plan.stop.signal = signal)
     }
 
-    /// Restarts the service in an orderly way when it uses more than `bytes` of memory in three consecutive
-    /// readings, which are taken at the interval `every`.
+    /// Restarts the service in an orderly way when it uses more than `bytes` of memory in three
+    /// consecutive readings, which are taken at the interval `every`.
     ///
     /// # Examples
     /// ```
@@ -183,7 +190,8 @@ impl Child<Process> {
         self.plan(|plan| plan.probe_options.get_or_insert_default().memory = Some(mark))
     }
 
-    /// Restricts the service, for example with no new privileges, a private `/tmp` or a read-only system.
+    /// Restricts the service, for example with no new privileges, a private `/tmp` or a read-only
+    /// system.
     ///
     /// # Examples
     /// ```
@@ -196,8 +204,8 @@ impl Child<Process> {
         self.plan(|plan| plan.sandbox = sandbox)
     }
 
-    /// Limits the service's memory (in bytes), CPU and number of processes. This needs cgroups that the
-    /// current user can write to.
+    /// Limits the service's memory (in bytes), CPU and number of processes. This needs cgroups that
+    /// the current user can write to.
     ///
     /// # Examples
     /// ```

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use woodward_engine::spec::{self, AutoShutdown, Exhausted, InitialStart, Order, Shutdown, Strategy};
+use woodward_engine::spec::{
+    self, AutoShutdown, Exhausted, InitialStart, Order, Shutdown, Strategy,
+};
 
 use super::{AnyChild, Child, Group, Supervisor, period_in_seconds};
 
@@ -25,7 +27,8 @@ impl Child<Group> {
         Child::with_kind(id, Group { flags, children: Vec::new() }, Shutdown::Infinity)
     }
 
-    /// Appends a child. Children start in the order in which they are added, and stop in reverse order.
+    /// Appends a child. Children start in the order in which they are added, and stop in reverse
+    /// order.
     ///
     /// # Examples
     /// ```
@@ -41,8 +44,8 @@ impl Child<Group> {
 
     /// Sets which siblings restart when a child exits. The default is [`Strategy::OneForOne`].
     ///
-    /// With [`Strategy::SimpleOneForOne`], the supervisor must have exactly one service or task, which serves
-    /// as a template. Nothing runs until you call
+    /// With [`Strategy::SimpleOneForOne`], the supervisor must have exactly one service or task,
+    /// which serves as a template. Nothing runs until you call
     /// [`Control::spawn_instance`](crate::embed::Control::spawn_instance).
     ///
     /// # Examples
@@ -60,8 +63,9 @@ impl Child<Group> {
         self
     }
 
-    /// Sets the order in which the children start and stop. The default is [`Order::Listed`], one at a time.
-    /// With [`Order::Dependencies`], they start and stop at the same time, as far as [`Child::after`] allows.
+    /// Sets the order in which the children start and stop. The default is [`Order::Listed`], one
+    /// at a time. With [`Order::Dependencies`], they start and stop at the same time, as far as
+    /// [`Child::after`] allows.
     ///
     /// # Examples
     /// ```
@@ -76,8 +80,8 @@ impl Child<Group> {
         self
     }
 
-    /// Sets the restart limit. The supervisor gives up after more than `intensity` restarts within `period`.
-    /// The default is 1 restart in 5 s.
+    /// Sets the restart limit. The supervisor gives up after more than `intensity` restarts within
+    /// `period`. The default is 1 restart in 5 s.
     ///
     /// `period` is rounded down to whole seconds, with a minimum of 1 s.
     ///
@@ -94,8 +98,8 @@ impl Child<Group> {
         self
     }
 
-    /// Sets whether the supervisor shuts down when its [significant](Child::significant) children exit
-    /// normally. The default is [`AutoShutdown::Never`].
+    /// Sets whether the supervisor shuts down when its [significant](Child::significant) children
+    /// exit normally. The default is [`AutoShutdown::Never`].
     ///
     /// # Examples
     /// ```
@@ -112,8 +116,9 @@ impl Child<Group> {
         self
     }
 
-    /// Sets what happens if a child's first start fails. The default is [`InitialStart::Fail`], which makes
-    /// the supervisor's own start fail. Supervisors below this one do not inherit the setting.
+    /// Sets what happens if a child's first start fails. The default is [`InitialStart::Fail`],
+    /// which makes the supervisor's own start fail. Supervisors below this one do not inherit
+    /// the setting.
     ///
     /// # Examples
     /// ```

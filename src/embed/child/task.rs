@@ -11,13 +11,13 @@ use crate::plan::{Output, Probe, WorkerPlan};
 use crate::runtime::embedding::task::{Body, Context, Outcome};
 
 impl Child<Routine> {
-    /// Creates a task. `body` is called at each start to create a new future. `Ok` is a normal exit, and an
-    /// error or a panic is a crash.
+    /// Creates a task. `body` is called at each start to create a new future. `Ok` is a normal
+    /// exit, and an error or a panic is a crash.
     ///
-    /// When the task is to stop, [`Context::stopped`] resolves. If the task is still running after its
-    /// [shutdown timeout](Child::shutdown), its future is dropped at the next `.await`. A task that blocks
-    /// its thread cannot be dropped, and is abandoned instead. Use [`Task::thread`] or [`Context::blocking`]
-    /// for blocking calls.
+    /// When the task is to stop, [`Context::stopped`] resolves. If the task is still running after
+    /// its [shutdown timeout](Child::shutdown), its future is dropped at the next `.await`. A
+    /// task that blocks its thread cannot be dropped, and is abandoned instead. Use
+    /// [`Task::thread`] or [`Context::blocking`] for blocking calls.
     ///
     /// # Examples
     /// ```
@@ -33,13 +33,20 @@ impl Child<Routine> {
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
-    pub fn new<F>(id: impl Into<String>, body: impl Fn(Context) -> F + Send + Sync + 'static) -> Task
+    pub fn new<F>(
+        id: impl Into<String>,
+        body: impl Fn(Context) -> F + Send + Sync + 'static,
+    ) -> Task
     where
         F: Future<Output = Outcome> + Send + 'static,
     {
         let plan = WorkerPlan { task: true, output: Output::Null, ..WorkerPlan::default() };
         let work = Box::new(Work { plan, ..Work::default() });
-        Child::with_kind(id, Routine { body: box_body(body), work }, Shutdown::Time(Duration::from_secs(5)))
+        Child::with_kind(
+            id,
+            Routine { body: box_body(body), work },
+            Shutdown::Time(Duration::from_secs(5)),
+        )
     }
 
     /// Like [`Task::new`], for a function with its own error type, such as `anyhow::Error` or
@@ -56,7 +63,10 @@ impl Child<Routine> {
     /// }
     /// let guider = Task::from_fn("guider", guide);
     /// ```
-    pub fn from_fn<F, E>(id: impl Into<String>, body: impl Fn(Context) -> F + Send + Sync + 'static) -> Task
+    pub fn from_fn<F, E>(
+        id: impl Into<String>,
+        body: impl Fn(Context) -> F + Send + Sync + 'static,
+    ) -> Task
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<Box<dyn Error + Send + Sync>> + 'static,
@@ -64,8 +74,8 @@ impl Child<Routine> {
         Task::new(id, move |context| to_outcome(body(context)))
     }
 
-    /// Makes the task ready only when it calls [`Context::ready`], which it must do `within` this time. By
-    /// default, a task is ready as soon as it has started.
+    /// Makes the task ready only when it calls [`Context::ready`], which it must do `within` this
+    /// time. By default, a task is ready as soon as it has started.
     ///
     /// # Examples
     /// ```

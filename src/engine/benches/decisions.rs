@@ -1,9 +1,9 @@
-//! Measures how many restart decisions the engine makes per second, and whether that depends on the number of
-//! children.
+//! Measures how many restart decisions the engine makes per second, and whether that depends on the
+//! number of children.
 //!
-//! One decision is an `Ended` event (restart type, restart window and the new start) plus the `Started` event
-//! of the replacement. There is one crash per millisecond of virtual time, so the window holds 5000 restarts.
-//! Run with `cargo bench -p woodward-engine`.
+//! One decision is an `Ended` event (restart type, restart window and the new start) plus the
+//! `Started` event of the replacement. There is one crash per millisecond of virtual time, so the
+//! window holds 5000 restarts. Run with `cargo bench -p woodward-engine`.
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use std::hint::black_box;
@@ -21,8 +21,9 @@ fn main() {
     println!("{:<14} {:>9} {:>14} {:>9}", "order", "children", "decisions/s", "ns each");
     for order in [Order::Listed, Order::Dependencies] {
         for children in [1, 100, 1000, 10_000, 100_000] {
-            let best =
-                (0..ROUNDS).map(|_| nanoseconds_per_decision(order, children)).fold(f64::MAX, f64::min);
+            let best = (0..ROUNDS)
+                .map(|_| nanoseconds_per_decision(order, children))
+                .fold(f64::MAX, f64::min);
             println!("{:<14} {children:>9} {:>14.0} {best:>9.0}", format!("{order:?}"), 1e9 / best);
         }
     }
@@ -54,8 +55,10 @@ fn nanoseconds_per_decision(order: Order, children: usize) -> f64 {
     let mut random = 1_u64;
     let begun = Instant::now();
     for n in 0..DECISIONS {
-        // A linear congruential generator picks siblings evenly and adds almost nothing to the measurement.
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        // A linear congruential generator picks siblings evenly and adds almost nothing to the
+        // measurement.
+        random =
+            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let victim = (random >> 33) as usize % children;
         let exit = Exit::Reason(Reason::Crash);
         engine.handle(Time(n), Event::Ended { generation: current[victim], exit }, &mut effects);

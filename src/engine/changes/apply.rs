@@ -1,15 +1,15 @@
 //! Applies a new plan to a running tree, changing only what differs.
 //!
 //! The new plan arrives as one request for the whole tree. It is passed down as one message (an
-//! [`ApplyPart`]) per supervisor, parents before children. Each supervisor compares its children with the new
-//! plan and then takes these steps, none of which counts toward the restart limit:
+//! [`ApplyPart`]) per supervisor, parents before children. Each supervisor compares its children
+//! with the new plan and then takes these steps, none of which counts toward the restart limit:
 //!
 //! 1. Stop the removed and changed children, in reverse order of the old plan.
 //! 2. Swap the plans.
 //! 3. Start the new and changed children, in the order of the new plan.
 //!
-//! If the stops take long, the starts that they do not concern [go ahead](super::early_starts). The work of
-//! different supervisors [keeps the order of the tree](super::order).
+//! If the stops take long, the starts that they do not concern [go ahead](super::early_starts). The
+//! work of different supervisors [keeps the order of the tree](super::order).
 //!
 //! | child | result |
 //! |---|---|
@@ -28,9 +28,9 @@
 //! | pool instance | stays if its key is unchanged; otherwise instances restart one at a time |
 //! | one of several siblings in a `pool`, under `one_for_one` | likewise, each after the previous one is ready |
 //!
-//! Restart windows, counters and delays are kept. A supervisor that only waits for readiness handles its part
-//! at once; otherwise the part is queued like a request. A newer part replaces one that is still queued.
-//! The apply does not wait for an operation that it has nothing to do with.
+//! Restart windows, counters and delays are kept. A supervisor that only waits for readiness
+//! handles its part at once; otherwise the part is queued like a request. A newer part replaces one
+//! that is still queued. The apply does not wait for an operation that it has nothing to do with.
 //!
 //! Every child that an apply starts is on trial: see [`crate::trial`].
 
@@ -51,8 +51,8 @@ use crate::{Engine, Reply, Time};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// A reference held by every unfinished part of an apply. The request is answered when no part holds it any
-/// more. It contains the old and new keys of pool instances.
+/// A reference held by every unfinished part of an apply. The request is answered when no part
+/// holds it any more. It contains the old and new keys of pool instances.
 pub(crate) type ApplyToken = Arc<Vec<(Key, Key)>>;
 
 /// The part of a new plan that concerns one supervisor.
@@ -77,7 +77,8 @@ pub(crate) struct PendingSwap {
     rolling: Vec<ChildIndex>,
     /// The children that were running until the apply stopped them.
     replaced: Vec<ChildIndex>,
-    /// The members of its restart groups whose start would repeat a one-shot. They tolerate no outage.
+    /// The members of its restart groups whose start would repeat a one-shot. They tolerate no
+    /// outage.
     repeating: Vec<ChildIndex>,
     /// When the supervisor next looks for children that can start before the swap.
     pub review_at: Option<Time>,
@@ -93,7 +94,8 @@ pub(super) enum Reach {
 }
 
 impl Engine {
-    /// Returns whether an apply is in progress, so that a supervisor may still follow its previous plan.
+    /// Returns whether an apply is in progress, so that a supervisor may still follow its previous
+    /// plan.
     #[doc(hidden)]
     pub fn is_applying(&self) -> bool {
         self.trees.iter().any(|tree| tree.applying.is_some())
@@ -141,7 +143,11 @@ impl Engine {
     }
 
     /// Checks an apply request and returns the root of the tree that it concerns.
-    pub(crate) fn validate_apply(&self, path: &str, apply: &Apply) -> Result<ChildIndex, ErrorKind> {
+    pub(crate) fn validate_apply(
+        &self,
+        path: &str,
+        apply: &Apply,
+    ) -> Result<ChildIndex, ErrorKind> {
         let root = self.paths.below(FOREST, path).and_then(|place| self.paths[place].child);
         let root = root.ok_or(ErrorKind::NotFound)?;
         let item = forest::root_spec(apply.tree.clone());
@@ -164,15 +170,16 @@ impl Engine {
         }
     }
 
-    /// Sends the supervisor `child_index` its part of the apply. The child record of `child_index` must
-    /// already have the new specification.
+    /// Sends the supervisor `child_index` its part of the apply. The child record of `child_index`
+    /// must already have the new specification.
     pub(super) fn post_apply_part(&mut self, child_index: ChildIndex, token: &ApplyToken) {
         let (Some(node_index), Some(sup)) =
             (self.child[child_index].sub, self.child[child_index].item.supervisor())
         else {
             return;
         };
-        let part = ApplyPart { sup: sup.clone(), token: token.clone(), incident: self.current_incident };
+        let part =
+            ApplyPart { sup: sup.clone(), token: token.clone(), incident: self.current_incident };
         let node = &mut self.nodes[node_index];
         if node.is_ending() {
             return;
@@ -199,8 +206,8 @@ impl Engine {
         }
     }
 
-    /// Handles an [`ApplyPart`] from the supervisor's mailbox by stopping the children that are removed or
-    /// changed.
+    /// Handles an [`ApplyPart`] from the supervisor's mailbox by stopping the children that are
+    /// removed or changed.
     pub(crate) fn apply_part(&mut self, node_index: NodeIndex, part: ApplyPart) {
         self.current_incident = part.incident;
         let conflicting =
@@ -210,7 +217,10 @@ impl Engine {
         for child_index in waits.iter().flat_map(|swap| &swap.marked).copied() {
             if self.is_child_of(child_index, node_index)
                 && self.child[child_index].mark
-                && matches!(self.child[child_index].state, ChildStatus::Up { .. } | ChildStatus::Starting)
+                && matches!(
+                    self.child[child_index].state,
+                    ChildStatus::Up { .. } | ChildStatus::Starting
+                )
             {
                 self.clear_stop_mark(child_index);
                 self.nodes[node_index].changed.push(child_index);
@@ -218,14 +228,16 @@ impl Engine {
         }
         self.nodes[node_index].roll = None;
 
-        let Difference { removed, mut changed, along } = self.difference_in_round(node_index, &part);
+        let Difference { removed, mut changed, along } =
+            self.difference_in_round(node_index, &part);
         let rolling = self.children_to_roll(node_index, &part.sup, &changed);
         changed.retain(|child_index| !rolling.contains(child_index));
         if self.nodes[node_index].sup.is_pool() && part.sup.is_pool() && removed.is_empty() {
             return self.apply_to_pool(node_index, part, changed);
         }
 
-        // Children that an earlier part stopped, or is stopping, start with this part unless it removes them.
+        // Children that an earlier part stopped, or is stopping, start with this part unless it
+        // removes them.
         let mut to_start = Vec::new();
         let (mut replaced, mut repeating) = (Vec::new(), Vec::new());
         if let Some(swap) = waits {
@@ -267,7 +279,8 @@ impl Engine {
             }
         }
         let follows = |item: &&Arc<ChildSpec>| !item.restart_with().is_empty();
-        let followers: HashSet<&str> = part.sup.items.iter().filter(follows).map(|item| &*item.id).collect();
+        let followers: HashSet<&str> =
+            part.sup.items.iter().filter(follows).map(|item| &*item.id).collect();
         for &(other, _) in &along {
             if followers.contains(&*self.child[other].item.id) {
                 self.mark_outdated(other);
@@ -280,7 +293,8 @@ impl Engine {
             part.sup.items.iter().map(|item| (&*item.id, item.restart)).collect();
         for &child_index in changed.iter().chain(along.iter().map(|(other, _)| other)) {
             let child = &mut self.child[child_index];
-            child.summary.restart = planned.get(&*child.item.id).copied().unwrap_or(child.summary.restart);
+            child.summary.restart =
+                planned.get(&*child.item.id).copied().unwrap_or(child.summary.restart);
             if child.state.is_live() {
                 child.history.count_restart();
             }
@@ -290,9 +304,11 @@ impl Engine {
         replaced.retain(|&it| self.is_child_of(it, node_index) && !removed.contains(&it));
         replaced.extend(to_start.iter().copied().filter(|&it| self.child[it].state.is_live()));
         repeating.retain(|it| !removed.contains(it) && !changed.contains(it));
-        repeating
-            .extend(along.iter().map(|&(it, _)| it).filter(|&it| self.child[it].item.starts_a_oneshot()));
-        let must_be_down: Vec<ChildIndex> = removed.into_iter().chain(to_start.iter().copied()).collect();
+        repeating.extend(
+            along.iter().map(|&(it, _)| it).filter(|&it| self.child[it].item.starts_a_oneshot()),
+        );
+        let must_be_down: Vec<ChildIndex> =
+            removed.into_iter().chain(to_start.iter().copied()).collect();
         let mut live: Vec<ChildIndex> = must_be_down
             .iter()
             .copied()
@@ -325,7 +341,13 @@ impl Engine {
         } else {
             let token = Some(swap.part.token.clone());
             let stop = live.into_iter().collect();
-            let op = Op { stop, swap: Some(swap), token, incident: self.current_incident, ..Op::default() };
+            let op = Op {
+                stop,
+                swap: Some(swap),
+                token,
+                incident: self.current_incident,
+                ..Op::default()
+            };
             self.merge_operations(node_index, op, &conflicting);
         }
 
@@ -345,17 +367,19 @@ impl Engine {
         }
     }
 
-    /// Lets the next incarnation of these supervisors start the parked children that `plan` changes. A
-    /// supervisor that restarts with a sibling gets no part of its own.
+    /// Lets the next incarnation of these supervisors start the parked children that `plan`
+    /// changes. A supervisor that restarts with a sibling gets no part of its own.
     fn unpark_changed_below(&mut self, mut supervisors: Vec<ChildIndex>, plan: &SupervisorSpec) {
         supervisors.retain(|&it| self.child[it].sub.is_some());
         if supervisors.is_empty() {
             return;
         }
 
-        let planned: HashMap<&str, &ChildSpec> = plan.items.iter().map(|item| (&*item.id, &**item)).collect();
+        let planned: HashMap<&str, &ChildSpec> =
+            plan.items.iter().map(|item| (&*item.id, &**item)).collect();
         for supervisor in supervisors {
-            let new = planned.get(&*self.child[supervisor].item.id).and_then(|item| item.supervisor());
+            let new =
+                planned.get(&*self.child[supervisor].item.id).and_then(|item| item.supervisor());
             let (Some(node_index), Some(new)) = (self.child[supervisor].sub, new) else { continue };
 
             for item in new.items.iter().filter(|_| !new.is_pool()) {
@@ -368,13 +392,14 @@ impl Engine {
         }
     }
 
-    /// In dependency order, returns whether a pending swap can proceed because all removed and changed
-    /// children are down.
+    /// In dependency order, returns whether a pending swap can proceed because all removed and
+    /// changed children are down.
     pub(crate) fn can_swap_plans(&self, node_index: NodeIndex) -> bool {
         let node = &self.nodes[node_index];
         node.swap.as_ref().is_some_and(|swap| {
             let down = |&child_index: &ChildIndex| {
-                !self.is_child_of(child_index, node_index) || !self.child[child_index].state.is_live()
+                !self.is_child_of(child_index, node_index)
+                    || !self.child[child_index].state.is_live()
             };
             let stays_so = swap.part.sup.order == node.sup.order && !swap.part.sup.is_pool();
             swap.must_be_down.iter().all(down) && (stays_so || node.marked == 0)
@@ -389,7 +414,10 @@ impl Engine {
 
     /// In dependency order, returns whether `child_index` must not start before the pending swap.
     pub(crate) fn waits_for_swap(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
-        self.nodes[node_index].swap.as_ref().is_some_and(|swap| swap.must_be_down.contains(&child_index))
+        self.nodes[node_index]
+            .swap
+            .as_ref()
+            .is_some_and(|swap| swap.must_be_down.contains(&child_index))
     }
 
     /// Replaces the supervisor's plan with the new one, and starts the new and changed children.
@@ -442,7 +470,8 @@ impl Engine {
         }
     }
 
-    /// Gives a supervisor its new plan. Returns the children that start because they are new or no longer manual.
+    /// Gives a supervisor its new plan. Returns the children that start because they are new or no
+    /// longer manual.
     pub(super) fn install_plan(
         &mut self,
         node_index: NodeIndex,
@@ -453,18 +482,24 @@ impl Engine {
         let old = std::mem::replace(&mut self.nodes[node_index].sup, part.sup.clone());
         let mut fresh = Vec::new();
         if !part.sup.is_pool() {
-            let known: HashMap<&str, &ChildSpec> =
-                old.items.iter().filter(|_| !old.is_pool()).map(|item| (&*item.id, &**item)).collect();
+            let known: HashMap<&str, &ChildSpec> = old
+                .items
+                .iter()
+                .filter(|_| !old.is_pool())
+                .map(|item| (&*item.id, &**item))
+                .collect();
             for (at, item) in part.sup.items.iter().enumerate() {
                 if let Some(place) = self.paths.below(self.nodes[node_index].path, &item.id) {
                     self.paths[place].nth = at as u32;
                 }
                 match self.child_by_id(node_index, &item.id) {
                     Some(child_index)
-                        if reach == Reach::DownChildren && self.child[child_index].state.is_live() => {}
+                        if reach == Reach::DownChildren
+                            && self.child[child_index].state.is_live() => {}
                     // It restarts as a whole in the next round.
                     Some(child_index)
-                        if self.child[child_index].sub.is_some() && self.is_postponed(child_index) =>
+                        if self.child[child_index].sub.is_some()
+                            && self.is_postponed(child_index) =>
                     {
                         self.update_spec(child_index, item.clone())
                     }
@@ -477,7 +512,9 @@ impl Engine {
                     }
                     Some(child_index) => {
                         if self.gains_autostart(child_index, item) {
-                            self.paths.stick(self.child[child_index].path, |sticky| sticky.stopped = false);
+                            self.paths.stick(self.child[child_index].path, |sticky| {
+                                sticky.stopped = false
+                            });
                             self.record_fact(child_index, What::ByApply { what: ByApply::Started });
                             again.push(child_index);
                         }
@@ -506,8 +543,8 @@ impl Engine {
         again
     }
 
-    /// Returns whether `child_index` is a manual child that was never started, and the new plan starts it
-    /// automatically.
+    /// Returns whether `child_index` is a manual child that was never started, and the new plan
+    /// starts it automatically.
     pub(crate) fn gains_autostart(&self, child_index: ChildIndex, planned: &ChildSpec) -> bool {
         let child = &self.child[child_index];
         let never_ran = child.history.generation == Gen(0) && child.state == ChildStatus::Down;
@@ -535,7 +572,9 @@ impl Engine {
     }
 
     pub(super) fn mark_children_dirty(&mut self, node_index: NodeIndex) {
-        self.list_children(node_index).into_iter().for_each(|child_index| self.mark_dirty(child_index));
+        self.list_children(node_index)
+            .into_iter()
+            .for_each(|child_index| self.mark_dirty(child_index));
     }
 
     /// Rebuilds the dependency graph or the start operation after the plans were swapped.
@@ -550,7 +589,8 @@ impl Engine {
         for &child_index in &all {
             self.unlink_edges(child_index);
         }
-        self.nodes[node_index].has_changed_step |= all.iter().any(|&other| self.child[other].summary.step);
+        self.nodes[node_index].has_changed_step |=
+            all.iter().any(|&other| self.child[other].summary.step);
         if self.nodes[node_index].by_dependencies() {
             self.nodes[node_index].ops.clear();
             self.link_all_edges(node_index);
@@ -567,12 +607,15 @@ impl Engine {
             let others = std::mem::take(&mut node.ops);
             self.nodes[node_index].ops = others.into_iter().map(|op| self.sorted(op)).collect();
 
-            let mut start: HashSet<ChildIndex> = old.start.iter().chain(again.iter().copied()).collect();
-            // The waiting members of a restart group belong to the operation that restarts the group.
+            let mut start: HashSet<ChildIndex> =
+                old.start.iter().chain(again.iter().copied()).collect();
+            // The waiting members of a restart group belong to the operation that restarts the
+            // group.
             if self.nodes[node_index].ops.is_empty() || self.is_restarted_alone(node_index) {
                 start.extend(self.unblocked_waiting_children(node_index, was_listed));
             }
-            let start = all.into_iter().rev().filter(|child_index| start.contains(child_index)).collect();
+            let start =
+                all.into_iter().rev().filter(|child_index| start.contains(child_index)).collect();
             self.nodes[node_index].ops.push(Op {
                 start,
                 swap: None,
@@ -585,8 +628,9 @@ impl Engine {
         self.wake(node_index);
     }
 
-    /// In listed order, returns the waiting children that no operation or pending restart will start. The
-    /// sibling that they waited for may have been removed, or the strategy may have changed.
+    /// In listed order, returns the waiting children that no operation or pending restart will
+    /// start. The sibling that they waited for may have been removed, or the strategy may have
+    /// changed.
     pub(crate) fn unblocked_waiting_children(
         &self,
         node_index: NodeIndex,
@@ -596,25 +640,33 @@ impl Engine {
         let holds_up = |child_index: ChildIndex| {
             self.child[child_index].state.is_pending() || self.is_parked_on_trial(child_index)
         };
-        for p in self.children(node_index).filter(|&child_index| was_listed && holds_up(child_index)) {
+        for p in
+            self.children(node_index).filter(|&child_index| was_listed && holds_up(child_index))
+        {
             with_another.extend(self.listed_restart_group(node_index, p));
         }
         let waits = |child_index: &ChildIndex| match self.child[*child_index].state {
             ChildStatus::Waiting => !with_another.contains(child_index),
-            // In dependency order several children start at once. The listed start continues after the last
-            // of them.
+            // In dependency order several children start at once. The listed start continues after
+            // the last of them.
             ChildStatus::Starting | ChildStatus::Up { ready: false } => !was_listed,
             _ => false,
         };
         let ops = &self.nodes[node_index].ops;
-        let is_unclaimed = |child_index: &ChildIndex| !ops.iter().any(|op| self.is_part_of(op, *child_index));
+        let is_unclaimed =
+            |child_index: &ChildIndex| !ops.iter().any(|op| self.is_part_of(op, *child_index));
         self.children(node_index).filter(waits).filter(is_unclaimed).collect()
     }
 
     /// Sorts the children into the order of the plan, with those added through the API at the end.
     pub(crate) fn sort_children_by_plan(&mut self, node_index: NodeIndex) {
-        let position: HashMap<&str, usize> =
-            self.nodes[node_index].sup.items.iter().enumerate().map(|(i, item)| (&*item.id, i)).collect();
+        let position: HashMap<&str, usize> = self.nodes[node_index]
+            .sup
+            .items
+            .iter()
+            .enumerate()
+            .map(|(i, item)| (&*item.id, i))
+            .collect();
         let mut all = self.list_children(node_index);
         all.sort_by_key(|&child_index| {
             position.get(&*self.child[child_index].item.id).copied().unwrap_or(usize::MAX)
@@ -641,8 +693,8 @@ impl Engine {
         node.last_seq = all.len() as u32;
     }
 
-    /// Applies a new plan to a pool. Its instances stay, and those whose key has changed restart one at a
-    /// time.
+    /// Applies a new plan to a pool. Its instances stay, and those whose key has changed restart
+    /// one at a time.
     fn apply_to_pool(&mut self, node_index: NodeIndex, part: ApplyPart, changed: Vec<ChildIndex>) {
         let old = self.nodes[node_index].sup.items[0].clone();
         self.nodes[node_index].sup = part.sup.clone();
@@ -654,9 +706,10 @@ impl Engine {
         }
 
         // Instances that do not serve are replaced first, all at once.
-        let (serving, others): (Vec<ChildIndex>, Vec<ChildIndex>) = changed
-            .into_iter()
-            .partition(|&child_index| self.child[child_index].state == ChildStatus::Up { ready: true });
+        let (serving, others): (Vec<ChildIndex>, Vec<ChildIndex>) =
+            changed.into_iter().partition(|&child_index| {
+                self.child[child_index].state == ChildStatus::Up { ready: true }
+            });
         for &child_index in &others {
             self.child[child_index].incident = self.current_incident;
             self.child[child_index].desired = DesiredState::Up;
@@ -683,8 +736,8 @@ impl Engine {
         self.begin_rolling_restart(node_index, serving, &others, part.token);
     }
 
-    /// Returns the key that the pool instance `child_index` should run when the template changes from `old`
-    /// to `new`.
+    /// Returns the key that the pool instance `child_index` should run when the template changes
+    /// from `old` to `new`.
     pub(crate) fn wanted_instance_key(
         &self,
         child_index: ChildIndex,
@@ -707,14 +760,14 @@ impl Engine {
             && self.paths[self.child[child_index].path].child == Some(child_index)
     }
 
-    /// Gives a child a new specification. Its `key` still identifies what the running generation was started
-    /// with.
+    /// Gives a child a new specification. Its `key` still identifies what the running generation
+    /// was started with.
     pub(super) fn update_spec(&mut self, child_index: ChildIndex, item: Arc<ChildSpec>) {
         let wanted = item.key;
         self.replace_spec(child_index, item);
         self.set_wanted_key(child_index, wanted);
-        // If the new plan removes the readiness probe, a child that waits for it would otherwise wait
-        // forever.
+        // If the new plan removes the readiness probe, a child that waits for it would otherwise
+        // wait forever.
         if self.child[child_index].state == (ChildStatus::Up { ready: false })
             && let Some(Worker { oneshot: false, ready, .. }) = self.child[child_index].worker()
             && !ready.probe
@@ -727,7 +780,8 @@ impl Engine {
     fn set_wanted_key(&mut self, child_index: ChildIndex, key: Key) {
         let child = &mut self.child[child_index];
         child.wanted_key = key;
-        // If a release that was applied during an outage has failed, its rollback must be able to start too.
+        // If a release that was applied during an outage has failed, its rollback must be able to
+        // start too.
         if child.key != key
             && !child.summary.job
             && let Some(extensions) = &mut child.extensions
@@ -735,7 +789,8 @@ impl Engine {
             extensions.tolerated.append(&mut extensions.started_despite);
         }
 
-        // A crash can start the new configuration before the apply gets to it, and that start is a trial too.
+        // A crash can start the new configuration before the apply gets to it, and that start is a
+        // trial too.
         match child.history.trial {
             Trial::AlreadyRun => {}
             _ if child.key != key => {
@@ -749,8 +804,8 @@ impl Engine {
         self.paths.touch(self.child[child_index].path);
     }
 
-    /// Creates path records for newly planned children, and marks those of removed children to be freed with
-    /// the child.
+    /// Creates path records for newly planned children, and marks those of removed children to be
+    /// freed with the child.
     fn update_planned_paths(&mut self, place: PathId, old: &SupervisorSpec, new: &SupervisorSpec) {
         let planned: HashMap<&str, &ChildSpec> =
             new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, &**item)).collect();
@@ -779,8 +834,8 @@ impl Engine {
         }
     }
 
-    /// Clears the overrides of a path and its descendants, and lets their records be freed once they have no
-    /// child.
+    /// Clears the overrides of a path and its descendants, and lets their records be freed once
+    /// they have no child.
     pub(crate) fn remove_planned_path(&mut self, place: PathId) {
         for below in self.paths.all_below(place) {
             self.remove_planned_path(below);

@@ -35,7 +35,8 @@ pub struct Prospect {
     pub generation: Gen,
     /// For a worker, the key that it runs.
     pub key: Option<Key>,
-    /// The child restarts as part of a rolling restart, while the other instances of its pool keep running.
+    /// The child restarts as part of a rolling restart, while the other instances of its pool keep
+    /// running.
     pub in_turn: bool,
 }
 
@@ -44,8 +45,8 @@ pub struct Prospect {
 pub enum Outlook {
     /// The child is left alone, although its next start may use a new configuration.
     Stays,
-    /// The child restarts. Contains the path of the sibling that causes this, or `None` if the child itself
-    /// has changed.
+    /// The child restarts. Contains the path of the sibling that causes this, or `None` if the
+    /// child itself has changed.
     Restarts(Option<String>),
     /// The child starts.
     Starts,
@@ -64,9 +65,16 @@ impl Engine {
         self.compare(node_index, new, keys, &|_| false)
     }
 
-    /// Like [`Engine::difference`], without the changes that are left to the [next round](super::order).
-    pub(super) fn difference_in_round(&self, node_index: NodeIndex, part: &ApplyPart) -> Difference {
-        self.compare(node_index, &part.sup, &part.token, &|child_index| self.is_postponed(child_index))
+    /// Like [`Engine::difference`], without the changes that are left to the [next
+    /// round](super::order).
+    pub(super) fn difference_in_round(
+        &self,
+        node_index: NodeIndex,
+        part: &ApplyPart,
+    ) -> Difference {
+        self.compare(node_index, &part.sup, &part.token, &|child_index| {
+            self.is_postponed(child_index)
+        })
     }
 
     fn compare(
@@ -78,12 +86,14 @@ impl Engine {
     ) -> Difference {
         let old = &self.nodes[node_index].sup;
         let mut difference = Difference::default();
-        let alike = |a: &ChildSpec, b: &ChildSpec| a.supervisor().is_some() == b.supervisor().is_some();
+        let alike =
+            |a: &ChildSpec, b: &ChildSpec| a.supervisor().is_some() == b.supervisor().is_some();
 
         if old.is_pool() || new.is_pool() {
             let (a, b) = (&old.items.first(), &new.items.first());
-            let same =
-                old.is_pool() && new.is_pool() && a.zip(*b).is_some_and(|(a, b)| a.id == b.id && alike(a, b));
+            let same = old.is_pool()
+                && new.is_pool()
+                && a.zip(*b).is_some_and(|(a, b)| a.id == b.id && alike(a, b));
             for child_index in self.children(node_index) {
                 if !same {
                     difference.removed.push(child_index);
@@ -127,13 +137,16 @@ impl Engine {
         difference
     }
 
-    /// Returns whether `child_index` differs from `planned` in a way that cannot be changed in place.
+    /// Returns whether `child_index` differs from `planned` in a way that cannot be changed in
+    /// place.
     pub(crate) fn needs_new_start(&self, child_index: ChildIndex, planned: &ChildSpec) -> bool {
         let (Some(old), Some(new)) = (self.child[child_index].worker(), planned.worker()) else {
             return self.is_unparked_by(child_index, planned);
         };
-        let unready =
-            matches!(self.child[child_index].state, ChildStatus::Starting | ChildStatus::Up { ready: false });
+        let unready = matches!(
+            self.child[child_index].state,
+            ChildStatus::Starting | ChildStatus::Up { ready: false }
+        );
         if old.job || new.job {
             // A changed job is neither interrupted nor run. Its next run uses the new plan.
             return old.job != new.job;
@@ -143,14 +156,19 @@ impl Engine {
             || unready && old.ready.probe != new.ready.probe
     }
 
-    /// Returns whether `child_index` is a parked supervisor and the new plan changes what runs below it.
+    /// Returns whether `child_index` is a parked supervisor and the new plan changes what runs
+    /// below it.
     pub(crate) fn is_unparked_by(&self, child_index: ChildIndex, planned: &ChildSpec) -> bool {
         fn differs(old: &ChildSpec, new: &ChildSpec) -> bool {
             match (old.supervisor(), new.supervisor()) {
                 (None, None) => old.key != new.key,
                 (Some(old), Some(new)) => {
                     old.items.len() != new.items.len()
-                        || old.items.iter().zip(&new.items).any(|(a, b)| a.id != b.id || differs(a, b))
+                        || old
+                            .items
+                            .iter()
+                            .zip(&new.items)
+                            .any(|(a, b)| a.id != b.id || differs(a, b))
                 }
                 _ => true,
             }
@@ -166,10 +184,17 @@ impl Engine {
             && self.needs_new_start(child_index, planned)
     }
 
-    /// Returns whether a planned child that its supervisor has dropped stays away. A changed one-shot runs
-    /// again, and so does a changed child that had failed.
-    pub(crate) fn stays_dropped(&self, node_index: NodeIndex, old: &ChildSpec, new: &ChildSpec) -> bool {
-        let row = || self.paths.below(self.nodes[node_index].path, &new.id).and_then(|place| self.row(place));
+    /// Returns whether a planned child that its supervisor has dropped stays away. A changed
+    /// one-shot runs again, and so does a changed child that had failed.
+    pub(crate) fn stays_dropped(
+        &self,
+        node_index: NodeIndex,
+        old: &ChildSpec,
+        new: &ChildSpec,
+    ) -> bool {
+        let row = || {
+            self.paths.below(self.nodes[node_index].path, &new.id).and_then(|place| self.row(place))
+        };
         let has_failed = || row().is_some_and(|row| row.state == State::Parked);
         match (old.worker(), new.worker()) {
             (None, None) => true,
@@ -178,7 +203,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether a changed key restarts the child now, rather than taking effect at its next start.
+    /// Returns whether a changed key restarts the child now, rather than taking effect at its next
+    /// start.
     pub(crate) fn restarts_on_key_change(&self, child_index: ChildIndex, restart: Restart) -> bool {
         let child = &self.child[child_index];
         let runs = match child.state {
@@ -196,8 +222,8 @@ impl Engine {
         (has_failed || runs && restart != Restart::Temporary) && !self.is_held(child_index)
     }
 
-    /// Returns the siblings that are in the restart groups of the changed children under the new plan, each
-    /// with the child that causes its restart.
+    /// Returns the siblings that are in the restart groups of the changed children under the new
+    /// plan, each with the child that causes its restart.
     fn restarted_siblings(
         &self,
         new: &SupervisorSpec,
@@ -208,31 +234,39 @@ impl Engine {
         let mut seen: HashSet<ChildIndex> = changed.iter().copied().collect();
         let mut along = Vec::new();
         let only_followers = new.strategy == Strategy::OneForOne;
-        if changed.is_empty() || only_followers && new.items.iter().all(|item| item.restart_with().is_empty())
+        if changed.is_empty()
+            || only_followers && new.items.iter().all(|item| item.restart_with().is_empty())
         {
             return along;
         }
 
-        let takes_part =
-            |other: ChildIndex| !self.sits_out(other) && (!only_followers || self.is_in_effect(other));
+        let takes_part = |other: ChildIndex| {
+            !self.sits_out(other) && (!only_followers || self.is_in_effect(other))
+        };
         let id_of = |child_index: ChildIndex| &*self.child[child_index].item.id;
-        let item_of =
-            |other: ChildIndex| planned.get(id_of(other)).map_or(&*self.child[other].item, |(_, item)| item);
+        let item_of = |other: ChildIndex| {
+            planned.get(id_of(other)).map_or(&*self.child[other].item, |(_, item)| item)
+        };
 
         let places: HashMap<&str, usize> =
             stay.iter().enumerate().map(|(at, &(_, other))| (id_of(other), at)).collect();
         let edges = |ids: fn(&ChildSpec) -> &[Box<str>]| -> Vec<Vec<usize>> {
-            let named =
-                |other: ChildIndex| ids(item_of(other)).iter().filter_map(|id| places.get(&**id).copied());
+            let named = |other: ChildIndex| {
+                ids(item_of(other)).iter().filter_map(|id| places.get(&**id).copied())
+            };
             stay.iter().map(|&(_, other)| named(other).collect()).collect()
         };
         let after = edges(|item| &item.after);
-        let group = groups_with_followers(new.strategy, new.order, &after, || edges(ChildSpec::restart_with));
+        let group = groups_with_followers(new.strategy, new.order, &after, || {
+            edges(ChildSpec::restart_with)
+        });
 
         let mut known = vec![false; stay.len()];
         for &child_index in changed {
             // If a child is already in a restart group, its own group adds no further members.
-            let Some(&at) = places.get(id_of(child_index)).filter(|&&at| !known[at]) else { continue };
+            let Some(&at) = places.get(id_of(child_index)).filter(|&&at| !known[at]) else {
+                continue;
+            };
             for at in group(at) {
                 known[at] = true;
                 let other = stay[at].1;
@@ -246,9 +280,9 @@ impl Engine {
 }
 
 impl Engine {
-    /// Previews what [`crate::Verb::Apply`] would do to each path, using the same comparison as the apply
-    /// itself. Paths that stay or start come first, in the order of the new plan, followed by the removed
-    /// ones.
+    /// Previews what [`crate::Verb::Apply`] would do to each path, using the same comparison as the
+    /// apply itself. Paths that stay or start come first, in the order of the new plan,
+    /// followed by the removed ones.
     pub fn foresee(&self, path: &str, apply: &Apply) -> Result<Vec<Prospect>, ErrorKind> {
         let root = self.validate_apply(path, apply)?;
         let item = forest::root_spec(apply.tree.clone());
@@ -265,8 +299,11 @@ impl Engine {
         let root = forest::root_spec(tree);
         let path = root.id.to_string();
         let what = Outlook::Starts;
-        let mut prospects = vec![Prospect { path, what, generation: Gen(0), key: None, in_turn: false }];
-        for item in root.supervisor().filter(|sup| !sup.is_pool()).into_iter().flat_map(|sup| &sup.items) {
+        let mut prospects =
+            vec![Prospect { path, what, generation: Gen(0), key: None, in_turn: false }];
+        for item in
+            root.supervisor().filter(|sup| !sup.is_pool()).into_iter().flat_map(|sup| &sup.items)
+        {
             self.preview_new_child(&root.id, item, &mut prospects);
         }
         prospects
@@ -318,7 +355,9 @@ impl Engine {
                     );
                 }
             }
-            Some(node_index) => self.preview_restarted_children(node_index, child.path, new, what, prospects),
+            Some(node_index) => {
+                self.preview_restarted_children(node_index, child.path, new, what, prospects)
+            }
             None if matches!(what, Outlook::Restarts(_) | Outlook::Starts) => {
                 self.preview_new_children(child.path, new, prospects)
             }
@@ -339,7 +378,8 @@ impl Engine {
         let changed: HashSet<ChildIndex> = changed.into_iter().collect();
         let along: HashMap<ChildIndex, ChildIndex> = along.into_iter().collect();
         let above = self.nodes[node_index].path;
-        let planned: HashMap<&str, &ChildSpec> = new.items.iter().map(|item| (&*item.id, &**item)).collect();
+        let planned: HashMap<&str, &ChildSpec> =
+            new.items.iter().map(|item| (&*item.id, &**item)).collect();
         let released: HashSet<ChildIndex> = new
             .items
             .iter()
@@ -353,8 +393,8 @@ impl Engine {
             let own = &*self.child[child_index].item;
             let item = planned.get(&*own.id).copied().unwrap_or(own);
             // A temporary child that is stopped with its group comes back only if it has changed.
-            let is_dropped =
-                item.restart == Restart::Temporary && (item.worker().is_none() || item.key == own.key);
+            let is_dropped = item.restart == Restart::Temporary
+                && (item.worker().is_none() || item.key == own.key);
             let runs = !matches!(self.child[child_index].state, ChildStatus::Down);
             let with = along.get(&child_index).map(|&with| self.paths.spell(self.child[with].path));
             match with {
@@ -379,12 +419,19 @@ impl Engine {
                 Some(child_index) => {
                     listed.insert(child_index);
                     let at = prospects.len();
-                    self.preview_child(child_index, item, &outlook_of(child_index), keys, prospects);
+                    self.preview_child(
+                        child_index,
+                        item,
+                        &outlook_of(child_index),
+                        keys,
+                        prospects,
+                    );
                     prospects[at].in_turn = rolled.contains(&child_index);
                 }
                 None => {
-                    let stays_away =
-                        |old: &Arc<ChildSpec>| old.id == item.id && self.stays_dropped(node_index, old, item);
+                    let stays_away = |old: &Arc<ChildSpec>| {
+                        old.id == item.id && self.stays_dropped(node_index, old, item)
+                    };
                     if was.is_pool() || !was.items.iter().any(stays_away) {
                         self.preview_new_child(&self.paths.spell(above), item, prospects);
                     }
@@ -392,7 +439,8 @@ impl Engine {
             }
         }
 
-        // The instances of a template take turns too, unless no other instance could serve meanwhile.
+        // The instances of a template take turns too, unless no other instance could serve
+        // meanwhile.
         let serves = |child_index: &ChildIndex| {
             let child = &self.child[*child_index];
             child.worker().is_some() && child.state == ChildStatus::Up { ready: true }
@@ -400,7 +448,9 @@ impl Engine {
         let stays_pool = was.is_pool() && new.is_pool() && removed.is_empty();
         let takes_turns = stays_pool && self.children(node_index).filter(serves).count() > 1;
 
-        for child_index in self.children(node_index).filter(|child_index| !listed.contains(child_index)) {
+        for child_index in
+            self.children(node_index).filter(|child_index| !listed.contains(child_index))
+        {
             let at = prospects.len();
             self.preview_child(
                 child_index,
@@ -409,12 +459,18 @@ impl Engine {
                 keys,
                 prospects,
             );
-            prospects[at].in_turn = takes_turns && changed.contains(&child_index) && serves(&child_index);
+            prospects[at].in_turn =
+                takes_turns && changed.contains(&child_index) && serves(&child_index);
         }
     }
 
     /// Previews a worker that becomes a supervisor, or the reverse.
-    fn preview_kind_change(&self, child_index: ChildIndex, new: &ChildSpec, prospects: &mut Vec<Prospect>) {
+    fn preview_kind_change(
+        &self,
+        child_index: ChildIndex,
+        new: &ChildSpec,
+        prospects: &mut Vec<Prospect>,
+    ) {
         let first = prospects.len();
         self.preview_child(
             child_index,
@@ -436,7 +492,8 @@ impl Engine {
         }
     }
 
-    /// Previews the children of a supervisor that restarts. The planned children come back, and no others.
+    /// Previews the children of a supervisor that restarts. The planned children come back, and no
+    /// others.
     pub(crate) fn preview_restarted_children(
         &self,
         node_index: NodeIndex,
@@ -481,7 +538,12 @@ impl Engine {
         }
     }
 
-    fn preview_new_children(&self, above: PathId, new: &SupervisorSpec, prospects: &mut Vec<Prospect>) {
+    fn preview_new_children(
+        &self,
+        above: PathId,
+        new: &SupervisorSpec,
+        prospects: &mut Vec<Prospect>,
+    ) {
         for item in new.items.iter().filter(|_| !new.is_pool()) {
             self.preview_new_child(&self.paths.spell(above), item, prospects);
         }
@@ -495,10 +557,13 @@ impl Engine {
         {
             nearest = above;
         }
-        let kept_down =
-            self.paths.find(nearest).is_some_and(|p| self.paths.is_held(p) || self.paths.is_kept_down(p));
+        let kept_down = self
+            .paths
+            .find(nearest)
+            .is_some_and(|p| self.paths.is_held(p) || self.paths.is_kept_down(p));
         let is_known = self.paths.find(&path).is_some();
-        let kept_down = kept_down || !is_known && (item.is_manual() || self.saved_stops.contains(&path));
+        let kept_down =
+            kept_down || !is_known && (item.is_manual() || self.saved_stops.contains(&path));
         let what = if kept_down { Outlook::Stays } else { Outlook::Starts };
         prospects.push(Prospect {
             path: path.clone(),
@@ -507,7 +572,8 @@ impl Engine {
             key: None,
             in_turn: false,
         });
-        if let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool() && what == Outlook::Starts) {
+        if let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool() && what == Outlook::Starts)
+        {
             sup.items.iter().for_each(|item| self.preview_new_child(&path, item, prospects));
         }
     }

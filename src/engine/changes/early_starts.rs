@@ -1,12 +1,13 @@
 //! Keeps a slow stop in an apply from holding back the starts that it does not concern.
 //!
-//! Once the removed children are down, the supervisor and its children that are down get the new plan ahead of
-//! the swap. The running children keep their specification until the swap, and so nested supervisors and rolling
-//! restarts leave alone what a stopping child may still be using. Only if an early start has to
-//! [wait for a group](super::order) do the nested supervisors that are ordered by `after` get their parts too.
+//! Once the removed children are down, the supervisor and its children that are down get the new
+//! plan ahead of the swap. The running children keep their specification until the swap, and so
+//! nested supervisors and rolling restarts leave alone what a stopping child may still be using.
+//! Only if an early start has to [wait for a group](super::order) do the nested supervisors that
+//! are ordered by `after` get their parts too.
 //!
-//! A one-shot waits for the swap, because a migration must not run under the old code. So does every child that
-//! starts after it, or after a child that has yet to stop. A one-shot that has
+//! A one-shot waits for the swap, because a migration must not run under the old code. So does
+//! every child that starts after it, or after a child that has yet to stop. A one-shot that has
 //! [already run](Trial::AlreadyRun) holds nothing back. If an early start fails, it gets a
 //! [second try](super::second_tries).
 
@@ -22,7 +23,8 @@ use crate::{Engine, PathId};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-/// How long a start waits for unrelated stops. Ordinary stops are quicker, so they free their ports first.
+/// How long a start waits for unrelated stops. Ordinary stops are quicker, so they free their ports
+/// first.
 const DELAY: Duration = Duration::from_secs(1);
 
 /// Returns whether a supervisor starts any child before all stops of its part have finished.
@@ -38,7 +40,12 @@ pub(super) fn has_early_starts(sup: &SupervisorSpec) -> bool {
 impl Engine {
     /// Returns whether `new` is or contains a one-shot that `old` does not have in this form, and
     /// that has yet to run.
-    pub(super) fn has_new_oneshot(&self, path: PathId, old: Option<&ChildSpec>, new: &ChildSpec) -> bool {
+    pub(super) fn has_new_oneshot(
+        &self,
+        path: PathId,
+        old: Option<&ChildSpec>,
+        new: &ChildSpec,
+    ) -> bool {
         let Some(sup) = new.supervisor() else {
             return new.worker().is_some_and(|it| it.oneshot && !it.job)
                 && old.is_none_or(|old| old.key != new.key)
@@ -90,7 +97,8 @@ impl Engine {
         }
 
         let held_back = self.held_back(node_index, &to_start, &planned);
-        let (late, early): (Vec<_>, Vec<_>) = to_start.into_iter().partition(|it| held_back.contains(it));
+        let (late, early): (Vec<_>, Vec<_>) =
+            to_start.into_iter().partition(|it| held_back.contains(it));
         early.iter().for_each(|&child_index| self.queue_trial(child_index));
         self.mark_children_dirty(node_index);
         let may_wait = |&it: &ChildIndex| {
@@ -118,8 +126,14 @@ impl Engine {
         true
     }
 
-    /// Sends their parts to the running supervisors that are ordered against a sibling and are not `held_back`.
-    fn post_early_parts(&mut self, node_index: NodeIndex, part: &ApplyPart, held_back: &HashSet<ChildIndex>) {
+    /// Sends their parts to the running supervisors that are ordered against a sibling and are not
+    /// `held_back`.
+    fn post_early_parts(
+        &mut self,
+        node_index: NodeIndex,
+        part: &ApplyPart,
+        held_back: &HashSet<ChildIndex>,
+    ) {
         for item in &part.sup.items {
             let Some(child_index) = self.child_by_id(node_index, &item.id) else { continue };
             let child = &self.child[child_index];
@@ -148,10 +162,13 @@ impl Engine {
             let child = &self.child[child_index];
             let Some(new) = planned.get(&*child.item.id) else { return true };
             // Old and new dependencies together could form a cycle.
-            let is_kept = |id: &str| new.predecessors().any(|it| it == id) || !planned.contains_key(id);
+            let is_kept =
+                |id: &str| new.predecessors().any(|it| it == id) || !planned.contains_key(id);
             let keeps_order = child.item.predecessors().all(is_kept);
             // Once such a child is dropped, only the old plan shows that it has to run again.
-            keeps_order && !(child.is_temporary() && self.has_new_oneshot(child.path, Some(&child.item), new))
+            keeps_order
+                && !(child.is_temporary()
+                    && self.has_new_oneshot(child.path, Some(&child.item), new))
         };
 
         part.sup.has_rules_of(&node.sup)
@@ -181,28 +198,34 @@ impl Engine {
         } else {
             self.children(node_index).skip_while(|it| !runs_oneshot(it)).collect()
         };
-        open.extend(to_start.iter().filter(|&&child_index| self.child[child_index].state.is_live()));
+        open.extend(
+            to_start.iter().filter(|&&child_index| self.child[child_index].state.is_live()),
+        );
         open.extend(node.ops.iter().flat_map(|op| op.stop.iter().chain(op.start.iter())));
 
         let mut found = HashSet::new();
         while let Some(child_index) = open.pop() {
             if found.insert(child_index) {
                 let id = &*self.child[child_index].item.id;
-                let later = self.child[child_index].edges.iter().flat_map(|edges| edges.stop_earlier());
-                open.extend(later.filter(|&it| self.child[it].item.predecessors().any(|other| other == id)));
+                let later =
+                    self.child[child_index].edges.iter().flat_map(|edges| edges.stop_earlier());
+                open.extend(
+                    later.filter(|&it| self.child[it].item.predecessors().any(|other| other == id)),
+                );
             }
         }
         found
     }
 
-    /// Returns the `early` starts that are unfinished, and takes them out of their operations. The starts after the
-    /// swap wait for them in listed order.
+    /// Returns the `early` starts that are unfinished, and takes them out of their operations. The
+    /// starts after the swap wait for them in listed order.
     pub(super) fn reclaim_early_starts(
         &mut self,
         node_index: NodeIndex,
         mut early: Vec<ChildIndex>,
     ) -> Vec<ChildIndex> {
-        let stopping: HashSet<_> = self.nodes[node_index].ops.iter().flat_map(|op| op.stop.iter()).collect();
+        let stopping: HashSet<_> =
+            self.nodes[node_index].ops.iter().flat_map(|op| op.stop.iter()).collect();
         early.retain(|&it| {
             self.is_child_of(it, node_index) && self.is_on_its_way_up(it) && !stopping.contains(&it)
         });

@@ -1,14 +1,14 @@
 //! Rolling restarts: applies a new plan to a running pool, one instance at a time.
 //!
-//! Siblings with the same `pool` number do the same work. If the strategy restarts each of them alone, an
-//! apply restarts one instance and waits for it to be ready before it restarts the next. Meanwhile the others
-//! keep running their old configuration.
+//! Siblings with the same `pool` number do the same work. If the strategy restarts each of them
+//! alone, an apply restarts one instance and waits for it to be ready before it restarts the next.
+//! Meanwhile the others keep running their old configuration.
 //!
 //! If the rolling restart stalls, the apply request is answered anyway, because the stall may last
 //! indefinitely.
 //!
-//! The embedder can guard an instance that may be busy. The rolling restart then waits for its permission to
-//! stop it.
+//! The embedder can guard an instance that may be busy. The rolling restart then waits for its
+//! permission to stop it.
 
 use super::apply::ApplyToken;
 use crate::changes::trial::MIN_UPTIME;
@@ -24,7 +24,8 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an instance that hangs in its start or stop delays the routine restarts of the rest of its pool.
+/// How long an instance that hangs in its start or stop delays the routine restarts of the rest of
+/// its pool.
 const LONGEST_TURN: Duration = Duration::from_secs(300);
 
 /// A rolling restart in progress.
@@ -44,14 +45,16 @@ pub(crate) struct RollingRestart {
 }
 
 impl RollingRestart {
-    /// Returns the children that have to be ready before the next instance restarts, or else that instance.
+    /// Returns the children that have to be ready before the next instance restarts, or else that
+    /// instance.
     pub fn awaited_or_next(&self) -> Vec<ChildIndex> {
         let next = self.remaining.front().map(|&(child_index, _)| child_index);
         if self.awaited.is_empty() { Vec::from_iter(next) } else { self.awaited.clone() }
     }
 }
 
-/// Returns the ids of the children in `plan` that follow one of `dependencies`, directly or indirectly.
+/// Returns the ids of the children in `plan` that follow one of `dependencies`, directly or
+/// indirectly.
 fn followers_in<'a>(
     plan: &'a SupervisorSpec,
     dependencies: impl Iterator<Item = &'a str>,
@@ -89,7 +92,8 @@ impl Engine {
             .generations
             .get(&generation)
             .and_then(|&child_index| self.node_of(child_index).roll.as_ref());
-        roll.is_some_and(|roll| roll.guarded == Some(generation)) && self.roll_guards.contains(&generation)
+        roll.is_some_and(|roll| roll.guarded == Some(generation))
+            && self.roll_guards.contains(&generation)
     }
 
     /// Permits a rolling restart to stop this generation.
@@ -112,13 +116,14 @@ impl Engine {
         }
     }
 
-    /// Returns whether a routine restart of this generation has to wait so that its pool keeps serving:
-    /// another instance is being restarted, or has not come back from its restart.
+    /// Returns whether a routine restart of this generation has to wait so that its pool keeps
+    /// serving: another instance is being restarted, or has not come back from its restart.
     #[doc(hidden)]
     pub fn waits_for_pool(&self, now: Time, generation: Gen) -> bool {
         let Some(&child_index) = self.generations.get(&generation) else { return false };
         let node = self.node_of(child_index);
-        let is_peer = |&other: &ChildIndex| other != child_index && self.are_in_one_pool(child_index, other);
+        let is_peer =
+            |&other: &ChildIndex| other != child_index && self.are_in_one_pool(child_index, other);
 
         let is_restarting = |other: ChildIndex| {
             let peer = &self.child[other];
@@ -143,8 +148,8 @@ impl Engine {
             || node.mail.iter().any(is_queued_restart)
     }
 
-    /// Returns whether a child was added at run time and has never been restarted. Such children can come and
-    /// go all the time.
+    /// Returns whether a child was added at run time and has never been restarted. Such children
+    /// can come and go all the time.
     fn is_new_instance(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         self.paths[child.path].dynamic && child.history.restarts == 0
@@ -159,7 +164,9 @@ impl Engine {
 
     /// Returns whether two siblings do the same work.
     pub(crate) fn are_in_one_pool(&self, one: ChildIndex, other: ChildIndex) -> bool {
-        let pool = |child_index: ChildIndex| self.child[child_index].worker().map_or(0, |worker| worker.pool);
+        let pool = |child_index: ChildIndex| {
+            self.child[child_index].worker().map_or(0, |worker| worker.pool)
+        };
         self.node_of(one).sup.is_pool() || pool(one) != 0 && pool(one) == pool(other)
     }
 
@@ -182,7 +189,8 @@ impl Engine {
             pools.insert(&item.id, pool);
         }
 
-        // The followers of an instance stop first, and would have to do so again for each further instance.
+        // The followers of an instance stop first, and would have to do so again for each further
+        // instance.
         let followed: HashSet<&str> =
             new.items.iter().flat_map(|item| item.restart_with()).map(|id| &**id).collect();
         let is_one_of_many = |child_index: ChildIndex| {
@@ -190,12 +198,15 @@ impl Engine {
             let pool = pools.get(id).copied().unwrap_or(0);
             pool != 0 && !followed.contains(id) && sizes.get(&pool).is_some_and(|&size| size > 1)
         };
-        let serves =
-            |child_index: ChildIndex| self.child[child_index].state == ChildStatus::Up { ready: true };
+        let serves = |child_index: ChildIndex| {
+            self.child[child_index].state == ChildStatus::Up { ready: true }
+        };
 
         // A follower cannot keep serving while its dependency restarts.
-        let stopped = followers_in(new, changed.iter().map(|&child_index| &*self.child[child_index].item.id));
-        let can_stay = |child_index: ChildIndex| !stopped.contains(&*self.child[child_index].item.id);
+        let stopped =
+            followers_in(new, changed.iter().map(|&child_index| &*self.child[child_index].item.id));
+        let can_stay =
+            |child_index: ChildIndex| !stopped.contains(&*self.child[child_index].item.id);
 
         changed
             .iter()
@@ -206,8 +217,8 @@ impl Engine {
             .collect()
     }
 
-    /// Begins the rolling restart of `instances` after the plans were swapped. `again` are the children that
-    /// the swap starts.
+    /// Begins the rolling restart of `instances` after the plans were swapped. `again` are the
+    /// children that the swap starts.
     pub(crate) fn begin_rolling_restart(
         &mut self,
         node_index: NodeIndex,
@@ -219,13 +230,17 @@ impl Engine {
             return;
         }
 
-        let pool = |child_index: ChildIndex| self.child[child_index].worker().map_or(0, |worker| worker.pool);
+        let pool = |child_index: ChildIndex| {
+            self.child[child_index].worker().map_or(0, |worker| worker.pool)
+        };
         let pools: HashMap<u32, ChildIndex> =
             instances.iter().map(|&child_index| (pool(child_index), child_index)).collect();
-        // An instance that serves is stopped only when its replacement could start: not while a migration
-        // runs, for example.
-        let needed: HashSet<PathId> =
-            pools.values().flat_map(|&child_index| self.relies_on(self.child[child_index].path)).collect();
+        // An instance that serves is stopped only when its replacement could start: not while a
+        // migration runs, for example.
+        let needed: HashSet<PathId> = pools
+            .values()
+            .flat_map(|&child_index| self.relies_on(self.child[child_index].path))
+            .collect();
         let is_earlier_oneshot = |child_index: ChildIndex| {
             !self.nodes[node_index].by_dependencies()
                 && self.child[child_index].worker().is_some_and(|worker| worker.oneshot)
@@ -237,14 +252,15 @@ impl Engine {
                 || is_earlier_oneshot(child_index)
         };
 
-        // A roll that continues an earlier one, after a daemon restart or a repeated apply, waits where that
-        // one waited.
+        // A roll that continues an earlier one, after a daemon restart or a repeated apply, waits
+        // where that one waited.
         let unfinished: Vec<ChildIndex> = self
             .children(node_index)
             .filter(|&child_index| self.is_unfinished(self.child[child_index].path))
             .collect();
         let awaited = again.iter().chain(&unfinished).copied().filter(comes_first);
-        let awaited = awaited.filter(|&child_index| !self.is_left_to_next_round(child_index)).collect();
+        let awaited =
+            awaited.filter(|&child_index| !self.is_left_to_next_round(child_index)).collect();
 
         let is_replaced = |child_index: &ChildIndex| {
             pools.contains_key(&pool(*child_index))
@@ -278,8 +294,10 @@ impl Engine {
             )
         };
         let node = self.child[child_index].node;
-        let mut needed =
-            self.relies_on(self.child[child_index].path).into_iter().filter_map(|id| self.paths[id].child);
+        let mut needed = self
+            .relies_on(self.child[child_index].path)
+            .into_iter()
+            .filter_map(|id| self.paths[id].child);
         is_down(child_index)
             || self.child[child_index].is_held_back() && self.stays_down_without(child_index, None)
             || self.child[child_index].state == ChildStatus::Waiting
@@ -295,7 +313,8 @@ impl Engine {
             || !self.can_run_beside(node_index, op, instances.chain(roll.awaited.iter().copied()))
     }
 
-    /// Restarts the next instance if the previous one is ready. Returns whether a restart was begun.
+    /// Restarts the next instance if the previous one is ready. Returns whether a restart was
+    /// begun.
     pub(crate) fn advance_rolling_restart(&mut self, node_index: NodeIndex) -> bool {
         let Some(mut roll) = self.nodes[node_index].roll.take() else { return false };
         if self.nodes[node_index].is_ending() {
@@ -320,10 +339,12 @@ impl Engine {
         };
 
         let has_failed = |child_index: &ChildIndex| {
-            self.is_child_of(*child_index, node_index) && self.has_failed_trial(self.child[*child_index].path)
+            self.is_child_of(*child_index, node_index)
+                && self.has_failed_trial(self.child[*child_index].path)
         };
-        let failed =
-            roll.canary.filter(|child_index| has_failed(child_index) && !roll.awaited.contains(child_index));
+        let failed = roll
+            .canary
+            .filter(|child_index| has_failed(child_index) && !roll.awaited.contains(child_index));
         roll.awaited.extend(failed);
         roll.awaited.retain(is_awaited);
 

@@ -1,5 +1,5 @@
-//! Gives a service one more try if it fails after an apply has started it beside unfinished stops. An old process
-//! anywhere in the tree may have held its port.
+//! Gives a service one more try if it fails after an apply has started it beside unfinished stops.
+//! An old process anywhere in the tree may have held its port.
 //!
 //! Nothing is saved. A new engine finds a pending retry, and carries it out at once.
 
@@ -50,7 +50,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether the failure of this child is not final, because its start has overlapped a stop.
+    /// Returns whether the failure of this child is not final, because its start has overlapped a
+    /// stop.
     pub(super) fn has_second_try(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         let is_eligible = self.is_on_trial(child_index)
@@ -74,7 +75,10 @@ impl Engine {
         self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
 
         if let Some(at) = self.tree_index(self.child[child_index].node) {
-            self.trees[at].second_tries.failed.push((child_index, self.child[child_index].generation));
+            self.trees[at]
+                .second_tries
+                .failed
+                .push((child_index, self.child[child_index].generation));
         }
         self.note_second_try(child_index);
     }
@@ -85,17 +89,22 @@ impl Engine {
         self.trees.iter().any(|tree| tree.second_tries.failed.contains(&failure))
     }
 
-    /// Starts the second tries in the trees whose stops have finished. Returns whether there are any.
+    /// Starts the second tries in the trees whose stops have finished. Returns whether there are
+    /// any.
     pub(crate) fn begin_second_tries(&mut self) -> bool {
         for at in 0..self.trees.len() {
             let tries = &mut self.trees[at].second_tries;
-            while tries.supervisors.pop_if(|it| self.nodes[*it].pending_swap().is_none()).is_some() {}
+            while tries.supervisors.pop_if(|it| self.nodes[*it].pending_swap().is_none()).is_some()
+            {
+            }
             if !tries.supervisors.is_empty() {
                 continue;
             }
 
             for (child_index, generation) in std::mem::take(&mut tries.failed) {
-                if self.is_current(child_index, generation) && self.child[child_index].state.is_pending() {
+                if self.is_current(child_index, generation)
+                    && self.child[child_index].state.is_pending()
+                {
                     self.begin_second_try(at, child_index);
                 }
             }
@@ -114,7 +123,8 @@ impl Engine {
             return self.restart_group(node_index, child_index, false);
         }
 
-        // The service may have failed for lack of an earlier sibling, so it takes its turn in the list.
+        // The service may have failed for lack of an earlier sibling, so it takes its turn in the
+        // list.
         let upwards = self.children(node_index).rev().skip_while(|&it| it != child_index);
         let start = upwards
             .filter(|&it| self.is_on_its_way_up(it) && self.child[it].history.trial != Trial::None)

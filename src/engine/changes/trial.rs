@@ -1,17 +1,19 @@
-//! Children that an apply starts are on trial: their failure parks them and never ends their supervisor.
-//! So are the children that an operator starts or restarts. Without
-//! [`crate::spec::Supervisor::contains_failures`], their trial ends as soon as they are ready, because OTP's
-//! `restart_child` excuses only a failed start.
+//! Children that an apply starts are on trial: their failure parks them and never ends their
+//! supervisor. So are the children that an operator starts or restarts. Without
+//! [`crate::spec::Supervisor::contains_failures`], their trial ends as soon as they are ready,
+//! because OTP's `restart_child` excuses only a failed start.
 //!
-//! OTP has no equivalent of the rest. A restart cannot repair a bad release or a typo in a service's own configuration,
-//! and escalating the failure would stop the services that the change did not touch.
+//! OTP has no equivalent of the rest. A restart cannot repair a bad release or a typo in a
+//! service's own configuration, and escalating the failure would stop the services that the change
+//! did not touch.
 //!
 //! ```text
 //!  apply ─► Next ─► Starting ─► Probation ─► None
 //!             start   ready for 1 s   ready for 10 s
 //! ```
 //!
-//! After an apply, a child also stays in `Starting` until it has been ready for its own minimum uptime.
+//! After an apply, a child also stays in `Starting` until it has been ready for its own minimum
+//! uptime.
 
 use crate::Engine;
 use crate::interface::event::PathId;
@@ -20,8 +22,8 @@ use crate::records::child::{Child, ChildIndex, ChildStatus};
 use crate::records::paths::PathHistory;
 use std::time::Duration;
 
-/// A service has failed to start if it exits within this time of becoming ready. Many report readiness before
-/// they have loaded the application, and many have no readiness condition at all.
+/// A service has failed to start if it exits within this time of becoming ready. Many report
+/// readiness before they have loaded the application, and many have no readiness condition at all.
 pub const MIN_UPTIME: Duration = Duration::from_secs(1);
 /// The trial is over when one process has been ready for this long.
 pub(crate) const PROBATION: Duration = Duration::from_secs(10);
@@ -36,11 +38,11 @@ pub enum Trial {
     Next,
     /// The child has not come up yet. A failure parks it at once and is not counted.
     Starting,
-    /// The child came up recently. It is restarted as usual, but is parked when its supervisor would
-    /// otherwise give up.
+    /// The child came up recently. It is restarted as usual, but is parked when its supervisor
+    /// would otherwise give up.
     Probation,
-    /// A one-shot that the embedder has already run for this apply. Its next start succeeds without a
-    /// process.
+    /// A one-shot that the embedder has already run for this apply. Its next start succeeds without
+    /// a process.
     AlreadyRun,
 }
 
@@ -77,12 +79,13 @@ impl Engine {
     #[doc(hidden)]
     pub fn has_failed_trial(&self, id: PathId) -> bool {
         self.paths[id].child.is_some_and(|child_index| {
-            self.is_parked_on_trial(child_index) && !self.child[child_index].history.trial_by_operator
+            self.is_parked_on_trial(child_index)
+                && !self.child[child_index].history.trial_by_operator
         })
     }
 
-    /// Returns whether an apply has started a path, and none of its processes has since been ready for long
-    /// enough to end the trial.
+    /// Returns whether an apply has started a path, and none of its processes has since been ready
+    /// for long enough to end the trial.
     #[doc(hidden)]
     pub fn is_on_apply_trial(&self, id: PathId) -> bool {
         self.paths[id].child.is_some_and(|child_index| {
@@ -94,11 +97,13 @@ impl Engine {
         self.child[child_index].state == ChildStatus::Parked && self.is_on_trial(child_index)
     }
 
-    /// Returns whether an apply has started a path, or is about to, and the path has not come up yet or has
-    /// failed its trial.
+    /// Returns whether an apply has started a path, or is about to, and the path has not come up
+    /// yet or has failed its trial.
     #[doc(hidden)]
     pub fn is_unfinished(&self, id: PathId) -> bool {
-        let Some(child_index) = self.paths[id].child.filter(|&child_index| !self.is_held(child_index)) else {
+        let Some(child_index) =
+            self.paths[id].child.filter(|&child_index| !self.is_held(child_index))
+        else {
             return false;
         };
         let trial = self.child[child_index].trial_at(self.now);
@@ -106,7 +111,9 @@ impl Engine {
             _ if self.child[child_index].history.trial_by_operator => false,
             ChildStatus::Waiting => matches!(trial, Trial::Next | Trial::Starting),
             ChildStatus::Starting | ChildStatus::Up { .. } => trial == Trial::Starting,
-            ChildStatus::Pending { .. } if self.child[child_index].awaited_dependency().is_some() => {
+            ChildStatus::Pending { .. }
+                if self.child[child_index].awaited_dependency().is_some() =>
+            {
                 trial == Trial::Starting
             }
             ChildStatus::Parked => self.is_on_trial(child_index),
@@ -157,8 +164,8 @@ impl Engine {
         }
     }
 
-    /// Puts a child that an operator starts on trial, together with the members of `group` that restart with
-    /// it.
+    /// Puts a child that an operator starts on trial, together with the members of `group` that
+    /// restart with it.
     pub(crate) fn put_group_on_trial(&mut self, child_index: ChildIndex, group: &[ChildIndex]) {
         let is_contained = self.node_of(child_index).sup.contains_failures;
         self.put_on_operator_trial(self.child[child_index].path, is_contained);
@@ -185,10 +192,12 @@ impl Engine {
         }
 
         // A worker with a minimum uptime has its own rule for failed starts, as in supervisord.
-        let min_uptime = self.spec_at(id).and_then(|item| item.worker()?.limit.as_ref()?.min_uptime);
+        let min_uptime =
+            self.spec_at(id).and_then(|item| item.worker()?.limit.as_ref()?.min_uptime);
         let applies = is_contained || min_uptime.is_none();
         let now = self.now;
-        let trial = self.paths[id].child.map_or(self.trial(id), |child| self.child[child].trial_at(now));
+        let trial =
+            self.paths[id].child.map_or(self.trial(id), |child| self.child[child].trial_at(now));
         if applies && trial != Trial::AlreadyRun {
             // The unfinished trial of an apply stays that of the apply.
             self.change_history(id, |history| {
@@ -198,15 +207,17 @@ impl Engine {
         }
     }
 
-    /// Advances the trial of a child that is about to start. Returns whether the start is to be skipped.
+    /// Advances the trial of a child that is about to start. Returns whether the start is to be
+    /// skipped.
     pub(crate) fn begin_trial(&mut self, child_index: ChildIndex) -> bool {
         let is_exempt = self.is_exempt_from_trials(self.child[child_index].path);
         let child = &mut self.child[child_index];
-        let skip =
-            child.history.trial == Trial::AlreadyRun && child.worker().is_some_and(|worker| worker.oneshot);
+        let skip = child.history.trial == Trial::AlreadyRun
+            && child.worker().is_some_and(|worker| worker.oneshot);
         child.history.trial = match child.history.trial {
             _ if skip || child.is_supervisor() => Trial::None,
-            // The failure of a service on another host says nothing about the release that was applied here.
+            // The failure of a service on another host says nothing about the release that was
+            // applied here.
             Trial::Next if child.worker().is_some_and(|worker| worker.is_external()) => Trial::None,
             Trial::Next if is_exempt => Trial::None,
             Trial::Next | Trial::AlreadyRun => Trial::Starting,
@@ -215,9 +226,11 @@ impl Engine {
         skip
     }
 
-    /// Ends the trial of a manual start under OTP's semantics, for a child that has just become ready.
+    /// Ends the trial of a manual start under OTP's semantics, for a child that has just become
+    /// ready.
     pub(crate) fn end_trial_at_readiness(&mut self, child_index: ChildIndex) {
-        let is_manual = self.is_unproven(child_index) && self.child[child_index].history.trial_by_operator;
+        let is_manual =
+            self.is_unproven(child_index) && self.child[child_index].history.trial_by_operator;
         if is_manual && !self.node_of(child_index).sup.contains_failures {
             self.child[child_index].history.trial = Trial::None;
         }
@@ -245,15 +258,16 @@ impl Engine {
         self.child[child_index].history.trial == Trial::Starting
     }
 
-    /// Returns whether the failure of a child that would be restarted parks it at once, or leaves it to its
-    /// second try.
+    /// Returns whether the failure of a child that would be restarted parks it at once, or leaves
+    /// it to its second try.
     pub(crate) fn fails_trial(&self, child_index: ChildIndex) -> bool {
         (self.is_unproven(child_index) || self.has_second_try(child_index))
             && self.blamed_dependency(child_index).is_none()
             && !self.is_exit_excused(child_index)
     }
 
-    /// Parks a child that failed its trial. It is retried only if its own `limit` has a `retry_after`.
+    /// Parks a child that failed its trial. It is retried only if its own `limit` has a
+    /// `retry_after`.
     pub(crate) fn fail_trial(&mut self, child_index: ChildIndex) {
         if self.has_second_try(child_index) {
             return self.await_second_try(child_index);

@@ -1,8 +1,9 @@
 //! The one codec for what a node has found out about itself.
 //!
-//! The results are entries of [`super::register::Member::versions`], where earlier releases ignore those that they do not know.
-//! Nodes of different releases read each other's entries, so a released name or text never changes. Each change of
-//! an entry rewrites the membership record, so an entry contains nothing that changes all the time.
+//! The results are entries of [`super::register::Member::versions`], where earlier releases ignore
+//! those that they do not know. Nodes of different releases read each other's entries, so a
+//! released name or text never changes. Each change of an entry rewrites the membership record, so
+//! an entry contains nothing that changes all the time.
 
 use super::{Epoch, Name, Register};
 
@@ -68,7 +69,8 @@ pub enum Check<'a> {
     Disks { group: &'a str, report: &'a DiskReport },
     /// The `UUID=` in the line of fstab for a mount point. It is empty if the line has none.
     DeclaredUuid { point: &'a str, uuid: &'a str },
-    /// The UUID that was read from a device for an epoch. It is empty if the device could not be read.
+    /// The UUID that was read from a device for an epoch. It is empty if the device could not be
+    /// read.
     ProbedUuid { group: &'a str, point: &'a str, epoch: Epoch, uuid: &'a str },
     /// The host's mount of this disk of the group is stale.
     Stale { group: &'a str, point: &'a str },
@@ -77,8 +79,10 @@ pub enum Check<'a> {
 impl Check<'_> {
     /// Returns the entry for [`super::Config::versions`].
     pub fn entry(self) -> (Name, Name) {
-        let entry = |prefix: &str, rest: &str, text: &str| (format!("{prefix}{rest}").into(), text.into());
-        let in_hex = |ids: &[u64]| ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(" ");
+        let entry =
+            |prefix: &str, rest: &str, text: &str| (format!("{prefix}{rest}").into(), text.into());
+        let in_hex =
+            |ids: &[u64]| ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(" ");
 
         match self {
             Check::Marker => entry(MARKER, "", ""),
@@ -125,15 +129,18 @@ pub struct DiskReport {
 }
 
 impl DiskReport {
-    /// `mounted` has a line for each disk that the host has mounted, with its mount point in fstab. A tab and
-    /// another place follow if the disk is there instead. It must have been looked up after `epoch` was seen.
+    /// `mounted` has a line for each disk that the host has mounted, with its mount point in fstab.
+    /// A tab and another place follow if the disk is there instead. It must have been looked up
+    /// after `epoch` was seen.
     pub fn new(epoch: Epoch, mounted: Option<String>) -> DiskReport {
         DiskReport { epoch, mounted }
     }
 
-    /// Like [`DiskReport::new`], with the mount point in fstab and the actual place of each mounted disk.
+    /// Like [`DiskReport::new`], with the mount point in fstab and the actual place of each mounted
+    /// disk.
     pub fn of_mounts(epoch: Epoch, mounts: &[(String, String)]) -> DiskReport {
-        let lines: Vec<String> = mounts.iter().map(|(point, place)| format!("{point}\t{place}")).collect();
+        let lines: Vec<String> =
+            mounts.iter().map(|(point, place)| format!("{point}\t{place}")).collect();
         DiskReport::new(epoch, (!lines.is_empty()).then(|| lines.join("\n")))
     }
 }
@@ -156,11 +163,19 @@ impl<'r> Published<'r> {
     }
 
     fn find(self, prefix: &str, rest: &str) -> Option<&'r str> {
-        self.0.iter().find(|(name, _)| name.strip_prefix(prefix) == Some(rest)).map(|(_, text)| &**text)
+        self.0
+            .iter()
+            .find(|(name, _)| name.strip_prefix(prefix) == Some(rest))
+            .map(|(_, text)| &**text)
     }
 
     fn find_ids(self, name: &str) -> Option<Vec<u64>> {
-        Some(self.find(name, "")?.split(' ').filter_map(|id| u64::from_str_radix(id, 16).ok()).collect())
+        Some(
+            self.find(name, "")?
+                .split(' ')
+                .filter_map(|id| u64::from_str_radix(id, 16).ok())
+                .collect(),
+        )
     }
 
     fn find_with_epoch(self, prefix: &str, rest: &str) -> Option<(Epoch, &'r str)> {
@@ -239,7 +254,8 @@ impl<'r> Published<'r> {
         Some(self.find_with_epoch(DISK, group)?.0)
     }
 
-    /// Returns the mount point in fstab and the actual place of each mount in the node's [`DiskReport`].
+    /// Returns the mount point in fstab and the actual place of each mount in the node's
+    /// [`DiskReport`].
     pub fn mounts(self, group: &str) -> impl Iterator<Item = (&'r str, &'r str)> + use<'r> {
         let lines = self.find_with_epoch(DISK, group).map_or("", |(_, lines)| lines).lines();
         lines.map(|line| line.split_once('\t').unwrap_or((line, line)))

@@ -1,8 +1,10 @@
-//! Keeps track of `after_stop` hooks that have failed. `containment` decides what becomes of their groups.
+//! Keeps track of `after_stop` hooks that have failed. `containment` decides what becomes of their
+//! groups.
 //!
-//! The embedder knows the failures of its host until the hook succeeds or the host reboots. This node copies
-//! each failure to the cluster state, in the same transaction as any release of the group. An operator forgives
-//! it by deleting that record, and so does a node that has fenced this one.
+//! The embedder knows the failures of its host until the hook succeeds or the host reboots. This
+//! node copies each failure to the cluster state, in the same transaction as any release of the
+//! group. An operator forgives it by deleting that record, and so does a node that has fenced this
+//! one.
 //!
 //! Earlier releases know only the failure in the reason of a stopped group, so that is written too.
 
@@ -14,8 +16,8 @@ use super::watch::WatchState;
 use super::{Fencing, Key, Name, Register, Value, Write};
 use crate::interface::compat::{join_failed_cleanup, split_failed_cleanup};
 
-/// The released [`Key`] cannot gain a variant, so the record is a [`Key::Avoid`] for a name that no node can
-/// have. Earlier releases ignore it in placement, and their `forgive` deletes it.
+/// The released [`Key`] cannot gain a variant, so the record is a [`Key::Avoid`] for a name that no
+/// node can have. Earlier releases ignore it in placement, and their `forgive` deletes it.
 const RECORD_SUFFIX: &str = " cleanup";
 
 pub(super) fn record_key(group: &Name, node: &str) -> Key {
@@ -31,7 +33,8 @@ pub(super) fn node_of_record(key: &Key) -> Option<&str> {
 /// What one group may have left on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Cleanup {
-    /// Whether processes or hooks of the last run remain, as they do for a while after a lost lease.
+    /// Whether processes or hooks of the last run remain, as they do for a while after a lost
+    /// lease.
     pub is_pending: bool,
     failure: Option<Failure>,
     /// Whether the embedder has yet to learn that the failure no longer counts.
@@ -44,7 +47,8 @@ struct Failure {
     /// The record to store. Its time tells it from an earlier record whose deletion is in flight.
     record: Option<Avoid>,
     is_stored: bool,
-    /// Whether an earlier daemon has left it. That daemon has stored it if it has released the group.
+    /// Whether an earlier daemon has left it. That daemon has stored it if it has released the
+    /// group.
     is_inherited: bool,
     /// Whether the group has come up since the embedder last reported the failure.
     is_unconfirmed: bool,
@@ -63,14 +67,16 @@ impl Cleanup {
         self.failure.iter_mut().for_each(|failure| failure.is_unconfirmed = true);
     }
 
-    /// The embedder reports a failure before each stop, so a whole run without a report has cleaned up.
+    /// The embedder reports a failure before each stop, so a whole run without a report has cleaned
+    /// up.
     pub fn note_group_down(&mut self) {
         self.failure.take_if(|failure| failure.is_unconfirmed);
     }
 
     /// A record that the store has lost was not forgiven.
     pub fn note_lost_writes(&mut self) {
-        self.failure = self.failure.take().map(|Failure { why, .. }| Failure { why, ..Failure::default() });
+        self.failure =
+            self.failure.take().map(|Failure { why, .. }| Failure { why, ..Failure::default() });
     }
 }
 
@@ -79,7 +85,8 @@ impl Register {
     #[doc(hidden)]
     pub fn failed_cleanups(&self, group: &Name) -> Vec<(Name, &str)> {
         let entries = self.entries.range(Key::Avoid(group.clone(), Name::default())..);
-        let of_group = entries.take_while(|(key, _)| matches!(key, Key::Avoid(of, _) if of == group));
+        let of_group =
+            entries.take_while(|(key, _)| matches!(key, Key::Avoid(of, _) if of == group));
         let failures = of_group.filter_map(|(key, (_, value))| match value {
             Value::Avoid(record) => Some((Name::from(node_of_record(key)?), record.why.as_str())),
             _ => None,
@@ -96,8 +103,9 @@ impl Cluster {
         self.set_cleanup(group, false, Some(why));
     }
 
-    /// Sets whether processes or hooks of a group remain on this host, and which hook has failed. Call it at
-    /// least before the first event, [`super::Event::Down`] and [`super::Event::Fired`].
+    /// Sets whether processes or hooks of a group remain on this host, and which hook has failed.
+    /// Call it at least before the first event, [`super::Event::Down`] and
+    /// [`super::Event::Fired`].
     #[doc(hidden)]
     pub fn set_cleanup(&mut self, group: &Name, is_pending: bool, failure: Option<String>) {
         let Some(i) = self.group_index(group) else { return };
@@ -105,7 +113,8 @@ impl Cluster {
 
         if cleanup.failure() != failure.as_ref() {
             let is_inherited = self.watch == WatchState::Initial;
-            cleanup.failure = failure.map(|why| Failure { why, is_inherited, ..Failure::default() });
+            cleanup.failure =
+                failure.map(|why| Failure { why, is_inherited, ..Failure::default() });
             self.dirty = true;
         }
         cleanup.failure.iter_mut().for_each(|failure| failure.is_unconfirmed = false);
@@ -132,15 +141,17 @@ impl Cluster {
         let me = &self.config.me;
         for (group, local) in self.config.groups.iter().zip(&mut self.local_groups) {
             let Some(failure) = &mut local.cleanup.failure else { continue };
-            let own =
-                failure.record.get_or_insert_with(|| Avoid { why: failure.why.clone(), since: self.wall });
+            let own = failure
+                .record
+                .get_or_insert_with(|| Avoid { why: failure.why.clone(), since: self.wall });
             let stored = self.register.get(&record_key(&group.name, me));
             failure.is_stored |= matches!(stored, Some(Value::Avoid(record)) if record == own);
 
             let owner = self.register.owner(&group.name).map(|(_, owner)| owner);
             let departure = owner.filter(|owner| owner.node.as_ref() != Some(me));
             let was_fenced = departure.is_some_and(|owner| {
-                owner.from.as_ref() == Some(me) && matches!(owner.why, Why::Dead { fenced: Some(true), .. })
+                owner.from.as_ref() == Some(me)
+                    && matches!(owner.why, Why::Dead { fenced: Some(true), .. })
             });
             let was_stored = failure.is_stored || failure.is_inherited && departure.is_some();
 
@@ -162,14 +173,21 @@ impl Cluster {
                     draft.require(key.clone(), revision);
                     draft.put(key, Value::Avoid(record.clone()));
                 }
-                None if revision > 0 => self.forgive_cleanup(&group.name, Some(&self.config.me), draft),
+                None if revision > 0 => {
+                    self.forgive_cleanup(&group.name, Some(&self.config.me), draft)
+                }
                 _ => {}
             }
         }
     }
 
     /// Adds the writes that forget the failed cleanup of a group on `node`, or on any node.
-    pub(super) fn forgive_cleanup(&self, group: &Name, node: Option<&Name>, draft: &mut TransactionDraft) {
+    pub(super) fn forgive_cleanup(
+        &self,
+        group: &Name,
+        node: Option<&Name>,
+        draft: &mut TransactionDraft,
+    ) {
         for of in self.nodes().filter(|of| node.is_none_or(|node| node == *of)) {
             let key = record_key(group, of);
             if let Some((revision, _)) = self.register.entries.get(&key) {
@@ -182,8 +200,11 @@ impl Cluster {
             && node.is_none_or(|node| owner.from.as_ref() == Some(node))
         {
             let key = Key::Owner(group.clone());
-            let clean =
-                Owner { why: Why::Stopped(stop.to_owned()), by: self.config.me.clone(), ..owner.clone() };
+            let clean = Owner {
+                why: Why::Stopped(stop.to_owned()),
+                by: self.config.me.clone(),
+                ..owner.clone()
+            };
             draft.require(key.clone(), self.register.revision_of(&key));
             draft.put(key, Value::Owner(clean));
         }
@@ -199,7 +220,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the owner record of a stopped group whose cleanup has failed, with the two parts of its reason.
+    /// Returns the owner record of a stopped group whose cleanup has failed, with the two parts of
+    /// its reason.
     fn unclean_stop(&self, group: &Name) -> Option<(&Owner, (&str, &str))> {
         let (_, owner) = self.register.owner(group)?;
         let Why::Stopped(reason) = &owner.why else { return None };
@@ -207,11 +229,12 @@ impl Cluster {
         Some((owner, split_failed_cleanup(reason)?))
     }
 
-    /// Returns the only node on which a stopped group may start, if its cleanup has failed there. Fails if that
-    /// node cannot run it.
+    /// Returns the only node on which a stopped group may start, if its cleanup has failed there.
+    /// Fails if that node cannot run it.
     pub(super) fn required_node(&self, i: usize) -> Result<Option<Name>, String> {
         let group = &self.config.groups[i];
-        let Some((Owner { from: Some(node), .. }, (_, failure))) = self.unclean_stop(&group.name) else {
+        let Some((Owner { from: Some(node), .. }, (_, failure))) = self.unclean_stop(&group.name)
+        else {
             return Ok(None);
         };
         let is_dead = matches!(self.presence(node), Presence::Silent | Presence::Fenced);

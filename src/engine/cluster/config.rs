@@ -1,5 +1,5 @@
-//! The cluster configuration of a node, the state that survives a daemon restart, and the node's view of the
-//! cluster.
+//! The cluster configuration of a node, the state that survives a daemon restart, and the node's
+//! view of the cluster.
 
 use super::register::Why;
 use super::{Epoch, Group, Name, Register, Term, Timing};
@@ -14,8 +14,8 @@ pub struct Config {
     pub timing: Timing,
     /// The groups whose trees this node has.
     pub groups: Vec<Group>,
-    /// The highest term for which the keeper has ever had a deadline, or 0. The next term is higher, even if
-    /// the cluster state was lost in the meantime.
+    /// The highest term for which the keeper has ever had a deadline, or 0. The next term is
+    /// higher, even if the cluster state was lost in the meantime.
     pub after: Term,
     /// A fingerprint of each tree file by name, and of the settings under an empty name.
     pub versions: Vec<(Name, Name)>,
@@ -25,19 +25,20 @@ pub struct Config {
 
 /// The state that the next daemon on this node needs to keep the same processes running.
 ///
-/// It must be written whenever it changes, before the effects of that turn are carried out. Without it, the
-/// node kills its groups and joins again.
+/// It must be written whenever it changes, before the effects of that turn are carried out. Without
+/// it, the node kills its groups and joins again.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Saved {
     /// The current term.
     pub term: Term,
     /// The revision of this node's epoch key.
     pub revision: u64,
-    /// When the lease expires. It changes with each heartbeat but need not be saved each time, because a
-    /// resuming daemon reads it from the keeper.
+    /// When the lease expires. It changes with each heartbeat but need not be saved each time,
+    /// because a resuming daemon reads it from the keeper.
     pub deadline: Time,
-    /// The highest revision at which this node began its term or was assigned a group. A group assigned up to
-    /// this revision is either in `groups`, or was released and never runs again under that epoch.
+    /// The highest revision at which this node began its term or was assigned a group. A group
+    /// assigned up to this revision is either in `groups`, or was released and never runs
+    /// again under that epoch.
     pub seen: u64,
     /// The groups that are running or stopping on this node.
     pub groups: Vec<Held>,
@@ -56,7 +57,8 @@ pub struct Held {
     pub stopping: Option<Why>,
 }
 
-/// This node's view of which nodes are alive and which groups they own, for status output and previews.
+/// This node's view of which nodes are alive and which groups they own, for status output and
+/// previews.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct View {
     /// The cluster state as this node knows it.
@@ -67,14 +69,15 @@ pub struct View {
     pub now: Time,
     /// The groups whose trees this node has, in the order in which they start.
     pub groups: Vec<Group>,
-    /// This node's current term and lease deadline. `None` means that the node may not run any group.
+    /// This node's current term and lease deadline. `None` means that the node may not run any
+    /// group.
     pub term: Option<(Term, Time)>,
     /// Why this node has no term, or `None` if it has one.
     pub absence: Option<Absence>,
     /// The fencing status of each node whose fencing this node is tracking.
     pub fences: Vec<(Name, Fenced)>,
-    /// When the current pause ends, on this node's clock. Until then, services keep running without the
-    /// store.
+    /// When the current pause ends, on this node's clock. Until then, services keep running
+    /// without the store.
     pub pause: Option<Time>,
     /// The heartbeat status of each node, sorted by name.
     pub seen: Vec<(Name, Sight)>,
@@ -85,8 +88,8 @@ pub struct View {
 pub enum Absence {
     /// The store does not respond, or has not been read yet.
     NoStore,
-    /// The store is older than data that this node has already seen, because it was restored, emptied or
-    /// replaced. An operator must confirm it.
+    /// The store is older than data that this node has already seen, because it was restored,
+    /// emptied or replaced. An operator must confirm it.
     StoreOlder {
         /// The store's revision, or 0 if it is a different store.
         revision: u64,

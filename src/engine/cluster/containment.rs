@@ -1,10 +1,10 @@
-//! Keeps a group assigned to this node while it may still hold a disk that no other node must mount: after a
-//! failed [cleanup](super::cleanup), or with a process that cannot be killed.
+//! Keeps a group assigned to this node while it may still hold a disk that no other node must
+//! mount: after a failed [cleanup](super::cleanup), or with a process that cannot be killed.
 //!
-//! After a planned move or a rejoin, the group starts here again. If it has to leave and uses fencing, this
-//! node ends its term, so that the next node fences it like a lost one. Otherwise it is retried here, which
-//! also repeats its hooks. Without fencing, nothing protects a group from a lost node, so it is handed over
-//! when this node shuts down.
+//! After a planned move or a rejoin, the group starts here again. If it has to leave and uses
+//! fencing, this node ends its term, so that the next node fences it like a lost one. Otherwise it
+//! is retried here, which also repeats its hooks. Without fencing, nothing protects a group from a
+//! lost node, so it is handed over when this node shuts down.
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
@@ -13,7 +13,8 @@ use super::{Effect, Fencing, Name};
 use crate::interface::time::Time;
 use std::time::Duration;
 
-/// How long a killed process of a running group may take to exit. Freeing much memory takes seconds.
+/// How long a killed process of a running group may take to exit. Freeing much memory takes
+/// seconds.
 const EXIT_TIME: Duration = Duration::from_secs(10);
 /// A process has exited if it has not been reported for this long.
 const REPORT_GAP: Duration = Duration::from_secs(4);
@@ -40,7 +41,8 @@ impl Cluster {
             return false;
         }
 
-        let is_stopped = matches!(then.why, Why::Stopped(_)) || self.requested_stop(&group.name).is_some();
+        let is_stopped =
+            matches!(then.why, Why::Stopped(_)) || self.requested_stop(&group.name).is_some();
         let may_be_assigned = match self.leaving {
             Some(_) => group.fencing == Fencing::None,
             None => then.stays && group.nodes.contains(&self.config.me) && !self.violates_apart(i),
@@ -55,21 +57,24 @@ impl Cluster {
         }
 
         for i in 0..self.local_groups.len() {
-            if let Some(why) = self.contain_failed_cleanup(i).or_else(|| self.contain_unkillable_process(i)) {
+            if let Some(why) =
+                self.contain_failed_cleanup(i).or_else(|| self.contain_unkillable_process(i))
+            {
                 return self.end_term_for_fencing(why, effects);
             }
         }
     }
 
-    /// Returns whether ending the term would let another node run a group. In a shutdown, the other groups stop
-    /// first.
+    /// Returns whether ending the term would let another node run a group. In a shutdown, the other
+    /// groups stop first.
     fn is_fencing_due(&self, i: usize) -> bool {
         let mut groups = self.config.groups.iter().zip(&self.local_groups);
         match self.leaving {
             _ if self.config.groups[i].fencing == Fencing::None => false,
             Some(_) => groups.all(|(group, local)| local.held(&group.name).is_none()),
             None => {
-                self.register.maintenance().is_none() && self.alternative_node(i, &self.placement()).is_some()
+                self.register.maintenance().is_none()
+                    && self.alternative_node(i, &self.placement()).is_some()
             }
         }
     }
@@ -79,8 +84,9 @@ impl Cluster {
         let (first, last) = self.local_groups[i].unkillable?;
         let is_stuck = first + EXIT_TIME <= last && self.now < last + REPORT_GAP;
 
-        (is_stuck && self.owned_epoch(i).is_some() && self.is_fencing_due(i))
-            .then(|| format!("a process of {} was killed but has not exited", self.config.groups[i].name))
+        (is_stuck && self.owned_epoch(i).is_some() && self.is_fencing_due(i)).then(|| {
+            format!("a process of {} was killed but has not exited", self.config.groups[i].name)
+        })
     }
 
     /// Returns why this node must be fenced, if it must.
@@ -97,7 +103,10 @@ impl Cluster {
             && self.requested_stop(group).is_none();
         let why = match &self.local_groups[i].here {
             GroupState::Released { then, .. } => then.why.clone(),
-            _ if is_suspended || !self.is_stale_assignment(i) || !self.may_claim(group, &mut Vec::new()) => {
+            _ if is_suspended
+                || !self.is_stale_assignment(i)
+                || !self.may_claim(group, &mut Vec::new()) =>
+            {
                 return None;
             }
             _ => Why::Rejoined,
@@ -121,8 +130,11 @@ impl Cluster {
                 self.local_groups[i].retries_at = Some(at);
                 self.wake_at(at);
             }
-            _ if matches!(&self.local_groups[i].here, GroupState::Released { then, .. } if then.stays) => {}
-            Why::GaveUp(why) => self.restart_here(i, Why::GaveUp(format!("{why}, and then {failure}"))),
+            _ if matches!(&self.local_groups[i].here, GroupState::Released { then, .. } if then.stays) =>
+                {}
+            Why::GaveUp(why) => {
+                self.restart_here(i, Why::GaveUp(format!("{why}, and then {failure}")))
+            }
             why => self.restart_here(i, why),
         }
         None

@@ -1,15 +1,17 @@
 //! Keeps a group from starting while another live node has its disk mounted.
 //!
-//! Each node publishes whether it has the disk, with the group's epoch that it had seen before it looked. The
-//! owner starts the group only when the other live nodes have reported for its epoch. No report from before the
-//! assignment can therefore allow a start, and an operator has no record to delete.
+//! Each node publishes whether it has the disk, with the group's epoch that it had seen before it
+//! looked. The owner starts the group only when the other live nodes have reported for its epoch.
+//! No report from before the assignment can therefore allow a start, and an operator has no record
+//! to delete.
 //!
-//! A node that has the disk without running the group is a *holder*. Placement chooses no other node, and no
-//! node at all if the holder's mount is [stale](super::stale_mounts). A node of an earlier release publishes no
-//! report, and is not waited for. A dead node is left to fencing.
+//! A node that has the disk without running the group is a *holder*. Placement chooses no other
+//! node, and no node at all if the holder's mount is [stale](super::stale_mounts). A node of an
+//! earlier release publishes no report, and is not waited for. A dead node is left to fencing.
 //!
-//! The disks on the same mount point of two nodes count as one, unless they have different UUIDs, in fstab or else
-//! on the devices. Placement trusts any reading of a device, but a start needs readings for its own epoch.
+//! The disks on the same mount point of two nodes count as one, unless they have different UUIDs,
+//! in fstab or else on the devices. Placement trusts any reading of a device, but a start needs
+//! readings for its own epoch.
 
 use super::checks::{Check, DiskReport, Published};
 use super::machine::Cluster;
@@ -18,9 +20,15 @@ use super::register::Why;
 use super::{Epoch, Group, Name, Register, View};
 use crate::interface::time::Time;
 
-/// Returns whether two nodes have different file systems for a mount point. With an `epoch`, a reading of a device
-/// counts only if it was made for that epoch.
-fn disks_differ(group: &str, point: &str, holder: Published, other: Published, epoch: Option<Epoch>) -> bool {
+/// Returns whether two nodes have different file systems for a mount point. With an `epoch`, a
+/// reading of a device counts only if it was made for that epoch.
+fn disks_differ(
+    group: &str,
+    point: &str,
+    holder: Published,
+    other: Published,
+    epoch: Option<Epoch>,
+) -> bool {
     let declared = [holder, other].map(|node| node.declared_uuid(point));
     if let [Some(held), Some(uuid)] = declared.map(|uuid| uuid.filter(|it| !it.is_empty())) {
         return !held.eq_ignore_ascii_case(uuid);
@@ -35,9 +43,16 @@ fn disks_differ(group: &str, point: &str, holder: Published, other: Published, e
     }
 }
 
-/// Returns whether the disks of two nodes for a mount point have the same UUID, or `None` if that is not known.
-pub(super) fn have_same_uuid(group: &str, point: &str, one: Published, other: Published) -> Option<bool> {
-    let declared = [one, other].map(|node| node.declared_uuid(point).filter(|uuid| !uuid.is_empty()));
+/// Returns whether the disks of two nodes for a mount point have the same UUID, or `None` if that
+/// is not known.
+pub(super) fn have_same_uuid(
+    group: &str,
+    point: &str,
+    one: Published,
+    other: Published,
+) -> Option<bool> {
+    let declared =
+        [one, other].map(|node| node.declared_uuid(point).filter(|uuid| !uuid.is_empty()));
     let probed = [one, other].map(|node| node.probed_uuid(group, point).map(|(_, uuid)| uuid));
     let probed = probed.map(|uuid| uuid.filter(|uuid| !uuid.is_empty()));
 
@@ -49,13 +64,15 @@ pub(super) fn have_same_uuid(group: &str, point: &str, one: Published, other: Pu
 }
 
 impl Register {
-    /// Returns the mount point in fstab and the actual place of each mount of `node` that may be a shared disk.
+    /// Returns the mount point in fstab and the actual place of each mount of `node` that may be a
+    /// shared disk.
     fn shared_mounts<'r>(&'r self, group: &str, node: &Name) -> Vec<(&'r str, &'r str)> {
         let mounts = Published::of(self, node).mounts(group);
         mounts.filter(|(point, _)| !self.is_local_disk(group, node, point)).collect()
     }
 
-    /// Returns whether the other nodes with the group's tree all have another file system for a mount point.
+    /// Returns whether the other nodes with the group's tree all have another file system for a
+    /// mount point.
     fn is_local_disk(&self, group: &str, node: &Name, point: &str) -> bool {
         let holder = Published::of(self, node);
 
@@ -69,10 +86,12 @@ impl Register {
                 others.push(other);
             }
         }
-        !others.is_empty() && others.iter().all(|other| disks_differ(group, point, holder, *other, None))
+        !others.is_empty()
+            && others.iter().all(|other| disks_differ(group, point, holder, *other, None))
     }
 
-    /// Returns a mount of `node` that is not proved to differ from the disk that `owner` would use under `epoch`.
+    /// Returns a mount of `node` that is not proved to differ from the disk that `owner` would use
+    /// under `epoch`.
     fn unproved_mount(&self, group: &str, node: &Name, owner: &Name, epoch: Epoch) -> Option<&str> {
         let [holder, owner] = [node, owner].map(|node| Published::of(self, node));
         let is_proved = |point: &str| disks_differ(group, point, holder, owner, Some(epoch));
@@ -90,34 +109,44 @@ impl Register {
     #[doc(hidden)]
     pub fn stale_mount(&self, group: &str, node: &Name) -> Option<&str> {
         let published = Published::of(self, node);
-        published.mounts(group).find(|(point, _)| published.is_stale(group, point)).map(|(_, place)| place)
+        published
+            .mounts(group)
+            .find(|(point, _)| published.is_stale(group, point))
+            .map(|(_, place)| place)
     }
 }
 
 impl Placement<'_> {
     fn live_nodes<'g>(&self, group: &'g Group) -> impl Iterator<Item = &'g Name> {
-        group.nodes.iter().filter(|it| matches!(self.presence(it), Presence::Alive | Presence::Doubtful))
+        group
+            .nodes
+            .iter()
+            .filter(|it| matches!(self.presence(it), Presence::Alive | Presence::Doubtful))
     }
 
     /// Returns a live node that has a stale mount, with the place of that mount.
     fn stale_holder<'g>(&self, group: &'g Group) -> Option<(&'g Name, &str)> {
-        self.live_nodes(group).find_map(|node| Some((node, self.register.stale_mount(&group.name, node)?)))
+        self.live_nodes(group)
+            .find_map(|node| Some((node, self.register.stale_mount(&group.name, node)?)))
     }
 
-    /// Returns a clause if a mount keeps the group from starting on `node`. That is a stale mount on any live node,
-    /// or any mount on another live node.
+    /// Returns a clause if a mount keeps the group from starting on `node`. That is a stale mount
+    /// on any live node, or any mount on another live node.
     pub(super) fn disk_obstacle(&self, group: &Group, node: &Name) -> Option<String> {
         if let Some((holder, place)) = self.stale_holder(group) {
             return Some(format!("{place} is mounted on {holder}, and that mount is stale"));
         }
 
         self.live_nodes(group).filter(|other| *other != node).find_map(|other| {
-            Some(format!("{} is mounted on {other}", self.register.mounted_disk(&group.name, other)?))
+            Some(format!(
+                "{} is mounted on {other}",
+                self.register.mounted_disk(&group.name, other)?
+            ))
         })
     }
 
-    /// Returns a clause if a standby is a holder. That rules out every planned move, also to the holder, whose
-    /// cache lacks what the owner has written.
+    /// Returns a clause if a standby is a holder. That rules out every planned move, also to the
+    /// holder, whose cache lacks what the owner has written.
     pub(super) fn disk_held_by_standby(&self, group: &Group) -> Option<String> {
         self.disk_obstacle(group, self.node_of(&group.name)?)
     }
@@ -130,7 +159,8 @@ impl View {
         self.placement().stale_holder(group).map(|(node, _)| node)
     }
 
-    /// Returns a clause if a group that has not started is waiting for a holder, or for the report of a node.
+    /// Returns a clause if a group that has not started is waiting for a holder, or for the report
+    /// of a node.
     #[doc(hidden)]
     pub fn disk_wait(&self, group: &Group) -> Option<String> {
         let placement = self.placement();
@@ -145,7 +175,9 @@ impl View {
         let is_late = |other: &&Name| {
             *other != node
                 && placement.presence(other) == Presence::Alive
-                && Published::of(&self.register, other).disk_epoch(&group.name).is_some_and(|at| at != epoch)
+                && Published::of(&self.register, other)
+                    .disk_epoch(&group.name)
+                    .is_some_and(|at| at != epoch)
         };
         let unproved = |other: &Name| {
             let place = self.register.unproved_mount(&group.name, other, node, epoch)?;
@@ -156,21 +188,25 @@ impl View {
             Some(other) if placement.stale_holder(group).is_none() => {
                 Some(format!("{other} has not reported whether it has mounted the disk"))
             }
-            _ => placement.disk_obstacle(group, node).or_else(|| group.nodes.iter().find_map(unproved)),
+            _ => placement
+                .disk_obstacle(group, node)
+                .or_else(|| group.nodes.iter().find_map(unproved)),
         }
     }
 }
 
 impl Cluster {
-    /// Sets this node's report, or `None` if the group has no disk. Call it whenever the group's epoch or the mounts
-    /// have changed. Before the first event, the default report makes the other nodes wait for a real one.
+    /// Sets this node's report, or `None` if the group has no disk. Call it whenever the group's
+    /// epoch or the mounts have changed. Before the first event, the default report makes the
+    /// other nodes wait for a real one.
     #[doc(hidden)]
     pub fn report_disk(&mut self, group: &Name, mut report: Option<DiskReport>) {
         let Some(i) = self.group_index(group) else { return };
         let local = &mut self.local_groups[i];
 
         // The group's own mount must not look like a holder's just after a handover.
-        if report.as_ref().is_some_and(|report| local.seen > Epoch(0) && report.epoch <= local.seen) {
+        if report.as_ref().is_some_and(|report| local.seen > Epoch(0) && report.epoch <= local.seen)
+        {
             report = Some(DiskReport::default());
         }
         self.dirty |= local.disk != report;
@@ -197,7 +233,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the mounts let a group start under `epoch`, and otherwise schedules another check.
+    /// Returns whether the mounts let a group start under `epoch`, and otherwise schedules another
+    /// check.
     pub(super) fn is_disk_free(&mut self, i: usize, epoch: Epoch) -> bool {
         let must_wait = self.must_wait_for_disk(i, epoch);
         if must_wait {
@@ -206,10 +243,12 @@ impl Cluster {
         !must_wait
     }
 
-    /// A node of an earlier release may assign the group to a stale mount, so the owner looks at its own mounts too.
+    /// A node of an earlier release may assign the group to a stale mount, so the owner looks at
+    /// its own mounts too.
     fn must_wait_for_disk(&self, i: usize, epoch: Epoch) -> bool {
         let mut others = self.config.groups[i].nodes.iter().filter(|node| **node != self.config.me);
-        self.stale_points(i).next().is_some() || others.any(|node| self.may_hold_disk(i, node, epoch))
+        self.stale_points(i).next().is_some()
+            || others.any(|node| self.may_hold_disk(i, node, epoch))
     }
 
     fn may_hold_disk(&self, i: usize, node: &Name, epoch: Epoch) -> bool {
@@ -222,17 +261,22 @@ impl Cluster {
             Some(_) if is_live && has_mount => true,
             Some(reported) if is_live && reported == epoch => false,
             // During a pause, a node that has died counts as live for hours.
-            Some(_) if is_live && !(self.current_pause().is_some() && self.is_unresponsive(node)) => true,
+            Some(_)
+                if is_live && !(self.current_pause().is_some() && self.is_unresponsive(node)) =>
+            {
+                true
+            }
             _ => self.rejoin_deadline(i, node).is_some_and(|deadline| self.now < deadline),
         }
     }
 
-    /// Returns until when a node without a current report may be about to join. After an outage of the store,
-    /// the nodes return at slightly different times.
+    /// Returns until when a node without a current report may be about to join. After an outage of
+    /// the store, the nodes return at slightly different times.
     fn rejoin_deadline(&self, i: usize, node: &Name) -> Option<Time> {
         let group = &self.config.groups[i].name;
         let (_, owner) = self.register.owner(group)?;
-        let was_taken_over = owner.from.as_ref() == Some(node) && matches!(owner.why, Why::Dead { .. });
+        let was_taken_over =
+            owner.from.as_ref() == Some(node) && matches!(owner.why, Why::Dead { .. });
         if was_taken_over || self.register.is_off(node) {
             return None;
         }
@@ -240,14 +284,20 @@ impl Cluster {
         let after_restore = self.local_groups[i].awaits_all_reports_until;
         let has_report = Published::of(&self.register, node).disk_epoch(group).is_some();
         if self.presence(node) == Presence::Silent && has_report {
-            return after_restore.max(Some(self.active_term()?.since + self.config.timing.wait / 2));
+            return after_restore
+                .max(Some(self.active_term()?.since + self.config.timing.wait / 2));
         }
         after_restore
     }
 
-    /// Returns the next owner of a group that is assigned to this node and waits for its disk, with the reason.
-    /// That is the holder if it may run the group, or no node if an operator has stopped the group.
-    pub(super) fn handover_for_disk(&self, i: usize, placement: &Placement) -> Option<(Option<Name>, Why)> {
+    /// Returns the next owner of a group that is assigned to this node and waits for its disk, with
+    /// the reason. That is the holder if it may run the group, or no node if an operator has
+    /// stopped the group.
+    pub(super) fn handover_for_disk(
+        &self,
+        i: usize,
+        placement: &Placement,
+    ) -> Option<(Option<Name>, Why)> {
         let (group, local) = (&self.config.groups[i], &self.local_groups[i]);
         let epoch = self.owned_epoch(i)?;
         if !self.must_wait_for_disk(i, epoch) {

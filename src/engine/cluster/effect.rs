@@ -8,8 +8,8 @@ use std::time::Duration;
 /// An action to carry out, a reply, or an event for the history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Read the whole cluster state and watch it from that revision. Outcome: `Read`, and possibly `Lost`
-    /// later.
+    /// Read the whole cluster state and watch it from that revision. Outcome: `Read`, and possibly
+    /// `Lost` later.
     Read,
     /// Carry out a transaction. Outcome: `Answered`.
     Commit {
@@ -17,9 +17,9 @@ pub enum Effect {
         id: u64,
         /// The conditions to check and the writes to make.
         transaction: Transaction,
-        /// The transaction is a heartbeat. Repeating it is harmless, so it may be sent through all members of
-        /// the store at once; it is abandoned after two heartbeat intervals. Other transactions are sent
-        /// once.
+        /// The transaction is a heartbeat. Repeating it is harmless, so it may be sent through all
+        /// members of the store at once; it is abandoned after two heartbeat intervals.
+        /// Other transactions are sent once.
         beat: bool,
     },
     /// Advance the revision of an outdated store, at an operator's request. Outcome: `Answered`.
@@ -29,22 +29,22 @@ pub enum Effect {
         /// The revision to exceed, which is the highest that this node has seen.
         beyond: u64,
     },
-    /// Begin a new term, whose deadlines the keeper must enforce. Processes left from an earlier term are
-    /// killed.
+    /// Begin a new term, whose deadlines the keeper must enforce. Processes left from an earlier
+    /// term are killed.
     Begin {
         /// Number of the term.
         term: Term,
     },
-    /// Change how far ahead the deadlines of this term may be, for example when a pause begins or ends. There
-    /// is no outcome.
+    /// Change how far ahead the deadlines of this term may be, for example when a pause begins or
+    /// ends. There is no outcome.
     Lengthen {
         /// Number of the term.
         term: Term,
         /// The longest allowed lease.
         hold: Duration,
     },
-    /// Set the lease deadline in the keeper, which also applies it to the virtual addresses and the gate.
-    /// Outcome: `Armed`, or none.
+    /// Set the lease deadline in the keeper, which also applies it to the virtual addresses and the
+    /// gate. Outcome: `Armed`, or none.
     Arm {
         /// Number of the term.
         term: Term,
@@ -58,8 +58,8 @@ pub enum Effect {
         /// Number of the term.
         term: Term,
     },
-    /// Start a group. It must be bound to the term's deadline before any of its processes starts. Outcomes:
-    /// `Up`, `Down`.
+    /// Start a group. It must be bound to the term's deadline before any of its processes starts.
+    /// Outcomes: `Up`, `Down`.
     Start {
         /// Name of the group.
         group: Name,

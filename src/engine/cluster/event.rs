@@ -5,8 +5,8 @@ use super::{Epoch, Name, Term};
 use crate::interface::event::ReqId;
 use std::time::Duration;
 
-/// The outcome of an effect, a change of the cluster state, a request, or the passing of time. Events for a
-/// past term or epoch are ignored.
+/// The outcome of an effect, a change of the cluster state, a request, or the passing of time.
+/// Events for a past term or epoch are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// The whole cluster state at `revision`, in response to [`super::Effect::Read`].
@@ -16,9 +16,9 @@ pub enum Event {
         /// Every key, with the revision at which it was written and its value.
         entries: Vec<(Key, u64, Value)>,
     },
-    /// The changes made by one revision. Revisions must be delivered in order and without gaps; one that is
-    /// already known is ignored. After [`super::Cluster::set_watched_nodes`], the order matters only for each
-    /// key.
+    /// The changes made by one revision. Revisions must be delivered in order and without gaps; one
+    /// that is already known is ignored. After [`super::Cluster::set_watched_nodes`], the order
+    /// matters only for each key.
     Changed {
         /// The revision that made the changes.
         revision: u64,
@@ -27,8 +27,8 @@ pub enum Event {
     },
     /// The watch has missed changes, so the whole cluster state must be read again.
     Lost,
-    /// The result of a transaction. Each transaction gets one result, in any order and at any time, or none
-    /// if the daemon dies.
+    /// The result of a transaction. Each transaction gets one result, in any order and at any time,
+    /// or none if the daemon dies.
     Answered {
         /// The ID of the transaction.
         id: u64,
@@ -40,16 +40,17 @@ pub enum Event {
         /// The sequence number of the `Arm` effect.
         number: u64,
     },
-    /// The keeper does not respond, so the lease cannot be enforced. The daemon kills the node's groups
-    /// itself.
+    /// The keeper does not respond, so the lease cannot be enforced. The daemon kills the node's
+    /// groups itself.
     Unguarded,
-    /// The wall clock was set forward. The keeper treats that as time during which the machine was suspended,
-    /// and moves the deadline closer by the same amount.
+    /// The wall clock was set forward. The keeper treats that as time during which the machine was
+    /// suspended, and moves the deadline closer by the same amount.
     ClockSet {
         /// How far the clock was set forward, in milliseconds.
         ahead: u64,
     },
-    /// All groups of this term have been killed, by the keeper or, if the keeper is gone, by the daemon.
+    /// All groups of this term have been killed, by the keeper or, if the keeper is gone, by the
+    /// daemon.
     Fired {
         /// Number of the term.
         term: Term,
@@ -124,7 +125,8 @@ pub enum Answer {
     Done(u64),
     /// The transaction was not committed because a condition failed.
     Refused,
-    /// The result is unknown because of a timeout or an error. The transaction may still be committed later.
+    /// The result is unknown because of a timeout or an error. The transaction may still be
+    /// committed later.
     Unknown,
 }
 
@@ -135,8 +137,8 @@ pub enum Down {
     Asked,
     /// The tree gave up (`exhausted = "failover"`) or could not be started. Contains the reason.
     GaveUp(String),
-    /// The tree shut itself down, or its essential child exited. The group is finished and does not fail
-    /// over.
+    /// The tree shut itself down, or its essential child exited. The group is finished and does not
+    /// fail over.
     Done,
     /// An operator stopped the tree on this node, so it stays down.
     Stopped,
@@ -154,8 +156,8 @@ pub enum Request {
         /// Who made the request, and why.
         order: Order,
     },
-    /// Move all groups off a node and keep them off until [`Request::Undrain`]. A group that no other node
-    /// can run stays where it is.
+    /// Move all groups off a node and keep them off until [`Request::Undrain`]. A group that no
+    /// other node can run stays where it is.
     Drain {
         /// Name of the node.
         node: Name,
@@ -167,16 +169,16 @@ pub enum Request {
         /// Name of the node.
         node: Name,
     },
-    /// Switch maintenance mode, in which no group is started, stopped, moved or taken over automatically.
-    /// Leases still expire.
+    /// Switch maintenance mode, in which no group is started, stopped, moved or taken over
+    /// automatically. Leases still expire.
     Maintain {
         /// Whether to turn maintenance mode on or off.
         on: bool,
         /// Who made the request, and why.
         order: Order,
     },
-    /// Enter maintenance mode and keep services running even without the store. The pause ends after `lasts`,
-    /// or with [`Request::Maintain`] and `on: false`.
+    /// Enter maintenance mode and keep services running even without the store. The pause ends
+    /// after `lasts`, or with [`Request::Maintain`] and `on: false`.
     Pause {
         /// The length of the pause, at most one day.
         lasts: Duration,
@@ -214,8 +216,10 @@ pub enum Request {
         /// Name of the node.
         node: Name,
     },
-    /// Accept a store that was deliberately restored or moved, although it is older than data already seen.
+    /// Accept a store that was deliberately restored or moved, although it is older than data
+    /// already seen.
     Restored,
-    /// Hand this node's groups over to other nodes and leave the cluster. Ends with [`super::Effect::Left`].
+    /// Hand this node's groups over to other nodes and leave the cluster. Ends with
+    /// [`super::Effect::Left`].
     Leave,
 }

@@ -27,7 +27,8 @@ pub enum Fact {
     },
     /// The store responds again.
     StoreBack,
-    /// Another machine is sending heartbeats under this node's name. This node waits until that stops.
+    /// Another machine is sending heartbeats under this node's name. This node waits until that
+    /// stops.
     NameTaken,
     /// A node has sent no heartbeat for its `wait` time.
     NodeDead {
@@ -100,8 +101,9 @@ pub enum Fact {
         /// The group's epoch (fencing token).
         epoch: Epoch,
     },
-    /// The store is older than data already seen, because it was restored or emptied. No group runs until its
-    /// revision has caught up, which an operator can force with [`super::Request::Restored`].
+    /// The store is older than data already seen, because it was restored or emptied. No group runs
+    /// until its revision has caught up, which an operator can force with
+    /// [`super::Request::Restored`].
     StoreOlder {
         /// The store's revision. A restore may have raised it above `seen`.
         revision: u64,
@@ -131,7 +133,8 @@ pub enum Fact {
         /// The condition that is not met yet.
         why: String,
     },
-    /// A pause has begun: nothing is moved automatically, and services keep running without the store.
+    /// A pause has begun: nothing is moved automatically, and services keep running without the
+    /// store.
     Paused {
         /// The length of the pause in milliseconds.
         lasts: u64,

@@ -1,7 +1,7 @@
 //! Failback: moves a group back to a preferred node once that node has proved stable.
 //!
-//! The owner considers the first eligible node that precedes it in the group's list. All of these conditions
-//! must be met:
+//! The owner considers the first eligible node that precedes it in the group's list. All of these
+//! conditions must be met:
 //!
 //! * That node has the same release of the group, and of the groups that would follow it.
 //! * That node's heartbeats have arrived without a gap for `steady`, and none is overdue.
@@ -11,11 +11,11 @@
 //! * The group's probe, if it has one, succeeds on that node. The owner requests it by writing
 //!   `group/G/probe`, and the preferred node writes the result to the same key.
 //!
-//! The group is then handed over as in any other move. If it does not come up on the preferred node, it
-//! returns, and that node is avoided for a while.
+//! The group is then handed over as in any other move. If it does not come up on the preferred
+//! node, it returns, and that node is avoided for a while.
 //!
-//! A group that an operator has moved stays where it is. A group that is colocated with another (`with`)
-//! waits for that group to move first.
+//! A group that an operator has moved stays where it is. A group that is colocated with another
+//! (`with`) waits for that group to move first.
 
 use super::group::{Earned, Failback};
 use super::groups::{GroupState, Handover};
@@ -38,7 +38,8 @@ enum FailbackCheck {
 }
 
 impl Cluster {
-    /// Begins the failback of a local group if it is allowed, and otherwise reports what it waits for.
+    /// Begins the failback of a local group if it is allowed, and otherwise reports what it waits
+    /// for.
     pub(super) fn consider_failback(&mut self, i: usize, epoch: Epoch, effects: &mut Vec<Effect>) {
         let up = matches!(self.local_groups[i].here, GroupState::Active { .. });
         let Some(to) = self.failback_target(i, epoch).filter(|_| up) else {
@@ -66,8 +67,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the first eligible node that precedes this one in the group's list, or `None` if the group is
-    /// not to fail back.
+    /// Returns the first eligible node that precedes this one in the group's list, or `None` if the
+    /// group is not to fail back.
     fn failback_target(&self, i: usize, epoch: Epoch) -> Option<Name> {
         let group = &self.config.groups[i];
         if group.failback == Failback::Never || self.has_returned_to_drained_node(i) {
@@ -82,12 +83,16 @@ impl Cluster {
             return None;
         }
         let placement = self.placement();
-        let eligible = group.nodes[..own].iter().filter(|node| placement.obstacles(group, node).is_empty());
+        let eligible =
+            group.nodes[..own].iter().filter(|node| placement.obstacles(group, node).is_empty());
         let better = eligible.min_by_key(|node| {
-            self.changes_release(&group.name, node) || self.register.has_known_obstacle(&group.name, node)
+            self.changes_release(&group.name, node)
+                || self.register.has_known_obstacle(&group.name, node)
         })?;
-        // A group follows the colocated groups that start before it, and does not move ahead of them.
-        let mut leaders = self.config.groups[..i].iter().filter(|other| are_colocated(group, other));
+        // A group follows the colocated groups that start before it, and does not move ahead of
+        // them.
+        let mut leaders =
+            self.config.groups[..i].iter().filter(|other| are_colocated(group, other));
         leaders
             .all(|leader| placement.node_of(&leader.name).is_none_or(|node| node == better))
             .then(|| better.clone())
@@ -101,17 +106,24 @@ impl Cluster {
         let GroupState::Active { quiet, .. } = self.local_groups[i].here else {
             return FailbackCheck::Blocked(String::new(), None);
         };
-        if let Some((node, _)) = self.register.failed_cleanups(&self.config.groups[i].name).first() {
+        if let Some((node, _)) = self.register.failed_cleanups(&self.config.groups[i].name).first()
+        {
             return FailbackCheck::Blocked(format!("its cleanup has failed on {node}"), None);
         }
         if let Some(clause) = self.placement().disk_held_by_standby(&self.config.groups[i]) {
             return FailbackCheck::Blocked(clause, None);
         }
         if let Some(group) = self.group_with_other_release(i, to) {
-            return FailbackCheck::Blocked(format!("{to} has a different release of {group}"), None);
+            return FailbackCheck::Blocked(
+                format!("{to} has a different release of {group}"),
+                None,
+            );
         }
         if self.register.has_known_obstacle(&self.config.groups[i].name, to) {
-            return FailbackCheck::Blocked(format!("the checks on {to} have found an obstacle"), None);
+            return FailbackCheck::Blocked(
+                format!("the checks on {to} have found an obstacle"),
+                None,
+            );
         }
 
         let Some(steady) = self.peers.get(to).map(|seen| seen.steady + earned.steady) else {
@@ -119,7 +131,9 @@ impl Cluster {
         };
         if steady > now {
             return FailbackCheck::Blocked(
-                format!("{to} has not been sending heartbeats for long enough (see `failback.steady`)"),
+                format!(
+                    "{to} has not been sending heartbeats for long enough (see `failback.steady`)"
+                ),
                 Some(steady),
             );
         }
@@ -131,7 +145,8 @@ impl Cluster {
                 Some(quiet + earned.quiet),
             );
         }
-        if let Some(flap) = self.local_groups[i].flapped.map(|at| at + earned.flap).filter(|flap| *flap > now)
+        if let Some(flap) =
+            self.local_groups[i].flapped.map(|at| at + earned.flap).filter(|flap| *flap > now)
         {
             return FailbackCheck::Blocked(
                 "the last failback was too recent (see `failback.flap`)".into(),
@@ -146,7 +161,8 @@ impl Cluster {
         if earned.probe { self.check_probe(i, epoch, to, &earned) } else { FailbackCheck::Allowed }
     }
 
-    /// Returns group `i`, or a local group that would follow it, if `to` has another release of that group.
+    /// Returns group `i`, or a local group that would follow it, if `to` has another release of
+    /// that group.
     fn group_with_other_release(&self, i: usize, to: &Name) -> Option<&Name> {
         let leader = &self.config.groups[i].name;
         let groups = self.config.groups.iter().zip(&self.local_groups);
@@ -158,14 +174,16 @@ impl Cluster {
             .find(|group| self.changes_release(group, to))
     }
 
-    /// Checks the result of the probe on node `to`, and requests a probe if necessary. A failed probe is
-    /// repeated after `steady`.
+    /// Checks the result of the probe on node `to`, and requests a probe if necessary. A failed
+    /// probe is repeated after `steady`.
     fn check_probe(&mut self, i: usize, epoch: Epoch, to: &Name, earned: &Earned) -> FailbackCheck {
         let group = &self.config.groups[i].name;
-        let asked = self.register.probe(group).filter(|probe| probe.node == *to && probe.epoch == epoch);
+        let asked =
+            self.register.probe(group).filter(|probe| probe.node == *to && probe.epoch == epoch);
         let again = self.local_groups[i].asked.map_or(self.now, |at| at + earned.steady);
-        let fresh =
-            self.local_groups[i].asked.is_some_and(|at| self.now < at + earned.steady.max(PROBE_VALIDITY));
+        let fresh = self.local_groups[i]
+            .asked
+            .is_some_and(|at| self.now < at + earned.steady.max(PROBE_VALIDITY));
         match asked.map(|probe| probe.result.clone()) {
             Some(Some(Ok(()))) if fresh => return FailbackCheck::Allowed,
             Some(Some(Err(why))) if again > self.now => {
@@ -212,6 +230,7 @@ impl Cluster {
         let probe = self.register.probe(group)?;
         let open = probe.node == self.config.me && probe.epoch == epoch && probe.result.is_none();
         let revision = self.register.revision_of(&Key::Probe(group.clone()));
-        (open && result.is_some()).then(|| (revision, Value::Probe(Probe { result, ..probe.clone() })))
+        (open && result.is_some())
+            .then(|| (revision, Value::Probe(Probe { result, ..probe.clone() })))
     }
 }

@@ -1,15 +1,15 @@
 //! Power fencing of dead nodes, for the groups that require it.
 //!
-//! The node's term is ended in the cluster state first, because the success of that transaction proves that
-//! the node sent no heartbeat. Only then is its power cut, by the node that ended the term or, if that node
-//! is gone too, by the next one.
+//! The node's term is ended in the cluster state first, because the success of that transaction
+//! proves that the node sent no heartbeat. Only then is its power cut, by the node that ended the
+//! term or, if that node is gone too, by the next one.
 //!
-//! Groups without fencing are reassigned at once. [`Fencing::BestEffort`] waits for the attempt, and
-//! [`Fencing::Required`] waits for its success. A failed attempt is repeated.
+//! Groups without fencing are reassigned at once. [`Fencing::BestEffort`] waits for the attempt,
+//! and [`Fencing::Required`] waits for its success. A failed attempt is repeated.
 //!
-//! A node that was only briefly unreachable may come back before its power is cut, and then loses power while
-//! it is working. It is therefore given time to boot, and that time doubles whenever it was too short.
-//! Otherwise the node could lose power again after every boot.
+//! A node that was only briefly unreachable may come back before its power is cut, and then loses
+//! power while it is working. It is therefore given time to boot, and that time doubles whenever it
+//! was too short. Otherwise the node could lose power again after every boot.
 
 use super::machine::Cluster;
 use super::owners::STAGGER;
@@ -35,8 +35,8 @@ pub(super) struct FenceAttempt {
 pub(super) enum FenceState {
     /// This node will run the fence agents at this time.
     Scheduled { at: Time },
-    /// The fence agents are running. If they failed earlier, `before` has the time of the first failure and
-    /// the reason for the last one.
+    /// The fence agents are running. If they failed earlier, `before` has the time of the first
+    /// failure and the reason for the last one.
     Running { before: Option<(Time, String)> },
     /// The node is powered off.
     Done { at: Time },
@@ -112,12 +112,16 @@ impl Cluster {
         }
     }
 
-    /// Treats nodes as fenced if an operator has confirmed, through any node, that they are powered off.
+    /// Treats nodes as fenced if an operator has confirmed, through any node, that they are powered
+    /// off.
     fn accept_manual_confirmations(&mut self) {
-        let off: Vec<Name> = self.nodes().filter(|node| self.register.is_off(node)).cloned().collect();
+        let off: Vec<Name> =
+            self.nodes().filter(|node| self.register.is_off(node)).cloned().collect();
         for node in off {
-            let done =
-                self.fences.get(&node).is_some_and(|fence| matches!(fence.state, FenceState::Done { .. }));
+            let done = self
+                .fences
+                .get(&node)
+                .is_some_and(|fence| matches!(fence.state, FenceState::Done { .. }));
             if !done {
                 let revision = self.register.revision_of(&super::Key::Epoch(node.clone()));
                 let state = FenceState::Done { at: self.now };
@@ -126,7 +130,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the groups of a dead node that can be reassigned only after the node has been fenced.
+    /// Returns the groups of a dead node that can be reassigned only after the node has been
+    /// fenced.
     fn groups_awaiting_fencing(&self, node: &Name) -> Vec<Name> {
         let ended = self.register.member(node).and_then(|member| member.fenced.as_ref());
         if ended.is_none_or(|by| by == node) || *node == self.config.me {
@@ -134,7 +139,9 @@ impl Cluster {
         }
         let groups = self.config.groups.iter().filter(|group| group.fencing != Fencing::None);
         let owned = groups.filter(|group| {
-            self.register.owner(&group.name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(node))
+            self.register
+                .owner(&group.name)
+                .is_some_and(|(_, owner)| owner.node.as_ref() == Some(node))
         });
         owned.map(|group| group.name.clone()).collect()
     }
@@ -145,7 +152,8 @@ impl Cluster {
         let boot = self.boot_grace_period(&node);
         let turn = self.fencing_delay(&node, &groups).saturating_add(boot);
         let state = FenceState::Scheduled { at: now + turn };
-        let fence = self.fences.entry(node.clone()).or_insert(FenceAttempt { revision, state, boot });
+        let fence =
+            self.fences.entry(node.clone()).or_insert(FenceAttempt { revision, state, boot });
         let at = match fence.state {
             FenceState::Scheduled { at } => at,
             FenceState::Failed { last, .. } => last + RETRY_DELAY,
@@ -160,8 +168,8 @@ impl Cluster {
 
     /// Returns how long this node waits before it fences `node`.
     ///
-    /// The node that ended the term does not wait. If that node is alive and has all the trees, the others
-    /// give it time; otherwise they act one after another.
+    /// The node that ended the term does not wait. If that node is alive and has all the trees, the
+    /// others give it time; otherwise they act one after another.
     fn fencing_delay(&self, node: &Name, groups: &[Name]) -> Duration {
         let by = self.register.member(node).and_then(|member| member.fenced.as_ref());
         let has = |by: &Name| {
@@ -178,19 +186,20 @@ impl Cluster {
         }
     }
 
-    /// Returns the extra time to boot for a node that has not been seen since this node cut its power. It is
-    /// `wait` at first, and doubles whenever the node came back too late.
+    /// Returns the extra time to boot for a node that has not been seen since this node cut its
+    /// power. It is `wait` at first, and doubles whenever the node came back too late.
     fn boot_grace_period(&self, node: &Name) -> Duration {
         let seen = self.peers.get(node).map(|seen| seen.at);
-        let boots = self.powered_off_at.get(node).is_some_and(|cut| seen.is_none_or(|seen| seen <= *cut));
+        let boots =
+            self.powered_off_at.get(node).is_some_and(|cut| seen.is_none_or(|seen| seen <= *cut));
         if !boots {
             return Duration::ZERO;
         }
         self.boot_grace.get(node).copied().unwrap_or(self.config.timing.wait)
     }
 
-    /// Returns whether the node is powered off and since when its groups may be reassigned, or `None` if they
-    /// must still wait.
+    /// Returns whether the node is powered off and since when its groups may be reassigned, or
+    /// `None` if they must still wait.
     pub(super) fn fenced_since(&self, node: &Name, fencing: Fencing) -> Option<(bool, Time)> {
         match &self.fences.get(node)?.state {
             FenceState::Done { at } => Some((true, *at)),

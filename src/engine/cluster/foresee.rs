@@ -18,8 +18,9 @@ pub struct Foreseen {
     pub to: Result<Name, String>,
     /// The group's position in the start order on the new node, counted from 1.
     pub order: usize,
-    /// The predicted downtime in milliseconds: the dead node's `wait` plus the duration of the group's last
-    /// start. `None` if no start was measured, if the group needs fencing, or if no node can take over.
+    /// The predicted downtime in milliseconds: the dead node's `wait` plus the duration of the
+    /// group's last start. `None` if no start was measured, if the group needs fencing, or if
+    /// no node can take over.
     pub predicted: Option<u64>,
 }
 
@@ -43,8 +44,9 @@ impl View {
         Placement::new(&self.register, &self.groups, presence)
     }
 
-    /// Returns the groups whose trees only other nodes have, with as much of their rules as the cluster state
-    /// shows. Their nodes are listed by name, because the order of preference is not published.
+    /// Returns the groups whose trees only other nodes have, with as much of their rules as the
+    /// cluster state shows. Their nodes are listed by name, because the order of preference is
+    /// not published.
     fn foreign_groups(&self) -> Vec<Group> {
         let mut nodes_of: BTreeMap<&Name, Vec<Name>> = BTreeMap::new();
         for (node, _) in &self.seen {
@@ -70,8 +72,9 @@ impl View {
         nodes_of.into_iter().map(group).collect()
     }
 
-    /// Returns what would happen to the groups of the nodes in `dead` if those nodes died now, in start
-    /// order. Groups whose trees this node does not have come last, and their new node is only an estimate.
+    /// Returns what would happen to the groups of the nodes in `dead` if those nodes died now, in
+    /// start order. Groups whose trees this node does not have come last, and their new node is
+    /// only an estimate.
     pub fn foresee(&self, dead: &[Name]) -> Vec<Foreseen> {
         let mut placement = self.placement();
         for node in dead {
@@ -82,7 +85,8 @@ impl View {
         let mut foreseen = Vec::new();
         let foreign = self.foreign_groups();
         for (at, group) in self.groups.iter().chain(&foreign).enumerate() {
-            let Some(from) = self.register.owner(&group.name).and_then(|(_, owner)| owner.node.clone())
+            let Some(from) =
+                self.register.owner(&group.name).and_then(|(_, owner)| owner.node.clone())
             else {
                 continue;
             };
@@ -98,7 +102,9 @@ impl View {
                     Err("takeovers are suspended in maintenance mode".into())
                 }
                 PlacementResult::On(node) => Ok(node),
-                PlacementResult::WaitsFor(node) => Err(format!("no heartbeat from {node} has been seen yet")),
+                PlacementResult::WaitsFor(node) => {
+                    Err(format!("no heartbeat from {node} has been seen yet"))
+                }
                 PlacementResult::NoEligibleNode(reasons) => Err(reasons),
             };
             placement.give(&group.name, to.as_ref().ok().cloned());
@@ -109,8 +115,11 @@ impl View {
                 *order
             });
             let has_rules = at < self.groups.len();
-            let predicted =
-                to.as_ref().ok().filter(|_| has_rules).and_then(|_| self.predict_downtime(group, &from));
+            let predicted = to
+                .as_ref()
+                .ok()
+                .filter(|_| has_rules)
+                .and_then(|_| self.predict_downtime(group, &from));
             foreseen.push(Foreseen { group: group.name.clone(), from, to, order, predicted });
         }
 
@@ -126,8 +135,8 @@ impl View {
         Some(wait + took)
     }
 
-    /// Returns the reasons why a group cannot run on a node, each as a clause whose subject is the node. The
-    /// list is empty if the group runs or could run there.
+    /// Returns the reasons why a group cannot run on a node, each as a clause whose subject is the
+    /// node. The list is empty if the group runs or could run there.
     pub fn why_not(&self, group: &Name, node: &Name) -> Vec<String> {
         let Some(rules) = self.groups.iter().find(|g| g.name == *group) else {
             return vec![format!("this node does not have the tree of {group}")];
@@ -138,7 +147,10 @@ impl View {
         }
         let mut reasons: Vec<String> =
             placement.obstacles(rules, node).iter().map(|obstacle| obstacle.to_string()).collect();
-        if placement.node_of(group).is_some_and(|owner| placement.presence(owner) == Presence::Alive) {
+        if placement
+            .node_of(group)
+            .is_some_and(|owner| placement.presence(owner) == Presence::Alive)
+        {
             reasons.extend(self.register.missing_mount(group, node).map(str::to_owned));
             reasons.extend(placement.disk_held_by_standby(rules));
         } else {

@@ -14,27 +14,29 @@ pub struct Group {
     pub failback: Failback,
     /// Whether the previous owner is fenced before another node takes over.
     pub fencing: Fencing,
-    /// The groups with which this group prefers to share a node. This is only a preference: the group runs
-    /// apart from them rather than stay down.
+    /// The groups with which this group prefers to share a node. This is only a preference: the
+    /// group runs apart from them rather than stay down.
     pub with: Vec<Name>,
     /// The groups with which this group must not share a node, even if it then has to stay down.
     pub apart: Vec<Name>,
     /// How long a node on which the group gave up is avoided (Pacemaker's `failure-timeout`).
     pub failure_timeout: Duration,
-    /// The time within which the group must be ready on its new node; otherwise it counts as having given up
-    /// there. `None` means no limit.
+    /// The time within which the group must be ready on its new node; otherwise it counts as
+    /// having given up there. `None` means no limit.
     pub start_within: Option<Duration>,
-    /// The group has a `before_move` command that must succeed before it moves ([`super::Effect::Prepare`]).
+    /// The group has a `before_move` command that must succeed before it moves
+    /// ([`super::Effect::Prepare`]).
     pub prepares: bool,
-    /// Among groups that start on a node at the same time, those with a higher priority start first.
+    /// Among groups that start on a node at the same time, those with a higher priority start
+    /// first.
     pub priority: i32,
 }
 
 /// When a group returns to a node that comes earlier in its list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Failback {
-    /// Only an operator moves the group back. Unlike with [`Failback::Never`], a possible failback is
-    /// reported.
+    /// Only an operator moves the group back. Unlike with [`Failback::Never`], a possible failback
+    /// is reported.
     Manual,
     /// The group stays on its node as long as it can run there.
     Never,
@@ -42,12 +44,12 @@ pub enum Failback {
     Earned(Earned),
 }
 
-/// The conditions for an automatic failback. If the group does not come up on the preferred node, it returns
-/// to the previous one.
+/// The conditions for an automatic failback. If the group does not come up on the preferred node,
+/// it returns to the previous one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Earned {
-    /// How long the preferred node's heartbeats must have arrived without a gap longer than half of its
-    /// `hold`.
+    /// How long the preferred node's heartbeats must have arrived without a gap longer than half
+    /// of its `hold`.
     pub steady: Duration,
     /// How long the group must have been up without any restart.
     pub quiet: Duration,

@@ -6,10 +6,10 @@
 //!                            gave up, finished, stopped by an operator
 //! ```
 //!
-//! A group runs at most once per epoch: after it was released, it starts again only if it is assigned again.
-//! The exception is a group that this node has retained during an outage; see `outage`.
-//! This node accepts an assignment only while its lease is valid, and only if the epoch is later than both
-//! the start of its term and every epoch that the group had here.
+//! A group runs at most once per epoch: after it was released, it starts again only if it is
+//! assigned again. The exception is a group that this node has retained during an outage; see
+//! `outage`. This node accepts an assignment only while its lease is valid, and only if the epoch
+//! is later than both the start of its term and every epoch that the group had here.
 
 use super::cleanup::Cleanup;
 use super::machine::Cluster;
@@ -66,7 +66,8 @@ pub(super) struct LocalGroup {
     pub unkillable: Option<(Time, Time)>,
     /// The epoch in which the group was last reported as stuck.
     pub stuck: Option<Epoch>,
-    /// The epoch of a probe that the owner has requested from this node, and its result once it has finished.
+    /// The epoch of a probe that the owner has requested from this node, and its result once it
+    /// has finished.
     pub probing: Option<(Epoch, Option<Result<(), String>>)>,
     /// The duration of the group's last start on this node, in milliseconds.
     pub start_took: Option<u64>,
@@ -130,7 +131,8 @@ impl LocalGroup {
         }
     }
 
-    /// Returns the epoch under which the group runs here, or was released and is not yet reassigned.
+    /// Returns the epoch under which the group runs here, or was released and is not yet
+    /// reassigned.
     pub fn epoch(&self) -> Option<Epoch> {
         match self.here {
             GroupState::Absent => None,
@@ -161,15 +163,17 @@ impl Cluster {
             let epoch = held.epoch;
             let since = self.now;
             self.local_groups[i].set_state(match &held.stopping {
-                Some(why) => GroupState::Stopping { epoch, since, then: Handover::resumed(why.clone()) },
+                Some(why) => {
+                    GroupState::Stopping { epoch, since, then: Handover::resumed(why.clone()) }
+                }
                 None if held.up => GroupState::Active { epoch, quiet: since },
                 None => GroupState::Starting { epoch, since },
             });
         }
     }
 
-    /// Tells a resuming daemon which of the groups that it found running to keep, and which to continue
-    /// stopping.
+    /// Tells a resuming daemon which of the groups that it found running to keep, and which to
+    /// continue stopping.
     pub(super) fn keep_resumed_groups(&self, effects: &mut Vec<Effect>) {
         if self.active_term().is_none() {
             return;
@@ -202,7 +206,8 @@ impl Cluster {
             let Some(epoch) = self.owned_epoch(i) else { continue };
             let part = &self.local_groups[i];
             let new = part.here == GroupState::Absent && epoch.0 > oldest && epoch > part.seen;
-            if !new || self.violates_apart(i) || !self.may_start(i) || !self.is_disk_free(i, epoch) {
+            if !new || self.violates_apart(i) || !self.may_start(i) || !self.is_disk_free(i, epoch)
+            {
                 continue;
             }
 
@@ -229,18 +234,20 @@ impl Cluster {
         (owner.node.as_ref() == Some(&self.config.me)).then_some(epoch)
     }
 
-    /// Returns whether a group is assigned to this node but will not run under that assignment, and must be
-    /// assigned again. This is the case, for example, if it was assigned before this term or has been
-    /// released since.
+    /// Returns whether a group is assigned to this node but will not run under that assignment, and
+    /// must be assigned again. This is the case, for example, if it was assigned before this
+    /// term or has been released since.
     pub(super) fn is_stale_assignment(&self, i: usize) -> bool {
-        let (Some(standing), Some(epoch)) = (self.active_term(), self.owned_epoch(i)) else { return false };
+        let (Some(standing), Some(epoch)) = (self.active_term(), self.owned_epoch(i)) else {
+            return false;
+        };
         let old = epoch.0 <= standing.seen || epoch <= self.local_groups[i].seen;
         self.local_groups[i].here == GroupState::Absent
             && (old || self.leaving.is_some() || self.violates_apart(i))
     }
 
-    /// Returns whether this node has a group that must be kept apart from group `i`. This can happen when two
-    /// nodes make assignments at the same time.
+    /// Returns whether this node has a group that must be kept apart from group `i`. This can
+    /// happen when two nodes make assignments at the same time.
     pub(super) fn violates_apart(&self, i: usize) -> bool {
         let group = &self.config.groups[i];
         let here = self
@@ -267,7 +274,12 @@ impl Cluster {
         self.dirty = true;
     }
 
-    pub(super) fn handle_group_up(&mut self, group: &Name, epoch: Epoch, effects: &mut Vec<Effect>) {
+    pub(super) fn handle_group_up(
+        &mut self,
+        group: &Name,
+        epoch: Epoch,
+        effects: &mut Vec<Effect>,
+    ) {
         let now = self.now;
         let Some(i) = self.group_index(group) else { return };
         let GroupState::Starting { epoch: own, since } = self.local_groups[i].here else { return };
@@ -298,7 +310,9 @@ impl Cluster {
         how: Down,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(i) = self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch)) else {
+        let Some(i) =
+            self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch))
+        else {
             return;
         };
 
@@ -310,7 +324,9 @@ impl Cluster {
             }
             (GroupState::Stopping { since, then, .. }, _) => (Some(*since), then.clone()),
             (_, Down::GaveUp(why)) => (None, self.handover_after_failure(i, why)),
-            (_, Down::Asked) => (None, self.handover_after_failure(i, "it stopped unexpectedly".into())),
+            (_, Down::Asked) => {
+                (None, self.handover_after_failure(i, "it stopped unexpectedly".into()))
+            }
             (_, Down::Done) => {
                 (None, Handover::because(Why::Stopped("stopped because it has finished".into())))
             }
@@ -326,12 +342,16 @@ impl Cluster {
             self.note_stop(group, epoch);
         }
 
-        effects.push(Effect::Fact(Fact::Down { group: group.clone(), epoch, took: took.unwrap_or(0) }));
+        effects.push(Effect::Fact(Fact::Down {
+            group: group.clone(),
+            epoch,
+            took: took.unwrap_or(0),
+        }));
         self.dirty = true;
     }
 
-    /// Returns the handover for a group that failed on this node. After a failback or during a trial, the
-    /// group returns to its previous node.
+    /// Returns the handover for a group that failed on this node. After a failback or during a
+    /// trial, the group returns to its previous node.
     pub(super) fn handover_after_failure(&self, i: usize, reason: String) -> Handover {
         let owner = self.register.owner(&self.config.groups[i].name).map(|(_, owner)| owner);
         match owner {
@@ -339,16 +359,26 @@ impl Cluster {
                 let then = Handover::because(Why::Rollback(reason.clone()));
                 Handover { to: owner.from.clone(), failed: Some(reason), ..then }
             }
-            _ => Handover { failed: Some(reason.clone()), ..Handover::because(Why::GaveUp(reason)) },
+            _ => {
+                Handover { failed: Some(reason.clone()), ..Handover::because(Why::GaveUp(reason)) }
+            }
         }
     }
 
     /// Handles a group whose processes do not exit.
     ///
-    /// If the group uses fencing, this node ends its term and stays away long enough for the others to fence
-    /// it and take over. Otherwise no node may start the group while any of its processes remains here.
-    pub(super) fn handle_group_stuck(&mut self, group: &Name, epoch: Epoch, effects: &mut Vec<Effect>) {
-        let Some(i) = self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch)) else {
+    /// If the group uses fencing, this node ends its term and stays away long enough for the others
+    /// to fence it and take over. Otherwise no node may start the group while any of its
+    /// processes remains here.
+    pub(super) fn handle_group_stuck(
+        &mut self,
+        group: &Name,
+        epoch: Epoch,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(i) =
+            self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch))
+        else {
             // The process may be left from before this node rejoined.
             if self.local_group(group).is_some_and(|local| local.cleanup.is_pending) {
                 self.note_unkillable_process(group, self.now);
@@ -362,17 +392,21 @@ impl Cluster {
             effects.push(Effect::Fact(Fact::Stuck { group: group.clone(), epoch }));
         }
         if self.config.groups[i].fencing != Fencing::None {
-            self.end_term_for_fencing(format!("a process of {group} was killed but has not exited"), effects);
+            self.end_term_for_fencing(
+                format!("a process of {group} was killed but has not exited"),
+                effects,
+            );
         }
     }
 
     /// Checks that the cluster state still names this node as the owner of its groups.
     ///
-    /// No other node may reassign them during this node's term. If that has happened anyway, the term is
-    /// ended, because the group might otherwise run twice.
+    /// No other node may reassign them during this node's term. If that has happened anyway, the
+    /// term is ended, because the group might otherwise run twice.
     pub(super) fn verify_ownership(&mut self, effects: &mut Vec<Effect>) {
         for i in 0..self.local_groups.len() {
-            let Some(epoch) = self.local_groups[i].epoch().filter(|epoch| epoch.0 <= self.register.revision)
+            let Some(epoch) =
+                self.local_groups[i].epoch().filter(|epoch| epoch.0 <= self.register.revision)
             else {
                 continue;
             };
@@ -400,7 +434,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the state to publish for a local group, or `None` if there is nothing new to publish.
+    /// Returns the state to publish for a local group, or `None` if there is nothing new to
+    /// publish.
     pub(super) fn state_to_write(&self, i: usize) -> Option<State> {
         use super::register::Phase;
         let part = &self.local_groups[i];
@@ -425,7 +460,8 @@ impl Cluster {
         let start_took = part.start_took.or(before.and_then(|state| state.start_took));
         let stop_took = part.stop_took.or(before.and_then(|state| state.stop_took));
         let state = State { epoch, phase, start_took, stop_took, since: self.wall };
-        let same = before.is_some_and(|before| State { since: before.since, ..state.clone() } == *before);
+        let same =
+            before.is_some_and(|before| State { since: before.since, ..state.clone() } == *before);
         (!same).then_some(state)
     }
 }

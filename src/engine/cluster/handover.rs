@@ -5,12 +5,13 @@
 //! * An operator moves or stops it.
 //! * The node is drained or shuts down.
 //! * An interface of its addresses has lost its link.
-//! * The group is not ready in time, waits for a mount that another node has, or its services fail after a move.
+//! * The group is not ready in time, waits for a mount that another node has, or its services fail
+//!   after a move.
 //! * The group follows a colocated group.
 //! * The group fails back to a preferred node.
 //!
-//! The group is stopped first, and reassigned once it is fully down. It is not stopped for a move if no other
-//! node can take it, unless this node is shutting down.
+//! The group is stopped first, and reassigned once it is fully down. It is not stopped for a move
+//! if no other node can take it, unless this node is shutting down.
 
 use super::groups::{GroupState, Handover, NOT_READY_IN_TIME};
 use super::machine::Cluster;
@@ -70,7 +71,9 @@ impl Cluster {
         {
             return Some(Handover::because(Why::Drained(order.clone())));
         }
-        if let Some(then) = self.follow_colocated_group(i, epoch).or_else(|| self.leave_bare_mount_point(i)) {
+        if let Some(then) =
+            self.follow_colocated_group(i, epoch).or_else(|| self.leave_bare_mount_point(i))
+        {
             return Some(then);
         }
 
@@ -103,18 +106,22 @@ impl Cluster {
         let placement = self.placement();
         let to = match &request.to {
             Some(to) if placement.refusal(group, to).is_some() => return None,
-            Some(to) if *to != self.config.me && placement.obstacles(group, to).is_empty() => to.clone(),
+            Some(to) if *to != self.config.me && placement.obstacles(group, to).is_empty() => {
+                to.clone()
+            }
             Some(_) => return None,
             None => self.alternative_node(i, &placement)?,
         };
         Some(Handover { to: Some(to), ..Handover::because(Why::Moved(request.order.clone())) })
     }
 
-    /// Drops move requests that are already satisfied or have become impossible, so that they do not take
-    /// effect at some later time.
+    /// Drops move requests that are already satisfied or have become impossible, so that they do
+    /// not take effect at some later time.
     pub(super) fn drop_impossible_moves(&mut self, effects: &mut Vec<Effect>) {
         for i in 0..self.local_groups.len() {
-            let (GroupState::Starting { .. } | GroupState::Active { .. }) = self.local_groups[i].here else {
+            let (GroupState::Starting { .. } | GroupState::Active { .. }) =
+                self.local_groups[i].here
+            else {
                 self.local_groups[i].forget = None;
                 continue;
             };
@@ -135,7 +142,9 @@ impl Cluster {
             let rules = &self.config.groups[i];
             let why = match &request.to {
                 Some(to) if *to == self.config.me => Some(format!("it is on {to} already")),
-                Some(to) => placement.refusal(rules, to).map(|obstacle| format!("{to}: {obstacle}")),
+                Some(to) => {
+                    placement.refusal(rules, to).map(|obstacle| format!("{to}: {obstacle}"))
+                }
                 None => {
                     let mut others = rules.nodes.iter().filter(|node| **node != self.config.me);
                     let none = others.all(|node| placement.refusal(rules, node).is_some());
@@ -150,27 +159,29 @@ impl Cluster {
         }
     }
 
-    /// Returns a handover if a colocated group that starts earlier was assigned to another node after this
-    /// group came here.
+    /// Returns a handover if a colocated group that starts earlier was assigned to another node
+    /// after this group came here.
     fn follow_colocated_group(&self, i: usize, epoch: Epoch) -> Option<Handover> {
         let group = &self.config.groups[i];
         if group.with.is_empty() {
             return None;
         }
         let placement = self.placement();
-        self.config.groups[..i].iter().filter(|leader| group.with.contains(&leader.name)).find_map(|leader| {
-            let (since, owner) = self.register.owner(&leader.name)?;
-            let Owner { node: Some(node), .. } = owner else { return None };
-            let follows = since > epoch
-                && *node != self.config.me
-                && placement.obstacles(group, node).is_empty()
-                && placement.refusal(group, node).is_none()
-                && !self.changes_release(&group.name, node);
-            follows.then(|| Handover {
-                to: Some(node.clone()),
-                ..Handover::because(Why::Follows(leader.name.clone()))
-            })
-        })
+        self.config.groups[..i].iter().filter(|leader| group.with.contains(&leader.name)).find_map(
+            |leader| {
+                let (since, owner) = self.register.owner(&leader.name)?;
+                let Owner { node: Some(node), .. } = owner else { return None };
+                let follows = since > epoch
+                    && *node != self.config.me
+                    && placement.obstacles(group, node).is_empty()
+                    && placement.refusal(group, node).is_none()
+                    && !self.changes_release(&group.name, node);
+                follows.then(|| Handover {
+                    to: Some(node.clone()),
+                    ..Handover::because(Why::Follows(leader.name.clone()))
+                })
+            },
+        )
     }
 
     fn start_timed_out(&mut self, i: usize) -> bool {

@@ -1,8 +1,9 @@
 //! Moves a group away from a node on which an interface of its virtual addresses has no link.
 //!
-//! Each node announces its lost links in its epoch key. A lost link is an obstacle only while another
-//! eligible node has its links ([`Obstacle::NoLink`]), so a group never stops just because a switch has
-//! failed for all nodes. The move is an ordinary handover: the group is down before it is assigned again.
+//! Each node announces its lost links in its epoch key. A lost link is an obstacle only while
+//! another eligible node has its links ([`Obstacle::NoLink`]), so a group never stops just because
+//! a switch has failed for all nodes. The move is an ordinary handover: the group is down before it
+//! is assigned again.
 
 use super::Name;
 use super::groups::Handover;
@@ -11,12 +12,13 @@ use super::place::Obstacle;
 use super::register::Why;
 use std::time::Duration;
 
-/// How long another node must have had the better links before a group moves. When a shared switch fails or
-/// returns, the nodes notice that at slightly different times.
+/// How long another node must have had the better links before a group moves. When a shared switch
+/// fails or returns, the nodes notice that at slightly different times.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 impl Cluster {
-    /// Sets the groups that have an address on an interface without a link, each with that interface.
+    /// Sets the groups that have an address on an interface without a link, each with that
+    /// interface.
     pub fn set_lost_links(&mut self, mut lost: Vec<(Name, Name)>) {
         lost.sort();
         self.dirty |= self.lost_links != lost;

@@ -1,8 +1,8 @@
 //! Tracks which other nodes are alive, by the time of their last heartbeat on this node's clock.
 //!
-//! A node that has sent no heartbeat for its announced `wait` is *silent*: its lease has expired, and its
-//! groups may be taken over. A node that is listed in the cluster state but has not been seen to send a
-//! heartbeat is *doubtful*, and is not assigned any group yet.
+//! A node that has sent no heartbeat for its announced `wait` is *silent*: its lease has expired,
+//! and its groups may be taken over. A node that is listed in the cluster state but has not been
+//! seen to send a heartbeat is *doubtful*, and is not assigned any group yet.
 
 use super::machine::Cluster;
 use super::place::Presence;
@@ -46,9 +46,10 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         let now = self.now;
-        let gap = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.hold / 2);
-        // A change between two reads proves that the node is alive. Two keys from the same read prove
-        // nothing.
+        let gap =
+            self.register.member(node).map_or(Duration::ZERO, |member| member.timing.hold / 2);
+        // A change between two reads proves that the node is alive. Two keys from the same read
+        // prove nothing.
         let known = self.peers.get(node).is_some_and(|seen| seen.at < now);
         let seen = self.peers.entry(node.clone()).or_insert(Peer {
             at: now,
@@ -88,7 +89,8 @@ impl Cluster {
             let wait = self.register.wait_for(node).filter(|_| stands && !seen.silent);
             wait.is_some_and(|wait| seen.at + wait <= self.heartbeats_known_until(node))
         };
-        let overdue: Vec<Name> = self.peers.iter().filter(is_overdue).map(|(node, _)| node.clone()).collect();
+        let overdue: Vec<Name> =
+            self.peers.iter().filter(is_overdue).map(|(node, _)| node.clone()).collect();
         for node in overdue {
             let Some(seen) = self.peers.get_mut(&node) else { continue };
             seen.silent = true;
@@ -103,7 +105,8 @@ impl Cluster {
         if !self.watch.is_known() {
             return None;
         }
-        let watched = self.peers.iter().filter(|(node, seen)| !seen.silent && self.is_watched(node));
+        let watched =
+            self.peers.iter().filter(|(node, seen)| !seen.silent && self.is_watched(node));
         let moments = watched.filter_map(|(node, seen)| {
             self.register.member(node).filter(|member| member.fenced.is_none())?;
             Some(seen.at + self.register.wait_for(node)?)
@@ -111,8 +114,8 @@ impl Cluster {
         moments.min()
     }
 
-    /// Returns whether a node has missed many heartbeats. It may not count as dead yet, because `wait` is
-    /// long during a pause.
+    /// Returns whether a node has missed many heartbeats. It may not count as dead yet, because
+    /// `wait` is long during a pause.
     pub(super) fn is_unresponsive(&self, node: &Name) -> bool {
         let beat = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.beat);
         self.peers.get(node).is_some_and(|seen| seen.at + beat * MAX_MISSED_HEARTBEATS <= self.now)

@@ -4,8 +4,8 @@
 //!
 //! 1. Check the clock, so that an expired term ends before any event is handled.
 //! 2. Handle the input event.
-//! 3. Do whatever follows: read the store, detect dead nodes, join, send a heartbeat, start and assign
-//!    groups, and publish their status.
+//! 3. Do whatever follows: read the store, detect dead nodes, join, send a heartbeat, start and
+//!    assign groups, and publish their status.
 //!
 //! | topic | module |
 //! |---|---|
@@ -60,16 +60,17 @@ use std::time::Duration;
 /// The cluster state machine of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cluster {
-    // The model checker (`tests/cluster_model/canon.rs`) classifies the numbers in the `Debug` output by
-    // field name. Update it when you rename a field such as `seen`, `revision` or `last_id`, here or in a
-    // nested type.
+    // The model checker (`tests/cluster_model/canon.rs`) classifies the numbers in the `Debug`
+    // output by field name. Update it when you rename a field such as `seen`, `revision` or
+    // `last_id`, here or in a nested type.
     /// The configuration, with the groups sorted into start order.
     pub(super) config: Config,
-    /// The timing that was configured last. `config.timing` is the timing in effect, which follows it as soon
-    /// as that is safe.
+    /// The timing that was configured last. `config.timing` is the timing in effect, which follows
+    /// it as soon as that is safe.
     pub(super) wanted_timing: Timing,
     pub(super) now: Time,
-    /// The wall clock of this turn, in milliseconds since 1970. It is stored for display and never compared.
+    /// The wall clock of this turn, in milliseconds since 1970. It is stored for display and never
+    /// compared.
     pub(super) wall: u64,
     pub(super) membership: Membership,
     pub(super) watch: WatchState,
@@ -85,13 +86,15 @@ pub struct Cluster {
     pub(super) behind_since: Option<Time>,
     /// The store's revision, if the store is older than `seen`.
     pub(super) outdated_revision: Option<u64>,
-    /// The writes that a restored store has lost although its revision is high enough, by revision and key.
+    /// The writes that a restored store has lost although its revision is high enough, by revision
+    /// and key.
     pub(super) lost_writes: Vec<(u64, Key)>,
     /// Until when another node may still have a lease that was granted before the store lost data.
     pub(super) others_active_until: Time,
     /// The last term known to have belonged to this machine.
     pub(super) last_own_term: Term,
-    /// When the epoch key or heartbeat key with this node's name was first read or last seen to change.
+    /// When the epoch key or heartbeat key with this node's name was first read or last seen to
+    /// change.
     pub(super) own_keys_changed_at: Time,
     /// Another machine is using this node's name, and this has been reported.
     pub(super) name_conflict: bool,
@@ -110,9 +113,11 @@ pub struct Cluster {
     pub(super) decision_slot: SlotState,
     pub(super) status_slot: SlotState,
     pub(super) pending: Vec<PendingTransaction>,
-    /// Committed requests with their revisions. Each is answered once the watch has reached that revision.
+    /// Committed requests with their revisions. Each is answered once the watch has reached that
+    /// revision.
     pub(super) awaiting_watch: Vec<(u64, ReqId)>,
-    /// Nodes whose removal takes several transactions, each with the request that waits for the last one.
+    /// Nodes whose removal takes several transactions, each with the request that waits for the
+    /// last one.
     pub(super) removing: Vec<(ReqId, Name)>,
     pub(super) last_id: u64,
     /// The `Leave` requests to answer, if this node is leaving the cluster.
@@ -124,17 +129,18 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a node that joins with a new term. The embedder must have made sure that no group is running
-    /// on it. The first call of `handle` produces the first effects.
+    /// Creates a node that joins with a new term. The embedder must have made sure that no group is
+    /// running on it. The first call of `handle` produces the first effects.
     pub fn new(config: Config, now: Time) -> Cluster {
         Cluster::with_membership(config, now, Membership::Outside { again: now }, 0)
     }
 
-    /// Creates a node that continues the term of the previous daemon, with the same keeper, processes and
-    /// epochs. If the lease has expired, the term is ended and the node joins again.
+    /// Creates a node that continues the term of the previous daemon, with the same keeper,
+    /// processes and epochs. If the lease has expired, the term is ended and the node joins
+    /// again.
     ///
-    /// `config.timing` must not have a longer `hold` than the timing that was in effect; change it afterwards
-    /// with [`Cluster::configure`].
+    /// `config.timing` must not have a longer `hold` than the timing that was in effect; change it
+    /// afterwards with [`Cluster::configure`].
     pub fn resume(config: Config, saved: Saved, now: Time) -> Cluster {
         let mut cluster =
             Cluster::with_membership(config, now, Membership::Outside { again: now }, saved.seen);
@@ -143,7 +149,12 @@ impl Cluster {
         cluster
     }
 
-    fn with_membership(mut config: Config, now: Time, membership: Membership, seen: u64) -> Cluster {
+    fn with_membership(
+        mut config: Config,
+        now: Time,
+        membership: Membership,
+        seen: u64,
+    ) -> Cluster {
         sort_into_start_order(&mut config.groups);
         let local_groups = config.groups.iter().map(|_| LocalGroup::default()).collect();
         let last_own_term = config.after;
@@ -187,11 +198,12 @@ impl Cluster {
         }
     }
 
-    /// Handles `event` at time `now` and appends the resulting effects. Any event is accepted in any state.
+    /// Handles `event` at time `now` and appends the resulting effects. Any event is accepted in
+    /// any state.
     ///
-    /// `now` must come from a clock that keeps running during suspend; a time before that of the previous
-    /// call is treated as no time having passed. `wall` is the wall clock in milliseconds since 1970, and is
-    /// only recorded.
+    /// `now` must come from a clock that keeps running during suspend; a time before that of the
+    /// previous call is treated as no time having passed. `wall` is the wall clock in
+    /// milliseconds since 1970, and is only recorded.
     pub fn handle(&mut self, now: Time, wall: u64, event: Event, effects: &mut Vec<Effect>) {
         if let Some(due) = self.next_deadline() {
             self.compensate_for_late_wakeup(now.since(due));
@@ -244,7 +256,9 @@ impl Cluster {
             Event::Fired { term } => self.handle_term_killed(term, effects),
             Event::Up { group, epoch } => self.handle_group_up(&group, epoch, effects),
             Event::Restarted { group } => self.handle_service_restart(&group),
-            Event::Down { group, epoch, how } => self.handle_group_down(&group, epoch, how, effects),
+            Event::Down { group, epoch, how } => {
+                self.handle_group_down(&group, epoch, how, effects)
+            }
             Event::Stuck { group, epoch } => self.handle_group_stuck(&group, epoch, effects),
             Event::Probed { group, result } => self.handle_probe_result(&group, result),
             Event::Prepared { group, epoch, result } => {
@@ -256,8 +270,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the latest time at which `handle` must be called again, with [`Event::Tick`] if nothing else
-    /// happens. An earlier call is harmless.
+    /// Returns the latest time at which `handle` must be called again, with [`Event::Tick`] if
+    /// nothing else happens. An earlier call is harmless.
     pub fn next_deadline(&self) -> Option<Time> {
         let moments = [
             self.term_deadline(),
@@ -279,14 +293,18 @@ impl Cluster {
             groups: self.config.groups.clone(),
             term: self.active_term().map(|standing| (standing.term, standing.deadline)),
             absence: self.absence(),
-            fences: self.fences.iter().map(|(node, fence)| (node.clone(), fence.for_people())).collect(),
+            fences: self
+                .fences
+                .iter()
+                .map(|(node, fence)| (node.clone(), fence.for_people()))
+                .collect(),
             pause: self.current_pause().map(|(_, until)| until),
             seen: self.nodes().map(|node| (node.clone(), self.heartbeat_status(node))).collect(),
         }
     }
 
-    /// Returns the state that the next daemon needs to resume. `None` means that there is no term, so the
-    /// next daemon joins again.
+    /// Returns the state that the next daemon needs to resume. `None` means that there is no term,
+    /// so the next daemon joins again.
     pub fn saved(&self) -> Option<Saved> {
         let standing = self.active_term()?;
         let held = self.config.groups.iter().zip(&self.local_groups);
@@ -305,14 +323,17 @@ impl Cluster {
         self.config.lasting = lasting;
     }
 
-    /// Changes the groups, their rules and the timing. A group that runs here and is no longer listed is
-    /// handed over. The timing takes effect as soon as that is safe: see [`Cluster::timing`].
+    /// Changes the groups, their rules and the timing. A group that runs here and is no longer
+    /// listed is handed over. The timing takes effect as soon as that is safe: see
+    /// [`Cluster::timing`].
     pub fn configure(&mut self, now: Time, config: Config) {
         self.now = self.now.max(now);
         let mut groups = config.groups;
         for old in &self.config.groups {
             let part = self.local_group(&old.name);
-            if !groups.iter().any(|g| g.name == old.name) && part.is_some_and(|p| p.epoch().is_some()) {
+            if !groups.iter().any(|g| g.name == old.name)
+                && part.is_some_and(|p| p.epoch().is_some())
+            {
                 groups.push(super::Group { nodes: Vec::new(), ..old.clone() });
             }
         }
@@ -324,7 +345,8 @@ impl Cluster {
             .map(|g| g.name.clone())
             .zip(std::mem::take(&mut self.local_groups))
             .collect();
-        self.local_groups = groups.iter().map(|g| old.remove(&g.name).unwrap_or_default()).collect();
+        self.local_groups =
+            groups.iter().map(|g| old.remove(&g.name).unwrap_or_default()).collect();
         self.config.groups = groups;
         self.set_versions(config.versions);
         self.set_wanted_timing(config.timing);
@@ -357,7 +379,12 @@ impl Cluster {
         })
     }
 
-    pub(super) fn commit(&mut self, transaction: Transaction, beat: bool, effects: &mut Vec<Effect>) -> u64 {
+    pub(super) fn commit(
+        &mut self,
+        transaction: Transaction,
+        beat: bool,
+        effects: &mut Vec<Effect>,
+    ) -> u64 {
         let id = self.next_id();
         effects.push(Effect::Commit { id, transaction, beat });
         id

@@ -1,26 +1,27 @@
-//! Decides which node of a cluster runs which tree. Like the supervision engine, this is a pure state
-//! machine.
+//! Decides which node of a cluster runs which tree. Like the supervision engine, this is a pure
+//! state machine.
 //!
-//! A tree with a `[failover]` table is a *group*. `Cluster::handle` takes the time and one input [`Event`],
-//! and appends [`Effect`]s. It knows nothing about supervision: it requests that a group be started, and
-//! learns that the group is up or has given up. Each node has one `Cluster`. Nodes communicate through
-//! the *cluster state* ([`Register`]), a few keys in a linearizable store (etcd). Only in [`failsafe`] mode
-//! do they also send messages to each other.
+//! A tree with a `[failover]` table is a *group*. `Cluster::handle` takes the time and one input
+//! [`Event`], and appends [`Effect`]s. It knows nothing about supervision: it requests that a group
+//! be started, and learns that the group is up or has given up. Each node has one `Cluster`. Nodes
+//! communicate through the *cluster state* ([`Register`]), a few keys in a linearizable store
+//! (etcd). Only in [`failsafe`] mode do they also send messages to each other.
 //!
 //! # The protocol: heartbeats and epochs
 //!
-//! * A node may run its groups until its lease expires. That *deadline* is [`Timing::hold`] after the node
-//!   **sent** the last heartbeat that the store confirmed. At the deadline the node kills its groups.
-//! * Another node may take over after it has seen no heartbeat for [`Timing::wait`] **on its own clock**.
-//!   Since `hold < wait`, the old owner has stopped before the new one starts, even if a node was frozen,
-//!   partitioned or slow.
-//! * A takeover is one transaction, which succeeds only if the heartbeat key and the epoch key of the dead
-//!   node are unchanged. It rewrites the epoch key, so that any late heartbeat is refused, and gives the
-//!   node's groups new owners.
-//! * The revision of a group's owner key is the group's [`Epoch`], which is its fencing token. It only
-//!   increases, and each epoch has one owner.
-//! * While a node's term is valid, only that node changes the owner of its groups. It hands a group over (for
-//!   a planned move, or because the tree gave up) only after the group has fully stopped.
+//! * A node may run its groups until its lease expires. That *deadline* is [`Timing::hold`] after
+//!   the node **sent** the last heartbeat that the store confirmed. At the deadline the node kills
+//!   its groups.
+//! * Another node may take over after it has seen no heartbeat for [`Timing::wait`] **on its own
+//!   clock**. Since `hold < wait`, the old owner has stopped before the new one starts, even if a
+//!   node was frozen, partitioned or slow.
+//! * A takeover is one transaction, which succeeds only if the heartbeat key and the epoch key of
+//!   the dead node are unchanged. It rewrites the epoch key, so that any late heartbeat is refused,
+//!   and gives the node's groups new owners.
+//! * The revision of a group's owner key is the group's [`Epoch`], which is its fencing token. It
+//!   only increases, and each epoch has one owner.
+//! * While a node's term is valid, only that node changes the owner of its groups. It hands a group
+//!   over (for a planned move, or because the tree gave up) only after the group has fully stopped.
 //!
 //! The nodes do all timekeeping. The protocol uses none of etcd's leases, locks or clocks.
 //!
@@ -97,13 +98,14 @@ use std::sync::Arc;
 /// The name of a node or a group.
 pub type Name = Arc<str>;
 
-/// The store revision at which a group was assigned to its owner. It increases with every assignment and is
-/// never reused. Services present it to shared resources as their fencing token (`FENCING_TOKEN`).
+/// The store revision at which a group was assigned to its owner. It increases with every
+/// assignment and is never reused. Services present it to shared resources as their fencing token
+/// (`FENCING_TOKEN`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
-/// The number of one period of a node's membership, from joining until it loses or gives up its lease. It is
-/// stored in the node's epoch key.
+/// The number of one period of a node's membership, from joining until it loses or gives up its
+/// lease. It is stored in the node's epoch key.
 ///
 /// The keeper enforces deadlines for one term at a time, and never for a term that has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,7 +1,7 @@
 //! Moves a group that waits for a mount, or whose file system hangs, to a node that has the mount.
 //!
-//! The daemon publishes the wait among this node's checks. A node is better only if its own checks have found
-//! nothing, so the group cannot go back and forth.
+//! The daemon publishes the wait among this node's checks. A node is better only if its own checks
+//! have found nothing, so the group cannot go back and forth.
 
 use super::checks::Published;
 use super::groups::Handover;
@@ -9,8 +9,8 @@ use super::machine::Cluster;
 use super::{Name, Register};
 use std::time::Duration;
 
-/// How long another node must have been better. When a file server returns, the nodes notice that at different
-/// times.
+/// How long another node must have been better. When a file server returns, the nodes notice that
+/// at different times.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
 impl Register {
@@ -21,7 +21,8 @@ impl Register {
 }
 
 impl Cluster {
-    /// Returns a handover if the group has been waiting here for long enough, while another node could run it.
+    /// Returns a handover if the group has been waiting here for long enough, while another node
+    /// could run it.
     pub(super) fn leave_bare_mount_point(&mut self, i: usize) -> Option<Handover> {
         let then = self.handover_for_mount(i);
         let local = &mut self.local_groups[i];

@@ -1,14 +1,15 @@
 //! What a node does and knows by itself while the store is away.
 //!
-//! An operator's stop cannot be stored then. The owner notes it, and so does each standby that hears of it in
-//! a failsafe question. Whichever of them next assigns the group stores the stop instead.
+//! An operator's stop cannot be stored then. The owner notes it, and so does each standby that
+//! hears of it in a failsafe question. Whichever of them next assigns the group stores the stop
+//! instead.
 //!
-//! The owner also *retains* a stopped failsafe group: it keeps asking for promises as if the group were
-//! running, and sends no release before the store has confirmed a later heartbeat. No other node can have run
-//! a retained group, so an operator can start it again under the same epoch.
+//! The owner also *retains* a stopped failsafe group: it keeps asking for promises as if the group
+//! were running, and sends no release before the store has confirmed a later heartbeat. No other
+//! node can have run a retained group, so an operator can start it again under the same epoch.
 //!
-//! In the daemon, `cluster/stops.rs` stores the stops, and `control/cluster/outage.rs` has the refusals and
-//! previews.
+//! In the daemon, `cluster/stops.rs` stores the stops, and `control/cluster/outage.rs` has the
+//! refusals and previews.
 
 use super::failsafe::Message;
 use super::groups::{GroupState, Handover};
@@ -39,7 +40,8 @@ impl Cluster {
         &self.outage.stops
     }
 
-    /// Adds the [`Cluster::unstored_stops`] of an earlier daemon, before the first [`Cluster::handle`].
+    /// Adds the [`Cluster::unstored_stops`] of an earlier daemon, before the first
+    /// [`Cluster::handle`].
     pub fn resume_stops(&mut self, stops: BTreeMap<Name, Epoch>) {
         for (group, epoch) in stops {
             if self.local_group(&group).is_some_and(|local| local.here == GroupState::Absent) {
@@ -60,7 +62,9 @@ impl Cluster {
 
     pub(super) fn retained_groups(&self) -> BTreeMap<Name, Epoch> {
         let groups = self.outage.retained.keys();
-        groups.filter_map(|group| Some((group.clone(), self.local_group(group)?.epoch()?))).collect()
+        groups
+            .filter_map(|group| Some((group.clone(), self.local_group(group)?.epoch()?)))
+            .collect()
     }
 
     pub(super) fn resume_retained_groups(&mut self, groups: BTreeMap<Name, Epoch>) {
@@ -95,7 +99,8 @@ impl Cluster {
     pub(super) fn forget_stored_stops(&mut self) {
         let register = &self.register;
         self.outage.stops.retain(|group, stopped| {
-            register.revision < stopped.0 || register.owner(group).is_some_and(|(epoch, _)| epoch == *stopped)
+            register.revision < stopped.0
+                || register.owner(group).is_some_and(|(epoch, _)| epoch == *stopped)
         });
     }
 
@@ -152,7 +157,8 @@ impl Cluster {
         }
 
         // An owner that has the store tests the connection once in `hold`.
-        let lasts = if question.hold.is_zero() { self.config.timing.wait * 2 } else { question.hold };
+        let lasts =
+            if question.hold.is_zero() { self.config.timing.wait * 2 } else { question.hold };
         self.outage.questions.insert(group.clone(), (question.clone(), self.now + lasts));
     }
 
@@ -161,16 +167,17 @@ impl Cluster {
         self.outage.questions.get(group).is_some_and(|(question, _)| question.hold.is_zero())
     }
 
-    /// Returns whether this node's copy of the cluster state may be out of date, because no recent heartbeat
-    /// of its own was confirmed.
+    /// Returns whether this node's copy of the cluster state may be out of date, because no recent
+    /// heartbeat of its own was confirmed.
     pub fn is_cut_off(&self) -> bool {
         let hold = self.config.timing.hold;
         self.is_lease_promised()
             || self.active_term().is_none_or(|standing| !standing.is_heard(self.now, hold))
     }
 
-    /// Returns [`Cluster::view`] with what this node knows better than its copy of the cluster state. It is
-    /// only for reports. An assignment that the copy lacks has no reason, author or time.
+    /// Returns [`Cluster::view`] with what this node knows better than its copy of the cluster
+    /// state. It is only for reports. An assignment that the copy lacks has no reason, author
+    /// or time.
     pub fn informed_view(&self) -> View {
         let mut view = self.view();
         let is_cut_off = self.is_cut_off();
@@ -219,11 +226,16 @@ impl View {
 
         if known < Some(epoch) || node.is_none() {
             let why = if node.is_some() { Why::First } else { stopped_by_an_operator() };
-            let owner = Owner { node: node.cloned(), from: None, why, by: Name::default(), since: 0 };
+            let owner =
+                Owner { node: node.cloned(), from: None, why, by: Name::default(), since: 0 };
             self.register.entries.insert(Key::Owner(group.clone()), (epoch.0, Value::Owner(owner)));
         }
 
-        if self.register.state(group).is_none_or(|state| state.epoch != epoch || state.phase != phase) {
+        if self
+            .register
+            .state(group)
+            .is_none_or(|state| state.epoch != epoch || state.phase != phase)
+        {
             let state = State { epoch, phase, start_took: None, stop_took: None, since: 0 };
             self.register.entries.insert(Key::State(group.clone()), (epoch.0, Value::State(state)));
         }

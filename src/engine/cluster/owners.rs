@@ -1,17 +1,18 @@
-//! Assigns owners to groups: handovers by the owner, takeovers from dead nodes, and groups without an owner.
+//! Assigns owners to groups: handovers by the owner, takeovers from dead nodes, and groups without
+//! an owner.
 //!
-//! Everything that can be decided at one time goes into one transaction, based on the local copy of the
-//! cluster state. The transaction requires these keys to be unchanged:
+//! Everything that can be decided at one time goes into one transaction, based on the local copy of
+//! the cluster state. The transaction requires these keys to be unchanged:
 //!
 //! * this node's epoch key;
 //! * the owner key of each group that is assigned;
 //! * the epoch key of each node that receives a group;
-//! * to end a dead node's term, its epoch key *and its heartbeat key*, so that the transaction fails if the
-//!   node is alive.
+//! * to end a dead node's term, its epoch key *and its heartbeat key*, so that the transaction
+//!   fails if the node is alive.
 //!
-//! During a node's term, only that node reassigns its groups. A group is *unowned* if it has no owner or its
-//! owner's term has ended. Any node that has the group's tree may assign it. The receiving node does so at
-//! once; the others follow at staggered times in case it does not.
+//! During a node's term, only that node reassigns its groups. A group is *unowned* if it has no
+//! owner or its owner's term has ended. Any node that has the group's tree may assign it. The
+//! receiving node does so at once; the others follow at staggered times in case it does not.
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
@@ -42,8 +43,8 @@ impl TransactionDraft {
         }
     }
 
-    /// Returns whether the transaction is close to etcd's default limit of 128 conditions and 128 writes
-    /// (`--max-txn-ops`). Whatever does not fit goes into the next transaction.
+    /// Returns whether the transaction is close to etcd's default limit of 128 conditions and 128
+    /// writes (`--max-txn-ops`). Whatever does not fit goes into the next transaction.
     pub fn is_full(&self) -> bool {
         self.conditions.len().max(self.writes.len()) > 120
     }
@@ -69,13 +70,13 @@ impl Cluster {
         Placement::new(&self.register, &self.config.groups, presence)
     }
 
-    /// Returns whether this node may make decisions. It needs a lease that the keeper has acknowledged, and a
-    /// copy of the cluster state that is no older than its term.
+    /// Returns whether this node may make decisions. It needs a lease that the keeper has
+    /// acknowledged, and a copy of the cluster state that is no older than its term.
     pub(super) fn may_decide(&self) -> bool {
         self.watch.is_known()
-            && self
-                .active_term()
-                .is_some_and(|standing| standing.armed && standing.revision <= self.register.revision)
+            && self.active_term().is_some_and(|standing| {
+                standing.armed && standing.revision <= self.register.revision
+            })
     }
 
     /// Sends one transaction with all ownership changes that are due, if there are any.
@@ -115,12 +116,17 @@ impl Cluster {
             let revision = self.active_term().map_or(0, |standing| standing.revision);
             draft.require(Key::Epoch(self.config.me.clone()), revision);
             let transaction = Transaction { conditions: draft.conditions, writes: draft.writes };
-            self.send_in_slot(transaction, Purpose::Decision, |cluster| &mut cluster.decision_slot, effects);
+            self.send_in_slot(
+                transaction,
+                Purpose::Decision,
+                |cluster| &mut cluster.decision_slot,
+                effects,
+            );
         }
     }
 
-    /// Adds a change of the group's owner to the transaction, on condition that the owner key is unchanged.
-    /// A group that an operator wants stopped gets no owner, whatever `to` is.
+    /// Adds a change of the group's owner to the transaction, on condition that the owner key is
+    /// unchanged. A group that an operator wants stopped gets no owner, whatever `to` is.
     fn assign(
         &self,
         i: usize,
@@ -139,7 +145,8 @@ impl Cluster {
         let (to, why) = self.requested_stop(group).map_or((to, why), |stopped| (None, stopped));
         let why = self.stop_with_cleanup(i, why);
         if self.register.wish(group).is_some() {
-            // The request is deleted below, so it must not have been replaced or withdrawn in the meantime.
+            // The request is deleted below, so it must not have been replaced or withdrawn in the
+            // meantime.
             let key = Key::Move(group.clone());
             draft.require(key.clone(), self.register.revision_of(&key));
         }
@@ -173,7 +180,8 @@ impl Cluster {
 
     // ------------------------------------------------------------------ handovers from this node
 
-    /// Reassigns the groups that this node has released, and those whose assignment to this node is stale.
+    /// Reassigns the groups that this node has released, and those whose assignment to this node is
+    /// stale.
     fn reassign_own_groups(
         &self,
         placement: &mut Placement,
@@ -192,8 +200,8 @@ impl Cluster {
                 GroupState::Released { .. } if self.is_contained(i) => {}
                 GroupState::Released { epoch, then } if self.owned_epoch(i) == Some(*epoch) => {
                     let by_person = matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
-                    let goes_back =
-                        matches!(then.why, Why::Rollback(_)) && self.way_back(i, placement).is_some();
+                    let goes_back = matches!(then.why, Why::Rollback(_))
+                        && self.way_back(i, placement).is_some();
                     if by_person || goes_back || then.stays || stops || !maintenance {
                         self.reassign_released(i, *epoch, then, placement, draft);
                     }
@@ -205,8 +213,10 @@ impl Cluster {
                         continue;
                     }
                     let why = if self.leaving.is_some() { Why::Left } else { Why::Rejoined };
-                    let stays =
-                        PlacementOptions { prefer: Some(&self.config.me), ..PlacementOptions::default() };
+                    let stays = PlacementOptions {
+                        prefer: Some(&self.config.me),
+                        ..PlacementOptions::default()
+                    };
                     self.assign_to_best_node(i, why, stays, placement, draft);
                 }
                 GroupState::Absent => {
@@ -262,22 +272,31 @@ impl Cluster {
         let requested = self.register.wish(&group.name).and_then(|request| request.to.as_ref());
         let except = Some(me).filter(|me| then.to.as_ref() != Some(*me));
         let is_planned = then.why.is_planned();
-        let elsewhere =
-            PlacementOptions { prefer: then.to.as_ref().or(requested), except, patient: false, is_planned };
+        let elsewhere = PlacementOptions {
+            prefer: then.to.as_ref().or(requested),
+            except,
+            patient: false,
+            is_planned,
+        };
         match placement.place(group, elsewhere) {
             // The target may have died or have got another release while the group was stopping.
             PlacementResult::On(node)
                 if matches!(then.why, Why::Failback | Why::Follows(_))
                     && (self.is_overdue(&node) || self.changes_release(&group.name, &node)) =>
             {
-                let why = Why::Rollback(format!("{node} missed a heartbeat or has a different release"));
+                let why =
+                    Why::Rollback(format!("{node} missed a heartbeat or has a different release"));
                 let stays = PlacementOptions { prefer: Some(me), ..PlacementOptions::default() };
                 self.assign_to_best_node(i, why, stays, placement, draft);
             }
-            PlacementResult::On(node) => self.assign(i, Some(&node), then.why.clone(), placement, draft),
-            // A drain never leaves a group without a node, even if its target was drained during the stop.
+            PlacementResult::On(node) => {
+                self.assign(i, Some(&node), then.why.clone(), placement, draft)
+            }
+            // A drain never leaves a group without a node, even if its target was drained during
+            // the stop.
             PlacementResult::NoEligibleNode(_)
-                if is_planned && matches!(placement.obstacles(group, me)[..], [Obstacle::Drained(_)]) =>
+                if is_planned
+                    && matches!(placement.obstacles(group, me)[..], [Obstacle::Drained(_)]) =>
             {
                 self.assign(
                     i,
@@ -287,8 +306,15 @@ impl Cluster {
                     draft,
                 )
             }
-            // Run the group here again rather than nowhere, unless it failed here or this node is leaving.
-            _ => self.assign_to_best_node(i, then.why.clone(), PlacementOptions::default(), placement, draft),
+            // Run the group here again rather than nowhere, unless it failed here or this node is
+            // leaving.
+            _ => self.assign_to_best_node(
+                i,
+                then.why.clone(),
+                PlacementOptions::default(),
+                placement,
+                draft,
+            ),
         }
     }
 
@@ -318,8 +344,8 @@ impl Cluster {
 
     // -------------------------------------------------------- taking over the groups of dead nodes
 
-    /// Ends the term of one silent node that owns groups, and reassigns those groups that need no fencing.
-    /// Returns that node.
+    /// Ends the term of one silent node that owns groups, and reassigns those groups that need no
+    /// fencing. Returns that node.
     fn take_over_from_dead_node(
         &self,
         placement: &mut Placement,
@@ -327,7 +353,8 @@ impl Cluster {
         wake: &mut Vec<Time>,
     ) -> Option<Name> {
         for (node, seen) in self.peers.iter().filter(|(_, seen)| seen.silent) {
-            let Some(member) = self.register.member(node).filter(|member| member.fenced.is_none()) else {
+            let Some(member) = self.register.member(node).filter(|member| member.fenced.is_none())
+            else {
                 continue;
             };
             if !self.owns_anything(node) {
@@ -357,7 +384,8 @@ impl Cluster {
             let silent = self.now.since(seen.at).as_millis() as u64;
             for i in 0..self.local_groups.len() {
                 let group = &self.config.groups[i];
-                let owner = self.register.owner(&group.name).and_then(|(_, owner)| owner.node.as_ref());
+                let owner =
+                    self.register.owner(&group.name).and_then(|(_, owner)| owner.node.as_ref());
                 if owner == Some(node)
                     && group.fencing == Fencing::None
                     && !draft.is_full()
@@ -378,30 +406,34 @@ impl Cluster {
         None
     }
 
-    /// Returns until when this node waits for an owner that it has not seen in its own term. After a power cut
-    /// or an outage of the store, both come back at about the same time. Only the owner may know that an
-    /// operator has stopped a group meanwhile, and an outdated node waits longer still.
+    /// Returns until when this node waits for an owner that it has not seen in its own term. After
+    /// a power cut or an outage of the store, both come back at about the same time. Only the
+    /// owner may know that an operator has stopped a group meanwhile, and an outdated node
+    /// waits longer still.
     fn time_to_rejoin(&self, owner: &Name, last_seen: Time) -> Time {
         let mut groups = self.owned_groups().filter(|(_, node)| *node == owner);
-        let is_outdated = groups.any(|(group, _)| self.register.is_outdated(group, &self.config.me));
+        let is_outdated =
+            groups.any(|(group, _)| self.register.is_outdated(group, &self.config.me));
 
         let term = self.active_term().filter(|standing| last_seen <= standing.since);
-        let patience = if is_outdated { self.config.timing.wait * 2 } else { self.config.timing.wait / 2 };
+        let patience =
+            if is_outdated { self.config.timing.wait * 2 } else { self.config.timing.wait / 2 };
         term.map_or(last_seen, |standing| standing.since + patience)
     }
 
     fn owns_anything(&self, node: &Name) -> bool {
-        self.register
-            .entries
-            .values()
-            .any(|(_, value)| matches!(value, Value::Owner(owner) if owner.node.as_ref() == Some(node)))
+        self.register.entries.values().any(
+            |(_, value)| matches!(value, Value::Owner(owner) if owner.node.as_ref() == Some(node)),
+        )
     }
 
-    /// Returns how many live nodes get to act on a dead node before this one does. Nodes are ranked by their
-    /// position in the list of the dead node's first group, then by name.
+    /// Returns how many live nodes get to act on a dead node before this one does. Nodes are ranked
+    /// by their position in the list of the dead node's first group, then by name.
     pub(super) fn takeover_rank(&self, dead: &Name) -> u32 {
         let first = self.config.groups.iter().find(|group| {
-            self.register.owner(&group.name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(dead))
+            self.register
+                .owner(&group.name)
+                .is_some_and(|(_, owner)| owner.node.as_ref() == Some(dead))
         });
         let place = |node: &Name| {
             let nodes = first.map_or(&[][..], |group| &group.nodes);
@@ -462,7 +494,9 @@ impl Cluster {
             if draft.is_full() {
                 return;
             }
-            let (Some(free), Some(since)) = (self.unowned(i), self.local_groups[i].free) else { continue };
+            let (Some(free), Some(since)) = (self.unowned(i), self.local_groups[i].free) else {
+                continue;
+            };
             if !self.may_claim(&group.name, wake) {
                 continue;
             }
@@ -476,7 +510,8 @@ impl Cluster {
                             None => continue,
                         }
                     }
-                    // The owner's epoch key was deleted manually. After `wait`, the owner has noticed that.
+                    // The owner's epoch key was deleted manually. After `wait`, the owner has
+                    // noticed that.
                     (why, _) if self.register.member(&node).is_none() => {
                         (why, since + self.config.timing.wait)
                     }
@@ -486,7 +521,9 @@ impl Cluster {
 
             let never = self.register.owner(&group.name).is_none();
             let patient = self.now < watched && never;
-            match placement.place(group, PlacementOptions { patient, ..PlacementOptions::default() }) {
+            match placement
+                .place(group, PlacementOptions { patient, ..PlacementOptions::default() })
+            {
                 PlacementResult::On(node) => {
                     let moment = since + STAGGER * self.assignment_rank(group, &node, placement);
                     if moment > self.now {
@@ -495,15 +532,19 @@ impl Cluster {
                         self.assign(i, Some(&node), why, placement, draft);
                     }
                 }
-                // Either the awaited node sends a heartbeat, which triggers a new decision, or the wait for
-                // it times out.
-                PlacementResult::WaitsFor(_) => wake.extend((watched > self.now).then_some(watched)),
+                // Either the awaited node sends a heartbeat, which triggers a new decision, or the
+                // wait for it times out.
+                PlacementResult::WaitsFor(_) => {
+                    wake.extend((watched > self.now).then_some(watched))
+                }
                 PlacementResult::NoEligibleNode(reasons) => {
                     let owner = self.register.owner(&group.name).map(|(_, owner)| owner);
-                    let reported = owner
-                        .is_some_and(|owner| matches!(owner.why, Why::Broken(_)) && owner.node.is_none());
-                    let moment = watched
-                        .max(since + STAGGER * self.assignment_rank(group, &self.config.me, placement));
+                    let reported = owner.is_some_and(|owner| {
+                        matches!(owner.why, Why::Broken(_)) && owner.node.is_none()
+                    });
+                    let moment = watched.max(
+                        since + STAGGER * self.assignment_rank(group, &self.config.me, placement),
+                    );
                     if moment > self.now {
                         wake.push(moment);
                     } else if !reported {
@@ -514,8 +555,8 @@ impl Cluster {
         }
     }
 
-    /// Returns how many nodes get to assign a group to `to` before this one does. The receiving node comes
-    /// first, then the others by name.
+    /// Returns how many nodes get to assign a group to `to` before this one does. The receiving
+    /// node comes first, then the others by name.
     fn assignment_rank(&self, group: &super::Group, to: &Name, placement: &Placement) -> u32 {
         let me = &self.config.me;
         if to == me {

@@ -6,13 +6,13 @@
 //!    └─────────────────── keeper acknowledged, announced ───────────────────┘
 //! ```
 //!
-//! During a pause, services keep running without the store, and no other node may take them over. The longer
-//! lease time is therefore announced *before* it is used, and withdrawn only *after* the lease is short
-//! again.
+//! During a pause, services keep running without the store, and no other node may take them over.
+//! The longer lease time is therefore announced *before* it is used, and withdrawn only *after* the
+//! lease is short again.
 //!
-//! A node announces its timing by rewriting its epoch key within the term. A takeover that is based on the
-//! previous value then fails. A heartbeat that is in flight also refers to the previous revision and is
-//! refused, but that does not end the term.
+//! A node announces its timing by rewriting its epoch key within the term. A takeover that is based
+//! on the previous value then fails. A heartbeat that is in flight also refers to the previous
+//! revision and is refused, but that does not end the term.
 
 use super::machine::Cluster;
 use super::owners::TransactionDraft;
@@ -23,15 +23,16 @@ use super::{Condition, Effect, Key, Timing, Transaction, Value, Write};
 use crate::interface::time::Time;
 use std::time::Duration;
 
-/// How long a confirmed heartbeat extends the lease. The module documentation shows the transitions.
+/// How long a confirmed heartbeat extends the lease. The module documentation shows the
+/// transitions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum LeaseMode {
     /// The lease lasts the configured `hold`.
     Normal,
     /// The lease lasts this `hold`, but not beyond the end of the pause at `until`.
     Extended { hold: Duration, until: Time },
-    /// The lease lasts the configured `hold` again, beginning with the `Arm` effect `number`. Other nodes
-    /// still wait for the longer time.
+    /// The lease lasts the configured `hold` again, beginning with the `Arm` effect `number`. Other
+    /// nodes still wait for the longer time.
     Shortened { number: u64 },
 }
 
@@ -63,7 +64,8 @@ impl Cluster {
         (revision == known.revision).then_some((pause.lasts, known.until))
     }
 
-    /// Deletes an expired pause from the cluster state. The first node whose clock reaches the end does this.
+    /// Deletes an expired pause from the cluster state. The first node whose clock reaches the end
+    /// does this.
     pub(super) fn delete_expired_pause(&self, draft: &mut TransactionDraft, wake: &mut Vec<Time>) {
         let Some(ObservedPause { revision, until }) = self.pause.clone() else { return };
         if until > self.now {
@@ -74,11 +76,11 @@ impl Cluster {
         }
     }
 
-    /// Rewrites this node's epoch key if its content has changed, and keeps the lease within the announced
-    /// time.
+    /// Rewrites this node's epoch key if its content has changed, and keeps the lease within the
+    /// announced time.
     ///
-    /// A node that is leaving announces that it has no trees, so that it is assigned no groups while it stops
-    /// its own.
+    /// A node that is leaving announces that it has no trees, so that it is assigned no groups
+    /// while it stops its own.
     pub(super) fn update_announcement(&mut self, effects: &mut Vec<Effect>) {
         if !self.may_decide() {
             return;
@@ -89,10 +91,11 @@ impl Cluster {
         let paused = self.longer_lease();
         let now = self.now;
         let hold = self.config.timing.hold;
-        // Shortening the lease before a heartbeat gets through would make it expire at once. No node could
-        // take over either, because the others still wait for the longer time.
-        let may_end =
-            |s: &ActiveTerm| matches!(s.lease_mode, LeaseMode::Extended { .. }) && s.is_heard(now, hold);
+        // Shortening the lease before a heartbeat gets through would make it expire at once. No
+        // node could take over either, because the others still wait for the longer time.
+        let may_end = |s: &ActiveTerm| {
+            matches!(s.lease_mode, LeaseMode::Extended { .. }) && s.is_heard(now, hold)
+        };
         if !keeps_timing && paused.is_none() && self.active_term().is_some_and(may_end) {
             self.shorten_lease(effects);
         }
@@ -100,7 +103,8 @@ impl Cluster {
             self.extend_pause(until, effects);
         }
 
-        let (Some(standing), Some(known)) = (self.active_term(), self.register.member(&self.config.me))
+        let (Some(standing), Some(known)) =
+            (self.active_term(), self.register.member(&self.config.me))
         else {
             return;
         };
@@ -117,14 +121,16 @@ impl Cluster {
             LeaseMode::Shortened { .. } => known.timing,
         };
 
-        let Member { versions, groups, apart, lost_links, .. } = self.own_member_record(standing.term, None);
+        let Member { versions, groups, apart, lost_links, .. } =
+            self.own_member_record(standing.term, None);
         let groups = if leaves { Vec::new() } else { groups };
         let member = Member { timing, versions, groups, apart, lost_links, ..known.clone() };
 
-        // Writing the same value again changes the key's revision, which voids any earlier write that is
-        // still in flight.
-        let must_write =
-            self.wants_longer_hold() && !standing.may_lengthen && standing.lease_mode == LeaseMode::Normal;
+        // Writing the same value again changes the key's revision, which voids any earlier write
+        // that is still in flight.
+        let must_write = self.wants_longer_hold()
+            && !standing.may_lengthen
+            && standing.lease_mode == LeaseMode::Normal;
         if (member == *known && !must_write && !self.are_lists_changing())
             || self.register.revision_of(&self.own_epoch_key()) != standing.revision
         {
@@ -154,14 +160,17 @@ impl Cluster {
         self.wake_at(now + hold);
     }
 
-    /// Extends the lease limit when one pause follows another: to the end of the new pause, and to the lease
-    /// time announced so far.
+    /// Extends the lease limit when one pause follows another: to the end of the new pause, and to
+    /// the lease time announced so far.
     fn extend_pause(&mut self, end: Time, effects: &mut Vec<Effect>) {
-        let Some(known) = self.register.member(&self.config.me).map(|member| member.timing.hold) else {
+        let Some(known) = self.register.member(&self.config.me).map(|member| member.timing.hold)
+        else {
             return;
         };
         let revision = self.register.revision_of(&self.own_epoch_key());
-        let Some(standing) = self.active_term_mut().filter(|standing| standing.revision == revision) else {
+        let Some(standing) =
+            self.active_term_mut().filter(|standing| standing.revision == revision)
+        else {
             return;
         };
         let LeaseMode::Extended { hold, until } = &mut standing.lease_mode else { return };
@@ -206,15 +215,18 @@ impl Cluster {
             // The pause ended before it was announced.
             (LeaseMode::Normal, None) if longer => LeaseMode::Shortened { number: 0 },
             (lease_mode, _) if longer => lease_mode.clone(),
-            // A pause is left only through `shorten_lease`, even if the wanted `hold` is longer than the
-            // pause.
-            (lease_mode @ LeaseMode::Extended { .. }, _) if timing.hold > in_effect => lease_mode.clone(),
+            // A pause is left only through `shorten_lease`, even if the wanted `hold` is longer
+            // than the pause.
+            (lease_mode @ LeaseMode::Extended { .. }, _) if timing.hold > in_effect => {
+                lease_mode.clone()
+            }
             _ => LeaseMode::Normal,
         };
         self.dirty = true;
     }
 
-    /// Cuts the lease back to the configured `hold` after the last confirmed heartbeat or failsafe question.
+    /// Cuts the lease back to the configured `hold` after the last confirmed heartbeat or failsafe
+    /// question.
     pub(super) fn shorten_lease(&mut self, effects: &mut Vec<Effect>) {
         let usual = self.config.timing.hold;
         let promised = self.lease_from_promises().unwrap_or_default();
@@ -226,8 +238,8 @@ impl Cluster {
         effects.push(Effect::Lengthen { term, hold: usual });
     }
 
-    /// Returns the length of the lease for a heartbeat that was sent at `sent` under revision `under` of the
-    /// epoch key.
+    /// Returns the length of the lease for a heartbeat that was sent at `sent` under revision
+    /// `under` of the epoch key.
     pub(super) fn lease_duration(&self, sent: Time, under: u64) -> Duration {
         let usual = self.config.timing.hold;
         match self.active_term().map(|standing| (&standing.lease_mode, standing.revision)) {
@@ -238,8 +250,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a heartbeat sent under revision `under` may have been refused only because this node
-    /// rewrote its own epoch key.
+    /// Returns whether a heartbeat sent under revision `under` may have been refused only because
+    /// this node rewrote its own epoch key.
     pub(super) fn may_have_rewritten_epoch_key(&self, under: u64) -> bool {
         let hold = self.config.timing.hold;
         self.active_term().is_some_and(|standing| {

@@ -1,5 +1,5 @@
-//! Placement: chooses a node for a group. Takeovers, moves, drains, failbacks and previews all use this one
-//! pure function.
+//! Placement: chooses a node for a group. Takeovers, moves, drains, failbacks and previews all use
+//! this one pure function.
 //!
 //! A node is *eligible* for a group if all of these are true:
 //!
@@ -7,13 +7,14 @@
 //! * The node is alive and not drained.
 //! * The group has not given up on the node recently.
 //! * The node runs no group that must be kept `apart` from this one.
-//! * No other live node has the group's disk mounted without running the group, and no mount of it is stale.
+//! * No other live node has the group's disk mounted without running the group, and no mount of it
+//!   is stale.
 //! * The interfaces of the group's addresses have a link, unless that is true of no eligible node.
 //!
-//! Nodes that are known to lack something come last, after those with an outdated release. Among the others,
-//! the node that colocates the group with most of its `with` groups wins. Ties go to the node that comes first
-//! in the group's list. Placement is consulted only when a group needs a node, so it never moves a running
-//! group by itself.
+//! Nodes that are known to lack something come last, after those with an outdated release. Among
+//! the others, the node that colocates the group with most of its `with` groups wins. Ties go to
+//! the node that comes first in the group's list. Placement is consulted only when a group needs a
+//! node, so it never moves a running group by itself.
 
 use super::register::Order;
 use super::{Group, Name, Register, Value};
@@ -25,8 +26,8 @@ use std::fmt;
 pub enum Presence {
     /// The node is sending heartbeats.
     Alive,
-    /// The node is listed in the cluster state, but has not been watched long enough to know whether it is
-    /// alive.
+    /// The node is listed in the cluster state, but has not been watched long enough to know
+    /// whether it is alive.
     Doubtful,
     /// The node has never joined, or has left cleanly.
     Absent,
@@ -51,7 +52,8 @@ pub enum Obstacle {
     Avoided(String),
     /// The node runs this group, which must be kept apart from the one being placed.
     Apart(Name),
-    /// This interface of the group's addresses has no link, and another eligible node has its links.
+    /// This interface of the group's addresses has no link, and another eligible node has its
+    /// links.
     NoLink(Name),
     /// The group is moving away from the node.
     Leaves,
@@ -66,7 +68,9 @@ impl fmt::Display for Obstacle {
             Obstacle::Away(Presence::Doubtful) => write!(f, "has sent no heartbeat yet"),
             Obstacle::Away(Presence::Absent) => write!(f, "is not in the cluster"),
             Obstacle::Away(Presence::Silent) => write!(f, "sends no heartbeats"),
-            Obstacle::Away(Presence::Fenced) => write!(f, "was declared dead and has not come back"),
+            Obstacle::Away(Presence::Fenced) => {
+                write!(f, "was declared dead and has not come back")
+            }
             Obstacle::Drained(order) => match &order.text {
                 Some(text) => write!(f, "drained by {} ({text})", order.by),
                 None => write!(f, "drained by {}", order.by),
@@ -79,7 +83,8 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// The input of placement: the cluster state, plus the assignments that are decided but not committed yet.
+/// The input of placement: the cluster state, plus the assignments that are decided but not
+/// committed yet.
 pub(super) struct Placement<'a> {
     pub register: &'a Register,
     pub groups: &'a [Group],
@@ -105,8 +110,8 @@ pub(super) struct PlacementOptions<'a> {
     pub is_planned: bool,
 }
 
-/// Orders the nodes for a group: not requested, lacking, outdated, separated groups, and position. The lowest
-/// wins.
+/// Orders the nodes for a group: not requested, lacking, outdated, separated groups, and position.
+/// The lowest wins.
 type Rank = (bool, bool, bool, usize, usize);
 
 /// The result of placing a group.
@@ -175,7 +180,11 @@ impl<'a> Placement<'a> {
         let presence = if leaves { Presence::Absent } else { self.presence(node) };
         if presence != Presence::Alive {
             found.push(Obstacle::Away(presence));
-        } else if !self.register.member(node).is_some_and(|member| member.groups.contains(&group.name)) {
+        } else if !self
+            .register
+            .member(node)
+            .is_some_and(|member| member.groups.contains(&group.name))
+        {
             found.push(Obstacle::NoTree);
         }
         if let Some(order) = self.register.drained(node) {
@@ -215,7 +224,8 @@ impl<'a> Placement<'a> {
             .or_else(|| self.disk_held_by_standby(group))
     }
 
-    /// Returns how many of the group's colocated groups would be on other nodes if the group ran on `node`.
+    /// Returns how many of the group's colocated groups would be on other nodes if the group ran on
+    /// `node`.
     fn separated_group_count(&self, group: &Group, node: &Name) -> usize {
         let mates = self.groups.iter().filter(|other| are_colocated(group, other));
         mates
@@ -259,7 +269,8 @@ impl<'a> Placement<'a> {
                 && self.register.has_known_obstacle(&group.name, node);
             let separated = self.separated_group_count(group, node);
             let rank = (wanted.prefer != Some(node), is_lacking, is_outdated, separated, index);
-            let better = |best: &Option<(_, _)>| best.as_ref().is_none_or(|(found, _)| rank < *found);
+            let better =
+                |best: &Option<(_, _)>| best.as_ref().is_none_or(|(found, _)| rank < *found);
             let may_come = match obstacles.as_slice() {
                 [Obstacle::Away(presence)] => wanted.patient || *presence == Presence::Doubtful,
                 _ => false,
@@ -296,8 +307,9 @@ impl<'a> Placement<'a> {
 
 /// Returns the pairs of groups that must not share a node, each with the lesser name first.
 pub(super) fn pairs_apart(groups: &[Group]) -> Vec<(Name, Name)> {
-    let pairs =
-        groups.iter().flat_map(|group| group.apart.iter().map(|other| (group.name.clone(), other.clone())));
+    let pairs = groups
+        .iter()
+        .flat_map(|group| group.apart.iter().map(|other| (group.name.clone(), other.clone())));
     let mut pairs: Vec<_> =
         pairs.filter(|(a, b)| a != b).map(|(a, b)| if a < b { (a, b) } else { (b, a) }).collect();
     pairs.sort();
@@ -310,8 +322,8 @@ pub(super) fn are_colocated(a: &Group, b: &Group) -> bool {
     a.name != b.name && (a.with.contains(&b.name) || b.with.contains(&a.name))
 }
 
-/// Sorts groups into start order: by descending priority and then by name, with each group after those in its
-/// `with` list. Priority also breaks cycles of `with`.
+/// Sorts groups into start order: by descending priority and then by name, with each group after
+/// those in its `with` list. Priority also breaks cycles of `with`.
 pub(super) fn sort_into_start_order(groups: &mut Vec<Group>) {
     groups.sort_by(|a, b| b.priority.cmp(&a.priority).then_with(|| a.name.cmp(&b.name)));
     let mut left = std::mem::take(groups);

@@ -1,11 +1,12 @@
-//! Runs a group's `before_move` command, such as a data snapshot, while the group is still running. If the
-//! command fails, the group stays.
+//! Runs a group's `before_move` command, such as a data snapshot, while the group is still running.
+//! If the command fails, the group stays.
 //!
-//! Only moves that can wait are delayed by it: an operator's move, a drain, a failback, and following a
-//! colocated group. It does not run when a node dies, shuts down or cannot run the group.
-//!
-//! The embedder uses the same step to wait for busy services, which also delay an operator's stop of the
+//! Only moves that can wait are delayed by it: an operator's move, a drain, a failback, and
+//! following a colocated group. It does not run when a node dies, shuts down or cannot run the
 //! group.
+//!
+//! The embedder uses the same step to wait for busy services, which also delay an operator's stop
+//! of the group.
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
@@ -22,8 +23,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(600);
 pub(super) struct Preparation {
     epoch: Epoch,
     why: Why,
-    /// The revision of the move or drain request, which distinguishes a repeated request from the earlier
-    /// one.
+    /// The revision of the move or drain request, which distinguishes a repeated request from the
+    /// earlier one.
     revision: u64,
     state: PreparationState,
     /// Whether the latest decision still had this reason to leave.
@@ -33,10 +34,11 @@ pub(super) struct Preparation {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum PreparationState {
     Running,
-    /// The command succeeded at this time. The result is valid only for decisions made at that same time.
+    /// The command succeeded at this time. The result is valid only for decisions made at that same
+    /// time.
     Done(Time),
-    /// The command failed and is not retried before this time. `None` means that an operator has to repeat
-    /// the request.
+    /// The command failed and is not retried before this time. `None` means that an operator has to
+    /// repeat the request.
     Failed(Option<Time>),
 }
 
@@ -49,24 +51,28 @@ impl Cluster {
         }
     }
 
-    /// Returns why a group is to leave this node, if [`Effect::Prepare`] is still awaited for that reason.
+    /// Returns why a group is to leave this node, if [`Effect::Prepare`] is still awaited for that
+    /// reason.
     #[doc(hidden)]
     pub fn preparing_for(&self, group: &Name) -> Option<&Why> {
-        let local =
-            self.local_group(group).filter(|local| matches!(local.here, GroupState::Active { .. }))?;
-        let last = local.preparation.as_ref().filter(|last| last.state == PreparationState::Running)?;
+        let local = self
+            .local_group(group)
+            .filter(|local| matches!(local.here, GroupState::Active { .. }))?;
+        let last =
+            local.preparation.as_ref().filter(|last| last.state == PreparationState::Running)?;
         last.is_wanted.then_some(&last.why)
     }
 
-    /// Marks a preparation as unwanted, until [`Cluster::may_leave`] finds that its reason still applies.
+    /// Marks a preparation as unwanted, until [`Cluster::may_leave`] finds that its reason still
+    /// applies.
     pub(super) fn doubt_preparation(&mut self, i: usize) {
         if let Some(last) = &mut self.local_groups[i].preparation {
             last.is_wanted = false;
         }
     }
 
-    /// Returns whether a group may leave this node now. Starts the `before_move` command if it has to run
-    /// first.
+    /// Returns whether a group may leave this node now. Starts the `before_move` command if it has
+    /// to run first.
     pub(super) fn may_leave(
         &mut self,
         i: usize,
@@ -96,12 +102,14 @@ impl Cluster {
             _ => 0,
         };
         if let Some(last) = &mut self.local_groups[i].preparation {
-            last.is_wanted = last.epoch == epoch && last.why == then.why && last.revision == revision;
+            last.is_wanted =
+                last.epoch == epoch && last.why == then.why && last.revision == revision;
         }
 
         let last = self.local_groups[i].preparation.as_ref().filter(|last| last.epoch == epoch);
         match last.map(|last| (&last.state, last.why == then.why, last.revision == revision)) {
-            Some((PreparationState::Running, ..)) | Some((PreparationState::Failed(None), true, true)) => {
+            Some((PreparationState::Running, ..))
+            | Some((PreparationState::Failed(None), true, true)) => {
                 return false;
             }
             Some((PreparationState::Done(at), true, _)) if *at == self.now => return true,
@@ -115,15 +123,18 @@ impl Cluster {
 
         let why = then.why.clone();
         let state = PreparationState::Running;
-        self.local_groups[i].preparation = Some(Preparation { epoch, why, revision, state, is_wanted: true });
+        self.local_groups[i].preparation =
+            Some(Preparation { epoch, why, revision, state, is_wanted: true });
         effects.push(Effect::Prepare { group: self.config.groups[i].name.clone(), epoch });
         false
     }
 
-    /// Forgets a failed command once the group has no reason to move, for example because a drain has no
-    /// target node. The command runs again when there is a new reason.
+    /// Forgets a failed command once the group has no reason to move, for example because a drain
+    /// has no target node. The command runs again when there is a new reason.
     pub(super) fn clear_failed_preparation(&mut self, i: usize) {
-        self.local_groups[i].preparation.take_if(|last| last.state == PreparationState::Failed(None));
+        self.local_groups[i]
+            .preparation
+            .take_if(|last| last.state == PreparationState::Failed(None));
     }
 
     /// Handles the result of the `before_move` command.
@@ -136,8 +147,9 @@ impl Cluster {
     ) {
         let Some(i) = self.group_index(group) else { return };
         let now = self.now;
-        let running =
-            |last: &&mut Preparation| last.epoch == epoch && last.state == PreparationState::Running;
+        let running = |last: &&mut Preparation| {
+            last.epoch == epoch && last.state == PreparationState::Running
+        };
         let Some(last) = self.local_groups[i].preparation.as_mut().filter(running) else { return };
 
         let by_person = matches!(last.why, Why::Moved(_) | Why::Drained(_) | Why::Stopped(_));

@@ -73,21 +73,22 @@ pub enum Value {
 pub struct Member {
     /// The node's term. It increases with each join and each takeover.
     pub term: Term,
-    /// The node that ended this term, which is the node itself if it left cleanly. `None` while the term is
-    /// valid.
+    /// The node that ended this term, which is the node itself if it left cleanly. `None` while
+    /// the term is valid.
     pub fenced: Option<Name>,
     /// The node's timing profile.
     pub timing: Timing,
     /// The groups whose trees the node has.
     pub groups: Vec<Name>,
-    /// Pairs of the node's groups that must not share a node. They are published so that other nodes can
-    /// respect them without having both trees.
+    /// Pairs of the node's groups that must not share a node. They are published so that other
+    /// nodes can respect them without having both trees.
     pub apart: Vec<(Name, Name)>,
-    /// A fingerprint of each tree file by name, and of the settings under an empty name. Entries whose
-    /// names contain a slash belong to [`super::release`], [`super::failsafe`] and the node's checks.
+    /// A fingerprint of each tree file by name, and of the settings under an empty name. Entries
+    /// whose names contain a slash belong to [`super::release`], [`super::failsafe`] and the
+    /// node's checks.
     pub versions: Vec<(Name, Name)>,
-    /// The groups that have an address on an interface without a link, each with that interface. `None` for
-    /// a node of a release that does not watch its links.
+    /// The groups that have an address on an interface without a link, each with that interface.
+    /// `None` for a node of a release that does not watch its links.
     pub lost_links: Option<Vec<(Name, Name)>>,
     /// When the node joined, in milliseconds since 1970. For display only.
     pub since: u64,
@@ -115,7 +116,8 @@ pub enum Why {
     First,
     /// The previous owner died.
     Dead {
-        /// Milliseconds between its last heartbeat and the takeover, on the clock of the node that took over.
+        /// Milliseconds between its last heartbeat and the takeover, on the clock of the node that
+        /// took over.
         silent: u64,
         /// Whether fencing succeeded, or `None` if it was not attempted.
         fenced: Option<bool>,
@@ -136,15 +138,16 @@ pub enum Why {
     Left,
     /// The group returned to a preferred node.
     Failback,
-    /// A failback, a move or a drain failed for this reason, so the group returned to its previous node
-    /// or never left it.
+    /// A failback, a move or a drain failed for this reason, so the group returned to its previous
+    /// node or never left it.
     Rollback(String),
     /// The group followed this colocated group.
     Follows(Name),
-    /// An operator stopped the group, or it finished. It has no owner until an operator starts it. Contains
-    /// the reason.
+    /// An operator stopped the group, or it finished. It has no owner until an operator starts it.
+    /// Contains the reason.
     Stopped(String),
-    /// No node is eligible, because each one is avoided or unavailable. Contains the reason for each node.
+    /// No node is eligible, because each one is avoided or unavailable. Contains the reason for
+    /// each node.
     Broken(String),
 }
 
@@ -162,8 +165,8 @@ pub struct State {
     pub epoch: Epoch,
     /// The group's phase.
     pub phase: Phase,
-    /// Milliseconds from assignment to readiness at the group's last start, as measured by its owner. Used
-    /// for predictions.
+    /// Milliseconds from assignment to readiness at the group's last start, as measured by its
+    /// owner. Used for predictions.
     pub start_took: Option<u64>,
     /// Milliseconds that the group's last stop took.
     pub stop_took: Option<u64>,
@@ -180,7 +183,8 @@ pub enum Phase {
     Active,
     /// The owner is stopping the group.
     Stopping,
-    /// An operator stopped the group, or it shut itself down. It stays down until an operator starts it.
+    /// An operator stopped the group, or it shut itself down. It stays down until an operator
+    /// starts it.
     Stopped,
 }
 
@@ -242,7 +246,8 @@ pub struct Order {
 pub struct Pause {
     /// Who made the request, and why.
     pub order: Order,
-    /// The length of the pause. Each node measures it on its own clock, from when it first saw the pause.
+    /// The length of the pause. Each node measures it on its own clock, from when it first saw the
+    /// pause.
     pub lasts: Duration,
 }
 
@@ -362,10 +367,12 @@ impl Register {
         }
     }
 
-    /// Returns whether an operator has confirmed that a node is powered off, and the node has shown no sign
-    /// of life since.
+    /// Returns whether an operator has confirmed that a node is powered off, and the node has shown
+    /// no sign of life since.
     pub fn is_off(&self, node: &Name) -> bool {
-        let Some((at, Value::Off(off))) = self.entries.get(&Key::Off(node.clone())) else { return false };
+        let Some((at, Value::Off(off))) = self.entries.get(&Key::Off(node.clone())) else {
+            return false;
+        };
         let same = |member: &Member| match &member.fenced {
             // A takeover since the confirmation has increased the term by one.
             Some(_) => member.term == off.term || member.term.0 == off.term.0 + 1,

@@ -1,10 +1,10 @@
 //! Which release of a group each node has, so that no automatic move of a healthy group changes it.
 //!
-//! A node publishes its releases in [`super::register::Member::versions`]. A node of an earlier woodward
-//! publishes only the fingerprint of its tree files, which is then compared instead.
+//! A node publishes its releases in [`super::register::Member::versions`]. A node of an earlier
+//! woodward publishes only the fingerprint of its tree files, which is then compared instead.
 //!
-//! In the daemon, `runtime/changes/release.rs` computes the fingerprint, and `cluster/problems/release.rs`
-//! reports differences.
+//! In the daemon, `runtime/changes/release.rs` computes the fingerprint, and
+//! `cluster/problems/release.rs` reports differences.
 
 use super::checks::Published;
 use super::machine::Cluster;
@@ -20,11 +20,12 @@ const ENTRY: &str = "release/";
 pub struct Release {
     /// A fingerprint of the files.
     pub files: u64,
-    /// The fingerprint of each variable's value, by that of its name. A saved variable has none, because
-    /// every node reads its value from the store before it starts the group.
+    /// The fingerprint of each variable's value, by that of its name. A saved variable has none,
+    /// because every node reads its value from the store before it starts the group.
     pub variables: BTreeMap<u32, Option<u32>>,
-    /// When an operator last deployed it on the node, in milliseconds since 1970, or 0 if none has. It is
-    /// raised above the time of every earlier deploy, so that a wrong clock cannot reverse their order.
+    /// When an operator last deployed it on the node, in milliseconds since 1970, or 0 if none
+    /// has. It is raised above the time of every earlier deploy, so that a wrong clock cannot
+    /// reverse their order.
     pub deployed: u64,
 }
 
@@ -47,14 +48,16 @@ impl Release {
     pub fn entry(&self, group: &str) -> (Name, Name) {
         let mut text = format!("{} {}", self.files, self.deployed);
         for (name, value) in &self.variables {
-            text += &format!(" {name}={}", value.map(|value| value.to_string()).unwrap_or_default());
+            text +=
+                &format!(" {name}={}", value.map(|value| value.to_string()).unwrap_or_default());
         }
 
         (format!("{ENTRY}{group}").into(), text.into())
     }
 
     fn find(versions: &[(Name, Name)], group: &str) -> Option<Release> {
-        let (_, text) = versions.iter().find(|(name, _)| name.strip_prefix(ENTRY) == Some(group))?;
+        let (_, text) =
+            versions.iter().find(|(name, _)| name.strip_prefix(ENTRY) == Some(group))?;
         let mut words = text.split(' ');
 
         let files = words.next()?.parse().ok()?;
@@ -74,12 +77,15 @@ impl Release {
             value => value.copied().flatten() == self.variables.get(name).copied().flatten(),
         };
 
-        self.files == running.files && self.variables.keys().chain(running.variables.keys()).all(is_same)
+        self.files == running.files
+            && self.variables.keys().chain(running.variables.keys()).all(is_same)
     }
 }
 
 fn compare(group: &str, other: &[(Name, Name)], running: &[(Name, Name)]) -> Comparison {
-    if let (Some(other), Some(running)) = (Release::find(other, group), Release::find(running, group)) {
+    if let (Some(other), Some(running)) =
+        (Release::find(other, group), Release::find(running, group))
+    {
         return match other.deployed.cmp(&running.deployed) {
             _ if other.matches(&running) => Comparison::Same,
             std::cmp::Ordering::Less => Comparison::Older,
@@ -95,8 +101,8 @@ fn compare(group: &str, other: &[(Name, Name)], running: &[(Name, Name)]) -> Com
 }
 
 impl Register {
-    /// Compares the release of a group on `node` with the one on `owner`, which runs the group or ran it
-    /// last.
+    /// Compares the release of a group on `node` with the one on `owner`, which runs the group or
+    /// ran it last.
     pub fn compare_release(&self, group: &str, node: &Name, owner: &Name) -> Comparison {
         match (self.member(node), self.member(owner)) {
             (Some(other), Some(running)) => compare(group, &other.versions, &running.versions),
@@ -124,9 +130,13 @@ impl Register {
 
     /// Returns whether `node` has neither the release of the group's last owner nor a newer one.
     pub(super) fn is_outdated(&self, group: &Name, node: &Name) -> bool {
-        let last = self.owner(group).and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref()));
+        let last =
+            self.owner(group).and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref()));
         last.is_some_and(|last| {
-            matches!(self.compare_release(group, node, last), Comparison::Older | Comparison::Different)
+            matches!(
+                self.compare_release(group, node, last),
+                Comparison::Older | Comparison::Different
+            )
         })
     }
 }
@@ -134,13 +144,14 @@ impl Register {
 impl Cluster {
     /// Returns whether moving a local group to `node` would change its release.
     pub(super) fn changes_release(&self, group: &str, node: &Name) -> bool {
-        self.register
-            .member(node)
-            .is_some_and(|other| compare(group, &other.versions, &self.config.versions) != Comparison::Same)
+        self.register.member(node).is_some_and(|other| {
+            compare(group, &other.versions, &self.config.versions) != Comparison::Same
+        })
     }
 
-    /// Replaces [`super::Config::versions`]. A deploy counts as a restart, so that no failback interrupts it.
-    /// It also ends the record that the previous release has given up on this node.
+    /// Replaces [`super::Config::versions`]. A deploy counts as a restart, so that no failback
+    /// interrupts it. It also ends the record that the previous release has given up on this
+    /// node.
     pub fn set_versions(&mut self, versions: Vec<(Name, Name)>) {
         if versions == self.config.versions {
             return;

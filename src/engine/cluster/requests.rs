@@ -1,8 +1,8 @@
 //! Operator requests.
 //!
-//! Each request is validated against the local copy of the cluster state and then written to the store. It is
-//! answered once the watch has delivered the write, so that a client that queries this node afterwards sees
-//! the result. The affected nodes act when their own watch delivers it.
+//! Each request is validated against the local copy of the cluster state and then written to the
+//! store. It is answered once the watch has delivered the write, so that a client that queries this
+//! node afterwards sees the result. The affected nodes act when their own watch delivers it.
 
 use super::cleanup::node_of_record;
 use super::machine::Cluster;
@@ -17,12 +17,17 @@ use std::time::Duration;
 
 /// The longest pause, which is the longest lease that the keeper accepts.
 const MAX_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
-/// The number of keys that one transaction deletes when a node is removed. etcd allows at most 128 conditions
-/// and 128 writes.
+/// The number of keys that one transaction deletes when a node is removed. etcd allows at most 128
+/// conditions and 128 writes.
 const MAX_KEYS_PER_TRANSACTION: usize = 120;
 
 impl Cluster {
-    pub(super) fn handle_request(&mut self, id: ReqId, request: Request, effects: &mut Vec<Effect>) {
+    pub(super) fn handle_request(
+        &mut self,
+        id: ReqId,
+        request: Request,
+        effects: &mut Vec<Effect>,
+    ) {
         if request == Request::Leave {
             self.leaving.get_or_insert_default().push(id);
             self.dirty = true;
@@ -44,7 +49,8 @@ impl Cluster {
             Request::Remove { node } => Some(node.clone()),
             _ => None,
         };
-        let rest = removed.filter(|node| self.keys_to_remove(node).len() > MAX_KEYS_PER_TRANSACTION);
+        let rest =
+            removed.filter(|node| self.keys_to_remove(node).len() > MAX_KEYS_PER_TRANSACTION);
 
         let transaction = if self.watch.is_known() {
             self.transaction_for(request)
@@ -64,7 +70,8 @@ impl Cluster {
         }
     }
 
-    /// Validates a request and returns its transaction, which has no writes if there is nothing to change.
+    /// Validates a request and returns its transaction, which has no writes if there is nothing to
+    /// change.
     fn transaction_for(&mut self, request: Request) -> Result<Transaction, String> {
         match request {
             Request::Move { group, to, order } => self.move_transaction(group, to, order),
@@ -80,7 +87,9 @@ impl Cluster {
             Request::Maintain { on: true, order } => {
                 Ok(put_transaction(Key::Maintenance, Value::Order(order)))
             }
-            Request::Maintain { on: false, .. } => Ok(self.delete_transaction(vec![Key::Maintenance])),
+            Request::Maintain { on: false, .. } => {
+                Ok(self.delete_transaction(vec![Key::Maintenance]))
+            }
             Request::Forgive { group, node } => {
                 self.require_group(&group)?;
                 let Transaction { conditions, writes } =
@@ -100,7 +109,12 @@ impl Cluster {
         }
     }
 
-    fn move_transaction(&self, group: Name, to: Option<Name>, order: Order) -> Result<Transaction, String> {
+    fn move_transaction(
+        &self,
+        group: Name,
+        to: Option<Name>,
+        order: Order,
+    ) -> Result<Transaction, String> {
         let i = self.require_group(&group)?;
         let Some((epoch, Owner { node: Some(owner), .. })) = self.register.owner(&group) else {
             return Err(format!(
@@ -136,7 +150,8 @@ impl Cluster {
             return Err(format!("{owner}, which has {group}: {}", Obstacle::Away(presence)));
         }
 
-        let mut transaction = put_transaction(Key::Move(group.clone()), Value::Move(Wish { to, order }));
+        let mut transaction =
+            put_transaction(Key::Move(group.clone()), Value::Move(Wish { to, order }));
         transaction.conditions.push(Condition::At(Key::Owner(group), epoch.0));
         Ok(transaction)
     }
@@ -144,7 +159,9 @@ impl Cluster {
     fn group_start_transaction(&self, group: Name) -> Result<Transaction, String> {
         let i = self.require_group(&group)?;
         let key = Key::Owner(group.clone());
-        let Some((epoch, owner)) = self.register.owner(&group) else { return Ok(Transaction::default()) };
+        let Some((epoch, owner)) = self.register.owner(&group) else {
+            return Ok(Transaction::default());
+        };
         if let Some(node) = &owner.node {
             return match self.requested_stop(&group) {
                 Some(_) => self.withdraw_stop_transaction(group, node),
@@ -171,8 +188,8 @@ impl Cluster {
         Ok(transaction)
     }
 
-    /// Builds the confirmation that a node is powered off. It goes into the store because the node that waits
-    /// for it may not be the one that received the request.
+    /// Builds the confirmation that a node is powered off. It goes into the store because the node
+    /// that waits for it may not be the one that received the request.
     fn confirm_transaction(&self, node: Name, order: Order) -> Result<Transaction, String> {
         self.require_node(&node)?;
         if self.promises_end(|_, owner| *owner == node) > self.now {
@@ -187,13 +204,15 @@ impl Cluster {
         let off = Off { order, term: member.term };
         // The transaction fails if the node sends a heartbeat in the meantime.
         let keys = [Key::Epoch(node.clone()), Key::Beat(node.clone())];
-        let conditions = keys.map(|key| Condition::At(key.clone(), self.register.revision_of(&key)));
+        let conditions =
+            keys.map(|key| Condition::At(key.clone(), self.register.revision_of(&key)));
         let writes = vec![Write::Put(Key::Off(node), Value::Off(off))];
         Ok(Transaction { conditions: conditions.into(), writes })
     }
 
-    /// Builds the transaction that begins a pause. It is refused if any owner is not known to be alive,
-    /// because that node's groups could be neither stopped nor taken over during the pause.
+    /// Builds the transaction that begins a pause. It is refused if any owner is not known to be
+    /// alive, because that node's groups could be neither stopped nor taken over during the
+    /// pause.
     fn pause_transaction(&self, lasts: Duration, order: Order) -> Result<Transaction, String> {
         if lasts.is_zero() || lasts > MAX_PAUSE {
             return Err("a pause must be longer than zero and at most one day".into());
@@ -215,18 +234,22 @@ impl Cluster {
         Ok(put_transaction(Key::Maintenance, Value::Pause(Pause { order, lasts })))
     }
 
-    /// Builds the transaction that deletes a retired node, together with the groups whose trees no other node
-    /// has.
+    /// Builds the transaction that deletes a retired node, together with the groups whose trees no
+    /// other node has.
     fn remove_transaction(&self, node: Name) -> Result<Transaction, String> {
         let known = |key: &Key| match key {
-            Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of) | Key::Avoid(_, of) => {
-                *of == node
-            }
+            Key::Epoch(of)
+            | Key::Beat(of)
+            | Key::Drained(of)
+            | Key::Off(of)
+            | Key::Avoid(_, of) => *of == node,
             _ => false,
         };
         if !self.register.entries.keys().any(known) {
             self.require_node(&node)?;
-            return Err(format!("{node} has never joined: remove it from `nodes` in the tree files"));
+            return Err(format!(
+                "{node} has never joined: remove it from `nodes` in the tree files"
+            ));
         }
         let presence = self.presence(&node);
         if node == self.config.me || matches!(presence, Presence::Alive | Presence::Doubtful) {
@@ -235,18 +258,22 @@ impl Cluster {
         let others = self.groups_of_other_nodes(&node);
         let untaken = |(group, owner): &(&Name, &Name)| **owner == node && others.contains(group);
         if let Some((group, _)) = self.owned_groups().find(untaken) {
-            return Err(format!("{group} is still assigned to that node and has not been taken over yet"));
+            return Err(format!(
+                "{group} is still assigned to that node and has not been taken over yet"
+            ));
         }
         let mut keys = self.keys_to_remove(&node);
         keys.truncate(MAX_KEYS_PER_TRANSACTION);
         let owners = keys.iter().filter(|key| matches!(key, Key::Owner(_))).cloned();
-        let conditions = [Key::Epoch(node.clone()), Key::Beat(node.clone())].into_iter().chain(owners);
-        let conditions = conditions.map(|key| Condition::At(key.clone(), self.register.revision_of(&key)));
+        let conditions =
+            [Key::Epoch(node.clone()), Key::Beat(node.clone())].into_iter().chain(owners);
+        let conditions =
+            conditions.map(|key| Condition::At(key.clone(), self.register.revision_of(&key)));
         Ok(Transaction { conditions: conditions.collect(), ..self.delete_transaction(keys) })
     }
 
-    /// Returns the keys of a node and of the groups whose trees no other node has. The node's own keys come
-    /// last, so that an interrupted removal can be repeated.
+    /// Returns the keys of a node and of the groups whose trees no other node has. The node's own
+    /// keys come last, so that an interrupted removal can be repeated.
     fn keys_to_remove(&self, node: &Name) -> Vec<Key> {
         let others = self.groups_of_other_nodes(node);
         let is_gone = |group: &Name| {
@@ -255,31 +282,42 @@ impl Cluster {
         };
         let goes = |key: &&Key| match key {
             Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of) => of == node,
-            Key::Avoid(group, of) => of == node || node_of_record(key) == Some(node) || is_gone(group),
-            Key::Owner(group) | Key::State(group) | Key::Move(group) | Key::Probe(group) => is_gone(group),
+            Key::Avoid(group, of) => {
+                of == node || node_of_record(key) == Some(node) || is_gone(group)
+            }
+            Key::Owner(group) | Key::State(group) | Key::Move(group) | Key::Probe(group) => {
+                is_gone(group)
+            }
             Key::Maintenance => false,
         };
         let mut keys: Vec<Key> = self.register.entries.keys().filter(goes).cloned().collect();
-        keys.sort_by_key(|key| matches!(key, Key::Epoch(_) | Key::Beat(_) | Key::Drained(_) | Key::Off(_)));
+        keys.sort_by_key(|key| {
+            matches!(key, Key::Epoch(_) | Key::Beat(_) | Key::Drained(_) | Key::Off(_))
+        });
         keys
     }
 
     /// Returns the groups whose trees nodes other than `node` have.
     fn groups_of_other_nodes(&self, node: &Name) -> BTreeSet<&Name> {
         let others = self.nodes().filter(|other| *other != node);
-        others.filter_map(|other| self.register.member(other)).flat_map(|member| &member.groups).collect()
+        others
+            .filter_map(|other| self.register.member(other))
+            .flat_map(|member| &member.groups)
+            .collect()
     }
 
     /// Returns each group that has an owner, with that owner.
     pub(super) fn owned_groups(&self) -> impl Iterator<Item = (&Name, &Name)> {
         self.register.entries.iter().filter_map(|(key, (_, value))| match (key, value) {
-            (Key::Owner(group), Value::Owner(Owner { node: Some(node), .. })) => Some((group, node)),
+            (Key::Owner(group), Value::Owner(Owner { node: Some(node), .. })) => {
+                Some((group, node))
+            }
             _ => None,
         })
     }
 
-    /// Handles an operator's confirmation of an outdated store. It is refused while another node may still
-    /// have a lease from before the store lost data.
+    /// Handles an operator's confirmation of an outdated store. It is refused while another node
+    /// may still have a lease from before the store lost data.
     fn accept_restored_store(&mut self, id: ReqId, effects: &mut Vec<Effect>) {
         let refused = match self.outdated_revision {
             None => Some("etcd has not lost data: there is nothing to confirm".into()),
@@ -299,8 +337,8 @@ impl Cluster {
         self.expect_result(number, Purpose::Request(id));
     }
 
-    /// Replies to the requests whose writes the watch has delivered, or continues them if they need another
-    /// transaction.
+    /// Replies to the requests whose writes the watch has delivered, or continues them if they need
+    /// another transaction.
     pub(super) fn reply_to_visible_requests(&mut self, effects: &mut Vec<Effect>) {
         let known = self.register.revision;
         let seen: Vec<ReqId> = self
@@ -320,7 +358,8 @@ impl Cluster {
     }
 
     fn require_group(&self, group: &Name) -> Result<usize, String> {
-        self.group_index(group).ok_or_else(|| format!("this node does not have the tree of {group}"))
+        self.group_index(group)
+            .ok_or_else(|| format!("this node does not have the tree of {group}"))
     }
 
     fn require_node(&self, node: &Name) -> Result<(), String> {

@@ -1,11 +1,12 @@
 //! Changes this node's timing within a term, without stopping its services.
 //!
-//! Other nodes wait for the `wait` in this node's epoch key before they take over. That value must cover the
-//! `hold` in effect at every moment, which fixes the order of the steps:
+//! Other nodes wait for the `wait` in this node's epoch key before they take over. That value must
+//! cover the `hold` in effect at every moment, which fixes the order of the steps:
 //!
-//! * A longer `hold` is published first. It is used once a heartbeat under the new key has been confirmed.
-//! * A shorter or equal `hold` is used first. It is published once the keeper has acknowledged the nearer
-//!   deadline.
+//! * A longer `hold` is published first. It is used once a heartbeat under the new key has been
+//!   confirmed.
+//! * A shorter or equal `hold` is used first. It is published once the keeper has acknowledged the
+//!   nearer deadline.
 //!
 //! During a pause the change waits until the pause is over.
 
@@ -15,7 +16,8 @@ use super::{Effect, Timing};
 use crate::interface::time::Time;
 
 impl Cluster {
-    /// Returns the timing in effect, which may lag behind the configured timing by a few heartbeats.
+    /// Returns the timing in effect, which may lag behind the configured timing by a few
+    /// heartbeats.
     pub fn timing(&self) -> Timing {
         self.config.timing
     }
@@ -28,8 +30,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a longer `hold` is waiting to take effect. A keeper that cannot lengthen gets it with
-    /// the next term.
+    /// Returns whether a longer `hold` is waiting to take effect. A keeper that cannot lengthen
+    /// gets it with the next term.
     pub(super) fn wants_longer_hold(&self) -> bool {
         self.config.lasting && self.wanted_timing.hold > self.config.timing.hold
     }
@@ -39,8 +41,8 @@ impl Cluster {
         if self.wants_longer_hold() { self.wanted_timing } else { self.config.timing }
     }
 
-    /// Switches to the wanted timing if that is safe now that a heartbeat, sent at `sent` under revision
-    /// `under`, is confirmed.
+    /// Switches to the wanted timing if that is safe now that a heartbeat, sent at `sent` under
+    /// revision `under`, is confirmed.
     pub(super) fn adopt_timing(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
         let now = self.now;
         let old = self.config.timing;
@@ -61,8 +63,8 @@ impl Cluster {
             effects.push(Effect::Lengthen { term: standing.term, hold: new.hold });
             self.config.timing = new;
         } else {
-            // The new deadline counts from this heartbeat, so a slow confirmation would leave too little time
-            // for the next one.
+            // The new deadline counts from this heartbeat, so a slow confirmation would leave too
+            // little time for the next one.
             if now >= sent + new.hold / 2 || standing.unanswered.is_some() {
                 return;
             }

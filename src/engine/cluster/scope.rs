@@ -1,17 +1,18 @@
-//! Limits the heartbeats that a node of a large cluster receives, so that the store's load grows linearly.
+//! Limits the heartbeats that a node of a large cluster receives, so that the store's load grows
+//! linearly.
 //!
-//! A node needs the heartbeats of the nodes that share a group with it. It also watches the next nodes by
-//! name, so that the death of a node that shares no group is noticed too. While that is a large part of the
-//! cluster, one ordered watch covers everything and this module is idle.
+//! A node needs the heartbeats of the nodes that share a group with it. It also watches the next
+//! nodes by name, so that the death of a node that shares no group is noticed too. While that is a
+//! large part of the cluster, one ordered watch covers everything and this module is idle.
 //!
-//! Otherwise the embedder watches several ranges of keys, and their changes arrive in no common order.
-//! Heartbeats are used as they arrive: each belongs to one key, and a takeover requires the revision of the
-//! last one seen. Any other change only prompts a new read, so decisions still rest on one consistent
-//! revision.
+//! Otherwise the embedder watches several ranges of keys, and their changes arrive in no common
+//! order. Heartbeats are used as they arrive: each belongs to one key, and a takeover requires the
+//! revision of the last one seen. Any other change only prompts a new read, so decisions still rest
+//! on one consistent revision.
 //!
-//! The remaining nodes are seen only in reads. The revision of a heartbeat shows its age: it was written
-//! before this node received any later revision. That time is never too early, so it is as safe as seeing the
-//! heartbeat.
+//! The remaining nodes are seen only in reads. The revision of a heartbeat shows its age: it was
+//! written before this node received any later revision. That time is never too early, so it is as
+//! safe as seeing the heartbeat.
 //!
 //! This takes effect from eight nodes on. In the daemon, `cluster/state_watch.rs` runs the watches.
 
@@ -51,32 +52,36 @@ impl Scope {
 }
 
 impl Cluster {
-    /// Returns the nodes whose keys this node has to watch, or `None` if it should watch everything.
+    /// Returns the nodes whose keys this node has to watch, or `None` if it should watch
+    /// everything.
     pub fn needed_nodes(&self) -> Option<BTreeSet<Name>> {
-        let is_member = |node: &&Name| self.register.member(node).is_some_and(|one| one.fenced.is_none());
+        let is_member =
+            |node: &&Name| self.register.member(node).is_some_and(|one| one.fenced.is_none());
         let members: Vec<&Name> = self.nodes().filter(is_member).collect();
         if members.len() < MIN_NODES {
             return None;
         }
         let me = &self.config.me;
         let next = members.iter().cycle().skip(members.partition_point(|node| *node <= me));
-        let mut needed: BTreeSet<Name> = next.take(NEIGHBOURS).map(|node| (*node).clone()).collect();
+        let mut needed: BTreeSet<Name> =
+            next.take(NEIGHBOURS).map(|node| (*node).clone()).collect();
         needed.insert(me.clone());
         for group in &self.config.groups {
             needed.extend(group.nodes.iter().cloned());
-            needed.extend(self.register.owner(&group.name).and_then(|(_, owner)| owner.node.clone()));
+            needed
+                .extend(self.register.owner(&group.name).and_then(|(_, owner)| owner.node.clone()));
         }
         (needed.len() * 2 <= members.len()).then_some(needed)
     }
 
-    /// Declares what the watch covers from the last [`super::Event::Read`] on: the keys of these nodes and of
-    /// all groups, in any order, or with `None` everything, in order.
+    /// Declares what the watch covers from the last [`super::Event::Read`] on: the keys of these
+    /// nodes and of all groups, in any order, or with `None` everything, in order.
     pub fn set_watched_nodes(&mut self, nodes: Option<BTreeSet<Name>>) {
         self.scope = nodes.map(|nodes| Scope { nodes, ..self.scope.take().unwrap_or_default() });
     }
 
-    /// Returns whether the embedder has to begin a read of the cluster state, while the watch continues. Each
-    /// need is reported once.
+    /// Returns whether the embedder has to begin a read of the cluster state, while the watch
+    /// continues. Each need is reported once.
     pub fn take_need_to_read(&mut self) -> bool {
         self.scope.as_mut().is_some_and(|scope| std::mem::take(&mut scope.is_stale))
     }
@@ -94,7 +99,10 @@ impl Cluster {
 
     /// Returns the time up to which this node has learned of a node's heartbeats.
     pub(super) fn heartbeats_known_until(&self, node: &Name) -> Time {
-        self.scope.as_ref().filter(|_| !self.is_watched(node)).map_or(self.now, |scope| scope.known_until)
+        self.scope
+            .as_ref()
+            .filter(|_| !self.is_watched(node))
+            .map_or(self.now, |scope| scope.known_until)
     }
 
     /// Returns the latest revision that shows the watch to be working.
@@ -128,11 +136,14 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a key can matter to this node's groups. Another group can, through `apart`, if it may
-    /// run on one of their nodes.
+    /// Returns whether a key can matter to this node's groups. Another group can, through `apart`,
+    /// if it may run on one of their nodes.
     fn affects_decisions(&self, key: &Key) -> bool {
         let is_kept_apart = |group: &Name| {
-            let pairs = self.nodes().filter_map(|node| self.register.member(node)).flat_map(|one| &one.apart);
+            let pairs = self
+                .nodes()
+                .filter_map(|node| self.register.member(node))
+                .flat_map(|one| &one.apart);
             pairs.into_iter().any(|(a, b)| a == group || b == group)
         };
         match key {
@@ -144,7 +155,8 @@ impl Cluster {
         }
     }
 
-    /// Dates the heartbeats of unwatched nodes that a read has found to be newer than revision `before`.
+    /// Dates the heartbeats of unwatched nodes that a read has found to be newer than revision
+    /// `before`.
     pub(super) fn date_unwatched_heartbeats(&mut self, before: u64) {
         let Some(scope) = &mut self.scope else { return };
         for (node, seen) in self.peers.iter_mut().filter(|(node, _)| !scope.nodes.contains(*node)) {
@@ -155,7 +167,8 @@ impl Cluster {
                 seen.at = *at;
             }
         }
-        let covered = scope.arrivals.partition_point(|(revision, _)| *revision <= self.register.revision);
+        let covered =
+            scope.arrivals.partition_point(|(revision, _)| *revision <= self.register.revision);
         if let Some((_, at)) = scope.arrivals.drain(..covered).next_back() {
             scope.known_until = at;
         }

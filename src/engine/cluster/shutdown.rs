@@ -1,16 +1,19 @@
 //! Lets groups finish their stop when a shutdown takes the store away too.
 //!
-//! Hosts often run a member of the store, so shutting several down costs its quorum, and with it the lease.
+//! Hosts often run a member of the store, so shutting several down costs its quorum, and with it
+//! the lease.
 //!
-//! * A node that leaves announces a lease that covers the stop of its groups, in the same way as for a
-//!   [pause](super::pause). Other nodes then wait that much longer before a takeover, so nothing overlaps.
-//! * An owner does the same for a while after its last standby has left, because its own host may be next.
-//!   If it loses the store in that time, it stops its groups in order.
-//! * A standby that leaves stays until that lease is confirmed, or until an owner that is leaving too has
-//!   stopped its groups. Its host keeps its member of the store running for that long.
-//! * A leaving node that has to be fenced withdraws its long lease first, so that the takeover need not wait for it.
-//! * In failsafe mode, a standby that leaves says so in its promises, and gives them until the owner has
-//!   stopped its groups.
+//! * A node that leaves announces a lease that covers the stop of its groups, in the same way as
+//!   for a [pause](super::pause). Other nodes then wait that much longer before a takeover, so
+//!   nothing overlaps.
+//! * An owner does the same for a while after its last standby has left, because its own host may
+//!   be next. If it loses the store in that time, it stops its groups in order.
+//! * A standby that leaves stays until that lease is confirmed, or until an owner that is leaving
+//!   too has stopped its groups. Its host keeps its member of the store running for that long.
+//! * A leaving node that has to be fenced withdraws its long lease first, so that the takeover need
+//!   not wait for it.
+//! * In failsafe mode, a standby that leaves says so in its promises, and gives them until the
+//!   owner has stopped its groups.
 //!
 //! None of this happens unless the embedder has called [`Cluster::set_stop_times`].
 
@@ -26,7 +29,8 @@ use std::time::Duration;
 
 /// How long after the shutdown of its last standby an owner expects that of its own host.
 const ALONE_TIME: Duration = Duration::from_secs(60);
-/// Heartbeats renew the long lease of a leaving node for this long, which is all that the keeper accepts.
+/// Heartbeats renew the long lease of a leaving node for this long, which is all that the keeper
+/// accepts.
 const LEAVING_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often a leaving standby checks whether it is still needed. Heartbeats cause no new decision.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -65,8 +69,8 @@ impl Cluster {
         self.dirty = true;
     }
 
-    /// Identifies a term whose long lease is over, although the store may not show that. The embedder keeps
-    /// it across a reboot, so that this node need not wait for its own lease.
+    /// Identifies a term whose long lease is over, although the store may not show that. The
+    /// embedder keeps it across a reboot, so that this node need not wait for its own lease.
     #[doc(hidden)]
     pub fn ended_term(&self) -> Option<(Term, u64)> {
         self.shutdown.ended.filter(|_| self.active_term().is_none())
@@ -93,7 +97,8 @@ impl Cluster {
         self.shutdown.stops_because = None;
     }
 
-    /// Ends the term without leaving the cluster, and stays away until the next node has fenced this one.
+    /// Ends the term without leaving the cluster, and stays away until the next node has fenced
+    /// this one.
     pub(super) fn end_term_for_fencing(&mut self, why: String, effects: &mut Vec<Effect>) {
         if self.leaving.is_some()
             && self.current_pause().is_none()
@@ -114,7 +119,8 @@ impl Cluster {
     /// Ends the term when the store has the usual timing again, or at the `deadline`.
     fn finish_withdrawal(&mut self, why: String, deadline: Time, effects: &mut Vec<Effect>) {
         let Some(standing) = self.active_term() else { return };
-        let is_withdrawn = standing.lease_mode == LeaseMode::Normal && standing.rewriting_since.is_none();
+        let is_withdrawn =
+            standing.lease_mode == LeaseMode::Normal && standing.rewriting_since.is_none();
 
         if is_withdrawn || deadline <= self.now {
             self.end_term(why, effects);
@@ -167,7 +173,11 @@ impl Cluster {
         self.choose_lease(is_heard);
         if is_heard {
             self.shutdown.stops_because = None;
-        } else if is_store_lost && is_extended && self.wants_long_lease() && self.current_pause().is_none() {
+        } else if is_store_lost
+            && is_extended
+            && self.wants_long_lease()
+            && self.current_pause().is_none()
+        {
             self.shutdown.stops_because.get_or_insert_with(|| "etcd does not respond".into());
         }
         if !is_store_lost && (self.wants_long_lease() || self.shutdown.stops_because.is_some()) {
@@ -182,7 +192,9 @@ impl Cluster {
         // If the store returns during the stop, the groups of a node that stays start here again.
         let then = match is_leaving {
             true => Handover::because(Why::Left),
-            false => Handover { to: Some(self.config.me.clone()), ..Handover::because(Why::Rejoined) },
+            false => {
+                Handover { to: Some(self.config.me.clone()), ..Handover::because(Why::Rejoined) }
+            }
         };
         self.release_retained_groups(self.now);
         (0..self.local_groups.len()).for_each(|i| self.stop_group(i, then.clone(), effects));
@@ -198,11 +210,14 @@ impl Cluster {
     fn groups_with_processes(&self) -> impl Iterator<Item = &Group> {
         let groups = self.config.groups.iter().zip(&self.local_groups);
         groups
-            .filter(|(_, local)| !matches!(local.here, GroupState::Absent | GroupState::Released { .. }))
+            .filter(|(_, local)| {
+                !matches!(local.here, GroupState::Absent | GroupState::Released { .. })
+            })
             .map(|(group, _)| group)
     }
 
-    /// Returns the time to allow for the stop of a group, which may begin `hold` after the last heartbeat.
+    /// Returns the time to allow for the stop of a group, which may begin `hold` after the last
+    /// heartbeat.
     fn time_to_stop(&self, group: &Name) -> Duration {
         self.shutdown.stop_times.get(group).copied().unwrap_or_default() + self.config.timing.hold
     }
@@ -212,7 +227,8 @@ impl Cluster {
             self.shutdown.leaving_since.get_or_insert(self.now);
         }
 
-        let departs = |node: &Name| self.register.member(node).is_some_and(|it| is_departing(node, it));
+        let departs =
+            |node: &Name| self.register.member(node).is_some_and(|it| is_departing(node, it));
         let others = self.config.groups.iter().flat_map(|group| &group.nodes);
         let present = others
             .filter(|node| **node != self.config.me && !departs(node))
@@ -227,7 +243,8 @@ impl Cluster {
     }
 
     fn choose_lease(&mut self, is_heard: bool) {
-        let longest = self.groups_with_processes().map(|group| self.time_to_stop(&group.name)).max();
+        let longest =
+            self.groups_with_processes().map(|group| self.time_to_stop(&group.name)).max();
         let current = self.shutdown.long_lease;
 
         if let Some(since) = self.shutdown.leaving_since {
@@ -239,10 +256,15 @@ impl Cluster {
             return;
         }
 
-        let has_standby = |group: &Group| group.nodes.iter().any(|it| self.shutdown.present.contains(it));
-        let is_alone = !self.groups_with_processes().any(has_standby) && self.current_pause().is_none();
-        let end =
-            self.shutdown.departed_at.map(|at| at + ALONE_TIME).filter(|end| is_alone && *end > self.now);
+        let has_standby =
+            |group: &Group| group.nodes.iter().any(|it| self.shutdown.present.contains(it));
+        let is_alone =
+            !self.groups_with_processes().any(has_standby) && self.current_pause().is_none();
+        let end = self
+            .shutdown
+            .departed_at
+            .map(|at| at + ALONE_TIME)
+            .filter(|end| is_alone && *end > self.now);
 
         self.shutdown.long_lease = longest.zip(end).map(|(lasts, end)| (lasts, end + lasts));
         if let Some(end) = end {
@@ -250,7 +272,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether this leaving node has to stay for the owner of a group, and schedules the next check.
+    /// Returns whether this leaving node has to stay for the owner of a group, and schedules the
+    /// next check.
     pub(super) fn stays_for_an_owner(&mut self) -> bool {
         if self.shutdown.stop_times.is_empty() {
             return false;
@@ -258,8 +281,8 @@ impl Cluster {
 
         let since = *self.shutdown.leaving_since.get_or_insert(self.now);
         let mut groups = self.config.groups.iter();
-        let stays =
-            groups.any(|group| self.time_needed_for(group).is_some_and(|time| self.now < since + time));
+        let stays = groups
+            .any(|group| self.time_needed_for(group).is_some_and(|time| self.now < since + time));
         if stays {
             self.wake_at(self.now + CHECK_INTERVAL);
         }
@@ -275,12 +298,14 @@ impl Cluster {
 
         self.active_term().filter(|standing| standing.is_heard(self.now, hold))?;
         let owner = self.register.owner(&group.name)?.1.node.as_ref()?;
-        let member = self.register.member(owner).filter(|_| self.presence(owner) == Presence::Alive)?;
+        let member =
+            self.register.member(owner).filter(|_| self.presence(owner) == Presence::Alive)?;
         if is_departing(owner, member) {
             return (!self.is_unresponsive(owner)).then(|| self.time_to_stop(&group.name));
         }
 
-        let is_last = group.nodes.iter().all(|node| node == owner || !self.shutdown.present.contains(node));
+        let is_last =
+            group.nodes.iter().all(|node| node == owner || !self.shutdown.present.contains(node));
         let [announced, confirmed] =
             [Key::Epoch, Key::Beat].map(|key| self.register.revision_of(&key(owner.clone())));
         let has_long_lease = member.timing.hold > hold && confirmed > announced;

@@ -1,15 +1,16 @@
 //! Records which of this node's mounts are *stale*, so that a group never runs on one.
 //!
-//! Linux caches a mounted file system, and does not notice what another host writes to the disk. A writable mount is
-//! therefore stale if it was there while another node ran the group, and the two disks are known to have the same
-//! UUID. Neither the owner key nor the mount table shows that later, so the node keeps a history of each mount. The
-//! history ends with the mount.
+//! Linux caches a mounted file system, and does not notice what another host writes to the disk. A
+//! writable mount is therefore stale if it was there while another node ran the group, and the two
+//! disks are known to have the same UUID. Neither the owner key nor the mount table shows that
+//! later, so the node keeps a history of each mount. The history ends with the mount.
 //!
 //! A node counts as having run the group beside a mount in two cases:
 //!
-//! * Its run began after the mount was first seen, even if this node was away until that run was over.
-//! * It was assigned the group when the mount was first seen, and it is alive in the same term. A node that has lost
-//!   the store goes by what it saw last.
+//! * Its run began after the mount was first seen, even if this node was away until that run was
+//!   over.
+//! * It was assigned the group when the mount was first seen, and it is alive in the same term. A
+//!   node that has lost the store goes by what it saw last.
 //!
 //! `disks` acts on the result.
 
@@ -32,8 +33,8 @@ pub struct OwnMount {
 }
 
 impl OwnMount {
-    /// `point` is the mount point in fstab. `identity` must change at a reboot, and should change whenever the disk
-    /// is mounted again with an empty cache.
+    /// `point` is the mount point in fstab. `identity` must change at a reboot, and should change
+    /// whenever the disk is mounted again with an empty cache.
     pub fn new(point: Name, identity: Name, is_writable: bool) -> OwnMount {
         OwnMount { point, identity, is_writable }
     }
@@ -48,11 +49,14 @@ pub struct MountHistory {
     pub identity: Name,
     /// Whether the mount is writable, or has been so since another node ran the group.
     pub is_writable: bool,
-    /// The epoch of the group's latest run that has been accounted for. `None` until the cluster state is known.
+    /// The epoch of the group's latest run that has been accounted for. `None` until the cluster
+    /// state is known.
     pub last_run: Option<Epoch>,
-    /// The other nodes that have run the group, each with whether its disk is known to have the same UUID.
+    /// The other nodes that have run the group, each with whether its disk is known to have the
+    /// same UUID.
     pub beside: BTreeMap<Name, bool>,
-    /// The term of the group's owner when this daemon first looked. An owner with a later term has lost that run.
+    /// The term of the group's owner when this daemon first looked. An owner with a later term has
+    /// lost that run.
     owner_term: Option<Term>,
 }
 
@@ -63,7 +67,8 @@ impl MountHistory {
 }
 
 impl Cluster {
-    /// Sets the disks of a group that this host has mounted. Call it together with [`Cluster::report_disk`].
+    /// Sets the disks of a group that this host has mounted. Call it together with
+    /// [`Cluster::report_disk`].
     #[doc(hidden)]
     pub fn report_mounts(&mut self, group: &Name, mounts: Vec<OwnMount>) {
         let Some(i) = self.group_index(group) else { return };
@@ -86,10 +91,13 @@ impl Cluster {
     #[doc(hidden)]
     pub fn mount_histories(&self) -> impl Iterator<Item = (&Name, &Name, &MountHistory)> {
         let groups = self.config.groups.iter().zip(&self.local_groups);
-        groups.flat_map(|(group, local)| local.mounts.iter().map(|(point, it)| (&group.name, point, it)))
+        groups.flat_map(|(group, local)| {
+            local.mounts.iter().map(|(point, it)| (&group.name, point, it))
+        })
     }
 
-    /// Continues a history of an earlier daemon. The first [`Cluster::report_mounts`] ends it if its mount has gone.
+    /// Continues a history of an earlier daemon. The first [`Cluster::report_mounts`] ends it if
+    /// its mount has gone.
     #[doc(hidden)]
     pub fn resume_mount_history(&mut self, group: &Name, point: Name, history: MountHistory) {
         if let Some(i) = self.group_index(group) {
@@ -134,10 +142,13 @@ impl Cluster {
         history.last_run = Some(last_run.max(latest));
 
         let term = runner.and_then(|node| self.register.member(node)).map(|member| member.term);
-        let is_same_term = term == Some(*history.owner_term.get_or_insert(term.unwrap_or_default()));
+        let is_same_term =
+            term == Some(*history.owner_term.get_or_insert(term.unwrap_or_default()));
         let has_run = |node: &Name| match runner {
             Some(runner) if runner != node => false,
-            Some(_) => latest > last_run || is_same_term && self.is_running_on(&group.name, node, latest),
+            Some(_) => {
+                latest > last_run || is_same_term && self.is_running_on(&group.name, node, latest)
+            }
             // The cluster state does not say where a run was that is over.
             None => latest > last_run,
         };
@@ -148,13 +159,15 @@ impl Cluster {
 
     /// Returns whether the owner of a group is known to run it under `epoch`.
     fn is_running_on(&self, group: &Name, owner: &Name, epoch: Epoch) -> bool {
-        // A node that has rejoined and keeps its old assignment reports its disks for that epoch, like a standby.
+        // A node that has rejoined and keeps its old assignment reports its disks for that epoch,
+        // like a standby.
         self.presence(owner) == Presence::Alive
             && self.register.state(group).is_some_and(|state| state.phase != Phase::Stopped)
             && Published::of(&self.register, owner).disk_epoch(group) != Some(epoch)
     }
 
-    /// An earlier result stays while a UUID is unknown, because an encrypted disk is closed when its group stops.
+    /// An earlier result stays while a UUID is unknown, because an encrypted disk is closed when
+    /// its group stops.
     fn compare_disks(&self, i: usize, point: &str, history: &mut MountHistory) {
         let (group, own) = (&self.config.groups[i].name, Published::among(&self.config.versions));
 
@@ -166,7 +179,11 @@ impl Cluster {
 
     /// Returns the mount points of a group's disks whose mounts on this host are stale.
     pub(super) fn stale_points(&self, i: usize) -> impl Iterator<Item = &Name> {
-        self.local_groups[i].mounts.iter().filter(|(_, history)| history.is_stale()).map(|(point, _)| point)
+        self.local_groups[i]
+            .mounts
+            .iter()
+            .filter(|(_, history)| history.is_stale())
+            .map(|(point, _)| point)
     }
 
     pub(super) fn stale_entries(&self, i: usize) -> impl Iterator<Item = (Name, Name)> {

@@ -1,5 +1,5 @@
-//! Publishes the status of local groups, probe requests and probe results. These writes decide nothing by
-//! themselves, and use their own transactions so that no decision waits for them.
+//! Publishes the status of local groups, probe requests and probe results. These writes decide
+//! nothing by themselves, and use their own transactions so that no decision waits for them.
 
 use super::groups::GroupState;
 use super::machine::Cluster;
@@ -27,7 +27,12 @@ impl Cluster {
         let revision = self.active_term().map_or(0, |standing| standing.revision);
         draft.require(Key::Epoch(self.config.me.clone()), revision);
         let transaction = Transaction { conditions: draft.conditions, writes: draft.writes };
-        self.send_in_slot(transaction, Purpose::Status, |cluster| &mut cluster.status_slot, effects);
+        self.send_in_slot(
+            transaction,
+            Purpose::Status,
+            |cluster| &mut cluster.status_slot,
+            effects,
+        );
     }
 
     fn add_group_status(&mut self, i: usize, draft: &mut TransactionDraft) {

@@ -8,23 +8,25 @@
 //!    └─────────────────┘
 //! ```
 //!
-//! * The lease is counted from the time a heartbeat was *sent*, and is extended only when that heartbeat is
-//!   confirmed. An expired lease ends the term for good.
+//! * The lease is counted from the time a heartbeat was *sent*, and is extended only when that
+//!   heartbeat is confirmed. An expired lease ends the term for good.
 //! * In failsafe mode, the promises of other nodes extend it too; see [`super::failsafe`].
 //! * A heartbeat is sent every [`super::Timing::beat`], regardless of the results of earlier ones.
-//! * Heartbeats stop if the keeper has not acknowledged a deadline within a third of `hold`. After two
-//!   thirds, the daemon ends the term itself.
+//! * Heartbeats stop if the keeper has not acknowledged a deadline within a third of `hold`. After
+//!   two thirds, the daemon ends the term itself.
 //!
-//! A valid term under this node's name that this node did not begin belongs to another machine, or to this
-//! machine before a restart. This node does not join while that term may be active, so the machine that is
-//! sending heartbeats keeps the name.
+//! A valid term under this node's name that this node did not begin belongs to another machine, or
+//! to this machine before a restart. This node does not join while that term may be active, so the
+//! machine that is sending heartbeats keeps the name.
 
 use super::machine::Cluster;
 use super::pause::LeaseMode;
 use super::place::pairs_apart;
 use super::register::Member;
 use super::transactions::{PendingTransaction, Purpose};
-use super::{Absence, Condition, Config, Effect, Fact, Key, Name, Saved, Term, Transaction, Value, Write};
+use super::{
+    Absence, Condition, Config, Effect, Fact, Key, Name, Saved, Term, Transaction, Value, Write,
+};
 use crate::interface::time::Time;
 use std::time::Duration;
 
@@ -72,21 +74,31 @@ pub(super) struct ActiveTerm {
     pub unanswered: Option<Time>,
     /// How long a confirmed heartbeat extends the lease.
     pub lease_mode: LeaseMode,
-    /// The epoch key has the wanted, longer `hold`, and no write that could replace it is in flight.
+    /// The epoch key has the wanted, longer `hold`, and no write that could replace it is in
+    /// flight.
     pub may_lengthen: bool,
     /// Since when a rewrite of this node's epoch key has been in flight.
     pub rewriting_since: Option<Time>,
-    /// When this daemon resumed the term, if that was less than `hold` ago. The previous daemon may have
-    /// rewritten the epoch key after its last save, and that write may still be in flight.
+    /// When this daemon resumed the term, if that was less than `hold` ago. The previous daemon
+    /// may have rewritten the epoch key after its last save, and that write may still be in
+    /// flight.
     pub resumed: Option<Time>,
-    /// Milliseconds by which the wall clock was set forward. Used to explain why the lease expired.
+    /// Milliseconds by which the wall clock was set forward. Used to explain why the lease
+    /// expired.
     pub ahead: u64,
     /// The store does not respond, and this has been reported.
     pub away: bool,
 }
 
 impl ActiveTerm {
-    fn new(term: Term, revision: u64, seen: u64, now: Time, sent: Time, config: &Config) -> ActiveTerm {
+    fn new(
+        term: Term,
+        revision: u64,
+        seen: u64,
+        now: Time,
+        sent: Time,
+        config: &Config,
+    ) -> ActiveTerm {
         ActiveTerm {
             term,
             revision,
@@ -110,12 +122,14 @@ impl ActiveTerm {
         }
     }
 
-    /// Returns whether no acknowledgement from the keeper has been outstanding for a third of `hold` or more.
+    /// Returns whether no acknowledgement from the keeper has been outstanding for a third of
+    /// `hold` or more.
     fn keeper_is_responsive(&self, now: Time, hold: Duration) -> bool {
         self.unanswered.is_none_or(|since| now < since + hold / 3)
     }
 
-    /// Returns whether the store has confirmed a heartbeat that was sent within the last half of `hold`.
+    /// Returns whether the store has confirmed a heartbeat that was sent within the last half of
+    /// `hold`.
     pub fn is_heard(&self, now: Time, hold: Duration) -> bool {
         now < self.confirmed + hold / 2
     }
@@ -145,11 +159,15 @@ impl Cluster {
         }
         let hold = self.config.timing.hold;
         let sent = Time(saved.deadline.0.saturating_sub(hold.as_millis() as u64)).min(self.now);
-        let standing = ActiveTerm::new(saved.term, saved.revision, saved.seen, self.now, sent, &self.config);
+        let standing =
+            ActiveTerm::new(saved.term, saved.revision, saved.seen, self.now, sent, &self.config);
         // A deadline more than `hold` ahead means that the previous daemon was in a pause.
         let until = saved.deadline;
-        let lease_mode =
-            if until > self.now + hold { LeaseMode::Extended { hold, until } } else { LeaseMode::Normal };
+        let lease_mode = if until > self.now + hold {
+            LeaseMode::Extended { hold, until }
+        } else {
+            LeaseMode::Normal
+        };
         self.membership = Membership::Member(ActiveTerm {
             next_beat: self.now,
             armed: true,
@@ -160,13 +178,15 @@ impl Cluster {
         });
     }
 
-    /// Handles the timeouts of the term: the end of a pause, lease expiry, an unresponsive keeper or store,
-    /// and a slow join.
+    /// Handles the timeouts of the term: the end of a pause, lease expiry, an unresponsive keeper
+    /// or store, and a slow join.
     pub(super) fn check_term_timeouts(&mut self, effects: &mut Vec<Effect>) {
         let now = self.now;
         let timing = self.config.timing;
         if let Membership::Member(ActiveTerm {
-            lease_mode: LeaseMode::Extended { until, .. }, deadline, ..
+            lease_mode: LeaseMode::Extended { until, .. },
+            deadline,
+            ..
         }) = &self.membership
             && *until <= now
             && *deadline > now
@@ -179,7 +199,10 @@ impl Cluster {
                 standing.resumed = standing.resumed.filter(|at| now < *at + timing.hold);
                 if standing.deadline <= now {
                     self.end_term(self.expiry_reason(), effects);
-                } else if standing.unanswered.is_some_and(|since| since + timing.hold * 2 / 3 <= now) {
+                } else if standing
+                    .unanswered
+                    .is_some_and(|since| since + timing.hold * 2 / 3 <= now)
+                {
                     self.end_term_without_keeper(effects);
                 } else if !standing.away && !standing.is_heard(now, timing.hold) {
                     standing.away = true;
@@ -187,7 +210,9 @@ impl Cluster {
                     effects.push(Effect::Fact(Fact::StoreAway { left }));
                 }
             }
-            Membership::Joining { sent, .. } if *sent + timing.hold <= now => self.retry_join(effects),
+            Membership::Joining { sent, .. } if *sent + timing.hold <= now => {
+                self.retry_join(effects)
+            }
             _ => {}
         }
     }
@@ -202,15 +227,19 @@ impl Cluster {
                 .then(|| self.name_in_use_until().map_or(*again, |until| until.max(*again))),
             Membership::Joining { sent, .. } => Some(*sent + timing.hold),
             Membership::Member(standing) => {
-                let guarded =
-                    standing.keeper_is_responsive(self.now, timing.hold).then_some(standing.next_beat);
+                let guarded = standing
+                    .keeper_is_responsive(self.now, timing.hold)
+                    .then_some(standing.next_beat);
                 let unanswered = standing.unanswered.map(|since| since + timing.hold * 2 / 3);
                 let away = (!standing.away).then_some(standing.confirmed + timing.hold / 2);
                 let pause = match standing.lease_mode {
                     LeaseMode::Extended { until, .. } => Some(until),
                     _ => None,
                 };
-                [guarded, unanswered, away, pause, Some(standing.deadline)].into_iter().flatten().min()
+                [guarded, unanswered, away, pause, Some(standing.deadline)]
+                    .into_iter()
+                    .flatten()
+                    .min()
             }
             Membership::Ending { .. } | Membership::Left => None,
         }
@@ -240,7 +269,8 @@ impl Cluster {
         let term = Term(before.max(self.config.after).0 + 1);
 
         let key = Key::Epoch(me);
-        let mut writes = vec![Write::Put(key.clone(), Value::Epoch(self.own_member_record(term, None)))];
+        let mut writes =
+            vec![Write::Put(key.clone(), Value::Epoch(self.own_member_record(term, None)))];
         let off = Key::Off(self.config.me.clone());
         if self.register.entries.contains_key(&off) {
             writes.push(Write::Delete(off));
@@ -263,7 +293,8 @@ impl Cluster {
             timing: self.config.timing,
             groups: groups.map(|g| g.name.clone()).collect(),
             apart: pairs_apart(&self.config.groups),
-            versions: [self.config.versions.clone(), self.failsafe_entries(), self.disk_entries()].concat(),
+            versions: [self.config.versions.clone(), self.failsafe_entries(), self.disk_entries()]
+                .concat(),
             lost_links: Some(self.lost_links.clone()),
             since: self.wall,
         }
@@ -276,7 +307,8 @@ impl Cluster {
         }
         let standing = ActiveTerm::new(term, revision, revision, self.now, sent, &self.config);
         if standing.deadline <= self.now {
-            // The lease has already expired, but nothing has started yet that would have to be killed.
+            // The lease has already expired, but nothing has started yet that would have to be
+            // killed.
             return self.retry_join(effects);
         }
         self.membership = Membership::Member(standing);
@@ -319,8 +351,8 @@ impl Cluster {
         })
     }
 
-    /// Schedules another attempt to join. The cluster state is read first, because the previous attempt may
-    /// have been committed.
+    /// Schedules another attempt to join. The cluster state is read first, because the previous
+    /// attempt may have been committed.
     fn retry_join(&mut self, effects: &mut Vec<Effect>) {
         self.membership = Membership::Outside { again: self.now + self.config.timing.beat };
         self.request_read(effects);
@@ -355,9 +387,14 @@ impl Cluster {
         });
     }
 
-    /// Extends the lease for a confirmed heartbeat, which was sent at `sent` under revision `under` of the
-    /// epoch key.
-    pub(super) fn handle_heartbeat_confirmed(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
+    /// Extends the lease for a confirmed heartbeat, which was sent at `sent` under revision `under`
+    /// of the epoch key.
+    pub(super) fn handle_heartbeat_confirmed(
+        &mut self,
+        sent: Time,
+        under: u64,
+        effects: &mut Vec<Effect>,
+    ) {
         self.adopt_timing(sent, under, effects);
         let hold = self.lease_duration(sent, under);
         let was_promised = self.is_lease_promised();
@@ -396,7 +433,8 @@ impl Cluster {
         if number == 0 || number > standing.number {
             return;
         }
-        // The keeper has just responded, so the timeout for any remaining acknowledgements starts now.
+        // The keeper has just responded, so the timeout for any remaining acknowledgements starts
+        // now.
         standing.unanswered = (number < standing.number).then_some(now);
         standing.answered = standing.answered.max(number);
         let short = matches!(standing.lease_mode, LeaseMode::Shortened { .. });
@@ -415,26 +453,28 @@ impl Cluster {
         self.membership = Membership::Ending { term, again: self.now };
     }
 
-    /// Ends the term because the keeper does not respond. The node stays away long enough to be declared
-    /// dead; otherwise it would keep its groups by rejoining again and again.
+    /// Ends the term because the keeper does not respond. The node stays away long enough to be
+    /// declared dead; otherwise it would keep its groups by rejoining again and again.
     pub(super) fn end_term_without_keeper(&mut self, effects: &mut Vec<Effect>) {
         self.end_term("the keeper does not respond".into(), effects);
         self.delay_rejoin();
     }
 
-    /// Records that the wall clock was set forward. The keeper has moved the deadline closer, and reports
-    /// separately if the lease has expired.
+    /// Records that the wall clock was set forward. The keeper has moved the deadline closer, and
+    /// reports separately if the lease has expired.
     pub(super) fn handle_clock_set(&mut self, ahead: u64) {
         if let Some(standing) = self.active_term_mut() {
             standing.ahead = ahead;
         }
     }
 
-    /// Delays the next join by twice `wait`, so that the other nodes have noticed the end of this term, or a
-    /// reset of the store, by then.
+    /// Delays the next join by twice `wait`, so that the other nodes have noticed the end of this
+    /// term, or a reset of the store, by then.
     pub(super) fn delay_rejoin(&mut self) {
         let later = self.now + self.config.timing.wait * 2;
-        if let Membership::Ending { again, .. } | Membership::Outside { again } = &mut self.membership {
+        if let Membership::Ending { again, .. } | Membership::Outside { again } =
+            &mut self.membership
+        {
             *again = later;
         }
     }
@@ -468,20 +508,20 @@ impl Cluster {
     }
 
     fn report_term_end(&self, term: Term, why: String, effects: &mut Vec<Effect>) {
-        let held =
-            self.config.groups.iter().zip(&self.local_groups).filter(|(group, part)| {
-                part.epoch().is_some_and(|epoch| !self.was_stopped(&group.name, epoch))
-            });
+        let held = self.config.groups.iter().zip(&self.local_groups).filter(|(group, part)| {
+            part.epoch().is_some_and(|epoch| !self.was_stopped(&group.name, epoch))
+        });
         let groups = held.map(|(group, _)| group.name.clone()).collect();
         effects.push(Effect::Fact(Fact::TermOver { term, groups, why }));
     }
 
-    /// Checks this node's epoch key, and ends the term if anything other than this node's own announcement
-    /// has changed it.
+    /// Checks this node's epoch key, and ends the term if anything other than this node's own
+    /// announcement has changed it.
     pub(super) fn verify_own_epoch_key(&mut self, effects: &mut Vec<Effect>) {
         let Some(standing) = self.active_term() else { return };
         let key = Key::Epoch(self.config.me.clone());
-        if self.register.revision < standing.revision || self.register.revision_of(&key) == standing.revision
+        if self.register.revision < standing.revision
+            || self.register.revision_of(&key) == standing.revision
         {
             return;
         }
@@ -491,21 +531,25 @@ impl Cluster {
             return self.handle_own_announcement(self.register.revision_of(&key), timing, effects);
         }
         let why = match own.and_then(|member| member.fenced.clone()) {
-            Some(by) if by == self.config.me && self.leaving.is_some() => "the node left the cluster".into(),
+            Some(by) if by == self.config.me && self.leaving.is_some() => {
+                "the node left the cluster".into()
+            }
             Some(by) => format!("declared dead by {by}"),
             None if self.register.revision_of(&key) == 0 => {
                 "this node's membership record was removed from etcd".into()
             }
             None => format!("another node uses the same name, {}", self.config.me),
         };
-        let fenced = self.register.member(&self.config.me).is_some_and(|member| member.fenced.is_some());
+        let fenced =
+            self.register.member(&self.config.me).is_some_and(|member| member.fenced.is_some());
         self.end_term(why, effects);
         if !fenced {
             self.delay_rejoin();
         }
     }
 
-    /// If this node is leaving and has handed over all its groups, ends its term in the cluster state.
+    /// If this node is leaving and has handed over all its groups, ends its term in the cluster
+    /// state.
     pub(super) fn leave_if_ready(&mut self, effects: &mut Vec<Effect>) {
         if self.leaving.is_none() || self.stays_for_an_owner() {
             return;
@@ -531,7 +575,10 @@ impl Cluster {
         let me = self.config.me.clone();
         let transaction = Transaction {
             conditions: vec![Condition::At(key.clone(), standing.revision)],
-            writes: vec![Write::Put(key, Value::Epoch(self.own_member_record(standing.term, Some(me))))],
+            writes: vec![Write::Put(
+                key,
+                Value::Epoch(self.own_member_record(standing.term, Some(me))),
+            )],
         };
 
         let id = self.commit(transaction, false, effects);

@@ -1,9 +1,10 @@
-//! Tracks transactions in flight and handles their results. Only one decision is in flight at a time.
+//! Tracks transactions in flight and handles their results. Only one decision is in flight at a
+//! time.
 //!
-//! A decision is based on the local copy of the cluster state, and its transaction succeeds only if that
-//! state is still current. A duplicate or late decision is therefore refused. A lost or unknown result only
-//! costs time: the next decision uses whatever the watch has delivered by then, and of two conflicting
-//! transactions only one can succeed.
+//! A decision is based on the local copy of the cluster state, and its transaction succeeds only if
+//! that state is still current. A duplicate or late decision is therefore refused. A lost or
+//! unknown result only costs time: the next decision uses whatever the watch has delivered by then,
+//! and of two conflicting transactions only one can succeed.
 
 use super::machine::Cluster;
 use super::{Answer, Effect, Transaction};
@@ -19,8 +20,8 @@ pub(super) enum SlotState {
     Sent { id: u64, since: Time },
     /// The transaction was committed. The slot is free once the watch has reached `revision`.
     Committed { revision: u64, since: Time },
-    /// The transaction was refused, or its result is unknown. The slot is free once the watch has passed
-    /// `revision`, or at `until`.
+    /// The transaction was refused, or its result is unknown. The slot is free once the watch has
+    /// passed `revision`, or at `until`.
     Failed { revision: u64, until: Time },
 }
 
@@ -36,8 +37,8 @@ impl SlotState {
 pub(super) struct PendingTransaction {
     pub id: u64,
     pub sent: Time,
-    /// The highest known revision when the transaction was sent. A commit at a lower revision means that the
-    /// store has lost data.
+    /// The highest known revision when the transaction was sent. A commit at a lower revision
+    /// means that the store has lost data.
     pub seen: u64,
     /// For a heartbeat, the revision of the epoch key that it requires.
     pub under: u64,
@@ -58,8 +59,8 @@ pub(super) enum Purpose {
 }
 
 impl Cluster {
-    /// Returns whether `slot` allows a new transaction, and otherwise schedules another check. Decisions use
-    /// one slot and status updates another.
+    /// Returns whether `slot` allows a new transaction, and otherwise schedules another check.
+    /// Decisions use one slot and status updates another.
     pub(super) fn slot_is_free(&mut self, slot: fn(&mut Cluster) -> &mut SlotState) -> bool {
         let now = self.now;
         let timeout = self.config.timing.hold;
@@ -97,10 +98,21 @@ impl Cluster {
 
     /// Adds a transaction that has just been sent to the pending ones. It must not be a heartbeat.
     pub(super) fn expect_result(&mut self, id: u64, what: Purpose) {
-        self.pending.push(PendingTransaction { id, sent: self.now, seen: self.seen, under: 0, what });
+        self.pending.push(PendingTransaction {
+            id,
+            sent: self.now,
+            seen: self.seen,
+            under: 0,
+            what,
+        });
     }
 
-    pub(super) fn handle_transaction_result(&mut self, id: u64, answer: Answer, effects: &mut Vec<Effect>) {
+    pub(super) fn handle_transaction_result(
+        &mut self,
+        id: u64,
+        answer: Answer,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(at) = self.pending.iter().position(|p| p.id == id) else { return };
         let pending = self.pending.remove(at);
 
@@ -121,15 +133,16 @@ impl Cluster {
             (Purpose::Beat, Answer::Done(_)) => {
                 self.handle_heartbeat_confirmed(pending.sent, pending.under, effects)
             }
-            (Purpose::Beat, Answer::Refused) if self.may_have_rewritten_epoch_key(pending.under) => {}
+            (Purpose::Beat, Answer::Refused)
+                if self.may_have_rewritten_epoch_key(pending.under) => {}
             (Purpose::Beat, Answer::Refused) => {
                 self.end_term("declared dead by another node".into(), effects)
             }
             (Purpose::Beat, Answer::Unknown) => {}
             (Purpose::Join, Answer::Done(revision)) => self.handle_joined(id, revision, effects),
             (Purpose::Join, _) => self.handle_join_failed(id, effects),
-            // Only this node writes its epoch key during its term, so the next heartbeat reveals what
-            // happened.
+            // Only this node writes its epoch key during its term, so the next heartbeat reveals
+            // what happened.
             (Purpose::Announce, Answer::Refused) => {
                 if let Some(standing) = self.active_term_mut() {
                     standing.rewriting_since = None;
@@ -158,7 +171,8 @@ impl Cluster {
                     }
                     Answer::Refused => Err("the cluster state changed in the meantime".into()),
                     Answer::Unknown => {
-                        Err("etcd did not respond: the request may or may not have taken effect".into())
+                        Err("etcd did not respond: the request may or may not have taken effect"
+                            .into())
                     }
                 };
                 self.removing.retain(|(of, _)| *of != id);

@@ -1,7 +1,8 @@
 //! Returns a group to its previous node if a move or a drain has left it unable to run.
 //!
-//! The group is on trial from its start until the embedder has a verdict on its services. If it fails in that
-//! time, it goes back even to a drained node, and stays there until an operator repeats the drain.
+//! The group is on trial from its start until the embedder has a verdict on its services. If it
+//! fails in that time, it goes back even to a drained node, and stays there until an operator
+//! repeats the drain.
 
 use super::groups::Handover;
 use super::machine::Cluster;
@@ -31,7 +32,8 @@ impl Cluster {
     pub fn end_trial(&mut self, group: &Name, epoch: Epoch, result: Result<(), String>) {
         let Some(i) = self.group_index(group).filter(|i| self.is_on_trial(*i)) else { return };
         if self.local_groups[i].epoch() == Some(epoch) {
-            self.local_groups[i].trial = result.err().map(|why| Trial { epoch, failure: Some(why) });
+            self.local_groups[i].trial =
+                result.err().map(|why| Trial { epoch, failure: Some(why) });
             self.dirty = true;
         }
     }
@@ -67,8 +69,8 @@ impl Cluster {
         then
     }
 
-    /// Returns whether a group has come back since this node was drained. Another attempt would only
-    /// interrupt it again.
+    /// Returns whether a group has come back since this node was drained. Another attempt would
+    /// only interrupt it again.
     pub(super) fn has_returned_to_drained_node(&self, i: usize) -> bool {
         let drained_at = self.register.revision_of(&Key::Drained(self.config.me.clone()));
         self.register.owner(&self.config.groups[i].name).is_some_and(|(epoch, owner)| {

@@ -1,14 +1,16 @@
 //! Keeps the local copy of the cluster state up to date, and detects a store that has lost data.
 //!
-//! The whole state is read once and then followed with a watch. After a gap in the watch it is read again.
+//! The whole state is read once and then followed with a watch. After a gap in the watch it is read
+//! again.
 //!
-//! Revisions only increase, so a store that reports a lower revision than was seen before has been emptied or
-//! restored. The current term is then ended, and the store is not trusted until its revision has caught up.
-//! An operator can force that with [`super::Request::Restored`], after which all nodes trust the store again.
+//! Revisions only increase, so a store that reports a lower revision than was seen before has been
+//! emptied or restored. The current term is then ended, and the store is not trusted until its
+//! revision has caught up. An operator can force that with [`super::Request::Restored`], after
+//! which all nodes trust the store again.
 //!
-//! A restore can also raise the store's revision. It then shows in keys that are older than this node has
-//! seen them, and the store is not trusted for as long as one of them is. The embedder stores such revisions,
-//! so that a restore is also noticed after a reboot ([`Cluster::remember`]).
+//! A restore can also raise the store's revision. It then shows in keys that are older than this
+//! node has seen them, and the store is not trusted for as long as one of them is. The embedder
+//! stores such revisions, so that a restore is also noticed after a reboot ([`Cluster::remember`]).
 
 use super::machine::Cluster;
 use super::register::{Owner, Why};
@@ -60,7 +62,9 @@ impl Cluster {
                 effects.push(Effect::Read);
             }
             WatchState::Outdated { again } if *again <= self.now => self.request_read(effects),
-            WatchState::Known if self.behind_since.is_some_and(|since| since + timeout / 2 <= self.now) => {
+            WatchState::Known
+                if self.behind_since.is_some_and(|since| since + timeout / 2 <= self.now) =>
+            {
                 self.request_read(effects)
             }
             _ => {}
@@ -107,7 +111,8 @@ impl Cluster {
         let before = std::mem::take(&mut self.register.entries);
         let earlier = std::mem::replace(&mut self.register.revision, revision);
         // A partial watch may have delivered heartbeats that are newer than this read.
-        let newer = before.iter().filter(|(key, (at, _))| matches!(key, Key::Beat(_)) && *at > revision);
+        let newer =
+            before.iter().filter(|(key, (at, _))| matches!(key, Key::Beat(_)) && *at > revision);
         current.extend(newer.map(|(key, entry)| (key.clone(), entry.clone())));
 
         for key in before.keys().filter(|key| !current.contains_key(*key)) {
@@ -128,17 +133,19 @@ impl Cluster {
         self.after_state_update(revision, effects);
     }
 
-    /// Adds what this node has stored about the cluster state: a revision that the store has reached, and
-    /// the revisions of some keys. The next read must not be older.
+    /// Adds what this node has stored about the cluster state: a revision that the store has
+    /// reached, and the revisions of some keys. The next read must not be older.
     pub fn remember(&mut self, revision: u64, keys: Vec<(u64, Key)>) {
         self.seen = self.seen.max(revision);
-        // Of two revisions of a key the later entry counts, which is the one that this daemon has seen.
+        // Of two revisions of a key the later entry counts, which is the one that this daemon has
+        // seen.
         self.lost_writes.splice(..0, keys);
     }
 
     /// Returns whether a read at `revision` lacks a write that it should include.
     fn finds_lost_writes(&mut self, revision: u64, entries: &[(Key, u64, Value)]) -> bool {
-        let earlier: BTreeMap<Key, u64> = self.lost_writes.drain(..).map(|(at, key)| (key, at)).collect();
+        let earlier: BTreeMap<Key, u64> =
+            self.lost_writes.drain(..).map(|(at, key)| (key, at)).collect();
         for (key, at, _) in entries {
             let known = earlier.get(key).copied().unwrap_or_else(|| self.register.revision_of(key));
             if *at < known && known <= revision {
@@ -218,8 +225,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a store that is older than data already seen, by ending the term and discarding the local
-    /// copy.
+    /// Handles a store that is older than data already seen, by ending the term and discarding the
+    /// local copy.
     pub(super) fn handle_outdated_store(&mut self, revision: u64, effects: &mut Vec<Effect>) {
         let first = self.outdated_revision.replace(revision).is_none();
         if first {
@@ -240,9 +247,10 @@ impl Cluster {
             if self.is_watched(node) {
                 return Some(seen.at + member.timing.wait);
             }
-            // The node may have sent heartbeats until now, and may have announced a pause since the last
-            // read.
-            let pause = self.register.pause().map(|(_, pause)| member.timing.lasting(pause.lasts).wait);
+            // The node may have sent heartbeats until now, and may have announced a pause since the
+            // last read.
+            let pause =
+                self.register.pause().map(|(_, pause)| member.timing.lasting(pause.lasts).wait);
             Some(self.now + member.timing.wait.max(pause.unwrap_or_default()))
         });
         self.others_active_until =
@@ -263,8 +271,8 @@ impl Cluster {
         }
     }
 
-    /// Handles the change of one key. `live` is true if the watch has just delivered it, and false if a full
-    /// read found it.
+    /// Handles the change of one key. `live` is true if the watch has just delivered it, and false
+    /// if a full read found it.
     pub(super) fn handle_key_change(
         &mut self,
         key: &Key,

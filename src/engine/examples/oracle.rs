@@ -1,5 +1,5 @@
-//! The conformance runner. It reads supervision scenarios (one JSON object per line), runs each against the
-//! engine, and prints its trace in the format recorded from OTP.
+//! The conformance runner. It reads supervision scenarios (one JSON object per line), runs each
+//! against the engine, and prints its trace in the format recorded from OTP.
 //!
 //! ```text
 //! cargo run -q --release -p woodward-engine --example oracle -- \
@@ -26,7 +26,9 @@ fn main() -> ExitCode {
     }
 
     let Some(file) = file else {
-        eprintln!("usage: oracle [--shuffle SEED] SCENARIOS.jsonl > traces.jsonl   (\"-\": standard input)");
+        eprintln!(
+            "usage: oracle [--shuffle SEED] SCENARIOS.jsonl > traces.jsonl   (\"-\": standard input)"
+        );
         return ExitCode::from(64);
     };
 

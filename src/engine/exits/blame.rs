@@ -1,5 +1,5 @@
-//! Charges a failure to its cause: a child that fails because of a dependency does not count toward any
-//! restart limit.
+//! Charges a failure to its cause: a child that fails because of a dependency does not count toward
+//! any restart limit.
 //!
 //! This applies under [`crate::spec::Supervisor::contains_failures`], to the child's
 //! [suspects](super::suspects). The engine can learn of the two exits in any order:
@@ -10,11 +10,11 @@
 //! | has restarted under the running child | starts at once |
 //! | exits at most [`GRACE`] later | has been restarted as usual, and that restart is taken off the count |
 //!
-//! Giving up cannot be taken back, so the restart that would exceed a limit is decided only after [`GRACE`],
-//! and after the health checks that the failure has prompted.
+//! Giving up cannot be taken back, so the restart that would exceed a limit is decided only after
+//! [`GRACE`], and after the health checks that the failure has prompted.
 //!
-//! A crash loop cannot escape the count, because each uncounted restart needs another exit of a dependency,
-//! or another [`INDEPENDENCE`] for which the dependency is down.
+//! A crash loop cannot escape the count, because each uncounted restart needs another exit of a
+//! dependency, or another [`INDEPENDENCE`] for which the dependency is down.
 
 use crate::interface::spec::Strategy;
 use crate::ordering::declared::Wait;
@@ -25,25 +25,27 @@ use crate::{Blame, Engine, Exit, Gen, Output, PathId, Time};
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
 
-/// How much later than a child's exit the exit of its dependency may be reported. A dying server closes its
-/// connections before it can be reaped.
+/// How much later than a child's exit the exit of its dependency may be reported. A dying server
+/// closes its connections before it can be reaped.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 /// The longest time for which a decision waits for the health check of a dependency.
 const MAX_CHECK_TIME: Duration = Duration::from_secs(30);
 /// How long after the restart of a dependency any failure is charged to it.
 const AFTERMATH: Duration = Duration::from_secs(5);
-/// How long an idle child may take to notice the restart of a dependency. An even later failure is charged to
-/// the dependency only if it would otherwise exceed a limit.
+/// How long an idle child may take to notice the restart of a dependency. An even later failure is
+/// charged to the dependency only if it would otherwise exceed a limit.
 pub(super) const LATE_NOTICE: Duration = Duration::from_secs(600);
-/// The longest delay by an inferred dependency. A child that has already run for this long without the
-/// dependency is not delayed at all.
+/// The longest delay by an inferred dependency. A child that has already run for this long without
+/// the dependency is not delayed at all.
 pub(super) const INDEPENDENCE: Duration = Duration::from_secs(60);
-/// SIGKILL, which always comes from outside. It shares a cause with a dependency only if both die together.
+/// SIGKILL, which always comes from outside. It shares a cause with a dependency only if both die
+/// together.
 const SIGKILL: i32 = 9;
 /// SIGABRT and SIGPIPE, which are the signals that a lost connection can lead to.
 const OWN_SIGNALS: [i32; 2] = [6, 13];
 
-/// Returns the signal that has killed a program. A launcher script reports it as 128 plus its number.
+/// Returns the signal that has killed a program. A launcher script reports it as 128 plus its
+/// number.
 fn fatal_signal(exit: Exit) -> Option<i32> {
     match exit {
         Exit::Signal(signal) => Some(signal),
@@ -83,13 +85,16 @@ impl Engine {
         self.missing_dependency(child_index).or_else(|| self.restarted_dependency(child_index))
     }
 
-    /// Returns a dependency that has come back under the child, if the failure can be a result of that.
+    /// Returns a dependency that has come back under the child, if the failure can be a result of
+    /// that.
     fn restarted_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
         let child = &self.child[child_index];
         let signal = child.history.exit.and_then(fatal_signal);
-        let was_killed = !child.is_sick() && signal.is_some_and(|signal| !OWN_SIGNALS.contains(&signal));
+        let was_killed =
+            !child.is_sick() && signal.is_some_and(|signal| !OWN_SIGNALS.contains(&signal));
         let aftermath = if was_killed && signal == Some(SIGKILL) { GRACE } else { AFTERMATH };
-        let attempt = child.attempt().filter(|it| !was_killed && self.now.since(it.started) < LATE_NOTICE);
+        let attempt =
+            child.attempt().filter(|it| !was_killed && self.now.since(it.started) < LATE_NOTICE);
 
         self.suspects(child_index).find(|&dependency| {
             let dependency = &self.child[dependency];
@@ -111,8 +116,10 @@ impl Engine {
         let node = self.node_of(child_index);
         match child.worker().and_then(|worker| worker.limit.as_ref()) {
             Some(limit) => {
-                let used =
-                    child.extensions.as_ref().map_or(0, |own| own.window.count(self.now, limit.period));
+                let used = child
+                    .extensions
+                    .as_ref()
+                    .map_or(0, |own| own.window.count(self.now, limit.period));
                 used >= limit.intensity
             }
             None => node.window.count(self.now, node.sup.period) >= node.sup.intensity,
@@ -160,7 +167,8 @@ impl Engine {
         let extensions = self.child[child_index].extensions();
         extensions.checking_since = None;
         let was_failing = extensions.failing_since.is_some();
-        extensions.failing_since = if has_passed { None } else { extensions.failing_since.or(Some(now)) };
+        extensions.failing_since =
+            if has_passed { None } else { extensions.failing_since.or(Some(now)) };
 
         if was_failing == has_passed {
             self.mark_dirty(child_index);
@@ -174,7 +182,8 @@ impl Engine {
         }
     }
 
-    /// Returns since when the child at this path has failed its health checks, also under earlier engines.
+    /// Returns since when the child at this path has failed its health checks, also under earlier
+    /// engines.
     #[doc(hidden)]
     pub fn failing_since(&self, id: PathId) -> Option<Time> {
         self.child[self.paths[id].child?].extensions.as_ref()?.failing_since
@@ -193,10 +202,12 @@ impl Engine {
         let child_index = *self.generations.get(&generation)?;
         let child = &self.child[child_index];
 
-        (child.worker().is_some() && child.state == (ChildStatus::Up { ready: true })).then_some(child_index)
+        (child.worker().is_some() && child.state == (ChildStatus::Up { ready: true }))
+            .then_some(child_index)
     }
 
-    /// Returns whether a health check that the last failure of `child_index` has prompted is under way.
+    /// Returns whether a health check that the last failure of `child_index` has prompted is under
+    /// way.
     fn awaits_check(&self, child_index: ChildIndex) -> bool {
         let failed = self.child[child_index].at;
         let is_checking = |dependency: ChildIndex| {
@@ -207,19 +218,25 @@ impl Engine {
         self.suspects(child_index).any(is_checking)
     }
 
-    /// Returns whether a dependency of `child_index` may have died without the engine knowing it yet.
+    /// Returns whether a dependency of `child_index` may have died without the engine knowing it
+    /// yet.
     fn has_running_suspect(&self, child_index: ChildIndex) -> bool {
         self.suspects(child_index).any(|dependency| self.child[dependency].state.is_live())
     }
 
-    /// Postpones the decision about a failed child if its restart would exceed the limit and a dependency may
-    /// still turn out to be the cause. Returns whether it did.
-    pub(crate) fn postpone_verdict(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+    /// Postpones the decision about a failed child if its restart would exceed the limit and a
+    /// dependency may still turn out to be the cause. Returns whether it did.
+    pub(crate) fn postpone_verdict(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+    ) -> bool {
         let child = &self.child[child_index];
         let node = &self.nodes[node_index];
-        let until = if self.awaits_check(child_index) { self.now + GRACE } else { child.at + GRACE };
-        // Under `one_for_all` the first exit stops all siblings, so a common cause is counted only once
-        // anyway.
+        let until =
+            if self.awaits_check(child_index) { self.now + GRACE } else { child.at + GRACE };
+        // Under `one_for_all` the first exit stops all siblings, so a common cause is counted only
+        // once anyway.
         let may_wait = self.has_running_suspect(child_index)
             && matches!(child.state, ChildStatus::Ended { .. } | ChildStatus::Pending { .. })
             && self.now < until
@@ -256,7 +273,8 @@ impl Engine {
     /// Takes the latest failures of its dependents off the count, because `dependency` has failed.
     pub(crate) fn take_back_charges(&mut self, dependency: ChildIndex) {
         self.suspicions.expire(self.now);
-        // The exit of a marked child counts as its stop, so the charge of the dependent is the only one.
+        // The exit of a marked child counts as its stop, so the charge of the dependent is the only
+        // one.
         let is_stop = self.child[dependency].mark || self.node_of(dependency).is_ending();
         if is_stop || !self.suspicions.suspected.contains(&dependency) {
             return;
@@ -280,8 +298,8 @@ impl Engine {
     fn excuse(&mut self, child_index: ChildIndex, dependency: ChildIndex) {
         let charges = self.take_back_charges_of(child_index);
         let child = &self.child[child_index];
-        let is_undecided =
-            child.state == (ChildStatus::Pending { until: None }) && child.awaited_dependency().is_none();
+        let is_undecided = child.state == (ChildStatus::Pending { until: None })
+            && child.awaited_dependency().is_none();
         if charges == 0 && !is_undecided {
             return;
         }
@@ -294,14 +312,15 @@ impl Engine {
         if self.declared_cause(child_index).is_some_and(|wait| !wait.outage.awaits_check()) {
             self.restart_group(self.child[child_index].node, child_index, false);
         } else {
-            self.child[child_index].extensions().awaited_dependency = Some(self.child[dependency].path);
+            self.child[child_index].extensions().awaited_dependency =
+                Some(self.child[dependency].path);
             self.cancel_timer(child_index);
             self.queue_retry(child_index);
         }
     }
 
-    /// Removes the recent restarts of a child from its restart window and from its backoff. Returns their
-    /// number.
+    /// Removes the recent restarts of a child from its restart window and from its backoff. Returns
+    /// their number.
     fn take_back_charges_of(&mut self, child_index: ChildIndex) -> u32 {
         let child = &mut self.child[child_index];
         let node = &mut self.nodes[child.node];

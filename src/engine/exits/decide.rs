@@ -2,15 +2,15 @@
 //!
 //! Every restart takes the same steps:
 //!
-//! 1. Decide: check the restart type, count the restart unless [a dependency is to blame](super::blame), and
-//!    give up if the limit is exceeded.
+//! 1. Decide: check the restart type, count the restart unless [a dependency is to
+//!    blame](super::blame), and give up if the limit is exceeded.
 //! 2. Stop the restart group.
 //! 3. Wait for the backoff.
 //! 4. Start the restart group.
 //!
-//! A restart is counted when the exit or the retry message is handled, and not again when its backoff ends. A
-//! parent handles the exit of a supervisor like that of any other child, so escalation needs no mechanism of
-//! its own.
+//! A restart is counted when the exit or the retry message is handled, and not again when its
+//! backoff ends. A parent handles the exit of a supervisor like that of any other child, so
+//! escalation needs no mechanism of its own.
 
 use super::restart::{self, ExitDecision};
 use crate::interface::effect::ErrorKind;
@@ -26,7 +26,11 @@ use std::time::Duration;
 
 impl Engine {
     /// Handles the message that a child exited without being asked to.
-    pub(crate) fn handle_unrequested_exit(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+    pub(crate) fn handle_unrequested_exit(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+    ) {
         let ChildStatus::Ended { reason, early } = self.child[child_index].state else { return };
         if self.child[child_index].summary.job {
             return self.finish_job_run(child_index, reason, Reply::Ok);
@@ -40,7 +44,8 @@ impl Engine {
         }
 
         let SpecSummary { restart, plain, .. } = self.child[child_index].summary;
-        let ends = if plain { None } else { self.child[child_index].worker().map(|worker| &worker.ends) };
+        let ends =
+            if plain { None } else { self.child[child_index].worker().map(|worker| &worker.ends) };
         let verdict = restart::verdict(restart, reason, exit, ends);
         if self.is_held(child_index) && !self.has_waiter(child_index, WaitKind::StartChild) {
             self.handle_exit_while_held(child_index, early || verdict == ExitDecision::Restart);
@@ -79,8 +84,8 @@ impl Engine {
         }
     }
 
-    /// Handles the exit of a held child, which is neither counted nor restarted. A later release starts it if
-    /// `would_restart` is set.
+    /// Handles the exit of a held child, which is neither counted nor restarted. A later release
+    /// starts it if `would_restart` is set.
     fn handle_exit_while_held(&mut self, child_index: ChildIndex, would_restart: bool) {
         self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Held));
         if self.is_dropped_when_down(child_index) && !would_restart {
@@ -119,7 +124,8 @@ impl Engine {
             }
     }
 
-    /// Handles a failed health check like an abnormal exit, except that the child still has to be stopped.
+    /// Handles a failed health check like an abnormal exit, except that the child still has to be
+    /// stopped.
     pub(crate) fn handle_unhealthy(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         if self.is_held(child_index) || node_index == FOREST_NODE {
             return;
@@ -149,21 +155,26 @@ impl Engine {
         }
     }
 
-    /// Starts a child whose backoff or parking time has elapsed, without counting the restart again, or makes
-    /// a decision that was postponed.
+    /// Starts a child whose backoff or parking time has elapsed, without counting the restart
+    /// again, or makes a decision that was postponed.
     pub(crate) fn handle_delay_elapsed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         match self.child[child_index].state {
             ChildStatus::Pending { until: Some(_) } if self.is_held(child_index) => {
                 self.set_state(child_index, ChildStatus::Down)
             }
-            ChildStatus::Pending { until: Some(_) } => self.restart_group(node_index, child_index, false),
-            ChildStatus::Pending { until: None } => self.retry_failed_start(node_index, child_index),
+            ChildStatus::Pending { until: Some(_) } => {
+                self.restart_group(node_index, child_index, false)
+            }
+            ChildStatus::Pending { until: None } => {
+                self.retry_failed_start(node_index, child_index)
+            }
             ChildStatus::Parked if !self.is_held(child_index) => self.unpark(child_index),
             _ => {}
         }
     }
 
-    /// Counts a restart of `child_index`, and either restarts its group or handles the exceeded limit.
+    /// Counts a restart of `child_index`, and either restarts its group or handles the exceeded
+    /// limit.
     fn count_and_restart(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         let is_excused = self.is_exit_excused(child_index);
         if self.restart_if_blameless(child_index)
@@ -183,8 +194,12 @@ impl Engine {
 
         let node = &mut self.nodes[node_index];
         let (reason, intensity, period) = match &own {
-            Some(limit) if after_long_run => (RestartReason::AfterLongRun, limit.intensity, limit.period),
-            _ if is_external || is_excused => (RestartReason::External, node.sup.intensity, node.sup.period),
+            Some(limit) if after_long_run => {
+                (RestartReason::AfterLongRun, limit.intensity, limit.period)
+            }
+            _ if is_external || is_excused => {
+                (RestartReason::External, node.sup.intensity, node.sup.period)
+            }
             Some(limit) => {
                 let count = self.child[child_index].extensions().window.add(self.now, limit.period);
                 (RestartReason::Counted { count, own_limit: true }, limit.intensity, limit.period)
@@ -192,7 +207,11 @@ impl Engine {
             None => {
                 self.paths.touch(node.path);
                 let count = node.window.add(self.now, node.sup.period);
-                (RestartReason::Counted { count, own_limit: false }, node.sup.intensity, node.sup.period)
+                (
+                    RestartReason::Counted { count, own_limit: false },
+                    node.sup.intensity,
+                    node.sup.period,
+                )
             }
         };
 
@@ -203,7 +222,8 @@ impl Engine {
             self.note_charge(child_index);
         }
 
-        // With a minimum uptime of zero, only the backoff keeps a crash loop from using a whole CPU.
+        // With a minimum uptime of zero, only the backoff keeps a crash loop from using a whole
+        // CPU.
         let delay = if after_long_run && self.min_uptime(child_index) != Some(Duration::ZERO) {
             self.child[child_index].history.tries = 0;
             Duration::ZERO
@@ -249,18 +269,28 @@ impl Engine {
         self.child[child_index].worker().is_some_and(|worker| worker.is_external())
     }
 
-    fn handle_limit_exceeded(&mut self, node_index: NodeIndex, child_index: ChildIndex, own: Option<Limit>) {
+    fn handle_limit_exceeded(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        own: Option<Limit>,
+    ) {
         if self.is_on_trial(child_index) {
             // It is reported like a limit of the child's own, because only the child is parked.
-            self.record_fact(child_index, What::LimitExceeded { then: Exhausted::Park, own_limit: true });
+            self.record_fact(
+                child_index,
+                What::LimitExceeded { then: Exhausted::Park, own_limit: true },
+            );
             if own.is_none() {
-                // Otherwise the next crash of any sibling would end the supervisor because of this release.
+                // Otherwise the next crash of any sibling would end the supervisor because of this
+                // release.
                 self.nodes[node_index].window.clear();
             }
             self.fail_trial(child_index);
             return;
         }
-        let then = own.as_ref().map_or(self.nodes[node_index].sup.exhausted, |limit| limit.exhausted);
+        let then =
+            own.as_ref().map_or(self.nodes[node_index].sup.exhausted, |limit| limit.exhausted);
         self.record_fact(child_index, What::LimitExceeded { then, own_limit: own.is_some() });
         match own {
             Some(Limit { exhausted: Exhausted::Park, retry_after, .. }) => {
@@ -271,8 +301,8 @@ impl Engine {
         }
     }
 
-    /// Gives up as OTP does: the restart that exceeded the limit is skipped, the remaining children stop, and
-    /// the supervisor exits.
+    /// Gives up as OTP does: the restart that exceeded the limit is skipped, the remaining children
+    /// stop, and the supervisor exits.
     fn give_up(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         if !self.child[child_index].state.is_live()
             || matches!(self.child[child_index].state, ChildStatus::Ended { .. })
@@ -288,8 +318,9 @@ impl Engine {
         self.stop_supervisor(node_index, Reason::Shutdown);
     }
 
-    /// Returns whether a supervisor is going to exit with a failure. Either it is stopping its children for that
-    /// reason, or a supervisor below it is, and there is no restart left for that one.
+    /// Returns whether a supervisor is going to exit with a failure. Either it is stopping its
+    /// children for that reason, or a supervisor below it is, and there is no restart left for
+    /// that one.
     pub(crate) fn is_bound_to_fail(&self, child_index: ChildIndex) -> bool {
         let Some(node_index) = self.child[child_index].sub else { return false };
         let node = &self.nodes[node_index];
@@ -298,10 +329,12 @@ impl Engine {
             return reason == Reason::FailedStart || exits && node.gave_up.is_some();
         }
 
-        let has_no_restart_left = node.window.clone().add(self.now, node.sup.period) > node.sup.intensity;
+        let has_no_restart_left =
+            node.window.clone().add(self.now, node.sup.period) > node.sup.intensity;
         let is_fatal = |below: ChildIndex| {
             let child = &self.child[below];
-            let fails_start = self.is_initial_start(below) && node.sup.initial_start == InitialStart::Fail;
+            let fails_start =
+                self.is_initial_start(below) && node.sup.initial_start == InitialStart::Fail;
             let is_counted = child.summary.restart == Restart::Permanent
                 && !self.has_waiter(below, WaitKind::StartChild)
                 && !self.is_on_trial(below)
@@ -321,7 +354,10 @@ impl Engine {
         let tries = self.child[child_index].history.tries;
         let Some(backoff) = &self.child[child_index].item.backoff else { return Duration::ZERO };
         let tree = self.tree_root(self.child[child_index].node);
-        let salt = restart::jitter_salt(self.seed_of(tree), &self.paths.spell(self.child[child_index].path));
+        let salt = restart::jitter_salt(
+            self.seed_of(tree),
+            &self.paths.spell(self.child[child_index].path),
+        );
         let delay = restart::backoff_delay(backoff, tries, salt);
         self.child[child_index].history.tries = tries.saturating_add(1);
         delay
@@ -348,8 +384,8 @@ impl Engine {
         }
     }
 
-    /// Stops the restart group at once, and starts it when it is down and `delay` has passed. The delay
-    /// counts from the exit of the process.
+    /// Stops the restart group at once, and starts it when it is down and `delay` has passed. The
+    /// delay counts from the exit of the process.
     fn restart_with_delay(
         &mut self,
         node_index: NodeIndex,
@@ -382,13 +418,19 @@ impl Engine {
     }
 
     /// Restarts the group of `child_index`, or `only` that child, without counting the restart.
-    pub(crate) fn restart_group(&mut self, node_index: NodeIndex, child_index: ChildIndex, only: bool) {
-        let group = if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
+    pub(crate) fn restart_group(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        only: bool,
+    ) {
+        let group =
+            if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
         self.begin_group_restart(node_index, child_index, &group, true);
     }
 
-    /// Stops the running members of `group`. If `now` is false, the group starts only after the backoff of
-    /// `child_index`.
+    /// Stops the running members of `group`. If `now` is false, the group starts only after the
+    /// backoff of `child_index`.
     pub(crate) fn begin_group_restart(
         &mut self,
         node_index: NodeIndex,
@@ -428,10 +470,17 @@ impl Engine {
     }
 
     pub(crate) fn is_restarted_alone(&self, node_index: NodeIndex) -> bool {
-        matches!(self.nodes[node_index].sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne)
+        matches!(
+            self.nodes[node_index].sup.strategy,
+            Strategy::OneForOne | Strategy::SimpleOneForOne
+        )
     }
 
-    pub(crate) fn restart_group_of(&self, node_index: NodeIndex, child_index: ChildIndex) -> Vec<ChildIndex> {
+    pub(crate) fn restart_group_of(
+        &self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+    ) -> Vec<ChildIndex> {
         if self.is_restarted_alone(node_index) || self.child[child_index].summary.job {
             vec![child_index]
         } else if self.nodes[node_index].by_dependencies() {
@@ -441,8 +490,8 @@ impl Engine {
         }
     }
 
-    /// Parks a child until an operator starts it or `until` is reached. The parking is stored with the path,
-    /// so it survives restarts of the supervisors above.
+    /// Parks a child until an operator starts it or `until` is reached. The parking is stored with
+    /// the path, so it survives restarts of the supervisors above.
     pub(crate) fn park(&mut self, child_index: ChildIndex, until: Option<Time>) {
         let node_index = self.child[child_index].node;
         self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::StartFailed));
@@ -474,13 +523,16 @@ impl Engine {
             return;
         }
 
-        // Parking an essential worker ends the tree even if a retry is planned, so that whatever runs the
-        // tree notices the failure.
+        // Parking an essential worker ends the tree even if a retry is planned, so that whatever
+        // runs the tree notices the failure.
         let is_over = until.is_none() || self.child[child_index].worker().is_some();
         if is_over && self.handle_final_exit(child_index) {
             return;
         }
-        if until.is_none() && !self.is_root(child_index) && self.end_if_essential_is_stranded(child_index) {
+        if until.is_none()
+            && !self.is_root(child_index)
+            && self.end_if_essential_is_stranded(child_index)
+        {
             return;
         }
 
@@ -535,8 +587,8 @@ impl Engine {
         }
     }
 
-    /// Handles the release of a hold. Starts, in order, the children that exited during the hold and would
-    /// have been restarted, and the parked children whose retry time has passed.
+    /// Handles the release of a hold. Starts, in order, the children that exited during the hold
+    /// and would have been restarted, and the parked children whose retry time has passed.
     pub(crate) fn resume_after_release(&mut self, node_index: NodeIndex) {
         let down: Vec<ChildIndex> = self
             .children(node_index)
@@ -551,7 +603,10 @@ impl Engine {
         }
 
         let overdue = |child_index: &ChildIndex| {
-            self.paths[self.child[*child_index].path].parked().flatten().is_some_and(|at| at <= self.now)
+            self.paths[self.child[*child_index].path]
+                .parked()
+                .flatten()
+                .is_some_and(|at| at <= self.now)
         };
         let parked: Vec<ChildIndex> = self
             .children(node_index)
@@ -591,11 +646,17 @@ impl Engine {
         }
     }
 
-    /// Restarts a child at an operator's request, with the same restart group as a crash but without counting
-    /// the restart.
-    pub(crate) fn restart_by_operator(&mut self, node_index: NodeIndex, child_index: ChildIndex, only: bool) {
+    /// Restarts a child at an operator's request, with the same restart group as a crash but
+    /// without counting the restart.
+    pub(crate) fn restart_by_operator(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        only: bool,
+    ) {
         let strategy = self.nodes[node_index].sup.strategy;
-        let group = if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
+        let group =
+            if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
         let others = group.len() as u32 - 1;
         let intensity = self.nodes[node_index].sup.intensity;
         let (count, period, own_limit) =

@@ -11,10 +11,11 @@
 //! All of these lead to [`Engine::handle_final_exit`], where `essential` ends a tree. The tree
 //! then has that child's exit status.
 //!
-//! A tree also ends if an init step fails, or if a child is parked for good before an essential child that
-//! waits for it has ever started.
+//! A tree also ends if an init step fails, or if a child is parked for good before an essential
+//! child that waits for it has ever started.
 //!
-//! An exit is not final if an operator stopped the child, an apply removed it, or its supervisor is stopping.
+//! An exit is not final if an operator stopped the child, an apply removed it, or its supervisor is
+//! stopping.
 
 use crate::interface::effect::TreeEnd;
 use crate::interface::event::{Exit, PathId};
@@ -25,14 +26,16 @@ use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::{Engine, Reason};
 
 impl Engine {
-    /// Handles the final exit of `child_index`, and drops its record if the supervisor does not keep it.
-    /// Returns whether the tree ends as a result.
+    /// Handles the final exit of `child_index`, and drops its record if the supervisor does not
+    /// keep it. Returns whether the tree ends as a result.
     pub(crate) fn handle_final_exit(&mut self, child_index: ChildIndex) -> bool {
         let node_index = self.child[child_index].node;
         let status = self.essential_status(child_index);
         let tree = self.tree_root(node_index);
         let ends = !self.nodes[node_index].is_ending() && !self.is_root(child_index);
-        if self.is_dropped_when_down(child_index) && self.child[child_index].state != ChildStatus::Parked {
+        if self.is_dropped_when_down(child_index)
+            && self.child[child_index].state != ChildStatus::Parked
+        {
             self.remove_from_operation(child_index);
             self.drop_child(child_index);
         }
@@ -49,14 +52,17 @@ impl Engine {
         self.child[child_index].worker().is_some_and(|worker| worker.init)
     }
 
-    /// Ends the tree with the exit status of `parked` if that is an init step, or if an essential child cannot
-    /// have its first start without it, as after a failed migration. Returns whether it did.
+    /// Ends the tree with the exit status of `parked` if that is an init step, or if an essential
+    /// child cannot have its first start without it, as after a failed migration. Returns
+    /// whether it did.
     pub(crate) fn end_if_essential_is_stranded(&mut self, parked: ChildIndex) -> bool {
         let is_stranded = |other: ChildIndex| {
             let child = &self.child[other];
             !child.history.started && !self.is_held(other) && has_essential(&child.item)
         };
-        if !self.is_init_step(parked) && !self.children_waiting_for(parked).into_iter().any(is_stranded) {
+        if !self.is_init_step(parked)
+            && !self.children_waiting_for(parked).into_iter().any(is_stranded)
+        {
             return false;
         }
         let tree = self.tree_root(self.child[parked].node);
@@ -75,9 +81,14 @@ impl Engine {
                 Strategy::SimpleOneForOne => false,
                 Strategy::RestForOne | Strategy::OneForAll => true,
             };
-            let is_later =
-                |other: &ChildIndex| keeps_order && self.child[*other].seq > self.child[blocker].seq;
-            return self.children(self.child[blocker].node).filter(is_later).filter(waits).collect();
+            let is_later = |other: &ChildIndex| {
+                keeps_order && self.child[*other].seq > self.child[blocker].seq
+            };
+            return self
+                .children(self.child[blocker].node)
+                .filter(is_later)
+                .filter(waits)
+                .collect();
         }
         let mut found = std::collections::HashSet::new();
         let mut open = vec![blocker];
@@ -89,25 +100,25 @@ impl Engine {
         found.into_iter().collect()
     }
 
-    /// Returns the exit status that the final exit of `child_index` gives its tree, or `None` if neither
-    /// `child_index` nor anything below it is essential.
+    /// Returns the exit status that the final exit of `child_index` gives its tree, or `None` if
+    /// neither `child_index` nor anything below it is essential.
     fn essential_status(&self, child_index: ChildIndex) -> Option<Exit> {
         let child = &self.child[child_index];
         match (child.worker(), child.item.supervisor()) {
             (Some(worker), _) => worker.essential.then(|| self.final_status(child_index)),
             (None, Some(sup)) => match child.gave_up() {
                 Some(blamed @ Some(_)) => blamed,
-                Some(None) => {
-                    self.essential_status_below(child.path, sup).map(|exit| as_failure(exit, Reason::Crash))
-                }
+                Some(None) => self
+                    .essential_status_below(child.path, sup)
+                    .map(|exit| as_failure(exit, Reason::Crash)),
                 None => self.essential_status_below(child.path, sup),
             },
             (None, None) => None,
         }
     }
 
-    /// Returns a worker's exit status. A worker that was stopped because of a failure counts as failed even
-    /// if it exited with code 0.
+    /// Returns a worker's exit status. A worker that was stopped because of a failure counts as
+    /// failed even if it exited with code 0.
     fn final_status(&self, child_index: ChildIndex) -> Exit {
         let child = &self.child[child_index];
         if child.is_unexecuted() {
@@ -123,8 +134,8 @@ impl Engine {
         }
     }
 
-    /// Returns the last exit status of the first essential worker below a supervisor that is no longer
-    /// running.
+    /// Returns the last exit status of the first essential worker below a supervisor that is no
+    /// longer running.
     fn essential_status_below(&self, above: PathId, sup: &SupervisorSpec) -> Option<Exit> {
         let status = |path: PathId, item: &ChildSpec| match (item.worker(), item.supervisor()) {
             _ if self.paths[path].is_stopped() => None,
@@ -133,7 +144,11 @@ impl Engine {
             _ => None,
         };
         if sup.is_pool() {
-            return self.paths.all_below(above).into_iter().find_map(|path| status(path, &sup.items[0]));
+            return self
+                .paths
+                .all_below(above)
+                .into_iter()
+                .find_map(|path| status(path, &sup.items[0]));
         }
         sup.items.iter().find_map(|item| status(self.paths.below(above, &item.id)?, item))
     }
@@ -149,8 +164,8 @@ impl Engine {
         }
     }
 
-    /// Returns the exit status of the essential child that last made the tree `root` give up, or `None` if
-    /// the cause was not an essential child.
+    /// Returns the exit status of the essential child that last made the tree `root` give up, or
+    /// `None` if the cause was not an essential child.
     pub fn blamed_exit(&self, root: PathId) -> Option<Exit> {
         let child_index = self.paths[root].child?;
         self.child[child_index].gave_up().flatten().map(|exit| as_failure(exit, Reason::Crash))
@@ -169,7 +184,9 @@ fn has_essential(item: &ChildSpec) -> bool {
 fn as_failure(exit: Exit, reason: Reason) -> Exit {
     match exit {
         Exit::Code(0) => Exit::Reason(reason),
-        Exit::Reason(normal) if normal.is_normal() && normal != Reason::FailedStart => Exit::Reason(reason),
+        Exit::Reason(normal) if normal.is_normal() && normal != Reason::FailedStart => {
+            Exit::Reason(reason)
+        }
         exit => exit,
     }
 }

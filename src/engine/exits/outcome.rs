@@ -1,8 +1,8 @@
 //! Handles the outcomes that children report, which may arrive in any order and at any time.
 //!
-//! A start has two outcomes: *started* (the program is running; in OTP, the start function returned) and
-//! *ready*. A child that exits between the two has failed to start, unless it is a one-shot that succeeded.
-//! An outcome that does not fit the state of its generation is ignored.
+//! A start has two outcomes: *started* (the program is running; in OTP, the start function
+//! returned) and *ready*. A child that exits between the two has failed to start, unless it is a
+//! one-shot that succeeded. An outcome that does not fit the state of its generation is ignored.
 
 use super::restart::{self, ExitDecision};
 use crate::interface::effect::{Effect, ErrorKind};
@@ -94,8 +94,11 @@ impl Engine {
     /// Sets the timer within which a worker must become ready or, if it is a one-shot, finish.
     pub(crate) fn set_start_timeout(&mut self, child_index: ChildIndex) {
         let Some(worker) = self.child[child_index].worker() else { return };
-        let limit =
-            if worker.oneshot { min(worker.runtime_max, worker.ready.within) } else { worker.ready.within };
+        let limit = if worker.oneshot {
+            min(worker.runtime_max, worker.ready.within)
+        } else {
+            worker.ready.within
+        };
         if let Some(limit) = limit {
             self.set_timer(child_index, self.now + limit, Alarm::ReadyTimeout(child_index));
         }
@@ -120,8 +123,8 @@ impl Engine {
         }
     }
 
-    /// Continues the start of a worker whose program was executed. `first` is true if that has not been
-    /// recorded yet.
+    /// Continues the start of a worker whose program was executed. `first` is true if that has not
+    /// been recorded yet.
     pub(crate) fn worker_started(&mut self, child_index: ChildIndex, first: bool) {
         if first {
             self.record_fact(child_index, What::Started);
@@ -151,7 +154,9 @@ impl Engine {
         if self.child[child_index].state == ChildStatus::Starting {
             self.handle_started(child_index);
         }
-        let Some(Worker { oneshot: false, ready, .. }) = self.child[child_index].worker() else { return };
+        let Some(Worker { oneshot: false, ready, .. }) = self.child[child_index].worker() else {
+            return;
+        };
         if self.child[child_index].state != (ChildStatus::Up { ready: false }) || !ready.probe {
             return;
         }
@@ -188,13 +193,15 @@ impl Engine {
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
                 self.finish_without_process(child_index, Reply::Ignored, false)
             }
-            ChildStatus::Stopping { why, .. } => self.finish_stop(child_index, why, Reason::Shutdown),
+            ChildStatus::Stopping { why, .. } => {
+                self.finish_stop(child_index, why, Reason::Shutdown)
+            }
             _ => {}
         }
     }
 
-    /// Finishes a start that leaves no process and is not an error: a one-shot succeeded, the child declined,
-    /// or an operator cancelled the start (`by_hand`). The specification is kept.
+    /// Finishes a start that leaves no process and is not an error: a one-shot succeeded, the child
+    /// declined, or an operator cancelled the start (`by_hand`). The specification is kept.
     fn finish_without_process(&mut self, child_index: ChildIndex, reply: Reply, by_hand: bool) {
         self.cancel_timer(child_index);
         if by_hand {
@@ -251,7 +258,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether a child has been started and is not ready yet, or is a job that has not finished.
+    /// Returns whether a child has been started and is not ready yet, or is a job that has not
+    /// finished.
     fn is_starting(&self, child_index: ChildIndex) -> bool {
         match self.child[child_index].state {
             ChildStatus::Starting | ChildStatus::Up { ready: false } => true,
@@ -262,8 +270,9 @@ impl Engine {
 
     /// Frees the record of a supervisor that was never opened.
     fn drop_unopened_supervisor(&mut self, child_index: ChildIndex) {
-        let Some(node_index) =
-            self.child[child_index].sub.filter(|&node_index| self.nodes[node_index].phase == Phase::Opening)
+        let Some(node_index) = self.child[child_index]
+            .sub
+            .filter(|&node_index| self.nodes[node_index].phase == Phase::Opening)
         else {
             return;
         };
@@ -278,8 +287,8 @@ impl Engine {
         self.nodes.free(node_index);
     }
 
-    /// Handles a failed start after all of its processes are gone. What follows depends on who requested the
-    /// start.
+    /// Handles a failed start after all of its processes are gone. What follows depends on who
+    /// requested the start.
     pub(crate) fn fail_start(&mut self, child_index: ChildIndex, why: FailedStart) {
         let node_index = self.child[child_index].node;
         self.cancel_timer(child_index);
@@ -288,7 +297,9 @@ impl Engine {
         self.child[child_index].extensions().failed_start = Some(self.child[child_index].incident);
         self.record_fact(child_index, What::StartFailed { why });
         if why == FailedStart::Error
-            && self.child[child_index].worker().is_some_and(|worker| worker.essential || worker.init)
+            && self.child[child_index]
+                .worker()
+                .is_some_and(|worker| worker.essential || worker.init)
         {
             self.child[child_index].extensions().unexecuted = self.child[child_index].generation;
         }
@@ -318,8 +329,8 @@ impl Engine {
         self.wake(node_index);
     }
 
-    /// Applies the supervisor's policy to a failed start: park the child, fail the supervisor, drop the
-    /// child, or retry.
+    /// Applies the supervisor's policy to a failed start: park the child, fail the supervisor, drop
+    /// the child, or retry.
     fn decide_after_failed_start(&mut self, child_index: ChildIndex) {
         let node_index = self.child[child_index].node;
         if self.fails_trial(child_index) && !self.is_held(child_index) {
@@ -331,7 +342,8 @@ impl Engine {
 
         if self.is_init_step(child_index) && !self.is_held(child_index) {
             self.trim_operation_after_failure(node_index, child_index);
-            // The tree ends when this message is handled. It must not end while it is being restored.
+            // The tree ends when this message is handled. It must not end while it is being
+            // restored.
             self.queue_retry(child_index);
             return;
         }
@@ -347,7 +359,8 @@ impl Engine {
         }
 
         self.trim_operation_after_failure(node_index, child_index);
-        let is_final = self.child[child_index].is_temporary() && self.min_uptime(child_index).is_none();
+        let is_final =
+            self.child[child_index].is_temporary() && self.min_uptime(child_index).is_none();
         if is_final && self.blocks_siblings(child_index) {
             self.set_state(child_index, ChildStatus::Down);
             self.park(child_index, None);
@@ -362,9 +375,9 @@ impl Engine {
         }
     }
 
-    /// Returns whether a failed child that is not retried must be parked instead of dropped. If a one-shot or
-    /// a dependency were dropped, the siblings that wait for it would start as if it had succeeded. OTP has
-    /// neither.
+    /// Returns whether a failed child that is not retried must be parked instead of dropped. If a
+    /// one-shot or a dependency were dropped, the siblings that wait for it would start as if
+    /// it had succeeded. OTP has neither.
     fn blocks_siblings(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         let node = self.node_of(child_index);
@@ -375,17 +388,25 @@ impl Engine {
                 self.child[other].seq > child.seq && self.child[other].state == ChildStatus::Waiting
             });
         !node.sup.is_pool()
-            && (child.worker().is_some_and(|worker| worker.oneshot) || is_waited_for || is_first_of_group)
+            && (child.worker().is_some_and(|worker| worker.oneshot)
+                || is_waited_for
+                || is_first_of_group)
     }
 
-    /// Returns whether the supervisor is in its initial start and `child_index` has not been ready yet.
+    /// Returns whether the supervisor is in its initial start and `child_index` has not been ready
+    /// yet.
     pub(super) fn is_initial_start(&self, child_index: ChildIndex) -> bool {
         self.node_of(child_index).phase == Phase::Starting && !self.child[child_index].was_ready
     }
 
-    /// Handles the exit of a process, task or supervisor. `parks` is set for a supervisor that gave up and is
-    /// to be parked, and contains its retry time.
-    pub(crate) fn handle_exit(&mut self, child_index: ChildIndex, exit: Exit, parks: Option<Option<Time>>) {
+    /// Handles the exit of a process, task or supervisor. `parks` is set for a supervisor that gave
+    /// up and is to be parked, and contains its retry time.
+    pub(crate) fn handle_exit(
+        &mut self,
+        child_index: ChildIndex,
+        exit: Exit,
+        parks: Option<Option<Time>>,
+    ) {
         let state = self.child[child_index].state;
         let node_index = self.child[child_index].node;
         let (asked, killed, late) = match state {
@@ -461,8 +482,8 @@ impl Engine {
                 let early = is_short_run && !self.prevents_restart(child_index, reason, exit);
                 self.set_state(child_index, ChildStatus::Ended { reason, early });
                 self.post(node_index, Msg::Exited(child_index, generation));
-                // The exit of a marked child counts as its stop, so no decision follows that could name the
-                // cause.
+                // The exit of a marked child counts as its stop, so no decision follows that could
+                // name the cause.
                 if let Some(dependency) = blamed.filter(|_| self.child[child_index].mark) {
                     self.record_blame(child_index, dependency);
                 }
@@ -472,7 +493,8 @@ impl Engine {
         }
     }
 
-    /// Continues after a child that was being stopped has exited, or has turned out never to have started.
+    /// Continues after a child that was being stopped has exited, or has turned out never to have
+    /// started.
     fn finish_stop(&mut self, child_index: ChildIndex, why: Stop, reason: Reason) {
         let node_index = self.child[child_index].node;
         self.cancel_timer(child_index);
@@ -500,7 +522,10 @@ impl Engine {
                         child_index,
                         ChildStatus::Ended { reason: Reason::NotReady, early: false },
                     );
-                    self.post(node_index, Msg::Exited(child_index, self.child[child_index].generation));
+                    self.post(
+                        node_index,
+                        Msg::Exited(child_index, self.child[child_index].generation),
+                    );
                 }
             }
         }
@@ -509,7 +534,8 @@ impl Engine {
     fn prevents_restart(&self, child_index: ChildIndex, reason: Reason, exit: Exit) -> bool {
         let child = &self.child[child_index];
         child.worker().is_some_and(|worker| {
-            restart::verdict(child.item.restart, reason, exit, Some(&worker.ends)) == ExitDecision::Park
+            restart::verdict(child.item.restart, reason, exit, Some(&worker.ends))
+                == ExitDecision::Park
         })
     }
 
@@ -558,8 +584,8 @@ impl Engine {
         self.wake(node_index);
     }
 
-    /// Stops a child that was not ready in time. A child that is about to be stopped anyway is left to be
-    /// stopped in its turn.
+    /// Stops a child that was not ready in time. A child that is about to be stopped anyway is left
+    /// to be stopped in its turn.
     pub(crate) fn handle_ready_timeout(&mut self, child_index: ChildIndex) {
         let node = self.node_of(child_index);
         let goes = node.is_ending()
@@ -571,11 +597,14 @@ impl Engine {
         }
     }
 
-    /// Records a failed health check and queues it for the supervisor, unless this generation is already
-    /// known to be unhealthy.
+    /// Records a failed health check and queues it for the supervisor, unless this generation is
+    /// already known to be unhealthy.
     pub(crate) fn report_unhealthy(&mut self, child_index: ChildIndex) {
         let child = &self.child[child_index];
-        if matches!(child.state, ChildStatus::Up { .. }) && child.worker().is_some() && !child.is_sick() {
+        if matches!(child.state, ChildStatus::Up { .. })
+            && child.worker().is_some()
+            && !child.is_sick()
+        {
             self.child[child_index].incident = self.new_incident();
             self.record_fact(child_index, What::Sick);
             let node_index = self.child[child_index].node;

@@ -18,10 +18,15 @@ pub(crate) enum ExitDecision {
     Park,
 }
 
-/// Decides whether a child is restarted. As in OTP, a permanent child always is, a transient child is after
-/// an abnormal exit, and a temporary child never is. Beyond OTP, listed exit statuses can prevent or force a
-/// restart.
-pub(crate) fn verdict(restart: Restart, reason: Reason, exit: Exit, ends: Option<&Ends>) -> ExitDecision {
+/// Decides whether a child is restarted. As in OTP, a permanent child always is, a transient child
+/// is after an abnormal exit, and a temporary child never is. Beyond OTP, listed exit statuses can
+/// prevent or force a restart.
+pub(crate) fn verdict(
+    restart: Restart,
+    reason: Reason,
+    exit: Exit,
+    ends: Option<&Ends>,
+) -> ExitDecision {
     if let Some(ends) = ends {
         if ends.prevent.iter().any(|s| s.matches(exit)) {
             return ExitDecision::Park;
@@ -60,8 +65,8 @@ impl Status {
     }
 }
 
-/// The restarts of the last `period` seconds, as a count per second. Like OTP, it truncates the clock to
-/// whole seconds and keeps restarts that are exactly `period` old.
+/// The restarts of the last `period` seconds, as a count per second. Like OTP, it truncates the
+/// clock to whole seconds and keeps restarts that are exactly `period` old.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RestartWindow {
     runs: VecDeque<(u64, u32)>,
@@ -69,7 +74,8 @@ pub(crate) struct RestartWindow {
 }
 
 impl RestartWindow {
-    /// Records a restart at `now`. Returns the number of restarts in the window, including this one.
+    /// Records a restart at `now`. Returns the number of restarts in the window, including this
+    /// one.
     pub fn add(&mut self, now: Time, period: u32) -> u32 {
         let second = now.seconds();
         while let Some(&(at, n)) = self.runs.front() {
@@ -87,10 +93,12 @@ impl RestartWindow {
         self.total
     }
 
-    /// Takes back a restart that was recorded at `at`. Its entry stays, because a saved window only loses its
-    /// oldest entries.
+    /// Takes back a restart that was recorded at `at`. Its entry stays, because a saved window only
+    /// loses its oldest entries.
     pub fn remove(&mut self, at: Time) {
-        if let Some((_, n)) = self.runs.iter_mut().rfind(|(second, n)| *second == at.seconds() && *n > 0) {
+        if let Some((_, n)) =
+            self.runs.iter_mut().rfind(|(second, n)| *second == at.seconds() && *n > 0)
+        {
             *n -= 1;
             self.total -= 1;
         }
@@ -120,8 +128,9 @@ impl RestartWindow {
 
 /// Returns the delay of restart number `n`, counted from 0 since the backoff was last reset.
 ///
-/// The jitter is derived from `n` and `salt`, a hash of the tree's seed and the child's path. It does not
-/// come from a random generator, so that replays are reproducible and children do not affect each other.
+/// The jitter is derived from `n` and `salt`, a hash of the tree's seed and the child's path. It
+/// does not come from a random generator, so that replays are reproducible and children do not
+/// affect each other.
 pub(crate) fn backoff_delay(backoff: &Backoff, n: u32, salt: u64) -> Duration {
     if n < backoff.immediate {
         return Duration::ZERO;
@@ -141,9 +150,9 @@ pub(crate) fn backoff_delay(backoff: &Backoff, n: u32, salt: u64) -> Duration {
 
 /// Hashes a name together with a seed, using FNV-1a followed by [`mix`].
 pub(crate) fn jitter_salt(seed: u64, name: &str) -> u64 {
-    let hash = name
-        .bytes()
-        .fold(seed ^ 0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
+    let hash = name.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |h, b| {
+        (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3)
+    });
     mix(hash)
 }
 

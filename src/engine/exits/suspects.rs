@@ -1,7 +1,7 @@
 //! Finds the dependencies that can be the cause of a child's failure.
 //!
-//! These are the children that a chain of `after` leads to, from the child itself or from a supervisor above
-//! it. A supervisor in that chain stands for its services too. Those that are not
+//! These are the children that a chain of `after` leads to, from the child itself or from a
+//! supervisor above it. A supervisor in that chain stands for its services too. Those that are not
 //! [declared](crate::ordering::declared) are *inferred*.
 
 use crate::Engine;
@@ -13,8 +13,8 @@ use crate::records::plan::ChildSpec;
 use std::cmp::Reverse;
 use std::collections::{HashSet, VecDeque};
 
-/// A breadth-first search. It follows paths instead of edges, because a temporary one-shot loses its record
-/// and its edges when it has finished.
+/// A breadth-first search. It follows paths instead of edges, because a temporary one-shot loses
+/// its record and its edges when it has finished.
 struct Suspects<'a> {
     engine: &'a Engine,
     open: VecDeque<PathId>,
@@ -63,7 +63,8 @@ impl Iterator for Suspects<'_> {
                 self.add_dependencies(path, item);
             }
 
-            if let Some(child_index) = place.child.filter(|&it| !self.engine.child[it].summary.job) {
+            if let Some(child_index) = place.child.filter(|&it| !self.engine.child[it].summary.job)
+            {
                 self.add_services_of(child_index);
                 return Some(child_index);
             }
@@ -73,11 +74,16 @@ impl Iterator for Suspects<'_> {
 
 impl Engine {
     /// Returns the dependencies to which a failure of `child_index` can be charged, nearest first.
-    pub(super) fn suspects(&self, child_index: ChildIndex) -> impl Iterator<Item = ChildIndex> + '_ {
+    pub(super) fn suspects(
+        &self,
+        child_index: ChildIndex,
+    ) -> impl Iterator<Item = ChildIndex> + '_ {
         let mut suspects = Suspects { engine: self, open: VecDeque::new(), seen: HashSet::new() };
 
         let upwards = std::iter::successors(Some(child_index), |&below| self.node_of(below).child);
-        for at in upwards.take_while(|&at| self.node_of(at).sup.contains_failures && !self.is_external(at)) {
+        for at in upwards
+            .take_while(|&at| self.node_of(at).sup.contains_failures && !self.is_external(at))
+        {
             if self.node_of(at).by_dependencies() {
                 suspects.add_dependencies(self.child[at].path, &self.child[at].item);
             }
@@ -101,14 +107,17 @@ impl Engine {
     /// Returns whether a child stays down although no operator keeps it down.
     pub(crate) fn has_exited_for_good(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
-        child.state == ChildStatus::Down && child.desired == DesiredState::Down && !self.is_held(child_index)
+        child.state == ChildStatus::Down
+            && child.desired == DesiredState::Down
+            && !self.is_held(child_index)
     }
 
-    /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for good, or
-    /// if another instance of its pool does its work.
+    /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for
+    /// good, or if another instance of its pool does its work.
     pub(super) fn is_missing(&self, dependency: ChildIndex) -> bool {
         let child = &self.child[dependency];
-        let stands_in = |other: ChildIndex| self.are_in_one_pool(dependency, other) && self.is_working(other);
+        let stands_in =
+            |other: ChildIndex| self.are_in_one_pool(dependency, other) && self.is_working(other);
         let is_in_pool = child.worker().is_some_and(|worker| worker.pool != 0);
 
         !(self.is_working(dependency)
@@ -116,8 +125,8 @@ impl Engine {
             || is_in_pool && self.children(child.node).any(stands_in))
     }
 
-    /// Returns a dependency of `child_index` that is down: a declared one, or else the one that went down last.
-    /// The child may have been working without the others.
+    /// Returns a dependency of `child_index` that is down: a declared one, or else the one that
+    /// went down last. The child may have been working without the others.
     pub(super) fn missing_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
         if let Some(wait) = self.declared_cause(child_index) {
             return Some(wait.cause);
@@ -149,7 +158,8 @@ impl Engine {
             return self.is_missing(dependency);
         }
 
-        // The child's restart group would start a finished dependency again, and nothing would count that loop.
+        // The child's restart group would start a finished dependency again, and nothing would
+        // count that loop.
         let is_revived = !self.is_inherited(child_index, wait)
             && self.node_of(dependency).sup.strategy == Strategy::OneForAll
             && self.child[dependency].state == ChildStatus::Down

@@ -1,9 +1,10 @@
-//! Restart limits with a [minimum uptime](crate::spec::Limit::min_uptime), which count only failed starts.
+//! Restart limits with a [minimum uptime](crate::spec::Limit::min_uptime), which count only failed
+//! starts.
 //!
-//! * A worker that exits before it has been ready for that time has failed to start, whatever its exit
-//!   status. The start is counted and retried, even if the worker is temporary.
-//! * A longer run clears the count. If the restart type restarts the worker afterwards, that restart is not
-//!   counted.
+//! * A worker that exits before it has been ready for that time has failed to start, whatever its
+//!   exit status. The start is counted and retried, even if the worker is temporary.
+//! * A longer run clears the count. If the restart type restarts the worker afterwards, that
+//!   restart is not counted.
 
 use crate::Engine;
 use crate::interface::event::Reason;
@@ -18,7 +19,8 @@ impl Engine {
         self.child[child_index].worker()?.limit.as_ref()?.min_uptime
     }
 
-    /// Returns whether a running worker has reached its minimum uptime, or `None` if it has no such time.
+    /// Returns whether a running worker has reached its minimum uptime, or `None` if it has no such
+    /// time.
     pub(crate) fn has_reached_min_uptime(&self, child_index: ChildIndex) -> Option<bool> {
         let least = self.min_uptime(child_index)?;
         let child = &self.child[child_index];
@@ -34,11 +36,14 @@ impl Engine {
         }
     }
 
-    /// Returns whether the restart that is being decided follows a run of at least the minimum uptime.
+    /// Returns whether the restart that is being decided follows a run of at least the minimum
+    /// uptime.
     pub(crate) fn follows_long_run(&self, child_index: ChildIndex) -> bool {
-        self.has_reached_min_uptime(child_index).is_some_and(|reached| match self.child[child_index].state {
-            ChildStatus::Ended { reason, early } => !early && reason != Reason::NotReady,
-            _ => reached,
+        self.has_reached_min_uptime(child_index).is_some_and(|reached| {
+            match self.child[child_index].state {
+                ChildStatus::Ended { reason, early } => !early && reason != Reason::NotReady,
+                _ => reached,
+            }
         })
     }
 }

@@ -1,17 +1,19 @@
-//! Decides when a child starts again whose failure is [charged to a dependency](super::blame) that is down.
+//! Decides when a child starts again whose failure is [charged to a dependency](super::blame) that
+//! is down.
 //!
-//! What the user has declared may hold a child back. What the engine has inferred may only delay it.
+//! What the user has declared may hold a child back. What the engine has inferred may only delay
+//! it.
 //!
 //! | The dependency | The child starts |
 //! |---|---|
 //! | is [declared](crate::ordering::declared) | when it works again |
 //! | is *inferred*, as every other [suspect](super::suspects) is | then too, and is tried after each [`INDEPENDENCE`] |
 //!
-//! A declared dependency that is not up holds back the start itself. In all other cases the child's retry stays
-//! pending. A new engine repeats pending retries, so these waits need not be saved.
+//! A declared dependency that is not up holds back the start itself. In all other cases the child's
+//! retry stays pending. A new engine repeats pending retries, so these waits need not be saved.
 //!
-//! A child that has run for [`INDEPENDENCE`] without an inferred dependency, or beside an unhealthy declared one,
-//! does not wait for it.
+//! A child that has run for [`INDEPENDENCE`] without an inferred dependency, or beside an unhealthy
+//! declared one, does not wait for it.
 
 use super::blame::INDEPENDENCE;
 use crate::interface::spec::Strategy;
@@ -59,7 +61,8 @@ impl Engine {
             return self.now;
         }
 
-        // A child that runs without ever becoming ready may serve in part, so a long attempt gets no pause.
+        // A child that runs without ever becoming ready may serve in part, so a long attempt gets
+        // no pause.
         let from = match child.attempt() {
             Some(attempt) if attempt.without == self.child[dependency].path => attempt.started,
             _ if matches!(child.state, ChildStatus::Up { .. }) => self.now,
@@ -68,7 +71,8 @@ impl Engine {
         from + INDEPENDENCE
     }
 
-    /// Lets the supervisor become ready without a service whose attempts no restart limit will ever end.
+    /// Lets the supervisor become ready without a service whose attempts no restart limit will ever
+    /// end.
     fn end_first_start(&mut self, child_index: ChildIndex) {
         let child = &self.child[child_index];
         if child.was_ready || child.summary.step || matches!(child.state, ChildStatus::Up { .. }) {
@@ -81,7 +85,8 @@ impl Engine {
         self.child[child_index].was_ready = true;
     }
 
-    /// Notes whether a child that is starting still lacks the dependency to which its last failure was charged.
+    /// Notes whether a child that is starting still lacks the dependency to which its last failure
+    /// was charged.
     pub(super) fn note_attempt(&mut self, child_index: ChildIndex) {
         let Some(extensions) = &mut self.child[child_index].extensions else { return };
         extensions.attempt = None;
@@ -98,13 +103,19 @@ impl Engine {
     pub(super) fn note_independence(&mut self, child_index: ChildIndex, dependency: ChildIndex) {
         let since = self.child[child_index].at.max(self.child[dependency].last_worked(self.now));
         if self.now.since(since) >= INDEPENDENCE {
-            self.child[child_index].extensions().independent = Some(self.child[child_index].generation);
+            self.child[child_index].extensions().independent =
+                Some(self.child[child_index].generation);
         }
     }
 
-    /// Stops the restart group of a failed child, and keeps its retry pending until `dependency` is back or
-    /// `due` has come.
-    fn wait_for_dependency(&mut self, child_index: ChildIndex, dependency: ChildIndex, due: Option<Time>) {
+    /// Stops the restart group of a failed child, and keeps its retry pending until `dependency` is
+    /// back or `due` has come.
+    fn wait_for_dependency(
+        &mut self,
+        child_index: ChildIndex,
+        dependency: ChildIndex,
+        due: Option<Time>,
+    ) {
         let path = self.child[dependency].path;
         self.child[child_index].extensions().awaited_dependency = Some(path);
         self.suspicions.waiting.entry(path).or_default().insert(child_index);
@@ -118,7 +129,8 @@ impl Engine {
             }
         }
 
-        // Under `one_for_all` the group can include the dependency, so it is left alone until the retry.
+        // Under `one_for_all` the group can include the dependency, so it is left alone until the
+        // retry.
         let node_index = self.child[child_index].node;
         let node = &self.nodes[node_index];
         let group = if node.by_dependencies() && node.sup.strategy == Strategy::OneForAll {
@@ -129,7 +141,8 @@ impl Engine {
         self.begin_group_restart(node_index, child_index, &group, false);
     }
 
-    /// Queues the retries of the children whose dependency is back or gone. Returns whether there are any.
+    /// Queues the retries of the children whose dependency is back or gone. Returns whether there
+    /// are any.
     pub(crate) fn retry_waiting_dependents(&mut self) -> bool {
         let is_plan_changed = std::mem::take(&mut self.suspicions.is_plan_changed);
         self.review_held_back_starts(is_plan_changed);
@@ -140,7 +153,10 @@ impl Engine {
         for path in over {
             for child_index in self.suspicions.waiting.remove(&path).unwrap_or_default() {
                 if self.awaits(child_index, path) {
-                    self.post(self.child[child_index].node, Msg::Retry(self.child[child_index].path));
+                    self.post(
+                        self.child[child_index].node,
+                        Msg::Retry(self.child[child_index].path),
+                    );
                 }
             }
         }
@@ -165,8 +181,8 @@ impl Engine {
         awaited.map(|(&path, _)| path).collect()
     }
 
-    /// Returns whether a failure of the child at this path would be charged to an inferred dependency, so that
-    /// the child would be tried again without a count.
+    /// Returns whether a failure of the child at this path would be charged to an inferred
+    /// dependency, so that the child would be tried again without a count.
     #[doc(hidden)]
     pub fn is_retried_uncounted(&self, id: PathId) -> bool {
         let Some(child_index) = self.paths[id].child else { return false };
@@ -178,8 +194,8 @@ impl Engine {
         self.declared_cause(child_index).is_none() && self.missing_dependency(child_index).is_some()
     }
 
-    /// Returns since when the child at this path has been down for its dependents. Failed retries do not reset
-    /// that time.
+    /// Returns since when the child at this path has been down for its dependents. Failed retries
+    /// do not reset that time.
     #[doc(hidden)]
     pub fn down_since(&self, id: PathId) -> Option<Time> {
         let child_index = self.paths[id].child?;

@@ -1,8 +1,8 @@
 //! Predicts what a crash or a command leads to, by playing it to its end on a copy of the engine.
 //!
-//! Every service is assumed to start and stop at once, unless the question is about its failure. A forecast
-//! that would take too many steps is abandoned, and the caller then says less. [`crash_effects`] answers for
-//! all rows of a plan, where a copy for each row would cost too much.
+//! Every service is assumed to start and stop at once, unless the question is about its failure. A
+//! forecast that would take too many steps is abandoned, and the caller then says less.
+//! [`crash_effects`] answers for all rows of a plan, where a copy for each row would cost too much.
 
 mod planned;
 mod rehearsal;
@@ -65,7 +65,10 @@ pub enum Change {
 impl Forecast {
     /// Returns the paths of the workers with this change.
     pub fn services(&self, change: Change) -> impl Iterator<Item = &str> {
-        self.children.iter().filter(move |it| !it.is_supervisor && it.change == change).map(|it| &*it.path)
+        self.children
+            .iter()
+            .filter(move |it| !it.is_supervisor && it.change == change)
+            .map(|it| &*it.path)
     }
 }
 
@@ -85,7 +88,8 @@ pub struct Escalation {
     pub forecast: Forecast,
 }
 
-/// Predicts the first hour of a tree in which the services at the `failing` paths exit whenever they start.
+/// Predicts the first hour of a tree in which the services at the `failing` paths exit whenever
+/// they start.
 pub fn of_failing_services(tree: &spec::Tree, failing: &[String]) -> Option<Forecast> {
     let mut rehearsal = Rehearsal::of_first_start(tree, failing)?;
     rehearsal.play_until(|_| false)?;
@@ -104,7 +108,8 @@ impl Engine {
         Some(self.own_part(rehearsal.finish(), was_at_rest, id, verb))
     }
 
-    /// Predicts the result of one crash at `now`. Returns `None` unless the path is a running service.
+    /// Predicts the result of one crash at `now`. Returns `None` unless the path is a running
+    /// service.
     #[doc(hidden)]
     pub fn forecast_crash(&self, now: Time, id: PathId) -> Option<Forecast> {
         let mut rehearsal = Rehearsal::new(self, now, id);
@@ -115,8 +120,8 @@ impl Engine {
         Some(self.own_part(rehearsal.finish(), was_at_rest, id, &Verb::Restart { only: false }))
     }
 
-    /// Predicts where it ends if a service crashes whenever it is up. For a supervisor, it chooses a service
-    /// below it.
+    /// Predicts where it ends if a service crashes whenever it is up. For a supervisor, it chooses
+    /// a service below it.
     #[doc(hidden)]
     pub fn forecast_escalation(&self, now: Time, id: PathId) -> Option<Escalation> {
         let service = self.likeliest_to_crash(id)?;
@@ -134,34 +139,51 @@ impl Engine {
             }
 
             rehearsal.play_until(Rehearsal::is_at_rest)?;
-            // `None` sorts first, so one limit without such a time leaves the whole forecast without one.
+            // `None` sorts first, so one limit without such a time leaves the whole forecast
+            // without one.
             let times = rehearsal.exceeded.iter().map(|&owner| self.time_until_relief(now, owner));
             let within = times.min().flatten().filter(|within| *within > elapsed);
             let service = self.path(service);
-            return Some(Escalation { service, crashes, within, is_on_trial, forecast: rehearsal.finish() });
+            return Some(Escalation {
+                service,
+                crashes,
+                within,
+                is_on_trial,
+                forecast: rehearsal.finish(),
+            });
         }
         None
     }
 
     /// Leaves out what other operations, which were under way already, do to unrelated children.
-    fn own_part(&self, mut forecast: Forecast, was_at_rest: bool, id: PathId, verb: &Verb) -> Forecast {
+    fn own_part(
+        &self,
+        mut forecast: Forecast,
+        was_at_rest: bool,
+        id: PathId,
+        verb: &Verb,
+    ) -> Forecast {
         if was_at_rest || forecast.tree_end.is_some() || !forecast.gave_up.is_empty() {
             return forecast;
         }
 
         let impact = self.impact(id, verb);
-        let tops: HashSet<PathId> = [id].into_iter().chain(impact.starts).chain(impact.stops).collect();
+        let tops: HashSet<PathId> =
+            [id].into_iter().chain(impact.starts).chain(impact.stops).collect();
         forecast.children.retain(|child| {
-            self.find(&child.path).is_some_and(|id| self.path_and_ancestors(id).any(|at| tops.contains(&at)))
+            self.find(&child.path)
+                .is_some_and(|id| self.path_and_ancestors(id).any(|at| tops.contains(&at)))
         });
         forecast
     }
 
     pub(crate) fn path_and_ancestors(&self, id: PathId) -> impl Iterator<Item = PathId> + '_ {
-        std::iter::successors(Some(id), |&at| Some(self.paths[at].parent)).take_while(|&at| at != FOREST)
+        std::iter::successors(Some(id), |&at| Some(self.paths[at].parent))
+            .take_while(|&at| at != FOREST)
     }
 
-    /// Returns the service at or below `id` that has failed last, or else one that uses the limit of `id`.
+    /// Returns the service at or below `id` that has failed last, or else one that uses the limit
+    /// of `id`.
     fn likeliest_to_crash(&self, id: PathId) -> Option<PathId> {
         let is_supervisor = self.child[self.paths[id].child?].is_supervisor();
         let mut rows = if is_supervisor { self.rows() } else { vec![self.row(id)?] };
@@ -169,7 +191,8 @@ impl Engine {
 
         let candidates = rows.iter().filter_map(|row| {
             let child = &self.child[self.paths[row.path].child?];
-            let worker = child.worker().filter(|worker| !worker.oneshot && !worker.is_external())?;
+            let worker =
+                child.worker().filter(|worker| !worker.oneshot && !worker.is_external())?;
             if matches!(child.state, ChildStatus::Down | ChildStatus::Parked | ChildStatus::Done) {
                 return None;
             }
@@ -181,20 +204,25 @@ impl Engine {
         candidates.min().map(|(.., path)| path)
     }
 
-    /// Returns the time until the limit of `owner` forgets a restart. A limit with a minimum uptime has no such
-    /// time, because it forgets all of them after one long run.
+    /// Returns the time until the limit of `owner` forgets a restart. A limit with a minimum uptime
+    /// has no such time, because it forgets all of them after one long run.
     fn time_until_relief(&self, now: Time, owner: PathId) -> Option<Duration> {
         let child = &self.child[self.paths[owner].child?];
         let (window, period) = match child.sub {
-            Some(node_index) => (Some(&self.nodes[node_index].window), self.nodes[node_index].sup.period),
+            Some(node_index) => {
+                (Some(&self.nodes[node_index].window), self.nodes[node_index].sup.period)
+            }
             None => {
-                let limit = child.worker()?.limit.as_ref().filter(|limit| limit.min_uptime.is_none())?;
+                let limit =
+                    child.worker()?.limit.as_ref().filter(|limit| limit.min_uptime.is_none())?;
                 (child.extensions.as_ref().map(|it| &it.window), limit.period)
             }
         };
 
-        let counted = window.into_iter().flat_map(|window| window.runs()).filter(|&(_, count)| count > 0);
-        let left = counted.filter_map(|(second, _)| (second + u64::from(period)).checked_sub(now.seconds()));
+        let counted =
+            window.into_iter().flat_map(|window| window.runs()).filter(|&(_, count)| count > 0);
+        let left = counted
+            .filter_map(|(second, _)| (second + u64::from(period)).checked_sub(now.seconds()));
         Some(Duration::from_secs(left.min().unwrap_or(period.into())))
     }
 }

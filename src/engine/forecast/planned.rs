@@ -7,7 +7,8 @@ use std::collections::HashSet;
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct CrashEffect {
-    /// The children that start again, including the one that has failed. It is empty if that one stays down.
+    /// The children that start again, including the one that has failed. It is empty if that one
+    /// stays down.
     pub restarts: Vec<usize>,
     /// The temporary siblings and the runs of jobs, which stop and stay down.
     pub stops: Vec<usize>,
@@ -15,8 +16,8 @@ pub struct CrashEffect {
     pub manual: Vec<usize>,
 }
 
-/// Returns a function that gives the effect of a failure within the restart limit, for the child at any index.
-/// A worker fails by crashing, and a supervisor by giving up.
+/// Returns a function that gives the effect of a failure within the restart limit, for the child at
+/// any index. A worker fails by crashing, and a supervisor by giving up.
 pub fn crash_effects(supervisor: &Supervisor) -> impl Fn(usize) -> CrashEffect + '_ {
     let children = supervisor.list();
     let after = spec::after(children);
@@ -32,7 +33,8 @@ pub fn crash_effects(supervisor: &Supervisor) -> impl Fn(usize) -> CrashEffect +
     };
     let followed = || without_dropped(spec::positions(children, Child::restart_with));
     let linked = without_dropped(after);
-    let group_of = spec::groups_with_followers(supervisor.strategy, supervisor.order, &linked, followed);
+    let group_of =
+        spec::groups_with_followers(supervisor.strategy, supervisor.order, &linked, followed);
 
     move |at| {
         let mut effect = CrashEffect::default();

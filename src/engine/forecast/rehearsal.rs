@@ -14,7 +14,8 @@ const HORIZON: Duration = Duration::from_secs(3600);
 const MAX_STEPS: usize = 50_000;
 /// The total [`step_cost`] after which it is abandoned.
 const MAX_COST: usize = 10_000_000;
-/// A crash is played as SIGKILL. That is the worst case, because a dependency excuses it least often.
+/// A crash is played as SIGKILL. That is the worst case, because a dependency excuses it least
+/// often.
 const KILLED: Exit = Exit::Signal(9);
 /// No request that the original engine has yet to answer has this ID.
 const REQUEST: ReqId = ReqId(u64::MAX);
@@ -37,7 +38,8 @@ pub(super) struct Rehearsal {
     forecast: Forecast,
 }
 
-/// A child at the beginning. An instance loses its path when it exits, so the path is spelled out here.
+/// A child at the beginning. An instance loses its path when it exits, so the path is spelled out
+/// here.
 struct Before {
     id: PathId,
     path: String,
@@ -67,8 +69,11 @@ impl Rehearsal {
         rehearsal.engine.now = engine.now.max(now);
         rehearsal.note_subtree(root);
 
-        let mut live: Vec<(Gen, ChildIndex)> = engine.generations.iter().map(|(&a, &b)| (a, b)).collect();
-        live.retain(|&(_, child_index)| engine.child[child_index].state != ChildStatus::Up { ready: true });
+        let mut live: Vec<(Gen, ChildIndex)> =
+            engine.generations.iter().map(|(&a, &b)| (a, b)).collect();
+        live.retain(|&(_, child_index)| {
+            engine.child[child_index].state != ChildStatus::Up { ready: true }
+        });
         live.sort_unstable();
         for (generation, child_index) in live {
             rehearsal.complete_transition(generation, child_index);
@@ -80,7 +85,11 @@ impl Rehearsal {
     pub fn of_first_start(tree: &spec::Tree, failing: &[String]) -> Option<Rehearsal> {
         let mut engine = Engine::new();
         let verb = Verb::AddTree(Box::new(tree.clone()));
-        engine.handle(Time(0), Event::Request { id: REQUEST, path: tree.id.clone(), verb }, &mut Vec::new());
+        engine.handle(
+            Time(0),
+            Event::Request { id: REQUEST, path: tree.id.clone(), verb },
+            &mut Vec::new(),
+        );
 
         let mut rehearsal = Rehearsal::new(&engine, Time(0), engine.find(&tree.id)?);
         rehearsal.failing = failing.iter().filter_map(|path| engine.find(path)).collect();
@@ -90,7 +99,9 @@ impl Rehearsal {
     fn note_subtree(&mut self, id: PathId) {
         let engine = &self.engine;
         let mut below = engine.paths.all_below(id);
-        below.sort_by_key(|&it| engine.paths[it].child.map(|child_index| engine.child[child_index].seq));
+        below.sort_by_key(|&it| {
+            engine.paths[it].child.map(|child_index| engine.child[child_index].seq)
+        });
 
         self.before.push(Before {
             id,
@@ -98,7 +109,10 @@ impl Rehearsal {
             generation: engine.history_of(id).generation,
             is_supervisor: !below.is_empty()
                 || engine.spec_at(id).is_some_and(|it| it.supervisor().is_some()),
-            is_running: matches!(self.state(id), Some(ChildStatus::Starting | ChildStatus::Up { .. })),
+            is_running: matches!(
+                self.state(id),
+                Some(ChildStatus::Starting | ChildStatus::Up { .. })
+            ),
         });
         for id in below {
             self.note_subtree(id);
@@ -133,7 +147,11 @@ impl Rehearsal {
     }
 
     pub fn request(&mut self, id: PathId, verb: Verb) {
-        self.outcomes.push_front(Event::Request { id: REQUEST, path: self.engine.path(id).into(), verb });
+        self.outcomes.push_front(Event::Request {
+            id: REQUEST,
+            path: self.engine.path(id).into(),
+            verb,
+        });
     }
 
     /// Lets a service crash. Returns `None` if it is not up.
@@ -147,8 +165,8 @@ impl Rehearsal {
         Some(())
     }
 
-    /// Delivers all outcomes, and lets time pass until `is_done` or the horizon. Returns `None` if that takes
-    /// too many steps.
+    /// Delivers all outcomes, and lets time pass until `is_done` or the horizon. Returns `None` if
+    /// that takes too many steps.
     pub fn play_until(&mut self, is_done: impl Fn(&Rehearsal) -> bool) -> Option<()> {
         let mut effects = Vec::new();
         while self.forecast.tree_end.is_none() {
@@ -157,7 +175,9 @@ impl Rehearsal {
                 _ if is_done(self) => break,
                 (None, Some(at)) if at <= self.began + HORIZON => (at, Event::Tick),
                 // A restart beyond the horizon must not pass for a service that stays down.
-                (None, Some(_)) if self.failing.is_empty() && !self.engine.is_settled() => return None,
+                (None, Some(_)) if self.failing.is_empty() && !self.engine.is_settled() => {
+                    return None;
+                }
                 (None, _) => break,
             };
 
@@ -172,14 +192,18 @@ impl Rehearsal {
 
     fn carry_out(&mut self, effect: Effect) {
         match effect {
-            Effect::Open { generation, .. } => self.outcomes.push_back(Event::Started { generation }),
+            Effect::Open { generation, .. } => {
+                self.outcomes.push_back(Event::Started { generation })
+            }
             Effect::Close { generation, .. } => {
                 self.interrupted.insert(generation);
             }
             Effect::Start { generation, path, .. } => self.start(generation, path),
             Effect::Ask { generation, .. } => self.end(generation, Exit::Code(0)),
             Effect::Kill { generation } => self.end(generation, KILLED),
-            Effect::Fact(fact) if self.engine.paths.is_below(fact.path, self.root) => self.note_fact(fact),
+            Effect::Fact(fact) if self.engine.paths.is_below(fact.path, self.root) => {
+                self.note_fact(fact)
+            }
             Effect::TreeEnded { path, how } if path == self.root => {
                 self.forecast.tree_end = Some((how, self.engine.now.since(self.began)));
             }
@@ -213,11 +237,14 @@ impl Rehearsal {
                 let supervisor = engine.paths[fact.path].parent;
                 self.exceeded.push(if own_limit { fact.path } else { supervisor });
                 if !(own_limit && then == Exhausted::Park) {
-                    self.forecast.gave_up.push((engine.path(supervisor), engine.now.since(self.began)));
+                    self.forecast
+                        .gave_up
+                        .push((engine.path(supervisor), engine.now.since(self.began)));
                 }
             }
             What::Parked { .. } => self.forecast.parked.push(engine.path(fact.path)),
-            // The new process is assumed to work, so its dependents need not wait for a health check.
+            // The new process is assumed to work, so its dependents need not wait for a health
+            // check.
             What::Ready if engine.failing_since(fact.path).is_some() => {
                 self.engine.note_check(fact.generation, true);
                 self.outcomes.push_back(Event::Tick);
@@ -227,7 +254,9 @@ impl Rehearsal {
     }
 
     pub fn finish(mut self) -> Forecast {
-        for Before { id, path, generation, is_supervisor, is_running } in std::mem::take(&mut self.before) {
+        for Before { id, path, generation, is_supervisor, is_running } in
+            std::mem::take(&mut self.before)
+        {
             let history = self.engine.history_of(id);
             let is_in_effect = match self.engine.paths[id].child {
                 Some(child_index) => self.engine.is_in_effect(child_index),
@@ -249,12 +278,13 @@ impl Rehearsal {
     }
 }
 
-/// Returns how many children one step may examine because of `restart_with`: for each dependency that is
-/// followed and down, the engine looks at the children that it waits for.
+/// Returns how many children one step may examine because of `restart_with`: for each dependency
+/// that is followed and down, the engine looks at the children that it waits for.
 fn step_cost(item: &ChildSpec) -> usize {
     let Some(supervisor) = item.supervisor() else { return 0 };
     let children = &supervisor.items;
-    let followed: HashSet<&str> = children.iter().flat_map(|it| it.restart_with()).map(|id| &**id).collect();
+    let followed: HashSet<&str> =
+        children.iter().flat_map(|it| it.restart_with()).map(|id| &**id).collect();
     let waiting = children.iter().filter(|child| !child.after.is_empty()).count();
 
     let below = children.iter().map(|child| step_cost(child));

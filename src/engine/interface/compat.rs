@@ -1,15 +1,17 @@
-//! What the API of versions 0.1 to 0.3 needs besides today's: the encodings for types that cannot grow, and the
-//! methods that change the engine's state, as wrappers around [`Engine::step`].
+//! What the API of versions 0.1 to 0.3 needs besides today's: the encodings for types that cannot
+//! grow, and the methods that change the engine's state, as wrappers around [`Engine::step`].
 
 use crate::changes::trial::Trial;
 use crate::interface::spec;
 use crate::{
-    Blame, Effect, Engine, Event, Fact, Found, Gen, Input, Output, PathId, RestartReason, Saved, Time, What,
+    Blame, Effect, Engine, Event, Fact, Found, Gen, Input, Output, PathId, RestartReason, Saved,
+    Time, What,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Converts an output for the released methods, which report blame as [`Fact::blamed_dependency`] reads it.
+/// Converts an output for the released methods, which report blame as [`Fact::blamed_dependency`]
+/// reads it.
 fn to_effect(output: Output) -> Option<Effect> {
     match output {
         Output::Effect(effect) => Some(effect),
@@ -64,15 +66,17 @@ impl What {
     }
 }
 
-/// Separates the stored reason of a group's stop from the failure of its cleanup. The released owner record and
-/// cluster status have no field for that failure, and earlier releases show the text as it is. Never reword it.
+/// Separates the stored reason of a group's stop from the failure of its cleanup. The released
+/// owner record and cluster status have no field for that failure, and earlier releases show the
+/// text as it is. Never reword it.
 const CLEANUP_FAILED: &str = "; its cleanup failed: ";
 
 pub(crate) fn join_failed_cleanup(stop: &str, failure: &str) -> String {
     format!("{stop}{CLEANUP_FAILED}{failure}")
 }
 
-/// Splits the reason of a stop into the stop itself and the failure of its cleanup, if there was one.
+/// Splits the reason of a stop into the stop itself and the failure of its cleanup, if there was
+/// one.
 pub fn split_failed_cleanup(reason: &str) -> Option<(&str, &str)> {
     reason.rsplit_once(CLEANUP_FAILED)
 }
@@ -134,7 +138,11 @@ impl Engine {
     /// Sends [`Input::GuardRoll`].
     #[doc(hidden)]
     pub fn guard_roll(&mut self, generation: Gen, is_guarded: bool) {
-        self.step_to_effects(self.now, Input::GuardRoll { generation, is_guarded }, &mut Vec::new());
+        self.step_to_effects(
+            self.now,
+            Input::GuardRoll { generation, is_guarded },
+            &mut Vec::new(),
+        );
     }
 
     /// Sends [`Input::EnterQueue`].
@@ -160,13 +168,21 @@ impl Engine {
     /// Sends [`Input::RefundLaunchTime`].
     #[doc(hidden)]
     pub fn refund_launch_time(&mut self, generation: Gen, waited: Duration) {
-        self.step_to_effects(self.now, Input::RefundLaunchTime { generation, waited }, &mut Vec::new());
+        self.step_to_effects(
+            self.now,
+            Input::RefundLaunchTime { generation, waited },
+            &mut Vec::new(),
+        );
     }
 
     /// Sends [`Input::MoveStopDeadline`].
     #[doc(hidden)]
     pub fn move_stop_deadline(&mut self, generation: Gen, to: Time, killed: bool) {
-        self.step_to_effects(self.now, Input::MoveStopDeadline { generation, to, killed }, &mut Vec::new());
+        self.step_to_effects(
+            self.now,
+            Input::MoveStopDeadline { generation, to, killed },
+            &mut Vec::new(),
+        );
     }
 
     /// Sends [`Input::ExpectTrials`].
@@ -178,7 +194,11 @@ impl Engine {
     /// Sends [`Input::UseTrials`].
     #[doc(hidden)]
     pub fn use_trials(&mut self, tree: &str, enabled: bool) {
-        self.step_to_effects(self.now, Input::UseTrials { tree: tree.into(), enabled }, &mut Vec::new());
+        self.step_to_effects(
+            self.now,
+            Input::UseTrials { tree: tree.into(), enabled },
+            &mut Vec::new(),
+        );
     }
 
     /// Sends [`Input::SetSavedStops`].

@@ -5,8 +5,8 @@ use crate::interface::fact::Fact;
 use crate::interface::spec;
 use std::time::Duration;
 
-/// An action for the embedder. Effects must be carried out in order; their outcomes may be reported as input
-/// events in any order.
+/// An action for the embedder. Effects must be carried out in order; their outcomes may be reported
+/// as input events in any order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Start a worker. Outcomes: `Started`, `Ready`, `Declined`, `Failed`, `Ended`.
@@ -20,9 +20,9 @@ pub enum Effect {
         /// The child has not been started before in this run of the tree.
         first: bool,
     },
-    /// Open a supervisor, that is, prepare its subtree before its children start. Outcomes: `Started`,
-    /// `Declined`, `Failed`. There is no `Ended` for a supervisor; the engine emits [`Effect::Close`]
-    /// instead.
+    /// Open a supervisor, that is, prepare its subtree before its children start. Outcomes:
+    /// `Started`, `Declined`, `Failed`. There is no `Ended` for a supervisor; the engine emits
+    /// [`Effect::Close`] instead.
     Open {
         /// The generation of this start.
         generation: Gen,
@@ -40,8 +40,8 @@ pub enum Effect {
     Ask {
         /// Number of the generation.
         generation: Gen,
-        /// The time until the worker is killed. This is only informational, because the engine enforces the
-        /// deadline.
+        /// The time until the worker is killed. This is only informational, because the engine
+        /// enforces the deadline.
         within: Option<Duration>,
     },
     /// Kill all processes of a worker. Outcome: `Ended`.
@@ -106,15 +106,16 @@ pub enum Reply {
     },
     /// The result of `which_children`, in reverse start order.
     Children(Vec<ChildInfo>),
-    /// The result of `count_children`: the numbers of specifications, active children, supervisors and
-    /// workers.
+    /// The result of `count_children`: the numbers of specifications, active children, supervisors
+    /// and workers.
     Counts([usize; 4]),
 }
 
 /// One child in the result of `which_children`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildInfo {
-    /// The child's id, or the name of a pool instance. `None` for an instance whose restart is pending.
+    /// The child's id, or the name of a pool instance. `None` for an instance whose restart is
+    /// pending.
     pub id: Option<Box<str>>,
     /// Whether the child is running, down or restarting.
     pub state: ChildState,
@@ -160,8 +161,8 @@ pub enum ErrorKind {
     Overtaken,
     /// *Beyond OTP*: a tree with this id already exists.
     TreeExists,
-    /// *Beyond OTP*: the child is held, or a restart is refused because the child or one of its dependencies
-    /// is stopped or parked.
+    /// *Beyond OTP*: the child is held, or a restart is refused because the child or one of its
+    /// dependencies is stopped or parked.
     Held,
 }
 
@@ -179,8 +180,12 @@ impl ErrorKind {
             ErrorKind::SimpleOneForOne => {
                 "it is a simple_one_for_one supervisor, whose children are instances of a template"
             }
-            ErrorKind::Temporary => "its restart type is `temporary`, so its supervisor has removed it",
-            ErrorKind::Overtaken => "it was interrupted by another request or because a supervisor stopped",
+            ErrorKind::Temporary => {
+                "its restart type is `temporary`, so its supervisor has removed it"
+            }
+            ErrorKind::Overtaken => {
+                "it was interrupted by another request or because a supervisor stopped"
+            }
             ErrorKind::TreeExists => "that tree is already running",
             ErrorKind::Held => "it is held",
         }

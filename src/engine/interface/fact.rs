@@ -7,7 +7,8 @@ use crate::interface::spec::{Exhausted, Strategy};
 use crate::interface::time::Time;
 use std::time::Duration;
 
-/// The number of an incident: one crash, request or timeout, together with everything that follows from it.
+/// The number of an incident: one crash, request or timeout, together with everything that follows
+/// from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incident(pub u64);
 
@@ -61,7 +62,8 @@ pub enum What {
         strategy: Strategy,
         /// How many other children stop or start with it.
         others: u32,
-        /// The number of restarts in the window, including this one. It is 0 if the restart is not counted.
+        /// The number of restarts in the window, including this one. It is 0 if the restart is not
+        /// counted.
         count: u32,
         /// The most restarts allowed within `period`.
         intensity: u32,
@@ -98,15 +100,16 @@ pub enum What {
     Killed,
     /// The child was killed but has not exited.
     Stuck,
-    /// OTP's `child_terminated` report: a child exited unrequested, and either it is permanent or the exit
-    /// was abnormal.
+    /// OTP's `child_terminated` report: a child exited unrequested, and either it is permanent or
+    /// the exit was abnormal.
     ReportChildTerminated {
         /// The exit reason.
         reason: Reason,
     },
     /// OTP's `start_error` report.
     ReportStartError,
-    /// OTP's `shutdown_error` report: a child that was being stopped exited with an unexpected reason.
+    /// OTP's `shutdown_error` report: a child that was being stopped exited with an unexpected
+    /// reason.
     ReportShutdownError {
         /// The exit reason.
         reason: Reason,
@@ -163,8 +166,8 @@ pub enum RestartReason {
     },
     /// It has exited after it ran for at least its minimum uptime.
     AfterLongRun,
-    /// The cause is outside the tree. The service that an external child stands for has gone down, or
-    /// the embedder has sent [`crate::Input::ExcuseExit`].
+    /// The cause is outside the tree. The service that an external child stands for has gone down,
+    /// or the embedder has sent [`crate::Input::ExcuseExit`].
     External,
     /// The restart was requested.
     Requested,

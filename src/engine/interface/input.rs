@@ -6,11 +6,12 @@ use crate::interface::time::Time;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// An input of [`crate::Engine::step`]. An input that names an unknown path or generation does nothing.
+/// An input of [`crate::Engine::step`]. An input that names an unknown path or generation does
+/// nothing.
 ///
-/// The first block of variants leads to decisions. The others only adjust timeouts and later decisions. They
-/// have no output and leave every [`crate::PathId`] valid, so they may be sent while effects are being
-/// carried out.
+/// The first block of variants leads to decisions. The others only adjust timeouts and later
+/// decisions. They have no output and leave every [`crate::PathId`] valid, so they may be sent
+/// while effects are being carried out.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Input {
@@ -22,29 +23,33 @@ pub enum Input {
     CancelJobRun(Box<str>),
     /// Permits a rolling restart to stop this guarded generation.
     ContinueRoll(Gen),
-    /// Gives up the rolling restart that waits for this generation. The remaining instances keep running.
+    /// Gives up the rolling restart that waits for this generation. The remaining instances keep
+    /// running.
     CancelRoll(Gen),
-    /// The provider of this external generation is being stopped on purpose, or stays down. The children that
-    /// name it in `restart_with` stop as soon as the generation is not ready, instead of awaiting its return.
+    /// The provider of this external generation is being stopped on purpose, or stays down. The
+    /// children that name it in `restart_with` stop as soon as the generation is not ready,
+    /// instead of awaiting its return.
     StopFollowers(Gen),
-    /// *Beyond OTP.* The result of a health check. After a failed check, the child is down for the exits and
-    /// the jobs of its dependents until a check passes, even if it is restarted meanwhile.
+    /// *Beyond OTP.* The result of a health check. After a failed check, the child is down for the
+    /// exits and the jobs of its dependents until a check passes, even if it is restarted
+    /// meanwhile.
     Checked {
         /// The generation that was checked.
         generation: Gen,
         /// Whether the check has passed.
         has_passed: bool,
     },
-    /// *Beyond OTP.* This generation is being checked because a dependent has just failed. That dependent
-    /// does not exceed its restart limit before [`Input::Checked`] has arrived.
+    /// *Beyond OTP.* This generation is being checked because a dependent has just failed. That
+    /// dependent does not exceed its restart limit before [`Input::Checked`] has arrived.
     Checking(Gen),
-    /// *Beyond OTP.* This generation is about to exit for a cause outside the tree, such as a restart
-    /// of its container runtime. The restart that follows counts toward no limit.
+    /// *Beyond OTP.* This generation is about to exit for a cause outside the tree, such as a
+    /// restart of its container runtime. The restart that follows counts toward no limit.
     ExcuseExit(Gen),
-    /// Forgets this tree and everything that an operator has set on its paths, if the tree has ended.
+    /// Forgets this tree and everything that an operator has set on its paths, if the tree has
+    /// ended.
     ForgetTree(Box<str>),
-    /// OTP's `terminate_child/2` and `delete_child/2` as one request, so that no other request comes between
-    /// them.
+    /// OTP's `terminate_child/2` and `delete_child/2` as one request, so that no other request
+    /// comes between them.
     RemoveChild {
         /// The ID to use in the reply.
         id: ReqId,
@@ -70,10 +75,11 @@ pub enum Input {
     },
     /// The launch queue has moved, and the timeout of the generation that has left it continues.
     LeaveQueue(Gen),
-    /// The embedder was too busy to serve the launch queue for this time, so the queue was not stuck.
+    /// The embedder was too busy to serve the launch queue for this time, so the queue was not
+    /// stuck.
     ExcuseQueue(Duration),
-    /// Gives back the time between leaving the launch queue and being executed. That time is not paused in
-    /// advance, because a program whose execution hangs must time out.
+    /// Gives back the time between leaving the launch queue and being executed. That time is not
+    /// paused in advance, because a program whose execution hangs must time out.
     RefundLaunchTime {
         /// The generation whose process was executed.
         generation: Gen,
@@ -89,15 +95,16 @@ pub enum Input {
         /// Moves the time at which a killed generation counts as stuck instead.
         killed: bool,
     },
-    /// Restarts the deadlines of the stopping supervisors above a generation whose signal the embedder
-    /// delays.
+    /// Restarts the deadlines of the stopping supervisors above a generation whose signal the
+    /// embedder delays.
     RenewStopDeadlines {
         /// The generation that is being stopped.
         generation: Gen,
         /// The time from which each supervisor has its whole `shutdown` time.
         from: Time,
     },
-    /// Sets the trials of these paths as soon as a new plan or an adoption has made the paths known.
+    /// Sets the trials of these paths as soon as a new plan or an adoption has made the paths
+    /// known.
     ExpectTrials(Vec<(String, Trial)>),
     /// Sets whether the starts in a tree are trials from now on. By default they are.
     UseTrials {
@@ -106,12 +113,13 @@ pub enum Input {
         /// Whether its starts are trials.
         enabled: bool,
     },
-    /// *Beyond OTP.* Sets whether a stopping `one_for_one` supervisor stops its added children together, like
-    /// the instances of a template, unless they are permanent. A child that replaces a declared one then stops
-    /// at its position instead, under every strategy. By default neither applies.
+    /// *Beyond OTP.* Sets whether a stopping `one_for_one` supervisor stops its added children
+    /// together, like the instances of a template, unless they are permanent. A child that
+    /// replaces a declared one then stops at its position instead, under every strategy. By
+    /// default neither applies.
     UseJointStops(bool),
-    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's
-    /// children.
+    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running
+    /// tree's children.
     SetSavedStops(BTreeSet<String>),
 }
 

@@ -12,7 +12,8 @@ pub enum Output {
     Effect(Effect),
     /// An event for the history: a failure is charged to a dependency, and is not counted.
     Blame(Blame),
-    /// A supervisor has accepted a request to add a child or an instance. The child's start follows.
+    /// A supervisor has accepted a request to add a child or an instance. The child's start
+    /// follows.
     Added {
         /// The request, which is answered when that start has succeeded or failed.
         request: ReqId,

@@ -1,8 +1,8 @@
 //! Specifications of the trees, supervisors and children that the engine supervises.
 //!
-//! The terms are those of OTP's `supervisor(3)`, and [`Default`] gives OTP's default values. Settings that
-//! OTP does not have are marked *beyond OTP*, and default to OTP's behaviour. Tree files have different
-//! defaults, which the tree file reader applies.
+//! The terms are those of OTP's `supervisor(3)`, and [`Default`] gives OTP's default values.
+//! Settings that OTP does not have are marked *beyond OTP*, and default to OTP's behaviour. Tree
+//! files have different defaults, which the tree file reader applies.
 
 use crate::interface::event::Key;
 use std::collections::{BTreeSet, HashMap};
@@ -40,14 +40,16 @@ pub struct Supervisor {
     pub exhausted: Exhausted,
     /// *Beyond OTP.* A parked supervisor is tried again after this time.
     pub retry_after: Option<Duration>,
-    /// *Beyond OTP.* This supervisor does not start with its siblings, but only when an operator starts it.
+    /// *Beyond OTP.* This supervisor does not start with its siblings, but only when an operator
+    /// starts it.
     pub manual: bool,
-    /// *Beyond OTP.* A child that fails because a direct or indirect dependency is down is not counted. A
-    /// worker that crashes right after an operator has started it is parked. A child that hangs in its start or
-    /// stop does not delay its independent siblings. The children also wait for the `after` of this supervisor.
+    /// *Beyond OTP.* A child that fails because a direct or indirect dependency is down is not
+    /// counted. A worker that crashes right after an operator has started it is parked. A
+    /// child that hangs in its start or stop does not delay its independent siblings. The
+    /// children also wait for the `after` of this supervisor.
     pub contains_failures: bool,
-    /// *Beyond OTP*, with [`Order::Dependencies`]. When the supervisor stops, its children stop one at a time, in
-    /// reverse list order as far as `after` allows.
+    /// *Beyond OTP*, with [`Order::Dependencies`]. When the supervisor stops, its children stop
+    /// one at a time, in reverse list order as far as `after` allows.
     #[doc(hidden)]
     pub stops_in_turn: bool,
     /// *Beyond OTP.* See [`Child::restart_with`].
@@ -97,7 +99,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns a function that computes [`Supervisor::restart_group`] for any child that is not a job.
+    /// Returns a function that computes [`Supervisor::restart_group`] for any child that is not a
+    /// job.
     #[doc(hidden)]
     pub fn restart_groups(&self) -> impl Fn(usize) -> Vec<usize> + use<> {
         let list = self.list();
@@ -111,22 +114,31 @@ pub fn after(children: &[Child]) -> Vec<Vec<usize>> {
     positions(children, |child| &child.after)
 }
 
-/// Returns, for each child, the indices of the siblings named in its `after` or its `optional_after`.
+/// Returns, for each child, the indices of the siblings named in its `after` or its
+/// `optional_after`.
 #[doc(hidden)]
 pub fn predecessors(children: &[Child]) -> Vec<Vec<usize>> {
     let optional = positions(children, Child::optional_after);
-    after(children).into_iter().zip(optional).map(|(needed, optional)| [needed, optional].concat()).collect()
+    after(children)
+        .into_iter()
+        .zip(optional)
+        .map(|(needed, optional)| [needed, optional].concat())
+        .collect()
 }
 
-pub(crate) fn positions(children: &[Child], ids: impl Fn(&Child) -> &[Box<str>]) -> Vec<Vec<usize>> {
+pub(crate) fn positions(
+    children: &[Child],
+    ids: impl Fn(&Child) -> &[Box<str>],
+) -> Vec<Vec<usize>> {
     let places: HashMap<&str, usize> =
         children.iter().enumerate().map(|(at, child)| (&*child.id, at)).collect();
-    let named = |child: &Child| ids(child).iter().filter_map(|id| places.get(&**id).copied()).collect();
+    let named =
+        |child: &Child| ids(child).iter().filter_map(|id| places.get(&**id).copied()).collect();
     children.iter().map(named).collect()
 }
 
-/// Like [`restart_groups`], with the children that follow a member through `restart_with`. `followed` returns
-/// the indices that each sibling names there.
+/// Like [`restart_groups`], with the children that follow a member through `restart_with`.
+/// `followed` returns the indices that each sibling names there.
 pub(crate) fn groups_with_followers<F: FnOnce() -> Vec<Vec<usize>>>(
     strategy: Strategy,
     order: Order,
@@ -142,16 +154,21 @@ pub(crate) fn groups_with_followers<F: FnOnce() -> Vec<Vec<usize>>>(
     }
 }
 
-/// Returns the indices of the siblings that restart when the child at index `at` crashes, in list order and
-/// including that child. Temporary members of the group are only stopped.
+/// Returns the indices of the siblings that restart when the child at index `at` crashes, in list
+/// order and including that child. Temporary members of the group are only stopped.
 ///
 /// `after` has the indices of each sibling's dependencies.
-pub fn restart_group(strategy: Strategy, order: Order, at: usize, after: &[Vec<usize>]) -> Vec<usize> {
+pub fn restart_group(
+    strategy: Strategy,
+    order: Order,
+    at: usize,
+    after: &[Vec<usize>],
+) -> Vec<usize> {
     restart_groups(strategy, order, after)(at)
 }
 
-/// Returns a function that computes [`restart_group`] for any index. This is faster for many queries about
-/// the same siblings.
+/// Returns a function that computes [`restart_group`] for any index. This is faster for many
+/// queries about the same siblings.
 pub fn restart_groups(
     strategy: Strategy,
     order: Order,
@@ -196,8 +213,8 @@ fn reachable_from(at: usize, behind: &[Vec<usize>]) -> Vec<usize> {
 pub enum Children {
     /// A fixed list, in start order.
     List(Vec<Child>),
-    /// The worker from which `simple_one_for_one` starts instances. They are named after its `id`: `id#1`,
-    /// `id#2`, ...
+    /// The worker from which `simple_one_for_one` starts instances. They are named after its `id`:
+    /// `id#1`, `id#2`, ...
     Template(Box<Child>),
 }
 
@@ -210,12 +227,14 @@ pub struct Child {
     pub restart: Restart,
     /// Whether the child's exit counts for `auto_shutdown`.
     pub significant: bool,
-    /// How the child is stopped. For a supervisor, a time is the deadline for its whole subtree (*beyond
-    /// OTP*).
+    /// How the child is stopped. For a supervisor, a time is the deadline for its whole subtree
+    /// (*beyond OTP*).
     pub shutdown: Shutdown,
-    /// *Beyond OTP*, with [`Order::Dependencies`]: ids of siblings that must be ready before it starts.
+    /// *Beyond OTP*, with [`Order::Dependencies`]: ids of siblings that must be ready before it
+    /// starts.
     pub after: Vec<Box<str>>,
-    /// *Beyond OTP.* The delay between restarts. With `None` the child restarts at once, as in OTP.
+    /// *Beyond OTP.* The delay between restarts. With `None` the child restarts at once, as in
+    /// OTP.
     pub backoff: Option<Backoff>,
     /// Whether the child is a worker or a supervisor.
     pub kind: Kind,
@@ -227,8 +246,9 @@ impl Child {
         matches!(&self.kind, Kind::Worker(worker) if worker.job)
     }
 
-    /// *Beyond OTP.* Returns the ids in `after` with which the child also stops and restarts. It stops before
-    /// a planned stop of such a dependency, and restarts after the dependency has come back from a crash.
+    /// *Beyond OTP.* Returns the ids in `after` with which the child also stops and restarts. It
+    /// stops before a planned stop of such a dependency, and restarts after the dependency has
+    /// come back from a crash.
     pub fn restart_with(&self) -> &[Box<str>] {
         match &self.kind {
             Kind::Worker(worker) => &worker.restart_with,
@@ -244,8 +264,9 @@ impl Child {
         }
     }
 
-    /// *Beyond OTP*, with [`Order::Dependencies`]. Returns the ids of the siblings that the child starts after and
-    /// stops before, when they start or stop together. It does not need them, and waits only for their first attempts.
+    /// *Beyond OTP*, with [`Order::Dependencies`]. Returns the ids of the siblings that the child
+    /// starts after and stops before, when they start or stop together. It does not need them,
+    /// and waits only for their first attempts.
     pub fn optional_after(&self) -> &[Box<str>] {
         match &self.kind {
             Kind::Worker(worker) => &worker.optional_after,
@@ -274,14 +295,16 @@ pub enum Kind {
 /// The settings of a worker. All fields except `key` are *beyond OTP*.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Worker {
-    /// The embedder's identifier for the program to start. It is passed back in [`crate::Effect::Start`].
+    /// The embedder's identifier for the program to start. It is passed back in
+    /// [`crate::Effect::Start`].
     pub key: Key,
-    /// The worker does a job and exits. A successful exit is treated like OTP's `ignore`, and any other as a
-    /// failed start.
+    /// The worker does a job and exits. A successful exit is treated like OTP's `ignore`, and any
+    /// other as a failed start.
     pub oneshot: bool,
     /// The one-shot runs only on request, and its failure has no consequences. See [`crate::job`].
     pub job: bool,
-    /// The one-shot is an init step. It is not retried, and its failure stops the tree with its exit status.
+    /// The one-shot is an init step. It is not retried, and its failure stops the tree with its
+    /// exit status.
     pub init: bool,
     /// The supervisor does not wait for the retries of a failed start before it counts as ready.
     pub retries_aside: bool,
@@ -299,8 +322,9 @@ pub struct Worker {
     pub shutdown_if_sick: Option<Shutdown>,
     /// The worker does not start with its siblings, but only when an operator starts it.
     pub manual: bool,
-    /// Siblings with the same nonzero number do the same work. If the strategy restarts them individually, an
-    /// apply replaces them one at a time, each after the previous one is ready.
+    /// Siblings with the same nonzero number do the same work. If the strategy restarts them
+    /// individually, an apply replaces them one at a time, each after the previous one is
+    /// ready.
     pub pool: u32,
     /// See [`Child::restart_with`].
     pub restart_with: Vec<Box<str>>,
@@ -309,11 +333,12 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Returns the settings of an *external* worker, which stands for a service that runs elsewhere.
+    /// Returns the settings of an *external* worker, which stands for a service that runs
+    /// elsewhere.
     ///
-    /// It is waited for without a time limit. When it exits or fails, its restart group is restarted at once,
-    /// and the restart is never counted, because the failure is not this supervisor's and giving up would not
-    /// repair it.
+    /// It is waited for without a time limit. When it exits or fails, its restart group is
+    /// restarted at once, and the restart is never counted, because the failure is not this
+    /// supervisor's and giving up would not repair it.
     #[doc(hidden)]
     pub fn external(key: Key, settle: Duration) -> Worker {
         let ready = Ready { probe: true, within: None, settle };
@@ -334,8 +359,8 @@ pub struct Ready {
     pub probe: bool,
     /// The time limit for the probe to succeed, counted from the start. `None` means no limit.
     pub within: Option<Duration>,
-    /// How long the worker must keep running after the probe has succeeded or, without a probe, after its
-    /// start.
+    /// How long the worker must keep running after the probe has succeeded or, without a probe,
+    /// after its start.
     pub settle: Duration,
 }
 
@@ -344,8 +369,8 @@ pub struct Ready {
 pub struct Ends {
     /// Statuses that count as a normal exit, in addition to code 0.
     pub success: Vec<Status>,
-    /// Statuses after which a retry cannot help. The worker is parked at once, whatever its restart type, and
-    /// no restart is counted.
+    /// Statuses after which a retry cannot help. The worker is parked at once, whatever its
+    /// restart type, and no restart is counted.
     pub prevent: Vec<Status>,
     /// Statuses after which the worker is restarted, whatever its restart type.
     pub force: Vec<Status>,
@@ -369,8 +394,8 @@ pub enum Strategy {
     OneForOne,
     /// Restarts all children.
     OneForAll,
-    /// Restarts the child that exited and those started after it or, in dependency order, its transitive
-    /// dependents.
+    /// Restarts the child that exited and those started after it or, in dependency order, its
+    /// transitive dependents.
     RestForOne,
     /// Like `OneForOne`, but the children are instances of one template and are added at run time.
     SimpleOneForOne,
@@ -417,7 +442,8 @@ pub enum Order {
     Dependencies,
 }
 
-/// *Beyond OTP*: what happens when a child fails to start during the initial start of its supervisor.
+/// *Beyond OTP*: what happens when a child fails to start during the initial start of its
+/// supervisor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum InitialStart {
     /// The children that were started are stopped, and the supervisor fails to start (OTP).
@@ -429,8 +455,8 @@ pub enum InitialStart {
 /// *Beyond OTP*: what happens when a restart limit is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Exhausted {
-    /// The supervisor exits, and its parent handles that like any child's exit (OTP). At the root, this is
-    /// the same as `Exit`.
+    /// The supervisor exits, and its parent handles that like any child's exit (OTP). At the root,
+    /// this is the same as `Exit`.
     Escalate,
     /// The supervisor or child stays down until an operator starts it or `retry_after` has passed.
     Park,
@@ -466,8 +492,9 @@ pub enum Shutdown {
 
 /// *Beyond OTP*: the delay between restarts.
 ///
-/// Restarts are numbered from 0 since the last reset. Restart `n` is immediate if `n < immediate`. Otherwise
-/// it waits `first * factor^(n - immediate)`, varied by up to `jitter_percent` and never more than `max`.
+/// Restarts are numbered from 0 since the last reset. Restart `n` is immediate if `n < immediate`.
+/// Otherwise it waits `first * factor^(n - immediate)`, varied by up to `jitter_percent` and never
+/// more than `max`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backoff {
     /// The number of restarts without a delay.
@@ -478,16 +505,16 @@ pub struct Backoff {
     pub factor: f64,
     /// The longest delay.
     pub max: Duration,
-    /// The jitter, from 0 to 100 percent. It is derived from the seed, the path and `n`, so a replay gives
-    /// the same delays.
+    /// The jitter, from 0 to 100 percent. It is derived from the seed, the path and `n`, so a
+    /// replay gives the same delays.
     pub jitter_percent: u8,
     /// The backoff is reset once the child has been ready for this long without interruption.
     pub reset_after: Duration,
 }
 
 impl Default for Backoff {
-    /// Returns the backoff of tree files: one immediate restart, and then delays that double from 2 s to 30
-    /// s.
+    /// Returns the backoff of tree files: one immediate restart, and then delays that double from 2
+    /// s to 30 s.
     fn default() -> Backoff {
         let max = Duration::from_secs(30);
         let first = Duration::from_secs(2);
@@ -506,9 +533,9 @@ pub struct Limit {
     pub exhausted: Exhausted,
     /// A parked child is tried again after this time.
     pub retry_after: Option<Duration>,
-    /// With a time, only failed starts are counted, and a run that was ready for less than this time is a
-    /// failed start. Failed starts are then retried whatever the restart type, and a longer run clears the
-    /// count.
+    /// With a time, only failed starts are counted, and a run that was ready for less than this
+    /// time is a failed start. Failed starts are then retried whatever the restart type, and a
+    /// longer run clears the count.
     pub min_uptime: Option<Duration>,
 }
 

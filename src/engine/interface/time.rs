@@ -8,7 +8,8 @@ use std::time::Duration;
 pub struct Time(pub u64);
 
 impl Time {
-    /// Returns the time in whole seconds. OTP truncates its clock in the same way before it counts restarts.
+    /// Returns the time in whole seconds. OTP truncates its clock in the same way before it counts
+    /// restarts.
     pub fn seconds(self) -> u64 {
         self.0 / 1000
     }

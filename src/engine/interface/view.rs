@@ -1,4 +1,5 @@
-//! The externally visible state of the children. Every status display is derived from these [`Row`]s.
+//! The externally visible state of the children. Every status display is derived from these
+//! [`Row`]s.
 
 use crate::Engine;
 use crate::interface::event::{Exit, Gen, Key, PathId, Reason};
@@ -29,7 +30,8 @@ pub struct Row {
     pub state: State,
     /// When the child entered its state.
     pub since: Time,
-    /// The number of restarts since the tree was started, including those with a sibling or a supervisor.
+    /// The number of restarts since the tree was started, including those with a sibling or a
+    /// supervisor.
     pub restarts: u32,
     /// The last exit status.
     pub exit: Option<Exit>,
@@ -39,14 +41,15 @@ pub struct Row {
     pub hold: Option<Hold>,
     /// An operator has stopped the child.
     pub stopped_by_hand: bool,
-    /// The child is meant to be down until an operator starts it: it has `autostart = false`, or it is
-    /// temporary and its failure was acknowledged with `stop`.
+    /// The child is meant to be down until an operator starts it: it has `autostart = false`, or
+    /// it is temporary and its failure was acknowledged with `stop`.
     pub manual: bool,
     /// When the child's timer expires, such as a backoff, a parking time or a readiness timeout.
     pub next: Option<Time>,
     /// The dependency or the unfinished one-shot that the child is waiting for.
     pub waits_for: Option<PathId>,
-    /// For a supervisor or a child with its own limit, the number of restarts in the current window.
+    /// For a supervisor or a child with its own limit, the number of restarts in the current
+    /// window.
     pub used: u32,
 }
 
@@ -74,14 +77,14 @@ pub enum State {
     Stopped,
     /// A one-shot that has finished, or a child that declined to start.
     Done,
-    /// Down until an operator starts it or its retry time comes. A declared temporary child that failed is
-    /// shown as parked.
+    /// Down until an operator starts it or its retry time comes. A declared temporary child that
+    /// failed is shown as parked.
     Parked,
 }
 
 impl Engine {
-    /// Returns all rows in start order, each supervisor before its children. Includes the planned children of
-    /// supervisors that are not running.
+    /// Returns all rows in start order, each supervisor before its children. Includes the planned
+    /// children of supervisors that are not running.
     pub fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         for child_index in self.children(FOREST_NODE) {
@@ -90,8 +93,8 @@ impl Engine {
         rows
     }
 
-    /// Returns the last exit status of the first essential worker in the tree `root`, or `None` if there is
-    /// no such worker or it has never exited.
+    /// Returns the last exit status of the first essential worker in the tree `root`, or `None` if
+    /// there is no such worker or it has never exited.
     pub fn essential_exit(&self, root: PathId) -> Option<Exit> {
         let root_of = |mut path: PathId| {
             while self.paths[path].parent != FOREST {
@@ -99,9 +102,11 @@ impl Engine {
             }
             path
         };
-        let mut rows = self.rows().into_iter().filter(|row| row.key.is_some() && root_of(row.path) == root);
+        let mut rows =
+            self.rows().into_iter().filter(|row| row.key.is_some() && root_of(row.path) == root);
         rows.find(|row| {
-            self.spec_at(row.path).is_some_and(|item| item.worker().is_some_and(|worker| worker.essential))
+            self.spec_at(row.path)
+                .is_some_and(|item| item.worker().is_some_and(|worker| worker.essential))
         })?
         .exit
     }
@@ -117,11 +122,11 @@ impl Engine {
         }
     }
 
-    /// Returns the children that a child depends on, nearest first: among its own siblings, and then among
-    /// the siblings of each supervisor above it.
+    /// Returns the children that a child depends on, nearest first: among its own siblings, and
+    /// then among the siblings of each supervisor above it.
     ///
-    /// In dependency order these are the transitive `after` dependencies. In listed order they are the
-    /// earlier siblings, under `rest_for_one` and `one_for_all` only.
+    /// In dependency order these are the transitive `after` dependencies. In listed order they are
+    /// the earlier siblings, under `rest_for_one` and `one_for_all` only.
     pub fn relies_on(&self, id: PathId) -> Vec<PathId> {
         let mut found = Vec::new();
         let mut at = if self.paths.contains(id) { self.paths[id].child } else { None };
@@ -131,9 +136,10 @@ impl Engine {
                 self.transitive_dependencies(child_index)
             } else {
                 match self.nodes[node_index].sup.strategy {
-                    Strategy::RestForOne | Strategy::OneForAll => {
-                        self.children(node_index).take_while(|&other| other != child_index).collect()
-                    }
+                    Strategy::RestForOne | Strategy::OneForAll => self
+                        .children(node_index)
+                        .take_while(|&other| other != child_index)
+                        .collect(),
                     Strategy::OneForOne | Strategy::SimpleOneForOne => Vec::new(),
                 }
             };
@@ -169,7 +175,8 @@ impl Engine {
                 let above = self.child[child_index].path;
                 let dropped = items.iter().enumerate().filter_map(|(at, item)| {
                     let path = self.paths.below(above, &item.id)?;
-                    (self.paths[path].child.is_none() && self.keeps_row(path)).then_some((at, path, item))
+                    (self.paths[path].child.is_none() && self.keeps_row(path))
+                        .then_some((at, path, item))
                 });
                 let mut dropped = dropped.peekable();
                 let added = &self.nodes[node_index].added;
@@ -232,28 +239,37 @@ impl Engine {
     pub(crate) fn row_of(&self, child_index: ChildIndex) -> Row {
         let child = &self.child[child_index];
         let sup = child.item.supervisor();
-        let used =
-            match (child.sub, &child.extensions, child.worker().and_then(|worker| worker.limit.as_ref())) {
-                (Some(node_index), ..) => {
-                    self.nodes[node_index].window.count(self.now, self.nodes[node_index].sup.period)
-                }
-                (None, Some(extensions), Some(limit)) => extensions.window.count(self.now, limit.period),
-                _ => 0,
-            };
+        let used = match (
+            child.sub,
+            &child.extensions,
+            child.worker().and_then(|worker| worker.limit.as_ref()),
+        ) {
+            (Some(node_index), ..) => {
+                self.nodes[node_index].window.count(self.now, self.nodes[node_index].sup.period)
+            }
+            (None, Some(extensions), Some(limit)) => {
+                extensions.window.count(self.now, limit.period)
+            }
+            _ => 0,
+        };
 
         let waits_for = if child.state == ChildStatus::Waiting {
-            // A dependency that is about to stop still looks up, so naming it would explain nothing.
+            // A dependency that is about to stop still looks up, so naming it would explain
+            // nothing.
             let wait = self.wait_of(child_index).filter(|wait| wait.outage != Outage::Leaving);
             let blocker = wait.map(|wait| wait.cause).or_else(|| self.step_before(child_index));
-            blocker.map(|blocker| self.child[blocker].path).or_else(|| self.awaited_in_row(child_index))
+            blocker
+                .map(|blocker| self.child[blocker].path)
+                .or_else(|| self.awaited_in_row(child_index))
         } else if child.state == ChildStatus::Done && self.is_postponed(child_index) {
             self.awaited_in_row(child_index)
         } else {
             None
         };
 
-        let awaited =
-            child.awaited_dependency().filter(|&path| child.state.is_pending() && self.paths.contains(path));
+        let awaited = child
+            .awaited_dependency()
+            .filter(|&path| child.state.is_pending() && self.paths.contains(path));
         let ends = child.sub.is_some_and(|node_index| self.nodes[node_index].is_ending());
         Row {
             key: sup.is_none().then_some(child.key),
@@ -281,7 +297,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether the path, or a supervisor above it, is meant to stay down until an operator starts it.
+    /// Returns whether the path, or a supervisor above it, is meant to stay down until an operator
+    /// starts it.
     fn awaits_manual_start(&self, path: PathId) -> bool {
         let mut at = path;
         while at != FOREST {

@@ -1,8 +1,10 @@
-//! Decides what a child waits for. Every start, every run of a job and every row asks [`Engine::wait_of`].
+//! Decides what a child waits for. Every start, every run of a job and every row asks
+//! [`Engine::wait_of`].
 //!
 //! The *declared* dependencies of a child are those in its own `after` and, under
-//! [`crate::spec::Supervisor::contains_failures`], those that it *inherits* from the `after` of each supervisor
-//! above it. The engine does not start the child while one of them is down. These starts are the exceptions:
+//! [`crate::spec::Supervisor::contains_failures`], those that it *inherits* from the `after` of
+//! each supervisor above it. The engine does not start the child while one of them is down. These
+//! starts are the exceptions:
 //!
 //! | The start | Does not wait for |
 //! |---|---|
@@ -12,11 +14,12 @@
 //! | belongs to the start of a supervisor or to a restart group | the outages that it [tolerates](Engine::tolerate_outages) |
 //! | replaces a running child in an apply | inherited dependencies that are not on their way up |
 //!
-//! The check of a dependency may pass only while its clients run, as that of a queue does. So it keeps a service
-//! down only after a failure that is charged to it, which `exits/waits.rs` decides.
+//! The check of a dependency may pass only while its clients run, as that of a queue does. So it
+//! keeps a service down only after a failure that is charged to it, which `exits/waits.rs` decides.
 //!
-//! A child that is held back is `Waiting`. In listed order it leaves its operation, so that its supervisor
-//! stays responsive. It is saved as a pending start, which a new engine holds back again.
+//! A child that is held back is `Waiting`. In listed order it leaves its operation, so that its
+//! supervisor stays responsive. It is saved as a pending start, which a new engine holds back
+//! again.
 
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{Msg, NodeIndex, WaitKind};
@@ -28,7 +31,8 @@ use std::collections::HashSet;
 pub(crate) enum Outage {
     /// It is stopped or parked.
     Stopped,
-    /// It has [done its work](Engine::has_done_its_work) without being a one-shot. This outage is not inherited.
+    /// It has [done its work](Engine::has_done_its_work) without being a one-shot. This outage is
+    /// not inherited.
     Exited,
     Waiting,
     /// It is starting, stopping or in backoff.
@@ -53,8 +57,8 @@ impl Outage {
 pub(crate) struct Wait {
     pub dependency: ChildIndex,
     pub outage: Outage,
-    /// The child to name as the reason. A one-shot that is due again still looks finished, so its cause is the
-    /// child whose return it awaits.
+    /// The child to name as the reason. A one-shot that is due again still looks finished, so its
+    /// cause is the child whose return it awaits.
     pub cause: ChildIndex,
 }
 
@@ -74,18 +78,24 @@ impl Engine {
     }
 
     /// Returns the declared dependencies of a child that are down, nearest first.
-    pub(crate) fn declared_outages(&self, child_index: ChildIndex) -> impl Iterator<Item = Wait> + '_ {
+    pub(crate) fn declared_outages(
+        &self,
+        child_index: ChildIndex,
+    ) -> impl Iterator<Item = Wait> + '_ {
         let is_contained = |at: ChildIndex| self.node_of(at).sup.contains_failures;
         let upwards = std::iter::successors(Some(child_index), move |&below| {
             let above = self.node_of(below).child?;
             // The start of an external child only begins to watch its provider.
-            (is_contained(below) && is_contained(above) && !self.is_external(below)).then_some(above)
+            (is_contained(below) && is_contained(above) && !self.is_external(below))
+                .then_some(above)
         });
 
         upwards
             .flat_map(|at| self.edges(at, |edges| &edges.after))
             .filter_map(|&dependency| self.outage_of(dependency))
-            .filter(move |&wait| wait.outage != Outage::Exited || !self.is_inherited(child_index, wait))
+            .filter(move |&wait| {
+                wait.outage != Outage::Exited || !self.is_inherited(child_index, wait)
+            })
     }
 
     /// Returns whether a declared dependency of the child comes from a supervisor above it.
@@ -111,8 +121,9 @@ impl Engine {
         Some(Wait { dependency, outage, cause: dependency })
     }
 
-    /// Returns whether a service without a readiness probe has exited successfully for good. `after` has only
-    /// asked for its launch, and a group that waited for its return could not even finish its first start.
+    /// Returns whether a service without a readiness probe has exited successfully for good.
+    /// `after` has only asked for its launch, and a group that waited for its return could not
+    /// even finish its first start.
     fn has_done_its_work(&self, dependency: ChildIndex) -> bool {
         let child = &self.child[dependency];
         self.has_exited_for_good(dependency)
@@ -134,7 +145,8 @@ impl Engine {
                 continue;
             }
             if self.child[at].history.is_outdated {
-                if let Some(&lost) = self.followed_by(at).iter().find(|&&it| !self.is_available(it)) {
+                if let Some(&lost) = self.followed_by(at).iter().find(|&&it| !self.is_available(it))
+                {
                     return Some(lost);
                 }
                 outdated = Some(at);
@@ -149,7 +161,8 @@ impl Engine {
         let child = &self.child[child_index];
         let is_inherited = self.is_inherited(child_index, wait);
         let outage = (self.child[wait.cause].path, self.child[wait.cause].last_worked(self.now));
-        let is_tolerated = child.extensions.as_ref().is_some_and(|it| it.tolerated.contains(&outage));
+        let is_tolerated =
+            child.extensions.as_ref().is_some_and(|it| it.tolerated.contains(&outage));
 
         if self.child[wait.dependency].summary.job && (is_inherited || child.summary.job) {
             true
@@ -162,7 +175,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether a request starts this child itself, as opposed to everything below a supervisor.
+    /// Returns whether a request starts this child itself, as opposed to everything below a
+    /// supervisor.
     pub(super) fn is_started_by_name(&self, child_index: ChildIndex) -> bool {
         self.node_of(child_index).waiters.iter().any(|waiter| {
             waiter.child == child_index
@@ -171,14 +185,16 @@ impl Engine {
         })
     }
 
-    /// Lets the next start of a child go ahead despite the present outages of its inherited dependencies,
-    /// because it completes a start that has already passed over them. A later outage holds it back.
+    /// Lets the next start of a child go ahead despite the present outages of its inherited
+    /// dependencies, because it completes a start that has already passed over them. A later
+    /// outage holds it back.
     pub(crate) fn tolerate_outages(&mut self, child_index: ChildIndex) {
         self.tolerate(child_index, |_, wait| !wait.outage.awaits_check());
     }
 
-    /// Lets an apply replace a child that has been running without an inherited dependency. The child still
-    /// waits for a dependency that is on its way up, which the same apply may have restarted.
+    /// Lets an apply replace a child that has been running without an inherited dependency. The
+    /// child still waits for a dependency that is on its way up, which the same apply may have
+    /// restarted.
     pub(crate) fn tolerate_lasting_outages(&mut self, child_index: ChildIndex) {
         self.tolerate(child_index, |engine, wait| {
             engine.child[wait.cause].state.is_pending()
@@ -187,13 +203,19 @@ impl Engine {
         });
     }
 
-    /// Tolerates lasting outages for the running children that an apply has `replaced`, and for those of its
-    /// other `starts` that they have to wait for, such as a migration.
-    pub(crate) fn tolerate_for_replacements(&mut self, replaced: Vec<ChildIndex>, starts: &[ChildIndex]) {
+    /// Tolerates lasting outages for the running children that an apply has `replaced`, and for
+    /// those of its other `starts` that they have to wait for, such as a migration.
+    pub(crate) fn tolerate_for_replacements(
+        &mut self,
+        replaced: Vec<ChildIndex>,
+        starts: &[ChildIndex],
+    ) {
         let Some(last) = replaced.iter().map(|&it| self.child[it].seq).max() else { return };
         let mut unvisited: HashSet<ChildIndex> = starts.iter().chain(&replaced).copied().collect();
         let is_earlier_step = |&it: &ChildIndex| {
-            !self.node_of(it).by_dependencies() && self.child[it].summary.step && self.child[it].seq < last
+            !self.node_of(it).by_dependencies()
+                && self.child[it].summary.step
+                && self.child[it].seq < last
         };
 
         let mut open = replaced;
@@ -209,7 +231,8 @@ impl Engine {
         }
     }
 
-    /// Lets `children` wait for every outage. In listed order, the later `starts` must not overtake them.
+    /// Lets `children` wait for every outage. In listed order, the later `starts` must not overtake
+    /// them.
     pub(crate) fn withdraw_tolerance(
         &mut self,
         node_index: NodeIndex,
@@ -232,7 +255,8 @@ impl Engine {
     fn tolerate(&mut self, child_index: ChildIndex, is_tolerated: fn(&Engine, Wait) -> bool) {
         let waits = self.declared_outages(child_index).filter(|&wait| is_tolerated(self, wait));
         let causes = waits.map(|wait| &self.child[wait.cause]);
-        let outages: Vec<_> = causes.map(|cause| (cause.path, cause.last_worked(self.now))).collect();
+        let outages: Vec<_> =
+            causes.map(|cause| (cause.path, cause.last_worked(self.now))).collect();
 
         if !outages.is_empty() && !self.sits_out(child_index) {
             self.child[child_index].extensions().tolerated = outages;
@@ -241,7 +265,8 @@ impl Engine {
 
     /// Tolerates the present outages for the followers of a child, and for the members of `group`.
     pub(crate) fn tolerate_outages_with(&mut self, child_index: ChildIndex, group: &[ChildIndex]) {
-        let followers = self.all_followers(child_index, |_| true).into_iter().map(|(follower, _)| follower);
+        let followers =
+            self.all_followers(child_index, |_| true).into_iter().map(|(follower, _)| follower);
         for other in followers.chain(group.iter().copied()) {
             self.tolerate_outages(other);
         }
@@ -260,10 +285,11 @@ impl Engine {
         }
     }
 
-    /// Holds back a waiting child whose turn has come, if a declared dependency is down or an apply starts it
-    /// later. Returns whether it did.
+    /// Holds back a waiting child whose turn has come, if a declared dependency is down or an apply
+    /// starts it later. Returns whether it did.
     pub(crate) fn hold_back(&mut self, child_index: ChildIndex) -> bool {
-        // A job that is not asked to run only becomes idle. Its dependencies are checked when a run is due.
+        // A job that is not asked to run only becomes idle. Its dependencies are checked when a run
+        // is due.
         if self.child[child_index].summary.job && !self.has_start_request(child_index) {
             return false;
         }
@@ -285,13 +311,17 @@ impl Engine {
         true
     }
 
-    /// Has the starts examined again whose dependency has changed. An apply may change any dependency.
+    /// Has the starts examined again whose dependency has changed. An apply may change any
+    /// dependency.
     pub(crate) fn review_held_back_starts(&mut self, is_plan_changed: bool) {
         let exists = |it: ChildIndex| self.is_child_of(it, self.child[it].node);
         let has_changed = |wait: &Wait| {
-            is_plan_changed || !exists(wait.dependency) || self.outage_of(wait.dependency) != Some(*wait)
+            is_plan_changed
+                || !exists(wait.dependency)
+                || self.outage_of(wait.dependency) != Some(*wait)
         };
-        let changed: Vec<Wait> = self.suspicions.held_back.keys().copied().filter(has_changed).collect();
+        let changed: Vec<Wait> =
+            self.suspicions.held_back.keys().copied().filter(has_changed).collect();
 
         for wait in changed {
             for child_index in self.suspicions.held_back.remove(&wait).unwrap_or_default() {

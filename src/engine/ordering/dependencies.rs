@@ -1,18 +1,19 @@
-//! Dependency order (`order = "dependencies"`): children start and stop in parallel, as far as `after`
-//! allows.
+//! Dependency order (`order = "dependencies"`): children start and stop in parallel, as far as
+//! `after` allows.
 //!
-//! There is no operation object, and the mailbox is always open. Each child has a state and a stop mark.
-//! After every change, two rules are evaluated for the child and its neighbours:
+//! There is no operation object, and the mailbox is always open. Each child has a state and a stop
+//! mark. After every change, two rules are evaluated for the child and its neighbours:
 //!
-//! * A marked child may stop when none of its dependents is both running and marked. The check looks through
-//!   dependents that are down or removed to the ones that depend on them.
-//! * A waiting child may start when no [declared dependency](super::declared) holds it back, **and** no
-//!   transitive dependent (under `one_for_all`, no sibling) is marked and still running. A child thus never
-//!   starts while a dependent still has to stop.
+//! * A marked child may stop when none of its dependents is both running and marked. The check
+//!   looks through dependents that are down or removed to the ones that depend on them.
+//! * A waiting child may start when no [declared dependency](super::declared) holds it back,
+//!   **and** no transitive dependent (under `one_for_all`, no sibling) is marked and still running.
+//!   A child thus never starts while a dependent still has to stop.
 //!
-//! A crash marks the running members of its restart group and makes the others wait, so overlapping groups
-//! merge automatically. If a marked child exits by itself, that counts as its stop. An operator's stop
-//! affects only the named child, and its dependents keep running unless they [follow](super::followers) it.
+//! A crash marks the running members of its restart group and makes the others wait, so overlapping
+//! groups merge automatically. If a marked child exits by itself, that counts as its stop. An
+//! operator's stop affects only the named child, and its dependents keep running unless they
+//! [follow](super::followers) it.
 
 use super::listed::Progress;
 use crate::Engine;
@@ -23,8 +24,8 @@ use crate::records::node::{NodeIndex, Phase};
 use std::collections::{HashMap, HashSet};
 
 impl Engine {
-    /// Applies the start and stop rules to every changed child and its neighbours, until nothing changes any
-    /// more.
+    /// Applies the start and stop rules to every changed child and its neighbours, until nothing
+    /// changes any more.
     pub(crate) fn advance_by_dependencies(&mut self, node_index: NodeIndex) -> Progress {
         let mut batch = Vec::new();
         loop {
@@ -66,13 +67,16 @@ impl Engine {
                 self.current_incident = child.incident;
                 self.check_shutdown_error(child_index, reason);
                 if self.is_stopping_in_turn(node_index) {
-                    // Otherwise each later stop would search through all the children that are down.
+                    // Otherwise each later stop would search through all the children that are
+                    // down.
                     self.keep_stop_order(child_index);
                     self.unlink_edges(child_index);
                 }
                 self.settle_stopped_child(child_index);
             }
-            ChildStatus::Up { .. } | ChildStatus::Starting if child.mark && self.may_stop(child_index) => {
+            ChildStatus::Up { .. } | ChildStatus::Starting
+                if child.mark && self.may_stop(child_index) =>
+            {
                 self.current_incident = child.incident;
                 self.request_stop(child_index);
             }
@@ -80,8 +84,8 @@ impl Engine {
                 self.set_state(child_index, ChildStatus::Down)
             }
             ChildStatus::Waiting => {
-                let is_open =
-                    !self.nodes[node_index].is_ending() && !self.waits_for_swap(node_index, child_index);
+                let is_open = !self.nodes[node_index].is_ending()
+                    && !self.waits_for_swap(node_index, child_index);
                 if !is_open || self.hold_back(child_index) {
                     self.note_returning(child_index);
                 } else if self.is_blocked_by_sibling(node_index, child_index) {
@@ -121,9 +125,13 @@ impl Engine {
             .all(|&dependent| !self.child[dependent].mark)
     }
 
-    /// Returns the nearest live children along the edges that `which` selects, in reverse list order. The
-    /// search continues through children that are down.
-    fn nearest_live(&self, child_index: ChildIndex, which: fn(&Edges) -> Vec<ChildIndex>) -> Vec<ChildIndex> {
+    /// Returns the nearest live children along the edges that `which` selects, in reverse list
+    /// order. The search continues through children that are down.
+    fn nearest_live(
+        &self,
+        child_index: ChildIndex,
+        which: fn(&Edges) -> Vec<ChildIndex>,
+    ) -> Vec<ChildIndex> {
         let mut found = Vec::new();
         let mut seen = HashSet::new();
         let mut open = vec![child_index];
@@ -142,9 +150,9 @@ impl Engine {
         found
     }
 
-    /// Returns whether `child_index` could not start again after a restart, because it waits for a child that
-    /// is stopped or parked. `with_siblings`: the restart also starts the siblings that are down and not
-    /// held.
+    /// Returns whether `child_index` could not start again after a restart, because it waits for a
+    /// child that is stopped or parked. `with_siblings`: the restart also starts the siblings
+    /// that are down and not held.
     pub(crate) fn lacks_dependency(&self, child_index: ChildIndex, with_siblings: bool) -> bool {
         let mut seen = HashSet::new();
         let mut open = vec![child_index];
@@ -153,7 +161,9 @@ impl Engine {
             let is_requested = other == child_index || with_siblings;
             for wait in self.declared_outages(other) {
                 let dependency = wait.cause;
-                if self.is_inherited(other, wait) && (is_requested || self.child[dependency].summary.job) {
+                if self.is_inherited(other, wait)
+                    && (is_requested || self.child[dependency].summary.job)
+                {
                     continue;
                 }
                 match self.child[dependency].state {
@@ -167,23 +177,23 @@ impl Engine {
         false
     }
 
-    /// Returns whether `child_index` must wait for a sibling that is marked to stop or, under `one_for_all`,
-    /// is in backoff.
+    /// Returns whether `child_index` must wait for a sibling that is marked to stop or, under
+    /// `one_for_all`, is in backoff.
     fn is_blocked_by_sibling(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
         let node = &self.nodes[node_index];
         if node.sup.strategy == Strategy::OneForAll {
             let delayed = |other: ChildIndex| {
                 matches!(self.child[other].state, ChildStatus::Pending { until: Some(_) })
             };
-            return node.marked > 0 || node.phase == Phase::Running && self.children(node_index).any(delayed);
+            return node.marked > 0
+                || node.phase == Phase::Running && self.children(node_index).any(delayed);
         }
         // The start of a one-shot that has already run has no process that could meet a dependent.
         node.marked > 0
             && self.child[child_index].history.trial != Trial::AlreadyRun
-            && self
-                .dependents(child_index)
-                .iter()
-                .any(|&dependent| self.child[dependent].mark && self.child[dependent].state.is_live())
+            && self.dependents(child_index).iter().any(|&dependent| {
+                self.child[dependent].mark && self.child[dependent].state.is_live()
+            })
     }
 
     pub(crate) fn edges(
@@ -194,7 +204,8 @@ impl Engine {
         self.child[child_index].edges.as_deref().map_or(&[], |edges| which(edges).as_slice())
     }
 
-    /// Returns the transitive dependents of `child_index`, excluding `child_index`, in no particular order.
+    /// Returns the transitive dependents of `child_index`, excluding `child_index`, in no
+    /// particular order.
     pub(crate) fn dependents(&self, child_index: ChildIndex) -> Vec<ChildIndex> {
         let mut found = Vec::new();
         let mut seen = HashSet::from([child_index]);
@@ -237,7 +248,8 @@ impl Engine {
         now: bool,
     ) {
         let takes_part = |other: ChildIndex| other == child_index || !self.sits_out(other);
-        let group: Vec<ChildIndex> = group.iter().copied().filter(|&other| takes_part(other)).collect();
+        let group: Vec<ChildIndex> =
+            group.iter().copied().filter(|&other| takes_part(other)).collect();
         let (live, down): (Vec<ChildIndex>, Vec<ChildIndex>) =
             group.into_iter().partition(|&other| self.child[other].state.is_live());
         for other in live.into_iter().rev() {
@@ -336,8 +348,8 @@ impl Engine {
         self.link_through_removed(node_index);
     }
 
-    /// Adds the edges of a new child: to its dependencies, and from the siblings that already name it in
-    /// `after`.
+    /// Adds the edges of a new child: to its dependencies, and from the siblings that already name
+    /// it in `after`.
     pub(crate) fn link_edges(&mut self, child_index: ChildIndex) {
         let node_index = self.child[child_index].node;
         if !self.nodes[node_index].by_dependencies() {
@@ -361,8 +373,10 @@ impl Engine {
     /// Restores the stop order that planned children gave before they were removed.
     fn link_through_removed(&mut self, node_index: NodeIndex) {
         let sup = self.nodes[node_index].sup.clone();
-        let removed = sup.items.iter().filter(|item| self.child_by_id(node_index, &item.id).is_none());
-        let removed: HashMap<&str, &[Box<str>]> = removed.map(|item| (&*item.id, &*item.after)).collect();
+        let removed =
+            sup.items.iter().filter(|item| self.child_by_id(node_index, &item.id).is_none());
+        let removed: HashMap<&str, &[Box<str>]> =
+            removed.map(|item| (&*item.id, &*item.after)).collect();
         if removed.is_empty() {
             return;
         }
@@ -383,11 +397,13 @@ impl Engine {
         }
     }
 
-    /// Keeps the stop order between the dependents and the dependencies of a child that is being removed.
+    /// Keeps the stop order between the dependents and the dependencies of a child that is being
+    /// removed.
     pub(crate) fn keep_stop_order(&mut self, child_index: ChildIndex) {
         let child = &self.child[child_index];
         let node = &self.nodes[child.node];
-        let Some(edges) = child.edges.as_deref().filter(|_| node.live > 0 || !node.is_ending()) else {
+        let Some(edges) = child.edges.as_deref().filter(|_| node.live > 0 || !node.is_ending())
+        else {
             return;
         };
 
@@ -402,8 +418,8 @@ impl Engine {
         node.sup.stops_in_turn && node.by_dependencies() && node.is_ending()
     }
 
-    /// Chains the stops of the running children under [`crate::spec::Supervisor::stops_in_turn`]. Each child
-    /// joins the chain after its dependencies, so that no cycle arises.
+    /// Chains the stops of the running children under [`crate::spec::Supervisor::stops_in_turn`].
+    /// Each child joins the chain after its dependencies, so that no cycle arises.
     pub(crate) fn link_stops_in_turn(&mut self, node_index: NodeIndex) {
         if !self.is_stopping_in_turn(node_index) {
             return;
@@ -451,8 +467,11 @@ impl Engine {
         self.child[child_index].edges.get_or_insert_default().after.push(after);
         self.child[after].edges.get_or_insert_default().dependents.push(child_index);
 
-        let is_followed =
-            self.child[child_index].item.restart_with().iter().any(|id| **id == *self.child[after].item.id);
+        let is_followed = self.child[child_index]
+            .item
+            .restart_with()
+            .iter()
+            .any(|id| **id == *self.child[after].item.id);
         if is_followed && !self.child[after].summary.job {
             self.child[child_index].edges.get_or_insert_default().followed.push(after);
             self.child[after].edges.get_or_insert_default().followers.push(child_index);

@@ -7,9 +7,10 @@
 //! | is ready again | restarts, once all the dependencies that it follows are ready |
 //! | stays down | stops, and waits |
 //!
-//! A follower is *outdated* from the loss of such a dependency until its own next start. That start does not
-//! wait for other dependencies that stay down, because the follower has been running without them. None of
-//! these restarts is counted, and a held follower is left alone until its release.
+//! A follower is *outdated* from the loss of such a dependency until its own next start. That start
+//! does not wait for other dependencies that stay down, because the follower has been running
+//! without them. None of these restarts is counted, and a held follower is left alone until its
+//! release.
 
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::paths::FOREST;
@@ -17,7 +18,8 @@ use crate::{Engine, Gen, PathId, Time};
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-/// An external dependency has no restart limit that could park it, so it stays down after this time.
+/// An external dependency has no restart limit that could park it, so it stays down after this
+/// time.
 const EXTERNAL_OUTAGE: Duration = Duration::from_secs(300);
 
 /// What has to be examined at the end of each turn, because it can depend on any other child.
@@ -46,7 +48,8 @@ impl Engine {
         self.paths[id].child.is_some_and(|child_index| !self.followers_of(child_index).is_empty())
     }
 
-    /// Returns whether the child at this path, or a supervisor above it, will not come up by itself.
+    /// Returns whether the child at this path, or a supervisor above it, will not come up by
+    /// itself.
     #[doc(hidden)]
     pub fn is_down_for_good(&self, id: PathId) -> bool {
         let upwards = std::iter::successors(Some(id), |&at| Some(self.paths[at].parent));
@@ -56,7 +59,8 @@ impl Engine {
             .is_none_or(|nearest| self.stays_down_without(nearest, None))
     }
 
-    /// Returns whether a child runs or has done its work, so that it has to start again for a new dependency.
+    /// Returns whether a child runs or has done its work, so that it has to start again for a new
+    /// dependency.
     pub(crate) fn is_in_effect(&self, child_index: ChildIndex) -> bool {
         matches!(
             self.child[child_index].state,
@@ -85,8 +89,8 @@ impl Engine {
         }
     }
 
-    /// Keeps the next incarnation of a supervisor from starting the children that have exited for good. One
-    /// that exits later may have done so for lack of the dependency, and comes back.
+    /// Keeps the next incarnation of a supervisor from starting the children that have exited for
+    /// good. One that exits later may have done so for lack of the dependency, and comes back.
     fn keep_finished_children_down(&mut self, supervisor: ChildIndex) {
         let Some(node_index) = self.child[supervisor].sub else { return };
 
@@ -108,8 +112,8 @@ impl Engine {
             && self.edges(child_index, |edges| &edges.dependents).is_empty()
     }
 
-    /// Returns the direct and indirect followers for which `takes_part` is true, in list order. Each comes
-    /// with the dependency that it follows.
+    /// Returns the direct and indirect followers for which `takes_part` is true, in list order.
+    /// Each comes with the dependency that it follows.
     pub(crate) fn all_followers(
         &self,
         dependency: ChildIndex,
@@ -165,19 +169,21 @@ impl Engine {
         }
     }
 
-    /// Returns whether the embedder has reported that the provider of an external child will not be back soon.
+    /// Returns whether the embedder has reported that the provider of an external child will not be
+    /// back soon.
     pub(crate) fn is_given_up(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         child.extensions.as_ref().is_some_and(|it| it.given_up == child.generation)
             && self.is_external(child_index)
     }
 
-    /// Brings back an outdated follower that has exited normally, since it may have given up waiting for its
-    /// dependency. Returns `false` for any other child.
+    /// Brings back an outdated follower that has exited normally, since it may have given up
+    /// waiting for its dependency. Returns `false` for any other child.
     pub(crate) fn restart_if_outdated(&mut self, follower: ChildIndex) -> bool {
         let child = &self.child[follower];
-        let lost =
-            self.lost_dependency(follower).filter(|_| child.history.is_outdated && !child.is_temporary());
+        let lost = self
+            .lost_dependency(follower)
+            .filter(|_| child.history.is_outdated && !child.is_temporary());
         let Some(dependency) = lost else { return false };
 
         self.current_incident = self.child[dependency].incident;
@@ -189,7 +195,10 @@ impl Engine {
     /// Returns a followed dependency that is down, or has started after its follower.
     fn lost_dependency(&self, follower: ChildIndex) -> Option<ChildIndex> {
         let is_newer = |it: ChildIndex| self.child[it].generation > self.child[follower].generation;
-        self.followed_by(follower).iter().copied().find(|&it| !self.is_available(it) || is_newer(it))
+        self.followed_by(follower)
+            .iter()
+            .copied()
+            .find(|&it| !self.is_available(it) || is_newer(it))
     }
 
     /// Resumes the handling of an outdated follower whose edges have been restored or replaced.
@@ -238,12 +247,18 @@ impl Engine {
     }
 
     pub(super) fn awaits_provider(&self, child_index: ChildIndex) -> bool {
-        matches!(self.child[child_index].state, ChildStatus::Starting | ChildStatus::Up { ready: false })
-            && self.is_external(child_index)
+        matches!(
+            self.child[child_index].state,
+            ChildStatus::Starting | ChildStatus::Up { ready: false }
+        ) && self.is_external(child_index)
     }
 
     /// Returns whether a child will not come up by itself, even if `started` is started.
-    pub(crate) fn stays_down_without(&self, child_index: ChildIndex, started: Option<ChildIndex>) -> bool {
+    pub(crate) fn stays_down_without(
+        &self,
+        child_index: ChildIndex,
+        started: Option<ChildIndex>,
+    ) -> bool {
         self.awaited_children(child_index, started).into_iter().any(|at| {
             let child = &self.child[at];
             matches!(child.state, ChildStatus::Down | ChildStatus::Parked)
@@ -253,7 +268,11 @@ impl Engine {
     }
 
     /// Returns a child and the children that it waits for, directly or not, apart from `started`.
-    fn awaited_children(&self, child_index: ChildIndex, started: Option<ChildIndex>) -> Vec<ChildIndex> {
+    fn awaited_children(
+        &self,
+        child_index: ChildIndex,
+        started: Option<ChildIndex>,
+    ) -> Vec<ChildIndex> {
         let mut found = Vec::new();
         let mut seen: HashSet<ChildIndex> = started.into_iter().collect();
         let mut open = vec![child_index];
@@ -265,7 +284,9 @@ impl Engine {
 
             let child = &self.child[at];
             match child.state {
-                ChildStatus::Waiting if child.history.is_outdated => open.extend(self.followed_by(at)),
+                ChildStatus::Waiting if child.history.is_outdated => {
+                    open.extend(self.followed_by(at))
+                }
                 ChildStatus::Waiting if child.is_held_back() => {
                     open.extend(self.declared_outages(at).map(|wait| wait.cause))
                 }
@@ -279,8 +300,8 @@ impl Engine {
         found
     }
 
-    /// Stops or restarts the followers of the dependencies that stay down or are back. Returns whether a
-    /// supervisor has work to do.
+    /// Stops or restarts the followers of the dependencies that stay down or are back. Returns
+    /// whether a supervisor has work to do.
     pub(crate) fn advance_followers(&mut self) -> bool {
         self.followers.deadline = None;
         if self.followers.lost.is_empty() {
@@ -326,17 +347,21 @@ impl Engine {
     }
 
     fn is_left_behind(&self, follower: ChildIndex) -> bool {
-        self.child[follower].history.is_outdated && self.is_in_effect(follower) && !self.child[follower].mark
+        self.child[follower].history.is_outdated
+            && self.is_in_effect(follower)
+            && !self.child[follower].mark
     }
 
     fn await_external_outage(&mut self, dependency: ChildIndex) {
         let awaited = self.awaited_children(dependency, None).into_iter();
-        let ends =
-            awaited.filter(|&it| self.awaits_provider(it)).map(|it| self.child[it].at + EXTERNAL_OUTAGE);
+        let ends = awaited
+            .filter(|&it| self.awaits_provider(it))
+            .map(|it| self.child[it].at + EXTERNAL_OUTAGE);
         self.followers.deadline = ends.chain(self.followers.deadline).min();
     }
 
-    /// Lets the returning followers start whose remaining dependencies have turned out to stay down.
+    /// Lets the returning followers start whose remaining dependencies have turned out to stay
+    /// down.
     pub(crate) fn retry_returning_followers(&mut self) {
         if self.followers.returning.is_empty() {
             return;

@@ -1,18 +1,19 @@
 //! Listed order, as in OTP: one operation at a time, and one child at a time.
 //!
-//! Every operation, from the initial start to `terminate_child`, is an [`Op`]: stop some children in reverse
-//! order, start some in order, and then perform a final action.
+//! Every operation, from the initial start to `terminate_child`, is an [`Op`]: stop some children
+//! in reverse order, start some in order, and then perform a final action.
 //!
 //! * While a child is being executed or is stopping, the mailbox is closed.
-//! * While the operation only waits for readiness, the mailbox is open, and a new decision is merged into the
-//!   operation. The running members of the new restart group stop, and then that group starts together with
-//!   the children that were still to be started. The final action is kept.
+//! * While the operation only waits for readiness, the mailbox is open, and a new decision is
+//!   merged into the operation. The running members of the new restart group stop, and then that
+//!   group starts together with the children that were still to be started. The final action is
+//!   kept.
 //! * An operation waits for readiness only if it has another child to start.
 //! * Unrelated work can pass an operation that is held up: see [`super::overlap`].
 //! * A one-shot that must succeed holds back the children after it: see [`super::steps`].
 //!
-//! A pool (`simple_one_for_one`) also uses listed order, but when it stops, all instances are asked to stop
-//! at once. Added children can stop [together](Engine::stops_jointly) in the same way.
+//! A pool (`simple_one_for_one`) also uses listed order, but when it stops, all instances are asked
+//! to stop at once. Added children can stop [together](Engine::stops_jointly) in the same way.
 
 use crate::changes::apply::{ApplyToken, PendingSwap};
 use crate::changes::trial::Trial;
@@ -55,7 +56,8 @@ impl ChildStack {
         self.more.len() + usize::from(self.first.is_some())
     }
 
-    /// Returns whether `child_index` is on the stack. The stack must be sorted by `seq`, in either direction.
+    /// Returns whether `child_index` is on the stack. The stack must be sorted by `seq`, in either
+    /// direction.
     pub fn contains(&self, child_index: ChildIndex, seq: impl Fn(ChildIndex) -> u32) -> bool {
         let ascends = match (self.first, self.more.last()) {
             (Some(first), Some(&last)) => seq(first) < seq(last),
@@ -138,11 +140,14 @@ pub(crate) enum Progress {
 impl Engine {
     pub(crate) fn begin_listed_start(&mut self, node_index: NodeIndex, children: Vec<ChildIndex>) {
         let start = children.into_iter().rev().collect();
-        self.begin_operation(node_index, Op { start, incident: self.current_incident, ..Op::default() });
+        self.begin_operation(
+            node_index,
+            Op { start, incident: self.current_incident, ..Op::default() },
+        );
     }
 
-    /// Marks the children of an operation as changed, because pending stops and starts are part of the saved
-    /// state.
+    /// Marks the children of an operation as changed, because pending stops and starts are part of
+    /// the saved state.
     fn mark_operation_dirty(&mut self, op: &Op) {
         for child_index in op.stop.iter().chain(op.start.iter()) {
             self.mark_dirty(child_index);
@@ -154,7 +159,8 @@ impl Engine {
         // A step can finish or replace any operation, so the search begins again after each one.
         while self.review_steps(node_index)
             || (0..self.nodes[node_index].ops.len()).any(|at| self.take_step(node_index, at))
-        {}
+        {
+        }
 
         let node = &self.nodes[node_index];
         if node.by_dependencies() {
@@ -169,12 +175,16 @@ impl Engine {
         }
     }
 
-    /// Returns whether an operation waits only for the readiness of a child, in order to start the next one.
+    /// Returns whether an operation waits only for the readiness of a child, in order to start the
+    /// next one.
     pub(crate) fn awaits_readiness(&self, op: &Op) -> bool {
         let is_unready = |child_index: ChildIndex| match self.child[child_index].state {
             ChildStatus::Up { ready } => !ready,
-            // The child failed while it was not its turn, and the message about that is still queued.
-            ChildStatus::Ended { early, .. } => early && self.node_of(child_index).sup.contains_failures,
+            // The child failed while it was not its turn, and the message about that is still
+            // queued.
+            ChildStatus::Ended { early, .. } => {
+                early && self.node_of(child_index).sup.contains_failures
+            }
             _ => false,
         };
         op.stop.len() == 0
@@ -183,7 +193,8 @@ impl Engine {
             && op.start.last().is_some_and(is_unready)
     }
 
-    /// Takes the next step of the operation at index `at`. Returns `false` if the operation has to wait.
+    /// Takes the next step of the operation at index `at`. Returns `false` if the operation has to
+    /// wait.
     fn take_step(&mut self, node_index: NodeIndex, at: usize) -> bool {
         let op = &mut self.nodes[node_index].ops[at];
         self.current_incident = op.incident;
@@ -208,7 +219,12 @@ impl Engine {
         true
     }
 
-    fn take_stop_step(&mut self, node_index: NodeIndex, at: usize, child_index: ChildIndex) -> bool {
+    fn take_stop_step(
+        &mut self,
+        node_index: NodeIndex,
+        at: usize,
+        child_index: ChildIndex,
+    ) -> bool {
         match self.child[child_index].state {
             ChildStatus::Up { .. } | ChildStatus::Starting if self.stops_jointly(child_index) => {
                 self.request_joint_stop(node_index, at)
@@ -226,8 +242,9 @@ impl Engine {
         true
     }
 
-    /// Returns whether a child of a stopping supervisor stops together with its neighbours of the same kind.
-    /// An added child that is not permanent may be gone at any time, so no sibling relies on its position.
+    /// Returns whether a child of a stopping supervisor stops together with its neighbours of the
+    /// same kind. An added child that is not permanent may be gone at any time, so no sibling
+    /// relies on its position.
     pub(crate) fn stops_jointly(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         let node = self.node_of(child_index);
@@ -259,10 +276,16 @@ impl Engine {
         together.into_iter().for_each(|child_index| self.request_stop(child_index));
     }
 
-    fn take_start_step(&mut self, node_index: NodeIndex, at: usize, child_index: ChildIndex) -> bool {
+    fn take_start_step(
+        &mut self,
+        node_index: NodeIndex,
+        at: usize,
+        child_index: ChildIndex,
+    ) -> bool {
         let op = &self.nodes[node_index].ops[at];
         if self.awaits_readiness(op) {
-            // An apply that was merged into the operation waits only for its own starts, which are trials.
+            // An apply that was merged into the operation waits only for its own starts, which are
+            // trials.
             let is_on_trial = |other: ChildIndex| self.child[other].history.trial != Trial::None;
             if op.token.is_some() && !op.start.iter().any(is_on_trial) {
                 self.nodes[node_index].ops[at].token = None;
@@ -322,12 +345,17 @@ impl Engine {
     }
 
     /// Returns the indices of the operations that match, in ascending order.
-    pub(crate) fn find_operations(&self, node_index: NodeIndex, matches: impl Fn(&Op) -> bool) -> Vec<usize> {
+    pub(crate) fn find_operations(
+        &self,
+        node_index: NodeIndex,
+        matches: impl Fn(&Op) -> bool,
+    ) -> Vec<usize> {
         let ops = &self.nodes[node_index].ops;
         (0..ops.len()).filter(|&at| matches(&ops[at])).collect()
     }
 
-    /// Adds an operation, which takes over the remaining work of the operations at the indices `others`.
+    /// Adds an operation, which takes over the remaining work of the operations at the indices
+    /// `others`.
     pub(crate) fn merge_operations(&mut self, node_index: NodeIndex, mut op: Op, others: &[usize]) {
         for &at in others.iter().rev() {
             let old = self.nodes[node_index].ops.remove(at);
@@ -366,14 +394,22 @@ impl Engine {
     pub(crate) fn bring_up_listed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         self.begin_operation(
             node_index,
-            Op { start: ChildStack::one(child_index), incident: self.current_incident, ..Op::default() },
+            Op {
+                start: ChildStack::one(child_index),
+                incident: self.current_incident,
+                ..Op::default()
+            },
         );
     }
 
     pub(crate) fn bring_down_listed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         self.begin_operation(
             node_index,
-            Op { stop: ChildStack::one(child_index), incident: self.current_incident, ..Op::default() },
+            Op {
+                stop: ChildStack::one(child_index),
+                incident: self.current_incident,
+                ..Op::default()
+            },
         );
     }
 
@@ -400,8 +436,8 @@ impl Engine {
         }
     }
 
-    /// Stops the restart group of `child_index` and, if `now` is true, starts it again. Otherwise the start
-    /// waits for a backoff.
+    /// Stops the restart group of `child_index` and, if `now` is true, starts it again. Otherwise
+    /// the start waits for a backoff.
     pub(crate) fn restart_group_listed(
         &mut self,
         node_index: NodeIndex,
@@ -416,7 +452,8 @@ impl Engine {
                 continue;
             }
 
-            // A temporary child is never restarted, but one that still waits has not had its first start.
+            // A temporary child is never restarted, but one that still waits has not had its first
+            // start.
             let has_yet_to_start = self.child[other].state == ChildStatus::Waiting;
             if self.child[other].state.is_live() {
                 stop.push(other);
@@ -430,7 +467,8 @@ impl Engine {
 
             self.child[other].desired = DesiredState::Up;
             let takes_part = has_yet_to_start || !self.child[other].is_temporary();
-            if other == child_index || takes_part || self.has_waiter(other, WaitKind::OperatorStart) {
+            if other == child_index || takes_part || self.has_waiter(other, WaitKind::OperatorStart)
+            {
                 start.push(other);
             }
         }
@@ -463,13 +501,20 @@ impl Engine {
             .collect();
         if self.nodes[node_index].sup.is_pool() {
             for child_index in stop.iter() {
-                if matches!(self.child[child_index].state, ChildStatus::Up { .. } | ChildStatus::Starting) {
+                if matches!(
+                    self.child[child_index].state,
+                    ChildStatus::Up { .. } | ChildStatus::Starting
+                ) {
                     self.request_stop(child_index);
                 }
             }
         }
-        let op =
-            Op { stop, then: FinalAction::Exit(reason), incident: self.current_incident, ..Op::default() };
+        let op = Op {
+            stop,
+            then: FinalAction::Exit(reason),
+            incident: self.current_incident,
+            ..Op::default()
+        };
         self.mark_operation_dirty(&op);
         for old in std::mem::replace(&mut self.nodes[node_index].ops, vec![op]) {
             self.mark_operation_dirty(&old);
@@ -484,9 +529,13 @@ impl Engine {
             .any(|op| op.stop.len() == 0 && op.start.last() == Some(child_index))
     }
 
-    /// Removes the starts that must not proceed from the current operation, after the start of `child_index`
-    /// has failed.
-    pub(crate) fn trim_operation_after_failure(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+    /// Removes the starts that must not proceed from the current operation, after the start of
+    /// `child_index` has failed.
+    pub(crate) fn trim_operation_after_failure(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+    ) {
         if self.is_restarted_alone(node_index) {
             return self.remove_from_operation(child_index);
         }
@@ -494,22 +543,28 @@ impl Engine {
         // The other strategies have at most one operation.
         let node = &mut self.nodes[node_index];
         if let Some(op) = node.ops.first_mut() {
-            // Later children wait for the retry, which restarts the whole group. Requested starts continue,
-            // and so do starts that an apply has moved in front of the failed child.
+            // Later children wait for the retry, which restarts the whole group. Requested starts
+            // continue, and so do starts that an apply has moved in front of the failed
+            // child.
             let goes_on = |other: &ChildIndex| {
                 node.waiters.iter().any(|waiter| waiter.child == *other)
                     || self.child[*other].state == ChildStatus::Starting
             };
-            let kept = op.start.iter().filter(|other| *other != child_index && goes_on(other)).collect();
+            let kept =
+                op.start.iter().filter(|other| *other != child_index && goes_on(other)).collect();
             let dropped = std::mem::replace(&mut op.start, kept);
             dropped.iter().for_each(|child_index| self.mark_dirty(child_index));
         }
     }
 
-    /// An operator stops a child that the operation is starting or still has to start. The operation
-    /// continues without it.
+    /// An operator stops a child that the operation is starting or still has to start. The
+    /// operation continues without it.
     pub(crate) fn cancel_start(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
-        if !self.nodes[node_index].ops.iter().any(|op| op.start.iter().any(|other| other == child_index)) {
+        if !self.nodes[node_index]
+            .ops
+            .iter()
+            .any(|op| op.start.iter().any(|other| other == child_index))
+        {
             return false;
         }
         match self.child[child_index].state {
@@ -537,11 +592,14 @@ impl Engine {
     /// Begins an operation that starts these children in order.
     pub(crate) fn start_listed(&mut self, node_index: NodeIndex, children: Vec<ChildIndex>) {
         let start = children.into_iter().rev().collect();
-        self.begin_operation(node_index, Op { start, incident: self.current_incident, ..Op::default() });
+        self.begin_operation(
+            node_index,
+            Op { start, incident: self.current_incident, ..Op::default() },
+        );
     }
 
-    /// Queues a retry of a failed start at the end of the supervisor's mailbox, so that other messages are
-    /// handled first.
+    /// Queues a retry of a failed start at the end of the supervisor's mailbox, so that other
+    /// messages are handled first.
     pub(crate) fn queue_retry(&mut self, child_index: ChildIndex) {
         self.set_state(child_index, ChildStatus::Pending { until: None });
         let node_index = self.child[child_index].node;

@@ -1,10 +1,12 @@
 //! `optional_after`: in dependency order, a child starts after a sibling without needing it.
 //!
-//! The key orders only the starts that belong to one incident, such as a boot, a group restart, an apply or a command.
-//! The child waits while the sibling, or a service below it, is on its first attempt or is
-//! [queued behind one](super::progress). The stops are ordered by [`Edges::indirect_after`](crate::records::child::Edges).
+//! The key orders only the starts that belong to one incident, such as a boot, a group restart, an
+//! apply or a command. The child waits while the sibling, or a service below it, is on its first
+//! attempt or is [queued behind one](super::progress). The stops are ordered by
+//! [`Edges::indirect_after`](crate::records::child::Edges).
 //!
-//! No other rule looks at the key. Nothing is saved, because a new engine holds a pending start back again.
+//! No other rule looks at the key. Nothing is saved, because a new engine holds a pending start
+//! back again.
 
 use super::progress::Attempts;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
@@ -18,7 +20,8 @@ const LONGEST_ATTEMPT: Duration = Duration::from_secs(60);
 /// How far a waiting child has got with its `optional_after`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Turn {
-    /// It is examined once all supervisors have acted, because the other starts may not have begun yet.
+    /// It is examined once all supervisors have acted, because the other starts may not have begun
+    /// yet.
     Unexamined,
     Awaits(PathId),
     Due,
@@ -47,25 +50,30 @@ impl Engine {
         }
     }
 
-    /// Returns when the current start of a worker stops counting, if it has no time limit of its own.
+    /// Returns when the current start of a worker stops counting, if it has no time limit of its
+    /// own.
     fn end_of_attempt(&self, child_index: ChildIndex) -> Option<Time> {
         let child = &self.child[child_index];
         let worker = child.worker()?;
-        let is_starting = matches!(child.state, ChildStatus::Starting | ChildStatus::Up { ready: false });
-        let has_limit = worker.ready.within.is_some() || worker.oneshot && worker.runtime_max.is_some();
+        let is_starting =
+            matches!(child.state, ChildStatus::Starting | ChildStatus::Up { ready: false });
+        let has_limit =
+            worker.ready.within.is_some() || worker.oneshot && worker.runtime_max.is_some();
 
         (is_starting && !has_limit).then(|| child.history.since + LONGEST_ATTEMPT)
     }
 
-    /// Returns whether the first attempt of a child in its current incident has failed, or counts no longer.
+    /// Returns whether the first attempt of a child in its current incident has failed, or counts
+    /// no longer.
     pub(super) fn is_past_first_attempt(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         child.extensions.as_ref().is_some_and(|it| it.failed_start == Some(child.incident))
             || self.end_of_attempt(child_index).is_some_and(|end| end <= self.now)
     }
 
-    /// Returns the siblings in the `optional_after` of a child, and in that of the supervisors above it. A supervisor
-    /// that has started in the same incident has already waited for its own.
+    /// Returns the siblings in the `optional_after` of a child, and in that of the supervisors
+    /// above it. A supervisor that has started in the same incident has already waited for its
+    /// own.
     fn optional_predecessors(&self, child_index: ChildIndex) -> Vec<PathId> {
         let incident = self.child[child_index].incident;
         let mut found = Vec::new();
@@ -73,7 +81,11 @@ impl Engine {
             let (child, node) = (&self.child[at], self.node_of(at));
             if node.by_dependencies() && (at == child_index || child.incident != incident) {
                 found.extend(
-                    child.item.optional_after().iter().filter_map(|id| self.paths.below(node.path, id)),
+                    child
+                        .item
+                        .optional_after()
+                        .iter()
+                        .filter_map(|id| self.paths.below(node.path, id)),
                 );
             }
         }
@@ -85,16 +97,21 @@ impl Engine {
         let is_together = |other: ChildIndex| {
             let child = &self.child[other];
             let is_coming = match child.state {
-                ChildStatus::Stopping { .. } | ChildStatus::Ended { .. } => child.desired == DesiredState::Up,
+                ChildStatus::Stopping { .. } | ChildStatus::Ended { .. } => {
+                    child.desired == DesiredState::Up
+                }
                 _ if child.mark => child.desired == DesiredState::Up,
                 _ => self.is_on_its_way_up(other),
             };
-            is_coming && child.incident == self.child[child_index].incident && !self.is_rolling(other)
+            is_coming
+                && child.incident == self.child[child_index].incident
+                && !self.is_rolling(other)
         };
 
         let mut found = Vec::new();
         while let Some(path) = paths.pop() {
-            if self.paths[path].child.is_some_and(is_together) || self.starts_in_apply_with(path, child_index)
+            if self.paths[path].child.is_some_and(is_together)
+                || self.starts_in_apply_with(path, child_index)
             {
                 found.push(path);
             } else {
@@ -106,11 +123,12 @@ impl Engine {
         found
     }
 
-    /// Holds back a child that is about to start, if its `optional_after` may have to start first. Returns whether
-    /// it did.
+    /// Holds back a child that is about to start, if its `optional_after` may have to start first.
+    /// Returns whether it did.
     pub(super) fn await_first_attempts(&mut self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
-        // A failure that is charged to a dependency shares its incident, but is followed by an ordinary restart.
+        // A failure that is charged to a dependency shares its incident, but is followed by an
+        // ordinary restart.
         let is_excused = child.extensions.as_ref().is_some_and(|it| it.is_excused);
         if child.summary.job || is_excused || self.turn_of(child_index) == Some(Turn::Due) {
             return false;
@@ -121,7 +139,8 @@ impl Engine {
             return false;
         }
         // The other starts of a command may still be in a mailbox.
-        let is_one_of_many = self.has_start_request(child_index) && !self.is_started_by_name(child_index);
+        let is_one_of_many =
+            self.has_start_request(child_index) && !self.is_started_by_name(child_index);
         if !is_one_of_many && self.starting_with(child_index, predecessors).is_empty() {
             return false;
         }
@@ -145,11 +164,12 @@ impl Engine {
     }
 
     fn has_turn(&self, child_index: ChildIndex, turn: Turn) -> bool {
-        self.is_child_of(child_index, self.child[child_index].node) && self.turn_of(child_index) == Some(turn)
+        self.is_child_of(child_index, self.child[child_index].node)
+            && self.turn_of(child_index) == Some(turn)
     }
 
-    /// Lets the children start that have no first attempt left to wait for. Returns whether a supervisor has work
-    /// to do.
+    /// Lets the children start that have no first attempt left to wait for. Returns whether a
+    /// supervisor has work to do.
     pub(crate) fn advance_optional_waits(&mut self) -> bool {
         self.reexamine_ended_waits();
         while !self.optional_waits.unexamined.is_empty() {

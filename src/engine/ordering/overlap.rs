@@ -1,9 +1,10 @@
-//! Lets a supervisor in listed order work around an operation that is held up by one of its children.
+//! Lets a supervisor in listed order work around an operation that is held up by one of its
+//! children.
 //!
-//! In OTP, a child that hangs in its start or stop blocks everything else that its supervisor has to do.
-//! Under [`crate::spec::Supervisor::contains_failures`], an operation is *set aside* while it waits for
-//! readiness, and once it has waited for [`STALL`] for a child to be executed or to stop. It then delays only
-//! the messages that conflict with it.
+//! In OTP, a child that hangs in its start or stop blocks everything else that its supervisor has
+//! to do. Under [`crate::spec::Supervisor::contains_failures`], an operation is *set aside* while
+//! it waits for readiness, and once it has waited for [`STALL`] for a child to be executed or to
+//! stop. It then delays only the messages that conflict with it.
 //!
 //! | Strategy | What goes ahead | How |
 //! |---|---|---|
@@ -24,15 +25,16 @@ use crate::{Engine, Time, Verb};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long an operation may block its supervisor. Ordinary starts and stops are quicker, so they still
-/// happen one at a time.
+/// How long an operation may block its supervisor. Ordinary starts and stops are quicker, so they
+/// still happen one at a time.
 const STALL: Duration = Duration::from_secs(1);
 
 impl Engine {
     /// Returns the time from which an operation counts as stalled.
     fn stalls_at(&self, op: &Op) -> Option<Time> {
         let child = &self.child[op.current()?];
-        let is_awaited = matches!(child.state, ChildStatus::Starting | ChildStatus::Stopping { .. });
+        let is_awaited =
+            matches!(child.state, ChildStatus::Starting | ChildStatus::Stopping { .. });
         is_awaited.then(|| child.history.since + STALL)
     }
 
@@ -61,7 +63,8 @@ impl Engine {
         self.node_of(child_index).ops.iter().any(|op| op.stop.contains(child_index, seq))
     }
 
-    /// Returns the child that an operation starts next, if it is a planned child that has never been ready.
+    /// Returns the child that an operation starts next, if it is a planned child that has never
+    /// been ready.
     fn first_start_in(&self, op: &Op) -> Option<ChildIndex> {
         op.start.last().filter(|&next| {
             let child = &self.child[next];
@@ -73,22 +76,27 @@ impl Engine {
     fn conflicts_with_child(&self, op: &Op, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         if !self.is_restarted_alone(child.node) {
-            return op.stop.len() > 0 || op.start.last().is_none_or(|next| self.child[next].seq <= child.seq);
+            return op.stop.len() > 0
+                || op.start.last().is_none_or(|next| self.child[next].seq <= child.seq);
         }
 
         // A one-shot, such as a migration, also precedes the later children that have run before.
         let precedes = |first: ChildIndex| {
             let first = &self.child[first];
-            first.seq < child.seq && (!child.was_ready || first.worker().is_some_and(|worker| worker.oneshot))
+            first.seq < child.seq
+                && (!child.was_ready || first.worker().is_some_and(|worker| worker.oneshot))
         };
         self.is_part_of(op, child_index) || self.first_start_in(op).is_some_and(precedes)
     }
 
     fn conflicts_with_new_child(&self, node_index: NodeIndex, op: &Op) -> bool {
-        !self.is_restarted_alone(node_index) || op.swap.is_some() || self.first_start_in(op).is_some()
+        !self.is_restarted_alone(node_index)
+            || op.swap.is_some()
+            || self.first_start_in(op).is_some()
     }
 
-    /// Returns whether an operation on these children can run beside `op`, instead of being merged with it.
+    /// Returns whether an operation on these children can run beside `op`, instead of being merged
+    /// with it.
     pub(crate) fn can_run_beside(
         &self,
         node_index: NodeIndex,
@@ -101,33 +109,43 @@ impl Engine {
     }
 
     /// Returns whether a new plan can be applied beside `op`.
-    pub(crate) fn can_apply_beside(&self, node_index: NodeIndex, op: &Op, part: &ApplyPart) -> bool {
+    pub(crate) fn can_apply_beside(
+        &self,
+        node_index: NodeIndex,
+        op: &Op,
+        part: &ApplyPart,
+    ) -> bool {
         let old = &self.nodes[node_index].sup;
         if !self.is_held_up(op) || op.swap.is_some() || !part.sup.has_rules_of(old) {
             return false;
         }
 
-        let Difference { removed, changed, .. } = self.difference(node_index, &part.sup, &part.token);
+        let Difference { removed, changed, .. } =
+            self.difference(node_index, &part.sup, &part.token);
         let mut affected = [removed, changed].concat();
         let mut adds_child = false;
-        let known: HashMap<&str, &ChildSpec> = old.items.iter().map(|item| (&*item.id, &**item)).collect();
+        let known: HashMap<&str, &ChildSpec> =
+            old.items.iter().map(|item| (&*item.id, &**item)).collect();
         for item in part.sup.items.iter().filter(|_| !old.is_pool()) {
             match self.child_by_id(node_index, &item.id) {
                 Some(child_index) => {
                     let child = &self.child[child_index];
-                    let starts_changed = child.state == ChildStatus::Waiting && child.wanted_key != item.key;
+                    let starts_changed =
+                        child.state == ChildStatus::Waiting && child.wanted_key != item.key;
                     if starts_changed || self.gains_autostart(child_index, item) {
                         affected.push(child_index);
                     }
                 }
                 None => {
-                    adds_child |=
-                        !known.get(&*item.id).is_some_and(|old| self.stays_dropped(node_index, old, item))
+                    adds_child |= !known
+                        .get(&*item.id)
+                        .is_some_and(|old| self.stays_dropped(node_index, old, item))
                 }
             }
         }
 
-        let keeps_list = old.items.iter().map(|item| &item.id).eq(part.sup.items.iter().map(|item| &item.id));
+        let keeps_list =
+            old.items.iter().map(|item| &item.id).eq(part.sup.items.iter().map(|item| &item.id));
         if keeps_list && affected.is_empty() && !adds_child {
             return true;
         }
@@ -141,7 +159,8 @@ impl Engine {
             return true;
         }
 
-        let can_restart = |child: Option<ChildIndex>| self.can_run_beside(node_index, op, child.into_iter());
+        let can_restart =
+            |child: Option<ChildIndex>| self.can_run_beside(node_index, op, child.into_iter());
         match msg {
             Msg::Apply(part) => self.can_apply_beside(node_index, op, part),
             _ if !self.is_set_aside(node_index, op) => false,
@@ -150,7 +169,8 @@ impl Engine {
             }
             Msg::Retry(path) => can_restart(self.paths[*path].child),
             Msg::Release | Msg::DependencyChanged => {
-                self.is_restarted_alone(node_index) && op.swap.is_none() || self.awaits_readiness(op)
+                self.is_restarted_alone(node_index) && op.swap.is_none()
+                    || self.awaits_readiness(op)
             }
             Msg::Request(request) => !self.conflicts_with_request(node_index, op, request),
         }
@@ -167,16 +187,24 @@ impl Engine {
             }
             _ => self.paths[request.to].child,
         };
-        let Some(child_index) = target else { return self.conflicts_with_new_child(node_index, op) };
+        let Some(child_index) = target else {
+            return self.conflicts_with_new_child(node_index, op);
+        };
 
         let child = &self.child[child_index];
-        let restarts_group = request.verb == (Verb::Restart { only: false }) || child.state.is_pending();
-        let restarts_siblings = restarts_group && !child.summary.job && !self.is_restarted_alone(node_index);
+        let restarts_group =
+            request.verb == (Verb::Restart { only: false }) || child.state.is_pending();
+        let restarts_siblings =
+            restarts_group && !child.summary.job && !self.is_restarted_alone(node_index);
         restarts_siblings || self.conflicts_with_child(op, child_index)
     }
 
     /// Takes the first message that all unfinished operations admit.
-    pub(crate) fn take_admitted_message(&mut self, node_index: NodeIndex, progress: Progress) -> Option<Msg> {
+    pub(crate) fn take_admitted_message(
+        &mut self,
+        node_index: NodeIndex,
+        progress: Progress,
+    ) -> Option<Msg> {
         let holds_part = self.hold_part(node_index);
         let is_due = |msg: &Msg| !(holds_part && matches!(msg, Msg::Apply(_)));
 
@@ -191,7 +219,9 @@ impl Engine {
 
         if let Some(op) = node.ops.iter().find(|op| !self.is_held_up(op)) {
             let may_pass = node.sup.contains_failures || self.is_applying();
-            if let Some(at) = self.stalls_at(op).filter(|_| may_pass && node.stall_check <= self.now) {
+            if let Some(at) =
+                self.stalls_at(op).filter(|_| may_pass && node.stall_check <= self.now)
+            {
                 self.nodes[node_index].stall_check = at;
                 self.timers.set(at, Alarm::Stalled(node_index));
             }

@@ -1,7 +1,8 @@
 //! Finds out whether a child is on its way up.
 //!
-//! A start that is only ordered after a child must not wait for one that is stuck behind a failure. So the search
-//! follows what the child waits for, until it finds a process that is starting or stopping.
+//! A start that is only ordered after a child must not wait for one that is stuck behind a failure.
+//! So the search follows what the child waits for, until it finds a process that is starting or
+//! stopping.
 
 use super::optional::Turn;
 use crate::records::child::{ChildIndex, ChildStatus, Stop};
@@ -18,7 +19,8 @@ pub(crate) enum Attempts {
 }
 
 impl Engine {
-    /// Returns a child that makes progress now, and that is one of those at `paths` or is awaited by them.
+    /// Returns a child that makes progress now, and that is one of those at `paths` or is awaited
+    /// by them.
     pub(crate) fn find_progress(&self, paths: Vec<PathId>, attempts: Attempts) -> Option<PathId> {
         let mut seen = HashSet::new();
         let mut open = paths;
@@ -29,7 +31,9 @@ impl Engine {
             if self.makes_progress(path, attempts) {
                 return Some(path);
             }
-            if let Some(child_index) = self.paths[path].child.filter(|&it| self.counts(it, attempts)) {
+            if let Some(child_index) =
+                self.paths[path].child.filter(|&it| self.counts(it, attempts))
+            {
                 self.add_awaited(child_index, &mut open);
             }
         }
@@ -47,7 +51,8 @@ impl Engine {
         if self.is_due_in_apply(path) {
             return true;
         }
-        let Some(child_index) = self.paths[path].child.filter(|&it| self.counts(it, attempts)) else {
+        let Some(child_index) = self.paths[path].child.filter(|&it| self.counts(it, attempts))
+        else {
             return false;
         };
 
@@ -58,12 +63,16 @@ impl Engine {
             ChildStatus::Stopping { why, .. } => why != Stop::TooLate || attempts == Attempts::All,
             _ if child.mark => true,
             ChildStatus::Starting | ChildStatus::Up { ready: false } => match below {
-                Some(node) => node.phase == Phase::Opening || node.queued || node.pending_swap().is_some(),
+                Some(node) => {
+                    node.phase == Phase::Opening || node.queued || node.pending_swap().is_some()
+                }
                 // The provider of an external child can be away for any time.
                 None => !self.is_external(child_index) || attempts == Attempts::First,
             },
             // Its supervisor has yet to look at it in this turn.
-            ChildStatus::Up { .. } if child.key != child.wanted_key && self.node_of(child_index).queued => {
+            ChildStatus::Up { .. }
+                if child.key != child.wanted_key && self.node_of(child_index).queued =>
+            {
                 true
             }
             ChildStatus::Up { ready: true } => self.is_roll_waiting(child.generation),
@@ -75,7 +84,10 @@ impl Engine {
                 Some(Turn::Due) | None => false,
             },
             ChildStatus::Pending { .. } => self.awaits_second_try(child_index),
-            ChildStatus::Ended { .. } | ChildStatus::Down | ChildStatus::Done | ChildStatus::Parked => false,
+            ChildStatus::Ended { .. }
+            | ChildStatus::Down
+            | ChildStatus::Done
+            | ChildStatus::Parked => false,
         }
     }
 
@@ -92,7 +104,9 @@ impl Engine {
                 Some(wait) => into.push(path_of(wait.cause)),
                 None => {
                     into.extend(
-                        self.busy_children(child.node).chain(self.step_before(child_index)).map(path_of),
+                        self.busy_children(child.node)
+                            .chain(self.step_before(child_index))
+                            .map(path_of),
                     );
                     into.extend(self.awaited_in_apply(child_index));
                     into.extend(self.awaited_attempt(child_index));
@@ -100,7 +114,9 @@ impl Engine {
             },
             ChildStatus::Up { ready: true } if child.key != child.wanted_key => {
                 let Some(roll) = &self.node_of(child_index).roll else { return };
-                into.extend(self.busy_children(child.node).chain(roll.awaited_or_next()).map(path_of));
+                into.extend(
+                    self.busy_children(child.node).chain(roll.awaited_or_next()).map(path_of),
+                );
                 into.extend(self.awaited_in_apply(child_index));
             }
             ChildStatus::Ended { .. } => into.extend(self.busy_children(child.node).map(path_of)),
@@ -108,11 +124,15 @@ impl Engine {
         }
     }
 
-    /// Returns the children that occupy a supervisor, so that the starts of others may have to wait.
+    /// Returns the children that occupy a supervisor, so that the starts of others may have to
+    /// wait.
     fn busy_children(&self, node_index: NodeIndex) -> impl Iterator<Item = ChildIndex> + '_ {
         let node = &self.nodes[node_index];
-        let marked =
-            if node.marked > 0 { self.children(node_index).find(|&it| self.child[it].mark) } else { None };
+        let marked = if node.marked > 0 {
+            self.children(node_index).find(|&it| self.child[it].mark)
+        } else {
+            None
+        };
         node.ops.iter().filter_map(|op| op.current()).chain(marked)
     }
 }

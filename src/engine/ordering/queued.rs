@@ -1,11 +1,13 @@
 //! Pauses the timeout of a child while its next process waits in the embedder's launch queue.
 //!
-//! The embedder launches only a few processes at a time. A child is not to blame for its place in that queue,
-//! so its start timeout, its stop timeout and the time for the hooks after a kill do not run there.
+//! The embedder launches only a few processes at a time. A child is not to blame for its place in
+//! that queue, so its start timeout, its stop timeout and the time for the hooks after a kill do
+//! not run there.
 //!
-//! A queue can also be stuck, for example behind programs on a dead file server. If no child has left it for
-//! [`QUEUE_STALL`], the timeouts of all queued children run, at the same time, until it moves again. A stuck
-//! queue therefore costs one timeout, however long it is. The deadline of a supervisor is never paused.
+//! A queue can also be stuck, for example behind programs on a dead file server. If no child has
+//! left it for [`QUEUE_STALL`], the timeouts of all queued children run, at the same time, until it
+//! moves again. A stuck queue therefore costs one timeout, however long it is. The deadline of a
+//! supervisor is never paused.
 
 use crate::records::child::ChildIndex;
 use crate::records::timers::TimerId;
@@ -56,7 +58,8 @@ impl Engine {
         self.now
     }
 
-    /// Pauses the timeout of a generation that has been waiting for its turn `since` the given time.
+    /// Pauses the timeout of a generation that has been waiting for its turn `since` the given
+    /// time.
     pub(crate) fn pause_timeout(&mut self, now: Time, generation: Gen, since: Time) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
         let timer = self.child[child_index].timer;
@@ -72,7 +75,8 @@ impl Engine {
         self.watch_pause(child_index, now, left);
     }
 
-    /// Notes that the queue has moved, and lets the timeout of the generation that has left it continue.
+    /// Notes that the queue has moved, and lets the timeout of the generation that has left it
+    /// continue.
     pub(crate) fn resume_timeout(&mut self, now: Time, generation: Gen) {
         if self.queued.pauses.is_empty() {
             return;
@@ -96,10 +100,13 @@ impl Engine {
     /// Returns whether the timeout of a generation is paused.
     pub(crate) fn is_paused(&self, generation: Gen) -> bool {
         let child = self.generations.get(&generation);
-        child.is_some_and(|&child_index| self.pause_of(child_index, self.child[child_index].timer).is_some())
+        child.is_some_and(|&child_index| {
+            self.pause_of(child_index, self.child[child_index].timer).is_some()
+        })
     }
 
-    /// Adds the time that a process has `waited` for its execution to the timeout of its generation.
+    /// Adds the time that a process has `waited` for its execution to the timeout of its
+    /// generation.
     pub(crate) fn refund_time(&mut self, generation: Gen, waited: Duration) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
         let timer = self.child[child_index].timer;
@@ -111,8 +118,8 @@ impl Engine {
         }
     }
 
-    /// Handles a timer of `child_index` that is due. Returns `true` if it belongs to a paused timeout that
-    /// has time left.
+    /// Handles a timer of `child_index` that is due. Returns `true` if it belongs to a paused
+    /// timeout that has time left.
     pub(crate) fn continue_pause(&mut self, child_index: ChildIndex, timer: TimerId) -> bool {
         let Some(pause) = self.pause_of(child_index, timer) else { return false };
         let left = self.queued.time_left(pause, self.now);
@@ -123,12 +130,17 @@ impl Engine {
         continues
     }
 
-    /// Makes sure that a paused timeout has at least `time` left. Returns `false` if it is not paused.
+    /// Makes sure that a paused timeout has at least `time` left. Returns `false` if it is not
+    /// paused.
     pub(crate) fn extend_pause(&mut self, child_index: ChildIndex, time: Duration) -> bool {
-        let Some(pause) = self.pause_of(child_index, self.child[child_index].timer) else { return false };
+        let Some(pause) = self.pause_of(child_index, self.child[child_index].timer) else {
+            return false;
+        };
         if time > self.queued.time_left(pause, self.now) {
             let expires = self.queued.stalled_at(self.now).saturating_add(time);
-            self.queued.pauses.insert(self.child[child_index].generation, Pause { expires, ..pause });
+            self.queued
+                .pauses
+                .insert(self.child[child_index].generation, Pause { expires, ..pause });
             self.watch_pause(child_index, self.now, time);
         }
         true
@@ -144,22 +156,27 @@ impl Engine {
 
     /// Sets the timer at which a paused timeout is examined again.
     ///
-    /// The child's deadline, which is shown and saved, is the earliest time at which the timeout could
-    /// expire. It is renewed halfway, so that an engine that takes over finds at least half of the time left.
+    /// The child's deadline, which is shown and saved, is the earliest time at which the timeout
+    /// could expire. It is renewed halfway, so that an engine that takes over finds at least
+    /// half of the time left.
     fn watch_pause(&mut self, child_index: ChildIndex, now: Time, left: Duration) {
         let generation = self.child[child_index].generation;
         let Some(pause) = self.queued.pauses.get(&generation).copied() else { return };
         let Some(alarm) = pause.timer.timeout_of(child_index) else { return };
         self.set_timer(child_index, now + (left / 2).max(QUEUE_STALL), alarm);
         self.child[child_index].deadline = now + left;
-        self.queued.pauses.insert(generation, Pause { timer: self.child[child_index].timer, ..pause });
+        self.queued
+            .pauses
+            .insert(generation, Pause { timer: self.child[child_index].timer, ..pause });
     }
 
     fn is_past_supervisor_deadline(&self, child_index: ChildIndex) -> bool {
-        std::iter::successors(Some(child_index), |&child_index| self.node_of(child_index).child).any(
-            |child_index| {
-                self.node_of(child_index).deadline.as_ref().is_some_and(|deadline| deadline.end <= self.now)
-            },
-        )
+        std::iter::successors(Some(child_index), |&child_index| self.node_of(child_index).child)
+            .any(|child_index| {
+                self.node_of(child_index)
+                    .deadline
+                    .as_ref()
+                    .is_some_and(|deadline| deadline.end <= self.now)
+            })
     }
 }

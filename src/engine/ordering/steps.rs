@@ -1,11 +1,12 @@
 //! Holds back the children that are listed after a *step*, which is a one-shot that must succeed.
 //!
-//! An operation passes over a child whose start has failed. After a failed migration, that would start the
-//! application on unmigrated data. So the children after an unfinished step leave their operation and keep
-//! waiting, and a new operation starts them when the step has succeeded or is gone.
+//! An operation passes over a child whose start has failed. After a failed migration, that would
+//! start the application on unmigrated data. So the children after an unfinished step leave their
+//! operation and keep waiting, and a new operation starts them when the step has succeeded or is
+//! gone.
 //!
-//! Only first starts and the starts of an apply are held back. A running child is still restarted after a
-//! crash, and a start that is requested for the child itself goes ahead.
+//! Only first starts and the starts of an apply are held back. A running child is still restarted
+//! after a crash, and a start that is requested for the child itself goes ahead.
 //!
 //! Nothing is saved, because the unfinished step follows from the states of the children.
 
@@ -24,7 +25,9 @@ impl Engine {
                 _ if !self.is_restarted_alone(child.node) => false,
                 ChildStatus::Done => false,
                 // A step that an operator has stopped before its first run is left out.
-                ChildStatus::Down => child.history.started && child.history.reason != Some(Reason::Normal),
+                ChildStatus::Down => {
+                    child.history.started && child.history.reason != Some(Reason::Normal)
+                }
                 _ => true,
             }
     }
@@ -35,11 +38,12 @@ impl Engine {
         let step = self.node_of(child_index).unfinished_step?;
         let is_new = !child.was_ready || self.is_unproven(child_index);
 
-        (self.child[step].seq < child.seq && is_new && !self.has_start_request(child_index)).then_some(step)
+        (self.child[step].seq < child.seq && is_new && !self.has_start_request(child_index))
+            .then_some(step)
     }
 
-    /// Finds the first unfinished step if a step has changed, and starts the children that no longer wait for
-    /// one. Returns whether it has begun an operation.
+    /// Finds the first unfinished step if a step has changed, and starts the children that no
+    /// longer wait for one. Returns whether it has begun an operation.
     pub(crate) fn review_steps(&mut self, node_index: NodeIndex) -> bool {
         let node = &mut self.nodes[node_index];
         if !std::mem::take(&mut node.has_changed_step) || node.is_ending() {
@@ -47,7 +51,8 @@ impl Engine {
         }
 
         let is_listed = !node.by_dependencies() && !node.sup.is_pool();
-        let step = self.children(node_index).find(|&other| is_listed && self.is_unfinished_step(other));
+        let step =
+            self.children(node_index).find(|&other| is_listed && self.is_unfinished_step(other));
         let before = std::mem::replace(&mut self.nodes[node_index].unfinished_step, step);
         if before != step {
             // The rows of these children name the step.

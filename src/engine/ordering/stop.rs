@@ -1,10 +1,10 @@
 //! Stops children: a graceful stop first, and a kill when the timeout expires.
 //!
 //! A supervisor's `shutdown` is the deadline for its whole subtree. Each child gets
-//! `shutdown × min(1, remaining / L)`, where L is the sum of the shutdown times along the longest chain from
-//! that child through those that stop after it. `infinity` counts as the whole deadline. One hanging child
-//! therefore leaves time for the children that stop later. At the deadline, everything that is left is killed
-//! at once.
+//! `shutdown × min(1, remaining / L)`, where L is the sum of the shutdown times along the longest
+//! chain from that child through those that stop after it. `infinity` counts as the whole deadline.
+//! One hanging child therefore leaves time for the children that stop later. At the deadline,
+//! everything that is left is killed at once.
 
 use crate::interface::effect::{Effect, TreeEnd};
 use crate::interface::fact::What;
@@ -33,7 +33,9 @@ impl Engine {
         }
 
         let within = self.stop_timeout(child_index);
-        if within == Some(Duration::ZERO) && self.child[child_index].shutdown() == Shutdown::BrutalKill {
+        if within == Some(Duration::ZERO)
+            && self.child[child_index].shutdown() == Shutdown::BrutalKill
+        {
             if let Some(sub) = self.child[child_index].sub {
                 self.set_state(child_index, ChildStatus::Stopping { why, killed: true });
                 self.stop_supervisor(sub, Reason::Killed);
@@ -84,7 +86,11 @@ impl Engine {
             self.record_fact(child_index, What::Stuck);
             let generation = self.child[child_index].generation;
             self.emit(Effect::Kill { generation });
-            self.set_timer(child_index, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(child_index));
+            self.set_timer(
+                child_index,
+                self.now + KILL_RETRY_INTERVAL,
+                Alarm::RepeatKill(child_index),
+            );
         }
     }
 
@@ -97,7 +103,10 @@ impl Engine {
                 (ChildStatus::Ended { .. }, _) => {}
                 (_, Some(sub)) if state.is_live() => {
                     if !matches!(state, ChildStatus::Stopping { .. }) {
-                        self.set_state(other, ChildStatus::Stopping { why: Stop::Asked, killed: true });
+                        self.set_state(
+                            other,
+                            ChildStatus::Stopping { why: Stop::Asked, killed: true },
+                        );
                     }
                     self.cancel_timer(other);
                     self.stop_supervisor(sub, Reason::Shutdown);
@@ -105,14 +114,16 @@ impl Engine {
                 }
                 (ChildStatus::Stopping { killed: true, .. }, None) => {}
                 (ChildStatus::Stopping { why, .. }, None) => self.kill(other, why),
-                (ChildStatus::Starting | ChildStatus::Up { .. }, None) => self.kill(other, Stop::Asked),
+                (ChildStatus::Starting | ChildStatus::Up { .. }, None) => {
+                    self.kill(other, Stop::Asked)
+                }
                 _ => {}
             }
         }
     }
 
-    /// Postpones a child's start or stop timeout at its request. The deadlines of the supervisors above it
-    /// stay as configured.
+    /// Postpones a child's start or stop timeout at its request. The deadlines of the supervisors
+    /// above it stay as configured.
     pub(crate) fn extend_timeout(&mut self, child_index: ChildIndex, by: Duration) {
         let end = self.now + by;
         if let Some(alarm @ (Alarm::ReadyTimeout(_) | Alarm::StopTimeout(_))) =
@@ -124,8 +135,8 @@ impl Engine {
         }
     }
 
-    /// Returns the time that a generation has to become ready, or `None` if there is no limit. For a
-    /// one-shot, this includes its `runtime_max`.
+    /// Returns the time that a generation has to become ready, or `None` if there is no limit. For
+    /// a one-shot, this includes its `runtime_max`.
     #[doc(hidden)]
     pub fn ready_timeout(&self, generation: crate::Gen) -> Option<Duration> {
         let worker = self.child[*self.generations.get(&generation)?].worker()?;
@@ -142,8 +153,8 @@ impl Engine {
         })
     }
 
-    /// Returns how long the cleanup after the exit of a stopping generation may take under the deadlines of the
-    /// supervisors above it, or `None` if they have none.
+    /// Returns how long the cleanup after the exit of a stopping generation may take under the
+    /// deadlines of the supervisors above it, or `None` if they have none.
     #[doc(hidden)]
     pub fn cleanup_limit(&self, generation: crate::Gen) -> Option<Duration> {
         let child_index = *self.generations.get(&generation)?;
@@ -156,27 +167,34 @@ impl Engine {
         deadlines.map(|deadline| deadline.end.since(self.now)).chain(share).min()
     }
 
-    /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it counts as
-    /// stuck.
-    pub(crate) fn move_stop_timer(&mut self, generation: crate::Gen, to: crate::Time, killed: bool) {
+    /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it
+    /// counts as stuck.
+    pub(crate) fn move_stop_timer(
+        &mut self,
+        generation: crate::Gen,
+        to: crate::Time,
+        killed: bool,
+    ) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
         let alarm = self.child[child_index].timer.timeout_of(child_index);
-        if let (Some(alarm @ Alarm::StopTimeout(_)), false) | (Some(alarm @ Alarm::RepeatKill(_)), true) =
-            (alarm, killed)
+        if let (Some(alarm @ Alarm::StopTimeout(_)), false)
+        | (Some(alarm @ Alarm::RepeatKill(_)), true) = (alarm, killed)
         {
             self.set_timer(child_index, to, alarm);
         }
     }
 
-    /// Makes the deadline of each supervisor above a generation count `from` this time, unless it has
-    /// expired.
+    /// Makes the deadline of each supervisor above a generation count `from` this time, unless it
+    /// has expired.
     pub(crate) fn renew_stop_deadlines(&mut self, generation: crate::Gen, from: Time) {
         let Some(mut child_index) = self.generations.get(&generation).copied() else { return };
         let now = self.now;
 
         while let Some(supervisor) = self.node_of(child_index).child {
             let node_index = self.child[child_index].node;
-            if let Some(deadline) = self.nodes[node_index].deadline.as_mut().filter(|it| it.end > now) {
+            if let Some(deadline) =
+                self.nodes[node_index].deadline.as_mut().filter(|it| it.end > now)
+            {
                 let end = from + deadline.whole;
                 deadline.end = end;
                 self.set_timer(supervisor, end, Alarm::SubtreeTimeout(supervisor));
@@ -185,8 +203,8 @@ impl Engine {
         }
     }
 
-    /// Returns how long `child_index` may take to stop, given its share of the supervisor's deadline. `None`
-    /// means no limit.
+    /// Returns how long `child_index` may take to stop, given its share of the supervisor's
+    /// deadline. `None` means no limit.
     fn stop_timeout(&self, child_index: ChildIndex) -> Option<Duration> {
         let own = match self.child[child_index].shutdown() {
             Shutdown::BrutalKill => return Some(Duration::ZERO),
@@ -194,7 +212,9 @@ impl Engine {
             Shutdown::Infinity => None,
         };
         let node = self.node_of(child_index);
-        let Some(deadline) = node.deadline.as_ref().filter(|_| node.is_ending()) else { return own };
+        let Some(deadline) = node.deadline.as_ref().filter(|_| node.is_ending()) else {
+            return own;
+        };
         let own = own.unwrap_or(deadline.whole);
         let remaining = Duration::from_millis(deadline.end.0.saturating_sub(self.now.0));
         let chain = if node.sup.is_pool() { own } else { deadline.chain_time(child_index) };
@@ -205,7 +225,8 @@ impl Engine {
         Some(own.mul_f64(remaining.as_secs_f64() / chain.as_secs_f64()))
     }
 
-    /// Returns the time that `child_index` contributes to a chain of stops under its supervisor's deadline.
+    /// Returns the time that `child_index` contributes to a chain of stops under its supervisor's
+    /// deadline.
     pub(crate) fn shutdown_time_in_chain(&self, child_index: ChildIndex) -> Duration {
         match (self.child[child_index].shutdown(), &self.node_of(child_index).deadline) {
             (Shutdown::BrutalKill, _) | (_, None) => Duration::ZERO,
@@ -216,8 +237,8 @@ impl Engine {
         }
     }
 
-    /// Sets the deadline of a supervisor that begins to stop, and computes how it is divided among the
-    /// children.
+    /// Sets the deadline of a supervisor that begins to stop, and computes how it is divided among
+    /// the children.
     pub(crate) fn distribute_stop_deadline(&mut self, node_index: NodeIndex) {
         if self.nodes[node_index].deadline.is_none()
             && let Some(child_index) = self.nodes[node_index].child
@@ -248,9 +269,11 @@ impl Engine {
 
     /// Restores the saved deadline of a supervisor that was stopping.
     pub(crate) fn restore_deadline(&mut self, node_index: NodeIndex, end: Time) {
-        let whole = self.nodes[node_index].child.and_then(|child_index| self.subtree_timeout(child_index));
+        let whole =
+            self.nodes[node_index].child.and_then(|child_index| self.subtree_timeout(child_index));
         let whole = whole.unwrap_or_else(|| end.since(self.now));
-        self.nodes[node_index].deadline = Some(StopDeadline { end, ..StopDeadline::new(self.now, whole) });
+        self.nodes[node_index].deadline =
+            Some(StopDeadline { end, ..StopDeadline::new(self.now, whole) });
     }
 
     fn subtree_timeout(&self, child_index: ChildIndex) -> Option<Duration> {
@@ -260,16 +283,22 @@ impl Engine {
         }
     }
 
-    /// Computes the longest chain of shutdown times from `child_index` through its dependencies, which stop
-    /// later. Uses an explicit stack because the graph may be deep.
-    fn compute_chain_times(&self, child_index: ChildIndex, chains: &mut HashMap<ChildIndex, Duration>) {
+    /// Computes the longest chain of shutdown times from `child_index` through its dependencies,
+    /// which stop later. Uses an explicit stack because the graph may be deep.
+    fn compute_chain_times(
+        &self,
+        child_index: ChildIndex,
+        chains: &mut HashMap<ChildIndex, Duration>,
+    ) {
         let mut stack = vec![child_index];
         while let Some(&other) = stack.last() {
-            let after = self.child[other].edges.as_deref().map(Edges::stop_later).unwrap_or_default();
+            let after =
+                self.child[other].edges.as_deref().map(Edges::stop_later).unwrap_or_default();
             let open = stack.len();
             stack.extend(after.iter().filter(|dependency| !chains.contains_key(dependency)));
             if stack.len() == open {
-                let below = after.iter().map(|dependency| chains[dependency]).max().unwrap_or_default();
+                let below =
+                    after.iter().map(|dependency| chains[dependency]).max().unwrap_or_default();
                 let own = if self.child[other].state.is_live() {
                     self.shutdown_time_in_chain(other)
                 } else {
@@ -281,8 +310,8 @@ impl Engine {
         }
     }
 
-    /// Emits OTP's `shutdown_error` report if a child that was being stopped exited with an unexpected
-    /// reason.
+    /// Emits OTP's `shutdown_error` report if a child that was being stopped exited with an
+    /// unexpected reason.
     pub(crate) fn check_shutdown_error(&mut self, child_index: ChildIndex, reason: Reason) {
         let child = &self.child[child_index];
         let brutal = child.shutdown() == Shutdown::BrutalKill;
@@ -308,8 +337,8 @@ impl Engine {
         }
     }
 
-    /// Decides the next state of a child that its supervisor has stopped, or that was already down when it
-    /// was due to stop.
+    /// Decides the next state of a child that its supervisor has stopped, or that was already down
+    /// when it was due to stop.
     pub(crate) fn settle_stopped_child(&mut self, child_index: ChildIndex) {
         let node_index = self.child[child_index].node;
         self.clear_stop_mark(child_index);
@@ -351,7 +380,9 @@ impl Engine {
             self.queue_retry(child_index);
         } else if goes_up && (requested || !self.child[child_index].is_temporary()) {
             self.set_state(child_index, ChildStatus::Waiting);
-        } else if let Some(until) = self.paths[self.child[child_index].path].parked().filter(|_| !ending) {
+        } else if let Some(until) =
+            self.paths[self.child[child_index].path].parked().filter(|_| !ending)
+        {
             self.park(child_index, until);
         } else {
             self.set_state(child_index, ChildStatus::Down);
@@ -363,7 +394,8 @@ impl Engine {
                 && (goes_up || self.child[child_index].is_sick())
             {
                 // The child was stopped with its restart group, or because it was unhealthy.
-                let reason = if self.child[child_index].is_sick() { Reason::Sick } else { Reason::Killed };
+                let reason =
+                    if self.child[child_index].is_sick() { Reason::Sick } else { Reason::Killed };
                 self.handle_final_exit(child_index);
                 self.set_drop_reason(path, reason);
             } else if !ending && self.is_dropped_when_down(child_index) {

@@ -12,10 +12,10 @@
 //!
 //! * `Starting`: the start effect was emitted, and its outcome is unknown.
 //! * `Up{ready:false}`: the program was executed but is not ready yet.
-//! * `Ended`: the child has exited, but its supervisor has not handled the exit. OTP reports such a child as
-//!   running.
-//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox, or waits for a
-//!   timer or for an indirect dependency.
+//! * `Ended`: the child has exited, but its supervisor has not handled the exit. OTP reports such a
+//!   child as running.
+//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox, or waits
+//!   for a timer or for an indirect dependency.
 //! * `Pending{Some}`: the restart has been counted and waits for its backoff.
 //!
 //! Only [`Engine::set_state`] changes the state.
@@ -76,8 +76,8 @@ pub enum ChildStatus {
     },
     /// A restart is pending.
     Pending {
-        /// When the backoff ends. `None` means that the supervisor retries, and counts the restart, when it
-        /// reaches the retry message.
+        /// When the backoff ends. `None` means that the supervisor retries, and counts the
+        /// restart, when it reaches the retry message.
         until: Option<Time>,
     },
     /// The child is a one-shot that has finished, or it declined to start.
@@ -93,7 +93,8 @@ pub enum Stop {
     Asked,
     /// The child was not ready in time. Its exit counts as a failed start.
     TooLate,
-    /// An operator stopped the child while it was starting. It is treated as if it had declined to start.
+    /// An operator stopped the child while it was starting. It is treated as if it had declined to
+    /// start.
     Declined,
 }
 
@@ -135,8 +136,8 @@ pub(crate) struct Edges {
     pub followed: Vec<ChildIndex>,
     /// The part of `dependents` that names the child in `restart_with`.
     pub followers: Vec<ChildIndex>,
-    /// The children that only stop after this child, such as those in its `optional_after` and its dependencies
-    /// through a removed sibling.
+    /// The children that only stop after this child, such as those in its `optional_after` and its
+    /// dependencies through a removed sibling.
     pub indirect_after: BTreeSet<ChildIndex>,
     /// The reverse of `indirect_after`.
     pub indirect_dependents: BTreeSet<ChildIndex>,
@@ -183,8 +184,8 @@ pub(crate) struct Child {
     pub desired: DesiredState,
     /// In dependency order, the child is marked to stop.
     pub mark: bool,
-    /// The child has been ready at least once in this incarnation of its supervisor, or the supervisor has
-    /// stopped waiting for that because a dependency is down.
+    /// The child has been ready at least once in this incarnation of its supervisor, or the
+    /// supervisor has stopped waiting for that because a dependency is down.
     pub was_ready: bool,
     pub timer: TimerId,
     /// When `timer` expires.
@@ -196,14 +197,16 @@ pub(crate) struct Child {
 /// Rarely needed state of a child, allocated on first use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extensions {
-    /// The restart delay of an unhealthy child that is still being stopped. It applies once the child is
-    /// down.
+    /// The restart delay of an unhealthy child that is still being stopped. It applies once the
+    /// child is down.
     pub delay: Duration,
     /// The restarts that count against the child's own limit.
     pub window: RestartWindow,
-    /// The times of the latest counted restarts, which the exit of a dependency can still take back.
+    /// The times of the latest counted restarts, which the exit of a dependency can still take
+    /// back.
     pub charges: Vec<Time>,
-    /// The indirect or unhealthy dependency that has caused the child's failure, and that its retry waits for.
+    /// The indirect or unhealthy dependency that has caused the child's failure, and that its
+    /// retry waits for.
     pub awaited_dependency: Option<PathId>,
     /// The child waits for something whose change its supervisor would not notice.
     pub is_held_back: bool,
@@ -211,7 +214,8 @@ pub(crate) struct Extensions {
     pub turn: Option<Turn>,
     /// The latest incident in which a start of the child has failed.
     pub failed_start: Option<Incident>,
-    /// The dependencies that the next start does not wait for, each with the time at which its outage began.
+    /// The dependencies that the next start does not wait for, each with the time at which its
+    /// outage began.
     pub tolerated: Vec<(PathId, Time)>,
     /// The outages that the latest start has tolerated.
     pub started_despite: Vec<(PathId, Time)>,
@@ -225,11 +229,11 @@ pub(crate) struct Extensions {
     pub failing_since: Option<Time>,
     /// Since when the result of a health check is awaited, because a dependent has failed.
     pub checking_since: Option<Time>,
-    /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
-    /// exits.
+    /// The generation whose failed health check the supervisor has acted on. It is considered hung
+    /// until it exits.
     pub sick: Gen,
-    /// The generation of a supervisor that a group restart has passed over, because a held service runs below
-    /// it.
+    /// The generation of a supervisor that a group restart has passed over, because a held service
+    /// runs below it.
     pub passed_over: Gen,
     /// The generation whose program could not be executed, and which therefore has no exit status.
     pub unexecuted: Gen,
@@ -237,8 +241,8 @@ pub(crate) struct Extensions {
     pub excused_exit: Option<Gen>,
     /// The external generation for which the embedder has sent [`crate::Input::StopFollowers`].
     pub given_up: Gen,
-    /// `Some` if this child is a supervisor that gave up. The inner value is the exit status of the essential
-    /// child that caused it, if any.
+    /// `Some` if this child is a supervisor that gave up. The inner value is the exit status of
+    /// the essential child that caused it, if any.
     pub gave_up: Option<Option<Exit>>,
 }
 
@@ -284,11 +288,12 @@ impl Child {
         self.item.worker()
     }
 
-    /// Returns whether the current generation has failed a health check and the supervisor has acted on that.
+    /// Returns whether the current generation has failed a health check and the supervisor has
+    /// acted on that.
     pub fn is_sick(&self) -> bool {
-        self.extensions
-            .as_ref()
-            .is_some_and(|extensions| extensions.sick == self.generation && self.generation != Gen(0))
+        self.extensions.as_ref().is_some_and(|extensions| {
+            extensions.sick == self.generation && self.generation != Gen(0)
+        })
     }
 
     /// Returns since when the child has failed its health checks, unless it is down for good.
@@ -299,8 +304,8 @@ impl Child {
             .filter(|_| !matches!(self.state, ChildStatus::Down | ChildStatus::Done))
     }
 
-    /// Returns the last time at which its dependents could rely on the child. The short runs of a crash loop do
-    /// not count.
+    /// Returns the last time at which its dependents could rely on the child. The short runs of a
+    /// crash loop do not count.
     pub fn last_worked(&self, now: Time) -> Time {
         self.failing_since().unwrap_or_else(|| self.steady_until(now))
     }
@@ -317,9 +322,9 @@ impl Child {
 
     /// Returns whether the last start failed before a program was executed.
     pub fn is_unexecuted(&self) -> bool {
-        self.extensions
-            .as_ref()
-            .is_some_and(|extensions| extensions.unexecuted == self.generation && self.generation != Gen(0))
+        self.extensions.as_ref().is_some_and(|extensions| {
+            extensions.unexecuted == self.generation && self.generation != Gen(0)
+        })
     }
 
     /// See [`Extensions::awaited_dependency`].
@@ -339,7 +344,8 @@ impl Child {
 
     /// Returns the shutdown policy that applies now, which may differ for an unhealthy child.
     pub fn shutdown(&self) -> Shutdown {
-        let sick = self.worker().filter(|_| self.is_sick()).and_then(|worker| worker.shutdown_if_sick);
+        let sick =
+            self.worker().filter(|_| self.is_sick()).and_then(|worker| worker.shutdown_if_sick);
         sick.unwrap_or(self.item.shutdown)
     }
 
@@ -365,8 +371,8 @@ impl Child {
             }
     }
 
-    /// Returns whether the child counts for `all_significant`: it is significant, and is running or has a
-    /// pending restart.
+    /// Returns whether the child counts for `all_significant`: it is significant, and is running or
+    /// has a pending restart.
     fn is_live_significant(&self) -> bool {
         self.summary.significant && (self.state.is_live() || self.state.is_pending())
     }
@@ -412,15 +418,19 @@ impl IndexMut<ChildIndex> for Children {
 }
 
 impl Engine {
-    /// Sets the state of a child; nothing else may write it. Also updates the supervisor's counters, marks
-    /// the child as changed, and wakes the supervisor if necessary.
+    /// Sets the state of a child; nothing else may write it. Also updates the supervisor's
+    /// counters, marks the child as changed, and wakes the supervisor if necessary.
     pub(crate) fn set_state(&mut self, child_index: ChildIndex, state: ChildStatus) {
         let child = &mut self.child[child_index];
         let node = &mut self.nodes[child.node];
-        let before =
-            (child.state.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
+        let before = (
+            child.state.is_live(),
+            child.is_live_significant(),
+            child.blocks_supervisor_readiness(),
+        );
 
-        let is_lost = child.edges.is_some() && child.state.is_ready_or_done() && !state.is_ready_or_done();
+        let is_lost =
+            child.edges.is_some() && child.state.is_ready_or_done() && !state.is_ready_or_done();
 
         child.history.trial = child.trial_at(self.now);
         child.history.trial_by_operator &= child.history.trial != Trial::None;
@@ -446,7 +456,11 @@ impl Engine {
             child.was_ready = true;
         }
 
-        let after = (child.state.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
+        let after = (
+            child.state.is_live(),
+            child.is_live_significant(),
+            child.blocks_supervisor_readiness(),
+        );
         adjust_counter(&mut node.live, before.0, after.0);
         adjust_counter(&mut node.live_significant, before.1, after.1);
         adjust_counter(&mut node.unready, before.2, after.2);
@@ -568,7 +582,11 @@ impl Engine {
     pub(crate) fn drop_all_children(&mut self, node_index: NodeIndex) {
         for child_index in self.list_children(node_index) {
             self.cancel_timer(child_index);
-            self.paths.vacate(self.child[child_index].path, child_index, self.child[child_index].history);
+            self.paths.vacate(
+                self.child[child_index].path,
+                child_index,
+                self.child[child_index].history,
+            );
             self.announce_removed(child_index);
             self.child[child_index].generation = Gen(0);
             self.child.free(child_index);
@@ -582,7 +600,10 @@ impl Engine {
     }
 
     /// Returns the children of a supervisor in start order.
-    pub(crate) fn children(&self, node_index: NodeIndex) -> impl DoubleEndedIterator<Item = ChildIndex> + '_ {
+    pub(crate) fn children(
+        &self,
+        node_index: NodeIndex,
+    ) -> impl DoubleEndedIterator<Item = ChildIndex> + '_ {
         Siblings {
             child: &self.child,
             front: self.nodes[node_index].first,
@@ -591,7 +612,8 @@ impl Engine {
         }
     }
 
-    /// Collects [`Engine::children`] into a vector, for callers that modify the engine while they iterate.
+    /// Collects [`Engine::children`] into a vector, for callers that modify the engine while they
+    /// iterate.
     pub(crate) fn list_children(&self, node_index: NodeIndex) -> Vec<ChildIndex> {
         self.children(node_index).collect()
     }
@@ -622,7 +644,8 @@ impl Engine {
     /// Emits a [`Fact`] about a child for the history.
     pub(crate) fn record_fact(&mut self, child_index: ChildIndex, what: What) {
         let child = &self.child[child_index];
-        let fact = Fact { incident: child.incident, path: child.path, generation: child.generation, what };
+        let fact =
+            Fact { incident: child.incident, path: child.path, generation: child.generation, what };
         self.emit(Effect::Fact(fact));
     }
 
@@ -638,8 +661,8 @@ impl Engine {
         self.paths[self.child[child_index].path].parent == FOREST
     }
 
-    /// Returns whether the supervisor drops this child once it is down, as it does with temporary children
-    /// and pool instances.
+    /// Returns whether the supervisor drops this child once it is down, as it does with temporary
+    /// children and pool instances.
     pub(crate) fn is_dropped_when_down(&self, child_index: ChildIndex) -> bool {
         self.child[child_index].is_temporary() || self.node_of(child_index).sup.is_pool()
     }

@@ -1,7 +1,8 @@
 //! The forest: the built-in supervisor of all trees, which never restarts anything.
 //!
-//! Its children are the root supervisors. They run independently of each other, and its mailbox is always
-//! open. A tree ends when its root exits, and the root's `exhausted` setting determines what that means.
+//! Its children are the root supervisors. They run independently of each other, and its mailbox is
+//! always open. A tree ends when its root exits, and the root's `exhausted` setting determines what
+//! that means.
 
 use super::child::{ChildIndex, ChildStatus, DesiredState, NO_CHILD};
 use super::node::{FOREST_NODE, Node, Phase, WaitKind};
@@ -43,7 +44,8 @@ pub(crate) fn root_spec(tree: spec::Tree) -> ChildSpec {
 }
 
 pub(crate) fn forest_node() -> Node {
-    let sup = SupervisorSpec::new(spec::Supervisor { order: Order::Dependencies, ..Default::default() });
+    let sup =
+        SupervisorSpec::new(spec::Supervisor { order: Order::Dependencies, ..Default::default() });
     let mut node = Node::new(None, FOREST, Arc::new(sup), Phase::Running);
     node.ready = true;
     node
@@ -66,8 +68,8 @@ impl Engine {
         }
     }
 
-    /// Creates the root's child record in the `Down` state. Returns `None` if a tree with this name is
-    /// running or about to restart.
+    /// Creates the root's child record in the `Down` state. Returns `None` if a tree with this name
+    /// is running or about to restart.
     pub(crate) fn insert_tree(&mut self, tree: spec::Tree) -> Option<ChildIndex> {
         let seed = tree.seed;
         let item = root_spec(tree);
@@ -114,8 +116,8 @@ impl Engine {
         }
     }
 
-    /// Returns how a tree ends if it is stopped now. The request does not hide a failure that is already ending
-    /// the tree, but it does cancel parking, a failover or a reboot.
+    /// Returns how a tree ends if it is stopped now. The request does not hide a failure that is
+    /// already ending the tree, but it does cancel parking, a failover or a reboot.
     pub(crate) fn end_by_request(&self, root: ChildIndex) -> TreeEnd {
         if self.is_bound_to_fail(root) { TreeEnd::GaveUp } else { TreeEnd::Stopped }
     }
@@ -145,7 +147,8 @@ impl Engine {
         }
     }
 
-    /// Clears the recorded reason for the end of a tree, because the tree was parked or is starting again.
+    /// Clears the recorded reason for the end of a tree, because the tree was parked or is starting
+    /// again.
     pub(crate) fn clear_tree_end(&mut self, root: ChildIndex) {
         if let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) {
             tree.end = None;
@@ -154,10 +157,14 @@ impl Engine {
     }
 
     pub(crate) fn seed_of(&self, root: ChildIndex) -> u64 {
-        self.trees.iter().find(|tree| tree.root == root && root != NO_CHILD).map_or(0, |tree| tree.seed)
+        self.trees
+            .iter()
+            .find(|tree| tree.root == root && root != NO_CHILD)
+            .map_or(0, |tree| tree.seed)
     }
 
-    /// Records why a tree ends when its root has given up. Must be called before the root's exit is handled.
+    /// Records why a tree ends when its root has given up. Must be called before the root's exit is
+    /// handled.
     pub(crate) fn root_gave_up(&mut self, root: ChildIndex, exhausted: Exhausted) {
         self.set_tree_end(
             root,
@@ -174,7 +181,8 @@ impl Engine {
         self.child[root].desired = DesiredState::Down;
         let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) else { return };
         let started = self.child[root].was_ready;
-        let how = tree.end.take().unwrap_or(if started { TreeEnd::Shutdown } else { TreeEnd::GaveUp });
+        let how =
+            tree.end.take().unwrap_or(if started { TreeEnd::Shutdown } else { TreeEnd::GaveUp });
         self.child[root].was_ready = false;
         let path = self.child[root].path;
         self.record_fact(root, What::TreeEnded { how });

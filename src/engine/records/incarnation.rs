@@ -1,11 +1,11 @@
 //! The life cycle of one incarnation of a supervisor, from its start to its exit.
 //!
-//! * *Started*: the initial start has finished, or only waits for readiness. The parent now considers it
-//!   started.
+//! * *Started*: the initial start has finished, or only waits for readiness. The parent now
+//!   considers it started.
 //! * *Ready*: every child that should be up has been ready once, or cannot come up for now. A ready
 //!   supervisor stays ready.
-//! * *Ending*: the children stop in reverse order. The current operation is discarded, and its waiting
-//!   requests are answered.
+//! * *Ending*: the children stop in reverse order. The current operation is discarded, and its
+//!   waiting requests are answered.
 //!
 //! The parent handles the supervisor's exit like that of any other child.
 
@@ -22,7 +22,8 @@ use crate::{Effect, Engine, Exit, Reason, Reply};
 use std::sync::Arc;
 
 impl Engine {
-    /// Creates the children of a supervisor that has just been opened, and begins its initial start.
+    /// Creates the children of a supervisor that has just been opened, and begins its initial
+    /// start.
     pub(crate) fn begin_initial_start(&mut self, node_index: NodeIndex) {
         let sup = self.nodes[node_index].sup.clone();
         if !sup.valid {
@@ -52,8 +53,8 @@ impl Engine {
         self.wake(node_index);
     }
 
-    /// Adds a planned child to a supervisor. The child waits to start unless its path is parked or held,
-    /// or it stays finished.
+    /// Adds a planned child to a supervisor. The child waits to start unless its path is parked or
+    /// held, or it stays finished.
     pub(crate) fn add_planned(
         &mut self,
         node_index: NodeIndex,
@@ -88,16 +89,21 @@ impl Engine {
         child_index
     }
 
-    /// Updates the restart statistics of a child that is about to get a new generation. The restart of a
-    /// supervisor is also a restart of each child that has run before and has not finished its work.
+    /// Updates the restart statistics of a child that is about to get a new generation. The restart
+    /// of a supervisor is also a restart of each child that has run before and has not finished
+    /// its work.
     pub(crate) fn count_start(&mut self, child_index: ChildIndex) {
         let child = &self.child[child_index];
         let follows_supervisor = self.node_of(child_index).child.is_some_and(|above| {
             let above = &self.child[above].history;
-            above.was_restarted && child.history.started && child.history.generation < above.generation
+            above.was_restarted
+                && child.history.started
+                && child.history.generation < above.generation
         });
-        let has_finished =
-            || child.history.reason == Some(Reason::Normal) && child.worker().is_some_and(|it| it.oneshot);
+        let has_finished = || {
+            child.history.reason == Some(Reason::Normal)
+                && child.worker().is_some_and(|it| it.oneshot)
+        };
         let is_restart = follows_supervisor
             && !child.summary.job
             && !has_finished()
@@ -119,8 +125,8 @@ impl Engine {
         }
     }
 
-    /// Marks the supervisor as ready once no child keeps it from being ready. Called whenever the supervisor
-    /// is idle.
+    /// Marks the supervisor as ready once no child keeps it from being ready. Called whenever the
+    /// supervisor is idle.
     pub(crate) fn check_ready(&mut self, node_index: NodeIndex) {
         let node = &mut self.nodes[node_index];
         if node.ready || node.is_ending() {
@@ -143,13 +149,15 @@ impl Engine {
         }
     }
 
-    /// Returns whether an apply, a restart or a dependency of the supervisor delays a child that has never been
-    /// ready. Any other waiting child needs a sibling that stays down, and its supervisor is ready without it.
+    /// Returns whether an apply, a restart or a dependency of the supervisor delays a child that
+    /// has never been ready. Any other waiting child needs a sibling that stays down, and its
+    /// supervisor is ready without it.
     fn has_interrupted_start(&self, node_index: NodeIndex) -> bool {
         let children = || self.children(node_index).map(|child_index| &self.child[child_index]);
         let is_due = |child: &Child| {
             !child.was_ready
-                && (child.state == ChildStatus::Waiting || child.mark && child.desired == DesiredState::Up)
+                && (child.state == ChildStatus::Waiting
+                    || child.mark && child.desired == DesiredState::Up)
         };
         let is_changing = |child: &Child| {
             let is_retried = child.state.is_pending() && child.attempt().is_none();
@@ -161,8 +169,8 @@ impl Engine {
             || children().any(is_due) && children().any(is_changing)
     }
 
-    /// Stops all children in reverse order, after which the supervisor exits with `reason`. Interrupts the
-    /// current operation.
+    /// Stops all children in reverse order, after which the supervisor exits with `reason`.
+    /// Interrupts the current operation.
     pub(crate) fn stop_supervisor(&mut self, node_index: NodeIndex, reason: Reason) {
         match self.nodes[node_index].phase {
             // A supervisor that is still opening has no children, and exits as soon as it is open.
@@ -182,7 +190,8 @@ impl Engine {
         self.stop_children(node_index, reason);
     }
 
-    /// Stops the running children of an ending supervisor, and cancels the pending starts of the others.
+    /// Stops the running children of an ending supervisor, and cancels the pending starts of the
+    /// others.
     pub(crate) fn stop_children(&mut self, node_index: NodeIndex, reason: Reason) {
         for child_index in self.list_children(node_index) {
             if !self.child[child_index].state.is_live()
@@ -206,7 +215,10 @@ impl Engine {
     pub(crate) fn finish_supervisor(&mut self, node_index: NodeIndex, reason: Reason) {
         for (reason, count) in std::mem::take(&mut self.nodes[node_index].improper) {
             if let Some(child_index) = self.nodes[node_index].child {
-                self.record_fact(child_index, What::ReportShutdownError { reason, count: Some(count) });
+                self.record_fact(
+                    child_index,
+                    What::ReportShutdownError { reason, count: Some(count) },
+                );
             }
         }
 
@@ -250,7 +262,11 @@ impl Engine {
         self.emit(Effect::Close { generation, path });
         let parks = gave_up == Some(Exhausted::Park)
             && !matches!(self.child[child_index].state, ChildStatus::Stopping { .. });
-        self.handle_exit(child_index, Exit::Reason(reason), parks.then(|| self.retry_time(child_index)));
+        self.handle_exit(
+            child_index,
+            Exit::Reason(reason),
+            parks.then(|| self.retry_time(child_index)),
+        );
     }
 
     fn retry_time(&self, child_index: ChildIndex) -> Option<Time> {
@@ -258,8 +274,8 @@ impl Engine {
         sup.retry_after.map(|after| self.now + after)
     }
 
-    /// Handles a supervisor that was killed. Its parent sees the exit at once, and its children get no
-    /// graceful shutdown. Only tests can cause this, because supervisors are not processes.
+    /// Handles a supervisor that was killed. Its parent sees the exit at once, and its children get
+    /// no graceful shutdown. Only tests can cause this, because supervisors are not processes.
     pub(crate) fn handle_supervisor_killed(&mut self, child_index: ChildIndex) {
         let Some(node_index) = self.child[child_index].sub.take() else { return };
         let node = &mut self.nodes[node_index];
@@ -281,7 +297,10 @@ impl Engine {
                 match (self.child[other].state, self.child[other].sub) {
                     (ChildStatus::Ended { .. }, _) => {}
                     (state, Some(sub)) if state.is_live() => {
-                        self.set_state(other, ChildStatus::Stopping { why: Stop::Asked, killed: false });
+                        self.set_state(
+                            other,
+                            ChildStatus::Stopping { why: Stop::Asked, killed: false },
+                        );
                         self.stop_supervisor(sub, Reason::Killed);
                     }
                     (state, None) if state.is_live() => self.kill(other, Stop::Asked),

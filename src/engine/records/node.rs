@@ -1,22 +1,22 @@
-//! The record of a running supervisor. A supervisor gets a new record, with an empty mailbox, each time that
-//! it starts.
+//! The record of a running supervisor. A supervisor gets a new record, with an empty mailbox, each
+//! time that it starts.
 //!
-//! A supervisor handles its messages in arrival order. In listed order ([`crate::ordering::listed`]) it
-//! carries out one operation at a time, and its mailbox is closed unless that operation only waits for
-//! readiness or has stalled. In dependency order ([`crate::ordering::dependencies`]) the mailbox is always
-//! open.
+//! A supervisor handles its messages in arrival order. In listed order
+//! ([`crate::ordering::listed`]) it carries out one operation at a time, and its mailbox is closed
+//! unless that operation only waits for readiness or has stalled. In dependency order
+//! ([`crate::ordering::dependencies`]) the mailbox is always open.
 //!
-//! The outcomes of children are not messages: they change the child at once and wake the supervisor. An
-//! unrequested exit is both. The child becomes `Ended` at once, and a message determines when the supervisor
-//! handles the exit.
+//! The outcomes of children are not messages: they change the child at once and wake the
+//! supervisor. An unrequested exit is both. The child becomes `Ended` at once, and a message
+//! determines when the supervisor handles the exit.
 //!
 //! ```text
 //!  Opening ─► Starting ─► Running ─► Ending(reason) ─► Gone
 //!                 └─────────────────────▲
 //! ```
 //!
-//! A restart creates a new record. The old incarnation's dynamically added children, counters and messages
-//! are lost.
+//! A restart creates a new record. The old incarnation's dynamically added children, counters and
+//! messages are lost.
 
 use super::child::{ChildIndex, ChildStatus, NO_CHILD};
 use super::paths::FOREST;
@@ -82,7 +82,10 @@ impl Msg {
             Msg::Apply(_) => true,
             Msg::Release | Msg::DependencyChanged => false,
             Msg::Request(request) => {
-                matches!(request.verb, Verb::StopSelf(_) | Verb::TerminateChild(_) | Verb::Stop { .. })
+                matches!(
+                    request.verb,
+                    Verb::StopSelf(_) | Verb::TerminateChild(_) | Verb::Stop { .. }
+                )
             }
         }
     }
@@ -99,7 +102,8 @@ pub(crate) struct Request {
     pub instance: u32,
 }
 
-/// A request that several children answer. The combined reply is the first error, or else the last reply.
+/// A request that several children answer. The combined reply is the first error, or else the last
+/// reply.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedReply {
     /// The number of replies that are still outstanding.
@@ -138,16 +142,16 @@ pub(crate) struct StopDeadline {
     pub whole: Duration,
     /// In listed order, the sum of the shutdown times of all children that still have to stop.
     pub left: Duration,
-    /// In dependency order, for each child, the longest sum of shutdown times along a chain from that child
-    /// through those that stop after it.
+    /// In dependency order, for each child, the longest sum of shutdown times along a chain from
+    /// that child through those that stop after it.
     pub chains: HashMap<ChildIndex, Duration>,
 }
 
 /// One incarnation of a supervisor. It has nothing to do with the nodes of a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
-    /// This supervisor's record as a child of its parent. `None` for the forest, and for a killed supervisor
-    /// whose children are still stopping.
+    /// This supervisor's record as a child of its parent. `None` for the forest, and for a killed
+    /// supervisor whose children are still stopping.
     pub child: Option<ChildIndex>,
     pub path: PathId,
     pub sup: Arc<SupervisorSpec>,
@@ -157,10 +161,12 @@ pub(crate) struct Node {
     pub last: ChildIndex,
     pub len: u32,
     pub last_seq: u32,
-    /// Under `one_for_all`, the added children, oldest first. The view lists them last, whatever their position.
+    /// Under `one_for_all`, the added children, oldest first. The view lists them last, whatever
+    /// their position.
     pub added: Vec<ChildIndex>,
     pub mail: VecDeque<Msg>,
-    /// In listed order, the unfinished operations. There are several only if one has been set aside.
+    /// In listed order, the unfinished operations. There are several only if one has been set
+    /// aside.
     pub ops: Vec<Op>,
     /// When the supervisor next checks whether an operation has stalled.
     pub stall_check: Time,
@@ -201,7 +207,12 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub fn new(child: Option<ChildIndex>, path: PathId, sup: Arc<SupervisorSpec>, phase: Phase) -> Node {
+    pub fn new(
+        child: Option<ChildIndex>,
+        path: PathId,
+        sup: Arc<SupervisorSpec>,
+        phase: Phase,
+    ) -> Node {
         Node {
             child,
             path,
@@ -252,7 +263,9 @@ impl Node {
     }
 
     pub fn pending_swap_mut(&mut self) -> Option<&mut PendingSwap> {
-        self.swap.as_deref_mut().or_else(|| self.ops.iter_mut().find_map(|op| op.swap.as_deref_mut()))
+        self.swap
+            .as_deref_mut()
+            .or_else(|| self.ops.iter_mut().find_map(|op| op.swap.as_deref_mut()))
     }
 
     /// Notes that a child has changed, so that the dependency rules are evaluated for it.
@@ -444,7 +457,8 @@ impl Engine {
             if shared.left > 0 {
                 return;
             }
-            reply = self.shared_replies.remove(&id).and_then(|shared| shared.error).unwrap_or(reply);
+            reply =
+                self.shared_replies.remove(&id).and_then(|shared| shared.error).unwrap_or(reply);
         }
         self.emit(Effect::Reply { id, reply });
     }
@@ -471,7 +485,10 @@ impl Engine {
     }
 
     pub(crate) fn has_waiter(&self, child_index: ChildIndex, of: WaitKind) -> bool {
-        self.node_of(child_index).waiters.iter().any(|waiter| waiter.child == child_index && waiter.of == of)
+        self.node_of(child_index)
+            .waiters
+            .iter()
+            .any(|waiter| waiter.child == child_index && waiter.of == of)
     }
 }
 

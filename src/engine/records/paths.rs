@@ -1,8 +1,8 @@
 //! The path table: one record per path, which outlives restarts of the supervisors above it.
 //!
-//! Operator overrides (`hold`, `stop`), parking, restart counts and whether a child was ever started belong
-//! to the path, not to the child record of one incarnation. Records of planned paths are kept. The record of
-//! a dynamically added child is freed with that child, at the next turn.
+//! Operator overrides (`hold`, `stop`), parking, restart counts and whether a child was ever
+//! started belong to the path, not to the child record of one incarnation. Records of planned paths
+//! are kept. The record of a dynamically added child is freed with that child, at the next turn.
 
 use super::child::ChildIndex;
 use crate::changes::trial::Trial;
@@ -32,10 +32,11 @@ pub(crate) struct PathRecord {
     pub dirty: bool,
     /// For a pool, the number of instances requested so far.
     pub instances: u32,
-    /// The last known index of this child in its supervisor's specification. Used as a hint for lookups.
+    /// The last known index of this child in its supervisor's specification. Used as a hint for
+    /// lookups.
     pub nth: u32,
-    /// The history of the path while no child exists there; otherwise the child record has it. `None` if
-    /// there is no history yet.
+    /// The history of the path while no child exists there; otherwise the child record has it.
+    /// `None` if there is no history yet.
     history: Option<Box<PathHistory>>,
     pub sticky: Option<Box<StickyState>>,
 }
@@ -59,8 +60,8 @@ pub(crate) struct PathHistory {
     pub is_restart_due: bool,
     /// The latest start was a restart.
     pub was_restarted: bool,
-    /// The number of restarts since the backoff was last reset. The backoff continues when the supervisor is
-    /// restarted.
+    /// The number of restarts since the backoff was last reset. The backoff continues when the
+    /// supervisor is restarted.
     pub tries: u32,
     /// The child has been started in this run of the tree.
     pub started: bool,
@@ -70,7 +71,8 @@ pub(crate) struct PathHistory {
     pub trial_by_operator: bool,
     /// The latest generation has lost a dependency that it [follows](crate::ordering::followers).
     pub is_outdated: bool,
-    /// The child had exited for good when a supervisor above it became outdated, and skips its next start.
+    /// The child had exited for good when a supervisor above it became outdated, and skips its
+    /// next start.
     pub stays_finished: bool,
 }
 
@@ -83,7 +85,8 @@ impl PathHistory {
     }
 }
 
-/// Operator overrides and parking. They stay with a path whatever happens to the supervisors above it.
+/// Operator overrides and parking. They stay with a path whatever happens to the supervisors above
+/// it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct StickyState {
     /// The hold set by `hold`.
@@ -101,8 +104,8 @@ pub(crate) struct PathTable {
     /// Paths that were removed in this turn, to be freed in the next.
     removed: Vec<PathId>,
     dirty: Vec<PathId>,
-    /// The number of paths that an operator has held or stopped. If it is zero, `is_held` need not check any
-    /// ancestors.
+    /// The number of paths that an operator has held or stopped. If it is zero, `is_held` need not
+    /// check any ancestors.
     pub holds: u32,
 }
 
@@ -202,7 +205,8 @@ impl PathTable {
         let record = |at: PathId| self.records.get(at.0 as usize).filter(|_| at != FOREST);
         let upwards = std::iter::successors(record(id), |place| record(place.parent)).take(1000);
         // Every event and every row spells its path, so this allocates only once.
-        let mut text = String::with_capacity(upwards.clone().map(|place| place.name.len() + 1).sum());
+        let mut text =
+            String::with_capacity(upwards.clone().map(|place| place.name.len() + 1).sum());
         for (depth, place) in upwards.enumerate() {
             if depth > 0 {
                 text.insert(0, '/');
@@ -247,7 +251,8 @@ impl PathTable {
         at != FOREST
     }
 
-    /// Changes the [`StickyState`] of a path. All changes must go through here, because it maintains `holds`.
+    /// Changes the [`StickyState`] of a path. All changes must go through here, because it
+    /// maintains `holds`.
     pub fn stick(&mut self, id: PathId, change: impl FnOnce(&mut StickyState)) {
         let before = self[id].is_held_itself();
         let mut sticky = self[id].sticky.take().unwrap_or_default();
@@ -273,8 +278,8 @@ impl PathTable {
         Some((id, self[id].child))
     }
 
-    /// Detaches a dropped child from its path and keeps its history. The record is scheduled to be freed
-    /// unless the path is planned or has sticky state.
+    /// Detaches a dropped child from its path and keeps its history. The record is scheduled to be
+    /// freed unless the path is planned or has sticky state.
     pub fn vacate(&mut self, id: PathId, child: ChildIndex, history: PathHistory) {
         if self[id].child != Some(child) {
             return;
@@ -319,7 +324,11 @@ impl PathTable {
     pub fn free_removed(&mut self) {
         for id in std::mem::take(&mut self.removed) {
             if self[id].child.is_none() && self.contains(id) {
-                if self.is_occupied_below(id) { self.removed.push(id) } else { self.free_subtree(id) }
+                if self.is_occupied_below(id) {
+                    self.removed.push(id)
+                } else {
+                    self.free_subtree(id)
+                }
             }
         }
     }
@@ -330,7 +339,8 @@ impl PathTable {
     }
 
     fn free_subtree(&mut self, id: PathId) {
-        // The order decides which IDs are reused, so a replay must not depend on that of a hash map.
+        // The order decides which IDs are reused, so a replay must not depend on that of a hash
+        // map.
         for below in self.all_below(id) {
             self.free_subtree(below);
         }

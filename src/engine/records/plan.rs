@@ -1,8 +1,9 @@
-//! The engine's internal form of specifications, which is validated once and shared between incarnations.
+//! The engine's internal form of specifications, which is validated once and shared between
+//! incarnations.
 //!
-//! A [`crate::spec::Tree`] is converted into [`SupervisorSpec`]s and [`ChildSpec`]s behind `Arc`s, so that a
-//! new incarnation of a supervisor copies only pointers. Siblings with equal settings share one
-//! [`SharedSpec`].
+//! A [`crate::spec::Tree`] is converted into [`SupervisorSpec`]s and [`ChildSpec`]s behind `Arc`s,
+//! so that a new incarnation of a supervisor copies only pointers. Siblings with equal settings
+//! share one [`SharedSpec`].
 
 use crate::interface::event::Key;
 use crate::interface::spec::{
@@ -62,8 +63,8 @@ pub(crate) struct SupervisorSpec {
     pub optional_after: Vec<Box<str>>,
     /// The children in start order. Under `simple_one_for_one`, this is the single template.
     pub items: Vec<Arc<ChildSpec>>,
-    /// The ids are unique, OTP accepts all combinations of settings, and `after` and `optional_after` name
-    /// only siblings and have no cycle.
+    /// The ids are unique, OTP accepts all combinations of settings, and `after` and
+    /// `optional_after` name only siblings and have no cycle.
     pub valid: bool,
 }
 
@@ -75,12 +76,12 @@ impl Deref for ChildSpec {
     }
 }
 
-/// The number of recent distinct values that [`share`] compares with. Equal values are usually close
-/// together.
+/// The number of recent distinct values that [`share`] compares with. Equal values are usually
+/// close together.
 const NEIGHBOURS: usize = 8;
 
-/// Returns one of the `neighbours` that equals `value`. If there is none, wraps `value` in a new `Arc` and
-/// adds that to `neighbours`.
+/// Returns one of the `neighbours` that equals `value`. If there is none, wraps `value` in a new
+/// `Arc` and adds that to `neighbours`.
 pub fn share<T: PartialEq>(value: T, neighbours: &mut Vec<Arc<T>>) -> Arc<T> {
     if let Some(equal) = neighbours.iter().find(|neighbour| ***neighbour == value) {
         return equal.clone();
@@ -96,7 +97,9 @@ impl ChildSpec {
     pub fn starts_a_oneshot(&self) -> bool {
         match &self.kind {
             ChildKind::Worker(worker) => worker.oneshot && !worker.job && !worker.manual,
-            ChildKind::Supervisor(sup) => !sup.is_pool() && sup.items.iter().any(|it| it.starts_a_oneshot()),
+            ChildKind::Supervisor(sup) => {
+                !sup.is_pool() && sup.items.iter().any(|it| it.starts_a_oneshot())
+            }
         }
     }
 
@@ -106,7 +109,9 @@ impl ChildSpec {
 
     fn new_sharing(child: spec::Child, neighbours: &mut Vec<Arc<SharedSpec>>) -> ChildSpec {
         let (key, kind) = match child.kind {
-            Kind::Worker(worker) => (worker.key, ChildKind::Worker(spec::Worker { key: Key(0), ..worker })),
+            Kind::Worker(worker) => {
+                (worker.key, ChildKind::Worker(spec::Worker { key: Key(0), ..worker }))
+            }
             Kind::Supervisor(supervisor) => {
                 (Key(0), ChildKind::Supervisor(Arc::new(SupervisorSpec::new(supervisor))))
             }
@@ -165,10 +170,11 @@ impl ChildSpec {
         }
     }
 
-    /// Returns false for OTP's `bad_combination`: a significant child must not be permanent, and its
-    /// supervisor must have `auto_shutdown`.
+    /// Returns false for OTP's `bad_combination`: a significant child must not be permanent, and
+    /// its supervisor must have `auto_shutdown`.
     pub fn fits(&self, auto_shutdown: AutoShutdown) -> bool {
-        !self.significant || (self.restart != Restart::Permanent && auto_shutdown != AutoShutdown::Never)
+        !self.significant
+            || (self.restart != Restart::Permanent && auto_shutdown != AutoShutdown::Never)
     }
 }
 
@@ -182,7 +188,8 @@ impl SupervisorSpec {
         let mut neighbours = Vec::new();
         let item = |child| Arc::new(ChildSpec::new_sharing(child, &mut neighbours));
         let mut items: Vec<Arc<ChildSpec>> = children.into_iter().map(item).collect();
-        // `collect` reuses the allocation of `children`, whose elements are about forty times as large.
+        // `collect` reuses the allocation of `children`, whose elements are about forty times as
+        // large.
         items.shrink_to_fit();
 
         let valid = items.iter().all(|item| item.fits(supervisor.auto_shutdown))
@@ -214,7 +221,8 @@ impl SupervisorSpec {
 
     /// Returns whether this supervisor and all supervisors below it are valid.
     pub fn is_sound(&self) -> bool {
-        self.valid && self.items.iter().filter_map(|item| item.supervisor()).all(|sup| sup.is_sound())
+        self.valid
+            && self.items.iter().filter_map(|item| item.supervisor()).all(|sup| sup.is_sound())
     }
 
     /// Returns whether both supervisors order and restart their children by the same rules.
@@ -236,13 +244,15 @@ fn ids_are_unique(items: &[Arc<ChildSpec>]) -> bool {
 
 /// Returns whether all predecessors are siblings and have no cycle.
 fn dependencies_are_valid(items: &[Arc<ChildSpec>]) -> bool {
-    items.iter().all(|item| item.predecessors().next().is_none()) || start_order(items).len() == items.len()
+    items.iter().all(|item| item.predecessors().next().is_none())
+        || start_order(items).len() == items.len()
 }
 
-/// Returns the indices of the children, each after its predecessors. Leaves out those that wait for an unknown
-/// sibling or for a cycle.
+/// Returns the indices of the children, each after its predecessors. Leaves out those that wait for
+/// an unknown sibling or for a cycle.
 pub(crate) fn start_order(items: &[Arc<ChildSpec>]) -> Vec<usize> {
-    let index: HashMap<&str, usize> = items.iter().enumerate().map(|(i, item)| (&*item.id, i)).collect();
+    let index: HashMap<&str, usize> =
+        items.iter().enumerate().map(|(i, item)| (&*item.id, i)).collect();
     let mut missing: Vec<usize> = items.iter().map(|item| item.predecessors().count()).collect();
     let mut dependents = vec![Vec::new(); items.len()];
     for (i, item) in items.iter().enumerate() {

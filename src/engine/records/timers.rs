@@ -1,7 +1,8 @@
-//! The engine's timers, kept in a binary heap. Each child has at most one valid timer, and stores its ID.
+//! The engine's timers, kept in a binary heap. Each child has at most one valid timer, and stores
+//! its ID.
 //!
-//! Cancelling a timer only clears that ID. The heap is purged when more than half of its entries are
-//! cancelled.
+//! Cancelling a timer only clears that ID. The heap is purged when more than half of its entries
+//! are cancelled.
 
 use super::child::ChildIndex;
 use super::node::NodeIndex;
@@ -33,8 +34,8 @@ pub(crate) enum Alarm {
     Stalled(NodeIndex),
 }
 
-/// Identifies a child's valid timer. 0 means that it has none. The lowest two bits are the kind of timeout,
-/// so that finding it needs no search of the heap.
+/// Identifies a child's valid timer. 0 means that it has none. The lowest two bits are the kind of
+/// timeout, so that finding it needs no search of the heap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimerId(u64);
 
@@ -104,7 +105,8 @@ impl Timers {
         self.heap.pop();
     }
 
-    /// Removes cancelled timers from the top of the heap, and from the whole heap once they are the majority.
+    /// Removes cancelled timers from the top of the heap, and from the whole heap once they are the
+    /// majority.
     pub fn tidy(&mut self, is_valid: impl Fn(Time, TimerId, Alarm) -> bool) {
         while let Some((at, timer, alarm)) = self.first() {
             if is_valid(at, timer, alarm) {

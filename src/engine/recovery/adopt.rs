@@ -1,11 +1,12 @@
 //! Saves the engine's state, and adopts running services after a daemon restart.
 //!
-//! Services keep running when the daemon dies. The state is therefore saved per path: [`Engine::saved`]
-//! returns one path, and [`Engine::save`] returns all. After each call of `handle`, the embedder must save
-//! the paths that [`Engine::take_changed`] lists.
+//! Services keep running when the daemon dies. The state is therefore saved per path:
+//! [`Engine::saved`] returns one path, and [`Engine::save`] returns all. After each call of
+//! `handle`, the embedder must save the paths that [`Engine::take_changed`] lists.
 //!
-//! A new engine receives the plan, the saved state and the processes that were found, and continues from
-//! there (see the `restore` module). Nothing is started twice, and missing services start in order.
+//! A new engine receives the plan, the saved state and the processes that were found, and continues
+//! from there (see the `restore` module). Nothing is started twice, and missing services start in
+//! order.
 //!
 //! | saved state | process found alive | process exited or not found |
 //! |---|---|---|
@@ -38,8 +39,8 @@ pub struct Found {
     pub path: String,
     /// The generation of the process.
     pub generation: Gen,
-    /// The key that the process runs, if it differs from the plan; the child is then restarted. For a pool
-    /// instance that was not saved, this is the instance's own key.
+    /// The key that the process runs, if it differs from the plan; the child is then restarted.
+    /// For a pool instance that was not saved, this is the instance's own key.
     pub key: Option<Key>,
     /// The current state of the process.
     pub fate: Fate,
@@ -48,8 +49,8 @@ pub struct Found {
 /// The state in which a process was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The process is running and has been ready, as far as the embedder knows. The saved state takes
-    /// precedence.
+    /// The process is running and has been ready, as far as the embedder knows. The saved state
+    /// takes precedence.
     Ready,
     /// The process is running, and its readiness still has to be checked.
     Started,
@@ -99,9 +100,11 @@ pub struct SavedPath {
     pub trial_by_operator: bool,
     /// The latest generation has lost a dependency that the child names in `restart_with`.
     pub is_outdated: bool,
-    /// A group restart has passed over this supervisor because of a hold below it, and is still due.
+    /// A group restart has passed over this supervisor because of a hold below it, and is still
+    /// due.
     pub is_passed_over: bool,
-    /// The child had exited for good, and stays down when a supervisor above it returns with a dependency.
+    /// The child had exited for good, and stays down when a supervisor above it returns with a
+    /// dependency.
     pub stays_finished: bool,
     /// Since when the child has failed its health checks.
     pub failing_since: Option<Time>,
@@ -116,7 +119,8 @@ pub struct SavedPath {
 pub struct SavedWindow {
     /// The number of entries in the whole window.
     pub len: usize,
-    /// Pairs of a second and its number of restarts, oldest first. Contains at least the latest entry.
+    /// Pairs of a second and its number of restarts, oldest first. Contains at least the latest
+    /// entry.
     pub runs: Vec<(u64, u32)>,
 }
 
@@ -196,8 +200,8 @@ impl Engine {
         }
     }
 
-    /// Returns the state to save for one path, with only the two latest entries of its restart window.
-    /// Returns `None` if there is nothing to save any more.
+    /// Returns the state to save for one path, with only the two latest entries of its restart
+    /// window. Returns `None` if there is nothing to save any more.
     pub fn saved(&self, id: PathId) -> Option<SavedPath> {
         if id == FOREST || !self.paths.contains(id) {
             return None;
@@ -228,7 +232,9 @@ impl Engine {
             instances: place.instances,
             trial_by_operator: saved_path.trial_by_operator,
             is_outdated: saved_path.is_outdated,
-            is_passed_over: place.child.is_some_and(|child_index| self.was_passed_over(child_index)),
+            is_passed_over: place
+                .child
+                .is_some_and(|child_index| self.was_passed_over(child_index)),
             stays_finished: saved_path.stays_finished,
             failing_since: self.failing_since(id),
             // A restart of the previous second may have been taken back.
@@ -276,7 +282,9 @@ impl Engine {
         let child_index = self.paths[id].child?;
         match self.child[child_index].sub {
             Some(node_index) => Some(&self.nodes[node_index].window),
-            None => self.child[child_index].extensions.as_ref().map(|extensions| &extensions.window),
+            None => {
+                self.child[child_index].extensions.as_ref().map(|extensions| &extensions.window)
+            }
         }
     }
 
@@ -286,14 +294,15 @@ impl Engine {
         runs.into_iter().rev().collect()
     }
 
-    /// Adds a tree like `AddTree`, but continues from the saved state and the processes that were found. No
-    /// reply is sent.
+    /// Adds a tree like `AddTree`, but continues from the saved state and the processes that were
+    /// found. No reply is sent.
     ///
-    /// `saved` may be empty, and its times must come from the same clock. Supervisors that were running are
-    /// reopened under their old generation; the outcome of those `Open` effects is ignored.
+    /// `saved` may be empty, and its times must come from the same clock. Supervisors that were
+    /// running are reopened under their old generation; the outcome of those `Open` effects is
+    /// ignored.
     ///
-    /// Returns the processes that are no longer wanted. The embedder must kill them and does not report their
-    /// exit. Returns `None` if a tree with this name is already running.
+    /// Returns the processes that are no longer wanted. The embedder must kill them and does not
+    /// report their exit. Returns `None` if a tree with this name is already running.
     pub fn adopt_tree(
         &mut self,
         now: Time,
@@ -319,8 +328,10 @@ impl Engine {
             let mut memory = RestoreInput::default();
             self.load_saved_paths(&name, saved, &mut memory);
             self.child[root].history = self.paths[self.child[root].path].take_past();
-            let mut left: Vec<Found> =
-                found.into_iter().filter_map(|found| self.assign_found(&name, found, &mut memory)).collect();
+            let mut left: Vec<Found> = found
+                .into_iter()
+                .filter_map(|found| self.assign_found(&name, found, &mut memory))
+                .collect();
             self.set_expected_trials();
             self.restore_tree(root, &mut memory);
             self.order_adopted_tree(root);
@@ -332,8 +343,10 @@ impl Engine {
     fn load_saved_paths(&mut self, tree: &str, saved: &Saved, memory: &mut RestoreInput) {
         let mine = |path: &str| path.split('/').next() == Some(tree);
         for saved_path in saved.paths.iter().filter(|p| mine(&p.path)) {
-            let place =
-                self.paths.find(&saved_path.path).or_else(|| self.intern_instance_path(&saved_path.path));
+            let place = self
+                .paths
+                .find(&saved_path.path)
+                .or_else(|| self.intern_instance_path(&saved_path.path));
             let Some(id) = place else { continue };
 
             let place = &mut self.paths[id];
@@ -363,8 +376,14 @@ impl Engine {
         }
     }
 
-    /// Assigns a found process to its path. Returns the process instead if it is alive and not wanted.
-    fn assign_found(&mut self, tree: &str, found: Found, memory: &mut RestoreInput) -> Option<Found> {
+    /// Assigns a found process to its path. Returns the process instead if it is alive and not
+    /// wanted.
+    fn assign_found(
+        &mut self,
+        tree: &str,
+        found: Found,
+        memory: &mut RestoreInput,
+    ) -> Option<Found> {
         self.reserve_generations(found.generation);
         let mine = found.path.split('/').next() == Some(tree);
         let place = self.paths.find(&found.path).or_else(|| self.intern_instance_path(&found.path));
@@ -378,8 +397,8 @@ impl Engine {
         }
     }
 
-    /// Returns the ID of `path` if it names an instance of a planned pool, and creates its record if
-    /// necessary.
+    /// Returns the ID of `path` if it names an instance of a planned pool, and creates its record
+    /// if necessary.
     fn intern_instance_path(&mut self, path: &str) -> Option<PathId> {
         let (above, name) = path.rsplit_once('/')?;
         let (template, number) = name.split_once('#')?;

@@ -1,4 +1,5 @@
-//! Restores supervisors and children to their saved states, as far as the processes that were found allow.
+//! Restores supervisors and children to their saved states, as far as the processes that were found
+//! allow.
 //!
 //! A tree is restored from the top down, with these steps for each supervisor:
 //!
@@ -56,11 +57,14 @@ type PendingExits = Vec<(ChildIndex, Exit)>;
 
 impl Engine {
     pub(crate) fn restore_tree(&mut self, root: ChildIndex, memory: &mut RestoreInput) {
-        let child =
-            memory.saved_paths.get(&self.child[root].path).and_then(|saved_path| saved_path.child.as_ref());
-        if let (Some(end), Some(tree)) =
-            (child.and_then(|child| child.end), self.trees.iter_mut().find(|tree| tree.root == root))
-        {
+        let child = memory
+            .saved_paths
+            .get(&self.child[root].path)
+            .and_then(|saved_path| saved_path.child.as_ref());
+        if let (Some(end), Some(tree)) = (
+            child.and_then(|child| child.end),
+            self.trees.iter_mut().find(|tree| tree.root == root),
+        ) {
             tree.end = Some(end);
         }
         let stops = child.is_some_and(|child| child.stops);
@@ -73,7 +77,12 @@ impl Engine {
         self.wake(FOREST_NODE);
     }
 
-    fn restore_child(&mut self, child_index: ChildIndex, memory: &mut RestoreInput, ends: &mut PendingExits) {
+    fn restore_child(
+        &mut self,
+        child_index: ChildIndex,
+        memory: &mut RestoreInput,
+        ends: &mut PendingExits,
+    ) {
         let path = self.child[child_index].path;
         let saved_path = memory.saved_paths.remove(&path);
         let child = saved_path.as_ref().and_then(|saved_path| saved_path.child.clone());
@@ -92,7 +101,8 @@ impl Engine {
                     let is_passed_over = saved_path.as_ref().is_some_and(|it| it.is_passed_over);
                     self.reopen_supervisor(child_index, &sup, saved_path, memory);
                     if is_passed_over {
-                        self.child[child_index].extensions().passed_over = self.child[child_index].generation;
+                        self.child[child_index].extensions().passed_over =
+                            self.child[child_index].generation;
                     }
                 } else {
                     let state = child.map(|child| match child.state {
@@ -105,14 +115,19 @@ impl Engine {
             }
             (None, Some(found)) => self.adopt_process(child_index, found, saved_path, ends),
             (None, None) => match child.map(|child| child.state) {
-                // The run of a job is part of no operation, so a job that waited for its turn would wait
-                // forever.
+                // The run of a job is part of no operation, so a job that waited for its turn would
+                // wait forever.
                 Some(ChildStatus::Starting) if self.child[child_index].summary.job => {
                     self.restore_inactive(child_index, Some(ChildStatus::Done))
                 }
-                Some(ChildStatus::Starting) => self.restore_inactive(child_index, Some(ChildStatus::Waiting)),
+                Some(ChildStatus::Starting) => {
+                    self.restore_inactive(child_index, Some(ChildStatus::Waiting))
+                }
                 Some(state @ (ChildStatus::Up { .. } | ChildStatus::Stopping { .. })) => {
-                    self.register_generation(child_index, self.child[child_index].history.generation);
+                    self.register_generation(
+                        child_index,
+                        self.child[child_index].history.generation,
+                    );
                     self.restore_state(child_index, state);
                     ends.push((child_index, Exit::Unknown));
                 }
@@ -158,7 +173,9 @@ impl Engine {
                 }
                 return;
             }
-            ChildStatus::Ended { .. } => self.post(node_index, Msg::Exited(child_index, generation)),
+            ChildStatus::Ended { .. } => {
+                self.post(node_index, Msg::Exited(child_index, generation))
+            }
             ChildStatus::Pending { until: Some(until) } => {
                 self.set_timer(child_index, until, Alarm::BackoffElapsed(child_index))
             }
@@ -214,7 +231,11 @@ impl Engine {
             (Some(state @ ChildStatus::Stopping { killed: true, .. }), _) => {
                 self.restore_state(child_index, state);
                 self.emit(Effect::Kill { generation });
-                self.set_timer(child_index, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(child_index));
+                self.set_timer(
+                    child_index,
+                    self.now + KILL_RETRY_INTERVAL,
+                    Alarm::RepeatKill(child_index),
+                );
             }
             (Some(state @ ChildStatus::Stopping { .. }), _) => {
                 self.restore_state(child_index, state);
@@ -251,7 +272,9 @@ impl Engine {
                 self.restore_state(child_index, ChildStatus::Starting);
                 self.set_start_timeout(child_index);
             }
-            (_, Fate::Ready) if !self.child[child_index].worker().is_some_and(|worker| worker.oneshot) => {
+            (_, Fate::Ready)
+                if !self.child[child_index].worker().is_some_and(|worker| worker.oneshot) =>
+            {
                 self.set_state(child_index, ChildStatus::Starting);
                 self.mark_ready(child_index);
             }
@@ -263,7 +286,8 @@ impl Engine {
                 self.set_start_timeout(child_index);
                 self.worker_started(child_index, first);
 
-                // A timeout begins again. A start without one keeps its age, which shows that it hangs.
+                // A timeout begins again. A start without one keeps its age, which shows that it
+                // hangs.
                 let is_unchanged = !first && state == Some(self.child[child_index].state);
                 if is_unchanged && !self.has_timer(child_index) {
                     self.child[child_index].history.since = since;
@@ -313,10 +337,16 @@ impl Engine {
             generation = self.new_generation();
         }
         self.register_generation(child_index, generation);
-        self.restore_state(child_index, if state.is_live() { state } else { ChildStatus::Starting });
+        self.restore_state(
+            child_index,
+            if state.is_live() { state } else { ChildStatus::Starting },
+        );
 
-        let phase =
-            if open.as_ref().is_none_or(|open| open.boots) { Phase::Starting } else { Phase::Running };
+        let phase = if open.as_ref().is_none_or(|open| open.boots) {
+            Phase::Starting
+        } else {
+            Phase::Running
+        };
         let mut node = Node::new(Some(child_index), path, sup.clone(), phase);
         (node.window, node.ready) = (window, open.as_ref().is_some_and(|open| open.ready));
         let node_index = self.nodes.add(node);
@@ -339,15 +369,23 @@ impl Engine {
         self.wake(node_index);
     }
 
-    fn restore_children(&mut self, node_index: NodeIndex, was_open: bool, memory: &mut RestoreInput) {
+    fn restore_children(
+        &mut self,
+        node_index: NodeIndex,
+        was_open: bool,
+        memory: &mut RestoreInput,
+    ) {
         let path = self.nodes[node_index].path;
         let sup = self.nodes[node_index].sup.clone();
 
         let mut list = Vec::new();
         if sup.is_pool() {
             let is_there = |saved_path: &SavedPath| was_open && saved_path.child.is_some();
-            let saved =
-                memory.saved_paths.iter().filter(|(_, saved_path)| is_there(saved_path)).map(|(&id, _)| id);
+            let saved = memory
+                .saved_paths
+                .iter()
+                .filter(|(_, saved_path)| is_there(saved_path))
+                .map(|(&id, _)| id);
             let mut ids: Vec<PathId> = saved.chain(memory.found.keys().copied()).collect();
             ids.retain(|&id| self.paths[id].parent == path);
             ids.sort_by_key(|&id| (instance_number(&self.paths[id].name), id));
@@ -359,7 +397,10 @@ impl Engine {
                 // A child that was deleted, or was temporary and exited, returns only with the next
                 // incarnation.
                 let is_dropped = was_open
-                    && memory.saved_paths.get(&id).is_some_and(|saved_path| saved_path.child.is_none());
+                    && memory
+                        .saved_paths
+                        .get(&id)
+                        .is_some_and(|saved_path| saved_path.child.is_none());
                 if !is_dropped || memory.found.contains_key(&id) {
                     list.push((id, item.clone()));
                 }
@@ -375,7 +416,8 @@ impl Engine {
             let own_window = saved_path
                 .filter(|_| item.worker().is_some())
                 .map(|saved_path| saved_path.window.runs.clone());
-            let child = saved_path.and_then(|saved_path| saved_path.child.as_ref()).filter(|_| was_open);
+            let child =
+                saved_path.and_then(|saved_path| saved_path.child.as_ref()).filter(|_| was_open);
             let (stops, starts) = child.map_or((false, true), |child| (child.stops, child.starts));
 
             let since = self.paths[id].history().since;
@@ -411,9 +453,13 @@ impl Engine {
         } else {
             // This operation does not start children that were restored as `Down`.
             start.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
-            // The operation continues the latest incident of its children. A child that was never started has
-            // no incident.
-            let drawn = stop.iter().chain(&start).map(|&child_index| self.child[child_index].incident).max();
+            // The operation continues the latest incident of its children. A child that was never
+            // started has no incident.
+            let drawn = stop
+                .iter()
+                .chain(&start)
+                .map(|&child_index| self.child[child_index].incident)
+                .max();
             let op = Op {
                 stop: stop.into_iter().collect(),
                 start: start.into_iter().rev().collect::<ChildStack>(),
@@ -424,7 +470,8 @@ impl Engine {
                 ..Op::default()
             };
             self.nodes[node_index].ops = Vec::from_iter(op.current().is_some().then_some(op));
-            // If the state was saved in dependency order, it has no operation for the waiting children.
+            // If the state was saved in dependency order, it has no operation for the waiting
+            // children.
             self.nodes[node_index].has_changed_step = true;
         }
 

@@ -1,8 +1,8 @@
 //! The paths of dynamic children, which are instances of a template or were added by `start_child`.
 //!
-//! A stop, a hold and the restart count normally stay with a path. A child that is added under a used id is
-//! another child, so it inherits none of them. As in OTP, a declared child that was deleted or replaced comes
-//! back when its supervisor restarts.
+//! A stop, a hold and the restart count normally stay with a path. A child that is added under a
+//! used id is another child, so it inherits none of them. As in OTP, a declared child that was
+//! deleted or replaced comes back when its supervisor restarts.
 
 use crate::interface::effect::ErrorKind;
 use crate::interface::event::{PathId, ReqId, Verb};
@@ -26,7 +26,8 @@ impl Engine {
         self.handle_request(id, &supervisor, terminate);
     }
 
-    /// Takes the next step if `reply` answers a step of a removal. Returns the reply to send, if any.
+    /// Takes the next step if `reply` answers a step of a removal. Returns the reply to send, if
+    /// any.
     pub(crate) fn continue_removal(&mut self, id: ReqId, reply: Reply) -> Option<Reply> {
         match (self.removals.remove(&id), reply) {
             (Some(Removal::Terminating { supervisor, child }), Reply::Ok) => {
@@ -35,23 +36,27 @@ impl Engine {
                     return Some(Reply::Ok);
                 };
 
-                // The deletion goes first, because a waiting request may start the child or reuse its id.
+                // The deletion goes first, because a waiting request may start the child or reuse
+                // its id.
                 let verb = Verb::DeleteChild(child);
-                let request = Request { id, to, verb, incident: self.current_incident, instance: 0 };
+                let request =
+                    Request { id, to, verb, incident: self.current_incident, instance: 0 };
                 self.nodes[node_index].mail.push_front(Msg::Request(Box::new(request)));
                 self.wake(node_index);
                 self.removals.insert(id, Removal::Deleting);
                 None
             }
             // A temporary child and an instance are deleted as soon as they are terminated.
-            (Some(Removal::Deleting), Reply::Error(ErrorKind::NotFound | ErrorKind::SimpleOneForOne)) => {
-                Some(Reply::Ok)
-            }
+            (
+                Some(Removal::Deleting),
+                Reply::Error(ErrorKind::NotFound | ErrorKind::SimpleOneForOne),
+            ) => Some(Reply::Ok),
             (_, reply) => Some(reply),
         }
     }
 
-    /// Clears what earlier children have left at and below `place`, and creates the paths below `item`.
+    /// Clears what earlier children have left at and below `place`, and creates the paths below
+    /// `item`.
     pub(crate) fn renew_path(&mut self, place: PathId, item: &ChildSpec) {
         self.paths.stick(place, |sticky| *sticky = StickyState::default());
         self.paths[place].remember(PathHistory { since: self.now, ..PathHistory::default() });
@@ -74,8 +79,8 @@ impl Engine {
         }
     }
 
-    /// Moves each child that replaces a declared one to that child's position, because the later siblings may
-    /// rely on it. It stays behind the siblings in its own `after`.
+    /// Moves each child that replaces a declared one to that child's position, because the later
+    /// siblings may rely on it. It stays behind the siblings in its own `after`.
     pub(crate) fn restore_declared_order(&mut self, node_index: NodeIndex) {
         let mut all: Vec<ChildIndex> = Vec::new();
         for child_index in self.children(node_index) {
@@ -132,7 +137,8 @@ impl Engine {
         }
     }
 
-    /// Answers the commands for a removed child, which would otherwise reach the next child with its path ID.
+    /// Answers the commands for a removed child, which would otherwise reach the next child with
+    /// its path ID.
     fn answer_queued_requests(&mut self, node_index: NodeIndex, place: PathId) {
         for msg in std::mem::take(&mut self.nodes[node_index].mail) {
             match msg {

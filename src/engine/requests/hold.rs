@@ -1,17 +1,20 @@
 //! The operator commands `hold`, `release`, `stop` and `start`.
 //!
-//! A command is recorded on its path at once, even if the supervisor above is busy or down. Its consequences
-//! are queued as a message in that supervisor's mailbox.
+//! A command is recorded on its path at once, even if the supervisor above is busy or down. Its
+//! consequences are queued as a message in that supervisor's mailbox.
 //!
-//! A child is *held* if `hold` or `stop` was applied to its path or to a path above it. For a held child:
+//! A child is *held* if `hold` or `stop` was applied to its path or to a path above it. For a held
+//! child:
 //!
 //! * A running process is left alone.
 //! * An exit is recorded, and nothing follows from it.
-//! * Group restarts neither stop nor start it, and a new incarnation of its supervisor does not start it.
-//! * While it runs, group restarts also pass over the supervisors above it, and an operator cannot restart
-//!   those. A supervisor that was passed over because of a crash or a manual restart is restarted after the
-//!   release.
-//! * It still stops when a supervisor above it is stopped or gives up, and an operator can start and stop it.
+//! * Group restarts neither stop nor start it, and a new incarnation of its supervisor does not
+//!   start it.
+//! * While it runs, group restarts also pass over the supervisors above it, and an operator cannot
+//!   restart those. A supervisor that was passed over because of a crash or a manual restart is
+//!   restarted after the release.
+//! * It still stops when a supervisor above it is stopped or gives up, and an operator can start
+//!   and stop it.
 
 use crate::interface::effect::ErrorKind;
 use crate::interface::event::{Exit, Gen, PathId, ReqId, Verb};
@@ -25,7 +28,8 @@ use crate::records::timers::Alarm;
 use crate::{Effect, Engine, Reply};
 
 impl Engine {
-    /// Records an operator command on its path, and queues it for the supervisor if more has to be done.
+    /// Records an operator command on its path, and queues it for the supervisor if more has to be
+    /// done.
     pub(crate) fn handle_operator_request(&mut self, request: Request) {
         let Request { id, to, .. } = request;
         match request.verb {
@@ -78,8 +82,8 @@ impl Engine {
         self.post(node_index, Msg::Request(Box::new(request)));
     }
 
-    /// Starts the stopped and parked children below `path`, because starting a supervisor means starting
-    /// everything in it.
+    /// Starts the stopped and parked children below `path`, because starting a supervisor means
+    /// starting everything in it.
     fn start_below(&mut self, id: ReqId, path: PathId) {
         let mut down = Vec::new();
         self.collect_kept_down(path, &mut down);
@@ -107,13 +111,15 @@ impl Engine {
             self.shared_replies.insert(id, SharedReply { left: requests.len() + 1, error: None });
         }
         for (node_index, to) in requests {
-            let request = Request { id, to, verb: Verb::Start, incident: self.current_incident, instance: 0 };
+            let request =
+                Request { id, to, verb: Verb::Start, incident: self.current_incident, instance: 0 };
             self.post(node_index, Msg::Request(Box::new(request)));
         }
     }
 
-    /// Lets the next incarnation of the supervisor at `path` start its parked descendants, because an
-    /// operator's restart usually follows a repair. What an operator has stopped or held stays down.
+    /// Lets the next incarnation of the supervisor at `path` start its parked descendants, because
+    /// an operator's restart usually follows a repair. What an operator has stopped or held
+    /// stays down.
     pub(crate) fn retry_parked_below(&mut self, path: PathId) {
         for below in self.paths.all_below(path) {
             if self.paths[below].is_held_itself() {
@@ -127,11 +133,13 @@ impl Engine {
         }
     }
 
-    /// Collects the children below `path` that are stopped, parked or failed, in the order of the plan.
+    /// Collects the children below `path` that are stopped, parked or failed, in the order of the
+    /// plan.
     fn collect_kept_down(&self, path: PathId, into: &mut Vec<PathId>) {
         for below in self.paths.all_below(path) {
             if self.paths[below].is_stopped()
-                && (self.spec_at(below).is_some_and(|item| item.is_manual()) || self.has_saved_stop(below))
+                && (self.spec_at(below).is_some_and(|item| item.is_manual())
+                    || self.has_saved_stop(below))
             {
                 continue;
             }
@@ -153,8 +161,8 @@ impl Engine {
         self.record_path_fact(path, What::Held { until });
     }
 
-    /// Ends the hold on a path, by request or on expiry. Notifies the supervisor above the path and all
-    /// supervisors at or below it.
+    /// Ends the hold on a path, by request or on expiry. Notifies the supervisor above the path and
+    /// all supervisors at or below it.
     pub(crate) fn release(&mut self, path: PathId) {
         if self.paths[path].sticky.as_ref().is_none_or(|sticky| sticky.hold.is_none()) {
             return;
@@ -169,7 +177,9 @@ impl Engine {
         }
         let mut above = self.paths[path].parent;
         while above != FOREST {
-            if let Some(child_index) = self.paths[above].child.filter(|&it| self.was_passed_over(it)) {
+            if let Some(child_index) =
+                self.paths[above].child.filter(|&it| self.was_passed_over(it))
+            {
                 self.post(self.child[child_index].node, Msg::Release);
             }
             above = self.paths[above].parent;
@@ -189,20 +199,27 @@ impl Engine {
             || self.shelters_held(child_index)
     }
 
-    /// Returns whether a held service is running below this supervisor, so that restarting it would defeat
-    /// the hold.
+    /// Returns whether a held service is running below this supervisor, so that restarting it would
+    /// defeat the hold.
     pub(crate) fn shelters_held(&self, child_index: ChildIndex) -> bool {
-        let runs =
-            |it: ChildIndex| matches!(self.child[it].state, ChildStatus::Starting | ChildStatus::Up { .. });
-        let Some(node_index) = self.child[child_index].sub.filter(|_| self.paths.has_holds()) else {
+        let runs = |it: ChildIndex| {
+            matches!(self.child[it].state, ChildStatus::Starting | ChildStatus::Up { .. })
+        };
+        let Some(node_index) = self.child[child_index].sub.filter(|_| self.paths.has_holds())
+        else {
             return false;
         };
         let is_held = |it: ChildIndex| {
-            self.paths[self.child[it].path].sticky.as_ref().is_some_and(|sticky| sticky.hold.is_some())
+            self.paths[self.child[it].path]
+                .sticky
+                .as_ref()
+                .is_some_and(|sticky| sticky.hold.is_some())
         };
         runs(child_index)
             && !self.nodes[node_index].is_ending()
-            && self.children(node_index).any(|it| runs(it) && (is_held(it) || self.shelters_held(it)))
+            && self
+                .children(node_index)
+                .any(|it| runs(it) && (is_held(it) || self.shelters_held(it)))
     }
 
     pub(crate) fn was_passed_over(&self, child_index: ChildIndex) -> bool {
@@ -242,7 +259,9 @@ impl Engine {
                 self.handle_exit(child_index, Exit::Unknown, None);
                 Reply::Ok
             }
-            Some(child_index) if self.child[child_index].state.is_live() => Reply::Error(ErrorKind::Running),
+            Some(child_index) if self.child[child_index].state.is_live() => {
+                Reply::Error(ErrorKind::Running)
+            }
             _ => Reply::Error(ErrorKind::NotFound),
         }
     }
@@ -258,7 +277,9 @@ impl Engine {
         let mut at = node_index;
         loop {
             match self.nodes[at].child {
-                Some(child_index) if self.child[child_index].node == FOREST_NODE => return child_index,
+                Some(child_index) if self.child[child_index].node == FOREST_NODE => {
+                    return child_index;
+                }
                 Some(child_index) => at = self.child[child_index].node,
                 None => return crate::records::child::NO_CHILD,
             }

@@ -1,11 +1,13 @@
-//! Says which siblings a request is addressed to. Verdicts and waits for busy services ask here for every
-//! request, so the cost depends only on the restart group. A [forecast](crate::forecast) says how it ends.
+//! Says which siblings a request is addressed to. Verdicts and waits for busy services ask here for
+//! every request, so the cost depends only on the restart group. A [forecast](crate::forecast) says
+//! how it ends.
 
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::{Engine, PathId, Verb};
 use std::collections::HashSet;
 
-/// What a start, stop or restart of a child does to other children. Siblings are listed in start order.
+/// What a start, stop or restart of a child does to other children. Siblings are listed in start
+/// order.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Impact {
@@ -46,11 +48,13 @@ impl Engine {
     fn impact_of_stop(&self, child_index: ChildIndex) -> Impact {
         // The stop of a finished one-shot leaves its work done.
         let ends = self.child[child_index].state != ChildStatus::Done;
-        let followers = self.all_followers(child_index, |_| ends).into_iter().map(|(follower, _)| follower);
+        let followers =
+            self.all_followers(child_index, |_| ends).into_iter().map(|(follower, _)| follower);
         let followers: HashSet<ChildIndex> = followers.collect();
 
         let stops = followers.iter().copied().filter(|&it| self.child[it].state.is_live());
-        let stays_up = self.dependents(child_index).into_iter().filter(|it| !followers.contains(it));
+        let stays_up =
+            self.dependents(child_index).into_iter().filter(|it| !followers.contains(it));
         Impact {
             stops: self.paths_in_order(stops),
             stays_up: self.paths_in_order(stays_up),
@@ -62,8 +66,10 @@ impl Engine {
         let child = &self.child[child_index];
         // A parked child is only started.
         let is_alone = only || child.state == ChildStatus::Parked;
-        let group = if is_alone { Vec::new() } else { self.restart_group_of(child.node, child_index) };
-        let group = group.into_iter().filter(|&other| other != child_index && !self.sits_out(other));
+        let group =
+            if is_alone { Vec::new() } else { self.restart_group_of(child.node, child_index) };
+        let group =
+            group.into_iter().filter(|&other| other != child_index && !self.sits_out(other));
 
         let comes_back = |&other: &ChildIndex| {
             let other = &self.child[other];
@@ -93,8 +99,8 @@ impl Engine {
         self.all_followers(child_index, returns).into_iter().map(|(follower, _)| follower).collect()
     }
 
-    /// Collects the paths below a restarting supervisor that an operator keeps down. With `is_sibling` it also
-    /// collects the parked ones, whose failure is not that of the request.
+    /// Collects the paths below a restarting supervisor that an operator keeps down. With
+    /// `is_sibling` it also collects the parked ones, whose failure is not that of the request.
     fn collect_passed_over(&self, path: PathId, is_sibling: bool, into: &mut Vec<PathId>) {
         for below in self.paths.all_below(path) {
             let place = &self.paths[below];

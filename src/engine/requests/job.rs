@@ -1,11 +1,14 @@
-//! Jobs: one-shots that run whenever the embedder or an operator asks, and not when their supervisor starts.
+//! Jobs: one-shots that run whenever the embedder or an operator asks, and not when their
+//! supervisor starts.
 //!
-//! The engine knows no calendar. The embedder asks [`Engine::job_status`] when a job is due, and then sends
-//! [`crate::Input::RunJob`].
+//! The engine knows no calendar. The embedder asks [`Engine::job_status`] when a job is due, and
+//! then sends [`crate::Input::RunJob`].
 //!
-//! * An idle job is `Done` and a running job is ready, so a job never delays its supervisor or its siblings.
+//! * An idle job is `Done` and a running job is ready, so a job never delays its supervisor or its
+//!   siblings.
 //! * However a run ends, the job is idle again. Nothing is restarted and no restart is counted.
-//! * A run is stopped with its supervisor and with its restart group, and is not repeated afterwards.
+//! * A run is stopped with its supervisor and with its restart group, and is not repeated
+//!   afterwards.
 
 use crate::changes::trial::Trial;
 use crate::interface::effect::ErrorKind;
@@ -52,7 +55,10 @@ impl Engine {
             JobStatus::WaitsFor(dependency)
         } else if let Some(sibling) = self.unready_predecessor(child_index) {
             JobStatus::WaitsFor(self.child[sibling].path)
-        } else if node.is_ending() || is_swapping || self.child[child_index].state == ChildStatus::Waiting {
+        } else if node.is_ending()
+            || is_swapping
+            || self.child[child_index].state == ChildStatus::Waiting
+        {
             JobStatus::Unsupervised
         } else {
             JobStatus::Idle
@@ -61,21 +67,24 @@ impl Engine {
 
     /// Returns whether a supervisor above `id` is parked.
     fn is_parked_above(&self, id: PathId) -> bool {
-        let above = |&at: &PathId| (at != crate::records::paths::FOREST).then(|| self.paths[at].parent);
+        let above =
+            |&at: &PathId| (at != crate::records::paths::FOREST).then(|| self.paths[at].parent);
         std::iter::successors(Some(id), above).any(|at| self.paths[at].parked().is_some())
     }
 
-    /// In listed order, returns an earlier member of the job's restart group that is not ready or fails its
-    /// health check.
+    /// In listed order, returns an earlier member of the job's restart group that is not ready or
+    /// fails its health check.
     fn unready_predecessor(&self, child_index: ChildIndex) -> Option<ChildIndex> {
         let is_unready = |&other: &ChildIndex| {
             let child = &self.child[other];
-            let is_ready = matches!(child.state, ChildStatus::Up { ready: true } | ChildStatus::Done);
+            let is_ready =
+                matches!(child.state, ChildStatus::Up { ready: true } | ChildStatus::Done);
             !child.summary.job && (!is_ready || child.mark || child.failing_since().is_some())
         };
         let node_index = self.child[child_index].node;
         let node = self.node_of(child_index);
-        if !node.by_dependencies() && matches!(node.sup.strategy, Strategy::RestForOne | Strategy::OneForAll)
+        if !node.by_dependencies()
+            && matches!(node.sup.strategy, Strategy::RestForOne | Strategy::OneForAll)
         {
             // A listed start passes over a sibling that is down on purpose.
             let earlier = self.children(node_index).take_while(|&other| other != child_index);
@@ -88,7 +97,8 @@ impl Engine {
     /// Starts a run of the job at `path`, if it is [`JobStatus::Idle`].
     pub(crate) fn start_job_run(&mut self, path: &str) {
         let Some(id) = self.paths.find(path) else { return };
-        let Some(child_index) = self.paths[id].child.filter(|_| self.job_status(id) == JobStatus::Idle)
+        let Some(child_index) =
+            self.paths[id].child.filter(|_| self.job_status(id) == JobStatus::Idle)
         else {
             return;
         };
@@ -102,7 +112,10 @@ impl Engine {
         let Some(id) = self.paths.find(path) else { return };
         let runs = |&child_index: &ChildIndex| {
             self.child[child_index].summary.job
-                && matches!(self.child[child_index].state, ChildStatus::Starting | ChildStatus::Up { .. })
+                && matches!(
+                    self.child[child_index].state,
+                    ChildStatus::Starting | ChildStatus::Up { .. }
+                )
         };
         let Some(child_index) = self.paths[id].child.filter(runs) else { return };
         if self.node_of(child_index).is_ending() {
@@ -114,8 +127,8 @@ impl Engine {
         self.request_stop_because(child_index, Stop::Declined);
     }
 
-    /// Handles a job's turn to start. It runs only if that was requested, and the request then waits for the
-    /// result.
+    /// Handles a job's turn to start. It runs only if that was requested, and the request then
+    /// waits for the result.
     pub(crate) fn begin_job_start(&mut self, child_index: ChildIndex) {
         self.child[child_index].history.trial = Trial::None;
         if !self.has_start_request(child_index) {
@@ -165,14 +178,15 @@ impl Engine {
         self.finish_job_run(child_index, Reason::FailedStart, Reply::Error(ErrorKind::StartFailed));
     }
 
-    /// Makes a job idle after a run that has left no process, and answers the requests that wait for its
-    /// result.
+    /// Makes a job idle after a run that has left no process, and answers the requests that wait
+    /// for its result.
     pub(crate) fn finish_job_run(&mut self, child_index: ChildIndex, reason: Reason, reply: Reply) {
         self.cancel_timer(child_index);
         self.reply_to_waiters(child_index, |of| of == WaitKind::JobResult, reply);
         let child = &self.child[child_index];
         let node = self.node_of(child_index);
-        if child.mark || node.ops.iter().any(|op| op.stop.iter().any(|other| other == child_index)) {
+        if child.mark || node.ops.iter().any(|op| op.stop.iter().any(|other| other == child_index))
+        {
             return self.finish_requested_stop(child_index, reason);
         }
         let is_ending = node.is_ending();

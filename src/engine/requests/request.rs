@@ -1,7 +1,8 @@
-//! Handles requests, including all of OTP's supervisor API. A supervisor answers requests in mailbox order.
+//! Handles requests, including all of OTP's supervisor API. A supervisor answers requests in
+//! mailbox order.
 //!
-//! Every request is answered exactly once. A request that is still queued when its supervisor exits is
-//! answered with `noproc`.
+//! Every request is answered exactly once. A request that is still queued when its supervisor exits
+//! is answered with `noproc`.
 
 use crate::interface::effect::{ChildInfo, ChildState, ErrorKind};
 use crate::interface::event::{Key, PathId, ReqId, Verb};
@@ -15,8 +16,8 @@ use crate::{Engine, Reason, Reply};
 use std::sync::Arc;
 
 impl Engine {
-    /// Routes a new request to the mailbox of its supervisor. Operator commands are also recorded on their
-    /// path at once.
+    /// Routes a new request to the mailbox of its supervisor. Operator commands are also recorded
+    /// on their path at once.
     pub(crate) fn handle_request(&mut self, id: ReqId, path: &str, verb: Verb) {
         let incident = self.new_incident();
         self.current_incident = incident;
@@ -31,7 +32,9 @@ impl Engine {
             | Verb::Hold { .. }
             | Verb::Release
             | Verb::Abandon => match self.paths.find(path).filter(|&to| !self.is_deleted(to)) {
-                Some(to) => self.handle_operator_request(Request { id, to, verb, incident, instance: 0 }),
+                Some(to) => {
+                    self.handle_operator_request(Request { id, to, verb, incident, instance: 0 })
+                }
                 None => self.reply(id, Reply::Error(ErrorKind::NotFound)),
             },
             _ => self.route_to_supervisor(id, path, verb),
@@ -62,13 +65,24 @@ impl Engine {
         }
         self.post(
             node_index,
-            Msg::Request(Box::new(Request { id, to, verb, incident: self.current_incident, instance })),
+            Msg::Request(Box::new(Request {
+                id,
+                to,
+                verb,
+                incident: self.current_incident,
+                instance,
+            })),
         );
     }
 
-    /// Returns whether a stop of `child_index` bypasses the mailbox, because the current operation is
-    /// starting `child_index` or still has to. Otherwise a hanging start could not be cancelled.
-    pub(crate) fn stop_bypasses_mailbox(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+    /// Returns whether a stop of `child_index` bypasses the mailbox, because the current operation
+    /// is starting `child_index` or still has to. Otherwise a hanging start could not be
+    /// cancelled.
+    pub(crate) fn stop_bypasses_mailbox(
+        &self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+    ) -> bool {
         let node = &self.nodes[node_index];
         !node.by_dependencies()
             && !node.is_ending()
@@ -150,7 +164,10 @@ impl Engine {
         if !item.fits(node.sup.auto_shutdown) {
             return error(ErrorKind::BadSpec);
         }
-        match self.child_by_id(node_index, &item.id).map(|child_index| self.child[child_index].state) {
+        match self
+            .child_by_id(node_index, &item.id)
+            .map(|child_index| self.child[child_index].state)
+        {
             Some(state) if state.is_live() => return error(ErrorKind::AlreadyStarted),
             Some(_) => return error(ErrorKind::AlreadyPresent),
             None => {}
@@ -164,7 +181,12 @@ impl Engine {
         None
     }
 
-    fn add_and_start(&mut self, node_index: NodeIndex, id: ReqId, item: Arc<ChildSpec>) -> ChildIndex {
+    fn add_and_start(
+        &mut self,
+        node_index: NodeIndex,
+        id: ReqId,
+        item: Arc<ChildSpec>,
+    ) -> ChildIndex {
         let path = self.nodes[node_index].path;
         let place = self.paths.intern(path, &item.id, true);
         self.renew_path(place, &item);
@@ -241,8 +263,8 @@ impl Engine {
         None
     }
 
-    /// Terminates a child that is not running, which cancels any pending restart. A finished child stays
-    /// `Done`.
+    /// Terminates a child that is not running, which cancels any pending restart. A finished child
+    /// stays `Done`.
     fn terminate_inactive(&mut self, child_index: ChildIndex, done: bool) {
         if done {
             self.reply_to_waiters(child_index, |_| true, Reply::Ok);
@@ -311,8 +333,8 @@ impl Engine {
         }
     }
 
-    /// Returns the error for an unknown child. A pool addresses its children only by instance name, so a
-    /// plain id gives `SimpleOneForOne`.
+    /// Returns the error for an unknown child. A pool addresses its children only by instance name,
+    /// so a plain id gives `SimpleOneForOne`.
     fn unknown_child_error(&self, node_index: NodeIndex, child: &str) -> ErrorKind {
         if self.nodes[node_index].sup.is_pool() && !child.contains('#') {
             ErrorKind::SimpleOneForOne
@@ -338,13 +360,16 @@ impl Engine {
         if !self.nodes[node_index].sup.is_pool() {
             return Reply::Children(self.children(node_index).rev().map(line).collect());
         }
-        let (running, pending): (Vec<ChildInfo>, Vec<ChildInfo>) =
-            self.children(node_index).map(line).partition(|child| child.state == ChildState::Running);
+        let (running, pending): (Vec<ChildInfo>, Vec<ChildInfo>) = self
+            .children(node_index)
+            .map(line)
+            .partition(|child| child.state == ChildState::Running);
         let anonymous = pending.into_iter().map(|child| ChildInfo { id: None, ..child });
         Reply::Children(running.into_iter().chain(anonymous).collect())
     }
 
-    /// Counts children as OTP does. A child whose exit is still queued is not active, except in a pool.
+    /// Counts children as OTP does. A child whose exit is still queued is not active, except in a
+    /// pool.
     fn count_children(&self, node_index: NodeIndex) -> Reply {
         let pool = self.nodes[node_index].sup.is_pool();
         let mut counts = [0, 0, 0, 0];
@@ -352,7 +377,8 @@ impl Engine {
             let child = &self.child[child_index];
             counts[0] += 1;
             counts[1] += usize::from(
-                child.state.is_live() && (pool || !matches!(child.state, ChildStatus::Ended { .. })),
+                child.state.is_live()
+                    && (pool || !matches!(child.state, ChildStatus::Ended { .. })),
             );
             counts[if child.is_supervisor() { 2 } else { 3 }] += 1;
         }
@@ -381,10 +407,13 @@ impl Engine {
         };
 
         match verb {
-            // A start clears this mark when it is requested, so a stop has followed while it was queued.
+            // A start clears this mark when it is requested, so a stop has followed while it was
+            // queued.
             Verb::Start if self.paths[to].is_stopped() => Some(Reply::Error(ErrorKind::Overtaken)),
             Verb::Start => {
-                if self.child[child_index].is_supervisor() && !self.child[child_index].state.is_live() {
+                if self.child[child_index].is_supervisor()
+                    && !self.child[child_index].state.is_live()
+                {
                     self.reset_backoff(child_index);
                 }
                 if !self.child[child_index].state.is_live() {
@@ -410,7 +439,9 @@ impl Engine {
                 }
                 self.terminate(node_index, id, child_index)
             }
-            Verb::Restart { only } if self.refuses_restart(to, only) => Some(Reply::Error(ErrorKind::Held)),
+            Verb::Restart { only } if self.refuses_restart(to, only) => {
+                Some(Reply::Error(ErrorKind::Held))
+            }
             Verb::Restart { only } => match self.child[child_index].state {
                 ChildStatus::Parked => {
                     self.retry_parked_below(to);
@@ -434,8 +465,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether an operator's restart of this path would be refused now, because the child is stopped or
-    /// could not start again.
+    /// Returns whether an operator's restart of this path would be refused now, because the child
+    /// is stopped or could not start again.
     #[doc(hidden)]
     pub fn refuses_restart(&self, id: PathId, only: bool) -> bool {
         let cannot_come_back = |child_index: ChildIndex| {
@@ -456,9 +487,14 @@ impl Engine {
         self.refuses_restart(id, only).then_some(ErrorKind::Held)
     }
 
-    /// Returns whether a restart would stop `child_index` and then be unable to start it. A held supervisor
-    /// starts no children, and no supervisor starts a held one.
-    fn could_not_start_again(&self, node_index: NodeIndex, child_index: ChildIndex, only: bool) -> bool {
+    /// Returns whether a restart would stop `child_index` and then be unable to start it. A held
+    /// supervisor starts no children, and no supervisor starts a held one.
+    fn could_not_start_again(
+        &self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        only: bool,
+    ) -> bool {
         let with_siblings = !only && self.nodes[node_index].sup.strategy == Strategy::OneForAll;
         self.child[child_index].is_supervisor() && self.is_held(child_index)
             || self.shelters_held(child_index)
@@ -472,12 +508,15 @@ impl Engine {
         child_index: ChildIndex,
     ) -> Option<Reply> {
         match self.child[child_index].state {
-            ChildStatus::Starting | ChildStatus::Up { .. } if self.child[child_index].summary.job => {
+            ChildStatus::Starting | ChildStatus::Up { .. }
+                if self.child[child_index].summary.job =>
+            {
                 self.add_waiter(child_index, id, WaitKind::JobResult)
             }
             // The stop of a marked child only waits for its dependents, and cannot be taken back.
             ChildStatus::Starting | ChildStatus::Up { .. }
-                if self.child[child_index].mark && self.child[child_index].desired == DesiredState::Down =>
+                if self.child[child_index].mark
+                    && self.child[child_index].desired == DesiredState::Down =>
             {
                 self.start_after_stop(child_index, id)
             }
@@ -488,7 +527,10 @@ impl Engine {
             ChildStatus::Stopping { .. } => self.start_after_stop(child_index, id),
             ChildStatus::Pending { .. } => {
                 self.add_waiter(child_index, id, WaitKind::OperatorStart);
-                self.put_group_on_trial(child_index, &self.restart_group_of(node_index, child_index));
+                self.put_group_on_trial(
+                    child_index,
+                    &self.restart_group_of(node_index, child_index),
+                );
                 self.restart_group(node_index, child_index, false);
             }
             ChildStatus::Parked => {
@@ -510,8 +552,8 @@ impl Engine {
         self.add_operator_start(child_index, id);
     }
 
-    /// Serves a request for a dropped child. An operator can start a declared temporary child again, at its
-    /// declared position.
+    /// Serves a request for a dropped child. An operator can start a declared temporary child
+    /// again, at its declared position.
     fn serve_dropped_child(
         &mut self,
         node_index: NodeIndex,
@@ -532,7 +574,9 @@ impl Engine {
             (Verb::Restart { .. }, Some(_)) if self.paths[to].is_stopped() => {
                 Some(Reply::Error(ErrorKind::Held))
             }
-            (Verb::Start, Some(_)) if self.paths[to].is_stopped() => Some(Reply::Error(ErrorKind::Overtaken)),
+            (Verb::Start, Some(_)) if self.paths[to].is_stopped() => {
+                Some(Reply::Error(ErrorKind::Overtaken))
+            }
             (Verb::Start | Verb::Restart { .. }, Some(item)) => {
                 self.paths[to].dynamic = false;
                 let child_index = self.add_child(node_index, item, to, ChildStatus::Waiting);
@@ -548,8 +592,8 @@ impl Engine {
         }
     }
 
-    /// Creates path records for everything planned below a child, so that it is visible before its first
-    /// start.
+    /// Creates path records for everything planned below a child, so that it is visible before its
+    /// first start.
     pub(crate) fn intern_subtree(&mut self, place: PathId, item: &ChildSpec) {
         let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool()) else { return };
         for (at, item) in sup.items.iter().enumerate() {
@@ -558,9 +602,14 @@ impl Engine {
         }
     }
 
-    /// Returns the path of a planned child at index `at` of its supervisor, and creates its record if
-    /// necessary. A new manual child begins as if an operator had stopped it.
-    pub(crate) fn intern_planned_path(&mut self, above: PathId, at: usize, item: &ChildSpec) -> PathId {
+    /// Returns the path of a planned child at index `at` of its supervisor, and creates its record
+    /// if necessary. A new manual child begins as if an operator had stopped it.
+    pub(crate) fn intern_planned_path(
+        &mut self,
+        above: PathId,
+        at: usize,
+        item: &ChildSpec,
+    ) -> PathId {
         let is_new = self.paths.below(above, &item.id).is_none();
         let place = self.paths.intern(above, &item.id, false);
         self.paths[place].nth = at as u32;

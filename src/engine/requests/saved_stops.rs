@@ -1,7 +1,7 @@
 //! Stops that outlast the engine. The embedder stores them, and names them before it adds a tree.
 //!
-//! A path with a saved stop begins as stopped, like a manual child, so it is never started for a moment.
-//! Starting a supervisor above it does not start it.
+//! A path with a saved stop begins as stopped, like a manual child, so it is never started for a
+//! moment. Starting a supervisor above it does not start it.
 
 use std::collections::BTreeSet;
 
@@ -9,15 +9,17 @@ use crate::Engine;
 use crate::interface::event::PathId;
 
 impl Engine {
-    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's
-    /// children.
+    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running
+    /// tree's children.
     pub(crate) fn replace_saved_stops(&mut self, paths: BTreeSet<String>) {
         let earlier = std::mem::replace(&mut self.saved_stops, paths);
-        let changed: Vec<String> = earlier.symmetric_difference(&self.saved_stops).cloned().collect();
+        let changed: Vec<String> =
+            earlier.symmetric_difference(&self.saved_stops).cloned().collect();
         for path in changed {
             let Some(place) = self.paths.find(&path) else { continue };
             self.paths.touch(place);
-            // A failover group may return to a node that still knows its paths from an earlier activation.
+            // A failover group may return to a node that still knows its paths from an earlier
+            // activation.
             let root = path.split('/').next().and_then(|root| self.paths.find(root));
             if root.is_some_and(|root| self.node_at(root).is_none()) {
                 let is_manual = self.spec_at(place).is_some_and(|item| item.is_manual());

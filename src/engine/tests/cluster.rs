@@ -1,5 +1,5 @@
-//! Tests each rule of the cluster protocol in a small simulated world, where the store responds at once and
-//! keepers and trees are scripted.
+//! Tests each rule of the cluster protocol in a small simulated world, where the store responds at
+//! once and keepers and trees are scripted.
 
 #[path = "cluster/rules/checks.rs"]
 mod checks;

@@ -1,22 +1,22 @@
-//! A model checker that explores every interleaving of a small cluster. It runs the real state machine of
-//! `woodward_engine::cluster` against a model of the store and the keepers.
+//! A model checker that explores every interleaving of a small cluster. It runs the real state
+//! machine of `woodward_engine::cluster` against a model of the store and the keepers.
 //!
-//! Messages can be late, lost or reordered. Hosts freeze, lose power and boot. Daemons stall, die and are
-//! resumed. Trees give up, and operators send requests. Time advances in ticks of 50 ms (`beat` 1, `hold` 3,
-//! `wait` 4).
+//! Messages can be late, lost or reordered. Hosts freeze, lose power and boot. Daemons stall, die
+//! and are resumed. Trees give up, and operators send requests. Time advances in ticks of 50 ms
+//! (`beat` 1, `hold` 3, `wait` 4).
 //!
 //! These invariants are checked in every state:
 //!
-//! * At most one node has a group running and able to act. The exception is the instant in which a frozen
-//!   node wakes, before its keeper checks the clock.
+//! * At most one node has a group running and able to act. The exception is the instant in which a
+//!   frozen node wakes, before its keeper checks the clock.
 //! * A group starts only on its owner, with the current epoch.
-//! * A group's owner changes only when nothing of the group runs, and only through the owner or the node that
-//!   ends the owner's term.
+//! * A group's owner changes only when nothing of the group runs, and only through the owner or the
+//!   node that ends the owner's term.
 //! * Terms increase.
 //! * Every change has a reason.
 //!
-//! Each search must also reach the situation that it is meant to cover: a takeover, rejoin, handover or
-//! resume.
+//! Each search must also reach the situation that it is meant to cover: a takeover, rejoin,
+//! handover or resume.
 //!
 //! ```text
 //! cargo test -p woodward-engine --test cluster_model -- --nocapture     print the numbers of states
@@ -24,12 +24,12 @@
 //! WOODWARD_STATES=50000000 cargo test ...                               raise the limit on states
 //! ```
 //!
-//! The model leaves some things out. Starts are instant unless trees can give up, and display-only state is
-//! written at once. Of a node's late messages it keeps only the newest heartbeat, two responses and one
-//! timed-out transaction.
+//! The model leaves some things out. Starts are instant unless trees can give up, and display-only
+//! state is written at once. Of a node's late messages it keeps only the newest heartbeat, two
+//! responses and one timed-out transaction.
 //!
-//! A counterexample is a shortest one and is the same in every run. Each printed step shows the time, each
-//! node's ticks until its deadline and its running groups, and the action.
+//! A counterexample is a shortest one and is the same in every run. Each printed step shows the
+//! time, each node's ticks until its deadline and its running groups, and the action.
 
 #[path = "cluster_model/broken.rs"]
 mod broken;
@@ -144,10 +144,16 @@ fn safety_holds_during_and_after_a_pause() {
     let lifted = Request::Maintain { on: false, order: Order::default() };
     let asked = || vec![(1, pause.clone()), (1, lifted.clone())];
     let budget = Budget { late: vec![2, 0], messages: 4, requests: asked(), ..no_faults(2, 10) };
-    let found = check("a pause, and messages that are lost", &world(2, 1, Mutation::Nothing), budget);
+    let found =
+        check("a pause, and messages that are lost", &world(2, 1, Mutation::Nothing), budget);
     assert!(found.coverage.paused, "{}", found.coverage);
-    let budget =
-        Budget { deaths: 1, lags: vec![false, true], messages: 2, requests: asked(), ..no_faults(2, 10) };
+    let budget = Budget {
+        deaths: 1,
+        lags: vec![false, true],
+        messages: 2,
+        requests: asked(),
+        ..no_faults(2, 10)
+    };
     let found = check("a pause, and daemons that die", &world(2, 1, Mutation::Nothing), budget);
     assert!(found.coverage.paused, "{}", found.coverage);
     let longer = Request::Pause { lasts: Duration::from_millis(8 * TICK), order: Order::default() };
@@ -165,8 +171,9 @@ fn safety_holds_from_a_cold_start() {
 
 /// Returns the faults that expose each mutation.
 fn exposing_faults(broken: Mutation) -> Budget {
-    let moved =
-        || vec![(0, Request::Move { group: name("g"), to: Some(name("b")), order: Order::default() })];
+    let moved = || {
+        vec![(0, Request::Move { group: name("g"), to: Some(name("b")), order: Order::default() })]
+    };
     match broken {
         Mutation::OldOwner => Budget { tears: 1, requests: moved(), ..no_faults(2, 3) },
         Mutation::HastyHandover => Budget { requests: moved(), ..no_faults(2, 3) },
@@ -176,7 +183,9 @@ fn exposing_faults(broken: Mutation) -> Budget {
         Mutation::FromTheAnswer => {
             Budget { late: vec![3, 0], lags: vec![true, false], messages: 7, ..no_faults(2, 6) }
         }
-        Mutation::AnswerRevives => Budget { freezes: 1, late: vec![2, 0], messages: 1, ..no_faults(2, 6) },
+        Mutation::AnswerRevives => {
+            Budget { freezes: 1, late: vec![2, 0], messages: 1, ..no_faults(2, 6) }
+        }
         Mutation::BlindTakeover => {
             Budget { late: vec![2, 2], lags: vec![false, true], messages: 5, ..no_faults(2, 5) }
         }
@@ -193,8 +202,11 @@ fn every_protocol_mutation_is_detected() {
         let wrong = found.violation.unwrap_or_else(|| panic!("{broken:?}: nothing was found"));
         println!("{broken:?}: {wrong}");
         // The same faults must not break the unmodified protocol.
-        let whole =
-            search(&world(2, 1, Mutation::Nothing), &exposing_faults(broken), 20_000.min(4 * found.states));
+        let whole = search(
+            &world(2, 1, Mutation::Nothing),
+            &exposing_faults(broken),
+            20_000.min(4 * found.states),
+        );
         assert_eq!(whole.violation, None, "{broken:?}");
     }
 }

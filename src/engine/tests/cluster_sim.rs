@@ -1,20 +1,23 @@
-//! A randomized simulation of many clusters of two to five nodes in virtual time. It runs the state machine
-//! of `woodward_engine::cluster` with random trees, preferences and rules, and injects faults:
+//! A randomized simulation of many clusters of two to five nodes in virtual time. It runs the state
+//! machine of `woodward_engine::cluster` with random trees, preferences and rules, and injects
+//! faults:
 //!
 //! * Hosts freeze, lose power and boot, and their clock rates are off by up to 2 %.
 //! * Daemons and keepers stall or die.
 //! * Requests and responses are late, lost, duplicated or reordered.
 //! * Watches lag, break and stall, and the store has outages.
 //! * Trees give up, start slowly or get stuck.
-//! * Disks cannot be unmounted, and operators mount them (`disks.rs`, with the invariants I9 to I11).
+//! * Disks cannot be unmounted, and operators mount them (`disks.rs`, with the invariants I9 to
+//!   I11).
 //! * Operators send arbitrary requests.
-//! * In failsafe mode, messages are late, lost and replayed, the nodes' lists differ, and some nodes run an
-//!   earlier release (`failsafe.rs`).
+//! * In failsafe mode, messages are late, lost and replayed, the nodes' lists differ, and some
+//!   nodes run an earlier release (`failsafe.rs`).
 //!
-//! The invariants I1 to I8 are checked after every event (`judge.rs`). Then all faults are healed, and
-//! `after.rs` checks the recovery:
+//! The invariants I1 to I8 are checked after every event (`judge.rs`). Then all faults are healed,
+//! and `after.rs` checks the recovery:
 //!
-//! * Every group is active on exactly one node, and on its preferred node if it has automatic failback.
+//! * Every group is active on exactly one node, and on its preferred node if it has automatic
+//!   failback.
 //! * Nothing moves any more.
 //! * When a node dies, its groups are taken over.
 //! * A drained node becomes empty.
@@ -25,8 +28,8 @@
 //! WOODWARD_TRACE=1234 cargo test ... NAME -- --nocapture                  trace one seed of the test NAME
 //! ```
 //!
-//! A failing seed is shrunk by removing faults for as long as it still fails. The result is printed with its
-//! trace, and `WOODWARD_TRACE` reproduces it.
+//! A failing seed is shrunk by removing faults for as long as it still fails. The result is printed
+//! with its trace, and `WOODWARD_TRACE` reproduces it.
 
 #[path = "cluster_sim/after.rs"]
 mod after;
@@ -50,7 +53,8 @@ fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|n| n.parse().ok())
 }
 
-/// Runs a plan to its end. Returns the violation if any, the trace if `tell` is set, and the number of moves.
+/// Runs a plan to its end. Returns the violation if any, the trace if `tell` is set, and the number
+/// of moves.
 fn simulate(plan: &Plan, tell: bool) -> (Option<String>, Vec<(u64, String)>, usize) {
     let mut world = World::new(plan.clone());
     world.checker.trace = tell.then(Vec::new);
@@ -99,7 +103,8 @@ fn report(name: &str, seed: u64, plan: &Plan) -> String {
     let (wrong, trace, _) = simulate(plan, true);
     let lines: Vec<String> =
         trace.iter().map(|(at, text)| format!("{:>9.3} {text}", *at as f64 / 1e6)).collect();
-    let from = if env_number("WOODWARD_TRACE").is_some() { 0 } else { lines.len().saturating_sub(250) };
+    let from =
+        if env_number("WOODWARD_TRACE").is_some() { 0 } else { lines.len().saturating_sub(250) };
     format!(
         "seed {seed} of {name}: {}\n{plan}{}\n(WOODWARD_TRACE={seed} tells all of it)",
         wrong.unwrap_or_else(|| "nothing wrong".into()),

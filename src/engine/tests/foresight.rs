@@ -1,7 +1,7 @@
 //! Tests apply and its preview in random worlds where nothing crashes.
 //!
-//! Whatever plans are applied and whenever that happens, the running services eventually match the last plan.
-//! The result also matches what [`Engine::foresee`] predicted.
+//! Whatever plans are applied and whenever that happens, the running services eventually match the
+//! last plan. The result also matches what [`Engine::foresee`] predicted.
 
 #[path = "common/random.rs"]
 mod random;
@@ -19,7 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use woodward_engine::event::Key;
 use woodward_engine::spec::*;
 use woodward_engine::view::State;
-use woodward_engine::{Apply, Effect, Engine, Event, Exit, Gen, Outlook, Prospect, ReqId, Time, Verb};
+use woodward_engine::{
+    Apply, Effect, Engine, Event, Exit, Gen, Outlook, Prospect, ReqId, Time, Verb,
+};
 
 const TREE_OPTIONS: TreeOptions = TreeOptions { dependencies: 40, otp_only: false };
 
@@ -91,14 +93,17 @@ impl QuietWorld {
                 Effect::Ask { generation, .. } | Effect::Kill { generation } => {
                     self.pending_events.push(Event::Ended { generation, exit: Exit::Code(0) });
                 }
-                Effect::Reply { id, .. } => assert!(self.answered.insert(id.0), "{id:?} is answered twice"),
+                Effect::Reply { id, .. } => {
+                    assert!(self.answered.insert(id.0), "{id:?} is answered twice")
+                }
                 Effect::Fact(_) => {}
                 Effect::TreeEnded { how, .. } => panic!("the tree ended: {how:?}"),
             }
         }
     }
 
-    /// Delivers one random pending outcome, or fires the next timer. Returns false if there is neither.
+    /// Delivers one random pending outcome, or fires the next timer. Returns false if there is
+    /// neither.
     fn step(&mut self) -> bool {
         if self.pending_events.is_empty() {
             let Some(at) = self.engine.next_deadline() else { return false };
@@ -119,7 +124,10 @@ impl QuietWorld {
     fn run_until_idle(&mut self) {
         for _ in 0..10_000 {
             if !self.step() {
-                return assert!(self.applies.iter().all(|id| self.answered.contains(id)), "not answered");
+                return assert!(
+                    self.applies.iter().all(|id| self.answered.contains(id)),
+                    "not answered"
+                );
             }
         }
         panic!("it does not come to rest");
@@ -127,7 +135,9 @@ impl QuietWorld {
 
     fn waiting(&self) -> BTreeSet<String> {
         let rows = self.engine.rows().into_iter();
-        rows.filter(|row| row.state == State::Waiting).map(|row| self.engine.path(row.path)).collect()
+        rows.filter(|row| row.state == State::Waiting)
+            .map(|row| self.engine.path(row.path))
+            .collect()
     }
 
     fn mutated_plan(&mut self) -> Apply {
@@ -178,7 +188,10 @@ fn child_at<'a>(tree: &'a Tree, path: &str) -> Option<&'a Child> {
 }
 
 fn is_oneshot(tree: &Tree, path: &str) -> bool {
-    matches!(child_at(tree, path), Some(Child { kind: Kind::Worker(Worker { oneshot: true, .. }), .. }))
+    matches!(
+        child_at(tree, path),
+        Some(Child { kind: Kind::Worker(Worker { oneshot: true, .. }), .. })
+    )
 }
 
 /// Collects the workers that must be running, with their keys.
@@ -235,7 +248,9 @@ fn the_running_services_eventually_match_the_last_plan() {
         let mut wanted = BTreeMap::new();
         collect_planned("t", &world.tree.root, &mut wanted);
         // A temporary child may have exited for good before its restart type changed.
-        wanted.retain(|path, _| !passing.iter().any(|p| path == p || path.starts_with(&format!("{p}/"))));
+        wanted.retain(|path, _| {
+            !passing.iter().any(|p| path == p || path.starts_with(&format!("{p}/")))
+        });
         for (path, key) in &wanted {
             assert_eq!(world.running.get(path).map(|(_, key)| key), Some(key), "{path}");
         }
@@ -268,8 +283,8 @@ fn an_apply_does_exactly_what_its_preview_predicts() {
             let apply = world.mutated_plan();
             let before = world.running.clone();
             let old = world.tree.clone();
-            // A child that waits for a stopped dependency starts if the new plan removes that dependency. A
-            // new child may have to wait.
+            // A child that waits for a stopped dependency starts if the new plan removes that
+            // dependency. A new child may have to wait.
             let waited = world.waiting();
             let foreseen = world.engine.foresee("t", &apply).expect("a sound plan");
 
@@ -280,7 +295,8 @@ fn an_apply_does_exactly_what_its_preview_predicts() {
             let mut seen = BTreeSet::new();
             for Prospect { path, what, .. } in &foreseen {
                 assert!(seen.insert(path), "{path} is listed twice");
-                let (was, is) = (before.get(path).map(|r| r.0), world.running.get(path).map(|r| r.0));
+                let (was, is) =
+                    (before.get(path).map(|r| r.0), world.running.get(path).map(|r| r.0));
                 let oneshot = is_oneshot(&world.tree, path) || is_oneshot(&old, path);
                 let waits = waits.iter().any(|w| path == w || path.starts_with(&format!("{w}/")));
                 let right = match what {

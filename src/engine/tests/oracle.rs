@@ -1,5 +1,5 @@
-//! Checks that the engine decides as Erlang/OTP does. Every recorded scenario must produce OTP's events and
-//! reports, whether outcomes arrive at once or late and in random order.
+//! Checks that the engine decides as Erlang/OTP does. Every recorded scenario must produce OTP's
+//! events and reports, whether outcomes arrive at once or late and in random order.
 
 #[path = "common/oracle.rs"]
 mod oracle;
@@ -38,8 +38,8 @@ fn late_outcomes_in_random_order_change_nothing() {
     check("scenarios", 3000, Some(6));
 }
 
-/// Checks dependency order against OTP: a chain in which each child is `after` its predecessor must behave
-/// like a list.
+/// Checks dependency order against OTP: a chain in which each child is `after` its predecessor must
+/// behave like a list.
 #[test]
 fn a_dependency_chain_behaves_like_otp_rest_for_one() {
     let mut random = Random::new(1);
@@ -87,18 +87,25 @@ fn assert_same(expected: &Value, actual: &Value, scenario: &Value) {
             );
         }
         let (e, a) = (&expected[part], &actual[part]);
-        assert!(e == a, "{}\n{part}:\nexpected {e}\nactual   {a}\nin {}", scenario["id"], scenario["root"]);
+        assert!(
+            e == a,
+            "{}\n{part}:\nexpected {e}\nactual   {a}\nin {}",
+            scenario["id"],
+            scenario["root"]
+        );
     }
 }
 
 fn read_recorded(file: &str) -> Vec<Value> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/oracle").join(file);
-    let open = File::open(&path).unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()));
+    let open =
+        File::open(&path).unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()));
     let lines = BufReader::new(GzDecoder::new(open)).lines();
     lines.map(|line| serde_json::from_str(&line.expect("a line")).expect("JSON")).collect()
 }
 
-// ---------------------------------------------------------------------- normalization: sorts parallel events
+// ---------------------------------------------------------------------- normalization: sorts
+// parallel events
 
 fn normalize(trace: &Value, scenario: &Value) -> Value {
     let none = Vec::new();
@@ -129,8 +136,8 @@ fn normalize_step(step: &Value, action: &Value) -> Value {
     json!({"result": step["result"], "events": events, "reports": reports})
 }
 
-/// The children of a killed supervisor exit in parallel with its parent's reaction. This moves their exits
-/// directly after the kill, in sorted order.
+/// The children of a killed supervisor exit in parallel with its parent's reaction. This moves
+/// their exits directly after the kill, in sorted order.
 fn orphans_first(killed: &str, events: Vec<Value>) -> Vec<Value> {
     let started = |e: &&Value| e[0] == "start" || e[0] == "sup_start";
     let new: HashSet<(String, String)> =
@@ -149,13 +156,15 @@ fn orphans_first(killed: &str, events: Vec<Value>) -> Vec<Value> {
 /// Sorts the stops of pool instances, which happen in parallel.
 fn sort_instances(events: &mut [Value]) {
     let pool = |e: &Value| {
-        (e[0] == "stop" && e[1].as_str().is_some_and(|p| p.contains('#'))).then(|| instance_sort_key(e).0)
+        (e[0] == "stop" && e[1].as_str().is_some_and(|p| p.contains('#')))
+            .then(|| instance_sort_key(e).0)
     };
     let mut from = 0;
     while from < events.len() {
         let group = pool(&events[from]);
-        let to =
-            from + 1 + events[from + 1..].iter().take_while(|e| group.is_some() && pool(e) == group).count();
+        let to = from
+            + 1
+            + events[from + 1..].iter().take_while(|e| group.is_some() && pool(e) == group).count();
         if group.is_some() {
             events[from..to].sort_by_key(|e| instance_sort_key(e).1);
         }
@@ -173,8 +182,9 @@ fn sort_runs(list: &mut [Value], group: impl Fn(&Value) -> Option<Value>) {
     let mut from = 0;
     while from < list.len() {
         let mine = group(&list[from]);
-        let to =
-            from + 1 + list[from + 1..].iter().take_while(|r| mine.is_some() && group(r) == mine).count();
+        let to = from
+            + 1
+            + list[from + 1..].iter().take_while(|r| mine.is_some() && group(r) == mine).count();
         if mine.is_some() {
             list[from..to].sort_by_key(Value::to_string);
         }
@@ -184,8 +194,8 @@ fn sort_runs(list: &mut [Value], group: impl Fn(&Value) -> Option<Value>) {
 
 // ---------------------------------------------------------------------- chains
 
-/// Generates a scenario of permanent children under `rest_for_one`, with occasional failed starts and then
-/// single crashes.
+/// Generates a scenario of permanent children under `rest_for_one`, with occasional failed starts
+/// and then single crashes.
 fn random_chain(random: &mut Random, number: u64) -> Value {
     let mut workers = Vec::new();
     let root = random_level(random, "root", 1, &mut workers);

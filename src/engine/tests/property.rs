@@ -1,12 +1,15 @@
-//! Property tests: the engine's invariants hold in random worlds, whatever happens and in whatever order.
+//! Property tests: the engine's invariants hold in random worlds, whatever happens and in whatever
+//! order.
 //!
 //! * The engine does not panic.
 //! * Every request is answered exactly once.
 //! * Each path has at most one live generation.
 //! * No child starts while its supervisor is not open or is stopping.
-//! * In listed order, children stop in reverse order. With OTP's semantics they start one at a time.
+//! * In listed order, children stop in reverse order. With OTP's semantics they start one at a
+//!   time.
 //! * In dependency order, no child starts before its dependencies.
-//! * A child with `restart_with` stops before a planned stop of that dependency, does not outlive its run, and returns.
+//! * A child with `restart_with` stops before a planned stop of that dependency, does not outlive
+//!   its run, and returns.
 //! * Restarts stay within the limit.
 //! * A failure is charged only to a dependency.
 //! * A job runs exactly when it is due and idle, and is never restarted.
@@ -16,8 +19,8 @@
 //! * An apply keeps the order of the tree across groups, and restarts only what it has announced.
 //! * `optional_after` orders starts and stops, and changes no restart group, count or excuse.
 //!
-//! A failure prints its seed and the path of a file for `woodward replay`. `WOODWARD_WORLDS` sets the number
-//! of worlds, and `WOODWARD_SEED` the first seed.
+//! A failure prints its seed and the path of a file for `woodward replay`. `WOODWARD_WORLDS` sets
+//! the number of worlds, and `WOODWARD_SEED` the first seed.
 
 #[path = "common/random.rs"]
 mod random;
@@ -55,7 +58,10 @@ fn check(name: &str, mix: WorldOptions) {
             let file = std::env::temp_dir().join(format!("woodward-{name}-{seed}.replay"));
             let earlier = world.before_adoption.replace('\n', "\n# ");
             let written = std::fs::write(&file, format!("# {earlier}\n{}", world.replay));
-            panic!("world {seed} of {name} broke; woodward replay {} ({written:?})", file.display());
+            panic!(
+                "world {seed} of {name} broke; woodward replay {} ({written:?})",
+                file.display()
+            );
         }
     }
 }
@@ -87,12 +93,18 @@ fn invariants_hold_in_dependency_order() {
 
 #[test]
 fn invariants_hold_for_mixed_trees_with_invalid_events() {
-    check("nonsense", WorldOptions { otp_only: false, dependencies: 50, invalid_events: 20, ..OTP_ONLY });
+    check(
+        "nonsense",
+        WorldOptions { otp_only: false, dependencies: 50, invalid_events: 20, ..OTP_ONLY },
+    );
 }
 
 #[test]
 fn invariants_hold_when_the_daemon_dies_and_a_new_one_adopts() {
-    check("adoption", WorldOptions { otp_only: false, dependencies: 30, daemon_crashes: 3, ..OTP_ONLY });
+    check(
+        "adoption",
+        WorldOptions { otp_only: false, dependencies: 30, daemon_crashes: 3, ..OTP_ONLY },
+    );
 }
 
 #[test]
@@ -104,11 +116,18 @@ fn invariants_hold_when_new_plans_are_applied() {
 fn invariants_hold_when_plans_are_applied_and_the_daemon_dies() {
     check(
         "apply_and_adoption",
-        WorldOptions { otp_only: false, dependencies: 30, applies: 5, daemon_crashes: 2, ..OTP_ONLY },
+        WorldOptions {
+            otp_only: false,
+            dependencies: 30,
+            applies: 5,
+            daemon_crashes: 2,
+            ..OTP_ONLY
+        },
     );
 }
 
-const FOLLOWERS: WorldOptions = WorldOptions { otp_only: false, dependencies: 100, followed: 60, ..OTP_ONLY };
+const FOLLOWERS: WorldOptions =
+    WorldOptions { otp_only: false, dependencies: 100, followed: 60, ..OTP_ONLY };
 
 #[test]
 fn invariants_hold_with_restart_with() {

@@ -265,7 +265,8 @@ fn stopping_the_tree_interrupts_a_start() {
 
 #[test]
 fn a_starting_child_keeps_its_place_in_the_stop_order() {
-    // By its turn the child may be up, or may have failed. A failure is then neither retried nor reported.
+    // By its turn the child may be up, or may have failed. A failure is then neither retried nor
+    // reported.
     check(
         "supervisor t intensity=5
          worker t/a
@@ -312,7 +313,8 @@ fn a_supervisor_stopped_right_after_boot_starts_no_more_children() {
     assert!(!effects.iter().any(|e| matches!(e, Effect::Start { .. })));
 }
 
-// ---------------------------------------------------------------------- exit statuses and health checks
+// ---------------------------------------------------------------------- exit statuses and health
+// checks
 
 #[test]
 fn a_restart_prevent_status_parks_the_child_without_counting() {
@@ -638,7 +640,8 @@ fn a_nested_supervisor_that_gives_up_while_starting_is_retried() {
     );
 }
 
-// ---------------------------------------------------------------------- per-child limits and parking
+// ---------------------------------------------------------------------- per-child limits and
+// parking
 
 #[test]
 fn exceeding_a_per_child_limit_parks_only_that_child() {
@@ -738,7 +741,9 @@ fn the_exhausted_policy_of_the_root_decides_how_the_tree_ends() {
     for (exhausted, how) in [("failover", "Failover"), ("reboot", "Reboot"), ("exit", "GaveUp")] {
         check(
             &format!("supervisor t intensity=0 exhausted={exhausted}\nworker t/a"),
-            &format!("boot => open t, start a, ready t, reply ok\na exit 1 => limit a, close t, ended {how}"),
+            &format!(
+                "boot => open t, start a, ready t, reply ok\na exit 1 => limit a, close t, ended {how}"
+            ),
         );
     }
 }
@@ -934,7 +939,8 @@ fn requests_below_a_stopped_supervisor_fail_with_noproc() {
 
 #[test]
 fn a_subtree_divides_its_stop_deadline_among_its_children() {
-    // Three timeouts of 5 s must fit into 3 s, so the first hanging child has to leave time for the last one.
+    // Three timeouts of 5 s must fit into 3 s, so the first hanging child has to leave time for the
+    // last one.
     check(
         "supervisor t
          worker t/a
@@ -1275,8 +1281,11 @@ fn a_restart_finished_by_the_next_engine_keeps_its_incident() {
     old.input("a exit 1");
     let incident = |stage: &ScriptRunner| {
         let saved = stage.engine.save();
-        let of_a =
-            saved.paths.iter().find(|saved| saved.path == "t/a").and_then(|saved| saved.child.as_ref());
+        let of_a = saved
+            .paths
+            .iter()
+            .find(|saved| saved.path == "t/a")
+            .and_then(|saved| saved.child.as_ref());
         of_a.map(|child| child.incident)
     };
     let mut new = ScriptRunner::new(tree);
@@ -1302,7 +1311,8 @@ fn a_job_whose_start_was_lost_with_the_daemon_can_run_again() {
 
 #[test]
 fn holds_stops_parking_and_restart_counts_survive_adoption() {
-    let tree = "supervisor t intensity=5 period=60\nworker t/a\nworker t/b\nworker t/c prevent=code:78";
+    let tree =
+        "supervisor t intensity=5 period=60\nworker t/a\nworker t/b\nworker t/c prevent=code:78";
     let mut old = ScriptRunner::new(tree);
     for event in ["boot", "a exit 1", "b: stop", "b exit 0", "a: hold", "c exit 78"] {
         old.input(event);

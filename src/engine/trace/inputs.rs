@@ -37,25 +37,37 @@ impl Display for Input {
             Input::RemoveChild { id, supervisor, child } => {
                 write!(f, "remove_child {} {supervisor} {child}", id.0)
             }
-            Input::UseJointStops(enabled) => write!(f, "use_joint_stops {}", name_of(SWITCH, *enabled)),
+            Input::UseJointStops(enabled) => {
+                write!(f, "use_joint_stops {}", name_of(SWITCH, *enabled))
+            }
             Input::GuardRoll { generation, is_guarded } => {
                 write!(f, "guard_roll {} {}", generation.0, name_of(SWITCH, *is_guarded))
             }
-            Input::EnterQueue { generation, since } => write!(f, "enter_queue {} {}", generation.0, since.0),
+            Input::EnterQueue { generation, since } => {
+                write!(f, "enter_queue {} {}", generation.0, since.0)
+            }
             Input::LeaveQueue(generation) => write!(f, "leave_queue {}", generation.0),
             Input::ExcuseQueue(time) => write!(f, "excuse_queue {}", time.as_millis()),
             Input::RefundLaunchTime { generation, waited } => {
                 write!(f, "refund_launch_time {} {}", generation.0, waited.as_millis())
             }
             Input::MoveStopDeadline { generation, to, killed } => {
-                write!(f, "move_stop_deadline {} {} {}", generation.0, to.0, name_of(KILLED, *killed))
+                write!(
+                    f,
+                    "move_stop_deadline {} {} {}",
+                    generation.0,
+                    to.0,
+                    name_of(KILLED, *killed)
+                )
             }
             Input::RenewStopDeadlines { generation, from } => {
                 write!(f, "renew_stop_deadlines {} {}", generation.0, from.0)
             }
             Input::ExpectTrials(trials) => {
                 f.write_str("expect_trials")?;
-                trials.iter().try_for_each(|(path, trial)| write!(f, " {path}={}", name_of(TRIALS, *trial)))
+                trials
+                    .iter()
+                    .try_for_each(|(path, trial)| write!(f, " {path}={}", name_of(TRIALS, *trial)))
             }
             Input::UseTrials { tree, enabled } => {
                 write!(f, "use_trials {tree} {}", name_of(SWITCH, *enabled))
@@ -80,9 +92,10 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
         ["continue_roll", number] => Input::ContinueRoll(generation(number)?),
         ["cancel_roll", number] => Input::CancelRoll(generation(number)?),
         ["stop_followers", number] => Input::StopFollowers(generation(number)?),
-        ["checked", number, result] => {
-            Input::Checked { generation: generation(number)?, has_passed: value_of(RESULTS, result)? }
-        }
+        ["checked", number, result] => Input::Checked {
+            generation: generation(number)?,
+            has_passed: value_of(RESULTS, result)?,
+        },
         ["checking", number] => Input::Checking(generation(number)?),
         ["excuse_exit", number] => Input::ExcuseExit(generation(number)?),
         ["forget_tree", id] => Input::ForgetTree(id.into()),
@@ -92,9 +105,10 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
             child: child.into(),
         },
         ["use_joint_stops", switch] => Input::UseJointStops(value_of(SWITCH, switch)?),
-        ["guard_roll", number, switch] => {
-            Input::GuardRoll { generation: generation(number)?, is_guarded: value_of(SWITCH, switch)? }
-        }
+        ["guard_roll", number, switch] => Input::GuardRoll {
+            generation: generation(number)?,
+            is_guarded: value_of(SWITCH, switch)?,
+        },
         ["enter_queue", number, since] => {
             Input::EnterQueue { generation: generation(number)?, since: time(since)? }
         }
@@ -125,7 +139,8 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
 }
 
 fn read_trial(pair: &str) -> Result<(String, Trial), String> {
-    let (path, trial) =
-        pair.rsplit_once('=').ok_or_else(|| format!("`{pair}` does not have the form PATH=TRIAL"))?;
+    let (path, trial) = pair
+        .rsplit_once('=')
+        .ok_or_else(|| format!("`{pair}` does not have the form PATH=TRIAL"))?;
     Ok((path.to_owned(), value_of(TRIALS, trial)?))
 }

@@ -16,16 +16,17 @@
 //! at 31 guard_roll 4 on
 //! ```
 //!
-//! `add_tree` and `apply` use the definitions below the tree's name, and `start_child NAME` uses those below
-//! `@REQUEST/NAME`. Paths contain no spaces. Such a file fully determines what the engine does.
+//! `add_tree` and `apply` use the definitions below the tree's name, and `start_child NAME` uses
+//! those below `@REQUEST/NAME`. Paths contain no spaces. Such a file fully determines what the
+//! engine does.
 
 mod inputs;
 mod read;
 
 use crate::interface::event::{Event, Exit, FailedStart, Reason, Verb};
 use crate::interface::spec::{
-    AutoShutdown, Child, Children, Exhausted, Kind, Restart, Shutdown, Status, Strategy, Supervisor, Tree,
-    Worker,
+    AutoShutdown, Child, Children, Exhausted, Kind, Restart, Shutdown, Status, Strategy,
+    Supervisor, Tree, Worker,
 };
 use crate::{Effect, Engine, Input, Time};
 use std::fmt::{self, Display, Write};
@@ -114,7 +115,9 @@ impl Display for Trace {
             if let Input::Event(Event::Request { id, verb, .. }) = input {
                 match verb {
                     Verb::AddTree(tree) => write_supervisor(f, &tree.id, "", &tree.root)?,
-                    Verb::Apply(apply) => write_supervisor(f, &apply.tree.id, "", &apply.tree.root)?,
+                    Verb::Apply(apply) => {
+                        write_supervisor(f, &apply.tree.id, "", &apply.tree.root)?
+                    }
                     Verb::StartChild(child) => write_child(f, &format!("@{}", id.0), child)?,
                     _ => {}
                 }
@@ -142,7 +145,9 @@ pub fn line_of(event: &Event) -> String {
         }
         Event::Ended { generation, exit } => format!("ended {} {}", generation.0, exit_text(*exit)),
         Event::Sick { generation } => format!("sick {}", generation.0),
-        Event::Extended { generation, by } => format!("extended {} {}", generation.0, by.as_millis()),
+        Event::Extended { generation, by } => {
+            format!("extended {} {}", generation.0, by.as_millis())
+        }
         Event::Request { id, path, verb } => {
             let path = if path.is_empty() { "\"\"" } else { path };
             format!("request {} {path} {}", id.0, verb_text(verb))
@@ -187,7 +192,8 @@ fn verb_text(verb: &Verb) -> String {
 }
 
 fn tree_keys(tree: &Tree) -> String {
-    let shutdown = tree.shutdown.map(|time| format!(" shutdown={}", time.as_millis())).unwrap_or_default();
+    let shutdown =
+        tree.shutdown.map(|time| format!(" shutdown={}", time.as_millis())).unwrap_or_default();
     format!("seed={}{shutdown}", tree.seed)
 }
 
@@ -237,7 +243,9 @@ fn write_supervisor(
 
     writeln!(f, "supervisor {path} {keys}{child_keys}")?;
     match &sup.children {
-        Children::List(children) => children.iter().try_for_each(|child| write_child(f, path, child)),
+        Children::List(children) => {
+            children.iter().try_for_each(|child| write_child(f, path, child))
+        }
         Children::Template(child) => write_child(f, path, child),
     }
 }
@@ -265,8 +273,11 @@ fn write_child(f: &mut fmt::Formatter<'_>, above: &str, child: &Child) -> fmt::R
         let first = b.first.as_millis();
         let max = b.max.as_millis();
         let reset = b.reset_after.as_millis();
-        let _ =
-            write!(keys, " backoff={},{first},{},{max},{},{reset}", b.immediate, b.factor, b.jitter_percent);
+        let _ = write!(
+            keys,
+            " backoff={},{first},{},{max},{},{reset}",
+            b.immediate, b.factor, b.jitter_percent
+        );
     }
     match &child.kind {
         Kind::Supervisor(sup) => write_supervisor(f, &path, &keys, sup),
@@ -331,7 +342,9 @@ fn worker_keys(worker: &Worker) -> String {
     }
 
     let ends = &worker.ends;
-    for (name, list) in [("success", &ends.success), ("prevent", &ends.prevent), ("force", &ends.force)] {
+    for (name, list) in
+        [("success", &ends.success), ("prevent", &ends.prevent), ("force", &ends.force)]
+    {
         if !list.is_empty() {
             let list: Vec<String> = list
                 .iter()

@@ -1,12 +1,13 @@
 //! Parses replay files.
 
 use super::{
-    AUTO_SHUTDOWNS, EXHAUSTED, REASONS, RESTARTS, Replay, ReplayError, STRATEGIES, Trace, inputs, value_of,
+    AUTO_SHUTDOWNS, EXHAUSTED, REASONS, RESTARTS, Replay, ReplayError, STRATEGIES, Trace, inputs,
+    value_of,
 };
 use crate::interface::event::{Apply, Event, Exit, FailedStart, Gen, Key, ReqId, Verb};
 use crate::interface::spec::{
-    Backoff, Child, Children, Ends, InitialStart, Kind, Limit, Order, Ready, Restart, Shutdown, Status,
-    Strategy, Supervisor, Tree, Worker,
+    Backoff, Child, Children, Ends, InitialStart, Kind, Limit, Order, Ready, Restart, Shutdown,
+    Status, Strategy, Supervisor, Tree, Worker,
 };
 use crate::{Input, Time};
 use std::collections::HashMap;
@@ -116,9 +117,10 @@ fn read_event(words: &[&str], definitions: &mut Definitions<'_>) -> Result<Event
         ["ready", g] => Event::Ready { generation: generation(g)? },
         ["declined", g] => Event::Declined { generation: generation(g)? },
         ["sick", g] => Event::Sick { generation: generation(g)? },
-        ["extended", g, ms] => {
-            Event::Extended { generation: generation(g)?, by: Duration::from_millis(parse_number(ms)?) }
-        }
+        ["extended", g, ms] => Event::Extended {
+            generation: generation(g)?,
+            by: Duration::from_millis(parse_number(ms)?),
+        },
         ["ended", g, exit] => Event::Ended { generation: generation(g)?, exit: read_exit(exit)? },
         ["failed", g, why @ ..] => {
             let why = match why {
@@ -152,12 +154,14 @@ fn read_verb(
     Ok(match words {
         ["add_tree", keys @ ..] => Verb::AddTree(Box::new(take_tree(path, keys, definitions)?)),
         ["apply", keys @ ..] => {
-            let (instances, keys): (Vec<&str>, Vec<&str>) = keys.iter().partition(|key| key.contains('>'));
+            let (instances, keys): (Vec<&str>, Vec<&str>) =
+                keys.iter().partition(|key| key.contains('>'));
             let pair = |pair: &str| {
                 let (from, to) = pair.split_once('>').unwrap_or((pair, pair));
                 Ok::<(Key, Key), String>((Key(parse_number(from)?), Key(parse_number(to)?)))
             };
-            let instances = instances.into_iter().map(pair).collect::<Result<Vec<(Key, Key)>, String>>()?;
+            let instances =
+                instances.into_iter().map(pair).collect::<Result<Vec<(Key, Key)>, String>>()?;
             Verb::Apply(Box::new(Apply { tree: take_tree(path, &keys, definitions)?, instances }))
         }
         ["start_child", name] => {
@@ -244,8 +248,10 @@ fn read_supervisor(
     let direct = |p: &str| p.strip_prefix(&prefix).is_some_and(|rest| !rest.contains('/'));
     let names: Vec<String> =
         definitions.iter().filter(|(p, ..)| direct(p)).map(|(p, ..)| (*p).into()).collect();
-    let mut children =
-        names.iter().map(|path| take_child(path, definitions)).collect::<Result<Vec<Child>, String>>()?;
+    let mut children = names
+        .iter()
+        .map(|path| take_child(path, definitions))
+        .collect::<Result<Vec<Child>, String>>()?;
 
     let default = Supervisor::default();
     let strategy = keys.named("strategy", STRATEGIES)?.unwrap_or(default.strategy);
@@ -253,12 +259,17 @@ fn read_supervisor(
         strategy,
         intensity: keys.parsed("intensity")?.unwrap_or(default.intensity),
         period: keys.parsed("period")?.unwrap_or(default.period),
-        auto_shutdown: keys.named("auto_shutdown", AUTO_SHUTDOWNS)?.unwrap_or(default.auto_shutdown),
+        auto_shutdown: keys
+            .named("auto_shutdown", AUTO_SHUTDOWNS)?
+            .unwrap_or(default.auto_shutdown),
         order: keys
             .named("order", &[("listed", Order::Listed), ("dependencies", Order::Dependencies)])?
             .unwrap_or(default.order),
         initial_start: keys
-            .named("initial_start", &[("fail", InitialStart::Fail), ("retry", InitialStart::Retry)])?
+            .named(
+                "initial_start",
+                &[("fail", InitialStart::Fail), ("retry", InitialStart::Retry)],
+            )?
             .unwrap_or(default.initial_start),
         exhausted: keys.named("exhausted", EXHAUSTED)?.unwrap_or(default.exhausted),
         retry_after: keys.time("retry_after")?,
@@ -329,14 +340,19 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
             intensity: parse_number(intensity)?,
             period: parse_number(period)?,
             exhausted: value_of(EXHAUSTED, exhausted)?,
-            retry_after: after.first().map(|ms| parse_number(ms)).transpose()?.map(Duration::from_millis),
+            retry_after: after
+                .first()
+                .map(|ms| parse_number(ms))
+                .transpose()?
+                .map(Duration::from_millis),
             min_uptime: keys.time("min_uptime")?,
         }),
         _ => return Err("limit must have the form intensity,period,exhausted[,retry_after]".into()),
     };
 
-    let statuses =
-        |name: &str| keys.list(name).into_iter().map(read_status).collect::<Result<Vec<Status>, String>>();
+    let statuses = |name: &str| {
+        keys.list(name).into_iter().map(read_status).collect::<Result<Vec<Status>, String>>()
+    };
     Ok(Worker {
         key: Key(keys.parsed("key")?.unwrap_or(0)),
         oneshot: keys.flag("oneshot"),

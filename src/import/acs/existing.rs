@@ -1,5 +1,5 @@
-//! Inspects a tree file from an earlier import: the ports of its containers, whether it has been edited, and
-//! what a new import would change.
+//! Inspects a tree file from an earlier import: the ports of its containers, whether it has been
+//! edited, and what a new import would change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use toml::{Table, Value};
 
 use crate::util::values::fnv1a;
 
-/// The start of the line that marks a tree as imported. It is followed by a checksum of the text below that
-/// line.
+/// The start of the line that marks a tree as imported. It is followed by a checksum of the text
+/// below that line.
 const MARKER: &str = "# imported from an ACS database: ";
 
 /// Returns the marker line for a tree file that continues with `below`.
@@ -63,7 +63,10 @@ pub(super) fn port_offsets(text: &str) -> BTreeMap<String, u32> {
 pub(super) fn started_children(text: &str) -> BTreeSet<String> {
     let mut ids = BTreeSet::new();
     visit_children(&text.parse().unwrap_or_default(), "", &mut |_, child| {
-        if ["autostart", "enabled"].iter().all(|key| child.get(*key) != Some(&Value::Boolean(false))) {
+        if ["autostart", "enabled"]
+            .iter()
+            .all(|key| child.get(*key) != Some(&Value::Boolean(false)))
+        {
             ids.extend(child.get("id").and_then(Value::as_str).map(str::to_owned));
         }
     });
@@ -79,7 +82,9 @@ fn parse_port_offset(word: &str) -> Option<u32> {
 
 /// Compares two tree files and returns one line for each child that was added, removed or changed.
 pub fn changes(old: &str, new: &str) -> Vec<String> {
-    let (Ok(old), Ok(new)) = (old.parse::<Table>(), new.parse::<Table>()) else { return Vec::new() };
+    let (Ok(old), Ok(new)) = (old.parse::<Table>(), new.parse::<Table>()) else {
+        return Vec::new();
+    };
     let (before, after) = (flatten(&old), flatten(&new));
     let mut lines = Vec::new();
     for (path, child) in &after {
@@ -93,11 +98,14 @@ pub fn changes(old: &str, new: &str) -> Vec<String> {
             }
         }
     }
-    lines.extend(before.keys().filter(|path| !after.contains_key(*path)).map(|path| format!("- {path}")));
+    lines.extend(
+        before.keys().filter(|path| !after.contains_key(*path)).map(|path| format!("- {path}")),
+    );
     lines
 }
 
-/// Returns the keys of the root and of every child, by path. The root is listed as "the tree itself".
+/// Returns the keys of the root and of every child, by path. The root is listed as "the tree
+/// itself".
 fn flatten(tree: &Table) -> BTreeMap<String, Table> {
     let mut all = BTreeMap::from([("the tree itself".to_owned(), without_children(tree))]);
     visit_children(tree, "", &mut |path, child| {
@@ -108,11 +116,17 @@ fn flatten(tree: &Table) -> BTreeMap<String, Table> {
 
 /// Returns a copy of a child's table without its own children.
 fn without_children(child: &Table) -> Table {
-    child.iter().filter(|(key, _)| *key != "child").map(|(key, value)| (key.clone(), value.clone())).collect()
+    child
+        .iter()
+        .filter(|(key, _)| *key != "child")
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }
 
 fn visit_children(of: &Table, path: &str, each: &mut impl FnMut(&str, &Table)) {
-    for child in of.get("child").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_table) {
+    for child in
+        of.get("child").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_table)
+    {
         let id = child.get("id").and_then(Value::as_str).unwrap_or_default();
         let path = if path.is_empty() { id.to_owned() } else { format!("{path}/{id}") };
         each(&path, child);
@@ -147,7 +161,8 @@ mod tests {
     #[test]
     fn added_removed_and_changed_children_are_listed() {
         let old = "[[child]]\nid = \"a\"\ncommand = \"x\"\n[[child]]\nid = \"b\"\n";
-        let new = "[[child]]\nid = \"a\"\ncommand = \"y\"\nshutdown = \"1s\"\n[[child]]\nid = \"c\"\n";
+        let new =
+            "[[child]]\nid = \"a\"\ncommand = \"y\"\nshutdown = \"1s\"\n[[child]]\nid = \"c\"\n";
         assert_eq!(changes(old, new), ["~ a: command, shutdown", "+ c", "- b"]);
     }
 }

@@ -1,5 +1,5 @@
-//! Loads XML files with their XIncludes resolved. Each included file is parsed once, and its elements are
-//! shared.
+//! Loads XML files with their XIncludes resolved. Each included file is parsed once, and its
+//! elements are shared.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,7 +14,8 @@ use crate::util::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, XML_NODES};
 use crate::util::sort::CollectMap;
 
 /// The namespace of XInclude, and that of its draft, which Xerces also accepts.
-const NAMESPACES: [&str; 2] = ["http://www.w3.org/2001/XInclude", "http://www.w3.org/2003/XInclude"];
+const NAMESPACES: [&str; 2] =
+    ["http://www.w3.org/2001/XInclude", "http://www.w3.org/2003/XInclude"];
 
 enum Included {
     Loading,
@@ -41,7 +42,8 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Returns the root element of a file. If the file is malformed, reports the error and returns `None`.
+    /// Returns the root element of a file. If the file is malformed, reports the error and returns
+    /// `None`.
     pub fn load(&mut self, report: &mut Report, file: &File) -> Option<Rc<Element>> {
         self.load_at(report, file, 0)
     }
@@ -68,7 +70,8 @@ impl<'a> Loader<'a> {
         depth: usize,
     ) -> Vec<Rc<Element>> {
         let nodes = node.children().filter(Node::is_element);
-        let children = nodes.flat_map(|child| self.expand(report, file, id, child, depth + 1)).collect();
+        let children =
+            nodes.flat_map(|child| self.expand(report, file, id, child, depth + 1)).collect();
         let element = Element::new(node, id, children);
         if !NAMESPACES.iter().any(|namespace| node.has_tag_name((*namespace, "include"))) {
             return vec![Rc::new(element)];
@@ -95,9 +98,14 @@ impl<'a> Loader<'a> {
         let value = |name: &str| include.get(name).map(|attribute| attribute.value);
         let href = value("href").unwrap_or_default();
 
-        let Some(file) = resolve(&from.path, href).and_then(|path| self.files.get(path.as_str()).copied())
+        let Some(file) =
+            resolve(&from.path, href).and_then(|path| self.files.get(path.as_str()).copied())
         else {
-            return Ok(fall_back(report, include, &format!("\"{href}\" is not an .xml file below MACI")));
+            return Ok(fall_back(
+                report,
+                include,
+                &format!("\"{href}\" is not an .xml file below MACI"),
+            ));
         };
         if !self.is_included(file) {
             self.included.insert(&file.path, Included::Loading);
@@ -108,25 +116,32 @@ impl<'a> Loader<'a> {
             Included::Loaded(root) => root,
             Included::Malformed => return Ok(Vec::new()),
             Included::Loading => {
-                report.error(include.span(), format!("cannot include {href}: the includes form a loop"));
+                report.error(
+                    include.span(),
+                    format!("cannot include {href}: the includes form a loop"),
+                );
                 return Ok(Vec::new());
             }
         };
 
         let pointer = value("xpointer").unwrap_or("element(/1)");
         let Some(element) = select(root, pointer) else {
-            let why = format!("{pointer} is not the position of an element in {href}, such as element(/1/2)");
+            let why = format!(
+                "{pointer} is not the position of an element in {href}, such as element(/1/2)"
+            );
             return Ok(fall_back(report, include, &why));
         };
         self.count(&element, depth)?;
         Ok(vec![element])
     }
 
-    /// Checks the limits, because a few files that include each other repeatedly can expand without bounds.
+    /// Checks the limits, because a few files that include each other repeatedly can expand without
+    /// bounds.
     fn count(&mut self, element: &Element, depth: usize) -> Result<(), Exceeded> {
         NESTING.check(depth)?;
         XML_NODES.add(&mut self.elements, 1)?;
-        let bytes = element.attributes().map(|(name, attribute)| name.len() + attribute.value.len()).sum();
+        let bytes =
+            element.attributes().map(|(name, attribute)| name.len() + attribute.value.len()).sum();
         EXPANDED_SIZE.add(&mut self.bytes, bytes)?;
         element.children().try_for_each(|child| self.count(child, depth + 1))
     }
@@ -135,7 +150,10 @@ impl<'a> Loader<'a> {
 /// Returns the fallback of an include that cannot be followed.
 fn fall_back(report: &mut Report, include: &Element, why: &str) -> Vec<Rc<Element>> {
     report.warning(include.span(), format!("this include is ignored: {why}"));
-    include.child("fallback").map(|fallback| fallback.shared_children().to_vec()).unwrap_or_default()
+    include
+        .child("fallback")
+        .map(|fallback| fallback.shared_children().to_vec())
+        .unwrap_or_default()
 }
 
 /// Returns the path below `MACI` to which `href` refers in the file `from`.

@@ -1,14 +1,14 @@
-//! Converts a deployment of the ALMA Common Software (ACS) into trees. The input is the files of its
-//! configuration database, and the output is one tree file per host. This module does no I/O and reads
-//! neither the clock nor the environment.
+//! Converts a deployment of the ALMA Common Software (ACS) into trees. The input is the files of
+//! its configuration database, and the output is one tree file per host. This module does no I/O
+//! and reads neither the clock nor the environment.
 //!
 //! ```text
 //! bytes ─ text ─ xml ─ include ─┬─ read ────┬─ Deployment ─ placement ─ write ─ tree files
 //!      (encoding)               └─ project ─┘  (model)    (hosts, ports)
 //! ```
 //!
-//! Problems are reported with file, line and column, like the diagnostics of tree files. If there is any
-//! error, no tree is produced.
+//! Problems are reported with file, line and column, like the diagnostics of tree files. If there
+//! is any error, no tree is produced.
 
 mod existing;
 mod include;
@@ -56,16 +56,18 @@ pub struct Input {
 /// The options of an import.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The ACS instance number. The default comes from the project, then from the services definition, and is
-    /// otherwise 0.
+    /// The ACS instance number. The default comes from the project, then from the services
+    /// definition, and is otherwise 0.
     pub instance: Option<u8>,
-    /// The host of the manager and the ACS services. The default comes from the project, then from the
-    /// services definition, and then from the manager's record if that lists exactly one services daemon.
+    /// The host of the manager and the ACS services. The default comes from the project, then from
+    /// the services definition, and then from the manager's record if that lists exactly one
+    /// services daemon.
     pub manager_host: Option<String>,
-    /// Pairs of a container name and its host. A pair without a name applies to every container that has no
-    /// other host.
+    /// Pairs of a container name and its host. A pair without a name applies to every container
+    /// that has no other host.
     pub hosts: Vec<(Option<String>, String)>,
-    /// Whether the other hosts follow the manager through etcd. Otherwise they probe its CORBA object.
+    /// Whether the other hosts follow the manager through etcd. Otherwise they probe its CORBA
+    /// object.
     pub etcd: bool,
     /// The short name of the local host.
     pub here: String,
@@ -97,7 +99,8 @@ pub fn import(input: &Input, options: &Options) -> Result<Import, Vec<Diagnostic
         return Err(report.finish().1);
     }
 
-    // A tree that was imported before keeps its ID, under which its history and saved stops are stored.
+    // A tree that was imported before keeps its ID, under which its history and saved stops are
+    // stored.
     let earlier = options.there.get(&placement.manager).and_then(|text| existing::tree_id(text));
     let id = earlier.unwrap_or_else(|| match placement.instance {
         0 => "acs".to_owned(),
@@ -112,7 +115,8 @@ pub fn import(input: &Input, options: &Options) -> Result<Import, Vec<Diagnostic
     Ok(Import { trees, said: report.finish().1, summary })
 }
 
-/// Reads a deployment and returns it with its warnings. On failure, returns all errors and warnings.
+/// Reads a deployment and returns it with its warnings. On failure, returns all errors and
+/// warnings.
 pub fn read(input: &Input) -> Result<(Deployment, Vec<Diagnostic>), Vec<Diagnostic>> {
     let mut report = Report::default();
     let deployment = read_deployment(&mut report, input);
@@ -126,8 +130,10 @@ pub fn read(input: &Input) -> Result<(Deployment, Vec<Diagnostic>), Vec<Diagnost
 fn read_deployment(report: &mut Report, input: &Input) -> Deployment {
     let mut deployment = Deployment::default();
     read::read_database(report, input, &mut deployment);
-    deployment.project = input.project.as_ref().and_then(|file| project::read_project(report, file));
-    deployment.definition = input.definition.as_ref().and_then(|file| project::read_definition(report, file));
+    deployment.project =
+        input.project.as_ref().and_then(|file| project::read_project(report, file));
+    deployment.definition =
+        input.definition.as_ref().and_then(|file| project::read_definition(report, file));
     for name in deployment.definition.iter().flat_map(|definition| definition.channels.clone()) {
         read::add_channel(&mut deployment.channels, &name);
     }

@@ -1,5 +1,5 @@
-//! The parts of an ACS deployment that matter to a tree: the manager, containers, components and notification
-//! services.
+//! The parts of an ACS deployment that matter to a tree: the manager, containers, components and
+//! notification services.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ pub struct Deployment {
     pub project: Option<Project>,
     /// The services definition, if one was given.
     pub definition: Option<Definition>,
-    /// The attributes and elements that were skipped because ACS applies them itself, each with its number of
-    /// occurrences.
+    /// The attributes and elements that were skipped because ACS applies them itself, each with
+    /// its number of occurrences.
     pub left_to_acs: std::collections::BTreeMap<String, usize>,
     /// The files that were skipped because they are not records.
     pub strays: Vec<String>,
@@ -33,7 +33,8 @@ pub struct Deployment {
 /// The manager's record.
 #[derive(Clone, Debug)]
 pub struct Manager {
-    /// How often the manager pings each container. After three misses in a row, it logs the container out.
+    /// How often the manager pings each container. After three misses in a row, it logs the
+    /// container out.
     pub ping: Duration,
     /// The components that the manager activates as soon as their container is running.
     pub startup: Vec<String>,
@@ -60,7 +61,8 @@ pub enum Lang {
 
 impl Lang {
     /// The name of each language in the database.
-    pub const WORDS: [(&'static str, Lang); 3] = [("cpp", Lang::Cpp), ("java", Lang::Java), ("py", Lang::Py)];
+    pub const WORDS: [(&'static str, Lang); 3] =
+        [("cpp", Lang::Cpp), ("java", Lang::Java), ("py", Lang::Py)];
 
     /// Returns the name of the language in the database, such as `cpp`.
     pub fn word(self) -> &'static str {
@@ -90,8 +92,8 @@ pub struct Container {
     pub use_ifr: bool,
     /// The host that `DeployInfo` specifies.
     pub host: Host,
-    /// Whether the manager starts the container when one of its components is requested. The tree does not
-    /// start such a container.
+    /// Whether the manager starts the container when one of its components is requested. The tree
+    /// does not start such a container.
     pub on_demand: bool,
     /// Extra command-line arguments.
     pub flags: Vec<String>,
@@ -114,8 +116,8 @@ pub enum Host {
 /// A component's record.
 #[derive(Clone, Debug)]
 pub struct Component {
-    /// The full name, with `/` as the separator. A name with `*` stands for components that are created on
-    /// request.
+    /// The full name, with `/` as the separator. A name with `*` stands for components that are
+    /// created on request.
     pub name: String,
     /// The component's container, or `None` if it may run in any container.
     pub container: Option<String>,

@@ -1,9 +1,9 @@
 //! Assigns each container to a host and gives it a port.
 //!
-//! A container's host comes from the first of these that specifies one: the command line, `DeployInfo`, the
-//! project, the command line's default host, the manager's host. Ports follow the ACS convention: even
-//! numbers, counting up from the first container port of the instance. A container that has a port in an
-//! existing tree keeps it.
+//! A container's host comes from the first of these that specifies one: the command line,
+//! `DeployInfo`, the project, the command line's default host, the manager's host. Ports follow the
+//! ACS convention: even numbers, counting up from the first container port of the instance. A
+//! container that has a port in an existing tree keeps it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -77,7 +77,11 @@ pub(super) struct PlacedContainer {
 }
 
 /// Assigns hosts and ports. Anything that cannot be assigned is reported as an error.
-pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, options: &Options) -> Placement {
+pub(super) fn place_containers(
+    report: &mut Report,
+    deployment: &Deployment,
+    options: &Options,
+) -> Placement {
     let instance = options.instance.or(deployment.instance()).unwrap_or(0);
     let manager = choose_manager_host(report, deployment, options);
     check_channels(report, deployment);
@@ -87,15 +91,19 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
     let work = ComponentIndex::new(deployment);
     let mut without_host = Vec::new();
     for container in ordered_containers(deployment) {
-        let of_project = deployment.project.as_ref().and_then(|project| project.container(&container.name));
-        let Some((host, guess)) = choose_host(report, deployment, options, container, of_project, &manager)
+        let of_project =
+            deployment.project.as_ref().and_then(|project| project.container(&container.name));
+        let Some((host, guess)) =
+            choose_host(report, deployment, options, container, of_project, &manager)
         else {
             continue;
         };
         if guess.is_some() && container.host == Host::Unsaid {
             without_host.push(container.name.as_str());
         }
-        let Some(mut placed) = build_placed_container(report, container, of_project, &work, instance) else {
+        let Some(mut placed) =
+            build_placed_container(report, container, of_project, &work, instance)
+        else {
             continue;
         };
         placed.ping = placed.ping.filter(|ping| *ping != deployment.manager.ping);
@@ -104,11 +112,13 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
     }
 
     if !without_host.is_empty() {
-        let message =
-            format!("containers without a host are placed on {manager}: {}", without_host.join(", "));
-        report
-            .without_span(Severity::Warning, message)
-            .hint("choose a host for all of them with --host HOST, or for one with --host NAME=HOST");
+        let message = format!(
+            "containers without a host are placed on {manager}: {}",
+            without_host.join(", ")
+        );
+        report.without_span(Severity::Warning, message).hint(
+            "choose a host for all of them with --host HOST, or for one with --host NAME=HOST",
+        );
     }
 
     for (host, placed) in &mut hosts {
@@ -119,7 +129,14 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
             mark_omitted(report, project, options, host, placed);
         }
         check_unique_ids(report, deployment, host, placed);
-        assign_ports(report, deployment, host, placed, instance, options.there.get(host).map(String::as_str));
+        assign_ports(
+            report,
+            deployment,
+            host,
+            placed,
+            instance,
+            options.there.get(host).map(String::as_str),
+        );
     }
     warn_dangling_references(report, deployment);
 
@@ -135,8 +152,9 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
     }
 }
 
-/// Marks the containers of one host that the project omits, because the Command Center does not start them. A
-/// container still starts if `--host` names it, or if the tree of an earlier import starts it.
+/// Marks the containers of one host that the project omits, because the Command Center does not
+/// start them. A container still starts if `--host` names it, or if the tree of an earlier import
+/// starts it.
 fn mark_omitted(
     report: &mut Report,
     project: &Project,
@@ -144,7 +162,8 @@ fn mark_omitted(
     host: &str,
     all: &mut [PlacedContainer],
 ) {
-    let started = options.there.get(host).map(|text| existing::started_children(text)).unwrap_or_default();
+    let started =
+        options.there.get(host).map(|text| existing::started_children(text)).unwrap_or_default();
     let mut named: BTreeSet<&str> =
         project.containers.iter().map(|container| container.name.as_str()).collect();
     named.extend(options.hosts.iter().filter_map(|(name, _)| name.as_deref()));
@@ -171,7 +190,8 @@ fn mark_omitted(
     }
 }
 
-/// Checks that the notification services have valid, unique names, and that there are enough ports for them.
+/// Checks that the notification services have valid, unique names, and that there are enough ports
+/// for them.
 fn check_channels(report: &mut Report, deployment: &Deployment) {
     let all = &deployment.channels;
     if all.len() > MAX_EXTRA_CHANNELS {
@@ -185,14 +205,20 @@ fn check_channels(report: &mut Report, deployment: &Deployment) {
     for name in all {
         if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
             let message = format!("\"{name}\" is not a valid name for a notification service");
-            report.without_span(Severity::Error, message).hint("use only letters, digits, _, - and .");
+            report
+                .without_span(Severity::Error, message)
+                .hint("use only letters, digits, _, - and .");
         } else if !ids.insert(name.to_ascii_lowercase()) {
-            report.without_span(Severity::Error, format!("two notification services are called {name}"));
+            report.without_span(
+                Severity::Error,
+                format!("two notification services are called {name}"),
+            );
         }
     }
 }
 
-/// Returns the containers in the order of the project, followed by the remaining ones sorted by name.
+/// Returns the containers in the order of the project, followed by the remaining ones sorted by
+/// name.
 fn ordered_containers(deployment: &Deployment) -> Vec<&Container> {
     let listed = deployment.project.iter().flat_map(|project| &project.containers);
     let order: BTreeMap<&str, usize> =
@@ -221,14 +247,16 @@ fn choose_manager_host(report: &mut Report, deployment: &Deployment, options: &O
         }
         None => {
             let message = format!("the manager's host is not specified: assuming {}", options.here);
-            report.without_span(Severity::Warning, message).hint("specify it with --manager-host HOST");
+            report
+                .without_span(Severity::Warning, message)
+                .hint("specify it with --manager-host HOST");
             options.here.clone()
         }
     }
 }
 
-/// Returns the host of a container, with the reason if it is a guess. Returns `None` if the host name is
-/// invalid.
+/// Returns the host of a container, with the reason if it is a guess. Returns `None` if the host
+/// name is invalid.
 fn choose_host(
     report: &mut Report,
     deployment: &Deployment,
@@ -237,8 +265,10 @@ fn choose_host(
     in_project: Option<&ProjectContainer>,
     manager: &str,
 ) -> Option<(String, Option<&'static str>)> {
-    let own = options.hosts.iter().rev().find(|(of, _)| of.as_deref() == Some(container.name.as_str()));
-    let rest = options.hosts.iter().rev().find(|(of, _)| of.is_none()).map(|(_, host)| host.clone());
+    let own =
+        options.hosts.iter().rev().find(|(of, _)| of.as_deref() == Some(container.name.as_str()));
+    let rest =
+        options.hosts.iter().rev().find(|(of, _)| of.is_none()).map(|(_, host)| host.clone());
     let project = deployment.project.as_ref();
     let by_project = in_project.and_then(|own| own.host.clone().or(project?.host.clone()));
     let (host, guess) = match (own, &container.host) {
@@ -246,18 +276,22 @@ fn choose_host(
         (None, Host::Named(host)) => (host.clone(), None),
         (None, named) => match (by_project, rest) {
             (Some(host), _) | (None, Some(host)) => (host, None),
-            (None, None) if *named == Host::Any => (manager.to_owned(), Some("it may run on any host")),
+            (None, None) if *named == Host::Any => {
+                (manager.to_owned(), Some("it may run on any host"))
+            }
             (None, None) => (manager.to_owned(), Some("no host is specified")),
         },
     };
 
     if !is_valid_host(&host) {
-        let message = format!("{} is on \"{host}\", which is not a valid host name", container.name);
+        let message =
+            format!("{} is on \"{host}\", which is not a valid host name", container.name);
         report.error(container.span, message).hint("use only letters, digits, - and .");
         return None;
     }
 
-    let host = if is_local(&host) { manager.to_owned() } else { short_host_name(&host, &options.here) };
+    let host =
+        if is_local(&host) { manager.to_owned() } else { short_host_name(&host, &options.here) };
     Some((host, guess))
 }
 
@@ -265,8 +299,8 @@ fn is_local(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// Returns a host name without its domain. A loopback name becomes `here`, and any other IP address is
-/// unchanged.
+/// Returns a host name without its domain. A loopback name becomes `here`, and any other IP address
+/// is unchanged.
 fn short_host_name(host: &str, here: &str) -> String {
     match host {
         _ if is_local(host) => here.to_owned(),
@@ -275,8 +309,8 @@ fn short_host_name(host: &str, here: &str) -> String {
     }
 }
 
-/// Returns whether `host` is a valid host name. A valid name cannot escape the output directory or break a
-/// line of a tree file.
+/// Returns whether `host` is a valid host name. A valid name cannot escape the output directory or
+/// break a line of a tree file.
 fn is_valid_host(host: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     host.starts_with(|c: char| c.is_ascii_alphanumeric()) && host.chars().all(fits)
@@ -307,9 +341,14 @@ impl<'a> ComponentIndex<'a> {
     }
 
     fn startup_components(&self, name: &str) -> Vec<String> {
-        let early =
-            |component: &&&Component| component.autostart || self.startup.contains(component.name.as_str());
-        self.in_container(name).iter().filter(early).map(|component| component.name.clone()).collect()
+        let early = |component: &&&Component| {
+            component.autostart || self.startup.contains(component.name.as_str())
+        };
+        self.in_container(name)
+            .iter()
+            .filter(early)
+            .map(|component| component.name.clone())
+            .collect()
     }
 }
 
@@ -340,7 +379,8 @@ fn build_placed_container(
         report.warning(place, message);
     }
 
-    let modifiers = container.modifiers.iter().chain(of_project.iter().flat_map(|own| &own.modifiers));
+    let modifiers =
+        container.modifiers.iter().chain(of_project.iter().flat_map(|own| &own.modifiers));
     let modifiers: Vec<&str> = modifiers.map(String::as_str).collect();
     if !modifiers.is_empty() {
         let message = format!(
@@ -378,14 +418,14 @@ fn is_id_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_.:@-".contains(c)
 }
 
-/// Returns the substitute for a character that is not allowed in an ID. `/` becomes `:`, as in ACS file
-/// names.
+/// Returns the substitute for a character that is not allowed in an ID. `/` becomes `:`, as in ACS
+/// file names.
 fn replacement_char(c: char) -> char {
     if c == '/' { ':' } else { '_' }
 }
 
-/// Returns the language of a container: from its record, else from the project, else from its components if
-/// they all agree.
+/// Returns the language of a container: from its record, else from the project, else from its
+/// components if they all agree.
 fn choose_lang(
     report: &mut Report,
     container: &Container,
@@ -419,8 +459,8 @@ fn choose_lang(
     guess.map(|(lang, _)| lang)
 }
 
-/// Splits the flags of the start script into the program that `-e` names and the other flags, which are
-/// passed on unchanged.
+/// Splits the flags of the start script into the program that `-e` names and the other flags, which
+/// are passed on unchanged.
 fn split_flags(report: &mut Report, container: &Container) -> (Option<String>, Vec<String>) {
     let mut program = None;
     let mut rest = Vec::new();
@@ -448,7 +488,12 @@ fn split_flags(report: &mut Report, container: &Container) -> (Option<String>, V
 }
 
 /// Reports containers on one host that would get the same ID.
-fn check_unique_ids(report: &mut Report, deployment: &Deployment, host: &str, all: &[PlacedContainer]) {
+fn check_unique_ids(
+    report: &mut Report,
+    deployment: &Deployment,
+    host: &str,
+    all: &[PlacedContainer],
+) {
     let mut first: BTreeMap<&str, &str> = BTreeMap::new();
     for placed in all {
         if let Some(other) = first.insert(&placed.id, &placed.name)
@@ -494,7 +539,10 @@ fn assign_ports(
     let mut taken = BTreeSet::new();
     let mut without = Vec::new();
     for placed in all {
-        let own = kept.get(&placed.id).copied().filter(|port| (*port as usize) < 2 * places && port % 2 == 0);
+        let own = kept
+            .get(&placed.id)
+            .copied()
+            .filter(|port| (*port as usize) < 2 * places && port % 2 == 0);
         match own.filter(|port| taken.insert(*port)) {
             Some(port) => placed.port_offset = port,
             None => without.push(placed),
@@ -527,22 +575,26 @@ fn warn_dangling_references(report: &mut Report, deployment: &Deployment) {
 
     let components: BTreeSet<&str> =
         deployment.components.iter().map(|component| component.name.as_str()).collect();
-    for name in deployment.manager.startup.iter().filter(|name| !components.contains(name.as_str())) {
+    for name in deployment.manager.startup.iter().filter(|name| !components.contains(name.as_str()))
+    {
         let message = format!("the manager's Startup names {name}, which is not a component");
         report.without_span(Severity::Warning, message).maybe_hint(did_you_mean(name, &components));
     }
 
     for own in deployment.project.iter().flat_map(|project| &project.containers) {
         if !known.contains(own.name.as_str()) {
-            let message =
-                format!("the project lists the container {}, which has no record in the database", own.name);
+            let message = format!(
+                "the project lists the container {}, which has no record in the database",
+                own.name
+            );
             report.warning(own.span, message).maybe_hint(did_you_mean(&own.name, &known));
         }
     }
 }
 
 fn did_you_mean(name: &str, known: &BTreeSet<&str>) -> Option<String> {
-    crate::util::values::nearest(name, known.iter().copied()).map(|known| format!("did you mean {known}?"))
+    crate::util::values::nearest(name, known.iter().copied())
+        .map(|known| format!("did you mean {known}?"))
 }
 
 impl Deployment {

@@ -1,5 +1,5 @@
-//! Reads two optional files that specify hosts: a saved Command Center project, and a services definition for
-//! the services daemon. A project may contain passwords, which are never read.
+//! Reads two optional files that specify hosts: a saved Command Center project, and a services
+//! definition for the services daemon. A project may contain passwords, which are never read.
 
 use super::File;
 use super::model::{Definition, Lang, Project, ProjectContainer};
@@ -50,15 +50,26 @@ const SERVICE_ELEMENTS: [&str; 9] = [
     "alarm_service",
     "manager",
 ];
-const SERVICE_ATTRIBUTES: [&str; 9] =
-    ["host", "name", "domain", "cdb_xml_dir", "config_name", "load", "wait_load", "recovery", "parallel"];
+const SERVICE_ATTRIBUTES: [&str; 9] = [
+    "host",
+    "name",
+    "domain",
+    "cdb_xml_dir",
+    "config_name",
+    "load",
+    "wait_load",
+    "recovery",
+    "parallel",
+];
 
 /// Reads a Command Center project.
 pub(super) fn read_project(report: &mut Report, file: &File) -> Option<Project> {
     read::read_document(report, file, |report, root| {
         if root.name() != "AcsCommandCenterProject" {
-            let message =
-                format!("the root element is {}, but it must be AcsCommandCenterProject", root.name());
+            let message = format!(
+                "the root element is {}, but it must be AcsCommandCenterProject",
+                root.name()
+            );
             report.error(root.span(), message);
             return None;
         }
@@ -70,13 +81,15 @@ pub(super) fn read_project(report: &mut Report, file: &File) -> Option<Project> 
             containers: Vec::new(),
         };
         let all = root.child("containers");
-        for element in all.into_iter().flat_map(Element::children).filter(|child| child.name() == "container")
+        for element in
+            all.into_iter().flat_map(Element::children).filter(|child| child.name() == "container")
         {
             element.warn_unknown(report, &[], &CONTAINER_ELEMENTS);
             project.containers.extend(read_container(report, element));
         }
 
-        // In these modes, the Command Center runs everything on its own host, but still saves the remote settings.
+        // In these modes, the Command Center runs everything on its own host, but still saves the
+        // remote settings.
         if matches!(child_text(root, "mode").as_deref(), Some("local" | "java")) {
             (project.host, project.account) = (None, None);
             for container in &mut project.containers {
@@ -102,7 +115,10 @@ fn parse_instance(report: &mut Report, attribute: Attribute<'_>, name: &str) -> 
     let number = attribute.value.parse::<u8>().ok().filter(|number| *number <= 9);
     if number.is_none() {
         report
-            .error(attribute.span, format!("{name} must be an instance number, not \"{}\"", attribute.value))
+            .error(
+                attribute.span,
+                format!("{name} must be an instance number, not \"{}\"", attribute.value),
+            )
             .allowed("0 to 9");
     }
     number
@@ -113,7 +129,8 @@ fn read_container(report: &mut Report, element: &Element) -> Option<ProjectConta
         report.error(element.span(), "this container has no name");
         return None;
     };
-    let own = child_text(element, "useDedicatedSettings").is_some_and(|text| text == "true" || text == "1");
+    let own = child_text(element, "useDedicatedSettings")
+        .is_some_and(|text| text == "true" || text == "1");
     let modifiers = element.children().filter(|child| child.name() == "typeModifier");
     Some(ProjectContainer {
         lang: read_lang(report, element),
@@ -121,7 +138,10 @@ fn read_container(report: &mut Report, element: &Element) -> Option<ProjectConta
         account: child_text(element, "remoteAccount").filter(|_| own),
         instance: if own { read_instance(report, element, "scriptBase") } else { None },
         heap: read_heap_size(report, element),
-        modifiers: modifiers.map(|child| child.text().to_owned()).filter(|text| !text.is_empty()).collect(),
+        modifiers: modifiers
+            .map(|child| child.text().to_owned())
+            .filter(|text| !text.is_empty())
+            .collect(),
         span: element.span(),
         name,
     })

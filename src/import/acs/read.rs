@@ -1,6 +1,6 @@
-//! Reads the configuration database: `MACI/{Managers,Containers,Components,Channels}`. The record `A/B` is
-//! stored in `A/B/B.xml`. An XML file that is not named after its directory is treated as a stray copy and
-//! skipped, unless a record includes it.
+//! Reads the configuration database: `MACI/{Managers,Containers,Components,Channels}`. The record
+//! `A/B` is stored in `A/B/B.xml`. An XML file that is not named after its directory is treated as
+//! a stray copy and skipped, unless a record includes it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,19 +13,35 @@ use crate::util::diagnostic::Report;
 use crate::util::sort::StableSort;
 
 /// Container attributes that ACS applies itself and that do not affect the tree.
-const CONTAINER_LEFT_TO_ACS: [&str; 5] = ["Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
-const CONTAINER_ATTRIBUTES: [&str; 8] =
-    ["ImplLang", "PingInterval", "UseIFR", "Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
-const DEPLOY_ATTRIBUTES: [&str; 5] = ["Host", "StartOnDemand", "TypeModifiers", "Flags", "KeepAliveTime"];
+const CONTAINER_LEFT_TO_ACS: [&str; 5] =
+    ["Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
+const CONTAINER_ATTRIBUTES: [&str; 8] = [
+    "ImplLang",
+    "PingInterval",
+    "UseIFR",
+    "Timeout",
+    "ManagerRetry",
+    "ServerThreads",
+    "Recovery",
+    "DALtype",
+];
+const DEPLOY_ATTRIBUTES: [&str; 5] =
+    ["Host", "StartOnDemand", "TypeModifiers", "Flags", "KeepAliveTime"];
 const COMPONENT_ATTRIBUTES: [&str; 8] =
     ["Name", "Code", "Type", "Container", "ImplLang", "Default", "Autostart", "KeepAliveTime"];
 const COMPONENT_LEFT_TO_ACS: [&str; 4] = ["Code", "Type", "Default", "KeepAliveTime"];
 const MANAGER_LEFT_TO_ACS: [&str; 4] =
     ["Timeout", "ClientPingInterval", "AdministratorPingInterval", "ServerThreads"];
-const MANAGER_ATTRIBUTES: [&str; 5] =
-    ["ContainerPingInterval", "Timeout", "ClientPingInterval", "AdministratorPingInterval", "ServerThreads"];
+const MANAGER_ATTRIBUTES: [&str; 5] = [
+    "ContainerPingInterval",
+    "Timeout",
+    "ClientPingInterval",
+    "AdministratorPingInterval",
+    "ServerThreads",
+];
 /// The notification services that every ACS has, as channel records name them.
-pub(super) const STANDARD_CHANNELS: [&str; 4] = ["Notify", "LoggingNotify", "ArchiveNotify", "AlarmNotify"];
+pub(super) const STANDARD_CHANNELS: [&str; 4] =
+    ["Notify", "LoggingNotify", "ArchiveNotify", "AlarmNotify"];
 
 /// Reads all records into `deployment`.
 pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut Deployment) {
@@ -47,7 +63,9 @@ pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut
         match (kind, name) {
             ("Managers", Some(name)) if name == "Manager" => {
                 managers += 1;
-                read_record(report, &mut loader, file, |report, root| read_manager(report, root, deployment));
+                read_record(report, &mut loader, file, |report, root| {
+                    read_manager(report, root, deployment)
+                });
             }
             ("Containers", Some(name)) => {
                 read_record(report, &mut loader, file, |report, root| {
@@ -62,9 +80,9 @@ pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut
                     read_component_file(report, root, name, deployment)
                 });
             }
-            ("Channels", _) if flat => {
-                read_record(report, &mut loader, file, |report, root| read_channels(report, root, deployment))
-            }
+            ("Channels", _) if flat => read_record(report, &mut loader, file, |report, root| {
+                read_channels(report, root, deployment)
+            }),
             ("Channels", Some(_)) => {
                 *deployment.left_to_acs.entry("records of channels".to_owned()).or_default() += 1
             }
@@ -76,15 +94,14 @@ pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut
     strays.retain(|file| !loader.is_included(file));
     deployment.strays.extend(strays.iter().map(|file| file.shown.clone()));
     if managers == 0 {
-        let message =
-            "MACI/Managers/Manager/Manager.xml does not exist; each container is checked every 30 s";
+        let message = "MACI/Managers/Manager/Manager.xml does not exist; each container is checked every 30 s";
         report.without_span(crate::util::diagnostic::Severity::Warning, message);
     }
     merge_duplicate_components(report, deployment);
 }
 
-/// Returns the name of the record in a file, given its path below `Containers` or a similar directory.
-/// Returns `None` unless the file is named after its directory.
+/// Returns the name of the record in a file, given its path below `Containers` or a similar
+/// directory. Returns `None` unless the file is named after its directory.
 fn record_name(path: &[&str]) -> Option<String> {
     let (file, directories) = path.split_last()?;
     let stem = file.strip_suffix(".xml")?;
@@ -102,8 +119,8 @@ fn read_record(
     }
 }
 
-/// Parses an XML file and returns the result of calling `read` on its root element, or `None` if it cannot be
-/// parsed.
+/// Parses an XML file and returns the result of calling `read` on its root element, or `None` if it
+/// cannot be parsed.
 pub(super) fn read_document<T>(
     report: &mut Report,
     file: &File,
@@ -112,11 +129,13 @@ pub(super) fn read_document<T>(
     Loader::default().load(report, file).map(|root| read(report, &root))
 }
 
-/// Returns whether the root element has one of the expected names, and reports an error if it does not.
+/// Returns whether the root element has one of the expected names, and reports an error if it does
+/// not.
 fn check_root_name(report: &mut Report, root: &Element, names: &[&str]) -> bool {
     let fits = names.contains(&root.name());
     if !fits {
-        let message = format!("the root element is {}, but it must be {}", root.name(), names.join(" or "));
+        let message =
+            format!("the root element is {}, but it must be {}", root.name(), names.join(" or "));
         report
             .error(root.span(), message)
             .hint("check that the file is in the right directory for its kind of record");
@@ -140,13 +159,15 @@ fn read_manager(report: &mut Report, root: &Element, deployment: &mut Deployment
         &["ServiceComponents", "LoggingConfig"],
     );
     let mut manager = Manager::default();
-    manager.ping = read_ping_interval(report, root, "ContainerPingInterval").unwrap_or(manager.ping);
+    manager.ping =
+        read_ping_interval(report, root, "ContainerPingInterval").unwrap_or(manager.ping);
     manager.startup = read_string_list(root.child("Startup"));
     manager.daemons = read_string_list(root.child("ServiceDaemons"));
     deployment.manager = manager;
 }
 
-/// Reads a ping interval. ACS ignores intervals below one second, so they produce a warning and `None`.
+/// Reads a ping interval. ACS ignores intervals below one second, so they produce a warning and
+/// `None`.
 fn read_ping_interval(report: &mut Report, of: &Element, name: &str) -> Option<Duration> {
     let time = of.seconds(report, name)?;
     if let Some(attribute) = of.get(name).filter(|_| time < Duration::from_secs(1)) {
@@ -159,10 +180,14 @@ fn read_ping_interval(report: &mut Report, of: &Element, name: &str) -> Option<D
     Some(time)
 }
 
-/// Reads a list of strings. Each child element, whatever its name, has one value in its `string` attribute.
+/// Reads a list of strings. Each child element, whatever its name, has one value in its `string`
+/// attribute.
 fn read_string_list(of: Option<&Element>) -> Vec<String> {
     let items = of.into_iter().flat_map(|of| of.children());
-    items.filter_map(|item| item.get("string")).map(|attribute| attribute.value.to_owned()).collect()
+    items
+        .filter_map(|item| item.get("string"))
+        .map(|attribute| attribute.value.to_owned())
+        .collect()
 }
 
 fn count_left_to_acs(
@@ -184,7 +209,10 @@ fn read_lang(report: &mut Report, of: &Element, name: &str) -> Option<Lang> {
     let lang = parse_lang(attribute.value);
     if lang.is_none() {
         report
-            .error(attribute.span, format!("{name} must be a language, not \"{}\"", attribute.value))
+            .error(
+                attribute.span,
+                format!("{name} must be a language, not \"{}\"", attribute.value),
+            )
             .allowed("cpp, java, py");
     }
     lang
@@ -213,9 +241,11 @@ fn read_container(report: &mut Report, root: &Element, name: String, deployment:
         deploy.warn_unknown(report, &DEPLOY_ATTRIBUTES, &[]);
         count_left_to_acs(&mut deployment.left_to_acs, deploy, &["KeepAliveTime"], &[]);
     }
-    let attribute = |name: &str| deploy.and_then(|deploy| deploy.get(name)).map(|attribute| attribute.value);
-    let words =
-        |name: &str| attribute(name).unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+    let attribute =
+        |name: &str| deploy.and_then(|deploy| deploy.get(name)).map(|attribute| attribute.value);
+    let words = |name: &str| {
+        attribute(name).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
+    };
     let host = match attribute("Host") {
         None if deploy.is_some() => Host::Any,
         None => Host::Unsaid,
@@ -229,7 +259,9 @@ fn read_container(report: &mut Report, root: &Element, name: String, deployment:
         ping,
         use_ifr: root.boolean(report, "UseIFR").unwrap_or(true),
         host,
-        on_demand: deploy.and_then(|deploy| deploy.boolean(report, "StartOnDemand")).unwrap_or(false),
+        on_demand: deploy
+            .and_then(|deploy| deploy.boolean(report, "StartOnDemand"))
+            .unwrap_or(false),
         flags: words("Flags"),
         modifiers: words("TypeModifiers"),
         span: root.span(),
@@ -246,7 +278,9 @@ fn read_component_list(report: &mut Report, root: &Element, deployment: &mut Dep
     for element in root.children() {
         match element.get("Name") {
             Some(name) => read_component(report, element, name.value.to_owned(), deployment),
-            None if element.name() == "Components" => read_component_list(report, element, deployment),
+            None if element.name() == "Components" => {
+                read_component_list(report, element, deployment)
+            }
             None => {
                 report.error(element.span(), "this component has no Name attribute");
             }
@@ -254,9 +288,14 @@ fn read_component_list(report: &mut Report, root: &Element, deployment: &mut Dep
     }
 }
 
-/// Reads a component file in a subdirectory. The directory path is the component's name, and nested elements
-/// are named relative to it.
-fn read_component_file(report: &mut Report, root: &Element, name: String, deployment: &mut Deployment) {
+/// Reads a component file in a subdirectory. The directory path is the component's name, and nested
+/// elements are named relative to it.
+fn read_component_file(
+    report: &mut Report,
+    root: &Element,
+    name: String,
+    deployment: &mut Deployment,
+) {
     // A directory in a hierarchy may have a file that only groups the components below it.
     if root.name() == "Components" {
         for element in root.children() {
@@ -271,14 +310,21 @@ fn read_component_file(report: &mut Report, root: &Element, name: String, deploy
     }
 }
 
-fn read_component(report: &mut Report, element: &Element, name: String, deployment: &mut Deployment) {
+fn read_component(
+    report: &mut Report,
+    element: &Element,
+    name: String,
+    deployment: &mut Deployment,
+) {
     element.warn_unknown_attributes(report, &COMPONENT_ATTRIBUTES);
     for own in COMPONENT_LEFT_TO_ACS.iter().filter(|own| element.get(own).is_some()) {
         *deployment.left_to_acs.entry(format!("{own} of components")).or_default() += 1;
     }
     let nested = element.children().filter(|child| child.get("Name").is_some());
     let nested: Vec<(&Element, String)> = nested
-        .map(|child| (child, format!("{name}/{}", child.get("Name").map_or("", |attribute| attribute.value))))
+        .map(|child| {
+            (child, format!("{name}/{}", child.get("Name").map_or("", |attribute| attribute.value)))
+        })
         .collect();
     let container = element.get("Container").map(|attribute| attribute.value.to_owned());
     // An element that only groups other components has neither a container nor a type.
@@ -302,16 +348,19 @@ fn read_channels(report: &mut Report, root: &Element, deployment: &mut Deploymen
         return;
     }
     for mapping in root.children().filter(|child| child.name() == "NotificationServiceMapping") {
-        let lists = mapping.children().filter(|child| ["Domains", "Channels_"].contains(&child.name()));
-        let named = lists.flat_map(|list| list.children()).filter_map(|item| item.get("NotificationService"));
+        let lists =
+            mapping.children().filter(|child| ["Domains", "Channels_"].contains(&child.name()));
+        let named = lists
+            .flat_map(|list| list.children())
+            .filter_map(|item| item.get("NotificationService"));
         for attribute in mapping.get("DefaultNotificationService").into_iter().chain(named) {
             add_channel(&mut deployment.channels, attribute.value);
         }
     }
 }
 
-/// Adds a notification service unless it is a standard one or already listed. `Telemetry`, `TelemetryNotify`
-/// and `TelemetryNotifyEventChannelFactory` name the same service.
+/// Adds a notification service unless it is a standard one or already listed. `Telemetry`,
+/// `TelemetryNotify` and `TelemetryNotifyEventChannelFactory` name the same service.
 pub(super) fn add_channel(channels: &mut Vec<String>, attribute: &str) {
     let mut name = attribute.strip_suffix("EventChannelFactory").unwrap_or(attribute).to_owned();
     if !name.ends_with("Notify") {
@@ -322,12 +371,13 @@ pub(super) fn add_channel(channels: &mut Vec<String>, attribute: &str) {
     }
 }
 
-/// Keeps the first definition of each component. ACS serves a database with more, so they are only warned
-/// about.
+/// Keeps the first definition of each component. ACS serves a database with more, so they are only
+/// warned about.
 fn merge_duplicate_components(report: &mut Report, deployment: &mut Deployment) {
     let mut seen = BTreeMap::new();
     deployment.components.retain(|component| {
-        let Some(first) = seen.get(&component.name).copied().filter(|_| !component.is_wildcard()) else {
+        let Some(first) = seen.get(&component.name).copied().filter(|_| !component.is_wildcard())
+        else {
             seen.insert(component.name.clone(), component.span);
             return true;
         };
@@ -337,7 +387,10 @@ fn merge_duplicate_components(report: &mut Report, deployment: &mut Deployment) 
             let first = report.sources.place(first);
             let hint = format!("the import uses the definition at {}:{}", first.file, first.line);
             report
-                .warning(component.span, format!("the component {} is defined twice", component.name))
+                .warning(
+                    component.span,
+                    format!("the component {} is defined twice", component.name),
+                )
                 .hint(hint);
         }
         false

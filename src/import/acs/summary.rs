@@ -14,7 +14,8 @@ const WIDTH: usize = 100;
 /// Returns the summary. It does not include the warnings.
 pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
     let mut text = String::new();
-    let wildcards = deployment.components.iter().filter(|component| component.is_wildcard()).count();
+    let wildcards =
+        deployment.components.iter().filter(|component| component.is_wildcard()).count();
     let named = deployment.components.len() - wildcards;
     let autostart: Vec<&str> = deployment
         .components
@@ -47,7 +48,8 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
     write_list(&mut text, "additional notification services: ", &channels);
 
     let seconds = deployment.manager.ping.as_secs_f64();
-    let _ = writeln!(text, "instance {}, containers are checked every {seconds} s", placement.instance);
+    let _ =
+        writeln!(text, "instance {}, containers are checked every {seconds} s", placement.instance);
     for (host, containers) in &placement.hosts {
         let demand = containers.iter().filter(|container| container.on_demand).count();
         let services = if *host == placement.manager { "all services, " } else { "" };
@@ -56,7 +58,11 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
         } else {
             String::new()
         };
-        let _ = writeln!(text, "{host}: {services}{}{demand}", pluralize(containers.len(), "container"));
+        let _ = writeln!(
+            text,
+            "{host}: {services}{}{demand}",
+            pluralize(containers.len(), "container")
+        );
     }
 
     let unknown: Vec<String> =

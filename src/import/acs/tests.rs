@@ -8,16 +8,23 @@ fn file(path: &str, text: &str) -> File {
 }
 
 fn input_of(records: &[(&str, &str)]) -> Input {
-    Input { records: records.iter().map(|(path, text)| file(path, text)).collect(), ..Input::default() }
+    Input {
+        records: records.iter().map(|(path, text)| file(path, text)).collect(),
+        ..Input::default()
+    }
 }
 
-const MANAGER: (&str, &str) = ("Managers/Manager/Manager.xml", "<Manager ContainerPingInterval=\"2.5\"/>");
+const MANAGER: (&str, &str) =
+    ("Managers/Manager/Manager.xml", "<Manager ContainerPingInterval=\"2.5\"/>");
 
 #[test]
 fn a_container_is_named_after_its_directory_path() {
     let input = input_of(&[
         MANAGER,
-        ("Containers/A/B/B.xml", "<c:Container xmlns:c='urn:x' ImplLang='py' PingInterval='5' UseIFR='0'/>"),
+        (
+            "Containers/A/B/B.xml",
+            "<c:Container xmlns:c='urn:x' ImplLang='py' PingInterval='5' UseIFR='0'/>",
+        ),
         ("Containers/A/B/B_old.xml", "<Container ImplLang='no such'"),
         (
             "Containers/C/C.xml",
@@ -27,7 +34,10 @@ fn a_container_is_named_after_its_directory_path() {
     let (deployment, diagnostics) = read(&input).expect("no error");
     assert_eq!(diagnostics, []);
     let [b, c] = &deployment.containers[..] else { panic!("two containers") };
-    assert_eq!((b.name.as_str(), b.lang, b.use_ifr, &b.host), ("A/B", Some(Lang::Py), false, &Host::Unsaid));
+    assert_eq!(
+        (b.name.as_str(), b.lang, b.use_ifr, &b.host),
+        ("A/B", Some(Lang::Py), false, &Host::Unsaid)
+    );
     assert_eq!(b.ping, Some(std::time::Duration::from_secs(5)));
     assert_eq!((c.name.as_str(), c.on_demand, &c.host), ("C", true, &Host::Any));
     assert_eq!(deployment.strays, ["Containers/A/B/B_old.xml"]);
@@ -50,7 +60,8 @@ fn component_names_follow_each_of_the_three_file_layouts() {
     ]);
     let (deployment, diagnostics) = read(&input).expect("no error");
     assert_eq!(diagnostics, []);
-    let names: Vec<&str> = deployment.components.iter().map(|component| component.name.as_str()).collect();
+    let names: Vec<&str> =
+        deployment.components.iter().map(|component| component.name.as_str()).collect();
     assert_eq!(names, ["A/B", "*", "D/E", "F/G", "F/G/H", "F/G/H/I"]);
     assert!(deployment.components[0].autostart);
     assert_eq!(deployment.components[1].container, None);
@@ -83,7 +94,9 @@ fn options(instance: u8) -> Options {
 fn import_errors(input: &Input, options: &Options) -> String {
     match import(input, options) {
         Ok(_) => panic!("it was taken"),
-        Err(diagnostics) => diagnostics.iter().map(|diagnostic| diagnostic.message.clone() + "\n").collect(),
+        Err(diagnostics) => {
+            diagnostics.iter().map(|diagnostic| diagnostic.message.clone() + "\n").collect()
+        }
     }
 }
 
@@ -102,7 +115,8 @@ fn instances_other_than_zero_have_25_ports_per_host() {
     let import = import(&many, &spread).expect("25 and 1");
     assert_eq!(import.trees.keys().collect::<Vec<_>>(), ["gas01", "gas02"]);
     assert!(
-        import.trees["gas01"].contains("${ports + 48}") && !import.trees["gas01"].contains("${ports + 50}")
+        import.trees["gas01"].contains("${ports + 48}")
+            && !import.trees["gas01"].contains("${ports + 50}")
     );
 }
 
@@ -110,8 +124,10 @@ fn instances_other_than_zero_have_25_ports_per_host() {
 fn containers_without_a_host_share_one_warning_and_standard_project_elements_have_none() {
     let project = "<AcsCommandCenterProject><servicesLocalJavaRoot/><toolAgainstManagerHost/>\
                    <toolRunAgainstDedicatedSettings>false</toolRunAgainstDedicatedSettings></AcsCommandCenterProject>";
-    let input =
-        Input { project: Some(file("project.xml", project)), ..containers(&["a", "b"], "ImplLang='cpp'") };
+    let input = Input {
+        project: Some(file("project.xml", project)),
+        ..containers(&["a", "b"], "ImplLang='cpp'")
+    };
 
     let import = import(&input, &Options { hosts: Vec::new(), ..options(0) }).expect("no error");
     let messages: Vec<&str> = import.said.iter().map(|warning| warning.message.as_str()).collect();
@@ -129,11 +145,15 @@ fn containers_that_would_share_an_id_are_rejected() {
 
 #[test]
 fn the_host_comes_from_flags_then_record_then_project_then_manager() {
-    let check = |hosts: &[(Option<&str>, &str)], record: &str, project: Option<&str>, host: &str| {
+    let check = |hosts: &[(Option<&str>, &str)],
+                 record: &str,
+                 project: Option<&str>,
+                 host: &str| {
         let mut input = containers(&[], "");
-        input
-            .records
-            .push(file("Containers/C/C.xml", &format!("<Container ImplLang='py'>{record}</Container>")));
+        input.records.push(file(
+            "Containers/C/C.xml",
+            &format!("<Container ImplLang='py'>{record}</Container>"),
+        ));
         input.project = project.map(|text| {
             let all = format!("<containers><container><name>C</name>{text}</container></containers>");
             file(
@@ -144,7 +164,8 @@ fn the_host_comes_from_flags_then_record_then_project_then_manager() {
             )
         });
 
-        let hosts = hosts.iter().map(|(of, host)| (of.map(str::to_owned), (*host).to_owned())).collect();
+        let hosts =
+            hosts.iter().map(|(of, host)| (of.map(str::to_owned), (*host).to_owned())).collect();
         let import = import(&input, &Options { hosts, ..options(0) }).expect("no error");
         let with = |text: &&String| text.contains("\"C\"");
         assert_eq!(
@@ -181,7 +202,10 @@ fn special_characters_in_names_still_produce_valid_toml() {
     let import = import(&input, &options(0)).expect("no error");
     let tree: toml::Table = import.trees["gas01"].parse().expect("TOML");
     let groups = tree["child"].as_array().expect("children").iter();
-    let group = groups.clone().find(|child| child["id"].as_str() == Some("containers")).expect("containers");
+    let group = groups
+        .clone()
+        .find(|child| child["id"].as_str() == Some("containers"))
+        .expect("containers");
     let mut commands: Vec<&str> = group["child"]
         .as_array()
         .expect("containers")

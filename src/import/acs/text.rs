@@ -1,8 +1,9 @@
 //! Decodes an XML file into text. A byte order mark takes precedence, then the encoding in the XML
 //! declaration. The default is UTF-8.
 //!
-//! Real databases declare ISO-8859-1 or UTF-8, in upper or lower case. The single-byte variants of Latin-1
-//! take only a few lines, so they need no crate. Any other encoding is an error at its declaration.
+//! Real databases declare ISO-8859-1 or UTF-8, in upper or lower case. The single-byte variants of
+//! Latin-1 take only a few lines, so they need no crate. Any other encoding is an error at its
+//! declaration.
 
 use crate::util::values::encoding::{Marked, NOT_UTF_16, read_mark};
 
@@ -26,12 +27,21 @@ const WINDOWS: &[&str] = &["windows-1252", "cp1252"];
 const UTF_8: &[&str] = &["utf-8", "utf8", "us-ascii", "ascii"];
 
 /// The characters in which ISO-8859-15 differs from Latin-1.
-const LATIN_9_DIFFERENCES: [(u8, char); 8] =
-    [(0xa4, '€'), (0xa6, 'Š'), (0xa8, 'š'), (0xb4, 'Ž'), (0xb8, 'ž'), (0xbc, 'Œ'), (0xbd, 'œ'), (0xbe, 'Ÿ')];
-/// The characters of Windows-1252 from 0x80 to 0x9f. The five unassigned bytes map to control characters.
+const LATIN_9_DIFFERENCES: [(u8, char); 8] = [
+    (0xa4, '€'),
+    (0xa6, 'Š'),
+    (0xa8, 'š'),
+    (0xb4, 'Ž'),
+    (0xb8, 'ž'),
+    (0xbc, 'Œ'),
+    (0xbd, 'œ'),
+    (0xbe, 'Ÿ'),
+];
+/// The characters of Windows-1252 from 0x80 to 0x9f. The five unassigned bytes map to control
+/// characters.
 const WINDOWS_DIFFERENCES: [char; 32] = [
-    '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}',
-    '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
+    '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}',
+    '\u{90}', '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
 ];
 
 /// Decodes the contents of an XML file.
@@ -59,7 +69,10 @@ fn decode_as_declared(bytes: &[u8]) -> Result<String, DecodeError> {
         Ok(bytes.iter().copied().map(char::from).collect())
     } else if is(LATIN_9) {
         let own = |b: u8| {
-            LATIN_9_DIFFERENCES.iter().find(|(byte, _)| *byte == b).map_or(char::from(b), |(_, c)| *c)
+            LATIN_9_DIFFERENCES
+                .iter()
+                .find(|(byte, _)| *byte == b)
+                .map_or(char::from(b), |(_, c)| *c)
         };
         Ok(bytes.iter().copied().map(own).collect())
     } else if is(WINDOWS) {
@@ -129,7 +142,10 @@ mod tests {
     #[test]
     fn a_decoding_error_has_the_offset_of_its_cause() {
         let error = decode(b"<?xml version=\"1.0\" encoding=\"EBCDIC\"?>").expect_err("unknown");
-        assert_eq!((error.at, error.message.as_str()), (30, "the encoding EBCDIC is not supported"));
+        assert_eq!(
+            (error.at, error.message.as_str()),
+            (30, "the encoding EBCDIC is not supported")
+        );
         let error = decode(b"<a>\xfc</a>").expect_err("Latin-1 without saying so");
         assert_eq!((error.at, error.message.as_str()), (3, "byte 0xfc is not UTF-8"));
     }

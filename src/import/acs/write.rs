@@ -1,8 +1,8 @@
 //! Writes tree files that are formatted and commented for people to read.
 //!
-//! The ACS services do not depend on the database, so their text is copied from `supervisors/acs-real.toml`,
-//! a tree that people read, check and run. An import adds the instance number, the additional notification
-//! services and the containers.
+//! The ACS services do not depend on the database, so their text is copied from
+//! `supervisors/acs-real.toml`, a tree that people read, check and run. An import adds the instance
+//! number, the additional notification services and the containers.
 
 use std::fmt::Write;
 
@@ -21,7 +21,8 @@ const CONTAINERS_COMMENT: &str = "# Containers stop before the services";
 const SERVICE_VARS: [&str; 5] = ["here", "ns", "dotted", "notify", "ifr"];
 /// The restart limit of the template's root.
 const ROOT_INTENSITY: usize = 10;
-/// The services that containers wait for on the manager's host, besides those with which they restart.
+/// The services that containers wait for on the manager's host, besides those with which they
+/// restart.
 const AUXILIARY_SERVICES: [&str; 3] = ["notify-archive", "notify-alarm", "acs-log"];
 /// The port of the default notification service, as an offset from the manager's port.
 const DEFAULT_CHANNEL_PORT_OFFSET: usize = 2;
@@ -56,8 +57,8 @@ fn providers(placement: &Placement) -> Vec<Provider> {
     all
 }
 
-/// Returns the IDs of the providers in the tree of one host. On a host that runs only containers, they are
-/// siblings of those.
+/// Returns the IDs of the providers in the tree of one host. On a host that runs only containers,
+/// they are siblings of those.
 fn provider_ids(placement: &Placement, main: bool, containers: &[PlacedContainer]) -> Vec<String> {
     let siblings: Vec<&PlacedContainer> = containers.iter().filter(|_| !main).collect();
     providers(placement).iter().map(|provider| unused_id(&provider.id, &siblings)).collect()
@@ -71,17 +72,26 @@ pub(super) fn tree_file(placement: &Placement, id: &str, host: &str) -> String {
     if main {
         body += &services_section(placement);
     }
-    // The other containers of the database are checked on their own hosts. A host without containers has this child
-    // too, because it names the scripts in `files`.
+    // The other containers of the database are checked on their own hosts. A host without
+    // containers has this child too, because it names the scripts in `files`.
     body += &template_block(COMPONENTS_COMMENT, CONTAINERS_COMMENT).replace(", \"--all\"", "");
     body += &container_groups(placement, containers, main);
     // Commands can find a tree by a literal ID even if its file is invalid.
     let body = body.replacen("\"${name}\"", &quoted(id), 1);
     let body = body.trim_end().to_owned() + "\n";
-    format!("{}{}{body}", header_comment(placement, host, main, containers), existing::marker_line(&body))
+    format!(
+        "{}{}{body}",
+        header_comment(placement, host, main, containers),
+        existing::marker_line(&body)
+    )
 }
 
-fn header_comment(placement: &Placement, host: &str, main: bool, containers: &[PlacedContainer]) -> String {
+fn header_comment(
+    placement: &Placement,
+    host: &str,
+    main: bool,
+    containers: &[PlacedContainer],
+) -> String {
     let Placement { instance, manager, .. } = placement;
     let containers = match containers.len() {
         1 => "1 container".to_owned(),
@@ -90,15 +100,17 @@ fn header_comment(placement: &Placement, host: &str, main: bool, containers: &[P
     let what = if main {
         format!("ACS instance {instance} on {host}: all services, {containers}.")
     } else {
-        format!("ACS instance {instance} on {host}: {containers}; manager and services are on {manager}.")
+        format!(
+            "ACS instance {instance} on {host}: {containers}; manager and services are on {manager}."
+        )
     };
     format!(
         "# {what}\n#\n# `woodward import acs-cdb` overwrites this file and acs-scripts. Put local changes in acs.d/*.toml. These layers have the same\n# format; children are matched by `id`, and later files take precedence. For example, acs.d/site.toml:\n#\n#   [vars]\n#   account = \"acs\"                 # the user that all services run as\n#\n# Save the environment of that user once, and run the tree:\n#\n#   env -i HOME=$HOME USER=$USER LANG=$LANG bash -lc 'env -u ACS_INSTANCE -u PS1 -u PWD -u OLDPWD' | grep '^[A-Za-z_][A-Za-z_0-9]*=' > /etc/acs/acs.env\n#   woodward check acs.toml && woodward run acs.toml\n#\n"
     )
 }
 
-/// Returns the part of the template from the line that starts with `from` up to the next line that starts
-/// with `to`.
+/// Returns the part of the template from the line that starts with `from` up to the next line that
+/// starts with `to`.
 fn template_block(from: &str, to: &str) -> &'static str {
     let start = TEMPLATE.find(&format!("\n{from}")).map_or(0, |at| at + 1);
     let end = TEMPLATE[start + from.len()..].find(&format!("\n{to}"));
@@ -106,7 +118,12 @@ fn template_block(from: &str, to: &str) -> &'static str {
 }
 
 /// Returns the root's keys, variables, environment and defaults.
-fn root_section(placement: &Placement, host: &str, main: bool, containers: &[PlacedContainer]) -> String {
+fn root_section(
+    placement: &Placement,
+    host: &str,
+    main: bool,
+    containers: &[PlacedContainer],
+) -> String {
     let mut text = String::new();
     let keys = template_block("id ", "[vars]");
 
@@ -121,13 +138,16 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
             text += &(line + "\n");
         }
     } else {
-        let has =
-            |line: &&str| !["description", "intensity", "period"].iter().any(|key| line.starts_with(key));
+        let has = |line: &&str| {
+            !["description", "intensity", "period"].iter().any(|key| line.starts_with(key))
+        };
         for line in keys.lines().filter(has) {
             text += line;
             text.push('\n');
             if line.starts_with("id ") {
-                text += &format!("description      = \"ACS instance ${{instance}} on {host}: containers\"\n");
+                text += &format!(
+                    "description      = \"ACS instance ${{instance}} on {host}: containers\"\n"
+                );
             }
         }
     }
@@ -138,7 +158,8 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
             text += DAEMON_PORT_VARIABLE;
         }
         if name == "restart_with" {
-            text += &format!("restart_with = {}\n", list(&provider_ids(placement, main, containers)));
+            text +=
+                &format!("restart_with = {}\n", list(&provider_ids(placement, main, containers)));
         } else if name != "name" && (main || !SERVICE_VARS.contains(&name)) {
             text += &variable_line(placement, host, main, name, line);
             text.push('\n');
@@ -149,7 +170,8 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
     text
 }
 
-/// Returns a line of `[vars]` or `[environment]`, with this deployment's value filled in where there is one.
+/// Returns a line of `[vars]` or `[environment]`, with this deployment's value filled in where
+/// there is one.
 fn variable_line(placement: &Placement, host: &str, main: bool, name: &str, line: &str) -> String {
     match name {
         "instance" => replace_value(line, "0", &placement.instance.to_string()),
@@ -165,29 +187,32 @@ fn variable_line(placement: &Placement, host: &str, main: bool, name: &str, line
     }
 }
 
-/// Replaces `old` with `new` in the value of a line. A trailing comment keeps its column if there is room.
+/// Replaces `old` with `new` in the value of a line. A trailing comment keeps its column if there
+/// is room.
 fn replace_value(line: &str, old: &str, new: &str) -> String {
     let Some((code, comment)) = line.split_once(" # ") else { return line.replacen(old, new, 1) };
     let code_new = code.trim_end().replacen(old, new, 1);
     format!("{code_new:width$} # {comment}", width = code.len())
 }
 
-/// Returns the standard ACS services, with the additional notification services inserted after the default
-/// one.
+/// Returns the standard ACS services, with the additional notification services inserted after the
+/// default one.
 fn services_section(placement: &Placement) -> String {
     let start = TEMPLATE.find("\n[[child]]").map_or(0, |at| at + 1);
     let end = TEMPLATE.find(COMPONENTS_COMMENT).unwrap_or(TEMPLATE.len());
     let mut text = TEMPLATE[start..end].to_owned();
     if placement.relational {
         text = text.replace("\"cdbjDAL\", \"-OAIAddr\"", "\"hibernateCdbJDal\", \"-OAIAddr\"");
-        text = text.replace("configuration database, XML files", "configuration database, relational");
+        text =
+            text.replace("configuration database, XML files", "configuration database, relational");
     }
 
     let row = |(name, offset): (&String, usize)| {
         let id = quoted(&channel_id(name));
         format!("  {{ id = {id}, name = {}, port = \"${{base + {offset}}}\" }},\n", quoted(name))
     };
-    let rows: String = placement.channels.iter().zip(EXTRA_CHANNEL_PORT_OFFSET..).map(row).collect();
+    let rows: String =
+        placement.channels.iter().zip(EXTRA_CHANNEL_PORT_OFFSET..).map(row).collect();
     text.replacen("},\n]\n", &format!("}},\n{rows}]\n"), 1)
 }
 
@@ -205,7 +230,8 @@ fn channel_id(name: &str) -> String {
     format!("notify-{}", name.strip_suffix("Notify").unwrap_or(name).to_ascii_lowercase())
 }
 
-/// Returns the supervisors of the containers. Only containers that need the interface repository wait for it.
+/// Returns the supervisors of the containers. Only containers that need the interface repository
+/// wait for it.
 fn container_groups(placement: &Placement, containers: &[PlacedContainer], main: bool) -> String {
     if containers.is_empty() {
         return String::new();
@@ -245,11 +271,13 @@ fn container_groups(placement: &Placement, containers: &[PlacedContainer], main:
     let mut after = providers;
     after.extend(AUXILIARY_SERVICES.map(str::to_owned));
     let mut text = template_block(CONTAINERS_COMMENT, "[[child]]").to_owned();
-    // A host has only one container daemon, which goes into the first supervisor with an on-demand container.
+    // A host has only one container daemon, which goes into the first supervisor with an on-demand
+    // container.
     let mut on_demand = on_demand_tables(&all, &[]);
 
     for (id, needs_ifr) in [("containers", false), ("containers-ifr", true)] {
-        let group: Vec<_> = all.iter().filter(|container| container.needs_ifr == needs_ifr).collect();
+        let group: Vec<_> =
+            all.iter().filter(|container| container.needs_ifr == needs_ifr).collect();
         if group.is_empty() {
             continue;
         }
@@ -266,12 +294,13 @@ fn container_groups(placement: &Placement, containers: &[PlacedContainer], main:
     text
 }
 
-/// Returns the keys and defaults of a supervisor of containers. `after` is empty on a host that runs only
-/// containers.
+/// Returns the keys and defaults of a supervisor of containers. `after` is empty on a host that
+/// runs only containers.
 fn supervisor_table(placement: &Placement, id: &str, after: &[String]) -> String {
     let mut text = String::new();
     let real = template_child("containers");
-    for line in real[..real.find("\n\n  [[child.child]]").map_or(real.len(), |end| end + 1)].lines() {
+    for line in real[..real.find("\n\n  [[child.child]]").map_or(real.len(), |end| end + 1)].lines()
+    {
         let key = line.trim_start().split(' ').next().unwrap_or_default();
         let line = match key {
             "id" => line.replace("containers", id),
@@ -281,9 +310,8 @@ fn supervisor_table(placement: &Placement, id: &str, after: &[String]) -> String
                 format!("after        = {}{note}", list(after))
             }
             "health" => replace_value(line, "30s", &show(placement.ping)),
-            "limit" if after.is_empty() => {
-                line.replace("exhausted = \"park\" }", "exhausted = \"park\", retry_after = \"5m\" }")
-            }
+            "limit" if after.is_empty() => line
+                .replace("exhausted = \"park\" }", "exhausted = \"park\", retry_after = \"5m\" }"),
             _ => line.to_owned(),
         };
         text += line.trim_end();
@@ -292,8 +320,8 @@ fn supervisor_table(placement: &Placement, id: &str, after: &[String]) -> String
     text + "\n"
 }
 
-/// Returns the tables of ACS's container daemon, and of the service that stands for the containers that the
-/// daemon starts. They are siblings of the `external` children.
+/// Returns the tables of ACS's container daemon, and of the service that stands for the containers
+/// that the daemon starts. They are siblings of the `external` children.
 fn on_demand_tables(containers: &[&PlacedContainer], external: &[String]) -> String {
     let on_demand = containers.iter().filter(|container| container.on_demand);
     let names: Vec<String> =
@@ -306,7 +334,8 @@ fn on_demand_tables(containers: &[&PlacedContainer], external: &[String]) -> Str
     let daemon = unused_id("container-daemon", containers);
     let id = unused_id("on-demand", containers);
     let after = list(&[external, std::slice::from_ref(&daemon)].concat());
-    let restart_with = if external.is_empty() { "" } else { "  restart_with = [\"${restart_with}\"]\n" };
+    let restart_with =
+        if external.is_empty() { "" } else { "  restart_with = [\"${restart_with}\"]\n" };
 
     format!(
         r#"  # A host has one daemon, so set enabled = false here for a second instance.
@@ -349,7 +378,10 @@ fn external_table(placement: &Placement, provider: &Provider, id: &str) -> Strin
         format!("ready  = {{ service = \"${{tree}}/{}\" }}    # {note}", provider.id)
     } else {
         let url = format!("corbaloc::{}:{}", placement.manager, provider.object);
-        format!("ready  = {{ corbaloc = \"{url}\" }}\n  health = {{ every = \"{}\" }}", show(placement.ping))
+        format!(
+            "ready  = {{ corbaloc = \"{url}\" }}\n  health = {{ every = \"{}\" }}",
+            show(placement.ping)
+        )
     };
     format!("  [[child.child]]\n  id     = \"{id}\"\n  kind   = \"external\"\n  {probe}\n\n")
 }
@@ -364,8 +396,13 @@ fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-/// Returns the `[[child.child]]` table of one container, which starts after the `external` siblings.
-fn container_table(placement: &Placement, container: &PlacedContainer, external: &[String]) -> String {
+/// Returns the `[[child.child]]` table of one container, which starts after the `external`
+/// siblings.
+fn container_table(
+    placement: &Placement,
+    container: &PlacedContainer,
+    external: &[String],
+) -> String {
     let port = match container.port_offset {
         0 => "${ports}".to_owned(),
         more => format!("${{ports + {more}}}"),
@@ -400,7 +437,8 @@ fn container_table(placement: &Placement, container: &PlacedContainer, external:
         lines.push(("autostart", "false".to_owned(), "the project omits it"));
     }
     if container.on_demand {
-        let why = "StartOnDemand: the container daemon starts it when the manager requests a component";
+        let why =
+            "StartOnDemand: the container daemon starts it when the manager requests a component";
         lines.push(("enabled", "false".to_owned(), why));
     }
 
@@ -430,7 +468,9 @@ fn describe_container(container: &PlacedContainer) -> String {
     }
     match &container.startup_components[..] {
         [] => {}
-        few @ ([_] | [_, _] | [_, _, _]) => parts.push(format!("{} started at startup", few.join(" and "))),
+        few @ ([_] | [_, _] | [_, _, _]) => {
+            parts.push(format!("{} started at startup", few.join(" and ")))
+        }
         many => parts.push(format!("{} of them started at startup", many.len())),
     }
     // Names in a database may contain anything, and `${` would start a variable in a tree file.
@@ -452,7 +492,8 @@ fn container_command(container: &PlacedContainer, port: &str, is_manager_local: 
     let name = word(&container.name);
     let program = |usual: &str| word(container.program.as_deref().unwrap_or(usual));
 
-    // A tree notices too late that a manager on another host is down, so the launcher must always check.
+    // A tree notices too late that a manager on another host is down, so the launcher must always
+    // check.
     let covered = is_manager_local.then_some("${restart_with}");
     let launcher = ["${launch}", "${id}"].into_iter().chain(covered).chain(["--", "${start}"]);
 

@@ -1,9 +1,9 @@
-//! Parses XML and keeps source positions. Elements are looked up by local name, and the typed attribute
-//! readers report invalid values.
+//! Parses XML and keeps source positions. Elements are looked up by local name, and the typed
+//! attribute readers report invalid values.
 //!
-//! `roxmltree` is used because it keeps the byte range of every element and attribute, which event parsers do
-//! not, and depends only on `memchr`. Prefixes differ from site to site, so names are compared without their
-//! namespaces.
+//! `roxmltree` is used because it keeps the byte range of every element and attribute, which event
+//! parsers do not, and depends only on `memchr`. Prefixes differ from site to site, so names are
+//! compared without their namespaces.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,11 +16,15 @@ use crate::util::diagnostic::source::{FileId, Source, Span};
 use crate::util::input::limits::{Exceeded, XML_NODES};
 use crate::util::input::xml::check_size;
 
-/// Decodes a file and adds it to the report's sources. If it cannot be decoded, reports the error and returns
-/// `None`.
+/// Decodes a file and adds it to the report's sources. If it cannot be decoded, reports the error
+/// and returns `None`.
 pub(super) fn add_source(report: &mut Report, name: &str, bytes: &[u8]) -> Option<FileId> {
-    let source =
-        |text: String| Source { name: name.to_owned(), dir: std::path::PathBuf::new(), text, scope: 0 };
+    let source = |text: String| Source {
+        name: name.to_owned(),
+        dir: std::path::PathBuf::new(),
+        text,
+        scope: 0,
+    };
     match text::decode(bytes) {
         Ok(text) => Some(report.sources.add(source(text))),
         Err(wrong) => {
@@ -63,7 +67,10 @@ fn report_parse_error(report: &mut Report, file: FileId, text: &str, error: &Err
         Error::UnexpectedEndOfStream => at_end(report, "unexpected end of file"),
         Error::DuplicatedAttribute(name, _) => {
             let at = byte_offset(text, error.pos());
-            report.error(span(file, at, at + name.len()), format!("the attribute {name} appears twice"));
+            report.error(
+                span(file, at, at + name.len()),
+                format!("the attribute {name} appears twice"),
+            );
         }
         Error::UnexpectedCloseTag(open, close, _) => {
             let at = byte_offset(text, error.pos());
@@ -112,12 +119,13 @@ pub(super) struct Attribute<'a> {
 }
 
 impl Element {
-    /// Copies a parsed element. Attributes in a namespace, such as `xsi:schemaLocation` and `xml:base`, are
-    /// skipped because they do not concern ACS.
+    /// Copies a parsed element. Attributes in a namespace, such as `xsi:schemaLocation` and
+    /// `xml:base`, are skipped because they do not concern ACS.
     pub fn new(node: Node<'_, '_>, file: FileId, children: Vec<Rc<Element>>) -> Element {
         let start = node.range().start;
         let source = &node.document().input_text()[start + 1..];
-        let end = source.find(|c: char| c.is_whitespace() || "/>".contains(c)).unwrap_or(source.len());
+        let end =
+            source.find(|c: char| c.is_whitespace() || "/>".contains(c)).unwrap_or(source.len());
 
         let attributes = node.attributes().filter(|a| a.namespace().is_none());
         Element {
@@ -126,7 +134,11 @@ impl Element {
             text: node.text().unwrap_or_default().trim().to_owned(),
             attributes: attributes
                 .map(|a| {
-                    (a.name().to_owned(), a.value().to_owned(), span(file, a.range().start, a.range().end))
+                    (
+                        a.name().to_owned(),
+                        a.value().to_owned(),
+                        span(file, a.range().start, a.range().end),
+                    )
                 })
                 .collect(),
             children,
@@ -172,14 +184,20 @@ impl Element {
 
     /// Returns the attributes with their names.
     pub fn attributes(&self) -> impl Iterator<Item = (&str, Attribute<'_>)> {
-        self.attributes.iter().map(|(name, value, span)| (name.as_str(), Attribute { value, span: *span }))
+        self.attributes
+            .iter()
+            .map(|(name, value, span)| (name.as_str(), Attribute { value, span: *span }))
     }
 
     /// Warns about attributes and child elements that are not in the given lists.
     pub fn warn_unknown(&self, report: &mut Report, attributes: &[&str], children: &[&str]) {
         self.warn_unknown_attributes(report, attributes);
         for child in self.children().filter(|child| !children.contains(&child.name())) {
-            let what = format!("the element {} in {} is unknown and is ignored", child.name(), self.name());
+            let what = format!(
+                "the element {} in {} is unknown and is ignored",
+                child.name(),
+                self.name()
+            );
             report.warning(child.span(), what).maybe_hint(did_you_mean(child.name(), children));
         }
     }
@@ -225,5 +243,6 @@ impl Element {
 
 /// Returns a hint that suggests the closest known name, if one is close enough.
 fn did_you_mean(name: &str, known: &[&str]) -> Option<String> {
-    crate::util::values::nearest(name, known.iter().copied()).map(|known| format!("did you mean {known}?"))
+    crate::util::values::nearest(name, known.iter().copied())
+        .map(|known| format!("did you mean {known}?"))
 }

@@ -1,5 +1,5 @@
-//! Converts the container settings of a Compose service. A setting becomes a key of the tree's `container`
-//! table where such a key exists, and otherwise an option for the container runtime.
+//! Converts the container settings of a Compose service. A setting becomes a key of the tree's
+//! `container` table where such a key exists, and otherwise an option for the container runtime.
 
 use super::service::{SWARM_ONLY, Service, is_disabled};
 use super::yaml::Node as Yaml;
@@ -85,19 +85,28 @@ impl<'a> Project<'a> {
         named.unwrap_or_else(|| format!("{}-{}", self.loaded.name, service.name))
     }
 
-    /// Returns the name of the first container of another service. A missing service is reported as a
-    /// dependency.
+    /// Returns the name of the first container of another service. A missing service is reported as
+    /// a dependency.
     pub(super) fn container_of(&self, name: &'a str) -> String {
         self.service(name).map(|service| self.container_name(&service, 1)).unwrap_or_default()
     }
 
-    /// Translates `service:NAME` in the mode of a namespace to the `container:NAME` that runtimes understand.
+    /// Translates `service:NAME` in the mode of a namespace to the `container:NAME` that runtimes
+    /// understand.
     pub(super) fn namespace_mode(&self, mode: &'a str) -> String {
         let other = mode.strip_prefix("service:");
-        other.map_or_else(|| mode.to_owned(), |other| format!("container:{}", self.container_of(other)))
+        other.map_or_else(
+            || mode.to_owned(),
+            |other| format!("container:{}", self.container_of(other)),
+        )
     }
 
-    pub(super) fn convert_container(&mut self, service: &Service<'a>, number: u32, node: &mut Node) {
+    pub(super) fn convert_container(
+        &mut self,
+        service: &Service<'a>,
+        number: u32,
+        node: &mut Node,
+    ) {
         let yaml = service.yaml;
         let mut run = Run::default();
         self.convert_networks(service, &mut run, node);
@@ -127,13 +136,19 @@ impl<'a> Project<'a> {
         }
 
         let name = self.container_name(service, number);
-        let mut pairs =
-            vec![("image", string(&image)), ("engine", string(self.runtime)), ("name", string(&name))];
+        let mut pairs = vec![
+            ("image", string(&image)),
+            ("engine", string(self.runtime)),
+            ("name", string(&name)),
+        ];
         pairs.push(("keep", "true".to_owned()));
         pairs.extend(run.network.map(|network| ("network", string(&network))));
         let lists = [("mounts", run.mounts), ("ports", run.ports), ("options", run.options)];
         pairs.extend(
-            lists.into_iter().filter(|(_, texts)| !texts.is_empty()).map(|(key, texts)| (key, list(texts))),
+            lists
+                .into_iter()
+                .filter(|(_, texts)| !texts.is_empty())
+                .map(|(key, texts)| (key, list(texts))),
         );
         node.set("container", table(pairs));
     }
@@ -173,13 +188,20 @@ impl<'a> Project<'a> {
         for entry in yaml.texts_of("extra_hosts") {
             let (host, address) =
                 entry.split_once('=').or_else(|| entry.split_once(':')).unwrap_or((entry, ""));
-            add_flag(options, "--add-host", &format!("{host}:{}", address.trim_matches(['[', ']'])));
+            add_flag(
+                options,
+                "--add-host",
+                &format!("{host}:{}", address.trim_matches(['[', ']'])),
+            );
         }
         for device in yaml.get("devices").into_iter().flat_map(Yaml::items) {
             let long = || {
                 let source = device.text_of("source")?;
                 let target = device.text_of("target").unwrap_or(source);
-                Some(format!("{source}:{target}:{}", device.text_of("permissions").unwrap_or("rwm")))
+                Some(format!(
+                    "{source}:{target}:{}",
+                    device.text_of("permissions").unwrap_or("rwm")
+                ))
             };
             add_flag(
                 options,
@@ -204,7 +226,11 @@ impl<'a> Project<'a> {
         let yaml = service.yaml;
         for (name, limit) in yaml.get("ulimits").into_iter().flat_map(Yaml::pairs) {
             let both = || {
-                format!("{}:{}", limit.text_of("soft").unwrap_or("0"), limit.text_of("hard").unwrap_or("0"))
+                format!(
+                    "{}:{}",
+                    limit.text_of("soft").unwrap_or("0"),
+                    limit.text_of("hard").unwrap_or("0")
+                )
             };
             add_flag(
                 options,
@@ -213,7 +239,9 @@ impl<'a> Project<'a> {
             );
         }
 
-        let Some(resources) = yaml.get("deploy").and_then(|deploy| deploy.get("resources")) else { return };
+        let Some(resources) = yaml.get("deploy").and_then(|deploy| deploy.get("resources")) else {
+            return;
+        };
         for (part, key, flag) in [
             ("limits", "cpus", "--cpus"),
             ("limits", "memory", "--memory"),
@@ -250,7 +278,11 @@ impl<'a> Project<'a> {
                 &value.map_or(name.to_owned(), |value| format!("{name}={value}")),
             );
         }
-        words.push(if merge::is_url(context) { context.to_owned() } else { directory.display().to_string() });
+        words.push(if merge::is_url(context) {
+            context.to_owned()
+        } else {
+            directory.display().to_string()
+        });
 
         let words: Vec<String> = words.iter().map(|word| shell_word(word)).collect();
         let mut why = format!(
@@ -258,7 +290,8 @@ impl<'a> Project<'a> {
             self.runtime,
             words.join(" ")
         );
-        let missing: Vec<String> = build.unconsumed("build").into_iter().map(|(path, _)| path).collect();
+        let missing: Vec<String> =
+            build.unconsumed("build").into_iter().map(|(path, _)| path).collect();
         if !missing.is_empty() {
             why = format!("{why} (add the options for {})", missing.join(", "));
         }

@@ -1,5 +1,5 @@
-//! Converts `environment` and `env_file`. The tree refers to the files, and copies only the values that
-//! woodward would parse differently from Compose.
+//! Converts `environment` and `env_file`. The tree refers to the files, and copies only the values
+//! that woodward would parse differently from Compose.
 
 use super::super::dotenv;
 use super::Project;
@@ -12,8 +12,8 @@ use crate::util::sort::CollectMap;
 impl<'a> Project<'a> {
     /// Sets `environment`, `environment_file` and `pass_environment`.
     pub(super) fn convert_environment(&mut self, service: &Service<'a>, node: &mut Node) {
-        // A name without a value passes that variable through. Compose can also take it from `.env`, which
-        // woodward will not read.
+        // A name without a value passes that variable through. Compose can also take it from
+        // `.env`, which woodward will not read.
         let loaded = self.loaded;
         let from_dotenv = |name: &str| {
             let value = loaded.dotenv.get(name)?;
@@ -44,15 +44,17 @@ impl<'a> Project<'a> {
 
         written.iter().for_each(|(name, _)| drop(differing.remove(*name)));
         let pairs = values().map(|(name, value)| (name, string(value)));
-        let pairs: Vec<_> =
-            pairs.chain(differing.iter().map(|(name, value)| (name.as_str(), string(value)))).collect();
+        let pairs: Vec<_> = pairs
+            .chain(differing.iter().map(|(name, value)| (name.as_str(), string(value))))
+            .collect();
         if !pairs.is_empty() {
             node.set("environment", table(pairs));
         }
     }
 
-    /// Returns an entry of `environment_file`, with `-` before a file that may be missing. Adds the file's
-    /// variables to `earlier`, and updates `differing`, the variables that must be copied into the tree.
+    /// Returns an entry of `environment_file`, with `-` before a file that may be missing. Adds the
+    /// file's variables to `earlier`, and updates `differing`, the variables that must be
+    /// copied into the tree.
     fn env_file(
         &mut self,
         entry: &Yaml,
@@ -76,12 +78,19 @@ impl<'a> Project<'a> {
         }
 
         let read = super::super::text::read_with_bytes(&file).and_then(|(text, bytes)| {
-            let variables =
-                if is_raw { dotenv::read_raw(&text) } else { dotenv::read_after(&text, known, earlier)? };
+            let variables = if is_raw {
+                dotenv::read_raw(&text)
+            } else {
+                dotenv::read_after(&text, known, earlier)?
+            };
             Ok(dotenv::mark_differences(variables, &bytes))
         });
         let variables = read.unwrap_or_else(|why| {
-            self.report.note(entry.place, name, &format!("Compose could not read this file either: {why}"));
+            self.report.note(
+                entry.place,
+                name,
+                &format!("Compose could not read this file either: {why}"),
+            );
             Vec::new()
         });
 

@@ -1,7 +1,7 @@
 //! Finds, reads and merges the files of a project as `docker compose` does.
 //!
-//! In each file, variables are substituted first. `extends` and `include` are resolved next, and the result
-//! is merged over the earlier files.
+//! In each file, variables are substituted first. `extends` and `include` are resolved next, and
+//! the result is merged over the earlier files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,8 @@ use crate::util::input::limits::{ERRORS, NESTING};
 use crate::util::sort::CollectMap;
 
 /// The file names that Compose finds by default.
-const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const DEFAULT_FILES: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The names of the override file. Compose merges the first one that exists.
 const OVERRIDE_FILES: [&str; 4] = [
     "compose.override.yml",
@@ -30,7 +31,8 @@ pub type Variables = BTreeMap<String, String>;
 pub struct Loaded {
     pub document: Yaml,
     pub name: String,
-    /// The variables that `${NAME}` can refer to: those of the environment, and the others from `.env`.
+    /// The variables that `${NAME}` can refer to: those of the environment, and the others from
+    /// `.env`.
     pub variables: Variables,
     /// The variables from `.env`.
     pub dotenv: Variables,
@@ -49,7 +51,8 @@ pub fn load(request: &Asked, report: &mut Report) -> Loaded {
     }
     let name = project_name(report, &documents, &directory, &variables);
     variables.insert(PROJECT_NAME.to_owned(), name.clone());
-    let document = Loader { report, directory: &directory, variables: &variables, depth: 0 }.merge(documents);
+    let document =
+        Loader { report, directory: &directory, variables: &variables, depth: 0 }.merge(documents);
     Loaded { document, name, variables, dotenv }
 }
 
@@ -74,11 +77,15 @@ fn read_variables(report: &mut Report, files: &[PathBuf], environment: &Variable
 }
 
 /// Returns the files to merge, and a note if the request alone does not explain them.
-fn project_files(request: &Asked, variables: &Variables) -> (Vec<PathBuf>, Option<(String, &'static str)>) {
+fn project_files(
+    request: &Asked,
+    variables: &Variables,
+) -> (Vec<PathBuf>, Option<(String, &'static str)>) {
     let directory = request.directory();
     let own = request.file.clone();
     let name = own.file_name().unwrap_or_default().to_owned();
-    let variable = |name: &str| variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
+    let variable =
+        |name: &str| variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
     if let Some(list) = variable("COMPOSE_FILE") {
         let separator = variable("COMPOSE_PATH_SEPARATOR").unwrap_or(":");
         let files: Vec<PathBuf> =
@@ -90,7 +97,8 @@ fn project_files(request: &Asked, variables: &Variables) -> (Vec<PathBuf>, Optio
             (vec![own], Some((what, "this list was ignored, because it begins with another file")))
         };
     }
-    let beside = OVERRIDE_FILES.iter().map(|other| own.with_file_name(other)).find(|other| other.is_file());
+    let beside =
+        OVERRIDE_FILES.iter().map(|other| own.with_file_name(other)).find(|other| other.is_file());
     match beside.filter(|_| DEFAULT_FILES.iter().any(|default| name == *default)) {
         Some(other) => {
             let why = "this override file was merged into the main file, as Compose does";
@@ -101,16 +109,27 @@ fn project_files(request: &Asked, variables: &Variables) -> (Vec<PathBuf>, Optio
     }
 }
 
-fn project_name(report: &mut Report, documents: &[Yaml], directory: &Path, variables: &Variables) -> String {
+fn project_name(
+    report: &mut Report,
+    documents: &[Yaml],
+    directory: &Path,
+    variables: &Variables,
+) -> String {
     let written = documents.iter().rev().find_map(|document| document.peek("name"));
     // An error in the name is reported when the variables of the whole file are substituted.
-    let name = written
-        .and_then(|name| interpolation::interpolate(name.peek_text()?, variables, &mut Vec::new()).ok());
+    let name = written.and_then(|name| {
+        interpolation::interpolate(name.peek_text()?, variables, &mut Vec::new()).ok()
+    });
     let set = variables.get(PROJECT_NAME).filter(|name| !name.is_empty());
     if let (Some(written), Some(set)) = (written, set) {
-        report.note(written.place, "name", &format!("{PROJECT_NAME}={set} takes precedence, as in Compose"));
+        report.note(
+            written.place,
+            "name",
+            &format!("{PROJECT_NAME}={set} takes precedence, as in Compose"),
+        );
     }
-    let folder = || normalize(directory).file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let folder =
+        || normalize(directory).file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut name =
         set.cloned().or(name.filter(|name| !name.is_empty())).unwrap_or_else(folder).to_lowercase();
     name.retain(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
@@ -201,7 +220,8 @@ impl Loader<'_> {
         let resolve = |path: &str| normalize(&self.directory.join(path));
         let paths = entry.text().map_or_else(|| entry.texts_of("path"), |path| vec![path]);
         if let Some(remote) = paths.iter().find(|path| merge::is_url(path)) {
-            let why = format!("include: {remote} is not a local file; download it and include the copy");
+            let why =
+                format!("include: {remote} is not a local file; download it and include the copy");
             return self.report.error(entry.place, why);
         }
         let files: Vec<PathBuf> = paths.into_iter().map(resolve).collect();
@@ -209,7 +229,8 @@ impl Loader<'_> {
             return self.report.error(entry.place, "include: `path` is missing");
         };
 
-        let directory = entry.text_of("project_directory").map_or_else(|| beside.to_owned(), resolve);
+        let directory =
+            entry.text_of("project_directory").map_or_else(|| beside.to_owned(), resolve);
         let named: Vec<PathBuf> = entry.texts_of("env_file").into_iter().map(resolve).collect();
         let env_files = if named.is_empty() { default_env_file(&directory) } else { named };
         let mut variables = read_variables(self.report, &env_files, self.variables);
@@ -217,16 +238,22 @@ impl Loader<'_> {
 
         let documents = files.iter().flat_map(|file| parse(self.report, file)).collect();
         let depth = self.depth + 1;
-        let mut included =
-            Loader { report: &mut *self.report, directory: &directory, variables: &variables, depth }
-                .merge(documents);
+        let mut included = Loader {
+            report: &mut *self.report,
+            directory: &directory,
+            variables: &variables,
+            depth,
+        }
+        .merge(documents);
         merge::rebase_document(&directory, &mut included);
         // The name of the including project applies.
         included.take("name");
         included.take("version");
 
         let services = included.get_mut("services").map(Yaml::pairs_mut).unwrap_or_default();
-        for environment in services.iter_mut().filter_map(|(_, service)| service.get_mut("environment")) {
+        for environment in
+            services.iter_mut().filter_map(|(_, service)| service.get_mut("environment"))
+        {
             for (name, node) in
                 environment.pairs_mut().iter_mut().filter(|(_, node)| node.value == Value::Null)
             {
@@ -237,7 +264,8 @@ impl Loader<'_> {
 
         // A definition that the document already has is merged over the included one.
         for section in merge::SECTIONS {
-            let (Some(ours), Some(theirs)) = (document.get_mut(section), included.get_mut(section)) else {
+            let (Some(ours), Some(theirs)) = (document.get_mut(section), included.get_mut(section))
+            else {
                 continue;
             };
             let mut ours: BTreeMap<&str, &mut Yaml> =
@@ -268,13 +296,15 @@ impl Loader<'_> {
         }
         let before = services.clone();
         let directory = self.directory;
-        for (name, service) in services.pairs_mut().iter_mut().filter(|(name, _)| extended.contains(name)) {
+        for (name, service) in
+            services.pairs_mut().iter_mut().filter(|(name, _)| extended.contains(name))
+        {
             self.resolve_extends(name, service, &before, directory, 1);
         }
     }
 
-    /// Merges `service` over the service that it extends, recursively. It is one of `services`, whose file is
-    /// in `directory`.
+    /// Merges `service` over the service that it extends, recursively. It is one of `services`,
+    /// whose file is in `directory`.
     fn resolve_extends(
         &mut self,
         name: &str,
@@ -283,11 +313,15 @@ impl Loader<'_> {
         directory: &Path,
         depth: usize,
     ) {
-        let Some(extends) = service.take("extends").filter(|_| self.report.errors.is_empty()) else { return };
+        let Some(extends) = service.take("extends").filter(|_| self.report.errors.is_empty())
+        else {
+            return;
+        };
         if let Err(exceeded) = NESTING.check(depth) {
-            return self
-                .report
-                .error(extends.place, format!("extends: {exceeded}; does the service extend itself?"));
+            return self.report.error(
+                extends.place,
+                format!("extends: {exceeded}; does the service extend itself?"),
+            );
         }
 
         let base_name = extends.text().or_else(|| extends.text_of("service")).unwrap_or_default();
@@ -305,14 +339,22 @@ impl Loader<'_> {
 
         let services = other.as_ref().unwrap_or(services);
         let Some(mut base) = services.peek(base_name).cloned() else {
-            return self.report.error(extends.place, format!("extends {base_name}: no such service"));
+            return self
+                .report
+                .error(extends.place, format!("extends {base_name}: no such service"));
         };
         if let Err(exceeded) = self.report.totals.add_text(base.size()) {
             return self.report.error(extends.place, exceeded);
         }
 
         let base_directory = path.as_ref().and_then(|path| path.parent());
-        self.resolve_extends(base_name, &mut base, services, base_directory.unwrap_or(directory), depth + 1);
+        self.resolve_extends(
+            base_name,
+            &mut base,
+            services,
+            base_directory.unwrap_or(directory),
+            depth + 1,
+        );
         if let Some(directory) = base_directory {
             merge::rebase_service(directory, &mut base);
         }

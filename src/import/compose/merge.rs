@@ -1,6 +1,6 @@
-//! Merges an override file into a Compose file, or a service into the service that it extends. Mappings are
-//! merged key by key, lists are concatenated, and all other values are replaced. A key that Compose accepts
-//! in two forms is first converted to one of them.
+//! Merges an override file into a Compose file, or a service into the service that it extends.
+//! Mappings are merged key by key, lists are concatenated, and all other values are replaced. A key
+//! that Compose accepts in two forms is first converted to one of them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,13 +11,15 @@ use crate::util::sort::CollectMap;
 /// The top-level keys that map the user's names to definitions.
 pub const SECTIONS: [&str; 5] = ["services", "networks", "volumes", "secrets", "configs"];
 /// The keys whose lists are another way to write a mapping.
-const ASSIGNMENTS: &[&str] = &["environment", "labels", "annotations", "sysctls", "networks", "depends_on"];
+const ASSIGNMENTS: &[&str] =
+    &["environment", "labels", "annotations", "sysctls", "networks", "depends_on"];
 /// The keys for which a single string means a list of one item.
 const LISTS: &[&str] = &["env_file", "label_file", "dns", "dns_opt", "dns_search", "tmpfs"];
 
 /// Converts each key of a file that has two forms to the one that the import reads.
 pub fn normalize(document: &mut Node) {
-    let sections = document.pairs_mut().iter_mut().filter(|(name, _)| SECTIONS.contains(&name.as_str()));
+    let sections =
+        document.pairs_mut().iter_mut().filter(|(name, _)| SECTIONS.contains(&name.as_str()));
     let definitions = sections.flat_map(|(_, section)| section.pairs_mut());
     for (key, node) in definitions.flat_map(|(_, definition)| definition.pairs_mut()) {
         let place = node.place;
@@ -28,8 +30,11 @@ pub fn normalize(document: &mut Node) {
 
         match (key.as_str(), &node.value) {
             ("depends_on", _) => {
-                for (_, short) in node.pairs_mut().iter_mut().filter(|(_, node)| node.value == Value::Null) {
-                    short.value = Value::Map(vec![("condition".to_owned(), text("service_started"))]);
+                for (_, short) in
+                    node.pairs_mut().iter_mut().filter(|(_, node)| node.value == Value::Null)
+                {
+                    short.value =
+                        Value::Map(vec![("condition".to_owned(), text("service_started"))]);
                 }
             }
             ("build", Value::Text(context)) => {
@@ -49,19 +54,22 @@ pub fn normalize(document: &mut Node) {
                 });
                 node.value = Value::List(entries.collect());
             }
-            (key, Value::Text(one)) if LISTS.contains(&key) => node.value = Value::List(vec![text(one)]),
+            (key, Value::Text(one)) if LISTS.contains(&key) => {
+                node.value = Value::List(vec![text(one)])
+            }
             _ => {}
         }
     }
 }
 
-/// Converts a list of `NAME=value` into a mapping. A list with other items stays as it is, and is reported
-/// later.
+/// Converts a list of `NAME=value` into a mapping. A list with other items stays as it is, and is
+/// reported later.
 fn convert_to_map(node: &mut Node) {
     let Value::List(items) = &node.value else { return };
     let pairs = items.iter().map(|item| {
         let text = item.peek_text()?;
-        let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
+        let (name, value) =
+            text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
         let value = value.map_or(Value::Null, |value| Value::Text(value.to_owned()));
         Some((name.to_owned(), Node::new(item.place, value)))
     });
@@ -83,12 +91,15 @@ fn keep_last<T>(items: Vec<T>, identity: impl Fn(&T) -> Option<String>) -> Vec<T
     kept
 }
 
-/// Merges `overlay` into `base`, which is the value at `path`. The values of `overlay` take precedence.
+/// Merges `overlay` into `base`, which is the value at `path`. The values of `overlay` take
+/// precedence.
 pub fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
     let in_service = if let ["services", _, rest @ ..] = path { rest } else { &[] };
     let is_replaced = matches!(
         in_service,
-        ["command" | "entrypoint"] | ["healthcheck", "test"] | ["environment" | "labels" | "ulimits", _]
+        ["command" | "entrypoint"]
+            | ["healthcheck", "test"]
+            | ["environment" | "labels" | "ulimits", _]
     );
     if is_replaced || overlay.tag != Tag::Merge || base.tag == Tag::Reset {
         *base = overlay;
@@ -101,7 +112,9 @@ pub fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
                 base.iter().enumerate().map(|(at, (key, _))| (key.clone(), at)).collect_map();
             for (key, value) in more {
                 match positions.get(&key) {
-                    Some(&at) => overlay_onto(&mut base[at].1, value, &[path, &[key.as_str()]].concat()),
+                    Some(&at) => {
+                        overlay_onto(&mut base[at].1, value, &[path, &[key.as_str()]].concat())
+                    }
                     None => base.push((key, value)),
                 }
             }
@@ -109,8 +122,9 @@ pub fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
         (Value::List(base), Value::List(more)) => {
             base.extend(more);
             if let ["networks", _, "ipam", "config"] = path {
-                *base =
-                    keep_last(std::mem::take(base), |pool| Some(pool.peek("subnet")?.peek_text()?.into()));
+                *base = keep_last(std::mem::take(base), |pool| {
+                    Some(pool.peek("subnet")?.peek_text()?.into())
+                });
             }
         }
         // A null value leaves the base unchanged.
@@ -124,7 +138,9 @@ pub fn finish(document: &mut Node) {
     remove_resets(document);
     let services = document.get_mut("services").map(Node::pairs_mut).unwrap_or_default();
     for (key, node) in services.iter_mut().flat_map(|(_, service)| service.pairs_mut()) {
-        if let (Value::List(items), false) = (&mut node.value, key == "command" || key == "entrypoint") {
+        if let (Value::List(items), false) =
+            (&mut node.value, key == "command" || key == "entrypoint")
+        {
             *items = keep_last(std::mem::take(items), |item| identity(key, item));
         }
     }
@@ -140,8 +156,8 @@ fn remove_resets(node: &mut Node) {
     node.items_mut().iter_mut().for_each(remove_resets);
 }
 
-/// Returns the text that identifies an item in the list of a service's `key`. For a mount, this is the path
-/// in the container.
+/// Returns the text that identifies an item in the list of a service's `key`. For a mount, this is
+/// the path in the container.
 fn identity(key: &str, item: &Node) -> Option<String> {
     let field = |name: &str| item.peek(name).and_then(Node::peek_text);
     let text = match (key, item.peek_text()) {
@@ -150,9 +166,10 @@ fn identity(key: &str, item: &Node) -> Option<String> {
             move |part| (!std::mem::take(&mut is_source)).then_some(part)
         }),
         ("volumes" | "devices", None) => field("target"),
-        ("secrets", text) => {
-            text.or(field("target")).or(field("source")).map(|name| name.trim_start_matches("/run/secrets/"))
-        }
+        ("secrets", text) => text
+            .or(field("target"))
+            .or(field("source"))
+            .map(|name| name.trim_start_matches("/run/secrets/")),
         ("configs", text) => {
             text.or(field("target")).or(field("source")).map(|name| name.trim_start_matches('/'))
         }
@@ -181,21 +198,27 @@ pub fn rebase_document(directory: &Path, document: &mut Node) {
     }
 }
 
-/// Returns whether a named volume is a directory of the host, whose path Compose resolves like that of a bind
-/// mount.
+/// Returns whether a named volume is a directory of the host, whose path Compose resolves like that
+/// of a bind mount.
 pub fn is_bound_volume(volume: &Node) -> bool {
     volume.peek("driver_opts").and_then(|options| options.peek("o")?.peek_text()) == Some("bind")
 }
 
-/// Resolves the relative paths of a service against `directory`, which contains the file that defines the
-/// service.
+/// Resolves the relative paths of a service against `directory`, which contains the file that
+/// defines the service.
 pub fn rebase_service(directory: &Path, service: &mut Node) {
     for (key, node) in service.pairs_mut() {
         if let ("build", Value::Map(build)) = (key.as_str(), &mut node.value) {
             if build.iter().all(|(name, _)| name != "context") {
-                build.push(("context".to_owned(), Node::new(node.place, Value::Text(".".to_owned()))));
+                build.push((
+                    "context".to_owned(),
+                    Node::new(node.place, Value::Text(".".to_owned())),
+                ));
             }
-            rebase(directory, node.get_mut("context").filter(|path| !path.peek_text().is_some_and(is_url)));
+            rebase(
+                directory,
+                node.get_mut("context").filter(|path| !path.peek_text().is_some_and(is_url)),
+            );
         }
         for item in node.items_mut() {
             let is_bind = item.peek("type").and_then(Node::peek_text) == Some("bind");

@@ -1,9 +1,9 @@
-//! Converts the services of a Compose file into a tree that starts in dependency order. A service with an
-//! image runs as a foreground container under `docker` or `podman`. A service without an image runs its
-//! command on the host.
+//! Converts the services of a Compose file into a tree that starts in dependency order. A service
+//! with an image runs as a foreground container under `docker` or `podman`. A service without an
+//! image runs its command on the host.
 //!
-//! [`load`] merges the files into one document. The other modules consume the values that they convert, and
-//! whatever remains is reported as not imported; see [`yaml`].
+//! [`load`] merges the files into one document. The other modules consume the values that they
+//! convert, and whatever remains is reported as not imported; see [`yaml`].
 
 mod container;
 mod environment;
@@ -31,7 +31,8 @@ const NETWORKS: &str = "networks";
 /// The ID of the one-shot that creates or checks the volumes that have options.
 const VOLUMES: &str = "volumes";
 
-/// The `HEALTHCHECK` of an image, as container runtimes print it. Times are in nanoseconds, and 0 means unset.
+/// The `HEALTHCHECK` of an image, as container runtimes print it. Times are in nanoseconds, and 0
+/// means unset.
 #[derive(Clone, Default, serde::Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct ImageCheck {
@@ -57,7 +58,8 @@ struct Project<'a> {
     definitions: BTreeMap<(&'a str, &'a str), &'a Yaml>,
     /// The networks, volumes, secrets and configs that services refer to.
     referenced: BTreeSet<(&'a str, &'a str)>,
-    /// The shell command that prepares each network and volume, by the ID of its one-shot and its name.
+    /// The shell command that prepares each network and volume, by the ID of its one-shot and its
+    /// name.
     setup: BTreeMap<(&'static str, String), String>,
     /// The child ID of each service.
     child_ids: BTreeMap<&'a str, String>,
@@ -68,7 +70,8 @@ struct Project<'a> {
     report: Report,
 }
 
-/// Converts a Compose file into a tree, or returns all errors. `runtime` is the container runtime to use.
+/// Converts a Compose file into a tree, or returns all errors. `runtime` is the container runtime
+/// to use.
 pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
     import_with_images(request, runtime, &|_| None)
 }
@@ -132,7 +135,8 @@ impl<'a> Project<'a> {
         document.text_of("version");
 
         let services = document.get("services").into_iter().flat_map(Yaml::pairs);
-        let services: Vec<Service<'a>> = services.map(|(name, yaml)| Service::new(name, yaml)).collect();
+        let services: Vec<Service<'a>> =
+            services.map(|(name, yaml)| Service::new(name, yaml)).collect();
         if services.is_empty() {
             self.report.error(yaml::Place::default(), "the file has no services");
             return root;
@@ -149,12 +153,16 @@ impl<'a> Project<'a> {
         for service in &services {
             self.child_ids.insert(service.name, ids.allocate(service.name));
             self.awaited.extend(service.dependencies());
-            for (other, alias) in service.links().into_iter().filter(|(other, alias)| other != alias) {
+            for (other, alias) in
+                service.links().into_iter().filter(|(other, alias)| other != alias)
+            {
                 self.link_aliases.entry(other).or_default().insert(alias);
             }
         }
 
-        if let Some(service) = services.iter().find(|service| self.child_ids[service.name] == root.id) {
+        if let Some(service) =
+            services.iter().find(|service| self.child_ids[service.name] == root.id)
+        {
             let name = &root.id;
             let why = format!(
                 "the tree has the same name, so `woodward restart {name}` restarts every service; write {name}/{name} for this one"
@@ -169,7 +177,8 @@ impl<'a> Project<'a> {
                 break;
             }
         }
-        root.children.extend([NETWORKS, VOLUMES].into_iter().filter_map(|id| self.setup_oneshot(id)));
+        root.children
+            .extend([NETWORKS, VOLUMES].into_iter().filter_map(|id| self.setup_oneshot(id)));
         root.children.extend(children);
 
         for (&(section, name), definition) in &self.definitions {
@@ -198,9 +207,11 @@ impl<'a> Project<'a> {
         self.definitions.get(&(section, name)).copied()
     }
 
-    /// Returns the name that the container runtime uses for a network or volume, and whether it is external.
+    /// Returns the name that the container runtime uses for a network or volume, and whether it is
+    /// external.
     fn runtime_name(&self, name: &str, definition: Option<&Yaml>) -> (String, bool) {
-        let old_name = definition.and_then(|definition| definition.get("external")?.text_of("name"));
+        let old_name =
+            definition.and_then(|definition| definition.get("external")?.text_of("name"));
         let is_external = old_name.is_some()
             || definition.and_then(|definition| definition.boolean_of("external")) == Some(true);
         let name = match definition.and_then(|definition| definition.text_of("name")).or(old_name) {
@@ -216,7 +227,8 @@ impl<'a> Project<'a> {
         let runtime = self.runtime;
         let kind = id.trim_end_matches('s');
         let quoted = shell_word(name);
-        let options: String = options.iter().map(|option| format!(" {}", shell_word(option))).collect();
+        let options: String =
+            options.iter().map(|option| format!(" {}", shell_word(option))).collect();
         let command = format!(
             "{runtime} {kind} inspect {quoted} >/dev/null 2>&1 || {runtime} {kind} create{options} {quoted}"
         );
@@ -264,7 +276,8 @@ fn add_assignments(options: &mut Vec<String>, flag: &str, mapping: &Yaml, key: &
 
 /// Quotes text from the Compose file as one argument in a shell script.
 fn shell_word(text: &str) -> String {
-    // Quoting fails only for NUL, which no argument can contain. The runtime then refuses the empty argument.
+    // Quoting fails only for NUL, which no argument can contain. The runtime then refuses the empty
+    // argument.
     shlex::try_quote(text).map_or_else(|_| "''".to_owned(), Into::into)
 }
 
@@ -276,7 +289,8 @@ mod tests {
         imported_with(&[], services)
     }
 
-    /// Imports `services` with `files` next to the Compose file. The tree is placed in the same directory.
+    /// Imports `services` with `files` next to the Compose file. The tree is placed in the same
+    /// directory.
     fn imported_with(files: &[(&str, &str)], services: &str) -> Result<toml::Table, Vec<String>> {
         let directory = tempfile::tempdir().expect("a directory can be made");
         let write = |name: &str, text: &str| {
@@ -314,7 +328,8 @@ mod tests {
     fn paths_of_an_extended_service_are_relative_to_its_own_file() {
         let common = "services:\n  base:\n    image: nginx\n    env_file: base.env\n    \
                       volumes: [./www:/www, data:/data]\n    depends_on: [db]\n  web: {extends: base, hostname: www}\n";
-        let files = [("common/all.yaml", common), ("common/base.env", "A=1\n"), ("web.env", "A=2\n")];
+        let files =
+            [("common/all.yaml", common), ("common/base.env", "A=1\n"), ("web.env", "A=2\n")];
         let web = "  web:\n    extends: {file: common/all.yaml, service: web}\n    env_file: [web.env, ~/own.env]\n    \
                    volumes: [./data:/data]\n    depends_on: {cache: {condition: service_started}}\n  \
                    db: {image: d}\n  cache: {image: c}\n";
@@ -336,16 +351,24 @@ mod tests {
     fn an_override_file_appends_to_env_file_and_tmpfs() {
         let more = "services: {web: {env_file: more.env, tmpfs: /run}}\n";
         let files = [("compose.override.yaml", more), ("web.env", ""), ("more.env", "")];
-        let tree = imported_with(&files, "  web: {image: nginx, env_file: web.env, tmpfs: [/tmp]}\n");
+        let tree =
+            imported_with(&files, "  web: {image: nginx, env_file: web.env, tmpfs: [/tmp]}\n");
         let web = &tree.expect("no error")["child"][1];
         let files = web["environment_file"].as_array().map(Vec::len);
-        assert_eq!((files, web["container"]["options"].to_string().matches("--tmpfs").count()), (Some(2), 2));
+        assert_eq!(
+            (files, web["container"]["options"].to_string().matches("--tmpfs").count()),
+            (Some(2), 2)
+        );
     }
 
     #[test]
     fn replicas_cannot_share_a_container_name() {
-        let wrong = imported("  web: {image: nginx, container_name: www, scale: 2}\n").expect_err("refused");
-        assert!(wrong[0].contains("web: 2 containers cannot share one container_name"), "{wrong:?}");
+        let wrong = imported("  web: {image: nginx, container_name: www, scale: 2}\n")
+            .expect_err("refused");
+        assert!(
+            wrong[0].contains("web: 2 containers cannot share one container_name"),
+            "{wrong:?}"
+        );
     }
 
     #[test]

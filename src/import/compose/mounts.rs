@@ -8,7 +8,8 @@ use crate::tree::syntax::write::{Node, list};
 
 /// A script that creates each of its arguments as a directory, unless something exists there.
 const CREATE_MISSING: &str = "for path; do [ -e \"$path\" ] || mkdir -p \"$path\"; done";
-/// The note for an anonymous volume. Its name is random, so only Compose's container can identify it.
+/// The note for an anonymous volume. Its name is random, so only Compose's container can identify
+/// it.
 const STARTS_EMPTY: &str = "an anonymous volume starts without the data that Compose has stored in it; to keep that data, \
     look up the volume's name with `docker inspect` or `podman inspect`, and add it to `mounts`";
 
@@ -25,8 +26,11 @@ impl<'a> Project<'a> {
                 }
                 Some((_, Some((source, rest)))) if rest.starts_with('/') => {
                     let is_path = source.starts_with(['.', '/', '~']);
-                    let source =
-                        if is_path { self.host_path(source) } else { self.named_volume(source, node) };
+                    let source = if is_path {
+                        self.host_path(source)
+                    } else {
+                        self.named_volume(source, node)
+                    };
                     run.mounts.push(format!("{source}:{rest}"));
                     created.extend(is_path.then_some(source));
                 }
@@ -46,16 +50,18 @@ impl<'a> Project<'a> {
 
         // docker creates a missing source itself.
         if self.is_podman() && !created.is_empty() {
-            let command = ["sh", "-ec", CREATE_MISSING, "sh"].map(str::to_owned).into_iter().chain(created);
+            let command =
+                ["sh", "-ec", CREATE_MISSING, "sh"].map(str::to_owned).into_iter().chain(created);
             node.set("before_start", format!("[{}]", list(command)));
         }
 
         for from in yaml.texts_of("volumes_from") {
-            let container = from.strip_prefix("container:").map(str::to_owned).unwrap_or_else(|| {
-                let from = from.trim_start_matches("service:");
-                let (name, mode) = from.split_at(from.find(':').unwrap_or(from.len()));
-                self.container_of(name) + mode
-            });
+            let container =
+                from.strip_prefix("container:").map(str::to_owned).unwrap_or_else(|| {
+                    let from = from.trim_start_matches("service:");
+                    let (name, mode) = from.split_at(from.find(':').unwrap_or(from.len()));
+                    self.container_of(name) + mode
+                });
             add_flag(&mut run.options, "--volumes-from", &container);
         }
 
@@ -63,8 +69,8 @@ impl<'a> Project<'a> {
         self.convert_files(service, "configs", "/", run);
     }
 
-    /// Converts a volume in the long syntax. Returns its path on the host if that is to be created when it is
-    /// missing.
+    /// Converts a volume in the long syntax. Returns its path on the host if that is to be created
+    /// when it is missing.
     fn long_volume(
         &mut self,
         volume: &'a Yaml,
@@ -72,8 +78,8 @@ impl<'a> Project<'a> {
         run: &mut Run,
         node: &mut Node,
     ) -> Option<String> {
-        let kind =
-            volume.parse_of("type", |kind| matches!(kind, "bind" | "volume" | "tmpfs").then_some(kind))?;
+        let kind = volume
+            .parse_of("type", |kind| matches!(kind, "bind" | "volume" | "tmpfs").then_some(kind))?;
         let target = volume.text_of("target")?;
         let details = volume.get(kind);
         let detail = |key: &str| details?.text_of(key);
@@ -89,7 +95,8 @@ impl<'a> Project<'a> {
         if kind == "tmpfs" {
             let size = detail("size").map(|size| size.trim_end_matches(['b', 'B']));
             modes.extend(size.map(|size| format!("size={size}")));
-            let mode = details.and_then(|details| details.parse_of("mode", |text| text.parse::<u32>().ok()));
+            let mode = details
+                .and_then(|details| details.parse_of("mode", |text| text.parse::<u32>().ok()));
             modes.extend(mode.map(|mode| format!("mode={mode:o}")));
             add_flag(&mut run.options, "--tmpfs", &short(target.to_owned(), &modes));
             return None;
@@ -125,12 +132,16 @@ impl<'a> Project<'a> {
             }
             fields.extend(source.map(|source| format!("source={source}")));
             if let Some(subpath) = subpath {
-                fields.push(format!("{}subpath={subpath}", if self.is_podman() { "" } else { "volume-" }));
-                let why =
-                    "the service does not start under a version of the runtime that cannot mount a subpath";
+                fields.push(format!(
+                    "{}subpath={subpath}",
+                    if self.is_podman() { "" } else { "volume-" }
+                ));
+                let why = "the service does not start under a version of the runtime that cannot mount a subpath";
                 self.report.note(volume.place, &format!("{path}.volume.subpath"), why);
             }
-            fields.extend((!self.is_podman() && is_set("nocopy")).then(|| "volume-nocopy".to_owned()));
+            fields.extend(
+                (!self.is_podman() && is_set("nocopy")).then(|| "volume-nocopy".to_owned()),
+            );
         }
 
         // The option is one CSV record.
@@ -141,12 +152,17 @@ impl<'a> Project<'a> {
                 field.clone()
             }
         };
-        add_flag(&mut run.options, "--mount", &fields.iter().map(quote).collect::<Vec<_>>().join(","));
+        add_flag(
+            &mut run.options,
+            "--mount",
+            &fields.iter().map(quote).collect::<Vec<_>>().join(","),
+        );
         None
     }
 
-    /// Returns the runtime's name for a volume. A runtime would silently create a missing one as an empty
-    /// local volume, so one that is external or has options is prepared before `node` starts.
+    /// Returns the runtime's name for a volume. A runtime would silently create a missing one as an
+    /// empty local volume, so one that is external or has options is prepared before `node`
+    /// starts.
     fn named_volume(&mut self, name: &'a str, node: &mut Node) -> String {
         let definition = self.refer_to("volumes", name);
         let (real, is_external) = self.runtime_name(name, definition);
@@ -179,12 +195,21 @@ impl<'a> Project<'a> {
     }
 
     /// Mounts the `secrets` or `configs` of a service, by default in `directory`.
-    fn convert_files(&mut self, service: &Service<'a>, section: &'a str, directory: &str, run: &mut Run) {
-        for (index, entry) in service.yaml.get(section).into_iter().flat_map(Yaml::items).enumerate() {
+    fn convert_files(
+        &mut self,
+        service: &Service<'a>,
+        section: &'a str,
+        directory: &str,
+        run: &mut Run,
+    ) {
+        for (index, entry) in
+            service.yaml.get(section).into_iter().flat_map(Yaml::items).enumerate()
+        {
             let path = format!("{}.{section}[{index}]", service.path);
             let name = entry.text().or_else(|| entry.text_of("source")).unwrap_or_default();
             let Some(definition) = self.refer_to(section, name) else {
-                self.report.error(entry.place, format!("{path}: `{section}` does not define {name}"));
+                self.report
+                    .error(entry.place, format!("{path}: `{section}` does not define {name}"));
                 continue;
             };
             let Some(file) = definition.text_of("file") else {
@@ -195,7 +220,9 @@ impl<'a> Project<'a> {
                 continue;
             };
             let why = "this key is ignored, as in Compose, because the file is mounted as it is";
-            ["uid", "gid", "mode"].iter().for_each(|key| self.report.ignore(entry, &path, key, why));
+            ["uid", "gid", "mode"]
+                .iter()
+                .for_each(|key| self.report.ignore(entry, &path, key, why));
             self.report.ignore(definition, &format!("{section}.{name}"), "name", why);
             let target = entry.text_of("target").unwrap_or(name);
             let directory = if target.starts_with('/') { "" } else { directory };

@@ -11,7 +11,12 @@ use crate::tree::syntax::write::Node;
 use crate::util::sort::StableSort;
 
 impl<'a> Project<'a> {
-    pub(super) fn convert_networks(&mut self, service: &Service<'a>, run: &mut Run, node: &mut Node) {
+    pub(super) fn convert_networks(
+        &mut self,
+        service: &Service<'a>,
+        run: &mut Run,
+        node: &mut Node,
+    ) {
         let yaml = service.yaml;
         if let Some(mode) = yaml.text_of("network_mode") {
             run.network = Some(self.namespace_mode(mode));
@@ -29,7 +34,8 @@ impl<'a> Project<'a> {
             networks.push(("default", None));
         }
         // This is the order in which Compose connects them.
-        let priority = |given: Option<&Yaml>| given?.parse_of("priority", |text| text.parse::<i64>().ok());
+        let priority =
+            |given: Option<&Yaml>| given?.parse_of("priority", |text| text.parse::<i64>().ok());
         networks.stable_sort_by_key(|&(name, given)| (Reverse(priority(given).unwrap_or(0)), name));
 
         let is_only = networks.len() == 1;
@@ -38,15 +44,20 @@ impl<'a> Project<'a> {
             let mut aliases = vec![service.name];
             aliases.extend(self.link_aliases.get(service.name).into_iter().flatten());
             aliases.extend(given.map(|given| given.texts_of("aliases")).unwrap_or_default());
-            let mut fields: Vec<(&str, &str)> = aliases.into_iter().map(|alias| ("alias", alias)).collect();
+            let mut fields: Vec<(&str, &str)> =
+                aliases.into_iter().map(|alias| ("alias", alias)).collect();
             for (key, field) in [("ipv4_address", "ip"), ("ipv6_address", "ip6")] {
-                fields.extend(given.and_then(|given| given.text_of(key)).map(|address| (field, address)));
+                fields.extend(
+                    given.and_then(|given| given.text_of(key)).map(|address| (field, address)),
+                );
             }
 
             // docker applies the separate flags to the first network, and podman to all of them.
             if run.network.is_none() && (is_only || !self.is_podman()) {
                 fields.extend(
-                    given.and_then(|given| given.text_of("mac_address")).map(|mac| ("mac-address", mac)),
+                    given
+                        .and_then(|given| given.text_of("mac_address"))
+                        .map(|mac| ("mac-address", mac)),
                 );
                 for (field, value) in fields {
                     let flag = if field == "alias" { "network-alias" } else { field };
@@ -77,7 +88,8 @@ impl<'a> Project<'a> {
         if is_external {
             return real;
         }
-        let options = definition.map(|definition| self.network_options(name, definition)).unwrap_or_default();
+        let options =
+            definition.map(|definition| self.network_options(name, definition)).unwrap_or_default();
         self.create_unless_exists(NETWORKS, &real, &options);
         if node.after.iter().all(|id| id != NETWORKS) {
             node.after.push(NETWORKS.to_owned());
@@ -94,7 +106,12 @@ impl<'a> Project<'a> {
         for (key, flag) in [("internal", "--internal"), ("enable_ipv6", "--ipv6")] {
             options.extend((definition.boolean_of(key) == Some(true)).then(|| flag.to_owned()));
         }
-        self.report.ignore_unused(definition, &format!("networks.{name}"), "attachable", SWARM_ONLY);
+        self.report.ignore_unused(
+            definition,
+            &format!("networks.{name}"),
+            "attachable",
+            SWARM_ONLY,
+        );
         let Some(ipam) = definition.get("ipam") else { return options };
         add_flag(
             &mut options,
@@ -102,7 +119,8 @@ impl<'a> Project<'a> {
             ipam.text_of("driver").filter(|name| *name != "default").unwrap_or_default(),
         );
         for pool in ipam.get("config").into_iter().flat_map(Yaml::items) {
-            for (key, flag) in [("subnet", "--subnet"), ("gateway", "--gateway"), ("ip_range", "--ip-range")]
+            for (key, flag) in
+                [("subnet", "--subnet"), ("gateway", "--gateway"), ("ip_range", "--ip-range")]
             {
                 add_flag(&mut options, flag, pool.text_of(key).unwrap_or_default());
             }
@@ -117,7 +135,8 @@ impl<'a> Project<'a> {
     pub(super) fn convert_ports(&mut self, service: &Service<'a>, run: &mut Run) {
         let Service { yaml, path, .. } = service;
         if let Some(mode @ ("host" | "none")) = run.network.as_deref() {
-            let why = format!("this key is ignored, as in Compose, because the network mode is {mode}");
+            let why =
+                format!("this key is ignored, as in Compose, because the network mode is {mode}");
             return self.report.ignore(yaml, path, "ports", &why);
         }
         let mut seen = BTreeSet::new();
@@ -132,9 +151,13 @@ impl<'a> Project<'a> {
                     "this key is ignored because it only describes the port",
                 );
             }
-            let Some(port) = entry.text().map(str::to_owned).or_else(|| long_port(entry)) else { continue };
-            // Publishing a port twice would fail, and an override file may repeat one in another form.
-            if seen.insert(port.trim_start_matches("0.0.0.0:").trim_end_matches("/tcp").to_owned()) {
+            let Some(port) = entry.text().map(str::to_owned).or_else(|| long_port(entry)) else {
+                continue;
+            };
+            // Publishing a port twice would fail, and an override file may repeat one in another
+            // form.
+            if seen.insert(port.trim_start_matches("0.0.0.0:").trim_end_matches("/tcp").to_owned())
+            {
                 run.ports.push(port);
             }
         }

@@ -15,7 +15,8 @@ const PATH_LENGTH: usize = 200;
 
 #[derive(Default)]
 pub struct Report {
-    /// The names of the files that were read, for messages. [`Place::file`] is an index into this list.
+    /// The names of the files that were read, for messages. [`Place::file`] is an index into this
+    /// list.
     pub files: Vec<String>,
     pub out: Imported,
     pub errors: Vec<String>,
@@ -33,7 +34,8 @@ impl Report {
     }
 
     fn remark(&mut self, place: Place, what: &str, why: &str) -> Option<Remark> {
-        let what = what.chars().take(PATH_LENGTH).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let what =
+            what.chars().take(PATH_LENGTH).map(|c| if c.is_control() { ' ' } else { c }).collect();
         let remark = Remark { place: self.location(place), what, why: why.to_owned() };
         self.seen.insert(remark.to_string()).then_some(remark)
     }
@@ -52,7 +54,8 @@ impl Report {
         }
     }
 
-    /// Like [`Report::ignore`], for a key that has no effect in Compose either. Only the tree file mentions it.
+    /// Like [`Report::ignore`], for a key that has no effect in Compose either. Only the tree file
+    /// mentions it.
     pub fn ignore_unused(&mut self, mapping: &Yaml, path: &str, key: &str, why: &str) {
         let Some(value) = mapping.get(key) else { return };
         value.consume();

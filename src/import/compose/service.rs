@@ -1,4 +1,5 @@
-//! Converts one Compose service. This module handles the keys that apply with and without a container.
+//! Converts one Compose service. This module handles the keys that apply with and without a
+//! container.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::util::values::{durations, quantities};
 const SWARM_KEYS: [&str; 6] =
     ["mode", "placement", "update_config", "rollback_config", "endpoint_mode", "labels"];
 /// The note for a key that only Docker Swarm uses.
-pub const SWARM_ONLY: &str = "this key is ignored, as in Compose, because only Docker Swarm uses it";
+pub const SWARM_ONLY: &str =
+    "this key is ignored, as in Compose, because only Docker Swarm uses it";
 /// The note for a service without `healthcheck` whose image cannot be read.
 const UNKNOWN_IMAGE: &str = "the image cannot be read on this host, so a HEALTHCHECK in it is not imported; pull or build the image, and import again";
 
@@ -46,7 +48,8 @@ impl<'a> Service<'a> {
         Service { name, yaml, path: format!("services.{name}") }
     }
 
-    /// Returns the services that this one waits for, including those whose namespaces or volumes it shares.
+    /// Returns the services that this one waits for, including those whose namespaces or volumes it
+    /// shares.
     pub fn dependencies(&self) -> Vec<(&'a str, Condition)> {
         let yaml = self.yaml;
         let condition = |text: &str| match text {
@@ -57,15 +60,21 @@ impl<'a> Service<'a> {
         };
         let written = yaml.get("depends_on").into_iter().flat_map(Yaml::pairs);
         let mut all: Vec<(&str, Condition)> = written
-            .map(|(name, given)| (name, given.parse_of("condition", condition).unwrap_or(Condition::Started)))
+            .map(|(name, given)| {
+                (name, given.parse_of("condition", condition).unwrap_or(Condition::Started))
+            })
             .collect();
         if !self.is_container() {
             return all;
         }
+        let mounted = yaml
+            .texts_of("volumes_from")
+            .into_iter()
+            .filter(|from| !from.starts_with("container:"));
         let mounted =
-            yaml.texts_of("volumes_from").into_iter().filter(|from| !from.starts_with("container:"));
-        let mounted = mounted.filter_map(|from| from.trim_start_matches("service:").split(':').next());
-        let shared = ["network_mode", "pid", "ipc"].map(|key| yaml.text_of(key)?.strip_prefix("service:"));
+            mounted.filter_map(|from| from.trim_start_matches("service:").split(':').next());
+        let shared =
+            ["network_mode", "pid", "ipc"].map(|key| yaml.text_of(key)?.strip_prefix("service:"));
         let linked = self.links().into_iter().map(|(name, _)| name);
         for name in linked.chain(mounted).chain(shared.into_iter().flatten()) {
             if all.iter().all(|(known, _)| *known != name) {
@@ -81,11 +90,13 @@ impl<'a> Service<'a> {
         all.into_iter().map(|link| link.split_once(':').unwrap_or((link, link))).collect()
     }
 
-    /// Returns how many containers the service has. If `scale` contradicts `deploy.replicas`, it is left to
-    /// be reported.
+    /// Returns how many containers the service has. If `scale` contradicts `deploy.replicas`, it is
+    /// left to be reported.
     pub fn replicas(&self) -> u32 {
-        let count = |text: &str| Some(u32::try_from(text.parse::<u128>().ok()?).unwrap_or(u32::MAX));
-        let replicas = self.yaml.get("deploy").and_then(|deploy| deploy.parse_of("replicas", count));
+        let count =
+            |text: &str| Some(u32::try_from(text.parse::<u128>().ok()?).unwrap_or(u32::MAX));
+        let replicas =
+            self.yaml.get("deploy").and_then(|deploy| deploy.parse_of("replicas", count));
         let agrees = |scale: &u32| replicas.is_none_or(|replicas| replicas == *scale);
         self.yaml.parse_of("scale", |text| count(text).filter(agrees)).or(replicas).unwrap_or(1)
     }
@@ -102,12 +113,18 @@ impl<'a> Project<'a> {
         let count = service.replicas();
         if count == 0 {
             yaml.consume();
-            self.report.note(yaml.place, path, "the service has 0 replicas, so it is not in the tree");
+            self.report.note(
+                yaml.place,
+                path,
+                "the service has 0 replicas, so it is not in the tree",
+            );
         }
         if count > 1 && yaml.text_of("container_name").is_some() {
             // Each replica would remove the container of the previous one.
-            self.report
-                .error(yaml.place, format!("{name}: {count} containers cannot share one container_name"));
+            self.report.error(
+                yaml.place,
+                format!("{name}: {count} containers cannot share one container_name"),
+            );
         }
         let mut nodes = Vec::new();
         for (number, id) in (1..).zip(self.replica_ids(service)) {
@@ -134,8 +151,11 @@ impl<'a> Project<'a> {
         self.convert_environment(service, node);
         self.convert_dependencies(service, node);
 
-        if let Some(profiles) = yaml.get("profiles").filter(|_| !yaml.texts_of("profiles").is_empty()) {
-            let what = format!("{}: profiles {}", service.name, yaml.texts_of("profiles").join(", "));
+        if let Some(profiles) =
+            yaml.get("profiles").filter(|_| !yaml.texts_of("profiles").is_empty())
+        {
+            let what =
+                format!("{}: profiles {}", service.name, yaml.texts_of("profiles").join(", "));
             if self.is_enabled(service) {
                 self.report.note(profiles.place, &what, "COMPOSE_PROFILES enables this service");
             } else {
@@ -208,7 +228,8 @@ impl<'a> Project<'a> {
                 (Some(_), _) => {}
             }
 
-            let key = if is_optional && !is_oneshot { &mut node.optional_after } else { &mut node.after };
+            let key =
+                if is_optional && !is_oneshot { &mut node.optional_after } else { &mut node.after };
             key.extend(other.iter().flat_map(|other| self.replica_ids(other)));
         }
     }
@@ -231,7 +252,10 @@ impl<'a> Project<'a> {
             self.report.error(yaml.place, format!("{name} has neither an image nor a command"));
         }
         node.set("command", list(words));
-        node.set("working_directory", string(&self.host_path(yaml.text_of("working_dir").unwrap_or("."))));
+        node.set(
+            "working_directory",
+            string(&self.host_path(yaml.text_of("working_dir").unwrap_or("."))),
+        );
         if let Some(user) = yaml.text_of("user") {
             let (user, group) =
                 user.split_once(':').map_or((user, None), |(user, group)| (user, Some(group)));
@@ -261,7 +285,10 @@ impl<'a> Project<'a> {
 
     fn restart_policy(&mut self, service: &Service<'a>) -> Restart {
         let Service { name, yaml, path } = service;
-        let (text, attempts) = match yaml.get("deploy").and_then(|deploy| deploy.get("restart_policy")) {
+        let (text, attempts) = match yaml
+            .get("deploy")
+            .and_then(|deploy| deploy.get("restart_policy"))
+        {
             Some(policy) => {
                 self.report.ignore(
                     yaml,
@@ -274,7 +301,10 @@ impl<'a> Project<'a> {
                     .iter()
                     .for_each(|key| self.report.ignore_unused(policy, &path, key, SWARM_ONLY));
                 let condition = policy.text_of("condition").unwrap_or("any");
-                (condition, (condition == "on-failure").then(|| policy.text_of("max_attempts")).flatten())
+                (
+                    condition,
+                    (condition == "on-failure").then(|| policy.text_of("max_attempts")).flatten(),
+                )
             }
             None => {
                 let text = yaml.text_of("restart").unwrap_or("no");
@@ -287,8 +317,9 @@ impl<'a> Project<'a> {
             ("on-failure", Ok(count)) => Restart::OnFailure(count.filter(|count| *count > 0)),
             ("no" | "false" | "none", Ok(None)) => Restart::No,
             _ => {
-                let why =
-                    format!("{name}: restart: {text}: expected no, always, on-failure[:N] or unless-stopped");
+                let why = format!(
+                    "{name}: restart: {text}: expected no, always, on-failure[:N] or unless-stopped"
+                );
                 self.report.error(yaml.place, why);
                 Restart::No
             }
@@ -321,7 +352,8 @@ impl<'a> Project<'a> {
             node.set("shutdown", string(&durations::show(grace)));
         }
         if let Some(signal) = service.yaml.text_of("stop_signal") {
-            let by_name = |_| format!("SIG{}", signal.to_ascii_uppercase().trim_start_matches("SIG"));
+            let by_name =
+                |_| format!("SIG{}", signal.to_ascii_uppercase().trim_start_matches("SIG"));
             let name = signal.parse().map_or_else(by_name, quantities::signal_name);
             node.set("stop", table([("signal", string(&name))]));
         }
@@ -330,11 +362,13 @@ impl<'a> Project<'a> {
     /// Returns the duration for `key`. `context` begins the message of an error.
     fn duration(&mut self, mapping: &Yaml, context: &str, key: &str) -> Option<Duration> {
         // The bound keeps a deadline from overflowing.
-        let time =
-            words::duration(mapping.text_of(key)?).filter(|time| u32::try_from(time.as_secs()).is_ok());
+        let time = words::duration(mapping.text_of(key)?)
+            .filter(|time| u32::try_from(time.as_secs()).is_ok());
         if time.is_none() {
-            self.report
-                .error(mapping.get(key)?.place, format!("{context}{key}: expected a duration such as 1m30s"));
+            self.report.error(
+                mapping.get(key)?.place,
+                format!("{context}{key}: expected a duration such as 1m30s"),
+            );
         }
         time
     }
@@ -370,9 +404,14 @@ impl<'a> Project<'a> {
         let every = time("interval", image.interval, 30);
         let timeout = time("timeout", image.timeout, 30);
         let start_after = time("start_period", image.start_period, 0);
-        let retries = check.and_then(|check| check.parse_of("retries", |text| text.parse::<u32>().ok()));
-        let misses =
-            retries.into_iter().chain([image.retries]).find(|count| *count > 0).unwrap_or(3).min(1000);
+        let retries =
+            check.and_then(|check| check.parse_of("retries", |text| text.parse::<u32>().ok()));
+        let misses = retries
+            .into_iter()
+            .chain([image.retries])
+            .find(|count| *count > 0)
+            .unwrap_or(3)
+            .min(1000);
         let show = |time: Duration| string(&durations::show(time));
 
         if is_awaited {
@@ -406,8 +445,8 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// Returns the health check of a service's image, which is empty if it has none. Returns `None` if the image
-    /// cannot be read.
+    /// Returns the health check of a service's image, which is empty if it has none. Returns `None`
+    /// if the image cannot be read.
     fn image_check(&mut self, service: &Service<'a>) -> Option<ImageCheck> {
         if !service.is_container() {
             return Some(ImageCheck::default());
@@ -418,7 +457,12 @@ impl<'a> Project<'a> {
     }
 
     /// Returns the command of a health check, unless it is disabled or has none.
-    fn probe(&mut self, check: &Yaml, path: &str, image: Option<&ImageCheck>) -> Option<Vec<String>> {
+    fn probe(
+        &mut self,
+        check: &Yaml,
+        path: &str,
+        image: Option<&ImageCheck>,
+    ) -> Option<Vec<String>> {
         let is_script = check.get("test").is_some_and(|test| test.peek_text().is_some());
         let why = match &check.texts_of("test")[..] {
             _ if is_disabled(check) => "the health check is disabled",
@@ -434,7 +478,8 @@ impl<'a> Project<'a> {
                 }
             },
             _ => {
-                self.report.error(check.place, "healthcheck: test must begin with CMD, CMD-SHELL or NONE");
+                self.report
+                    .error(check.place, "healthcheck: test must begin with CMD, CMD-SHELL or NONE");
                 return None;
             }
         };

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// Splits a command into arguments as Compose does, which is without a shell. Compose stops at the first
-/// unquoted shell operator, so the second value is the text that it drops. Returns `None` if a quote is never
-/// closed.
+/// Splits a command into arguments as Compose does, which is without a shell. Compose stops at the
+/// first unquoted shell operator, so the second value is the text that it drops. Returns `None` if
+/// a quote is never closed.
 pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
     let mut words = Vec::new();
     let mut word = None::<String>;
@@ -13,7 +13,9 @@ pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
 
     while let Some((at, c)) = characters.next() {
         match (c, quote) {
-            ('\\', _) if quote != Some('\'') => word.get_or_insert_default().push(characters.next()?.1),
+            ('\\', _) if quote != Some('\'') => {
+                word.get_or_insert_default().push(characters.next()?.1)
+            }
             ('\'' | '"', None) => {
                 quote = Some(c);
                 word.get_or_insert_default();
@@ -53,7 +55,9 @@ pub fn duration(text: &str) -> Option<Duration> {
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.'))?;
         let number: f64 = rest[..digits].parse().ok()?;
-        let end = rest[digits..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |end| digits + end);
+        let end = rest[digits..]
+            .find(|c: char| c.is_ascii_digit())
+            .map_or(rest.len(), |end| digits + end);
         total += number
             * match &rest[digits..end] {
                 "ns" => 0.000_001,

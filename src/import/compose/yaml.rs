@@ -1,7 +1,7 @@
 //! Parses YAML as Compose does, and tracks which values the import has consumed.
 //!
-//! Every accessor marks what it returns. [`Node::unconsumed`] lists the rest, so a key that no code reads is
-//! reported without appearing in any list of known keys.
+//! Every accessor marks what it returns. [`Node::unconsumed`] lists the rest, so a key that no code
+//! reads is reported without appearing in any list of known keys.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,8 +143,8 @@ impl Node {
         self.peek_text().inspect(|_| self.consume())
     }
 
-    /// Consumes the scalar for `key`. Like Compose, it treats an empty one, such as an unset variable, as
-    /// missing.
+    /// Consumes the scalar for `key`. Like Compose, it treats an empty one, such as an unset
+    /// variable, as missing.
     pub fn text_of(&self, key: &str) -> Option<&str> {
         self.get(key)?.text().filter(|text| !text.is_empty())
     }
@@ -155,7 +155,11 @@ impl Node {
     }
 
     /// Consumes the scalar for `key` if `parse` accepts it. Any other value is left to be reported.
-    pub fn parse_of<'a, T>(&'a self, key: &str, parse: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
+    pub fn parse_of<'a, T>(
+        &'a self,
+        key: &str,
+        parse: impl FnOnce(&'a str) -> Option<T>,
+    ) -> Option<T> {
         let node = self.get(key)?;
         let text = node.peek_text()?;
         if text.is_empty() {
@@ -176,11 +180,15 @@ impl Node {
 
     /// Consumes the `NAME: value` mapping for `key`. The value is `None` for a name on its own.
     pub fn assignments_of(&self, key: &str) -> Vec<(&str, Option<&str>)> {
-        self.get(key).into_iter().flat_map(Node::pairs).map(|(name, node)| (name, node.text())).collect()
+        self.get(key)
+            .into_iter()
+            .flat_map(Node::pairs)
+            .map(|(name, node)| (name, node.text()))
+            .collect()
     }
 
-    /// Returns the path and position of everything below this value that has not been consumed, and consumes
-    /// it. Extension keys (`x-...`) have no meaning in Compose and are not listed.
+    /// Returns the path and position of everything below this value that has not been consumed, and
+    /// consumes it. Extension keys (`x-...`) have no meaning in Compose and are not listed.
     pub fn unconsumed(&self, path: &str) -> Vec<(String, Place)> {
         let mut found = Vec::new();
         self.reach().collect_unconsumed(path, &mut found);
@@ -195,7 +203,9 @@ impl Node {
             (Use::Reached, _) => {
                 for (index, (key, node)) in self.children().enumerate() {
                     let path = match key {
-                        Some(key) if key.starts_with("x-") && node.used.get() == Use::Unknown => continue,
+                        Some(key) if key.starts_with("x-") && node.used.get() == Use::Unknown => {
+                            continue;
+                        }
                         Some(key) if path.is_empty() => key.to_owned(),
                         Some(key) => format!("{path}.{key}"),
                         None => format!("{path}[{index}]"),
@@ -256,7 +266,8 @@ impl Extent {
 /// Parses the documents of file number `file`, expanding their aliases and merge keys.
 pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
     let mut documents = Vec::new();
-    // Each open collection has its anchor, and its entries so far. Keys and values alternate in a mapping.
+    // Each open collection has its anchor, and its entries so far. Keys and values alternate in a
+    // mapping.
     let mut open: Vec<(Node, usize, Vec<Node>)> = Vec::new();
     let mut anchors: BTreeMap<usize, Node> = BTreeMap::new();
     let mut expanded = Extent::default();
@@ -296,13 +307,15 @@ pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
             }
             Event::Alias { anchor_id, .. } => {
                 let node = anchors.get(&anchor_id);
-                let node = node.ok_or_else(|| format!("line {}: an anchor contains itself", place.line))?;
+                let node =
+                    node.ok_or_else(|| format!("line {}: an anchor contains itself", place.line))?;
                 let extent = node.extent();
                 YAML_NESTING.check(open.len() + extent.depth)?;
                 expanded.add(extent)?;
                 (node.clone(), 0)
             }
-            Event::SequenceStart { anchor_id, tag, .. } | Event::MappingStart { anchor_id, tag, .. } => {
+            Event::SequenceStart { anchor_id, tag, .. }
+            | Event::MappingStart { anchor_id, tag, .. } => {
                 let value = if is_list { Value::List(Vec::new()) } else { Value::Map(Vec::new()) };
                 let node = tagged(value, tag.as_deref())?;
                 expanded.add(node.extent())?;
@@ -331,7 +344,8 @@ pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
     Ok(documents)
 }
 
-/// Pairs alternating keys and values. The keys that are written out take precedence over those from `<<`.
+/// Pairs alternating keys and values. The keys that are written out take precedence over those from
+/// `<<`.
 fn mapping(entries: Vec<Node>) -> Result<Vec<(String, Node)>, String> {
     let mut pairs = Vec::new();
     let mut merged = Vec::new();
@@ -360,8 +374,8 @@ fn mapping(entries: Vec<Node>) -> Result<Vec<(String, Node)>, String> {
     Ok(merged)
 }
 
-/// Interprets an unquoted scalar. Compose keeps `yes` and `off` as they are, but rewrites `010` as `8` and
-/// `1.50` as `1.5`.
+/// Interprets an unquoted scalar. Compose keeps `yes` and `off` as they are, but rewrites `010` as
+/// `8` and `1.50` as `1.5`.
 fn resolve(text: &str) -> Value {
     Value::Text(match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Null,
@@ -378,10 +392,14 @@ fn number(text: &str) -> Option<String> {
     let plain = text.replace('_', "").to_ascii_lowercase();
     let digits = plain.strip_prefix(['+', '-']).unwrap_or(&plain);
     let prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
-    let prefixed = prefixes.iter().find_map(|(prefix, radix)| Some((digits.strip_prefix(*prefix)?, *radix)));
+    let prefixed =
+        prefixes.iter().find_map(|(prefix, radix)| Some((digits.strip_prefix(*prefix)?, *radix)));
     let (digits, radix) = prefixed.unwrap_or((digits, 10));
     if let (Ok(integer), false) = (u64::from_str_radix(digits, radix), digits.starts_with('+')) {
-        return Some(format!("{}{integer}", if plain.starts_with('-') && integer > 0 { "-" } else { "" }));
+        return Some(format!(
+            "{}{integer}",
+            if plain.starts_with('-') && integer > 0 { "-" } else { "" }
+        ));
     }
     let float = plain.parse::<f64>().ok().filter(|float| float.is_finite())?;
     let scientific = format!("{float:e}");

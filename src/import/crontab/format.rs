@@ -1,4 +1,5 @@
-//! Decides whether the lines of a crontab have a user column, if the command line does not specify it.
+//! Decides whether the lines of a crontab have a user column, if the command line does not specify
+//! it.
 
 use std::path::Path;
 
@@ -10,7 +11,9 @@ use crate::plan::programs;
 pub(super) fn detect(asked: &Asked, lines: &[Line<'_>]) -> (Owner, Option<Remark>) {
     let directory = super::super::normalize(&asked.directory());
     let name = asked.file.file_name().unwrap_or_default().to_string_lossy();
-    if directory == Path::new("/etc/cron.d") || (directory == Path::new("/etc") && name == "crontab") {
+    if directory == Path::new("/etc/cron.d")
+        || (directory == Path::new("/etc") && name == "crontab")
+    {
         return (Owner::System, None);
     }
     if directory.starts_with("/var/spool/cron") {
@@ -37,8 +40,9 @@ pub(super) fn detect(asked: &Asked, lines: &[Line<'_>]) -> (Owner, Option<Remark
         directory.ends_with("cron.d")
     };
 
-    let note =
-        |why: String| Some(Remark { place: asked.file.display().to_string(), what: String::new(), why });
+    let note = |why: String| {
+        Some(Remark { place: asked.file.display().to_string(), what: String::new(), why })
+    };
     let is_named_like_system = directory.ends_with("cron.d") || directory.ends_with("etc");
     let doubtful = jobs.iter().find(|(word, rest)| {
         can_be_user(word, rest)
@@ -63,7 +67,8 @@ pub(super) fn detect(asked: &Asked, lines: &[Line<'_>]) -> (Owner, Option<Remark
 
 /// Returns whether the text after a schedule is well-formed as a user and a command.
 fn can_be_user(word: &str, command: &str) -> bool {
-    let is_name = word.chars().all(|c| c.is_alphanumeric() || "_.-@".contains(c)) && !is_shell_word(word);
+    let is_name =
+        word.chars().all(|c| c.is_alphanumeric() || "_.-@".contains(c)) && !is_shell_word(word);
     let command = command.strip_prefix("-n ").unwrap_or(command);
     is_name && !command.is_empty() && !command.starts_with(['-', '&', '|'])
 }

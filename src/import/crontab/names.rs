@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use crate::tree::syntax::write::id;
 
-/// Returns a distinct ID for each command. It is the name of the program. If several jobs run that program,
-/// the word that best tells them apart follows, and then a number if necessary.
+/// Returns a distinct ID for each command. It is the name of the program. If several jobs run that
+/// program, the word that best tells them apart follows, and then a number if necessary.
 pub(super) fn of_jobs(commands: &[String]) -> Vec<String> {
     let mut jobs: HashMap<&str, usize> = HashMap::new();
     let mut jobs_with_word: HashMap<(&str, &str), usize> = HashMap::new();
@@ -22,7 +22,8 @@ pub(super) fn of_jobs(commands: &[String]) -> Vec<String> {
     let name = |command: &String| {
         let program = program_name(command);
         let uses = |word: &str| jobs_with_word[&(program, word)];
-        let rarest = words(command).filter(|word| uses(word) < jobs[program]).min_by_key(|word| uses(word));
+        let rarest =
+            words(command).filter(|word| uses(word) < jobs[program]).min_by_key(|word| uses(word));
         let base = id(&rarest.map_or(program.to_owned(), |word| format!("{program}-{word}")));
 
         let mut name = base.clone();
@@ -36,35 +37,40 @@ pub(super) fn of_jobs(commands: &[String]) -> Vec<String> {
     commands.iter().map(name).collect()
 }
 
-/// Returns the subcommands and file names in a command. Options and their values are left out, because they
-/// may be passwords.
+/// Returns the subcommands and file names in a command. Options and their values are left out,
+/// because they may be passwords.
 fn words(command: &str) -> impl Iterator<Item = &str> {
     let previous = std::iter::once("").chain(command.split_whitespace());
     previous.zip(command.split_whitespace()).filter_map(|(previous, word)| {
-        let is_option = word.starts_with('-') || previous.starts_with('-') && !word.starts_with('/');
+        let is_option =
+            word.starts_with('-') || previous.starts_with('-') && !word.starts_with('/');
         let name = word.trim_end_matches('/').rsplit('/').next()?.split('.').next()?;
-        let is_name =
-            name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.len() <= 32 && id(name) == name;
+        let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.len() <= 32
+            && id(name) == name;
         (is_name && name != "null" && !is_option && !word.contains('=') && !word.contains("://"))
             .then_some(name)
     })
 }
 
-/// Names a job after its program. Leading steps such as `cd /` and `test -x ...` are passed over, and a program that
-/// such a test names is preferred to those that run before it.
+/// Names a job after its program. Leading steps such as `cd /` and `test -x ...` are passed over,
+/// and a program that such a test names is preferred to those that run before it.
 fn program_name(command: &str) -> &str {
     const KEYWORDS: [&str; 6] = ["!", "elif", "else", "fi", "if", "then"];
 
     let mut tested = HashSet::new();
     let mut first = None;
     for step in command.split(['&', '|', ';', '(', '{']) {
-        let words = step.split_whitespace().skip_while(|word| word.contains('=') || KEYWORDS.contains(word));
+        let words = step
+            .split_whitespace()
+            .skip_while(|word| word.contains('=') || KEYWORDS.contains(word));
         let mut names = words.filter_map(|word| word.rsplit('/').next());
 
         match names.next() {
             None | Some("cd") => {}
             Some("[" | "[[" | "command" | "test") => tested.extend(names),
-            Some(name) if !name.starts_with(|c: char| c.is_ascii_alphabetic()) || name.len() > 64 => {}
+            Some(name)
+                if !name.starts_with(|c: char| c.is_ascii_alphabetic()) || name.len() > 64 => {}
             Some(name) if tested.contains(name) => return name,
             Some(name) => first = first.or(Some(name)),
         }

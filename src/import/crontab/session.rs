@@ -1,4 +1,5 @@
-//! Converts what cron gives to its jobs through PAM: the variables of `pam_env`, and the limits of `pam_limits`.
+//! Converts what cron gives to its jobs through PAM: the variables of `pam_env`, and the limits of
+//! `pam_limits`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -37,18 +38,27 @@ impl Session {
         session
     }
 
-    /// Gives the variables to all jobs. Those of the crontab are set on each job, and so take precedence.
+    /// Gives the variables to all jobs. Those of the crontab are set on each job, and so take
+    /// precedence.
     pub fn apply_to(mut self, root: &mut Node, out: &mut Imported) {
         let files: Vec<String> = self.files.iter().map(|file| file.display().to_string()).collect();
         if self.must_copy {
             self.variables.retain(|name, _| !SET_BY_CRON.contains(&name.as_str()));
-            root.set("environment", table(self.variables.iter().map(|(name, value)| (name, string(value)))));
+            root.set(
+                "environment",
+                table(self.variables.iter().map(|(name, value)| (name, string(value)))),
+            );
             let why = "woodward would read these variables differently from cron, so they were copied to `environment`; \
                        change them there";
-            out.notes.push(Remark { place: files.join(", "), what: String::new(), why: why.to_owned() });
+            out.notes.push(Remark {
+                place: files.join(", "),
+                what: String::new(),
+                why: why.to_owned(),
+            });
         } else if !files.is_empty() {
             root.comments.push(
-                "cron reads the environment files for each run. The tree reads them at an apply.".into(),
+                "cron reads the environment files for each run. The tree reads them at an apply."
+                    .into(),
             );
             root.set("environment_file", list(files.iter().map(|file| format!("-{file}"))));
             out.reads = self.files;
@@ -112,8 +122,10 @@ impl Session {
                                set PATH in the crontab and import again";
                     self.note(file, why);
                 }
-                // Each job sets its own PATH and SHELL, but a file would override the variables of its user.
-                self.must_copy |= variables.contains_key("HOME") || variables.contains_key("LOGNAME");
+                // Each job sets its own PATH and SHELL, but a file would override the variables of
+                // its user.
+                self.must_copy |=
+                    variables.contains_key("HOME") || variables.contains_key("LOGNAME");
                 self.must_copy |= values_of(&bytes).as_ref() != Some(&variables);
                 self.variables.extend(variables);
             }
@@ -141,7 +153,9 @@ impl Session {
 
 /// Returns the lines of a PAM file without comments, which begin at any `#`.
 fn active_lines(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().filter_map(|line| line.trim_start().split('#').next()).filter(|line| !line.is_empty())
+    text.lines()
+        .filter_map(|line| line.trim_start().split('#').next())
+        .filter(|line| !line.is_empty())
 }
 
 fn has_settings(file: &Path) -> bool {
@@ -153,7 +167,8 @@ pub(super) fn parse_environment(text: &str) -> BTreeMap<String, String> {
     let joined = active_lines(text).collect::<Vec<_>>().join("\n").replace("\\\n", "");
     let mut variables = BTreeMap::new();
     for line in joined.lines() {
-        let Some((name, value)) = line.strip_prefix("export ").unwrap_or(line).split_once('=') else {
+        let Some((name, value)) = line.strip_prefix("export ").unwrap_or(line).split_once('=')
+        else {
             continue;
         };
         let value = match value.strip_prefix(['"', '\'']) {

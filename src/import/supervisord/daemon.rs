@@ -17,7 +17,8 @@ const DEFAULT_UMASK: u32 = 0o022;
 const DEFAULT_OPEN_FILES: u64 = 1024;
 
 /// The keys that affect only supervisord itself.
-const OWN_KEYS: &str = "logfile logfile_maxbytes logfile_backups loglevel pidfile silent identifier";
+const OWN_KEYS: &str =
+    "logfile logfile_maxbytes logfile_backups loglevel pidfile silent identifier";
 
 /// The properties of the supervisord process that matter for its programs.
 #[derive(Default)]
@@ -43,7 +44,8 @@ impl Inherited {
 
 impl<'a> Importer<'a> {
     pub(super) fn convert_daemon_settings(&mut self, root: &mut Node) {
-        // supervisord gives each program a pipe as its input, and by default signals only the main process.
+        // supervisord gives each program a pipe as its input, and by default signals only the main
+        // process.
         root.set("defaults.stdin", string("open"));
         root.set("defaults.stop", "{ kill = \"process\" }");
         root.set("defaults.shutdown", string("10s"));
@@ -80,7 +82,8 @@ impl<'a> Importer<'a> {
             self.daemon.identifier.clone_from(identifier);
         }
 
-        let file = self.source.section("unix_http_server").and_then(|section| self.take(section, "file"));
+        let file =
+            self.source.section("unix_http_server").and_then(|section| self.take(section, "file"));
         if let Some(entry) = file {
             let file = self.expand_for_run(entry, &Names::default());
             let file = super::own::expand_home(&file).display().to_string();
@@ -116,7 +119,8 @@ impl<'a> Importer<'a> {
                 "no effect, because supervisord applies these only when it becomes a daemon",
             );
         } else if is_drop_in {
-            self.daemon.umask = Some(self.parse(section, "umask", names, DEFAULT_UMASK, parse_umask));
+            self.daemon.umask =
+                Some(self.parse(section, "umask", names, DEFAULT_UMASK, parse_umask));
         } else {
             let umask = self.parse(section, "umask", names, DEFAULT_UMASK, parse_umask);
             root.set("defaults.umask", string(&format!("{umask:03o}")));
@@ -138,9 +142,10 @@ impl<'a> Importer<'a> {
 
     fn convert_limits(&mut self, section: &'a Section, root: &mut Node) {
         let mut limits = Vec::new();
-        for (key, name, resource) in
-            [("minfds", "nofile", Resource::RLIMIT_NOFILE), ("minprocs", "nproc", Resource::RLIMIT_NPROC)]
-        {
+        for (key, name, resource) in [
+            ("minfds", "nofile", Resource::RLIMIT_NOFILE),
+            ("minprocs", "nproc", Resource::RLIMIT_NPROC),
+        ] {
             match raised_limit(resource, self.number(section, key, &Names::default(), 0)) {
                 Some(limit) => {
                     if self.direct.is_none() {
@@ -152,7 +157,11 @@ impl<'a> Importer<'a> {
                     }
                     limits.push((name, string(&limit)));
                 }
-                None => self.note_key(section, key, "not needed, because this host's limit is high enough"),
+                None => self.note_key(
+                    section,
+                    key,
+                    "not needed, because this host's limit is high enough",
+                ),
             }
         }
         if !limits.is_empty() {
@@ -175,13 +184,18 @@ impl<'a> Importer<'a> {
             self.daemon.identifier =
                 self.parse(section, "identifier", names, default, |text| Some(text.to_owned()));
         } else if self.daemon.strips_ansi {
-            self.skip_key(section, "strip_ansi", "woodward does not remove escape sequences from log files");
+            self.skip_key(
+                section,
+                "strip_ansi",
+                "woodward does not remove escape sequences from log files",
+            );
         }
     }
 }
 
-/// Returns a `soft:hard` limit that raises a resource limit to `least`, or `None` if it is already high
-/// enough. supervisord never lowers a limit, so the current limits are kept unless they are too low.
+/// Returns a `soft:hard` limit that raises a resource limit to `least`, or `None` if it is already
+/// high enough. supervisord never lowers a limit, so the current limits are kept unless they are
+/// too low.
 fn raised_limit(resource: Resource, least: i64) -> Option<String> {
     let least = u64::try_from(least).ok()?;
     let current = getrlimit(resource).ok()?;
@@ -192,6 +206,7 @@ fn raised_limit(resource: Resource, least: i64) -> Option<String> {
         _ => (current, current.0),
     };
 
-    let hard = if hard == RLIM_INFINITY { "infinity".to_owned() } else { hard.max(least).to_string() };
+    let hard =
+        if hard == RLIM_INFINITY { "infinity".to_owned() } else { hard.max(least).to_string() };
     (guaranteed < least).then(|| format!("{}:{hard}", soft.max(least)))
 }

@@ -12,8 +12,8 @@ use crate::import::ini::Section;
 use crate::plan::accounts;
 use crate::util::values::quantities;
 
-/// The keys that `getAllConfigInfo` reports, with their defaults. The type of a value follows from its default.
-/// A key that begins with `_` exists for both streams.
+/// The keys that `getAllConfigInfo` reports, with their defaults. The type of a value follows from
+/// its default. A key that begins with `_` exists for both streams.
 const KEYS: [(&str, &str); 17] = [
     ("command", "none"),
     ("directory", "none"),
@@ -41,8 +41,8 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
     })
 }
 
-/// The keys that are set for one process. Variables of the environment are left as placeholders, because the
-/// text of a tree is stored, and they may be secret.
+/// The keys that are set for one process. Variables of the environment are left as placeholders,
+/// because the text of a tree is stored, and they may be secret.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Details(BTreeMap<String, String>);
 
@@ -58,7 +58,8 @@ impl Details {
 
     /// Returns the log files that were set to `AUTO`.
     pub(crate) fn automatic_logs(&self) -> impl Iterator<Item = &String> {
-        let files = ["stdout_logfile", "stderr_logfile"].into_iter().filter_map(|key| self.0.get(key));
+        let files =
+            ["stdout_logfile", "stderr_logfile"].into_iter().filter_map(|key| self.0.get(key));
         files.filter(|file| file.contains("---supervisor-"))
     }
 
@@ -67,14 +68,21 @@ impl Details {
         let mut fields = Map::new();
         for (key, default) in keys() {
             let given = self.get(&key, asked);
-            let given = given.or_else(|| self.get("stopasgroup", asked).filter(|_| key == "killasgroup"));
+            let given =
+                given.or_else(|| self.get("stopasgroup", asked).filter(|_| key == "killasgroup"));
             let text = given.as_deref().unwrap_or(default).trim();
 
             let value = match (key.as_str(), default) {
                 ("stopasgroup", _) => continue,
                 ("user", _) => {
-                    let uid = text.parse().ok().or_else(|| Some(accounts::user(given.as_ref()?).ok()??.uid));
-                    fields.insert("uid".to_owned(), uid.map_or(default.into(), |uid: u32| uid.into()));
+                    let uid = text
+                        .parse()
+                        .ok()
+                        .or_else(|| Some(accounts::user(given.as_ref()?).ok()??.uid));
+                    fields.insert(
+                        "uid".to_owned(),
+                        uid.map_or(default.into(), |uid: u32| uid.into()),
+                    );
                     continue;
                 }
                 ("exitcodes", _) => {
@@ -89,7 +97,10 @@ impl Details {
         }
 
         for key in ["stdout_logfile", "stderr_logfile"] {
-            fields.insert(key.to_owned(), self.get(key, asked).unwrap_or_else(|| "none".to_owned()).into());
+            fields.insert(
+                key.to_owned(),
+                self.get(key, asked).unwrap_or_else(|| "none".to_owned()).into(),
+            );
         }
         fields
     }

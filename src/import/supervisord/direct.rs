@@ -1,8 +1,8 @@
 //! Converts a `supervisord.conf` that is run without an import.
 //!
-//! `supervisorctl` adds and removes one group at a time, so the running groups can come from different
-//! versions of the file. The last line of the tree's text is therefore a comment with its [`Programs`], from
-//! which another text can be built.
+//! `supervisorctl` adds and removes one group at a time, so the running groups can come from
+//! different versions of the file. The last line of the tree's text is therefore a comment with its
+//! [`Programs`], from which another text can be built.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +32,8 @@ pub(crate) const OPTION_VARIABLES: [&str; 2] = ["identifier", "strip_ansi"];
 
 /// How a file is run without an import.
 pub(super) struct Direct {
-    /// Whether woodward was started as `supervisord`, and has itself taken on the user, the directory and the
-    /// umask.
+    /// Whether woodward was started as `supervisord`, and has itself taken on the user, the
+    /// directory and the umask.
     pub is_drop_in: bool,
     pub log_directory: Option<String>,
     pub log_suffix: String,
@@ -77,7 +77,8 @@ pub(crate) struct Group {
 pub(crate) struct Programs {
     root: Node,
     groups: Vec<(Group, Node)>,
-    /// The processes by path, which the reader of the tree needs. The text of an earlier release has none.
+    /// The processes by path, which the reader of the tree needs. The text of an earlier release
+    /// has none.
     #[serde(default)]
     programs: BTreeMap<String, Program>,
     /// The keys of the processes by path. The text of an earlier release has none.
@@ -89,9 +90,13 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
-    /// Returns the programs of a tree's text, or `None` if the tree is not a converted `supervisord.conf`.
+    /// Returns the programs of a tree's text, or `None` if the tree is not a converted
+    /// `supervisord.conf`.
     pub(crate) fn from_text(text: &[u8]) -> Option<Programs> {
-        serde_json::from_str(std::str::from_utf8(text).ok()?.lines().next_back()?.strip_prefix(MARKER)?).ok()
+        serde_json::from_str(
+            std::str::from_utf8(text).ok()?.lines().next_back()?.strip_prefix(MARKER)?,
+        )
+        .ok()
     }
 
     /// Returns the groups, and the keys of their processes by path.
@@ -101,7 +106,8 @@ impl Programs {
 
     /// Removes the group with this name, or all groups.
     pub(crate) fn remove(&mut self, name: Option<&str>) {
-        let is_removed = |(group, _): &mut (Group, Node)| name.is_none_or(|name| group.name == name);
+        let is_removed =
+            |(group, _): &mut (Group, Node)| name.is_none_or(|name| group.name == name);
         for (group, node) in self.groups.extract_if(.., is_removed) {
             self.removed.entry(stage(group.priority)).or_default().insert(node.id);
         }
@@ -112,7 +118,8 @@ impl Programs {
 
     /// Takes the group with this name from `other`. Returns false if `other` has no such group.
     pub(crate) fn add(&mut self, name: &str, other: Programs) -> bool {
-        let Some((group, node)) = other.groups.into_iter().find(|(group, _)| group.name == name) else {
+        let Some((group, node)) = other.groups.into_iter().find(|(group, _)| group.name == name)
+        else {
             return false;
         };
 
@@ -123,14 +130,16 @@ impl Programs {
         let is_added = |path: &String| group.processes.iter().any(|process| process.path == *path);
         self.details.extend(other.details.into_iter().filter(|(path, _)| is_added(path)));
         self.groups.push((group, node));
-        self.programs.extend(other.programs.into_iter().filter(|(_, program)| program.group == name));
-        // supervisord stops an added group before the other groups of its priority, whatever its name.
+        self.programs
+            .extend(other.programs.into_iter().filter(|(_, program)| program.group == name));
+        // supervisord stops an added group before the other groups of its priority, whatever its
+        // name.
         self.groups.stable_sort_by_key(|(group, _)| group.priority);
         true
     }
 
-    /// Returns the text of the tree. Even a single priority has its supervisor, so that a new one changes no
-    /// path.
+    /// Returns the text of the tree. Even a single priority has its supervisor, so that a new one
+    /// changes no path.
     pub(crate) fn to_text(&self) -> String {
         let mut stages: BTreeMap<i64, Vec<Node>> = BTreeMap::new();
         for (group, node) in &self.groups {
@@ -140,8 +149,10 @@ impl Programs {
         if stages.is_empty() {
             root.set("child", "[]");
         }
-        root.children =
-            stages.into_iter().map(|(priority, nodes)| independent(stage(priority), nodes)).collect();
+        root.children = stages
+            .into_iter()
+            .map(|(priority, nodes)| independent(stage(priority), nodes))
+            .collect();
         retry_failed_starts(&mut root);
         // TOML does not allow DEL in a comment.
         let json = serde_json::to_string(self).unwrap_or_default().replace('\x7f', "\\u007f");
@@ -149,7 +160,8 @@ impl Programs {
     }
 }
 
-/// Removes the random part from the names of the `AUTO` log files, so that two starts can be compared.
+/// Removes the random part from the names of the `AUTO` log files, so that two starts can be
+/// compared.
 pub(crate) fn without_log_suffix(text: &str, suffix: &str) -> String {
     text.replace(&format!("{suffix}.log"), ".log")
 }
@@ -161,7 +173,11 @@ fn stage(priority: i64) -> String {
 /// Undoes the one default of `semantics = "otp"` that supervisord does not share.
 fn retry_failed_starts(supervisor: &mut Node) {
     supervisor.set("initial_start", string("retry"));
-    supervisor.children.iter_mut().filter(|child| !child.children.is_empty()).for_each(retry_failed_starts);
+    supervisor
+        .children
+        .iter_mut()
+        .filter(|child| !child.children.is_empty())
+        .for_each(retry_failed_starts);
 }
 
 /// Converts the file, or returns its errors and everything that cannot be converted.
@@ -183,8 +199,9 @@ pub(super) fn convert_source(
     totals: Totals,
     errors: Vec<String>,
 ) -> Result<Converted, Vec<String>> {
-    let variable =
-        |wanted: &str| vars.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+    let variable = |wanted: &str| {
+        vars.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.clone())
+    };
     request.id = variable(TREE_VARIABLE);
 
     let mut importer = Importer::new(&request, source, totals, errors);
@@ -209,7 +226,8 @@ pub(super) fn convert_source(
     errors.extend(importer.out.left.iter().map(ToString::to_string));
     if errors.is_empty() {
         let text = programs.to_text();
-        let origins = origins::of_lines(&text, &request.file.display().to_string(), source, &sections);
+        let origins =
+            origins::of_lines(&text, &request.file.display().to_string(), source, &sections);
         Ok(Converted { text, warnings: importer.warnings, origins })
     } else {
         Err(errors)
@@ -224,7 +242,8 @@ impl<'a> Importer<'a> {
     /// Converts the programs, and adds the section of each service to `sections`.
     fn build_programs(&mut self, sections: &mut BTreeMap<String, &'a Section>) -> Programs {
         let mut root = self.new_root();
-        // With these semantics, a start by an operator is retried `startretries` times like any other.
+        // With these semantics, a start by an operator is retried `startretries` times like any
+        // other.
         root.set("semantics", string("otp"));
         let variables =
             [TREE_VARIABLE, LOGS_VARIABLE, LOG_SUFFIX_VARIABLE].into_iter().chain(OPTION_VARIABLES);
@@ -261,12 +280,15 @@ impl<'a> Importer<'a> {
             if !is_unique {
                 self.error(
                     &file,
-                    format!("two groups, or two processes of one group, have the same name: {name}"),
+                    format!(
+                        "two groups, or two processes of one group, have the same name: {name}"
+                    ),
                 );
             }
 
             let suffix = self.direct.as_ref().map_or("", |direct| &direct.log_suffix);
-            let digest = format!("{:016x}", fnv1a(without_log_suffix(&configuration, suffix).bytes()));
+            let digest =
+                format!("{:016x}", fnv1a(without_log_suffix(&configuration, suffix).bytes()));
             groups.push((Group { name, priority, digest, processes }, node));
         }
 
@@ -276,13 +298,19 @@ impl<'a> Importer<'a> {
     }
 
     fn warn_about_interfaces(&mut self) {
-        for section in self.source.sections.iter().filter(|section| is_remote_interface(&section.name)) {
+        for section in
+            self.source.sections.iter().filter(|section| is_remote_interface(&section.name))
+        {
             let why = match section.name.as_str() {
                 "rpcinterface:supervisor" => continue,
                 // The daemon warns about the server sections whenever it reads them.
                 name if name.starts_with("inet_http_server") && self.is_drop_in() => continue,
-                "inet_http_server" => "woodward listens on this port only if it is started as `supervisord`",
-                name if name.starts_with("rpcinterface:") => "woodward cannot load plugins of supervisord",
+                "inet_http_server" => {
+                    "woodward listens on this port only if it is started as `supervisord`"
+                }
+                name if name.starts_with("rpcinterface:") => {
+                    "woodward cannot load plugins of supervisord"
+                }
                 _ => "woodward serves only the section [inet_http_server]",
             };
             self.warnings.push(format!("{}: [{}]: {why}", section.location, section.name));

@@ -21,7 +21,9 @@ pub(in crate::import) fn convert(request: Asked, sections: Vec<Section>) {
 
     let request = Asked { tree: None, ..request };
     let vars = [(direct::TREE_VARIABLE.to_owned(), "s".to_owned())];
-    if let Ok(converted) = direct::convert_source(request, &vars, &source, Totals::default(), Vec::new()) {
+    if let Ok(converted) =
+        direct::convert_source(request, &vars, &source, Totals::default(), Vec::new())
+    {
         assert_is_toml(&converted.text);
         assert_lists_its_programs(&converted.text);
     }
@@ -35,5 +37,8 @@ fn assert_lists_its_programs(text: &str) {
     let processes = programs.into_groups().0.into_iter().flat_map(|group| group.processes);
     let mut paths: Vec<String> = processes.map(|process| process.path).collect();
     paths.sort();
-    assert_eq!(paths, Vec::from_iter(Conversion::of(text).unwrap_or_default().programs.into_keys()));
+    assert_eq!(
+        paths,
+        Vec::from_iter(Conversion::of(text).unwrap_or_default().programs.into_keys())
+    );
 }

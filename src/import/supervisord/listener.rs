@@ -13,7 +13,11 @@ pub(super) fn is_listener(section: &Section) -> bool {
 }
 
 impl<'a> Importer<'a> {
-    pub(super) fn convert_subscription(&mut self, section: &'a Section, names: &Names) -> Subscription {
+    pub(super) fn convert_subscription(
+        &mut self,
+        section: &'a Section,
+        names: &Names,
+    ) -> Subscription {
         let events: Vec<String> = self.parse(section, "events", names, Vec::new(), |text| {
             let events = text.split(',').map(str::trim).filter(|event| !event.is_empty());
             Some(events.map(str::to_uppercase).collect())
@@ -23,7 +27,10 @@ impl<'a> Importer<'a> {
         }
         for event in &events {
             if !EVENT_TYPES.split(' ').any(|known| known == event) {
-                self.error(&section.location, format!("[{}]: {event} is not a type of event", section.name));
+                self.error(
+                    &section.location,
+                    format!("[{}]: {event} is not a type of event", section.name),
+                );
             } else if event.starts_with("PROCESS_COMMUNICATION") {
                 self.note_once(
                     &section.location,
@@ -40,8 +47,9 @@ impl<'a> Importer<'a> {
 
         Subscription {
             events,
-            buffer_size: self
-                .parse(section, "buffer_size", names, 10, |text| text.parse().ok().filter(|size| *size > 0)),
+            buffer_size: self.parse(section, "buffer_size", names, 10, |text| {
+                text.parse().ok().filter(|size| *size > 0)
+            }),
             result_handler: self.convert_result_handler(section, names),
             server: self.daemon.identifier.clone(),
         }

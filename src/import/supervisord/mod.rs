@@ -6,8 +6,8 @@
 //! | Programs start by priority, and stop in reverse when supervisord exits. | One supervisor for each priority, in listed order. |
 //! | A run shorter than `startsecs` is a failed start, retried `startretries` times. | `limit` with `min_uptime`. |
 //!
-//! Keys are read only through [`Importer::take`], which records them. [`report`] lists all the others, so
-//! that none is dropped silently.
+//! Keys are read only through [`Importer::take`], which records them. [`report`] lists all the
+//! others, so that none is dropped silently.
 
 mod daemon;
 pub(crate) mod details;
@@ -81,7 +81,12 @@ fn convert(
 }
 
 impl<'a> Importer<'a> {
-    fn new(request: &'a Asked, source: &'a Source, totals: Totals, errors: Vec<String>) -> Importer<'a> {
+    fn new(
+        request: &'a Asked,
+        source: &'a Source,
+        totals: Totals,
+        errors: Vec<String>,
+    ) -> Importer<'a> {
         Importer {
             request,
             source,
@@ -99,7 +104,11 @@ impl<'a> Importer<'a> {
     /// Returns the root without children.
     fn new_root(&mut self) -> Node {
         let asked = self.request;
-        let stem = asked.file.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
+        let stem = asked
+            .file
+            .file_stem()
+            .map(|stem| stem.to_string_lossy().into_owned())
+            .unwrap_or_default();
         let mut root = Node { id: id(&asked.id.clone().unwrap_or(stem)), ..Node::default() };
         self.convert_daemon_settings(&mut root);
         root
@@ -146,7 +155,10 @@ impl<'a> Importer<'a> {
                 .to_owned(),
         );
         root.comments.extend(
-            self.out.left.iter().map(|left| super::skipped_comment(&left.place, &left.what, &left.why)),
+            self.out
+                .left
+                .iter()
+                .map(|left| super::skipped_comment(&left.place, &left.what, &left.why)),
         );
         root
     }
@@ -168,11 +180,14 @@ impl<'a> Importer<'a> {
                 continue;
             }
             let mut processes = self.convert_program(section, name);
-            // A process with another name needs a supervisor, because scripts also use the name of the
-            // program.
+            // A process with another name needs a supervisor, because scripts also use the name of
+            // the program.
             if matches!(processes.as_slice(), [((_, process), _)] if process == name) {
-                children
-                    .extend(processes.pop().map(|((priority, _), node)| ((priority, name.to_owned()), node)));
+                children.extend(
+                    processes
+                        .pop()
+                        .map(|((priority, _), node)| ((priority, name.to_owned()), node)),
+                );
             } else if let Some(&((priority, _), _)) = processes.first() {
                 children.push(((priority, name.to_owned()), group(name, processes)));
             }
@@ -191,7 +206,8 @@ impl<'a> Importer<'a> {
         let mut members = Vec::new();
         if let Some(entry) = self.take(section, "programs") {
             let programs = self.expand_now("programs", entry, &names).unwrap_or_default();
-            for program in programs.split(',').map(str::trim).filter(|program| !program.is_empty()) {
+            for program in programs.split(',').map(str::trim).filter(|program| !program.is_empty())
+            {
                 match source.section(&format!("program:{program}")) {
                     Some(found) => {
                         grouped.insert(&found.name);
@@ -200,7 +216,10 @@ impl<'a> Importer<'a> {
                     None if source.section(&format!("fcgi-program:{program}")).is_some() => {}
                     None => self.error(
                         &entry.location,
-                        format!("[{}] lists the program {program}, which is not defined", section.name),
+                        format!(
+                            "[{}] lists the program {program}, which is not defined",
+                            section.name
+                        ),
                     ),
                 }
             }

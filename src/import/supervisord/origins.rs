@@ -1,5 +1,5 @@
-//! Finds the line of a `supervisord.conf` from which each line of its tree was converted, so that messages can
-//! name it.
+//! Finds the line of a `supervisord.conf` from which each line of its tree was converted, so that
+//! messages can name it.
 
 use std::collections::BTreeMap;
 
@@ -39,15 +39,21 @@ pub(super) fn of_lines(
         }
 
         let path = ids.join("/");
-        let origin =
-            sections.get(&path).map_or(Origin { location: file.to_owned(), service: None }, |section| {
-                let key = RENAMED_KEYS.iter().find(|(own, _)| *own == key).map_or(key, |(_, theirs)| theirs);
-                let location = source.value(section, key).map_or(&section.location, |entry| &entry.location);
+        let origin = sections.get(&path).map_or(
+            Origin { location: file.to_owned(), service: None },
+            |section| {
+                let key = RENAMED_KEYS
+                    .iter()
+                    .find(|(own, _)| *own == key)
+                    .map_or(key, |(_, theirs)| theirs);
+                let location =
+                    source.value(section, key).map_or(&section.location, |entry| &entry.location);
                 Origin {
                     location: location.clone(),
                     service: Some((path.clone(), format!("[{}]", section.name))),
                 }
-            });
+            },
+        );
         if let Some(header) = origins.last_mut().filter(|_| key == "id" && ids.len() > 1) {
             header.clone_from(&origin);
         }

@@ -28,7 +28,9 @@ enum Target {
 impl Target {
     fn describe(&self, stream: &str, details: &mut Details) {
         match self {
-            Target::File(file) | Target::Temporary(file) => details.set_log_file(stream, file.clone()),
+            Target::File(file) | Target::Temporary(file) => {
+                details.set_log_file(stream, file.clone())
+            }
             Target::Own(own) => details.set_log_file(stream, format!("/dev/{own}")),
             Target::Auto | Target::Memory | Target::Nowhere | Target::Syslog => {}
         }
@@ -39,15 +41,20 @@ impl Target {
             "auto" => Target::Auto,
             "none" | "off" | "/dev/null" | "" => Target::Nowhere,
             "syslog" => Target::Syslog,
-            "/dev/stdout" | "/dev/fd/1" | "/proc/1/fd/1" | "/proc/self/fd/1" => Target::Own("stdout"),
-            "/dev/stderr" | "/dev/fd/2" | "/proc/1/fd/2" | "/proc/self/fd/2" => Target::Own("stderr"),
+            "/dev/stdout" | "/dev/fd/1" | "/proc/1/fd/1" | "/proc/self/fd/1" => {
+                Target::Own("stdout")
+            }
+            "/dev/stderr" | "/dev/fd/2" | "/proc/1/fd/2" | "/proc/self/fd/2" => {
+                Target::Own("stderr")
+            }
             _ => Target::File(file.to_owned()),
         }
     }
 }
 
 impl<'a> Importer<'a> {
-    /// Sets `output`, and `stderr` if standard error goes elsewhere. Returns the streams that have a log.
+    /// Sets `output`, and `stderr` if standard error goes elsewhere. Returns the streams that have
+    /// a log.
     pub(super) fn convert_output(
         &mut self,
         section: &'a Section,
@@ -76,7 +83,8 @@ impl<'a> Importer<'a> {
         let is_joined = errors == output && !has_copies && errors != Target::Memory;
         logs.extend((errors != Target::Nowhere).then(|| "stderr".to_owned()));
         if is_joined && matches!(errors, Target::File(_)) {
-            let why = "both streams go to one file, which is rotated as specified for standard output";
+            let why =
+                "both streams go to one file, which is rotated as specified for standard output";
             self.excuse(section, "stderr_logfile_maxbytes stderr_logfile_backups", why);
             return logs;
         }
@@ -98,8 +106,7 @@ impl<'a> Importer<'a> {
     ) -> Target {
         let capture = format!("{stream}_capture_maxbytes");
         if self.parse(section, &capture, names, 0, parse_size) > 0 {
-            let why =
-                "woodward has no capture mode, so text between capture tags is logged like other output";
+            let why = "woodward has no capture mode, so text between capture tags is logged like other output";
             self.note_key(section, &capture, why);
             self.warnings.push(format!("{}: {capture}: {why}", section.location));
         }
@@ -143,9 +150,11 @@ impl<'a> Importer<'a> {
         let Some(entry) = self.take(section, key) else { return Target::Auto };
         let mut file = self.expand(entry, names);
         if file.starts_with(VARIABLE_OPEN) && !file.starts_with(&variable("dir")) {
-            // Only an absolute path can be left to the run, because the other values need different keys.
-            let is_path =
-                |now: String| now.starts_with('/') && matches!(Target::named(&now), Target::File(_));
+            // Only an absolute path can be left to the run, because the other values need different
+            // keys.
+            let is_path = |now: String| {
+                now.starts_with('/') && matches!(Target::named(&now), Target::File(_))
+            };
             if !self.substitute(&file).is_none_or(is_path) {
                 file = self.expand_now(key, entry, names).unwrap_or_default();
             } else if is_one_variable(&file) {
@@ -165,7 +174,13 @@ impl<'a> Importer<'a> {
     }
 
     /// Returns the value of `output` or `stderr` that sends `stream` to `target`.
-    fn destination(&mut self, section: &'a Section, stream: &str, target: &Target, names: &Names) -> String {
+    fn destination(
+        &mut self,
+        section: &'a Section,
+        stream: &str,
+        target: &Target,
+        names: &Names,
+    ) -> String {
         let size_key = format!("{stream}_logfile_maxbytes");
         let keep_key = format!("{stream}_logfile_backups");
         let size = self.parse(section, &size_key, names, 50 << 20, parse_size);
@@ -193,13 +208,20 @@ impl<'a> Importer<'a> {
                     keys.push(("max_size", string(&quantities::show_size(size))));
                     let keep = self.number(section, &keep_key, names, 10);
                     if keep > 1000 {
-                        self.note_key(section, &keep_key, "woodward keeps at most 1000 rotated files");
+                        self.note_key(
+                            section,
+                            &keep_key,
+                            "woodward keeps at most 1000 rotated files",
+                        );
                     }
                     keys.push(("keep", keep.clamp(0, 1000).to_string()));
                 }
 
-                let mode =
-                    if matches!(target, Target::Temporary(_)) { 0o600 } else { self.daemon.log_mode() };
+                let mode = if matches!(target, Target::Temporary(_)) {
+                    0o600
+                } else {
+                    self.daemon.log_mode()
+                };
                 keys.push(("mode", string(&format!("{mode:04o}"))));
                 keys.push(("preserve", "true".to_owned()));
                 keys.extend(self.daemon.user.as_ref().map(|user| ("user", string(user))));

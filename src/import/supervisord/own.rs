@@ -1,4 +1,5 @@
-//! Reads the keys of a `supervisord.conf` that configure `supervisord` and `supervisorctl` themselves.
+//! Reads the keys of a `supervisord.conf` that configure `supervisord` and `supervisorctl`
+//! themselves.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -20,7 +21,8 @@ static INHERITED: OnceLock<Inherited> = OnceLock::new();
 
 /// Notes what the daemon was started with. Call this before it raises its limit on open files.
 pub(crate) fn note_inherited(umask: u32) {
-    INHERITED.get_or_init(|| Inherited { umask, open_files: getrlimit(Resource::RLIMIT_NOFILE).ok() });
+    INHERITED
+        .get_or_init(|| Inherited { umask, open_files: getrlimit(Resource::RLIMIT_NOFILE).ok() });
 }
 
 /// Returns the umask that programs inherit.
@@ -32,7 +34,8 @@ pub(crate) fn umask() -> Option<u32> {
     }
 }
 
-/// Returns the soft and the hard limit on open files that programs inherit. Only the daemon knows them.
+/// Returns the soft and the hard limit on open files that programs inherit. Only the daemon knows
+/// them.
 pub(super) fn open_files() -> Option<(u64, u64)> {
     INHERITED.get()?.open_files
 }
@@ -43,7 +46,8 @@ pub(crate) fn own_status(field: &str) -> Option<String> {
     status.lines().find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
 }
 
-/// Expands a leading `~` or `~user`. As in Python, the path stays unchanged if that home is unknown.
+/// Expands a leading `~` or `~user`. As in Python, the path stays unchanged if that home is
+/// unknown.
 pub(crate) fn expand_home(path: &str) -> PathBuf {
     let (first, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
     let home = match first.strip_prefix('~') {
@@ -61,12 +65,16 @@ pub(crate) struct OwnSettings {
 
 impl OwnSettings {
     pub(crate) fn read(request: Asked) -> OwnSettings {
-        OwnSettings { source: Source::read(&request, &mut Totals::default(), &mut Vec::new()), request }
+        OwnSettings {
+            source: Source::read(&request, &mut Totals::default(), &mut Vec::new()),
+            request,
+        }
     }
 
     /// Returns the expanded value of a key, if the file has it.
     pub(crate) fn get(&self, section: &str, key: &str) -> Result<Option<String>, String> {
-        let entry = self.source.section(section).and_then(|section| self.source.value(section, key));
+        let entry =
+            self.source.section(section).and_then(|section| self.source.value(section, key));
         let Some(entry) = entry else { return Ok(None) };
         let value = expansion::expand_percent(&entry.value, &mut |name| match name {
             "here" => Some(self.source.directory_of(entry).display().to_string()),
@@ -79,12 +87,14 @@ impl OwnSettings {
     /// Returns the name of each section with the names of its keys.
     pub(crate) fn sections(&self) -> impl Iterator<Item = (&str, Vec<&str>)> {
         let sections = self.source.sections.iter();
-        sections.map(|section| (section.name.as_str(), section.keys.keys().map(|key| &**key).collect()))
+        sections
+            .map(|section| (section.name.as_str(), section.keys.keys().map(|key| &**key).collect()))
     }
 
     /// Returns whether a switch of `[supervisord]` is on.
     pub(crate) fn is_on(&self, key: &str) -> Result<bool, String> {
-        let parse = |text: String| parse_bool(&text).ok_or_else(|| format!("{key}={text}: invalid value"));
+        let parse =
+            |text: String| parse_bool(&text).ok_or_else(|| format!("{key}={text}: invalid value"));
         self.get("supervisord", key)?.map_or(Ok(false), parse)
     }
 

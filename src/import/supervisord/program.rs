@@ -23,14 +23,18 @@ pub(super) struct Retries {
 impl Retries {
     pub const DEFAULT: Retries = Retries { count: 3, seconds: 1 };
 
-    /// Returns the value of `limit`. supervisord has no period, so a long one is used; a good run clears the
-    /// count anyway.
+    /// Returns the value of `limit`. supervisord has no period, so a long one is used; a good run
+    /// clears the count anyway.
     pub fn limit(self) -> String {
-        format!("{{ intensity = {}, period = \"1d\", min_uptime = \"{}s\" }}", self.count, self.seconds)
+        format!(
+            "{{ intensity = {}, period = \"1d\", min_uptime = \"{}s\" }}",
+            self.count, self.seconds
+        )
     }
 
-    /// Returns the value of `backoff`. supervisord waits one second longer before each retry. These delays
-    /// are the same for up to three retries, and add up to at least as much for up to fifty.
+    /// Returns the value of `backoff`. supervisord waits one second longer before each retry. These
+    /// delays are the same for up to three retries, and add up to at least as much for up to
+    /// fifty.
     pub fn backoff(self) -> String {
         let (immediate, max, reset) = match self.seconds {
             // Every run is a good run, and supervisord restarts the program about once a second.
@@ -47,14 +51,19 @@ impl<'a> Importer<'a> {
     /// Converts a program section, and returns its processes.
     pub(super) fn convert_program(&mut self, section: &'a Section, group: &str) -> Vec<Ranked> {
         let name = section.name.split_once(':').map_or("", |(_, name)| name.trim());
-        let names =
-            Names { program: Some(name.to_owned()), group: Some(group.to_owned()), ..Names::default() };
+        let names = Names {
+            program: Some(name.to_owned()),
+            group: Some(group.to_owned()),
+            ..Names::default()
+        };
         let count = self.number(section, "numprocs", &names, 1);
         if count <= 0 {
             self.note_section(section, "this program has no processes, so it is not in the tree");
             return Vec::new();
         }
-        if let Err(exceeded) = self.totals.add_children(usize::try_from(count).unwrap_or(usize::MAX)) {
+        if let Err(exceeded) =
+            self.totals.add_children(usize::try_from(count).unwrap_or(usize::MAX))
+        {
             self.refuse_section(section, &section.location, exceeded);
             return Vec::new();
         }
@@ -69,7 +78,11 @@ impl<'a> Importer<'a> {
         };
 
         let Some(command) = self.take(section, "command") else {
-            self.refuse_section(section, &section.location, format!("[{}] has no command", section.name));
+            self.refuse_section(
+                section,
+                &section.location,
+                format!("[{}] has no command", section.name),
+            );
             return Vec::new();
         };
         let named = self.take(section, "process_name");
@@ -119,7 +132,10 @@ impl<'a> Importer<'a> {
 
             let mut node = Node { id: process.clone(), ..Node::default() };
             self.convert_command(command, &names, &mut node);
-            node.set("environment", self.environment_of(&process, group, &names, server_url.as_deref()));
+            node.set(
+                "environment",
+                self.environment_of(&process, group, &names, server_url.as_deref()),
+            );
             if let Some(entry) = self.take(section, "directory") {
                 let directory = self.expand_for_run(entry, &names);
                 node.set("working_directory", string(&self.resolve_path(entry, &directory)));
@@ -128,8 +144,14 @@ impl<'a> Importer<'a> {
             let mut program = Program { name: process.clone(), ..template.clone() };
             let mut details = self.details_of(section, &names);
             let logs = self.convert_output(section, &names, &mut node, &mut program, &mut details);
-            let listed =
-                Process { name: process.clone(), path: String::new(), priority, autostart, startsecs, logs };
+            let listed = Process {
+                name: process.clone(),
+                path: String::new(),
+                priority,
+                autostart,
+                startsecs,
+                logs,
+            };
             let converted = ConvertedProcess { process: listed, program, details, section };
             self.processes.entry(group.to_owned()).or_default().push(converted);
 
@@ -151,8 +173,8 @@ impl<'a> Importer<'a> {
         let line = self.expand_for_run(command, names);
         match split_plain(&line) {
             _ if self.errors.len() > errors => {}
-            // supervisord splits the line after it has inserted the values, so one variable can supply
-            // several arguments or none.
+            // supervisord splits the line after it has inserted the values, so one variable can
+            // supply several arguments or none.
             _ if environment_variables(&line).next().is_some() => {
                 node.set("command", table([("split", string(&line))]))
             }
@@ -174,19 +196,30 @@ impl<'a> Importer<'a> {
         }
 
         let own = self.take(section, "serverurl").map(|entry| self.expand_for_run(entry, names));
-        own.filter(|url| !url.eq_ignore_ascii_case("auto")).or_else(|| self.daemon.server_url.clone())
+        own.filter(|url| !url.eq_ignore_ascii_case("auto"))
+            .or_else(|| self.daemon.server_url.clone())
     }
 
-    /// Returns the `environment` of a process, with the variables that supervisord adds unless the file sets
-    /// them.
-    fn environment_of(&self, process: &str, group: &str, names: &Names, server_url: Option<&str>) -> String {
-        let mut all =
-            BTreeMap::from([("SUPERVISOR_PROCESS_NAME", process), ("SUPERVISOR_GROUP_NAME", group)]);
+    /// Returns the `environment` of a process, with the variables that supervisord adds unless the
+    /// file sets them.
+    fn environment_of(
+        &self,
+        process: &str,
+        group: &str,
+        names: &Names,
+        server_url: Option<&str>,
+    ) -> String {
+        let mut all = BTreeMap::from([
+            ("SUPERVISOR_PROCESS_NAME", process),
+            ("SUPERVISOR_GROUP_NAME", group),
+        ]);
         all.extend(server_url.map(|url| ("SUPERVISOR_SERVER_URL", url)));
         all.retain(|name, _| !self.daemon.environment.contains_key(*name));
         if self.direct.is_some() {
             // Each group keeps the environment with which it was added.
-            all.extend(self.daemon.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+            all.extend(
+                self.daemon.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())),
+            );
         }
         all.extend(names.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         table(all.into_iter().map(|(name, value)| (name, string(value))))
@@ -214,18 +247,20 @@ impl<'a> Importer<'a> {
             "" => Some(Vec::new()),
             text => text.split(',').map(|code| code.trim().parse().ok()).collect(),
         });
-        let always =
-            self.parse(section, "autorestart", names, None, |text| match text.to_lowercase().as_str() {
+        let always = self.parse(section, "autorestart", names, None, |text| {
+            match text.to_lowercase().as_str() {
                 "unexpected" => Some(None),
                 text => parse_bool(text).map(Some),
-            });
+            }
+        });
         match always {
             Some(true) => {}
             Some(false) => node.set("restart", string("temporary")),
             None => node.set("restart", string("transient")),
         }
 
-        let normal: Vec<String> = codes.iter().filter(|code| **code != 0).map(u8::to_string).collect();
+        let normal: Vec<String> =
+            codes.iter().filter(|code| **code != 0).map(u8::to_string).collect();
         if !normal.is_empty() {
             node.set("success_exit_status", format!("[{}]", normal.join(", ")));
         }
@@ -234,7 +269,9 @@ impl<'a> Importer<'a> {
         }
 
         let retries = Retries {
-            count: self.number(section, "startretries", names, Retries::DEFAULT.count).clamp(0, 1_000_000),
+            count: self
+                .number(section, "startretries", names, Retries::DEFAULT.count)
+                .clamp(0, 1_000_000),
             seconds: self.number(section, "startsecs", names, Retries::DEFAULT.seconds).max(0),
         };
         if retries != Retries::DEFAULT {
@@ -251,8 +288,8 @@ impl<'a> Importer<'a> {
 
     fn convert_stop(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
         let seconds = self.whole_variable(section, "stopwaitsecs", names);
-        let seconds =
-            seconds.unwrap_or_else(|| self.number(section, "stopwaitsecs", names, 10).max(0).to_string());
+        let seconds = seconds
+            .unwrap_or_else(|| self.number(section, "stopwaitsecs", names, 10).max(0).to_string());
         if seconds != "10" {
             node.set("shutdown", string(&format!("{seconds}s")));
         }
@@ -282,7 +319,10 @@ impl<'a> Importer<'a> {
                 );
             }
         } else if signals_all {
-            self.error(&section.location, "stopasgroup=true cannot be combined with killasgroup=false");
+            self.error(
+                &section.location,
+                "stopasgroup=true cannot be combined with killasgroup=false",
+            );
         }
 
         if !stop.is_empty() {
@@ -293,12 +333,16 @@ impl<'a> Importer<'a> {
     fn convert_identity(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
         if let Some(entry) = self.take(section, "user") {
             let user = self.expand_for_run(entry, names);
-            let is_unknown =
-                |name: &String| name.parse::<u32>().is_err() && matches!(accounts::user(name), Ok(None));
+            let is_unknown = |name: &String| {
+                name.parse::<u32>().is_err() && matches!(accounts::user(name), Ok(None))
+            };
             if self.is_drop_in()
                 && let Some(name) = self.substitute(&user).filter(is_unknown)
             {
-                self.error(&entry.location, format!("[{}]: user {name} does not exist", section.name));
+                self.error(
+                    &entry.location,
+                    format!("[{}]: user {name} does not exist", section.name),
+                );
             }
             node.set("user", string(&user));
             self.note_login_variables(entry);

@@ -38,7 +38,8 @@ pub(super) struct LineLedger<'a> {
     excused: BTreeMap<&'a str, &'static str>,
     /// The names of the sections that were reported as a whole.
     whole: BTreeSet<&'a str>,
-    /// The remarks so far. A program with several processes would otherwise repeat each of its remarks.
+    /// The remarks so far. A program with several processes would otherwise repeat each of its
+    /// remarks.
     reported: BTreeSet<String>,
     /// The variables that were reported as not set.
     pub unset: BTreeSet<String>,
@@ -108,9 +109,14 @@ impl<'a> Importer<'a> {
         }
     }
 
-    /// Reports an error that ends the conversion of a section. Its other keys have not been looked at, so they
-    /// are not reported.
-    pub(super) fn refuse_section(&mut self, section: &'a Section, place: &str, why: impl std::fmt::Display) {
+    /// Reports an error that ends the conversion of a section. Its other keys have not been looked
+    /// at, so they are not reported.
+    pub(super) fn refuse_section(
+        &mut self,
+        section: &'a Section,
+        place: &str,
+        why: impl std::fmt::Display,
+    ) {
         self.ledger.whole.insert(&section.name);
         self.error(place, why);
     }
@@ -151,15 +157,20 @@ impl<'a> Importer<'a> {
         }
 
         for section in &source.sections {
-            let (kind, has_name) =
-                section.name.split_once(':').map_or((&*section.name, false), |(kind, _)| (kind, true));
+            let (kind, has_name) = section
+                .name
+                .split_once(':')
+                .map_or((&*section.name, false), |(kind, _)| (kind, true));
             match (kind, has_name) {
                 _ if self.ledger.whole.contains(&*section.name) => {}
-                _ if self.direct.is_some() && super::direct::is_remote_interface(&section.name) => {}
+                _ if self.direct.is_some() && super::direct::is_remote_interface(&section.name) => {
+                }
                 ("supervisord" | "include" | "DEFAULT", false) | ("program" | "group", true) => {
                     self.report_keys(section, kind)
                 }
-                ("eventlistener", true) if self.direct.is_some() => self.report_keys(section, "program"),
+                ("eventlistener", true) if self.direct.is_some() => {
+                    self.report_keys(section, "program")
+                }
                 _ => self.report_section(section, kind, has_name),
             }
 
@@ -187,10 +198,14 @@ impl<'a> Importer<'a> {
             match self.ledger.excused.get(place).copied() {
                 _ if self.ledger.converted.contains(place) => {}
                 Some(why) => excused.entry(why).or_default().push(what),
-                None if !is_known(key) => {
-                    self.note(place, &what, "supervisord does not know this key here, so it ignores it too")
+                None if !is_known(key) => self.note(
+                    place,
+                    &what,
+                    "supervisord does not know this key here, so it ignores it too",
+                ),
+                None if kind == "DEFAULT" => {
+                    self.note(place, &what, "no imported section uses this default")
                 }
-                None if kind == "DEFAULT" => self.note(place, &what, "no imported section uses this default"),
                 None if kind == "include" => {
                     self.note(place, &what, "supervisord ignores [include] in an included file too")
                 }
@@ -232,7 +247,8 @@ impl<'a> Importer<'a> {
 
 /// Returns what to use instead of an event listener, judging by the events that it subscribes to.
 fn listener_advice(section: &Section) -> &'static str {
-    let events = section.keys.get("events").map(|entry| entry.value.to_uppercase()).unwrap_or_default();
+    let events =
+        section.keys.get("events").map(|entry| entry.value.to_uppercase()).unwrap_or_default();
     if events.contains("PROCESS_STATE") {
         "event listeners run only without an import; to exit when a program fails for good, set `essential = true` on its service; \
          to be notified, set `mail_to` or `webhook` in /etc/woodward/woodward.toml"
@@ -245,6 +261,7 @@ fn listener_advice(section: &Section) -> &'static str {
 
 /// Quotes a line for a remark, without a value that may be secret.
 fn quote(key: &str, entry: &IniValue) -> String {
-    let is_secret = ["environment", "pass", "secret", "token"].iter().any(|part| key.contains(part));
+    let is_secret =
+        ["environment", "pass", "secret", "token"].iter().any(|part| key.contains(part));
     abbreviate(&format!("{key}={}", if is_secret { "..." } else { &entry.value }))
 }

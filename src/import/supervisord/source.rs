@@ -12,8 +12,8 @@ use crate::util::sort::CollectMap;
 #[derive(Default)]
 pub(super) struct Source {
     pub sections: Vec<Section>,
-    /// The `files` line that was followed. An included file can replace it in `sections`, but that has no
-    /// effect.
+    /// The `files` line that was followed. An included file can replace it in `sections`, but that
+    /// has no effect.
     pub include: Option<IniValue>,
     /// The patterns of that line that match no file.
     pub unmatched: Vec<String>,
@@ -34,7 +34,8 @@ impl Source {
                 "host_node_name" => Some(request.host.clone()),
                 name => request.environment.get(name.strip_prefix("ENV_")?).cloned(),
             });
-            let patterns = patterns.map_err(|why| errors.push(format!("{}: {why}", files.location)));
+            let patterns =
+                patterns.map_err(|why| errors.push(format!("{}: {why}", files.location)));
             for pattern in patterns.unwrap_or_default().split_whitespace() {
                 let found = glob_files(&request.directory().join(pattern));
                 if found.is_empty() {
@@ -49,8 +50,12 @@ impl Source {
 
     /// Prepares the lookup of sections by name.
     pub fn index_sections(&mut self) {
-        self.positions =
-            self.sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect_map();
+        self.positions = self
+            .sections
+            .iter()
+            .enumerate()
+            .map(|(at, section)| (section.name.clone(), at))
+            .collect_map();
     }
 
     fn read_file(&mut self, path: &Path, totals: &mut Totals, errors: &mut Vec<String>) {
@@ -75,7 +80,10 @@ impl Source {
     }
 
     /// Returns the sections `[KIND:NAME]`, each with its name.
-    pub fn sections_of_kind<'s>(&'s self, kind: &'s str) -> impl Iterator<Item = (&'s str, &'s Section)> {
+    pub fn sections_of_kind<'s>(
+        &'s self,
+        kind: &'s str,
+    ) -> impl Iterator<Item = (&'s str, &'s Section)> {
         self.sections.iter().filter_map(move |section| {
             Some((section.name.strip_prefix(kind)?.strip_prefix(':')?.trim(), section))
         })
@@ -92,10 +100,11 @@ impl Source {
     }
 }
 
-/// Returns the files that match a shell pattern, in sorted order. As in a shell, `*` does not match a leading
-/// dot.
+/// Returns the files that match a shell pattern, in sorted order. As in a shell, `*` does not match
+/// a leading dot.
 fn glob_files(pattern: &Path) -> Vec<PathBuf> {
-    let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
+    let options =
+        glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
     let found = glob::glob_with(&pattern.to_string_lossy(), options);
     found.into_iter().flatten().flatten().filter(|file| file.is_file()).collect()
 }

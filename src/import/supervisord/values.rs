@@ -1,5 +1,5 @@
-//! Expands and parses values. An environment variable stays a variable of the tree wherever the tree can
-//! express that.
+//! Expands and parses values. An environment variable stays a variable of the tree wherever the
+//! tree can express that.
 
 use std::collections::BTreeMap;
 
@@ -63,18 +63,24 @@ impl<'a> Importer<'a> {
     /// Reports the variables in an expanded value that are not set now.
     pub(super) fn note_unset(&mut self, entry: &IniValue, text: &str) {
         for name in environment_variables(text) {
-            if !self.request.environment.contains_key(name) && self.ledger.unset.insert(name.to_owned()) {
+            if !self.request.environment.contains_key(name)
+                && self.ledger.unset.insert(name.to_owned())
+            {
                 self.out.unset.push(name.to_owned());
-                let why =
-                    "this variable is not set now; like supervisord, woodward refuses to start without it";
+                let why = "this variable is not set now; like supervisord, woodward refuses to start without it";
                 self.note(&entry.location, &format!("%(ENV_{name})s"), why);
             }
         }
     }
 
-    /// Expands a value that the import itself needs. Returns `None`, after reporting it, if a variable is not
-    /// set.
-    pub(super) fn expand_now(&mut self, key: &str, entry: &IniValue, names: &Names) -> Option<String> {
+    /// Expands a value that the import itself needs. Returns `None`, after reporting it, if a
+    /// variable is not set.
+    pub(super) fn expand_now(
+        &mut self,
+        key: &str,
+        entry: &IniValue,
+        names: &Names,
+    ) -> Option<String> {
         let text = self.expand(entry, names);
         let what = format!("{key}={}", entry.value);
         let value = self.substitute(&text);
@@ -114,8 +120,8 @@ impl<'a> Importer<'a> {
         Some(text)
     }
 
-    /// Parses the value of `key` with `read`. Returns `default` if the key is missing, or after reporting its
-    /// value.
+    /// Parses the value of `key` with `read`. Returns `default` if the key is missing, or after
+    /// reporting its value.
     pub(super) fn parse<T>(
         &mut self,
         section: &'a Section,
@@ -126,24 +132,44 @@ impl<'a> Importer<'a> {
     ) -> T {
         let Some(entry) = self.take(section, key) else { return default };
         let errors = self.errors.len();
-        let Some(text) = self.expand_now(key, entry, names).filter(|_| self.errors.len() == errors) else {
+        let Some(text) = self.expand_now(key, entry, names).filter(|_| self.errors.len() == errors)
+        else {
             return default;
         };
         read(text.trim()).unwrap_or_else(|| {
-            self.error(&entry.location, format!("{key}={}: invalid value", abbreviate(&entry.value)));
+            self.error(
+                &entry.location,
+                format!("{key}={}: invalid value", abbreviate(&entry.value)),
+            );
             default
         })
     }
 
-    pub(super) fn number(&mut self, section: &'a Section, key: &str, names: &Names, default: i64) -> i64 {
+    pub(super) fn number(
+        &mut self,
+        section: &'a Section,
+        key: &str,
+        names: &Names,
+        default: i64,
+    ) -> i64 {
         self.parse(section, key, names, default, |text| text.parse().ok())
     }
 
-    pub(super) fn flag(&mut self, section: &'a Section, key: &str, names: &Names, default: bool) -> bool {
+    pub(super) fn flag(
+        &mut self,
+        section: &'a Section,
+        key: &str,
+        names: &Names,
+        default: bool,
+    ) -> bool {
         self.parse(section, key, names, default, parse_bool)
     }
 
-    pub(super) fn parse_environment(&mut self, entry: &IniValue, text: &str) -> BTreeMap<String, String> {
+    pub(super) fn parse_environment(
+        &mut self,
+        entry: &IniValue,
+        text: &str,
+    ) -> BTreeMap<String, String> {
         expansion::parse_assignments(text).unwrap_or_else(|why| {
             self.error(&entry.location, format!("environment: {why}"));
             BTreeMap::new()
@@ -177,7 +203,10 @@ impl<'a> Importer<'a> {
         let home = match user {
             "" => variable("env.HOME"),
             user => home_of(user).unwrap_or_else(|| {
-                self.error(&entry.location, format!("cannot expand ~{user}: this host has no such user"));
+                self.error(
+                    &entry.location,
+                    format!("cannot expand ~{user}: this host has no such user"),
+                );
                 String::new()
             }),
         };

@@ -1,5 +1,5 @@
-//! Measures whether starts get slower when the keeper has many open descriptors. Prints the microseconds per
-//! start without and with 16,000 extra descriptors.
+//! Measures whether starts get slower when the keeper has many open descriptors. Prints the
+//! microseconds per start without and with 16,000 extra descriptors.
 //!
 //! `cargo run --release -p woodward-keeper --example descriptors`
 
@@ -29,12 +29,16 @@ fn main() -> io::Result<()> {
     // SAFETY: the call takes no pointers. It only makes this end of the channel blocking.
     unsafe { libc::fcntl(channel.as_raw_fd(), libc::F_SETFL, 0) };
 
-    let image =
-        Image { program: b"/bin/true".to_vec(), arguments: vec![b"true".to_vec()], ..Image::default() };
+    let image = Image {
+        program: b"/bin/true".to_vec(),
+        arguments: vec![b"true".to_vec()],
+        ..Image::default()
+    };
     let image = image.encode();
     // SAFETY: the descriptor is new and has no other owner.
-    let mut memory =
-        File::from(unsafe { OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC)) });
+    let mut memory = File::from(unsafe {
+        OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC))
+    });
     memory.write_all(&image)?;
     send_request(
         &channel,
@@ -48,7 +52,9 @@ fn main() -> io::Result<()> {
         if round % 2 == 0 {
             held.clear();
         } else {
-            held = (0..EXTRA_DESCRIPTORS).map(|_| File::open("/dev/null")).collect::<io::Result<Vec<_>>>()?;
+            held = (0..EXTRA_DESCRIPTORS)
+                .map(|_| File::open("/dev/null"))
+                .collect::<io::Result<Vec<_>>>()?;
         }
 
         let begin = Instant::now();
@@ -80,7 +86,8 @@ fn send_request(channel: &OwnedFd, order: &Order, descriptor: Option<&File>) {
     // SAFETY: the buffers that the header points to outlive the call.
     unsafe {
         let bytes = message.bytes();
-        let mut piece = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
+        let mut piece =
+            libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
         let mut head: libc::msghdr = std::mem::zeroed();
         (head.msg_iov, head.msg_iovlen) = (&mut piece, 1);
         if let Some(descriptor) = descriptor {
@@ -91,7 +98,10 @@ fn send_request(channel: &OwnedFd, order: &Order, descriptor: Option<&File>) {
             (*c).cmsg_len = libc::CMSG_LEN(4) as _;
             libc::CMSG_DATA(c).cast::<i32>().write_unaligned(descriptor.as_raw_fd());
         }
-        assert!(libc::sendmsg(channel.as_raw_fd(), &head, libc::MSG_NOSIGNAL) >= 0, "the keeper is gone");
+        assert!(
+            libc::sendmsg(channel.as_raw_fd(), &head, libc::MSG_NOSIGNAL) >= 0,
+            "the keeper is gone"
+        );
     }
 }
 
@@ -99,7 +109,8 @@ fn wait_for_exit(channel: &OwnedFd, wanted: u64) {
     let mut buffer = vec![0u8; 1 << 16];
     loop {
         // SAFETY: writes into the buffer.
-        let n = unsafe { libc::recv(channel.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
+        let n =
+            unsafe { libc::recv(channel.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
         let Ok(n @ 1..) = usize::try_from(n) else { panic!("the keeper is gone") };
         let Ok(mut records) = Records::of(&buffer[..n]) else { panic!("not understood") };
         while let Ok(Some(report)) = records.report() {

@@ -1,8 +1,8 @@
-//! Measures the time from the lease deadline until the keeper has sent SIGKILL, while `BUSY` processes load
-//! the machine. The program starts these processes itself. Run it as root.
+//! Measures the time from the lease deadline until the keeper has sent SIGKILL, while `BUSY`
+//! processes load the machine. The program starts these processes itself. Run it as root.
 //!
-//! `cargo run --release -p woodward-keeper --example lateness -- ROUNDS
-//! BUSY`; see `benches/failover/lateness`.
+//! `cargo run --release -p woodward-keeper --example lateness -- ROUNDS BUSY`; see
+//! `benches/failover/lateness`.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement starts programs")]
 #![allow(clippy::expect_used, reason = "a measurement")]
@@ -36,10 +36,11 @@ fn measure(rounds: &str, busy: usize) {
     let dir = std::env::temp_dir().join(format!("woodward-lateness-{}", std::process::id()));
     fs::create_dir(&dir).expect("a directory");
     // Half of the load processes spin, and the other half fork continuously.
-    let load =
-        (0..busy).map(|n| if n % 2 == 0 { "while :; do :; done" } else { "while :; do /bin/true; done" });
-    let load: Vec<_> =
-        load.map(|script| Command::new("/bin/sh").args(["-c", script]).spawn().expect("load")).collect();
+    let load = (0..busy)
+        .map(|n| if n % 2 == 0 { "while :; do :; done" } else { "while :; do /bin/true; done" });
+    let load: Vec<_> = load
+        .map(|script| Command::new("/bin/sh").args(["-c", script]).spawn().expect("load"))
+        .collect();
     let exe = std::env::current_exe().expect("this program");
     let status = Command::new(exe).arg("keeper").arg(&dir).arg(rounds).status().expect("a keeper");
     for mut process in load {
@@ -55,7 +56,8 @@ fn keeper(dir: &str, rounds: &str) {
     let words = [exe.to_str().expect("a path"), "daemon", dir, rounds];
     let daemon = words.iter().map(|w| CString::new(*w).expect("no zero byte")).collect();
     let members = |_: &Path, _: &str, _| Vec::new();
-    let config = woodward_keeper::Config { daemon, state: dir.into(), notify: None, init: false, members };
+    let config =
+        woodward_keeper::Config { daemon, state: dir.into(), notify: None, init: false, members };
     std::process::exit(woodward_keeper::run(config).into());
 }
 
@@ -67,7 +69,8 @@ fn daemon(dir: &Path, rounds: u64) {
     };
 
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-    let line = mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("cgroup v2 is mounted");
+    let line =
+        mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("cgroup v2 is mounted");
     let hierarchy = PathBuf::from(line.split(' ').nth(4).expect("a place"));
     let group = hierarchy.join(dir.file_name().expect("a name"));
 
@@ -79,8 +82,9 @@ fn daemon(dir: &Path, rounds: u64) {
     };
     let image = image.encode();
     // SAFETY: the descriptor is new and has no other owner.
-    let mut memory =
-        File::from(unsafe { OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC)) });
+    let mut memory = File::from(unsafe {
+        OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC))
+    });
     memory.write_all(&image).expect("memory");
     send_request(
         &channel,
@@ -94,7 +98,11 @@ fn daemon(dir: &Path, rounds: u64) {
         let place = group.join("s");
         fs::create_dir_all(&place).expect("a cgroup");
         let open = |name: &str, write: bool| {
-            File::options().read(!write).write(write).open(group.join(name)).expect("a file of the group")
+            File::options()
+                .read(!write)
+                .write(write)
+                .open(group.join(name))
+                .expect("a file of the group")
         };
         let files = [open("cgroup.kill", true), open("cgroup.events", false)];
 
@@ -104,7 +112,11 @@ fn daemon(dir: &Path, rounds: u64) {
             &Order::Bind { group: b"g", term: round, cgroup: true, messages: b"" },
             &[&files[0], &files[1]],
         );
-        send_request(&channel, &Order::Arm { term: round, number: 1, deadline: now() + 9_000 }, &[]);
+        send_request(
+            &channel,
+            &Order::Arm { term: round, number: 1, deadline: now() + 9_000 },
+            &[],
+        );
 
         let directory = File::open(&place).expect("the group");
         let targets = Targets::default();
@@ -182,7 +194,8 @@ fn send_request(channel: &OwnedFd, order: &Order, files: &[&File]) {
     let mut control = [0u64; 8];
     // SAFETY: the buffers that the header points to outlive the call.
     unsafe {
-        let mut piece = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
+        let mut piece =
+            libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
         let mut head: libc::msghdr = std::mem::zeroed();
         (head.msg_iov, head.msg_iovlen) = (&mut piece, 1);
         if !files.is_empty() {
@@ -193,7 +206,10 @@ fn send_request(channel: &OwnedFd, order: &Order, files: &[&File]) {
             ((*c).cmsg_level, (*c).cmsg_type) = (libc::SOL_SOCKET, libc::SCM_RIGHTS);
             (*c).cmsg_len = libc::CMSG_LEN(length) as _;
             let data = libc::CMSG_DATA(c).cast::<i32>();
-            files.iter().enumerate().for_each(|(i, file)| data.add(i).write_unaligned(file.as_raw_fd()));
+            files
+                .iter()
+                .enumerate()
+                .for_each(|(i, file)| data.add(i).write_unaligned(file.as_raw_fd()));
         }
         assert!(libc::sendmsg(channel.as_raw_fd(), &head, libc::MSG_NOSIGNAL) >= 0, "cannot send");
     }

@@ -1,7 +1,7 @@
 //! Runs a tree beside the command of an init: `woodward run TREE -- COMMAND`.
 //!
-//! The init has two children, the keeper of the tree and the command. The keeper has a session of its own, so
-//! the terminal and its signals belong to the command.
+//! The init has two children, the keeper of the tree and the command. The keeper has a session of
+//! its own, so the terminal and its signals belong to the command.
 //!
 //! | Event | Effect |
 //! |---|---|
@@ -26,7 +26,8 @@ pub(super) struct Tree {
     deadline: Option<u64>,
     /// The exit code of a tree that has failed by itself.
     failure: Option<u8>,
-    /// Whether the tree has exited cleanly without a signal from the init, as it does after a shutdown command.
+    /// Whether the tree has exited cleanly without a signal from the init, as it does after a
+    /// shutdown command.
     pub(super) was_shut_down: bool,
     /// The result of [`oom_kills`] at the start.
     oom_kills: Option<u64>,
@@ -34,8 +35,9 @@ pub(super) struct Tree {
     has_begun: &'static AtomicBool,
 }
 
-/// Runs a keeper, and beside it a command like [`super::supervise`]. The command's process first calls
-/// `await_tree`, which returns whether the tree has started. Call this while the process has only one thread.
+/// Runs a keeper, and beside it a command like [`super::supervise`]. The command's process first
+/// calls `await_tree`, which returns whether the tree has started. Call this while the process has
+/// only one thread.
 pub fn supervise_beside(command: Command, config: Config, await_tree: &dyn Fn() -> bool) -> u8 {
     // SAFETY: the process has only one thread.
     let keeper = match sys::check(unsafe { libc::fork() }) {
@@ -67,11 +69,13 @@ pub fn supervise_beside(command: Command, config: Config, await_tree: &dyn Fn() 
     })
 }
 
-/// Returns a flag that a child can set for its parent. If there is no memory to share, the flag is set already.
+/// Returns a flag that a child can set for its parent. If there is no memory to share, the flag is
+/// set already.
 fn shared_flag() -> &'static AtomicBool {
     static SET: AtomicBool = AtomicBool::new(true);
 
-    let (access, sharing) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_ANONYMOUS);
+    let (access, sharing) =
+        (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_ANONYMOUS);
     // SAFETY: a new mapping is zeroed, which is a valid `false`, and it is never unmapped.
     unsafe {
         let page = libc::mmap(std::ptr::null_mut(), 1, access, sharing, -1, 0);
@@ -79,7 +83,8 @@ fn shared_flag() -> &'static AtomicBool {
     }
 }
 
-/// Leaves the terminal and the input to the command, and has the tree stopped if the init is killed.
+/// Leaves the terminal and the input to the command, and has the tree stopped if the init is
+/// killed.
 fn leave_terminal() {
     // SAFETY: the path is a valid C string, and the other calls take no pointers.
     unsafe {
@@ -94,7 +99,8 @@ fn leave_terminal() {
     }
 }
 
-/// Returns how many processes Linux has killed for lack of memory in the container, whose cgroup is the root.
+/// Returns how many processes Linux has killed for lack of memory in the container, whose cgroup is
+/// the root.
 fn oom_kills() -> Option<u64> {
     let files = ["/sys/fs/cgroup/memory.events", "/sys/fs/cgroup/memory/memory.oom_control"];
     let text = files.into_iter().find_map(|file| std::fs::read_to_string(file).ok())?;
@@ -132,8 +138,8 @@ impl Init {
         }
     }
 
-    /// Starts the grace period at a stop signal. An interactive shell ignores SIGTERM, and the services must
-    /// stop in order even so.
+    /// Starts the grace period at a stop signal. An interactive shell ignores SIGTERM, and the
+    /// services must stop in order even so.
     pub(super) fn note_stop_signal(&mut self, signal: i32) {
         if is_stop_signal(signal) && self.keeper().is_some() {
             self.begin_grace();
@@ -154,7 +160,8 @@ impl Init {
 
     /// Reports how the command has ended. The tree knows only of a request to stop.
     pub(super) fn report_exit_beside_tree(&self, code: u8, signal: Option<i32>) {
-        let Some(tree) = self.tree.as_ref().filter(|tree| tree.has_begun.load(Ordering::Relaxed)) else {
+        let Some(tree) = self.tree.as_ref().filter(|tree| tree.has_begun.load(Ordering::Relaxed))
+        else {
             return;
         };
 
@@ -165,13 +172,18 @@ impl Init {
 
         let how = if has_failed { "failed" } else { "exited" };
         let signal = signal.map(describe_signal).unwrap_or_default();
-        let cause = if is_oom_kill { ", most likely because the container ran out of memory" } else { "" };
-        let then = if tree.keeper.is_some() && !tree.is_stopping { "; stopping the tree" } else { "" };
-        log_line(&format!("{} {how} with status {code}{signal}{cause}{then}", program_name(&self.command)));
+        let cause =
+            if is_oom_kill { ", most likely because the container ran out of memory" } else { "" };
+        let then =
+            if tree.keeper.is_some() && !tree.is_stopping { "; stopping the tree" } else { "" };
+        log_line(&format!(
+            "{} {how} with status {code}{signal}{cause}{then}",
+            program_name(&self.command)
+        ));
     }
 
-    /// Stops the tree because the command has exited with `code`. Returns the exit code of the init, or `None`
-    /// if the tree is still running.
+    /// Stops the tree because the command has exited with `code`. Returns the exit code of the
+    /// init, or `None` if the tree is still running.
     pub(super) fn stop_tree_after_command(&mut self, code: u8) -> Option<u8> {
         let Some(tree) = &mut self.tree else { return Some(code) };
         tree.stop();

@@ -1,9 +1,10 @@
-//! The clocks of the lease. The boot clock, which keeps running during a suspend, measures the deadline. The
-//! wall clock reveals time that the boot clock has missed.
+//! The clocks of the lease. The boot clock, which keeps running during a suspend, measures the
+//! deadline. The wall clock reveals time that the boot clock has missed.
 //!
-//! A virtual machine that its host has paused does not notice the pause until its wall clock is corrected. So
-//! whatever the wall clock gains on the boot clock between two readings is subtracted from the deadline. The
-//! same correction applies to later `Arm` requests whose heartbeat was sent before the jump.
+//! A virtual machine that its host has paused does not notice the pause until its wall clock is
+//! corrected. So whatever the wall clock gains on the boot clock between two readings is subtracted
+//! from the deadline. The same correction applies to later `Arm` requests whose heartbeat was sent
+//! before the jump.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -44,21 +45,21 @@ impl Clocks {
         let _ = set_timer(&self.deadline, libc::TFD_TIMER_ABSTIME, deadline);
     }
 
-    /// Returns the boot clock time, and how far the wall clock has jumped forward since the last reading.
-    /// Both are in nanoseconds.
+    /// Returns the boot clock time, and how far the wall clock has jumped forward since the last
+    /// reading. Both are in nanoseconds.
     pub fn read(&mut self) -> (u64, u64) {
         let seen = read_clocks();
         (seen.boot[1], self.jumps.detect(seen))
     }
 
-    /// Returns `deadline`, moved earlier by the recent jumps if its heartbeat was sent before the last one.
-    /// The heartbeat was sent `hold` nanoseconds before the deadline.
+    /// Returns `deadline`, moved earlier by the recent jumps if its heartbeat was sent before the
+    /// last one. The heartbeat was sent `hold` nanoseconds before the deadline.
     pub fn corrected(&self, deadline: u64, hold: u64) -> u64 {
         self.jumps.corrected(deadline, hold)
     }
 
-    /// Sets how long after a jump an `Arm` request can still be based on a heartbeat from before it, in
-    /// nanoseconds.
+    /// Sets how long after a jump an `Arm` request can still be based on a heartbeat from before
+    /// it, in nanoseconds.
     pub fn set_jump_window(&mut self, hold: u64) {
         self.jumps.window = hold;
     }
@@ -84,8 +85,10 @@ fn set_timer(timer: &OwnedFd, flags: i32, at: u64) -> io::Result<()> {
     };
     let spec = libc::itimerspec { it_interval: zero, it_value: at };
     // SAFETY: reads `spec`.
-    sys::check(unsafe { libc::timerfd_settime(timer.as_raw_fd(), flags, &spec, std::ptr::null_mut()) })
-        .map(drop)
+    sys::check(unsafe {
+        libc::timerfd_settime(timer.as_raw_fd(), flags, &spec, std::ptr::null_mut())
+    })
+    .map(drop)
 }
 
 /// Returns the boot clock time in nanoseconds.
@@ -93,7 +96,8 @@ pub(crate) fn boot() -> u64 {
     sys::since_boot()
 }
 
-/// A wall clock reading, with the boot clock readings from just before and after it. All are in nanoseconds.
+/// A wall clock reading, with the boot clock readings from just before and after it. All are in
+/// nanoseconds.
 #[derive(Clone, Copy)]
 struct ClockReading {
     boot: [u64; 2],
@@ -116,8 +120,8 @@ fn read_clocks() -> ClockReading {
     seen
 }
 
-/// Returns the simulated wall clock offset in nanoseconds. In a debug build, tests set it in milliseconds
-/// through a file.
+/// Returns the simulated wall clock offset in nanoseconds. In a debug build, tests set it in
+/// milliseconds through a file.
 fn test_wall_offset() -> i64 {
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("WOODWARD_TEST_WALL_CLOCK") {
@@ -132,7 +136,8 @@ fn test_wall_offset() -> i64 {
 struct Jumps {
     /// An upper bound on the wall clock's offset from the boot clock at the last reading.
     offset: Option<i64>,
-    /// The boot clock time of the last jump, and the total size of that jump and those shortly before it.
+    /// The boot clock time of the last jump, and the total size of that jump and those shortly
+    /// before it.
     last: Option<(u64, u64)>,
     /// Jumps that are at most this far apart are added up.
     window: u64,
@@ -145,14 +150,18 @@ impl Jumps {
         let most = reading.wall - reading.boot[0] as i64;
         let jump = self.offset.replace(most).map_or(0, |before| (least - before).max(0) as u64);
         if jump > 0 {
-            let recent = self.last.filter(|(at, _)| reading.boot[1].saturating_sub(*at) <= self.window);
+            let recent =
+                self.last.filter(|(at, _)| reading.boot[1].saturating_sub(*at) <= self.window);
             self.last = Some((reading.boot[1], jump + recent.map_or(0, |(_, by)| by)));
         }
         jump
     }
 
     fn corrected(&self, deadline: u64, hold: u64) -> u64 {
-        let by = self.last.filter(|(at, _)| deadline.saturating_sub(hold) <= *at).map_or(0, |(_, by)| by);
+        let by = self
+            .last
+            .filter(|(at, _)| deadline.saturating_sub(hold) <= *at)
+            .map_or(0, |(_, by)| by);
         deadline.saturating_sub(by)
     }
 }
@@ -171,8 +180,14 @@ mod tests {
     fn forward_jumps_are_detected_and_backward_jumps_are_ignored() {
         let mut jumps = Jumps { window: 10 * S, ..Jumps::default() };
         let ns = S as i64;
-        let looks =
-            [(100, 1000, 0), (101, 1001, 0), (102, 1005, 3), (103, 1006, 0), (104, 900, 0), (105, 902, 1)];
+        let looks = [
+            (100, 1000, 0),
+            (101, 1001, 0),
+            (102, 1005, 3),
+            (103, 1006, 0),
+            (104, 900, 0),
+            (105, 902, 1),
+        ];
         for (boot, wall, jump) in looks {
             assert_eq!(jumps.detect(reading(boot * S, wall * ns)), jump * S, "at {boot}");
         }
@@ -183,7 +198,8 @@ mod tests {
         let mut jumps = Jumps::default();
         jumps.detect(reading(100 * S, 1000 * S as i64));
         // Delay by half a second, first before the wall clock is read and then after it.
-        let late = ClockReading { boot: [101 * S, 101 * S + S / 2], wall: 1001 * S as i64 + S as i64 / 2 };
+        let late =
+            ClockReading { boot: [101 * S, 101 * S + S / 2], wall: 1001 * S as i64 + S as i64 / 2 };
         assert_eq!(jumps.detect(late), 0);
         let early = ClockReading { boot: [102 * S, 102 * S + S / 2], wall: 1002 * S as i64 };
         assert_eq!(jumps.detect(early), 0);

@@ -1,4 +1,5 @@
-//! Enforces the lease: the node's time-limited permission to run the services of its failover groups.
+//! Enforces the lease: the node's time-limited permission to run the services of its failover
+//! groups.
 //!
 //! A *term* is one unbroken period of holding the lease. Each failover group is *bound* to a term.
 //!
@@ -7,26 +8,26 @@
 //!                └Arm┘ extends the deadline
 //! ```
 //!
-//! The lease expires at a deadline on the boot clock, which keeps running during a suspend. The daemon
-//! extends the deadline with `Arm` whenever the cluster confirms a heartbeat; the keeper only compares it
-//! with the clock.
+//! The lease expires at a deadline on the boot clock, which keeps running during a suspend. The
+//! daemon extends the deadline with `Arm` whenever the cluster confirms a heartbeat; the keeper
+//! only compares it with the clock.
 //!
-//! The keeper checks the clock **first** at every wake-up, before it reads a message, and before each start.
-//! So a keeper that was frozen kills the groups before it carries out any request. When the lease expires,
-//! the keeper:
+//! The keeper checks the clock **first** at every wake-up, before it reads a message, and before
+//! each start. So a keeper that was frozen kills the groups before it carries out any request. When
+//! the lease expires, the keeper:
 //!
-//! 1. kills every entry of a bound group by pidfd and process group, then all other processes with one write
-//!    to each group's `cgroup.kill`, which was opened when the group was bound;
+//! 1. kills every entry of a bound group by pidfd and process group, then all other processes with
+//!    one write to each group's `cgroup.kill`, which was opened when the group was bound;
 //! 2. sends the netlink messages that remove the addresses and close the gates;
-//! 3. does the less urgent work: it cancels queued starts, kills processes found by their environment marker,
-//!    and reports to the daemon.
+//! 3. does the less urgent work: it cancels queued starts, kills processes found by their
+//!    environment marker, and reports to the daemon.
 //!
-//! Steps 1 and 2 do not allocate, and do not wait for an exec, a disk or the network. An expired term is
-//! never armed again. No service of a failover group is started if the group's term has expired or the group
-//! is not bound.
+//! Steps 1 and 2 do not allocate, and do not wait for an exec, a disk or the network. An expired
+//! term is never armed again. No service of a failover group is started if the group's term has
+//! expired or the group is not bound.
 //!
-//! If the wall clock jumps forward, the machine may have been paused without noticing, so the deadline moves
-//! earlier by the same amount (see [`clocks`]). A backward jump is ignored.
+//! If the wall clock jumps forward, the machine may have been paused without noticing, so the
+//! deadline moves earlier by the same amount (see [`clocks`]). A backward jump is ignored.
 //!
 //! The death of the daemon does not affect the lease, as long as a new daemon extends it in time.
 
@@ -55,7 +56,8 @@ use crate::wire::{HELPER, MARK};
 const MAX_HOLD: u64 = 24 * 60 * 60 * 1000;
 /// One millisecond, in nanoseconds.
 const MILLISECOND: u64 = 1_000_000;
-/// With a lease time below this, lifetimes that are counted in seconds are rounded up to at least one second.
+/// With a lease time below this, lifetimes that are counted in seconds are rounded up to at least
+/// one second.
 const SHORT_HOLD: u64 = 2_000 * MILLISECOND;
 /// The maximum number of `/proc` scans for processes with a group's environment marker.
 const MAX_SCANS: usize = 16;
@@ -69,12 +71,13 @@ pub(crate) struct Lease {
     sockets: Sockets,
     real_time: RealTime,
     watchdog: Option<Watchdog>,
-    /// The number of netlink messages in the last batch that the kernel rejected, and the first errno.
+    /// The number of netlink messages in the last batch that the kernel rejected, and the first
+    /// errno.
     refused: (u32, i32),
     /// The time from the last missed deadline until everything was killed, in nanoseconds.
     kill_latency: u64,
-    /// The size of the wall clock jump that caused the expiry, in nanoseconds, or 0 if a jump was not the
-    /// cause.
+    /// The size of the wall clock jump that caused the expiry, in nanoseconds, or 0 if a jump was
+    /// not the cause.
     clock_jump: u64,
     /// Whether the lease status must be reported to the daemon.
     pub changed: bool,
@@ -86,8 +89,8 @@ struct Term {
     number: u64,
     /// The lease time: how far in the future a deadline may be, in nanoseconds.
     hold: u64,
-    /// The deadline on the boot clock, in nanoseconds. `None` until the term is first armed; nothing may run
-    /// before then.
+    /// The deadline on the boot clock, in nanoseconds. `None` until the term is first armed;
+    /// nothing may run before then.
     deadline: Option<u64>,
     /// The sequence number of the last `Arm` request that was accepted.
     armed: u64,
@@ -120,8 +123,8 @@ pub(crate) enum LeaseState {
 }
 
 impl Lease {
-    /// Returns when the lease expires, in nanoseconds on the boot clock. `None` unless a term is active and
-    /// armed.
+    /// Returns when the lease expires, in nanoseconds on the boot clock. `None` unless a term is
+    /// active and armed.
     fn deadline(&self) -> Option<u64> {
         self.term.filter(|term| term.expired_at.is_none())?.deadline
     }
@@ -159,27 +162,34 @@ impl Lease {
         self.groups.get(n).map(|group| (group.name.as_slice(), group.term))
     }
 
-    /// Sends the groups' netlink messages of one kind. `left` is the time until the deadline, in nanoseconds.
+    /// Sends the groups' netlink messages of one kind. `left` is the time until the deadline, in
+    /// nanoseconds.
     fn send_netlink(&mut self, when: When, left: u64) {
         self.refused = (0, 0);
-        // Whole seconds are too coarse for a short lease time. If a renewal were skipped because less than a
-        // second is left, a node whose heartbeats are merely slow would lose its address.
+        // Whole seconds are too coarse for a short lease time. If a renewal were skipped because
+        // less than a second is left, a node whose heartbeats are merely slow would lose
+        // its address.
         let coarse = self.term.as_ref().is_some_and(|term| term.hold < SHORT_HOLD);
         let least = u64::from(coarse && left > 0);
-        // A group from an earlier term may still be bound while its processes die. Its addresses must not be
-        // renewed.
+        // A group from an earlier term may still be bound while its processes die. Its addresses
+        // must not be renewed.
         let current = self.term.map(|term| term.number);
-        for group in self.groups.iter_mut().filter(|group| when == When::End || Some(group.term) == current) {
+        for group in
+            self.groups.iter_mut().filter(|group| when == When::End || Some(group.term) == current)
+        {
             for message in group.messages.iter_mut().filter(|message| message.when == when) {
                 if let Err(errno) = self.sockets.send(message, left, least) {
-                    self.refused =
-                        (self.refused.0 + 1, if self.refused.0 == 0 { errno } else { self.refused.1 });
+                    self.refused = (
+                        self.refused.0 + 1,
+                        if self.refused.0 == 0 { errno } else { self.refused.1 },
+                    );
                 }
             }
         }
     }
 
-    /// Kills the cgroup of every bound group. Returns false if a group has no cgroup or the write failed.
+    /// Kills the cgroup of every bound group. Returns false if a group has no cgroup or the write
+    /// failed.
     fn kill_cgroups(&mut self) -> bool {
         let mut all = true;
         for group in &mut self.groups {
@@ -188,25 +198,31 @@ impl Lease {
         all
     }
 
-    /// Runs the expiry code once on a dummy group, so that its pages are in memory when it has to be fast.
+    /// Runs the expiry code once on a dummy group, so that its pages are in memory when it has to
+    /// be fast.
     fn warm_up(&mut self) {
         let Ok(null) = File::options().read(true).write(true).open("/dev/null") else { return };
         let Ok(events) = null.try_clone() else { return };
         let files = Some((null, events));
-        let groups =
-            vec![BoundGroup { name: Vec::new(), term: 0, files, encoded: Vec::new(), messages: Vec::new() }];
+        let groups = vec![BoundGroup {
+            name: Vec::new(),
+            term: 0,
+            files,
+            encoded: Vec::new(),
+            messages: Vec::new(),
+        }];
         let groups = std::mem::replace(&mut self.groups, groups);
         self.kill_cgroups();
         self.send_netlink(When::End, 0);
         self.groups = groups;
     }
 
-    /// Releases the locked memory, the real-time priority and the watchdog, which are needed only while a
-    /// group is bound.
+    /// Releases the locked memory, the real-time priority and the watchdog, which are needed only
+    /// while a group is bound.
     fn release_resources(&mut self) {
         self.real_time.release();
-        // A watchdog that cannot be disabled is kept and fed while the keeper runs. That is safe, because no
-        // group is running.
+        // A watchdog that cannot be disabled is kept and fed while the keeper runs. That is safe,
+        // because no group is running.
         if let Some(watchdog) = self.watchdog.take_if(|watchdog| !watchdog.is_nowayout()) {
             watchdog.close();
         }
@@ -234,8 +250,11 @@ impl Keeper {
         }
 
         self.lease.changed = true;
-        if let Some(term) =
-            self.lease.term.as_mut().filter(|term| number == term.number && term.expired_at.is_none())
+        if let Some(term) = self
+            .lease
+            .term
+            .as_mut()
+            .filter(|term| number == term.number && term.expired_at.is_none())
         {
             term.hold = hold * MILLISECOND;
             self.set_jump_window(hold * MILLISECOND);
@@ -255,8 +274,14 @@ impl Keeper {
         let hold = hold * MILLISECOND;
         self.set_jump_window(hold);
         self.lease.clock_jump = 0;
-        self.lease.term =
-            Some(Term { number, hold, deadline: None, armed: 0, shortened_by: 0, expired_at: None });
+        self.lease.term = Some(Term {
+            number,
+            hold,
+            deadline: None,
+            armed: 0,
+            shortened_by: 0,
+            expired_at: None,
+        });
         Ok(())
     }
 
@@ -290,8 +315,10 @@ impl Keeper {
         messages: &[u8],
     ) -> Result<(), ()> {
         self.lease.changed = true;
-        let stands =
-            self.lease.term.filter(|standing| standing.expired_at.is_none() && standing.number == term);
+        let stands = self
+            .lease
+            .term
+            .filter(|standing| standing.expired_at.is_none() && standing.number == term);
         let Some(standing) = stands else { return Ok(()) };
 
         let known = self.lease.groups.iter().position(|group| group.name == name);
@@ -325,7 +352,8 @@ impl Keeper {
     /// Handles [`crate::wire::Order::Arm`], which sets the lease deadline.
     pub fn arm_lease(&mut self, number: u64, arming: u64, deadline: u64) {
         self.lease.changed = true;
-        let Some(term) = self.lease.term.filter(|term| term.number == number && term.expired_at.is_none())
+        let Some(term) =
+            self.lease.term.filter(|term| term.number == number && term.expired_at.is_none())
         else {
             return;
         };
@@ -338,7 +366,8 @@ impl Keeper {
         }
         clocks.set_deadline(deadline);
         let shortened_by = wanted - deadline;
-        self.lease.term = Some(Term { deadline: Some(deadline), armed: arming, shortened_by, ..term });
+        self.lease.term =
+            Some(Term { deadline: Some(deadline), armed: arming, shortened_by, ..term });
         self.lease.send_netlink(When::Arm, deadline.saturating_sub(clocks::boot()));
     }
 
@@ -373,8 +402,8 @@ impl Keeper {
 // ---- expiry ----
 
 impl Keeper {
-    /// Expires the lease if its deadline has passed, taking wall clock jumps into account. Runs first at
-    /// every wake-up, and before every message and every start.
+    /// Expires the lease if its deadline has passed, taking wall clock jumps into account. Runs
+    /// first at every wake-up, and before every message and every start.
     pub fn enforce_lease(&mut self) {
         let Some(deadline) = self.lease.deadline() else { return };
         let Some(clocks) = &mut self.lease.clocks else { return };
@@ -387,14 +416,18 @@ impl Keeper {
             self.expire_lease();
         } else if jump > 0 {
             clocks.set_deadline(nearer);
-            self.lease.term =
-                self.lease.term.map(|term| Term { deadline: Some(nearer), shortened_by: by, ..term });
+            self.lease.term = self.lease.term.map(|term| Term {
+                deadline: Some(nearer),
+                shortened_by: by,
+                ..term
+            });
             self.lease.send_netlink(When::Arm, nearer - now);
             self.lease.changed = true;
         }
     }
 
-    /// Clears the timerfds after one has fired. [`Keeper::enforce_lease`] has already acted on the time.
+    /// Clears the timerfds after one has fired. [`Keeper::enforce_lease`] has already acted on the
+    /// time.
     pub fn clear_lease_timers(&mut self) {
         if let Some(clocks) = &self.lease.clocks {
             clocks.clear_timers();
@@ -418,18 +451,22 @@ impl Keeper {
     fn all_groups_empty(&self) -> bool {
         self.lease.groups.iter().all(|group| match &group.files {
             Some((_, events)) => is_empty(events),
-            None => !self.table.iter().any(|(_, entry)| entry.is_alive() && group.contains(entry.name())),
+            None => !self
+                .table
+                .iter()
+                .any(|(_, entry)| entry.is_alive() && group.contains(entry.name())),
         })
     }
 
     /// Ends the term: kills all bound groups and sends their expiry messages.
     fn expire_lease(&mut self) {
-        // Signal the main processes directly first. Writing to a cgroup file takes a lock that other programs
-        // can hold for tens of milliseconds while they move processes.
+        // Signal the main processes directly first. Writing to a cgroup file takes a lock that
+        // other programs can hold for tens of milliseconds while they move processes.
         self.kill_entries();
         let all = self.lease.kill_cgroups();
         let killed = clocks::boot();
-        self.lease.kill_latency = self.lease.deadline().map_or(0, |deadline| killed.saturating_sub(deadline));
+        self.lease.kill_latency =
+            self.lease.deadline().map_or(0, |deadline| killed.saturating_sub(deadline));
         self.lease.send_netlink(When::End, 0);
         let at = clocks::boot();
         if let Some(term) = &mut self.lease.term {
@@ -443,7 +480,8 @@ impl Keeper {
         let over = |slot: u32| {
             self.table.get(slot).is_some_and(|e| lease.state_for(e.name()) == LeaseState::Invalid)
         };
-        let waiting: Vec<u32> = self.start_queue.iter().map(|w| w.slot).filter(|&slot| over(slot)).collect();
+        let waiting: Vec<u32> =
+            self.start_queue.iter().map(|w| w.slot).filter(|&slot| over(slot)).collect();
         waiting.into_iter().for_each(|slot| self.cancel_start(slot));
         self.lease.changed = true;
         if !self.lease.groups.is_empty() {
@@ -451,8 +489,8 @@ impl Keeper {
         }
     }
 
-    /// Kills every table entry of every bound group, along with its process group. Does not depend on
-    /// cgroups.
+    /// Kills every table entry of every bound group, along with its process group. Does not depend
+    /// on cgroups.
     fn kill_entries(&self) {
         for (_, entry) in self.table.iter().filter(|(_, entry)| entry.is_alive()) {
             if self.lease.groups.iter().any(|group| group.contains(entry.name())) {
@@ -462,8 +500,8 @@ impl Keeper {
         }
     }
 
-    /// Kills the remaining processes of groups that have no cgroup. A process that has left its process group
-    /// is found by its session, its ancestors or its environment marker.
+    /// Kills the remaining processes of groups that have no cgroup. A process that has left its
+    /// process group is found by its session, its ancestors or its environment marker.
     fn kill_marked(&self) {
         let marks = self.lease.groups.iter().filter(|group| group.files.is_none());
         let marks: Vec<Vec<u8>> =
@@ -471,8 +509,10 @@ impl Keeper {
         if marks.is_empty() {
             return;
         }
-        let bound = |name: &[u8]| self.lease.groups.iter().any(|g| g.files.is_none() && g.contains(name));
-        // These processes were just killed but are not reaped yet, so their PIDs cannot have been reused.
+        let bound =
+            |name: &[u8]| self.lease.groups.iter().any(|g| g.files.is_none() && g.contains(name));
+        // These processes were just killed but are not reaped yet, so their PIDs cannot have been
+        // reused.
         let mains = self.table.iter().filter(|(_, entry)| entry.is_alive() && bound(entry.name()));
         let leaders: Vec<i32> = mains.map(|(_, entry)| entry.pid).filter(|pid| *pid > 1).collect();
         for _ in 0..MAX_SCANS {
@@ -499,7 +539,8 @@ impl Keeper {
     }
 }
 
-/// Returns whether `cgroup.events` shows no live processes. A cgroup that was removed counts as empty.
+/// Returns whether `cgroup.events` shows no live processes. A cgroup that was removed counts as
+/// empty.
 fn is_empty(events: &File) -> bool {
     let mut text = [0u8; 128];
     // SAFETY: writes into `text`.
@@ -510,8 +551,8 @@ fn is_empty(events: &File) -> bool {
 
 // ---- handover in an upgrade ----
 
-/// One part of the lease state that is handed to the new binary. The term comes first, then the groups, then
-/// the watchdog.
+/// One part of the lease state that is handed to the new binary. The term comes first, then the
+/// groups, then the watchdog.
 pub(crate) enum HandoverItem<'a> {
     /// The term's number, lease time, deadline, last `Arm` number and expiry time.
     Term([u64; 5]),
@@ -524,15 +565,22 @@ pub(crate) enum HandoverItem<'a> {
 }
 
 impl Lease {
-    /// Passes the lease state to `put`, item by item. First releases the locked memory and the real-time
-    /// priority, which the new binary acquires for itself.
+    /// Passes the lease state to `put`, item by item. First releases the locked memory and the
+    /// real-time priority, which the new binary acquires for itself.
     pub fn hand_over(&mut self, mut put: impl FnMut(HandoverItem)) {
         self.real_time.release();
         let Some(term) = self.term else { return };
         let of = |at: Option<u64>| at.unwrap_or(0);
-        put(HandoverItem::Term([term.number, term.hold, of(term.deadline), term.armed, of(term.expired_at)]));
+        put(HandoverItem::Term([
+            term.number,
+            term.hold,
+            of(term.deadline),
+            term.armed,
+            of(term.expired_at),
+        ]));
         for group in &self.groups {
-            let files = group.files.as_ref().map(|(kill, events)| [kill.as_raw_fd(), events.as_raw_fd()]);
+            let files =
+                group.files.as_ref().map(|(kill, events)| [kill.as_raw_fd(), events.as_raw_fd()]);
             put(HandoverItem::Group(&group.name, group.term, files));
             put(HandoverItem::Messages(&group.encoded));
         }
@@ -581,16 +629,30 @@ impl Keeper {
     pub fn restore_lease(&mut self, handed: LeaseHandover) {
         let Some([number, hold, deadline, armed, fired]) = handed.term else { return };
         let some = |at: u64| Some(at).filter(|&at| at > 0);
-        let term =
-            Term { number, hold, deadline: some(deadline), armed, shortened_by: 0, expired_at: some(fired) };
+        let term = Term {
+            number,
+            hold,
+            deadline: some(deadline),
+            armed,
+            shortened_by: 0,
+            expired_at: some(fired),
+        };
         self.lease.term = Some(term);
 
         for GroupHandover { name, term, files, messages } in handed.groups {
             let mut files = files.into_iter().map(File::from);
             let files = files.next().zip(files.next());
-            let kept =
-                renewals::read(&messages).flatten().map(|ready| self.lease.sockets.prepare(&ready)).collect();
-            self.lease.groups.push(BoundGroup { name, term, files, encoded: messages, messages: kept });
+            let kept = renewals::read(&messages)
+                .flatten()
+                .map(|ready| self.lease.sockets.prepare(&ready))
+                .collect();
+            self.lease.groups.push(BoundGroup {
+                name,
+                term,
+                files,
+                encoded: messages,
+                messages: kept,
+            });
         }
         if let Some((device, timeout)) = handed.watchdog {
             self.lease.watchdog = Watchdog::new(device, timeout, Path::new(watchdog::SYSFS));

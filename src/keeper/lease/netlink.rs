@@ -1,7 +1,8 @@
-//! Sends the netlink messages that the daemon has prepared, after writing the remaining lease time into them.
+//! Sends the netlink messages that the daemon has prepared, after writing the remaining lease time
+//! into them.
 //!
-//! The kernel processes a netlink message within the call that sends it. Any reply is therefore available as
-//! soon as that call returns.
+//! The kernel processes a netlink message within the call that sends it. Any reply is therefore
+//! available as soon as that call returns.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -27,8 +28,8 @@ pub(crate) struct Message {
 }
 
 impl Sockets {
-    /// Copies a message and opens the socket for its protocol. An error in opening the socket is reported
-    /// when the message is sent.
+    /// Copies a message and opens the socket for its protocol. An error in opening the socket is
+    /// reported when the message is sent.
     pub fn prepare(&mut self, ready: &Ready) -> Message {
         if !self.0.iter().any(|(protocol, socket)| *protocol == ready.protocol && socket.is_ok()) {
             self.0.retain(|(protocol, _)| *protocol != ready.protocol);
@@ -41,8 +42,8 @@ impl Sockets {
 
     /// Writes the remaining time into the message and sends it. The error is an errno.
     ///
-    /// `left` is in nanoseconds and is rounded down. Lifetimes in seconds are at least `min_seconds`. The
-    /// message is not sent if a lifetime would be zero.
+    /// `left` is in nanoseconds and is rounded down. Lifetimes in seconds are at least
+    /// `min_seconds`. The message is not sent if a lifetime would be zero.
     pub fn send(&self, message: &mut Message, left: u64, min_seconds: u64) -> Result<(), i32> {
         for patch in &message.patches {
             let number = match patch.unit {
@@ -89,14 +90,22 @@ fn exchange(socket: &OwnedFd, bytes: &[u8]) -> Result<(), i32> {
         kernel.nl_family = libc::AF_NETLINK as libc::sa_family_t;
         let length = size_of::<libc::sockaddr_nl>() as libc::socklen_t;
         let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-        libc::sendto(fd, bytes.as_ptr().cast(), bytes.len(), flags, (&raw const kernel).cast(), length)
+        libc::sendto(
+            fd,
+            bytes.as_ptr().cast(),
+            bytes.len(),
+            flags,
+            (&raw const kernel).cast(),
+            length,
+        )
     };
     if sent < 0 {
         refused = Err(io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO));
     }
     loop {
         // SAFETY: writes into `answer`.
-        let n = unsafe { libc::recv(fd, answer.as_mut_ptr().cast(), answer.len(), libc::MSG_DONTWAIT) };
+        let n =
+            unsafe { libc::recv(fd, answer.as_mut_ptr().cast(), answer.len(), libc::MSG_DONTWAIT) };
         match usize::try_from(n) {
             Ok(n) if n > 0 => refused = refused.and(check_reply(&answer[..n])),
             Ok(_) => return refused,
@@ -132,7 +141,8 @@ mod tests {
     fn remaining_time_is_rounded_down_and_zero_is_not_sent() {
         let mut list = Vec::new();
         let patch = |offset, form, unit| Patch { offset, form, unit };
-        let patches = [patch(0, Form::Native32, Unit::Seconds), patch(4, Form::Big64, Unit::Milliseconds)];
+        let patches =
+            [patch(0, Form::Native32, Unit::Seconds), patch(4, Form::Big64, Unit::Milliseconds)];
         lease::write(&mut list, When::Arm, 255, &[0xee; 12], &patches);
         let mut sockets = Sockets::default();
         let ready = lease::read(&list).next().unwrap().unwrap();
@@ -141,7 +151,11 @@ mod tests {
         assert_eq!(sockets.send(&mut message, 2_999_999_999, 0), Err(libc::EPROTONOSUPPORT));
         assert_eq!(message.bytes[..4], 2u32.to_ne_bytes());
         assert_eq!(message.bytes[4..], 2999u64.to_be_bytes());
-        assert_eq!(sockets.send(&mut message, 999_999_999, 0), Ok(()), "less than a second: not sent");
+        assert_eq!(
+            sockets.send(&mut message, 999_999_999, 0),
+            Ok(()),
+            "less than a second: not sent"
+        );
         assert_eq!(sockets.send(&mut message, 999_999_999, 1), Err(libc::EPROTONOSUPPORT));
         assert_eq!(message.bytes[..4], 1u32.to_ne_bytes());
         assert_eq!(message.bytes[4..], 999u64.to_be_bytes(), "milliseconds are exact all the same");

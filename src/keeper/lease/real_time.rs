@@ -1,9 +1,9 @@
-//! Locks the keeper's memory and gives it a real-time priority while it enforces a lease, so that it meets
-//! the deadline.
+//! Locks the keeper's memory and gives it a real-time priority while it enforces a lease, so that
+//! it meets the deadline.
 //!
-//! Neither is inherited: a new program has no locked memory, and `SCHED_RESET_ON_FORK` resets a child's
-//! priority. If either is denied, the keeper logs a warning. On a busy host it may then miss the deadline by
-//! milliseconds.
+//! Neither is inherited: a new program has no locked memory, and `SCHED_RESET_ON_FORK` resets a
+//! child's priority. If either is denied, the keeper logs a warning. On a busy host it may then
+//! miss the deadline by milliseconds.
 
 use crate::log::log_line;
 use crate::wire::lease::{MEMORY, REAL_TIME};
@@ -43,7 +43,8 @@ impl RealTime {
                 let mut former: libc::sched_param = std::mem::zeroed();
                 let policy = libc::sched_getscheduler(0);
                 libc::sched_getparam(0, &mut former);
-                self.previous_policy = self.previous_policy.or(Some((policy, former.sched_priority)));
+                self.previous_policy =
+                    self.previous_policy.or(Some((policy, former.sched_priority)));
                 let mut wanted: libc::sched_param = std::mem::zeroed();
                 wanted.sched_priority = PRIORITY;
                 let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
@@ -78,8 +79,8 @@ impl RealTime {
     }
 }
 
-/// Locks all current and future memory, and returns whether it succeeded. Does nothing if locked memory is
-/// limited, because a later allocation could then fail.
+/// Locks all current and future memory, and returns whether it succeeded. Does nothing if locked
+/// memory is limited, because a later allocation could then fail.
 fn lock_memory() -> bool {
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | MCL_ONFAULT;
     // SAFETY: the call takes no pointers.
@@ -90,7 +91,8 @@ fn may_lock_all() -> bool {
     // SAFETY: a zeroed `rlimit` is valid, and the call writes only to it.
     let unlimited = unsafe {
         let mut limit: libc::rlimit = std::mem::zeroed();
-        libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) == 0 && limit.rlim_cur == libc::RLIM_INFINITY
+        libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) == 0
+            && limit.rlim_cur == libc::RLIM_INFINITY
     };
     let mut sets = [[0u32; 3]; 2];
     let head = [0x2008_0522u32, 0];

@@ -1,11 +1,12 @@
 //! A hardware watchdog, which resets the machine unless it is fed regularly.
 //!
-//! The keeper feeds it while no process can be running without a lease: before the deadline, and after it
-//! once all groups are empty. So the hardware resets the machine if a process cannot be killed or the keeper
-//! stops running.
+//! The keeper feeds it while no process can be running without a lease: before the deadline, and
+//! after it once all groups are empty. So the hardware resets the machine if a process cannot be
+//! killed or the keeper stops running.
 //!
-//! When the last group is released cleanly, the keeper disables the device with a *magic close*. A device
-//! configured with `nowayout` ignores that, so the keeper holds on to it and feeds it until the keeper exits.
+//! When the last group is released cleanly, the keeper disables the device with a *magic close*. A
+//! device configured with `nowayout` ignores that, so the keeper holds on to it and feeds it until
+//! the keeper exits.
 
 use std::fs::File;
 use std::io::Write;
@@ -36,13 +37,14 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Takes the device and sets its timeout in seconds. A device that does not support this keeps its own
-    /// timeout. Returns `None` if `timeout` is zero or too large.
+    /// Takes the device and sets its timeout in seconds. A device that does not support this keeps
+    /// its own timeout. Returns `None` if `timeout` is zero or too large.
     pub fn new(device: OwnedFd, timeout: u32, sysfs: &Path) -> Option<Watchdog> {
         let mut seconds = i32::try_from(timeout).ok().filter(|&s| s > 0)?;
         // SAFETY: reads and writes `seconds`.
         let set = unsafe { libc::ioctl(device.as_raw_fd(), SET_TIMEOUT as _, &raw mut seconds) };
-        let timeout = if set == 0 { u32::try_from(seconds).unwrap_or(timeout).max(1) } else { timeout };
+        let timeout =
+            if set == 0 { u32::try_from(seconds).unwrap_or(timeout).max(1) } else { timeout };
         let device = File::from(device);
         let nowayout = device.metadata().is_ok_and(|about| read_nowayout(about.rdev(), sysfs));
         Some(Watchdog { device, timeout, next_feed: sys::now(), nowayout })

@@ -7,11 +7,12 @@ use std::os::unix::fs::FileExt;
 
 use super::{HEADER, LENGTH, MAX_INDEXES, RECORD, Record, read_records};
 
-/// Writes records into a sparse table, and checks that the newest valid copy at each index is read, and
-/// nothing else.
+/// Writes records into a sparse table, and checks that the newest valid copy at each index is read,
+/// and nothing else.
 ///
-/// Each record of the input follows three bytes for its position, and one byte that says whether to correct
-/// its checksum, which the fuzzer cannot guess. A last record that is too short is a torn write.
+/// Each record of the input follows three bytes for its position, and one byte that says whether to
+/// correct its checksum, which the fuzzer cannot guess. A last record that is too short is a torn
+/// write.
 pub fn keeper_table(data: &[u8]) {
     // SAFETY: the name ends with a NUL byte.
     let fd = unsafe { libc::memfd_create(c"keeper.tab".as_ptr(), libc::MFD_CLOEXEC) };
@@ -30,7 +31,8 @@ pub fn keeper_table(data: &[u8]) {
             let checksum = record_of(*copy).compute_checksum();
             copy[RECORD - 8..].copy_from_slice(&checksum.to_ne_bytes());
         }
-        file.write_all_at(copy, (HEADER + position * RECORD) as u64).expect("the file can be written");
+        file.write_all_at(copy, (HEADER + position * RECORD) as u64)
+            .expect("the file can be written");
     }
 
     let mut newest: BTreeMap<usize, Record> = BTreeMap::new();
@@ -49,7 +51,10 @@ pub fn keeper_table(data: &[u8]) {
     }
     let words = |(index, record): (usize, Record)| (index, record.words());
     let found = read_records(&file).expect("the file can be read");
-    assert_eq!(Vec::from_iter(found.into_iter().map(words)), Vec::from_iter(newest.into_iter().map(words)));
+    assert_eq!(
+        Vec::from_iter(found.into_iter().map(words)),
+        Vec::from_iter(newest.into_iter().map(words))
+    );
 }
 
 fn record_of(bytes: [u8; RECORD]) -> Record {

@@ -1,8 +1,8 @@
 //! Tests the lease with a real keeper and a scripted daemon.
 //!
-//! This program plays all three roles. Without arguments it runs the tests, with `keeper DIR ROLE` it is the
-//! keeper, and with `daemon DIR ROLE` it is the daemon. A test writes commands to the file `orders`. The
-//! daemon runs them in order, and writes the keeper's reports to `log`.
+//! This program plays all three roles. Without arguments it runs the tests, with `keeper DIR ROLE`
+//! it is the keeper, and with `daemon DIR ROLE` it is the daemon. A test writes commands to the
+//! file `orders`. The daemon runs them in order, and writes the keeper's reports to `log`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -89,15 +89,16 @@ impl LeaseBed {
         self.bed.wait("orders taken", |_| (!place.exists() && !taken.exists()).then_some(()));
     }
 
-    /// Sets a deadline that expires soon. If the request arrives after its own deadline, it is retried with a
-    /// longer one.
+    /// Sets a deadline that expires soon. If the request arrives after its own deadline, it is
+    /// retried with a longer one.
     fn arm_briefly(&self, term: u64, number: u64) {
         let is_answer = |line: &&String| line.starts_with("lease ");
         for left in [200, 2000, 20_000] {
             let before = self.bed.lines().iter().filter(is_answer).count();
             self.run_commands(&format!("arm {term} {number} {left}"));
-            self.bed
-                .wait("an answer", |lines| (lines.iter().filter(is_answer).count() > before).then_some(()));
+            self.bed.wait("an answer", |lines| {
+                (lines.iter().filter(is_answer).count() > before).then_some(())
+            });
             let armed = format!("armed={number} ");
             if self.bed.lines().iter().filter(is_answer).any(|line| line.contains(&armed)) {
                 return;
@@ -121,8 +122,10 @@ impl LeaseBed {
 
     fn processes(&self) -> Vec<i32> {
         let groups = fs::read_dir(self.group.join("db")).into_iter().flatten().flatten();
-        let texts = groups.filter_map(|group| fs::read_to_string(group.path().join("cgroup.procs")).ok());
-        let pids = texts.flat_map(|text| text.lines().filter_map(|pid| pid.parse().ok()).collect::<Vec<_>>());
+        let texts =
+            groups.filter_map(|group| fs::read_to_string(group.path().join("cgroup.procs")).ok());
+        let pids = texts
+            .flat_map(|text| text.lines().filter_map(|pid| pid.parse().ok()).collect::<Vec<_>>());
         pids.filter(|&pid| is_alive(pid)).collect()
     }
 
@@ -156,14 +159,16 @@ impl Drop for LeaseBed {
 /// Returns the mount point of the cgroup v2 hierarchy.
 fn hierarchy() -> PathBuf {
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-    let line = mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("cgroup v2 is mounted");
+    let line =
+        mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("cgroup v2 is mounted");
     line.split(' ').nth(4).expect("a place").into()
 }
 
 /// The file that holds the commands while the daemon runs them.
 const TAKEN: &str = "orders.taken";
 
-const STUBBORN_SCRIPT: &str = "trap '' TERM HUP; (setsid sleep 1000 &); while :; do sleep 1000; done";
+const STUBBORN_SCRIPT: &str =
+    "trap '' TERM HUP; (setsid sleep 1000 &); while :; do sleep 1000; done";
 
 fn an_expired_lease_kills_bound_groups_and_rejects_late_renewals() {
     let it = LeaseBed::new("late");
@@ -200,7 +205,10 @@ fn bound_services_do_not_start_without_a_valid_lease() {
     it.pid(0);
     let lines = it.bed.lines();
     let last = lines.iter().rev().find(|l| l.starts_with("lease ")).expect("a state");
-    assert!(last.contains("armed=1 "), "too far ahead, not later than now, of another term: {last}");
+    assert!(
+        last.contains("armed=1 "),
+        "too far ahead, not later than now, of another term: {last}"
+    );
     // A service that is not in a failover group needs no lease.
     it.run_commands("free 2 other/s exec sleep 1000\nspawn 2 1");
     it.pid(2);
@@ -216,7 +224,9 @@ fn a_term_ends_on_request_or_succession_and_cannot_be_resumed() {
     it.line("lease 1 ", "over");
     it.line("entry 0 1 ", "Ended");
     it.wait_until("an empty group", || it.processes().is_empty());
-    it.run_commands("unbind db\nbegin 1 60000\nbegin 3 60000\nbind db 1\nack 0 1\narm 3 1 50000\nspawn 0 2");
+    it.run_commands(
+        "unbind db\nbegin 1 60000\nbegin 3 60000\nbind db 1\nack 0 1\narm 3 1 50000\nspawn 0 2",
+    );
     it.line("lease 3 ", "stands");
     it.line("entry 0 2 ", "Failed { step: 13");
     it.run_commands("bind db 3\nack 0 2\nspawn 0 3");
@@ -228,12 +238,20 @@ fn a_term_ends_on_request_or_succession_and_cannot_be_resumed() {
     it.wait_until("an empty group", || it.processes().is_empty());
     it.run_commands("begin 2 60000\nask");
     let lines = it.bed.lines();
-    assert!(lines.iter().rev().find(|l| l.starts_with("lease ")).is_some_and(|l| l.starts_with("lease 4 ")));
+    assert!(
+        lines
+            .iter()
+            .rev()
+            .find(|l| l.starts_with("lease "))
+            .is_some_and(|l| l.starts_with("lease 4 "))
+    );
 }
 
 fn a_new_daemon_resumes_the_existing_lease() {
     let it = LeaseBed::new("found");
-    it.run_commands("begin 5 60000\nbind db 5\narm 5 9 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands(
+        "begin 5 60000\nbind db 5\narm 5 9 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1",
+    );
     let service = it.pid(0);
     kill(it.last_daemon(), libc::SIGKILL);
     it.line("found lease 5 ", "stands armed=9 ");
@@ -261,8 +279,8 @@ fn the_lease_expires_while_the_daemon_is_stopped() {
     kill(daemon, libc::SIGSTOP);
     it.wait_until("its end", || !is_alive(service) && it.processes().is_empty());
     kill(daemon, libc::SIGCONT);
-    // Either this daemon logs the expiry, or its successor does. A daemon that stays stopped for long is
-    // replaced.
+    // Either this daemon logs the expiry, or its successor does. A daemon that stays stopped for
+    // long is replaced.
     let is_over = |line: &String| line.contains("lease 1 ") && line.contains("over");
     it.bed.wait("the end of the lease", |lines| lines.iter().any(is_over).then_some(()));
 }
@@ -271,13 +289,18 @@ fn processes_that_keep_forking_are_killed_at_the_deadline() {
     let it = LeaseBed::new("forks");
     // Ten processes keep replacing themselves with a child in a new session.
     let runner = "r() { setsid sh -c \"$1\" r \"$1\" & exit; }; trap '' TERM; sleep 0.01; r \"$1\"";
-    let script =
-        format!("for i in 1 2 3 4 5 6 7 8 9 10; do sh -c '{runner}' r '{runner}' & done; sleep 1000")
-            .replace("trap '' TERM; ", "");
-    it.run_commands(&format!("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {script}\nspawn 0 1"));
+    let script = format!(
+        "for i in 1 2 3 4 5 6 7 8 9 10; do sh -c '{runner}' r '{runner}' & done; sleep 1000"
+    )
+    .replace("trap '' TERM; ", "");
+    it.run_commands(&format!(
+        "begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {script}\nspawn 0 1"
+    ));
     it.pid(0);
     let first = it.processes();
-    it.wait_until("others", || it.processes().iter().filter(|pid| !first.contains(pid)).count() > 5);
+    it.wait_until("others", || {
+        it.processes().iter().filter(|pid| !first.contains(pid)).count() > 5
+    });
     it.arm_briefly(1, 2);
     it.line("lease 1 ", "over");
     it.wait_until("an empty group", || it.processes().is_empty());
@@ -320,7 +343,8 @@ fn without_cgroups_table_entries_and_marked_processes_are_killed() {
 fn an_invalid_lease_request_restarts_the_daemon() {
     let it = LeaseBed::new("nonsense");
     let mut last = it.last_daemon();
-    for order in ["begin 1 0", "begin 0 5000", "begin 1 99999999999", "raw", "watchdog /dev/null 0"] {
+    for order in ["begin 1 0", "begin 0 5000", "begin 1 99999999999", "raw", "watchdog /dev/null 0"]
+    {
         it.run_commands(order);
         last = it.bed.wait("another daemon", |_| Some(it.last_daemon()).filter(|pid| *pid != last));
     }
@@ -329,7 +353,9 @@ fn an_invalid_lease_request_restarts_the_daemon() {
 
 fn the_lease_survives_an_upgrade_of_the_keeper() {
     let it = LeaseBed::new("image");
-    it.run_commands("begin 5 60000\nbind db 5\narm 5 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands(
+        "begin 5 60000\nbind db 5\narm 5 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1",
+    );
     let service = it.pid(0);
     let before = it.last_daemon();
     it.run_commands("replace");
@@ -352,14 +378,17 @@ fn only_forward_wall_clock_jumps_shorten_the_lease() {
         fs::rename(&new, it.bed.dir.join("wall")).expect("a file");
     };
 
-    it.run_commands("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands(
+        "begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1",
+    );
     let service = it.pid(0);
     let deadline = || {
         let is_answer = |line: &&String| line.starts_with("lease ");
         let before = it.bed.lines().iter().filter(is_answer).count();
         it.run_commands("ask");
-        let last =
-            it.bed.wait("an answer", |lines| lines.iter().filter(is_answer).skip(before).last().cloned());
+        let last = it
+            .bed
+            .wait("an answer", |lines| lines.iter().filter(is_answer).skip(before).last().cloned());
         last.rsplit('=').next().and_then(|n| n.parse::<i64>().ok()).expect("a deadline")
     };
 
@@ -388,7 +417,12 @@ fn the_watchdog_is_fed_unless_processes_run_without_a_lease() {
     assert_eq!(unsafe { libc::mkfifo(path.as_ptr(), 0o600) }, 0);
 
     let mut options = File::options();
-    let fifo = options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open(&device).expect("a pipe");
+    let fifo = options
+        .read(true)
+        .write(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(&device)
+        .expect("a pipe");
     let fed = || {
         let mut bytes = [0u8; 4096];
         // SAFETY: writes into `bytes`.
@@ -429,7 +463,9 @@ fn only_the_keeper_has_real_time_priority_while_a_group_is_bound() {
         line.and_then(|l| l.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0)
     };
     assert_eq!((policy(keeper), locked(keeper)), (libc::SCHED_OTHER, 0));
-    it.run_commands("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands(
+        "begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1",
+    );
     let service = it.pid(0);
     it.line("lease 1 ", "memory real_time");
     assert_eq!(policy(keeper), libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK);
@@ -437,16 +473,23 @@ fn only_the_keeper_has_real_time_priority_while_a_group_is_bound() {
     assert_eq!((policy(service), locked(service)), (libc::SCHED_OTHER, 0));
     let before = it.last_daemon();
     kill(before, libc::SIGKILL);
-    let daemon = it.bed.wait("another daemon", |_| Some(it.last_daemon()).filter(|pid| *pid != before));
+    let daemon =
+        it.bed.wait("another daemon", |_| Some(it.last_daemon()).filter(|pid| *pid != before));
     assert_eq!((policy(daemon), locked(daemon)), (libc::SCHED_OTHER, 0));
     it.run_commands("end 1\nunbind db\nask");
-    it.wait_until("an ordinary keeper", || (policy(keeper), locked(keeper)) == (libc::SCHED_OTHER, 0));
+    it.wait_until("an ordinary keeper", || {
+        (policy(keeper), locked(keeper)) == (libc::SCHED_OTHER, 0)
+    });
 }
 
 fn only_bound_services_die_with_the_keeper() {
     let it = LeaseBed::new("death");
-    it.run_commands("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
-    it.run_commands("user 1 db/u exec sleep 1000\nspawn 1 1\nfree 2 o/s exec sleep 1000\nspawn 2 1");
+    it.run_commands(
+        "begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1",
+    );
+    it.run_commands(
+        "user 1 db/u exec sleep 1000\nspawn 1 1\nfree 2 o/s exec sleep 1000\nspawn 2 1",
+    );
     let service = it.pid(0);
     let user = it.pid(1);
     let other = it.pid(2);
@@ -473,8 +516,8 @@ fn describe_lease(standing: &Standing) -> String {
 }
 
 fn daemon(dir: &Path) {
-    // SAFETY: the keeper passed this descriptor, and nothing else owns it. It can block because the loop
-    // polls it first.
+    // SAFETY: the keeper passed this descriptor, and nothing else owns it. It can block because the
+    // loop polls it first.
     let channel = unsafe {
         libc::fcntl(woodward_keeper::CHANNEL, libc::F_SETFL, 0);
         OwnedFd::from_raw_fd(woodward_keeper::CHANNEL)
@@ -483,7 +526,9 @@ fn daemon(dir: &Path) {
 
     for heard in daemon.snapshot() {
         match heard {
-            OwnedReport::Lease(standing) => daemon.log(&format!("found {}", describe_lease(&standing))),
+            OwnedReport::Lease(standing) => {
+                daemon.log(&format!("found {}", describe_lease(&standing)))
+            }
             OwnedReport::Bound(group, term) => daemon.log(&format!("found bound {group} {term}")),
             OwnedReport::Entry { generation, state, pid, name, .. } => {
                 daemon.log(&format!("found {name} {generation} {state:?} {pid}"));
@@ -499,7 +544,8 @@ fn daemon(dir: &Path) {
     daemon.log(&format!("ready {}", std::process::id()));
 
     loop {
-        let mut poll = libc::pollfd { fd: daemon.channel.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+        let mut poll =
+            libc::pollfd { fd: daemon.channel.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         // SAFETY: writes to `poll`.
         if unsafe { libc::poll(&mut poll, 1, 5) } == 1 {
             for heard in daemon.receive() {
@@ -564,7 +610,10 @@ fn run_command(daemon: &Daemon, line: &str) {
             let dir = group();
             bind(
                 number(2),
-                Some([open(&dir.join("cgroup.kill"), true), open(&dir.join("cgroup.events"), false)]),
+                Some([
+                    open(&dir.join("cgroup.kill"), true),
+                    open(&dir.join("cgroup.events"), false),
+                ]),
             );
         }
         "bare" => bind(number(2), None),
@@ -577,7 +626,8 @@ fn run_command(daemon: &Daemon, line: &str) {
             // SAFETY: writes to `t`.
             unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut t) };
             let deadline = t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000 + number(3);
-            // Add a margin, so that a deadline that is too far away still is when the message arrives.
+            // Add a margin, so that a deadline that is too far away still is when the message
+            // arrives.
             let deadline = if number(3) > 60_000 { deadline + 30_000 } else { deadline };
             daemon.request(&Order::Arm { term: number(1), number: number(2), deadline }, &[]);
         }
@@ -603,8 +653,8 @@ fn run_command(daemon: &Daemon, line: &str) {
         "spawn" => {
             let slot = number(1) as u32;
             let generation = number(2);
-            // Use a new cgroup, because the kernel may kill a process that starts in one that was killed
-            // before.
+            // Use a new cgroup, because the kernel may kill a process that starts in one that was
+            // killed before.
             let directory = group().join(format!("{slot}-{generation}"));
             fs::create_dir(&directory).expect("a cgroup");
             let directory = open(&directory, false);
@@ -614,7 +664,9 @@ fn run_command(daemon: &Daemon, line: &str) {
                 &[&directory],
             );
         }
-        "marked" => daemon.spawn(number(1) as u32, number(2), &format!("WOODWARD_CHILD={}\0", words[3])),
+        "marked" => {
+            daemon.spawn(number(1) as u32, number(2), &format!("WOODWARD_CHILD={}\0", words[3]))
+        }
         "ack" => daemon.request(&Order::Ack { slot: number(1) as u32, generation: number(2) }, &[]),
         "raw" => {
             let mut bytes = vec![1u8, 0, 0, 0, 0, 0, 0, 0];

@@ -1,8 +1,8 @@
 //! Tests the keeper process with a fake daemon that dies, hangs and sends invalid messages.
 //!
-//! This program plays all three roles. Without arguments it runs the tests, with `keeper DIR ROLE` it is the
-//! keeper, and with `daemon DIR ROLE` it is the daemon. Daemons write their observations to the file `log`,
-//! one per line, and the tests wait for those lines.
+//! This program plays all three roles. Without arguments it runs the tests, with `keeper DIR ROLE`
+//! it is the keeper, and with `daemon DIR ROLE` it is the daemon. Daemons write their observations
+//! to the file `log`, one per line, and the tests wait for those lines.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -43,14 +43,20 @@ fn tests(filter: Option<&str>) {
             killing_the_daemon_loses_no_exit_and_duplicates_no_start,
         ),
         ("an_exec_that_hangs_delays_nothing_else", an_exec_that_hangs_delays_nothing_else),
-        ("the_lock_and_the_channel_are_above_the_windows", the_lock_and_the_channel_are_above_the_windows),
+        (
+            "the_lock_and_the_channel_are_above_the_windows",
+            the_lock_and_the_channel_are_above_the_windows,
+        ),
         (
             "a_daemon_that_sends_invalid_messages_is_restarted",
             a_daemon_that_sends_invalid_messages_is_restarted,
         ),
         ("a_daemon_that_hangs_is_replaced", a_daemon_that_hangs_is_replaced),
         ("orphans_are_reaped_and_counted", orphans_are_reaped_and_counted),
-        ("a_second_keeper_reports_the_pid_of_the_first", a_second_keeper_reports_the_pid_of_the_first),
+        (
+            "a_second_keeper_reports_the_pid_of_the_first",
+            a_second_keeper_reports_the_pid_of_the_first,
+        ),
         (
             "the_keeper_exits_with_the_code_that_the_daemon_requests",
             the_keeper_exits_with_the_code_that_the_daemon_requests,
@@ -59,7 +65,10 @@ fn tests(filter: Option<&str>) {
             "without_a_daemon_the_keeper_stops_the_services_on_sigterm",
             without_a_daemon_the_keeper_stops_the_services_on_sigterm,
         ),
-        ("log_pipes_are_drained_while_the_daemon_is_down", log_pipes_are_drained_while_the_daemon_is_down),
+        (
+            "log_pipes_are_drained_while_the_daemon_is_down",
+            log_pipes_are_drained_while_the_daemon_is_down,
+        ),
         (
             "a_busy_pipe_is_unwatched_between_pings_and_drained_if_the_daemon_hangs",
             a_busy_pipe_is_unwatched_between_pings_and_drained_if_the_daemon_hangs,
@@ -72,7 +81,10 @@ fn tests(filter: Option<&str>) {
             "an_unread_signal_is_forwarded_again_to_the_next_daemon",
             an_unread_signal_is_forwarded_again_to_the_next_daemon,
         ),
-        ("the_next_keeper_kills_a_helper_and_its_children", the_next_keeper_kills_a_helper_and_its_children),
+        (
+            "the_next_keeper_kills_a_helper_and_its_children",
+            the_next_keeper_kills_a_helper_and_its_children,
+        ),
     ];
 
     for (name, test) in tests.iter().filter(|(name, _)| filter.is_none_or(|f| name.contains(f))) {
@@ -154,12 +166,13 @@ fn an_exec_that_hangs_delays_nothing_else() {
     bed.line("then it ran");
 }
 
-/// A child that hangs in exec keeps every descriptor up to the end of its window open. Unused windows refer
-/// to `/dev/null`.
+/// A child that hangs in exec keeps every descriptor up to the end of its window open. Unused
+/// windows refer to `/dev/null`.
 fn the_lock_and_the_channel_are_above_the_windows() {
     let bed = Bed::new("windows");
     bed.line("service ");
-    let entries = fs::read_dir(format!("/proc/{}/fd", bed.keeper.id())).expect("the keeper's descriptors");
+    let entries =
+        fs::read_dir(format!("/proc/{}/fd", bed.keeper.id())).expect("the keeper's descriptors");
     let open: Vec<(u32, String)> = entries
         .flatten()
         .filter_map(|entry| {
@@ -168,8 +181,12 @@ fn the_lock_and_the_channel_are_above_the_windows() {
         })
         .filter(|(number, _)| *number > 2)
         .collect();
-    let numbers = |name: &'static str| open.iter().filter(move |fd| fd.1.contains(name)).map(|fd| fd.0);
-    assert!(numbers("/dev/null").count() >= 4 * EXTRAS, "there are at least four windows: {open:?}");
+    let numbers =
+        |name: &'static str| open.iter().filter(move |fd| fd.1.contains(name)).map(|fd| fd.0);
+    assert!(
+        numbers("/dev/null").count() >= 4 * EXTRAS,
+        "there are at least four windows: {open:?}"
+    );
     for name in ["keeper.pid", "socket:", "pidfd"] {
         assert!(numbers(name).min() > numbers("/dev/null").max(), "{name} in {open:?}");
     }
@@ -221,7 +238,10 @@ fn the_keeper_exits_with_the_code_that_the_daemon_requests() {
     let left: i32 = bed.line("left ").parse().expect("a process id");
     bed.wait("end of what a service has left behind", |_| (!is_alive(left)).then_some(()));
     let other: i32 = bed.line("other ").parse().expect("a process id");
-    assert!(is_alive(other), "a child of the process that executed the keeper belongs to no service");
+    assert!(
+        is_alive(other),
+        "a child of the process that executed the keeper belongs to no service"
+    );
     kill(other, libc::SIGKILL);
 }
 
@@ -275,7 +295,8 @@ fn an_unread_signal_is_forwarded_again_to_the_next_daemon() {
     kill(first, libc::SIGSTOP);
     bed.signal(libc::SIGHUP);
     // Once the keeper has read the signal and is asleep again, it has forwarded the signal.
-    let status = || fs::read_to_string(format!("/proc/{}/status", bed.keeper.id())).expect("it lives");
+    let status =
+        || fs::read_to_string(format!("/proc/{}/status", bed.keeper.id())).expect("it lives");
     bed.wait("the signal to be told of", |_| {
         let status = status();
         (status.contains("ShdPnd:\t0000000000000000") && status.contains("State:\tS")).then_some(())
@@ -340,8 +361,7 @@ fn daemon(dir: &Path, role: &str) {
         }
         "dead" => {
             if empty {
-                let script =
-                    "trap 'exit 0' TERM; sleep 1000 & echo left $! >> $LOG; while :; do sleep 0.05; done";
+                let script = "trap 'exit 0' TERM; sleep 1000 & echo left $! >> $LOG; while :; do sleep 0.05; done";
                 daemon.define(0, "s", "/bin/sh", &["-c", script]);
                 daemon.spawn(0, 1, &format!("LOG={}\0", dir.join("log").display()));
                 daemon.log(&format!("service {}", daemon.started(0)));
@@ -360,7 +380,12 @@ fn daemon(dir: &Path, role: &str) {
         "listening" => log_signals(&daemon),
         "helper" if empty => {
             let name = format!("t/s{}hook", char::from(HELPER));
-            daemon.define(0, &name, "/bin/sh", &["-c", "setsid sleep 1000 & echo left $! >> $LOG; wait"]);
+            daemon.define(
+                0,
+                &name,
+                "/bin/sh",
+                &["-c", "setsid sleep 1000 & echo left $! >> $LOG; wait"],
+            );
             daemon.spawn(0, 1, &format!("LOG={}\0", dir.join("log").display()));
             daemon.wait();
         }
@@ -368,12 +393,13 @@ fn daemon(dir: &Path, role: &str) {
     }
 }
 
-/// Restarts short-lived services as fast as possible. Each start and exit is written to the file `journal`
-/// before the request goes to the keeper.
+/// Restarts short-lived services as fast as possible. Each start and exit is written to the file
+/// `journal` before the request goes to the keeper.
 fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
     let journal = fs::read_to_string(daemon.dir.join("journal")).unwrap_or_default();
     // Use only complete lines, because the previous daemon may have been killed during a write.
-    let ended: Vec<&str> = journal.split_inclusive('\n').filter_map(|l| l.strip_suffix('\n')).collect();
+    let ended: Vec<&str> =
+        journal.split_inclusive('\n').filter_map(|l| l.strip_suffix('\n')).collect();
     let mut last = [0u64; SERVICES as usize];
     let mut intents = [0u64; SERVICES as usize];
     for line in &ended {
@@ -395,10 +421,15 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
     let start = |service: u32, generation: u64| {
         daemon.write("journal", &format!("intent {service} {generation}"));
         let runs = daemon.dir.join("runs");
-        daemon.spawn(service, generation, &format!("S={service}\0G={generation}\0RUNS={}\0", runs.display()));
+        daemon.spawn(
+            service,
+            generation,
+            &format!("S={service}\0G={generation}\0RUNS={}\0", runs.display()),
+        );
     };
 
-    // Returns false if the exit was already recorded. An exit in the snapshot may be reported again.
+    // Returns false if the exit was already recorded. An exit in the snapshot may be reported
+    // again.
     let end = |last: &mut [u64; SERVICES as usize], service: usize, generation: u64, code: i32| {
         let news = generation > last[service];
         if news {
@@ -441,7 +472,12 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
     while running > 0 {
         for heard in daemon.receive() {
             match heard {
-                OwnedReport::Entry { slot, generation, state: State::Ended(Status::Code(code)), .. } => {
+                OwnedReport::Entry {
+                    slot,
+                    generation,
+                    state: State::Ended(Status::Code(code)),
+                    ..
+                } => {
                     if !end(&mut last, slot as usize, generation, code) {
                         continue;
                     }
@@ -465,7 +501,8 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
     daemon.request(&Order::Exit { code: 0 }, &[]);
 }
 
-/// Blocks the exec of one program with a fanotify permission event, and starts other programs meanwhile.
+/// Blocks the exec of one program with a fanotify permission event, and starts other programs
+/// meanwhile.
 fn start_during_hung_exec(daemon: &Daemon) {
     let program = daemon.dir.join("held");
     fs::copy("/bin/true", &program).expect("a program");
@@ -537,19 +574,26 @@ fn send_invalid_message(daemon: &Daemon, empty: bool) {
         }
         5 => {
             let targets = Targets::default();
-            message.order(&Order::Spawn { slot: 77, generation: 1, cgroup: false, targets, additions: b"" });
+            message.order(&Order::Spawn {
+                slot: 77,
+                generation: 1,
+                cgroup: false,
+                targets,
+                additions: b"",
+            });
         }
         6 => message.order(&Order::Forget { slot: 1 << 30 }),
         // An invalid image is not a protocol error. It only makes the start fail.
         _ => {
-            daemon.request(&Order::Define { slot: 9, name: b"bad", image: 8, output: false }, &[&image]);
+            daemon.request(
+                &Order::Define { slot: 9, name: b"bad", image: 8, output: false },
+                &[&image],
+            );
             daemon.spawn(9, 1, "");
             loop {
-                if daemon
-                    .receive()
-                    .iter()
-                    .any(|s| matches!(s, OwnedReport::Entry { slot: 9, state: State::Failed { .. }, .. }))
-                {
+                if daemon.receive().iter().any(|s| {
+                    matches!(s, OwnedReport::Entry { slot: 9, state: State::Failed { .. }, .. })
+                }) {
                     daemon.request(&Order::Ack { slot: 9, generation: 1 }, &[]);
                     daemon.request(&Order::Forget { slot: 9 }, &[]);
                     std::process::exit(1);
@@ -575,8 +619,8 @@ fn ignore_pings(daemon: &Daemon, empty: bool) {
     std::thread::sleep(Duration::from_secs(3600));
 }
 
-/// Leaves output in a log pipe, answers the first ping, and hangs at the second. Logs whether the keeper
-/// watches the pipe.
+/// Leaves output in a log pipe, answers the first ping, and hangs at the second. Logs whether the
+/// keeper watches the pipe.
 fn answer_one_ping(daemon: &Daemon) {
     if daemon.dir.join("fifo").exists() {
         daemon.wait();
@@ -608,8 +652,8 @@ fn answer_one_ping(daemon: &Daemon) {
                         daemon.request(&Order::Pong, &[]);
                     }
                 }
-                // On a busy machine an answer can be so late that the keeper takes the pipe. It reports both
-                // that and the return of the pipe.
+                // On a busy machine an answer can be so late that the keeper takes the pipe. It
+                // reports both that and the return of the pipe.
                 OwnedReport::Logs => {
                     is_taken = !is_taken;
                     if is_taken {
@@ -627,7 +671,8 @@ fn answer_one_ping(daemon: &Daemon) {
     std::thread::sleep(Duration::from_secs(3600));
 }
 
-/// Returns whether any epoll instance of the keeper, which is the parent of this process, contains `file`.
+/// Returns whether any epoll instance of the keeper, which is the parent of this process, contains
+/// `file`.
 fn is_watched_by_keeper(file: &File) -> bool {
     let inode = format!(" ino:{:x} ", file.metadata().expect("an open file").ino());
     let descriptors =
@@ -660,7 +705,12 @@ fn log_signals(daemon: &Daemon) {
 
 /// Starts a service that leaves three orphans, and logs the keeper's count.
 fn create_orphans(daemon: &Daemon) {
-    daemon.define(0, "s", "/bin/sh", &["-c", "for i in 1 2 3; do (setsid sleep 0.1 &) ; done; exit 0"]);
+    daemon.define(
+        0,
+        "s",
+        "/bin/sh",
+        &["-c", "for i in 1 2 3; do (setsid sleep 0.1 &) ; done; exit 0"],
+    );
     daemon.spawn(0, 1, "");
     loop {
         for heard in daemon.receive() {

@@ -1,8 +1,10 @@
-//! The lease part of the protocol: netlink messages that the keeper sends on its own, and the lease status.
+//! The lease part of the protocol: netlink messages that the keeper sends on its own, and the lease
+//! status.
 //!
-//! The daemon builds each netlink message. The keeper sends it unchanged, except for the lifetime fields.
-//! Into those it writes the time left until the deadline, rounded down. A message whose lifetime would be
-//! zero is not sent, because the lifetime that was sent earlier lasts just as long.
+//! The daemon builds each netlink message. The keeper sends it unchanged, except for the lifetime
+//! fields. Into those it writes the time left until the deadline, rounded down. A message whose
+//! lifetime would be zero is not sent, because the lifetime that was sent earlier lasts just as
+//! long.
 
 use super::Malformed;
 use super::read::nth_u64;
@@ -71,8 +73,8 @@ impl Form {
         }
     }
 
-    /// Writes `number` into `place`, which must be [`Form::width`] bytes long. A number that does not fit is
-    /// clamped.
+    /// Writes `number` into `place`, which must be [`Form::width`] bytes long. A number that does
+    /// not fit is clamped.
     pub fn put(self, number: u64, place: &mut [u8]) {
         let short = u32::try_from(number).unwrap_or(u32::MAX);
         match self {
@@ -113,12 +115,12 @@ impl Patch {
     }
 }
 
-// The encoding of a message: when, protocol, number of patches, 0, and the length as a u32; then the patches;
-// then the datagram.
+// The encoding of a message: when, protocol, number of patches, 0, and the length as a u32; then
+// the patches; then the datagram.
 const HEADER_SIZE: usize = 8;
 
-/// Appends a netlink message to the list for an [`super::Order::Bind`] request. There may be at most 255
-/// patches, and each must lie within `bytes`.
+/// Appends a netlink message to the list for an [`super::Order::Bind`] request. There may be at
+/// most 255 patches, and each must lie within `bytes`.
 pub fn write(list: &mut Vec<u8>, when: When, protocol: u8, bytes: &[u8], patches: &[Patch]) {
     list.extend_from_slice(&[when as u8, protocol, patches.len() as u8, 0]);
     list.extend_from_slice(&(bytes.len() as u32).to_ne_bytes());
@@ -166,10 +168,11 @@ fn read_message(list: &[u8]) -> Result<(Ready<'_>, &[u8]), Malformed> {
 pub struct Standing {
     /// The number of the most recent term, or 0 if none has begun.
     pub term: u64,
-    /// When the term ended and its processes were killed, in milliseconds of `CLOCK_BOOTTIME`. 0 while the
-    /// term is active.
+    /// When the term ended and its processes were killed, in milliseconds of `CLOCK_BOOTTIME`. 0
+    /// while the term is active.
     pub fired: u64,
-    /// The term's last deadline, in milliseconds of `CLOCK_BOOTTIME`. 0 if the term was never armed.
+    /// The term's last deadline, in milliseconds of `CLOCK_BOOTTIME`. 0 if the term was never
+    /// armed.
     pub deadline: u64,
     /// The sequence number of the last `Arm` request that was accepted, or 0 if there was none.
     pub armed: u64,
@@ -177,22 +180,22 @@ pub struct Standing {
     pub refused: u32,
     /// The errno of the first rejected message, or 0 if there was none.
     pub errno: i32,
-    /// The time from the deadline until all bound processes had been sent SIGKILL, in microseconds. 0 if the
-    /// deadline was not missed.
+    /// The time from the deadline until all bound processes had been sent SIGKILL, in
+    /// microseconds. 0 if the deadline was not missed.
     pub late: u64,
-    /// Flags for the features that help the keeper meet the deadline: [`MEMORY`], [`REAL_TIME`], [`WATCHDOG`]
-    /// and [`LENGTHENS`].
+    /// Flags for the features that help the keeper meet the deadline: [`MEMORY`], [`REAL_TIME`],
+    /// [`WATCHDOG`] and [`LENGTHENS`].
     pub means: u8,
-    /// The size of the forward wall clock jump that caused the deadline to be missed, in milliseconds and at
-    /// most [`AHEAD`]. 0 if a jump was not the cause.
+    /// The size of the forward wall clock jump that caused the deadline to be missed, in
+    /// milliseconds and at most [`AHEAD`]. 0 if a jump was not the cause.
     pub ahead: u32,
 }
 
 /// The maximum number of groups that a keeper binds.
 pub const GROUPS: usize = 256;
 
-/// The maximum of [`Standing::ahead`]. The value is encoded in the 24 bits next to `means`, which older
-/// daemons ignore.
+/// The maximum of [`Standing::ahead`]. The value is encoded in the 24 bits next to `means`, which
+/// older daemons ignore.
 pub const AHEAD: u32 = (1 << 24) - 1;
 
 /// A flag in [`Standing::means`]: the keeper's memory is locked.

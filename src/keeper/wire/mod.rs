@@ -1,19 +1,20 @@
 //! The protocol between the keeper and the daemon.
 //!
-//! A `SOCK_SEQPACKET` pair carries messages of at most [`MESSAGE`] bytes. A message starts with an eight-byte
-//! header whose first byte is the [`VERSION`]. Records follow, each padded to a multiple of eight bytes:
+//! A `SOCK_SEQPACKET` pair carries messages of at most [`MESSAGE`] bytes. A message starts with an
+//! eight-byte header whose first byte is the [`VERSION`]. Records follow, each padded to a multiple
+//! of eight bytes:
 //!
 //! ```text
 //! u16 length  u8 kind  u8 descriptors  u32 slot  u64 generation  payload, zero padding
 //! ```
 //!
-//! Numbers are in native byte order, because both ends run the same binary. Descriptors are attached to the
-//! message in the order of its records. A *slot* is an index into the keeper's process table. The daemon
-//! chooses it, and the name stored in the slot identifies the service.
+//! Numbers are in native byte order, because both ends run the same binary. Descriptors are
+//! attached to the message in the order of its records. A *slot* is an index into the keeper's
+//! process table. The daemon chooses it, and the name stored in the slot identifies the service.
 //!
-//! The daemon sends requests ([`Order`]). The keeper sends [`Report`]s, which describe the *current state* of
-//! a slot instead of events. Merging or repeating reports is therefore harmless, and the keeper needs no
-//! queue.
+//! The daemon sends requests ([`Order`]). The keeper sends [`Report`]s, which describe the *current
+//! state* of a slot instead of events. Merging or repeating reports is therefore harmless, and the
+//! keeper needs no queue.
 
 /// The protocol version, which is the first byte of every message.
 pub const VERSION: u8 = 1;
@@ -37,8 +38,8 @@ pub const NAME: usize = 255;
 pub const HELPER: u8 = 0x1f;
 /// Helpers with this number or a higher one are hooks, which the next daemon continues to wait for.
 pub const FIRST_HOOK: u32 = 1 << 31;
-/// The environment variable that marks the processes of a generation when there are no cgroups. Its value is
-/// `path#generation`.
+/// The environment variable that marks the processes of a generation when there are no cgroups. Its
+/// value is `path#generation`.
 pub const MARK: &str = "WOODWARD_CHILD";
 /// The maximum size in bytes of an image that is sent inside a message.
 pub const IMAGE: usize = 32 << 10;
@@ -48,8 +49,8 @@ pub const SLOTS: usize = 16 << 10;
 pub const MAX_HELD: usize = 4 << 10;
 /// The maximum number of log pipes that the keeper holds.
 pub const LOGS: usize = 16 << 10;
-/// The errno reported for the cgroup step if the process was killed in its cgroup before it ran its first
-/// instruction.
+/// The errno reported for the cgroup step if the process was killed in its cgroup before it ran its
+/// first instruction.
 pub const KILLED_ON_ENTRY: i32 = libc::EOWNERDEAD;
 
 const HEADER_SIZE: usize = 16;
@@ -66,8 +67,8 @@ pub use write::Message;
 /// A request from the daemon to the keeper.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order<'a> {
-    /// Defines what a slot executes, replacing an earlier definition with the same name. The slot must not be
-    /// in use under another name.
+    /// Defines what a slot executes, replacing an earlier definition with the same name. The slot
+    /// must not be in use under another name.
     ///
     /// Descriptors: the [image](crate::image) file, then the output if `output` is set.
     Define {
@@ -77,12 +78,13 @@ pub enum Order<'a> {
         name: &'a [u8],
         /// The length of the image in bytes.
         image: u32,
-        /// Whether a descriptor for stdout and stderr is attached. Otherwise both go to `/dev/null`.
+        /// Whether a descriptor for stdout and stderr is attached. Otherwise both go to
+        /// `/dev/null`.
         output: bool,
     },
-    /// Like [`Order::Define`], but for a single start and with the image inside the message. No file is
-    /// needed, and the keeper stores no image while the service runs, which matters with thousands of
-    /// services.
+    /// Like [`Order::Define`], but for a single start and with the image inside the message. No
+    /// file is needed, and the keeper stores no image while the service runs, which matters
+    /// with thousands of services.
     ///
     /// Descriptor: the output if `output` is set.
     DefineOnce {
@@ -95,14 +97,14 @@ pub enum Order<'a> {
         /// Whether a descriptor for stdout and stderr is attached.
         output: bool,
     },
-    /// Closes the descriptors of a slot's definition after a start, so that thousands of services need few
-    /// descriptors. The slot must be defined again before its next start.
+    /// Closes the descriptors of a slot's definition after a start, so that thousands of services
+    /// need few descriptors. The slot must be defined again before its next start.
     Undefine {
         /// The slot in the keeper's table.
         slot: u32,
     },
-    /// Starts the process of a slot. Refused if the slot is running, has an unacknowledged exit, or has
-    /// already seen this or a newer generation.
+    /// Starts the process of a slot. Refused if the slot is running, has an unacknowledged exit, or
+    /// has already seen this or a newer generation.
     ///
     /// Descriptors: the cgroup directory if `cgroup` is set, then one for each target.
     Spawn {
@@ -114,7 +116,8 @@ pub enum Order<'a> {
         cgroup: bool,
         /// The numbers that the other attached descriptors get in the child.
         targets: Targets,
-        /// Extra `NAME=value` strings, each NUL-terminated, which are placed before the image's environment.
+        /// Extra `NAME=value` strings, each NUL-terminated, which are placed before the image's
+        /// environment.
         additions: &'a [u8],
     },
     /// Sends a signal to the process of a slot. Ignored if the generation does not match.
@@ -128,8 +131,8 @@ pub enum Order<'a> {
         /// Whether to signal the whole process group.
         group: bool,
     },
-    /// Makes another process the main process of this generation (`MAINPID=` in sd_notify), even if the
-    /// previous one has just exited. Refused if the process does not exist.
+    /// Makes another process the main process of this generation (`MAINPID=` in sd_notify), even if
+    /// the previous one has just exited. Refused if the process does not exist.
     Follow {
         /// The slot in the keeper's table.
         slot: u32,
@@ -150,8 +153,8 @@ pub enum Order<'a> {
         /// The slot in the keeper's table.
         slot: u32,
     },
-    /// Lets the keeper kill all services at once. Descriptor: the `cgroup.kill` file of the cgroup that
-    /// contains them all.
+    /// Lets the keeper kill all services at once. Descriptor: the `cgroup.kill` file of the cgroup
+    /// that contains them all.
     Cgroup,
     /// Registers a log pipe. Descriptors: its FIFO and its segment file.
     Log {
@@ -172,7 +175,8 @@ pub enum Order<'a> {
         /// The message.
         text: &'a [u8],
     },
-    /// Stores the attached descriptor under a name until [`Order::Drop`], even across daemon restarts.
+    /// Stores the attached descriptor under a name until [`Order::Drop`], even across daemon
+    /// restarts.
     Put {
         /// The name, which the daemon chooses.
         name: &'a [u8],
@@ -184,8 +188,9 @@ pub enum Order<'a> {
     },
     /// Makes the keeper execute a new binary once the daemon has exited. Descriptor: the binary.
     Replace,
-    /// Begins a new lease term, ending the active one first. Refused unless the number is higher than all
-    /// earlier ones. With the number of the active term, this only changes that term's lease time.
+    /// Begins a new lease term, ending the active one first. Refused unless the number is higher
+    /// than all earlier ones. With the number of the active term, this only changes that term's
+    /// lease time.
     Begin {
         /// The number of the term.
         term: u64,
@@ -202,11 +207,12 @@ pub enum Order<'a> {
         term: u64,
         /// Whether the cgroup files are attached.
         cgroup: bool,
-        /// The netlink messages that the keeper sends on renewal and on expiry. See [`lease::read`].
+        /// The netlink messages that the keeper sends on renewal and on expiry. See
+        /// [`lease::read`].
         messages: &'a [u8],
     },
-    /// Sets the lease deadline. Refused if the term is not active, or if the deadline has passed or is more
-    /// than the lease time away.
+    /// Sets the lease deadline. Refused if the term is not active, or if the deadline has passed or
+    /// is more than the lease time away.
     Arm {
         /// The number of the term.
         term: u64,
@@ -225,8 +231,8 @@ pub enum Order<'a> {
         /// The number of the term.
         term: u64,
     },
-    /// Passes a watchdog device as a descriptor. The keeper feeds it while the lease is valid or no bound
-    /// group has processes.
+    /// Passes a watchdog device as a descriptor. The keeper feeds it while the lease is valid or no
+    /// bound group has processes.
     Watchdog {
         /// The number of seconds without a feed after which the device resets the machine.
         timeout: u32,
@@ -246,7 +252,8 @@ pub struct Targets {
 }
 
 impl Targets {
-    /// Returns `None` if there are too many numbers, or if one is a standard descriptor or unreasonably high.
+    /// Returns `None` if there are too many numbers, or if one is a standard descriptor or
+    /// unreasonably high.
     pub fn new(numbers: &[u32]) -> Option<Targets> {
         if numbers.len() > EXTRAS || numbers.iter().any(|&n| !(3..=1 << 16).contains(&n)) {
             return None;
@@ -265,8 +272,8 @@ impl Targets {
 /// A message from the keeper to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report<'a> {
-    /// The first report of the snapshot. Descriptor: the shared [page](crate::drain::Turn) that records which
-    /// process reads the log pipes.
+    /// The first report of the snapshot. Descriptor: the shared [page](crate::drain::Turn) that
+    /// records which process reads the log pipes.
     Hello {
         /// The keeper's PID. If the keeper is a thread, this is the PID of its host program.
         pid: u32,
@@ -291,7 +298,8 @@ pub enum Report<'a> {
     },
     /// Marks the end of the snapshot.
     End,
-    /// An [`Order::Spawn`] or an [`Order::Follow`] was refused. The slot's current state is reported next.
+    /// An [`Order::Spawn`] or an [`Order::Follow`] was refused. The slot's current state is
+    /// reported next.
     Refused {
         /// The slot in the keeper's table.
         slot: u32,
@@ -312,8 +320,8 @@ pub enum Report<'a> {
     Ping,
     /// The reader of the log pipes has changed, so the daemon must check the shared page.
     Logs,
-    /// The status of the lease. It is sent in the snapshot, after every lease request whether accepted or
-    /// refused, and when the deadline passes.
+    /// The status of the lease. It is sent in the snapshot, after every lease request whether
+    /// accepted or refused, and when the deadline passes.
     Lease(lease::Standing),
     /// A failover group that is bound to a term, as part of the snapshot.
     Bound {

@@ -2,8 +2,8 @@
 
 use super::lease::{self, Standing};
 use super::{
-    DEADLINE, EXTRAS, FINISHING, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, SPARE_LEFTOVERS,
-    State, Status, TAKEN_OVER, Targets, VERSION,
+    DEADLINE, EXTRAS, FINISHING, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS,
+    SPARE_LEFTOVERS, State, Status, TAKEN_OVER, Targets, VERSION,
 };
 
 /// A reader for the records of one message.
@@ -42,8 +42,8 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Returns the next request and the number of descriptors that belong to it, or `None` at the end of the
-    /// message.
+    /// Returns the next request and the number of descriptors that belong to it, or `None` at the
+    /// end of the message.
     pub fn order(&mut self) -> Result<Option<(Order<'a>, usize)>, Malformed> {
         let r = loop {
             match self.next_record()? {
@@ -59,16 +59,32 @@ impl<'a> Records<'a> {
         let order = match r.kind {
             1 => {
                 let (image, rest) = split_u32(r.payload)?;
-                let &[length, output @ (0 | 1), _, _, ref name @ ..] = rest else { return Err(Malformed) };
-                let name = name.get(..usize::from(length)).filter(|n| !n.is_empty()).ok_or(Malformed)?;
-                Order::Define { slot: check_bound(r.slot, SLOTS)?, name, image, output: output == 1 }
+                let &[length, output @ (0 | 1), _, _, ref name @ ..] = rest else {
+                    return Err(Malformed);
+                };
+                let name =
+                    name.get(..usize::from(length)).filter(|n| !n.is_empty()).ok_or(Malformed)?;
+                Order::Define {
+                    slot: check_bound(r.slot, SLOTS)?,
+                    name,
+                    image,
+                    output: output == 1,
+                }
             }
             24 => {
                 let (length, rest) = split_u32(r.payload)?;
-                let &[named, output @ (0 | 1), _, _, ref rest @ ..] = rest else { return Err(Malformed) };
+                let &[named, output @ (0 | 1), _, _, ref rest @ ..] = rest else {
+                    return Err(Malformed);
+                };
                 let (name, rest) = rest.split_at_checked(usize::from(named)).ok_or(Malformed)?;
-                let image = rest.get(..length as usize).filter(|_| !name.is_empty()).ok_or(Malformed)?;
-                Order::DefineOnce { slot: check_bound(r.slot, SLOTS)?, name, image, output: output == 1 }
+                let image =
+                    rest.get(..length as usize).filter(|_| !name.is_empty()).ok_or(Malformed)?;
+                Order::DefineOnce {
+                    slot: check_bound(r.slot, SLOTS)?,
+                    name,
+                    image,
+                    output: output == 1,
+                }
             }
             2 => {
                 let &[cgroup @ (0 | 1), count, _, _, ref rest @ ..] = r.payload else {
@@ -89,7 +105,9 @@ impl<'a> Records<'a> {
                 Order::Spawn { slot, generation, cgroup: cgroup == 1, targets, additions }
             }
             3 => {
-                let &[signal @ 1..=64, group @ (0 | 1), ..] = r.payload else { return Err(Malformed) };
+                let &[signal @ 1..=64, group @ (0 | 1), ..] = r.payload else {
+                    return Err(Malformed);
+                };
                 let (slot, generation) = (check_bound(r.slot, SLOTS)?, r.generation);
                 Order::Signal { slot, generation, signal, group: group == 1 }
             }
@@ -155,7 +173,9 @@ impl<'a> Records<'a> {
         Ok(Some(match r.kind {
             1 => Report::Hello { pid: r.slot },
             2 => {
-                let &[kind, detail, length, _, ref rest @ ..] = r.payload else { return Err(Malformed) };
+                let &[kind, detail, length, _, ref rest @ ..] = r.payload else {
+                    return Err(Malformed);
+                };
                 let (value, rest) = split_u32(rest)?;
                 let (pid, name) = split_u32(rest)?;
                 let value = value as i32;
@@ -170,7 +190,13 @@ impl<'a> Records<'a> {
                     _ => return Err(Malformed),
                 };
                 let name = name.get(..usize::from(length)).ok_or(Malformed)?;
-                Report::Entry { slot: r.slot, generation: r.generation, state, pid: pid as i32, name }
+                Report::Entry {
+                    slot: r.slot,
+                    generation: r.generation,
+                    state,
+                    pid: pid as i32,
+                    name,
+                }
             }
             3 => Report::End,
             4 => Report::Refused { slot: r.slot, generation: r.generation },
@@ -194,7 +220,8 @@ impl<'a> Records<'a> {
             return Err(Malformed);
         }
         let (slot, _) = split_u32(rest)?;
-        let generation = u64::from_ne_bytes(self.rest[8..HEADER_SIZE].try_into().map_err(|_| Malformed)?);
+        let generation =
+            u64::from_ne_bytes(self.rest[8..HEADER_SIZE].try_into().map_err(|_| Malformed)?);
         let payload = &self.rest[HEADER_SIZE..length];
         self.rest = &self.rest[length..];
         Ok(Some(Record { kind, descriptors: usize::from(descriptors), slot, generation, payload }))

@@ -3,7 +3,8 @@ use super::*;
 #[test]
 fn requests_survive_encoding_and_decoding() {
     let mut messages = Vec::new();
-    let patch = lease::Patch { offset: 2, form: lease::Form::Big64, unit: lease::Unit::Milliseconds };
+    let patch =
+        lease::Patch { offset: 2, form: lease::Form::Big64, unit: lease::Unit::Milliseconds };
     lease::write(&mut messages, lease::When::Arm, 12, b"0123456789", &[patch]);
     lease::write(&mut messages, lease::When::End, 0, b"gone", &[]);
 
@@ -100,10 +101,17 @@ fn corrupt_messages_are_rejected_without_a_panic() {
     let mut message = Message::default();
     message.order(&Order::Define { slot: 7, name: b"acs/naming", image: 4711, output: true });
     let targets = Targets::new(&[3, 9]).unwrap();
-    message.order(&Order::Spawn { slot: 7, generation: 1, cgroup: true, targets, additions: b"A=1\0" });
+    message.order(&Order::Spawn {
+        slot: 7,
+        generation: 1,
+        cgroup: true,
+        targets,
+        additions: b"A=1\0",
+    });
 
     let mut messages = Vec::new();
-    let patch = lease::Patch { offset: 2, form: lease::Form::Big64, unit: lease::Unit::Milliseconds };
+    let patch =
+        lease::Patch { offset: 2, form: lease::Form::Big64, unit: lease::Unit::Milliseconds };
     lease::write(&mut messages, lease::When::Arm, 12, b"0123456789", &[patch]);
     message.order(&Order::Bind { group: b"db", term: 5, cgroup: true, messages: &messages });
     message.order(&Order::Arm { term: 5, number: 1, deadline: 2 });
@@ -142,7 +150,10 @@ fn a_patch_outside_its_netlink_message_is_malformed() {
     let cases = [
         (message(lease::When::Arm, b"01234567", &[patch(4, lease::Form::Native32)]), Ok(1)),
         (message(lease::When::Arm, b"01234567", &[patch(5, lease::Form::Big32)]), Err(Malformed)),
-        (message(lease::When::Arm, b"01234567", &[patch(1, lease::Form::Native64)]), Err(Malformed)),
+        (
+            message(lease::When::Arm, b"01234567", &[patch(1, lease::Form::Native64)]),
+            Err(Malformed),
+        ),
         (message(lease::When::End, b"01234567", &[patch(0, lease::Form::Big64)]), Err(Malformed)),
         (message(lease::When::End, b"", &[]), Err(Malformed)),
         (Vec::new(), Ok(0)),

@@ -37,13 +37,20 @@ impl Message {
         self.bytes.len() + HEADER_SIZE + 64 + NAME <= MESSAGE
     }
 
-    /// Returns whether a definition and a start fit, given `more` bytes of image and extra environment
-    /// variables.
+    /// Returns whether a definition and a start fit, given `more` bytes of image and extra
+    /// environment variables.
     pub fn has_room_for(&self, more: usize) -> bool {
         self.bytes.len() + 2 * (HEADER_SIZE + 128) + NAME + more <= MESSAGE
     }
 
-    fn push_record(&mut self, kind: u8, descriptors: usize, slot: u32, generation: u64, payload: &[&[u8]]) {
+    fn push_record(
+        &mut self,
+        kind: u8,
+        descriptors: usize,
+        slot: u32,
+        generation: u64,
+        payload: &[&[u8]],
+    ) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0, 0, kind, descriptors as u8]);
         self.bytes.extend_from_slice(&slot.to_ne_bytes());
@@ -56,16 +63,17 @@ impl Message {
         self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
     }
 
-    /// Appends the time until the daemon next has to act, or `None` if it has nothing scheduled. The keeper
-    /// pings the daemon after that time, unless another deadline has replaced it. It is not an [`Order`],
-    /// because that enum is released.
+    /// Appends the time until the daemon next has to act, or `None` if it has nothing scheduled.
+    /// The keeper pings the daemon after that time, unless another deadline has replaced it. It
+    /// is not an [`Order`], because that enum is released.
     pub fn deadline(&mut self, within: Option<std::time::Duration>) {
-        let milliseconds = within.map_or(0, |within| within.as_millis().clamp(1, u64::MAX.into()) as u64);
+        let milliseconds =
+            within.map_or(0, |within| within.as_millis().clamp(1, u64::MAX.into()) as u64);
         self.push_record(super::DEADLINE, 0, 0, milliseconds, &[]);
     }
 
-    /// Appends the request not to signal the processes that remain when the keeper exits. It is not an
-    /// [`Order`] either.
+    /// Appends the request not to signal the processes that remain when the keeper exits. It is not
+    /// an [`Order`] either.
     pub fn spare_leftovers(&mut self) {
         self.push_record(super::SPARE_LEFTOVERS, 0, 0, 0, &[]);
     }
@@ -81,8 +89,8 @@ impl Message {
         self.push_record(super::FINISHING, 0, 0, 0, &[]);
     }
 
-    /// Appends a request. The caller must attach its descriptors and keep the message within [`MESSAGE`]
-    /// bytes.
+    /// Appends a request. The caller must attach its descriptors and keep the message within
+    /// [`MESSAGE`] bytes.
     pub fn order(&mut self, order: &Order) {
         match order {
             Order::Define { slot, name, image, output } => {
@@ -93,7 +101,13 @@ impl Message {
             Order::DefineOnce { slot, name, image, output } => {
                 let lengths = [name.len() as u8, u8::from(*output), 0, 0];
                 let length = (image.len() as u32).to_ne_bytes();
-                self.push_record(24, usize::from(*output), *slot, 0, &[&length, &lengths, name, image]);
+                self.push_record(
+                    24,
+                    usize::from(*output),
+                    *slot,
+                    0,
+                    &[&length, &lengths, name, image],
+                );
             }
             Order::Spawn { slot, generation, cgroup, targets, additions } => {
                 let mut numbers = [0u8; 4 * EXTRAS];
@@ -104,7 +118,13 @@ impl Message {
                 let length = (additions.len() as u32).to_ne_bytes();
                 let descriptors = targets.count + usize::from(*cgroup);
                 let numbers = &numbers[..4 * targets.count];
-                self.push_record(2, descriptors, *slot, *generation, &[&head, &length, numbers, additions]);
+                self.push_record(
+                    2,
+                    descriptors,
+                    *slot,
+                    *generation,
+                    &[&head, &length, numbers, additions],
+                );
             }
             Order::Signal { slot, generation, signal, group } => {
                 self.push_record(3, 0, *slot, *generation, &[&[*signal, u8::from(*group)]]);
@@ -123,14 +143,28 @@ impl Message {
             Order::Notify { text } => self.push_record(11, 0, text.len() as u32, 0, &[text]),
             Order::Replace => self.push_record(15, 1, 0, 0, &[]),
             Order::Exit { code } => self.push_record(12, 0, u32::from(*code), 0, &[]),
-            Order::Begin { term, hold } => self.push_record(16, 0, 0, *term, &[&hold.to_ne_bytes()]),
+            Order::Begin { term, hold } => {
+                self.push_record(16, 0, 0, *term, &[&hold.to_ne_bytes()])
+            }
             Order::Bind { group, term, cgroup, messages } => {
                 let head = [group.len() as u8, u8::from(*cgroup), 0, 0];
                 let descriptors = if *cgroup { 2 } else { 0 };
-                self.push_record(17, descriptors, messages.len() as u32, *term, &[&head, group, messages]);
+                self.push_record(
+                    17,
+                    descriptors,
+                    messages.len() as u32,
+                    *term,
+                    &[&head, group, messages],
+                );
             }
             Order::Arm { term, number, deadline } => {
-                self.push_record(18, 0, 0, *term, &[&number.to_ne_bytes(), &deadline.to_ne_bytes()]);
+                self.push_record(
+                    18,
+                    0,
+                    0,
+                    *term,
+                    &[&number.to_ne_bytes(), &deadline.to_ne_bytes()],
+                );
             }
             Order::Unbind { group } => self.push_record(19, 0, group.len() as u32, 0, &[group]),
             Order::EndTerm { term } => self.push_record(20, 0, 0, *term, &[]),
@@ -171,10 +205,20 @@ impl Message {
             Report::Logs => self.push_record(8, 0, 0, 0, &[]),
             Report::Lease(standing) => {
                 let words = standing.payload();
-                self.push_record(10, 0, standing.header_field(), standing.term, &[words.as_flattened()]);
+                self.push_record(
+                    10,
+                    0,
+                    standing.header_field(),
+                    standing.term,
+                    &[words.as_flattened()],
+                );
             }
-            Report::Bound { group, term } => self.push_record(11, 0, group.len() as u32, *term, &[group]),
-            Report::HeldDescriptors { name } => self.push_record(9, 1, name.len() as u32, 0, &[name]),
+            Report::Bound { group, term } => {
+                self.push_record(11, 0, group.len() as u32, *term, &[group])
+            }
+            Report::HeldDescriptors { name } => {
+                self.push_record(9, 1, name.len() as u32, 0, &[name])
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A cache of open cgroup descriptors, so that a restart needs no path lookup. After an idle hour, that
-//! lookup takes a tenth of the restart time.
+//! A cache of open cgroup descriptors, so that a restart needs no path lookup. After an idle hour,
+//! that lookup takes a tenth of the restart time.
 //!
 //! The cache holds the cgroups of the first services that start, and of those that crash later.
 
@@ -14,7 +14,8 @@ use nix::sys::stat::Mode;
 
 use crate::util::sync::Locked;
 
-/// The maximum number of cached cgroups. The oldest is evicted first. Each one uses two descriptors.
+/// The maximum number of cached cgroups. The oldest is evicted first. Each one uses two
+/// descriptors.
 const MAX_CACHED: usize = 128;
 
 static CACHE: Mutex<VecDeque<Arc<CachedCgroup>>> = Mutex::new(VecDeque::new());
@@ -28,8 +29,8 @@ pub(in crate::os) struct CachedCgroup {
 }
 
 impl CachedCgroup {
-    /// Opens a cgroup's `cgroup.events`, and caches both descriptors if there are enough to spare. Returns
-    /// `None` if the cgroup has been removed.
+    /// Opens a cgroup's `cgroup.events`, and caches both descriptors if there are enough to spare.
+    /// Returns `None` if the cgroup has been removed.
     pub fn insert(directory: OwnedFd) -> Option<Arc<CachedCgroup>> {
         let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
         let events = File::from(openat(&directory, "cgroup.events", flags, Mode::empty()).ok()?);
@@ -62,19 +63,21 @@ fn lock_cache() -> MutexGuard<'static, VecDeque<Arc<CachedCgroup>>> {
     CACHE.locked()
 }
 
-/// Returns how many cgroups may be cached now. That is zero when the process is running out of descriptors.
+/// Returns how many cgroups may be cached now. That is zero when the process is running out of
+/// descriptors.
 fn current_capacity() -> usize {
     let limit = descriptor_limit();
     let Ok(late) = i32::try_from(limit / 4 * 3) else { return MAX_CACHED };
 
-    // The kernel assigns the lowest free number, so this tests whether three quarters of the descriptors are
-    // in use. Creating a descriptor there instead would enlarge the kernel's table by megabytes.
-    // SAFETY: the call only queries the descriptor's flags.
+    // The kernel assigns the lowest free number, so this tests whether three quarters of the
+    // descriptors are in use. Creating a descriptor there instead would enlarge the kernel's
+    // table by megabytes. SAFETY: the call only queries the descriptor's flags.
     let is_in_use = unsafe { libc::fcntl(late, libc::F_GETFD) } >= 0;
     if is_in_use { 0 } else { capacity_for(limit) }
 }
 
-/// Returns the cache size for a descriptor limit. The cache uses at most a sixteenth of all descriptors.
+/// Returns the cache size for a descriptor limit. The cache uses at most a sixteenth of all
+/// descriptors.
 fn capacity_for(limit: u64) -> usize {
     usize::try_from(limit / 32).map_or(MAX_CACHED, |few| few.min(MAX_CACHED))
 }

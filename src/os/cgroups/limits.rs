@@ -1,10 +1,10 @@
 //! Applies the resource limits of services to their cgroups.
 //!
-//! With cgroup v2, a process is in the right cgroup from its first instruction. The controllers only have to
-//! be enabled in each directory on the way down.
+//! With cgroup v2, a process is in the right cgroup from its first instruction. The controllers
+//! only have to be enabled in each directory on the way down.
 //!
-//! With cgroup v1, each controller has its own hierarchy with the same paths. A process has to be moved into
-//! each one, which the stage does.
+//! With cgroup v1, each controller has its own hierarchy with the same paths. A process has to be
+//! moved into each one, which the stage does.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -48,9 +48,11 @@ impl Limits {
         }
     }
 
-    /// Applies the limits of the service at `path`. With cgroup v2, its directory must already exist.
+    /// Applies the limits of the service at `path`. With cgroup v2, its directory must already
+    /// exist.
     ///
-    /// Returns the `cgroup.procs` files of the v1 cgroups that the service's processes must be moved into.
+    /// Returns the `cgroup.procs` files of the v1 cgroups that the service's processes must be
+    /// moved into.
     pub fn set(
         &self,
         group: Option<(&Cgroups, &Path)>,
@@ -61,13 +63,17 @@ impl Limits {
         let mut missing = Vec::new();
         // Most cgroups have no controllers, and then there is no old limit to remove either.
         let is_bare = LazyCell::new(|| {
-            let controllers = group.and_then(|(_, dir)| fs::read(dir.join("cgroup.controllers")).ok());
+            let controllers =
+                group.and_then(|(_, dir)| fs::read(dir.join("cgroup.controllers")).ok());
             resources.given().next().is_none()
                 && controllers.is_some_and(|names| names.trim_ascii().is_empty())
         });
 
         let keys_of = |controller: Controller| {
-            resources.given().filter(move |limit| limit.controller == controller).map(|limit| limit.key)
+            resources
+                .given()
+                .filter(move |limit| limit.controller == controller)
+                .map(|limit| limit.key)
         };
 
         for controller in Controller::ALL {
@@ -82,7 +88,8 @@ impl Limits {
                         let made = create_public_directory(&dir);
                         (dir, made.map_err(|e| ("cgroup".to_owned(), e)))
                     } else {
-                        // Remove the unneeded cgroup. If it still has processes, reset its limits instead.
+                        // Remove the unneeded cgroup. If it still has processes, reset its limits
+                        // instead.
                         if dir.exists() && fs::remove_dir(&dir).is_err() {
                             (dir, Ok(()))
                         } else {
@@ -92,15 +99,21 @@ impl Limits {
                 }
                 (Home::V2, Some(_)) if *is_bare => continue,
                 (Home::V2, Some((cgroups, dir))) => {
-                    let given =
-                        if wanted { enable_controller(cgroups.root(), dir, controller) } else { Ok(Ok(())) };
+                    let given = if wanted {
+                        enable_controller(cgroups.root(), dir, controller)
+                    } else {
+                        Ok(Ok(()))
+                    };
                     if let Ok(Err(service)) = given {
                         *self.shared_service.locked() = Some(service);
                         missing.extend(keys_of(controller));
                         continue;
                     }
                     let given = given.map(drop);
-                    (dir.to_owned(), given.map_err(|e| (format!("{} controller", controller.name()), e)))
+                    (
+                        dir.to_owned(),
+                        given.map_err(|e| (format!("{} controller", controller.name()), e)),
+                    )
                 }
                 (Home::V2 | Home::Nowhere, _) => {
                     missing.extend(keys_of(controller));
@@ -108,7 +121,8 @@ impl Limits {
                 }
             };
 
-            let written = ready.and_then(|()| write_limits(&dir, controller, resources, &mut missing));
+            let written =
+                ready.and_then(|()| write_limits(&dir, controller, resources, &mut missing));
             written.map_err(|(step, source)| SpawnError::Step { step, source })?;
         }
 
@@ -116,7 +130,8 @@ impl Limits {
         Ok(enter)
     }
 
-    /// Reads back those limits of a service that are in `keys`. `home` is its directory in cgroup v2.
+    /// Reads back those limits of a service that are in `keys`. `home` is its directory in cgroup
+    /// v2.
     pub fn check(
         &self,
         home: Option<&Path>,
@@ -132,9 +147,12 @@ impl Limits {
             };
             let Some((file, dir)) = dir.and_then(|dir| Some((limit.file(&dir)?, dir))) else {
                 let no_file = || format!("this host has no cgroup file for {}", limit.key);
-                return Err(self.shared_service().map_or_else(no_file, |service| service.explanation()));
+                return Err(self
+                    .shared_service()
+                    .map_or_else(no_file, |service| service.explanation()));
             };
-            let found = fs::read_to_string(dir.join(file)).map_err(|error| format!("{file}: {error}"))?;
+            let found =
+                fs::read_to_string(dir.join(file)).map_err(|error| format!("{file}: {error}"))?;
             let found = found.lines().next().unwrap_or_default();
             let written = file_value(file, resources);
             if !is_same_value(file, found, &written) {
@@ -144,8 +162,8 @@ impl Limits {
         Ok(())
     }
 
-    /// Returns whether any service has ever had a limit in this v1 hierarchy. Most trees have none, so starts
-    /// can skip the lookup.
+    /// Returns whether any service has ever had a limit in this v1 hierarchy. Most trees have none,
+    /// so starts can skip the lookup.
     fn uses_hierarchy(&self, own: &Path) -> bool {
         self.used().locked().contains(own)
     }
@@ -156,13 +174,17 @@ impl Limits {
 
     fn used(&self) -> &Mutex<HashSet<PathBuf>> {
         // An earlier daemon may have created directories.
-        let of_earlier =
-            || v1_hierarchies().filter(|own| own.join(&self.id).exists()).map(Path::to_path_buf).collect();
+        let of_earlier = || {
+            v1_hierarchies()
+                .filter(|own| own.join(&self.id).exists())
+                .map(Path::to_path_buf)
+                .collect()
+        };
         self.used.get_or_init(|| Mutex::new(of_earlier()))
     }
 
-    /// Returns the keys of the service's limits that this host cannot enforce. Each change is returned only
-    /// once.
+    /// Returns the keys of the service's limits that this host cannot enforce. Each change is
+    /// returned only once.
     pub fn take_unenforced(&self, path: &str) -> Option<Vec<&'static str>> {
         let mut noted = self.missing.locked();
         let (is_reported, keys) = noted.get_mut(path)?;
@@ -205,8 +227,13 @@ impl Limits {
         }
     }
 
-    /// Returns a receiver that changes shortly after the OOM killer may have killed a process of the service.
-    pub fn watch_oom_kills(&self, cgroups: Option<&Cgroups>, path: &str) -> Option<watch::Receiver<()>> {
+    /// Returns a receiver that changes shortly after the OOM killer may have killed a process of
+    /// the service.
+    pub fn watch_oom_kills(
+        &self,
+        cgroups: Option<&Cgroups>,
+        path: &str,
+    ) -> Option<watch::Receiver<()>> {
         match Controller::Memory.home() {
             Home::V1(own) => self.oom_watch.watch_v1(&self.dir(own, path)).ok(),
             Home::V2 => self.oom_watch.watch_v2(cgroups?.root()).ok(),
@@ -214,8 +241,8 @@ impl Limits {
         }
     }
 
-    /// Returns the service's cgroup in the v1 hierarchy of a controller. It exists only if the service has
-    /// such a limit.
+    /// Returns the service's cgroup in the v1 hierarchy of a controller. It exists only if the
+    /// service has such a limit.
     #[cfg(feature = "full")]
     pub fn v1_dir(&self, controller: Controller, path: &str) -> Option<PathBuf> {
         match controller.home() {
@@ -250,7 +277,8 @@ impl Limits {
 
 /// Returns the OOM kill count of a v2 cgroup that is no longer in use.
 pub(in crate::os) fn oom_kills_in(home: &Path) -> Option<u64> {
-    matches!(Controller::Memory.home(), Home::V2).then(|| read_oom_kills(&home.join("memory.events")))?
+    matches!(Controller::Memory.home(), Home::V2)
+        .then(|| read_oom_kills(&home.join("memory.events")))?
 }
 
 pub(super) fn read_oom_kills(file: &Path) -> Option<u64> {
@@ -279,8 +307,8 @@ fn remove_all(dir: &Path) {
 
 type StepError = (String, io::Error);
 
-/// Writes all limits of one controller. Configured limits for which this host has no file are added to
-/// `missing`.
+/// Writes all limits of one controller. Configured limits for which this host has no file are added
+/// to `missing`.
 fn write_limits(
     dir: &Path,
     controller: Controller,
@@ -296,7 +324,9 @@ fn write_limits(
                 let value = file_value(file, resources);
                 fs::write(dir.join(file), &value).map_err(|e| (format!("{file} {value}"), e))?;
             }
-            None if resources.given().any(|given| given.key == limit.key) => missing.push(limit.key),
+            None if resources.given().any(|given| given.key == limit.key) => {
+                missing.push(limit.key)
+            }
             None => {}
         }
     }
@@ -343,7 +373,8 @@ fn quota(percent: u64) -> u64 {
 
 /// Returns the value to write to a cgroup file. Without a limit, that is the kernel's default.
 fn file_value(file: &str, resources: &Resources) -> String {
-    let or = |limit: Option<u64>, none: &str| limit.map_or_else(|| none.to_owned(), |n| n.to_string());
+    let or =
+        |limit: Option<u64>, none: &str| limit.map_or_else(|| none.to_owned(), |n| n.to_string());
     let io_weight = resources.io_weight.unwrap_or(100);
     match file {
         "memory.max" => or(resources.memory_max, "max"),
@@ -352,7 +383,9 @@ fn file_value(file: &str, resources: &Resources) -> String {
         "memory.soft_limit_in_bytes" => or(resources.memory_high, "-1"),
         "cpu.weight" => resources.cpu_weight.unwrap_or(100).to_string(),
         // This is systemd's conversion: a weight of 100 is 1024 shares.
-        "cpu.shares" => (resources.cpu_weight.unwrap_or(100) * 1024 / 100).clamp(2, 262_144).to_string(),
+        "cpu.shares" => {
+            (resources.cpu_weight.unwrap_or(100) * 1024 / 100).clamp(2, 262_144).to_string()
+        }
         "cpu.max" => format!("{} 100000", or(resources.cpu_quota.map(quota), "max")),
         "cpu.cfs_quota_us" => or(resources.cpu_quota.map(quota), "-1"),
         "pids.max" => or(resources.tasks_max, "max"),
@@ -363,11 +396,11 @@ fn file_value(file: &str, resources: &Resources) -> String {
     }
 }
 
-/// Makes a controller available in `dir`, by enabling it in each ancestor from the nearest one that already
-/// has it.
+/// Makes a controller available in `dir`, by enabling it in each ancestor from the nearest one that
+/// already has it.
 ///
-/// A unit with `Delegate=` has all controllers in its own cgroup. A login session may lack them. Root can
-/// then enable them further up, so that a tree behaves the same wherever it runs.
+/// A unit with `Delegate=` has all controllers in its own cgroup. A login session may lack them.
+/// Root can then enable them further up, so that a tree behaves the same wherever it runs.
 ///
 /// The inner error is the service whose cgroup is in the way.
 fn enable_controller(
@@ -379,7 +412,8 @@ fn enable_controller(
     let lacking = dir.ancestors().take_while(|dir| !controller.is_in(dir)).count();
     let above: Vec<&Path> = dir.ancestors().skip(1).take(lacking).collect();
 
-    // Linux would accept `cpu` and `pids` beside processes, but then allow only threads in the cgroups below.
+    // Linux would accept `cpu` and `pids` beside processes, but then allow only threads in the
+    // cgroups below.
     if above.contains(&own)
         && let Err(service) = own_cgroup::vacate(own)?
     {
@@ -391,16 +425,16 @@ fn enable_controller(
     Ok(Ok(()))
 }
 
-/// Lets woodward's own cgroup accept processes again, after a keeper has died while its services keep
-/// running.
+/// Lets woodward's own cgroup accept processes again, after a keeper has died while its services
+/// keep running.
 ///
-/// systemd starts the next main process in the unit's own cgroup. The kernel refuses that while the cgroup
-/// has controllers enabled for its children. Only systemd 254 and later can use a subgroup instead
-/// (`DelegateSubgroup=`). Moving the services out of the unit is not an option, because they would be neither
-/// limited nor killed with it.
+/// systemd starts the next main process in the unit's own cgroup. The kernel refuses that while the
+/// cgroup has controllers enabled for its children. Only systemd 254 and later can use a subgroup
+/// instead (`DelegateSubgroup=`). Moving the services out of the unit is not an option, because
+/// they would be neither limited nor killed with it.
 ///
-/// So this disables the controllers in all cgroups. The next daemon enables them again and reapplies the
-/// limits of the services that it adopts.
+/// So this disables the controllers in all cgroups. The next daemon enables them again and
+/// reapplies the limits of the services that it adopts.
 pub(in crate::os) fn disable_controllers(cgroups: &Cgroups) {
     let Some(own) = cgroups.root().parent() else { return };
     if own.join(LEAVES[1]).exists() {
@@ -436,18 +470,25 @@ mod tests {
         };
         let mut missing = Vec::new();
         for controller in [Controller::Cpu, Controller::Io] {
-            write_limits(dir, controller, &resources, &mut missing).expect("what is there can be written");
+            write_limits(dir, controller, &resources, &mut missing)
+                .expect("what is there can be written");
         }
         assert_eq!(missing, ["cpu_quota"]);
         let read = |file: &str| fs::read_to_string(dir.join(file)).expect("read");
-        assert_eq!((read("cpu.shares").as_str(), read("blkio.bfq.weight").as_str()), ("2048", "50"));
+        assert_eq!(
+            (read("cpu.shares").as_str(), read("blkio.bfq.weight").as_str()),
+            ("2048", "50")
+        );
         assert!(!dir.join("cpu.cfs_quota_us").exists());
 
         let other = tempfile::tempdir().expect("a directory can be made");
         fs::write(dir.join("blkio.bfq.weight"), "50\n8:0 70\n").expect("written");
         copy(dir, other.path());
         let read = |file: &str| fs::read_to_string(other.path().join(file)).expect("copied");
-        assert_eq!((read("cpu.shares").as_str(), read("blkio.bfq.weight").as_str()), ("2048", "50"));
+        assert_eq!(
+            (read("cpu.shares").as_str(), read("blkio.bfq.weight").as_str()),
+            ("2048", "50")
+        );
 
         let limits = Limits::new("t".to_owned());
         limits.set_unenforced("t/s", missing.clone());

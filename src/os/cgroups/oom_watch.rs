@@ -1,8 +1,8 @@
-//! Wakes the workers when the OOM killer may have killed a process of a service. One descriptor serves all
-//! services, and nothing is polled.
+//! Wakes the workers when the OOM killer may have killed a process of a service. One descriptor
+//! serves all services, and nothing is polled.
 //!
-//! With cgroup v2, `memory.events` of woodward's root cgroup counts the kills in all cgroups below it. With
-//! cgroup v1, one eventfd is registered with the memory cgroup of each service.
+//! With cgroup v2, `memory.events` of woodward's root cgroup counts the kills in all cgroups below
+//! it. With cgroup v1, one eventfd is registered with the memory cgroup of each service.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -21,8 +21,9 @@ use super::limits::parse_oom_kills;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
-/// The time between a notification and the wake-up. cgroup v1 notifies before the kill, and cgroup v2 also does
-/// whenever a service touches its limit. A main process that was killed is reaped meanwhile.
+/// The time between a notification and the wake-up. cgroup v1 notifies before the kill, and cgroup
+/// v2 also does whenever a service touches its limit. A main process that was killed is reaped
+/// meanwhile.
 const DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -36,7 +37,8 @@ struct State {
     /// The watched file of cgroup v2, or the eventfd of cgroup v1.
     source: Option<Arc<AsyncFd<File>>>,
     task: Option<tokio::task::AbortHandle>,
-    /// The inode of each v1 cgroup with which the eventfd is registered. That lasts until the cgroup is removed.
+    /// The inode of each v1 cgroup with which the eventfd is registered. That lasts until the
+    /// cgroup is removed.
     registered: HashMap<PathBuf, u64>,
 }
 
@@ -53,7 +55,8 @@ impl OomWatch {
         if state.task.as_ref().is_none_or(tokio::task::AbortHandle::is_finished) {
             let events = register(File::open(root.join("memory.events"))?, Interest::PRIORITY)?;
             let count = count_kills(events.get_ref())?;
-            state.task = Some(spawn(follow_count(events.clone(), count, self.kills.clone())).abort_handle());
+            state.task =
+                Some(spawn(follow_count(events.clone(), count, self.kills.clone())).abort_handle());
             state.source = Some(events);
         }
         Ok(self.kills.subscribe())
@@ -67,7 +70,8 @@ impl OomWatch {
             None => {
                 let eventfd = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
                 let eventfd = register(OwnedFd::from(eventfd).into(), Interest::READABLE)?;
-                state.task = Some(spawn(follow_eventfd(eventfd.clone(), self.kills.clone())).abort_handle());
+                state.task =
+                    Some(spawn(follow_eventfd(eventfd.clone(), self.kills.clone())).abort_handle());
                 state.source = Some(eventfd.clone());
                 eventfd
             }

@@ -1,9 +1,10 @@
-//! Empties the cgroup that woodward was started in. A cgroup that enables controllers for its children must not
-//! contain processes (cgroup-v2.rst, "No Internal Process Constraint").
+//! Empties the cgroup that woodward was started in. A cgroup that enables controllers for its
+//! children must not contain processes (cgroup-v2.rst, "No Internal Process Constraint").
 //!
-//! In a login session, a container or a unit with `Delegate=`, all processes move into a leaf, including the
-//! shell or the PID 1 that has started woodward. The cgroup of any other service, such as `cron.service`, belongs
-//! to systemd, which could not start that service again. It is emptied only if it has nothing but woodward.
+//! In a login session, a container or a unit with `Delegate=`, all processes move into a leaf,
+//! including the shell or the PID 1 that has started woodward. The cgroup of any other service,
+//! such as `cron.service`, belongs to systemd, which could not start that service again. It is
+//! emptied only if it has nothing but woodward.
 
 use std::collections::HashSet;
 use std::ffi::{CStr, CString};
@@ -16,7 +17,8 @@ use super::cgroup::{directory_of, group_of};
 use crate::os::process::process_tree::{Stat, is_dying};
 use crate::plan::resources::{LEAVES, without_leaf};
 
-/// The extended attributes with which systemd marks a delegated cgroup. Only root can read the first.
+/// The extended attributes with which systemd marks a delegated cgroup. Only root can read the
+/// first.
 const DELEGATION_MARKS: [&CStr; 2] = [c"trusted.delegate", c"user.delegate"];
 /// How often the processes are listed, because they may fork while they are moved.
 const MAX_ROUNDS: usize = 100;
@@ -55,7 +57,8 @@ impl SharedService {
     }
 }
 
-/// Moves the processes of woodward's own cgroup into a leaf. The inner error is the service that forbids it.
+/// Moves the processes of woodward's own cgroup into a leaf. The inner error is the service that
+/// forbids it.
 pub(super) fn vacate(own: &Path) -> io::Result<Result<(), SharedService>> {
     // The root of the hierarchy has no type, and is exempt from the constraint.
     if !own.join("cgroup.type").exists() || processes(own)?.is_empty() {
@@ -85,14 +88,16 @@ pub(super) fn vacate(own: &Path) -> io::Result<Result<(), SharedService>> {
     Ok(Ok(()))
 }
 
-/// Returns the processes of a cgroup. Those that are not visible in this namespace are listed as 0, and left out.
+/// Returns the processes of a cgroup. Those that are not visible in this namespace are listed as 0,
+/// and left out.
 fn processes(cgroup: &Path) -> io::Result<HashSet<i32>> {
     let text = fs::read_to_string(cgroup.join("cgroup.procs"))?;
     Ok(text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid != 0).collect())
 }
 
 fn is_delegated(cgroup: &Path) -> bool {
-    // Before release 251, the only sign that the `User=` of a unit can see is that it owns the cgroup.
+    // Before release 251, the only sign that the `User=` of a unit can see is that it owns the
+    // cgroup.
     let owner = |directory: &Path| fs::metadata(directory).ok().map(|it| it.uid());
     if owner(cgroup) != cgroup.parent().and_then(owner) {
         return true;
@@ -102,17 +107,19 @@ fn is_delegated(cgroup: &Path) -> bool {
     DELEGATION_MARKS.iter().any(|mark| {
         let mut value = [0u8; 1];
         // SAFETY: the call reads two valid C strings, and writes no more than the size of `value`.
-        let length =
-            unsafe { libc::getxattr(path.as_ptr(), mark.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
+        let length = unsafe {
+            libc::getxattr(path.as_ptr(), mark.as_ptr(), value.as_mut_ptr().cast(), value.len())
+        };
         length == 1 && value == *b"1"
     })
 }
 
-/// Returns whether one of `processes` neither runs this program nor descends from one of them that does. The
-/// keeper, the daemon and a command such as `run -d` all run this program.
+/// Returns whether one of `processes` neither runs this program nor descends from one of them that
+/// does. The keeper, the daemon and a command such as `run -d` all run this program.
 fn has_other_program(processes: &HashSet<i32>) -> bool {
     let own = program_of("self");
-    let parent_here = |pid: &i32| Stat::of(*pid).parent().filter(|parent| processes.contains(parent));
+    let parent_here =
+        |pid: &i32| Stat::of(*pid).parent().filter(|parent| processes.contains(parent));
     let is_own = |pid: i32| {
         let mut lineage = std::iter::successors(Some(pid), parent_here).take(processes.len());
         own.is_some() && lineage.any(|pid| program_of(&pid.to_string()) == own)

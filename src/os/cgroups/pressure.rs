@@ -1,8 +1,8 @@
-//! Measures the pressure on a generation, which is the time that its processes were stalled, and its memory
-//! use.
+//! Measures the pressure on a generation, which is the time that its processes were stalled, and
+//! its memory use.
 //!
-//! The pressure comes from the first available source: the pressure stall information (PSI) of its cgroup
-//! (Linux 4.20, any v2 hierarchy), the PSI of the machine, or the load average.
+//! The pressure comes from the first available source: the pressure stall information (PSI) of its
+//! cgroup (Linux 4.20, any v2 hierarchy), the PSI of the machine, or the load average.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,8 +33,8 @@ pub enum Pressure {
         source: Source,
         /// The share of time in which some task waited for a CPU.
         cpu: f64,
-        /// The share of time in which tasks waited for I/O: some task for a cgroup, or all tasks for the
-        /// machine.
+        /// The share of time in which tasks waited for I/O: some task for a cgroup, or all tasks
+        /// for the machine.
         io: f64,
         /// The share of time in which tasks waited for memory, counted like `io`.
         memory: f64,
@@ -61,7 +61,8 @@ impl Os {
         group.and_then(|dir| cgroup_pressure(&dir)).or_else(machine_pressure).unwrap_or_else(load)
     }
 
-    /// Returns the current memory use of a generation, if it can be determined. `pid` is its main process.
+    /// Returns the current memory use of a generation, if it can be determined. `pid` is its main
+    /// process.
     pub fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory> {
         match wrapped_by(pid) {
             Wrapped::Starting => return None,
@@ -80,8 +81,14 @@ impl Os {
             .or_else(|| self.memory_of_processes(path, generation, pid).map(Memory::Main))
     }
 
-    /// Like [`Os::memory`], but without the page cache, which Linux reclaims before it kills a process.
-    pub(crate) fn memory_without_cache(&self, path: &str, generation: u64, pid: i32) -> Option<u64> {
+    /// Like [`Os::memory`], but without the page cache, which Linux reclaims before it kills a
+    /// process.
+    pub(crate) fn memory_without_cache(
+        &self,
+        path: &str,
+        generation: u64,
+        pid: i32,
+    ) -> Option<u64> {
         let of_container = match wrapped_by(pid) {
             Wrapped::Starting => return None,
             Wrapped::Running(container) => container.cgroup("memory"),
@@ -89,8 +96,9 @@ impl Os {
         };
         match of_container.and_then(|cgroup| cgroup.read("memory.stat", "memory.stat")) {
             Some(stat) => {
-                let field =
-                    |name: &str| stat.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+                let field = |name: &str| {
+                    stat.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
+                };
                 let shared = field("total_shmem ").or(field("shmem ")).unwrap_or(0);
                 Some(field("total_rss ").or(field("anon "))? + shared)
             }
@@ -98,9 +106,14 @@ impl Os {
         }
     }
 
-    /// Returns the memory of a generation whose cgroup has no memory controller. Proportional set sizes are
-    /// added up, so that pages which forked workers share are counted once.
-    pub(in crate::os) fn memory_of_processes(&self, path: &str, generation: u64, pid: i32) -> Option<u64> {
+    /// Returns the memory of a generation whose cgroup has no memory controller. Proportional set
+    /// sizes are added up, so that pages which forked workers share are counted once.
+    pub(in crate::os) fn memory_of_processes(
+        &self,
+        path: &str,
+        generation: u64,
+        pid: i32,
+    ) -> Option<u64> {
         let processes = match self.client.group(path, generation) {
             Some(group) => group.all_processes(),
             None => {
@@ -113,17 +126,20 @@ impl Os {
                 found
             }
         };
-        let others = processes.into_iter().filter(|&other| other != pid).filter_map(proportional_set_size);
+        let others =
+            processes.into_iter().filter(|&other| other != pid).filter_map(proportional_set_size);
         Some(proportional_set_size(pid)? + others.sum::<u64>())
     }
 }
 
 impl Client {
-    /// Returns the cgroup of a generation, unless its averages still include the previous generation.
+    /// Returns the cgroup of a generation, unless its averages still include the previous
+    /// generation.
     fn group_with_averages(&self, path: &str, generation: u64) -> Option<PathBuf> {
         let table = self.lock();
         let child = table.children.get(path).filter(|child| child.generation == generation)?;
-        let is_own = child.reused_since.is_none_or(|since| clock::now().since(since) >= AVERAGE_WINDOW);
+        let is_own =
+            child.reused_since.is_none_or(|since| clock::now().since(since) >= AVERAGE_WINDOW);
         child.group.as_ref().filter(|_| is_own).map(|group| group.directory().to_path_buf())
     }
 }

@@ -17,12 +17,16 @@ impl Remover {
         let (groups, given) = channel::<Group>();
         let remove = move || {
             for group in given {
-                // This fails if the cgroup contains spared processes. The keeper kills those when it exits.
+                // This fails if the cgroup contains spared processes. The keeper kills those when
+                // it exits.
                 let _ = group.remove_with_limits();
             }
         };
-        let thread =
-            Builder::new().name("woodward-groups".to_owned()).stack_size(256 << 10).spawn(remove).ok()?;
+        let thread = Builder::new()
+            .name("woodward-groups".to_owned())
+            .stack_size(256 << 10)
+            .spawn(remove)
+            .ok()?;
         Some(Remover { groups, thread })
     }
 

@@ -43,8 +43,8 @@ impl SharedMemoryLimit {
         })
     }
 
-    /// Matches one new kill with a process that has died of SIGKILL, and returns the limit in bytes. Linux
-    /// does not report which process it has killed, so the match is only likely.
+    /// Matches one new kill with a process that has died of SIGKILL, and returns the limit in
+    /// bytes. Linux does not report which process it has killed, so the match is only likely.
     pub(crate) fn explain_kill(&self) -> Option<u64> {
         if read_oom_kills(&self.events)? <= self.explained.load(Ordering::Relaxed) {
             return None;

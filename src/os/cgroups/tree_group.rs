@@ -32,8 +32,8 @@ impl TreeGroup {
         TreeGroup(cgroups.tree(tree))
     }
 
-    /// Creates the cgroup if necessary, and opens its `cgroup.kill`. Writing `1` to that file kills all
-    /// processes of the tree.
+    /// Creates the cgroup if necessary, and opens its `cgroup.kill`. Writing `1` to that file kills
+    /// all processes of the tree.
     pub fn kill_file(&self) -> io::Result<OwnedFd> {
         create_public_directory(self.0.directory())?;
         File::options().write(true).open(self.0.directory().join("cgroup.kill")).map(OwnedFd::from)

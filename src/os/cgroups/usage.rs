@@ -1,7 +1,7 @@
 //! Reads the resource usage and the limits of a generation: CPU, memory, tasks and stall time.
 //!
-//! Values come from the generation's cgroup, or else from its processes. A value is `None` if neither has it,
-//! for example because the controller is missing or the process has just exited.
+//! Values come from the generation's cgroup, or else from its processes. A value is `None` if
+//! neither has it, for example because the controller is missing or the process has just exited.
 
 use std::ffi::{CStr, CString};
 use std::fs;
@@ -25,7 +25,8 @@ pub struct Usage {
     pub cpu_us: Option<u64>,
     /// The CPU quota, as a number of CPUs.
     pub cpu_max: Option<f64>,
-    /// The memory in use, in bytes. This includes page cache from earlier generations in the same cgroup.
+    /// The memory in use, in bytes. This includes page cache from earlier generations in the same
+    /// cgroup.
     pub memory: Option<u64>,
     /// The memory limit, in bytes.
     pub memory_max: Option<u64>,
@@ -63,11 +64,13 @@ impl Os {
 
     fn usage_of_service(&self, path: &str, generation: u64, pid: i32) -> Usage {
         let group = self.client.group(path, generation);
-        let group =
-            group.map(|group| read_cgroup_usage(group.directory(), group.limits_dir())).unwrap_or_default();
+        let group = group
+            .map(|group| read_cgroup_usage(group.directory(), group.limits_dir()))
+            .unwrap_or_default();
 
         let v1 = |controller, name: &str| {
-            let text = fs::read_to_string(self.client.limits.v1_dir(controller, path)?.join(name)).ok()?;
+            let text =
+                fs::read_to_string(self.client.limits.v1_dir(controller, path)?.join(name)).ok()?;
             // Without a limit, a v1 file has -1, `max` or a number just below 2^63.
             text.trim().parse::<u64>().ok().filter(|number| *number < 1 << 62)
         };
@@ -78,18 +81,21 @@ impl Os {
             )
         };
 
-        // The memory counter of cgroup v1 is not used, because it omits what a process had before it was
-        // given a limit.
+        // The memory counter of cgroup v1 is not used, because it omits what a process had before
+        // it was given a limit.
         let group = Usage {
             cpu_max: group.cpu_max.or_else(v1_cpus),
-            memory_max: group.memory_max.or_else(|| v1(Controller::Memory, "memory.limit_in_bytes")),
+            memory_max: group
+                .memory_max
+                .or_else(|| v1(Controller::Memory, "memory.limit_in_bytes")),
             tasks: group.tasks.or_else(|| v1(Controller::Pids, "pids.current")),
             tasks_max: group.tasks_max.or_else(|| v1(Controller::Pids, "pids.max")),
             ..group
         };
 
-        let time_of =
-            |group: &Group| group.all_processes().into_iter().filter_map(cpu_time_with_children).sum();
+        let time_of = |group: &Group| {
+            group.all_processes().into_iter().filter_map(cpu_time_with_children).sum()
+        };
         let own = |all: u64| self.client.generation_cpu_time(path, generation, all, time_of);
         Usage {
             cpu_us: group.cpu_us.map(own).or_else(|| cpu_time(pid)),
@@ -103,8 +109,8 @@ impl Os {
 impl Client {
     /// Returns a generation's share of its cgroup's total CPU time `all`, in microseconds.
     ///
-    /// On the first call, `now` sums the time of the generation's processes to establish the baseline. That
-    /// is done here so that a restart does not have to wait for it.
+    /// On the first call, `now` sums the time of the generation's processes to establish the
+    /// baseline. That is done here so that a restart does not have to wait for it.
     fn generation_cpu_time(
         &self,
         path: &str,
@@ -114,7 +120,8 @@ impl Client {
     ) -> u64 {
         let mut table = self.lock();
         let child = table.children.get_mut(path).filter(|child| child.generation == generation);
-        let Some(GenerationState { group: Some(group), cpu_before, .. }) = child.map(|child| &mut **child)
+        let Some(GenerationState { group: Some(group), cpu_before, .. }) =
+            child.map(|child| &mut **child)
         else {
             return all;
         };
@@ -129,16 +136,25 @@ impl Client {
     }
 }
 
-/// The extended attribute of a cgroup that stores a generation and the CPU time that was used before it.
+/// The extended attribute of a cgroup that stores a generation and the CPU time that was used
+/// before it.
 const BASELINE_XATTR: &CStr = c"user.woodward.used-before";
 
 /// Stores a generation's CPU baseline for later daemons, so that its reported time never decreases.
 fn save_baseline(group: &Group, generation: u64, used: u64) {
     let text = format!("{generation} {used}");
     if let Ok(dir) = CString::new(group.directory().as_os_str().as_bytes()) {
-        // Before Linux 5.7, cgroups have no user attributes, and the next daemon recomputes the baseline.
-        // SAFETY: the call reads two valid C strings and the bytes of `text`.
-        unsafe { libc::setxattr(dir.as_ptr(), BASELINE_XATTR.as_ptr(), text.as_ptr().cast(), text.len(), 0) };
+        // Before Linux 5.7, cgroups have no user attributes, and the next daemon recomputes the
+        // baseline. SAFETY: the call reads two valid C strings and the bytes of `text`.
+        unsafe {
+            libc::setxattr(
+                dir.as_ptr(),
+                BASELINE_XATTR.as_ptr(),
+                text.as_ptr().cast(),
+                text.len(),
+                0,
+            )
+        };
     }
 }
 
@@ -155,7 +171,8 @@ fn load_baseline(group: &Group, generation: u64) -> Option<u64> {
     (of.parse() == Ok(generation)).then(|| used.parse().ok())?
 }
 
-/// Reads the usage of the cgroup `dir`. `limits_dir` is the cgroup that holds its limits and their counters.
+/// Reads the usage of the cgroup `dir`. `limits_dir` is the cgroup that holds its limits and their
+/// counters.
 fn read_cgroup_usage(dir: &Path, limits_dir: &Path) -> Usage {
     let read = |name: &str| fs::read_to_string(dir.join(name)).ok();
     let limit = |name: &str| fs::read_to_string(limits_dir.join(name)).ok();
@@ -177,22 +194,26 @@ fn read_cgroup_usage(dir: &Path, limits_dir: &Path) -> Usage {
     }
 }
 
-/// Reads the usage of a container from its own cgroups. The values that they lack are those of the `service`.
+/// Reads the usage of a container from its own cgroups. The values that they lack are those of the
+/// `service`.
 fn container_usage(container: &ContainerProcess, service: Usage) -> Usage {
     /// cgroup v1 shows a number close to this one if there is no memory limit.
     const UNLIMITED: u64 = 1 << 62;
     let cpu_us = container.cgroup("cpuacct").and_then(|cgroup| {
         let text = cgroup.read("cpuacct.usage", "cpu.stat")?;
         let nanoseconds = || text.trim().parse::<u64>().ok();
-        field(&text, "usage_usec").map_or_else(|| Some(nanoseconds()? / 1000), |time| time.parse().ok())
+        field(&text, "usage_usec")
+            .map_or_else(|| Some(nanoseconds()? / 1000), |time| time.parse().ok())
     });
     let cpu_max = container.cgroup("cpu").and_then(|cgroup| {
         let text = cgroup.read("cpu.cfs_quota_us", "cpu.max")?;
-        quota(&text)
-            .or_else(|| quota(&format!("{} {}", text.trim(), cgroup.number("cpu.cfs_period_us", "")?)))
+        quota(&text).or_else(|| {
+            quota(&format!("{} {}", text.trim(), cgroup.number("cpu.cfs_period_us", "")?))
+        })
     });
-    let memory_max =
-        container.cgroup("memory").and_then(|cgroup| cgroup.number("memory.limit_in_bytes", "memory.max"));
+    let memory_max = container
+        .cgroup("memory")
+        .and_then(|cgroup| cgroup.number("memory.limit_in_bytes", "memory.max"));
     let pids = container.cgroup("pids");
     let tasks = |file: &str| pids.as_ref()?.number(file, file);
     Usage {
@@ -216,7 +237,8 @@ fn stall_total(text: &str) -> Option<u64> {
     field(text, "some")?.split(' ').find_map(|word| word.strip_prefix("total="))?.parse().ok()
 }
 
-/// Converts `cpu.max` to a number of CPUs: `50000 100000` is half a CPU, and `max 100000` is no limit.
+/// Converts `cpu.max` to a number of CPUs: `50000 100000` is half a CPU, and `max 100000` is no
+/// limit.
 fn quota(text: &str) -> Option<f64> {
     let (quota, period) = text.trim().split_once(' ')?;
     Some(quota.parse::<f64>().ok()? / period.parse::<f64>().ok()?)
@@ -231,8 +253,8 @@ fn cpu_time_with_children(pid: i32) -> Option<u64> {
     sum_cpu_fields(pid, 4)
 }
 
-/// Sums the first `fields` of the user time, the system time, and the children's user and system times.
-/// Returns microseconds.
+/// Sums the first `fields` of the user time, the system time, and the children's user and system
+/// times. Returns microseconds.
 fn sum_cpu_fields(pid: i32, fields: usize) -> Option<u64> {
     let stat = Stat::of(pid);
     let ticks = (14..14 + fields).map(|number| stat.field::<u64>(number)).sum::<Option<u64>>()?;
@@ -252,7 +274,10 @@ mod tests {
             ("cpu.max", "50000 100000\n"),
             ("memory.current", "4096\n"),
             ("memory.max", "max\n"),
-            ("cpu.pressure", "some avg10=0.00 avg60=0.00 avg300=0.00 total=77\nfull avg10=0.00 total=1\n"),
+            (
+                "cpu.pressure",
+                "some avg10=0.00 avg60=0.00 avg300=0.00 total=77\nfull avg10=0.00 total=1\n",
+            ),
         ] {
             fs::write(dir.path().join(name), text).unwrap();
         }

@@ -19,12 +19,12 @@ const UNIX_LISTENING: &str = "00010000";
 /// The type of a stream socket in `/proc/net/unix`.
 const STREAM: &str = "0001";
 
-/// The CPU time that a search may take on the daemon's only thread. CPU time is used so that a paused machine
-/// does not count against the limit.
+/// The CPU time that a search may take on the daemon's only thread. CPU time is used so that a
+/// paused machine does not count against the limit.
 pub(in crate::os) const CPU_TIME_LIMIT: Duration = Duration::from_millis(50);
 
-/// Returns the visible processes that have a socket on this address, and whether the search was complete. The
-/// search stops after `limit` of CPU time.
+/// Returns the visible processes that have a socket on this address, and whether the search was
+/// complete. The search stops after `limit` of CPU time.
 pub(in crate::os) fn find(address: &Address, limit: Duration) -> (Vec<i32>, bool) {
     let start = thread_cpu_time();
     let in_time = || (thread_cpu_time().saturating_sub(start) < limit).then_some(());
@@ -41,7 +41,9 @@ fn thread_cpu_time() -> Duration {
 /// Adds the processes that use `address` to `found`. Returns `None` if the time runs out.
 fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<()>) -> Option<()> {
     let sockets = match address {
-        Address::Stream(text) => conflicting_inet_sockets(text, &["tcp", "tcp6"], Some(TCP_LISTEN), in_time)?,
+        Address::Stream(text) => {
+            conflicting_inet_sockets(text, &["tcp", "tcp6"], Some(TCP_LISTEN), in_time)?
+        }
         Address::Datagram(text) => conflicting_inet_sockets(text, &["udp", "udp6"], None, in_time)?,
         Address::Unix(file) => conflicting_unix_sockets(file, in_time)?,
     };
@@ -51,9 +53,10 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
 
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    // Search processes with many descriptors last, since a keeper has a thousand in reserve. Linux reports
-    // the count only from 6.2 on.
-    let number = |pid: i32| fs::metadata(format!("/proc/{pid}/fd")).map_or(0, |directory| directory.len());
+    // Search processes with many descriptors last, since a keeper has a thousand in reserve. Linux
+    // reports the count only from 6.2 on.
+    let number =
+        |pid: i32| fs::metadata(format!("/proc/{pid}/fd")).map_or(0, |directory| directory.len());
     let sized = pids.map(|pid| in_time().map(|()| (number(pid), pid)));
     let mut sized = sized.collect::<Option<Vec<_>>>()?;
     sized.stable_sort();
@@ -72,16 +75,19 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     Some(())
 }
 
-/// Returns each listening TCP socket in `tables`, which is `/proc/net` or `/proc/PID/net`, with its address.
+/// Returns each listening TCP socket in `tables`, which is `/proc/net` or `/proc/PID/net`, with its
+/// address.
 pub(in crate::os) fn tcp_listeners(tables: &str) -> Vec<(SocketAddr, String)> {
-    let tables = ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("{tables}/{name}")).ok());
+    let tables =
+        ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("{tables}/{name}")).ok());
     tables
         .flat_map(|table| leading_lines_in_state(BufReader::new(table), Some(TCP_LISTEN)))
         .filter_map(|line| parse_socket(&line))
         .collect()
 }
 
-/// Returns the internet sockets that conflict with this address, named as in the links of `/proc/PID/fd`.
+/// Returns the internet sockets that conflict with this address, named as in the links of
+/// `/proc/PID/fd`.
 fn conflicting_inet_sockets(
     wanted: &str,
     protocols: &[&str],
@@ -93,17 +99,23 @@ fn conflicting_inet_sockets(
     for table in protocols.iter().filter_map(|name| File::open(format!("/proc/net/{name}")).ok()) {
         for line in leading_lines_in_state(BufReader::new(table), state) {
             in_time()?;
-            found.extend(parse_socket(&line).filter(|(own, _)| conflict(*own, wanted)).map(|(_, link)| link));
+            found.extend(
+                parse_socket(&line).filter(|(own, _)| conflict(*own, wanted)).map(|(_, link)| link),
+            );
         }
     }
     Some(found)
 }
 
-/// Returns the lines of a `/proc/net` table, without the header and up to the first line in another state.
-/// The kernel lists listening sockets first, and a million connections may follow.
-fn leading_lines_in_state(table: impl BufRead, state: Option<&str>) -> impl Iterator<Item = String> {
-    let is_of =
-        move |line: &String| state.is_none_or(|state| line.split_ascii_whitespace().nth(3) == Some(state));
+/// Returns the lines of a `/proc/net` table, without the header and up to the first line in another
+/// state. The kernel lists listening sockets first, and a million connections may follow.
+fn leading_lines_in_state(
+    table: impl BufRead,
+    state: Option<&str>,
+) -> impl Iterator<Item = String> {
+    let is_of = move |line: &String| {
+        state.is_none_or(|state| line.split_ascii_whitespace().nth(3) == Some(state))
+    };
     table.lines().map_while(Result::ok).skip(1).take_while(is_of)
 }
 
@@ -111,7 +123,10 @@ fn leading_lines_in_state(table: impl BufRead, state: Option<&str>) -> impl Iter
 fn parse_socket(line: &str) -> Option<(SocketAddr, String)> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
     let (ip, port) = fields.get(1)?.split_once(':')?;
-    Some((SocketAddr::new(parse_ip(ip)?, u16::from_str_radix(port, 16).ok()?), socket_link(fields.get(9)?)?))
+    Some((
+        SocketAddr::new(parse_ip(ip)?, u16::from_str_radix(port, 16).ok()?),
+        socket_link(fields.get(9)?)?,
+    ))
 }
 
 /// Returns whether two sockets cannot both be bound.
@@ -120,7 +135,10 @@ pub(super) fn conflict(one: SocketAddr, other: SocketAddr) -> bool {
         && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
 }
 
-fn conflicting_unix_sockets(file: &Path, in_time: &dyn Fn() -> Option<()>) -> Option<HashSet<String>> {
+fn conflicting_unix_sockets(
+    file: &Path,
+    in_time: &dyn Fn() -> Option<()>,
+) -> Option<HashSet<String>> {
     let there = |line: &str| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let inode = fields.get(6)?;
@@ -171,9 +189,13 @@ mod tests {
         let own = std::process::id() as i32;
         let all = TcpListener::bind("0.0.0.0:0").expect("a port");
         let port = all.local_addr().expect("its address").port();
-        assert!(holders(&Address::Stream(format!("127.0.0.1:{port}"))).contains(&own), "it is one of all");
+        assert!(
+            holders(&Address::Stream(format!("127.0.0.1:{port}"))).contains(&own),
+            "it is one of all"
+        );
         assert!(holders(&Address::Stream(format!("*:{port}"))).contains(&own));
-        let six = TcpListener::bind("[::1]:0").map(|six| (six.local_addr().expect("its address"), six));
+        let six =
+            TcpListener::bind("[::1]:0").map(|six| (six.local_addr().expect("its address"), six));
         // Some hosts have no IPv6.
         if let Ok((address, _six)) = six {
             assert!(holders(&Address::Stream(address.to_string())).contains(&own));

@@ -1,20 +1,21 @@
-//! Listening sockets for socket activation. The daemon opens them and the keeper holds them, so they outlive
-//! both the services and the daemon.
+//! Listening sockets for socket activation. The daemon opens them and the keeper holds them, so
+//! they outlive both the services and the daemon.
 //!
 //! ```text
 //! open ─Put─► keeper        next daemon: snapshot ─HeldDescriptors─► the same socket
 //!   └─ the daemon's copy is passed to the service at every start
 //! ```
 //!
-//! A socket is identified by its [key](Listen::key), which is its address. So it stays open when a service is
-//! moved or the tree is applied again. Clients that connect while the service is down wait in the backlog.
+//! A socket is identified by its [key](Listen::key), which is its address. So it stays open when a
+//! service is moved or the tree is applied again. Clients that connect while the service is down
+//! wait in the backlog.
 //!
-//! Other descriptors that must outlive the daemon are [stored](Os::keep) in the same way, under names that
-//! start with [`INTERNAL_PREFIX`].
+//! Other descriptors that must outlive the daemon are [stored](Os::keep) in the same way, under
+//! names that start with [`INTERNAL_PREFIX`].
 //!
-//! A service's child processes may inherit its sockets. A spared process (`stop.kill = "process"`) then keeps
-//! the address in use, even after the socket was closed here or the keeper has died. In that case the next
-//! start takes the socket from that process.
+//! A service's child processes may inherit its sockets. A spared process (`stop.kill = "process"`)
+//! then keeps the address in use, even after the socket was closed here or the keeper has died. In
+//! that case the next start takes the socket from that process.
 
 use std::collections::HashMap;
 use std::fs;
@@ -69,9 +70,13 @@ impl HeldSockets {
 }
 
 impl Os {
-    /// Creates the program's directories and returns its sockets in the given order, opening those that are
-    /// not open yet.
-    pub fn sockets(&self, program: &Program, sockets: &[Listen]) -> Result<Vec<Arc<OwnedFd>>, SpawnError> {
+    /// Creates the program's directories and returns its sockets in the given order, opening those
+    /// that are not open yet.
+    pub fn sockets(
+        &self,
+        program: &Program,
+        sockets: &[Listen],
+    ) -> Result<Vec<Arc<OwnedFd>>, SpawnError> {
         if !sockets.is_empty() {
             program::make_directories(&program.directories, &program.identity)?;
         }
@@ -92,8 +97,10 @@ impl Os {
                     let client = self.client.clone();
                     let path = program.path.clone();
                     let socket = socket.clone();
-                    hang::in_background(SOCKET_FILE, &[file], move || client.open_socket(&path, &socket))
-                        .await?
+                    hang::in_background(SOCKET_FILE, &[file], move || {
+                        client.open_socket(&path, &socket)
+                    })
+                    .await?
                 }
                 _ => self.client.open_socket(&program.path, socket)?,
             });
@@ -107,8 +114,8 @@ impl Os {
         sockets.iter().filter_map(|socket| open.get(&*socket.key()).cloned()).collect()
     }
 
-    /// Recovers missing sockets from the main process of a generation that was found running. If its keeper
-    /// was killed, that process has the only remaining copies.
+    /// Recovers missing sockets from the main process of a generation that was found running. If
+    /// its keeper was killed, that process has the only remaining copies.
     pub fn recover_sockets(&self, path: &str, generation: u64, sockets: &[Listen]) {
         self.client.recover_sockets(path, generation, sockets);
     }
@@ -128,7 +135,11 @@ impl Os {
     pub fn keep(&self, name: &str, fd: Arc<OwnedFd>) {
         let name = format!("{INTERNAL_PREFIX}{name}");
         let order = Order::Put { name: name.as_bytes() };
-        self.client.send_request(&mut self.client.lock(), &order, vec![Descriptor::Shared(fd.clone())]);
+        self.client.send_request(
+            &mut self.client.lock(),
+            &order,
+            vec![Descriptor::Shared(fd.clone())],
+        );
         self.client.held_sockets.lock().insert(name.into(), fd);
     }
 
@@ -142,8 +153,8 @@ impl Os {
         self.client.release_socket(&format!("{INTERNAL_PREFIX}{name}"));
     }
 
-    /// Closes a socket here and in the keeper, and removes the file of a unix socket. New connections are
-    /// refused, unless a running service still has its own copy.
+    /// Closes a socket here and in the keeper, and removes the file of a unix socket. New
+    /// connections are refused, unless a running service still has its own copy.
     pub fn close_socket(&self, name: &str) {
         self.client.close_socket(name);
     }
@@ -154,7 +165,8 @@ pub async fn called(sockets: &[Arc<OwnedFd>]) -> io::Result<()> {
     let mut watched = Vec::new();
     for socket in sockets {
         // SAFETY: the `Arc` keeps its descriptor open and unchanged.
-        watched.push(unsafe { AsyncFd::register_with_interest(socket.clone(), Interest::READABLE) }?);
+        watched
+            .push(unsafe { AsyncFd::register_with_interest(socket.clone(), Interest::READABLE) }?);
     }
     std::future::poll_fn(|context| {
         for socket in &watched {
@@ -171,12 +183,14 @@ pub async fn called(sockets: &[Arc<OwnedFd>]) -> io::Result<()> {
 pub fn is_called(sockets: &[Arc<OwnedFd>]) -> bool {
     use nix::poll::{PollFd, PollFlags, poll};
     use std::os::fd::AsFd;
-    let mut all: Vec<PollFd> = sockets.iter().map(|s| PollFd::new(s.as_fd(), PollFlags::POLLIN)).collect();
+    let mut all: Vec<PollFd> =
+        sockets.iter().map(|s| PollFd::new(s.as_fd(), PollFlags::POLLIN)).collect();
     poll(&mut all, 0u8).is_ok_and(|n| n > 0)
 }
 
 impl Listen {
-    /// Returns whether the file of a unix socket has been deleted, which makes the socket unreachable.
+    /// Returns whether the file of a unix socket has been deleted, which makes the socket
+    /// unreachable.
     fn is_removed(&self) -> bool {
         matches!(&self.address, Address::Unix(file) if fs::symlink_metadata(file).is_err())
     }
@@ -187,8 +201,8 @@ impl Client {
         let name = wanted.key();
         let step = |source| SpawnError::Step { step: format!("socket {}", name), source };
 
-        // The file system calls below may hang, so they hold neither the lock nor the socket, which a stop
-        // has to close.
+        // The file system calls below may hang, so they hold neither the lock nor the socket, which
+        // a stop has to close.
         let held = || self.held_sockets.lock().get(&*name).cloned();
         let is_held = held().is_some();
         if is_held && !wanted.is_removed() {
@@ -229,7 +243,10 @@ impl Client {
     fn spared_processes(&self, path: &str) -> Vec<i32> {
         let template = ChildPath::new(path).planned();
         let Some(cgroups) = &self.cgroups else {
-            return woodward_keeper::process_tree(&[], &[format!("{MARK}={template}#").into_bytes()]);
+            return woodward_keeper::process_tree(
+                &[],
+                &[format!("{MARK}={template}#").into_bytes()],
+            );
         };
         let is_its = |group: &&Group| {
             let place = cgroups.relative_path(group.directory()).unwrap_or_default();
@@ -241,7 +258,8 @@ impl Client {
         alone.iter().filter(is_its).flat_map(Group::all_processes).collect()
     }
 
-    /// Closes a descriptor here and in the keeper. Returns the socket file that is left to remove, if any.
+    /// Closes a descriptor here and in the keeper. Returns the socket file that is left to remove,
+    /// if any.
     fn release_socket(&self, name: &str) -> Option<PathBuf> {
         self.held_sockets.lock().remove(name)?;
         self.send_request(&mut self.lock(), &Order::Drop { name: name.as_bytes() }, Vec::new());
@@ -274,9 +292,12 @@ impl Client {
             sockets.iter().filter(|wanted| !open.contains_key(&*wanted.key())).collect()
         };
         let process = self.found_generation(path, generation);
-        let Some(pid) = process.map(|f| f.pid).filter(|pid| *pid > 0 && !lost.is_empty()) else { return };
+        let Some(pid) = process.map(|f| f.pid).filter(|pid| *pid > 0 && !lost.is_empty()) else {
+            return;
+        };
         for socket in copy_sockets_from(pid) {
-            let Some(wanted) = lost.iter().find(|wanted| listens_on(&socket, &wanted.address)) else {
+            let Some(wanted) = lost.iter().find(|wanted| listens_on(&socket, &wanted.address))
+            else {
                 continue;
             };
             let name = wanted.key();
@@ -300,23 +321,33 @@ impl Client {
     }
 }
 
-/// Extends an address-in-use error with the processes that hold the address, as far as they are found within
-/// `limit`.
+/// Extends an address-in-use error with the processes that hold the address, as far as they are
+/// found within `limit`.
 ///
-/// Only an operator stops spared processes, so the message suggests a `kill` command for them. It does so
-/// only after a complete search, because killing some of them would not free the address.
-fn explain_address_in_use(address: &Address, taken: io::Error, spared: &[i32], limit: Duration) -> io::Error {
+/// Only an operator stops spared processes, so the message suggests a `kill` command for them. It
+/// does so only after a complete search, because killing some of them would not free the address.
+fn explain_address_in_use(
+    address: &Address,
+    taken: io::Error,
+    spared: &[i32],
+    limit: Duration,
+) -> io::Error {
     let (holders, all) = address_holders::find(address, limit);
     let alone: Vec<String> =
         holders.iter().filter(|pid| all && spared.contains(pid)).map(ToString::to_string).collect();
     let remedy = match alone.as_slice() {
         [] => String::new(),
         pids => {
-            format!(", left running by an earlier stop; run `kill {}` to free the address", pids.join(" "))
+            format!(
+                ", left running by an earlier stop; run `kill {}` to free the address",
+                pids.join(" ")
+            )
         }
     };
     match process_tree::describe(holders) {
-        Some(who) => io::Error::new(taken.kind(), format!("Address already in use by {who}{remedy}")),
+        Some(who) => {
+            io::Error::new(taken.kind(), format!("Address already in use by {who}{remedy}"))
+        }
         None => taken,
     }
 }
@@ -333,10 +364,12 @@ fn copy_sockets_from(pid: i32) -> Vec<OwnedFd> {
     };
     let numbers = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     let is_socket = |entry: &fs::DirEntry| {
-        fs::read_link(entry.path()).is_ok_and(|to| to.as_os_str().as_encoded_bytes().starts_with(b"socket:"))
+        fs::read_link(entry.path())
+            .is_ok_and(|to| to.as_os_str().as_encoded_bytes().starts_with(b"socket:"))
     };
-    let numbers =
-        numbers.filter(is_socket).filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let numbers = numbers
+        .filter(is_socket)
+        .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let copy = |number: i32| {
         // SAFETY: the call takes no pointers, and the descriptor is new.
         unsafe {
@@ -347,14 +380,17 @@ fn copy_sockets_from(pid: i32) -> Vec<OwnedFd> {
     numbers.filter_map(copy).collect()
 }
 
-/// Returns whether this is the socket that listens on `address`, as opposed to a connection accepted from it.
+/// Returns whether this is the socket that listens on `address`, as opposed to a connection
+/// accepted from it.
 fn listens_on(socket: &OwnedFd, address: &Address) -> bool {
     let fd = socket.as_raw_fd();
     let kind = getsockopt(socket, sockopt::SockType);
     let accepts = getsockopt(socket, sockopt::AcceptConn).unwrap_or(false);
     match address {
         Address::Unix(file) => {
-            accepts && getsockname::<UnixAddr>(fd).is_ok_and(|bound| bound.path() == Some(file.as_path()))
+            accepts
+                && getsockname::<UnixAddr>(fd)
+                    .is_ok_and(|bound| bound.path() == Some(file.as_path()))
         }
         Address::Stream(text) | Address::Datagram(text) => {
             let stream = matches!(address, Address::Stream(_));
@@ -393,8 +429,12 @@ fn backlog(wanted: &Listen) -> io::Result<Backlog> {
     Ok(Backlog::new(wanted.backlog)?)
 }
 
-/// Binds an internet socket. On a host without IPv6, the IPv6 wildcard address falls back to the IPv4 one.
-fn bind_with_fallback<S>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<S>) -> io::Result<S> {
+/// Binds an internet socket. On a host without IPv6, the IPv6 wildcard address falls back to the
+/// IPv4 one.
+fn bind_with_fallback<S>(
+    address: SocketAddr,
+    bind: impl Fn(SocketAddr) -> io::Result<S>,
+) -> io::Result<S> {
     match bind(address) {
         Err(e) if matches!(e.raw_os_error(), Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL)) => {
             ipv4_wildcard(address).map_or(Err(e), bind)
@@ -412,7 +452,8 @@ fn ipv4_wildcard(address: SocketAddr) -> Option<SocketAddr> {
 /// Sets the mode and owner of a unix socket's file to the current plan's.
 fn set_access(wanted: &Listen) -> io::Result<()> {
     let Address::Unix(file) = &wanted.address else { return Ok(()) };
-    let identity = Identity { user: wanted.user.clone(), group: wanted.group.clone(), ..Identity::default() };
+    let identity =
+        Identity { user: wanted.user.clone(), group: wanted.group.clone(), ..Identity::default() };
     let ids = program::resolve_ids(&identity).map_err(io::Error::other)?;
     let (uid, gid) = ids.map(|ids| (ids.uid, ids.gid)).unzip();
     safe_path::locate(file)?.set_socket_access(uid, gid, wanted.mode)
@@ -438,12 +479,20 @@ mod tests {
         let address = Address::Stream(listener.local_addr().expect("its address").to_string());
         let own = std::process::id() as i32;
         let taken = || io::Error::from_raw_os_error(libc::EADDRINUSE);
-        let text =
-            |alone: &[i32]| explain_address_in_use(&address, taken(), alone, Duration::MAX).to_string();
+        let text = |alone: &[i32]| {
+            explain_address_in_use(&address, taken(), alone, Duration::MAX).to_string()
+        };
         let found = text(&[]);
-        assert!(found.contains("Address already in use by ") && found.contains(&own.to_string()), "{found}");
+        assert!(
+            found.contains("Address already in use by ") && found.contains(&own.to_string()),
+            "{found}"
+        );
         assert!(!found.contains("kill"), "{found}");
-        assert!(text(&[own]).ends_with(&format!("run `kill {own}` to free the address")), "{}", text(&[own]));
+        assert!(
+            text(&[own]).ends_with(&format!("run `kill {own}` to free the address")),
+            "{}",
+            text(&[own])
+        );
         let unfinished = explain_address_in_use(&address, taken(), &[own], Duration::ZERO);
         assert_eq!(unfinished.to_string(), taken().to_string());
     }
@@ -452,7 +501,9 @@ mod tests {
     fn a_unix_socket_in_use_is_kept_and_a_stale_one_is_replaced() {
         let bed = tempfile::tempdir().expect("a directory");
         let [busy, datagram, dead] = ["busy", "datagram", "dead"].map(|name| bed.path().join(name));
-        let taken = |file: &Path| socket_file::bind(file, 0o600).err().and_then(|error| error.raw_os_error());
+        let taken = |file: &Path| {
+            socket_file::bind(file, 0o600).err().and_then(|error| error.raw_os_error())
+        };
 
         let listener = UnixListener::bind(&busy).expect("a socket");
         listen(&listener, Backlog::new(0).expect("a number")).expect("fewer may wait");

@@ -13,8 +13,11 @@ pub(crate) fn enable(socket: BorrowedFd<'_>) -> io::Result<()> {
     ];
     for (level, name, value) in options {
         let size = size_of::<libc::c_int>() as libc::socklen_t;
-        // SAFETY: the descriptor is open, and `value` is an int of the given size that outlives the call.
-        if unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), size) } != 0
+        // SAFETY: the descriptor is open, and `value` is an int of the given size that outlives the
+        // call.
+        if unsafe {
+            libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), size)
+        } != 0
         {
             return Err(io::Error::last_os_error());
         }

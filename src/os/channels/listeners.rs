@@ -16,8 +16,8 @@ impl Listeners {
         Listeners(tcp_listeners("/proc/net"))
     }
 
-    /// Returns the sockets that accept connections to `address`. There are none if it belongs to another
-    /// host.
+    /// Returns the sockets that accept connections to `address`. There are none if it belongs to
+    /// another host.
     pub(crate) fn at(&self, address: SocketAddr) -> Listeners {
         let is_local = || address.ip().is_unspecified() || is_own_address(address.ip());
         let accepts = |(own, _): &&(SocketAddr, String)| {
@@ -45,7 +45,11 @@ impl Listeners {
         let open: std::collections::HashSet<PathBuf> =
             pids.into_iter().filter_map(open_files).flatten().collect();
         Listeners(
-            self.0.iter().filter(|(_, socket)| open.contains(&PathBuf::from(socket))).cloned().collect(),
+            self.0
+                .iter()
+                .filter(|(_, socket)| open.contains(&PathBuf::from(socket)))
+                .cloned()
+                .collect(),
         )
     }
 
@@ -58,11 +62,12 @@ impl Listeners {
         self.0.iter().all(|socket| other.0.contains(socket))
     }
 
-    /// Returns whether a process has one of the sockets open, or `None` if its descriptors may not be
-    /// inspected.
+    /// Returns whether a process has one of the sockets open, or `None` if its descriptors may not
+    /// be inspected.
     pub(crate) fn are_held_by(&self, pid: i32) -> Option<bool> {
         Some(
-            open_files(pid)?.any(|link| self.0.iter().any(|(_, socket)| link.as_os_str() == socket.as_str())),
+            open_files(pid)?
+                .any(|link| self.0.iter().any(|(_, socket)| link.as_os_str() == socket.as_str())),
         )
     }
 
@@ -73,7 +78,9 @@ impl Listeners {
         let pid = pids.find(|pid| self.are_held_by(*pid) == Some(true))?;
         Some((
             pid,
-            String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/comm")).ok()?).trim_end().to_owned(),
+            String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/comm")).ok()?)
+                .trim_end()
+                .to_owned(),
         ))
     }
 }
@@ -87,8 +94,9 @@ fn open_files(pid: i32) -> Option<impl Iterator<Item = PathBuf>> {
     )
 }
 
-/// Returns whether an IP address belongs to this host. Connecting a UDP socket sends nothing, but it needs a
-/// route from the source address. Binding alone would succeed for any address with `ip_nonlocal_bind`.
+/// Returns whether an IP address belongs to this host. Connecting a UDP socket sends nothing, but
+/// it needs a route from the source address. Binding alone would succeed for any address with
+/// `ip_nonlocal_bind`.
 pub(crate) fn is_own_address(address: IpAddr) -> bool {
     const DISCARD_PORT: u16 = 9;
 

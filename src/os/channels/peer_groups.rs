@@ -12,7 +12,13 @@ pub(crate) fn of(socket: BorrowedFd<'_>) -> Vec<libc::gid_t> {
         let buffer = groups.as_mut_ptr().cast();
         // SAFETY: the descriptor is open, and the buffer has room for `size` bytes.
         let result = unsafe {
-            libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERGROUPS, buffer, &raw mut size)
+            libc::getsockopt(
+                socket.as_raw_fd(),
+                libc::SOL_SOCKET,
+                libc::SO_PEERGROUPS,
+                buffer,
+                &raw mut size,
+            )
         };
         groups.resize(size as usize / size_of::<libc::gid_t>(), 0);
         if result == 0 {

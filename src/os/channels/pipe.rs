@@ -1,29 +1,29 @@
-//! The first stage of a service's output: it is spliced from a FIFO into a bounded *segment* file before
-//! anything reads it.
+//! The first stage of a service's output: it is spliced from a FIFO into a bounded *segment* file
+//! before anything reads it.
 //!
-//! The service holds the FIFO open for reading and writing, so it never gets SIGPIPE. A new daemon reopens
-//! the FIFO by name or, if the name was deleted, through the service's descriptor.
+//! The service holds the FIFO open for reading and writing, so it never gets SIGPIPE. A new daemon
+//! reopens the FIFO by name or, if the name was deleted, through the service's descriptor.
 //!
-//! Spliced output never passes through the daemon's memory, so a daemon crash loses none of it. The keeper
-//! splices into the same segment while the daemon is down. No process has to remember an offset: output is
-//! always appended, and the header records the first unconsumed byte. After a crash, the reader repeats at
-//! most its last chunk.
+//! Spliced output never passes through the daemon's memory, so a daemon crash loses none of it. The
+//! keeper splices into the same segment while the daemon is down. No process has to remember an
+//! offset: output is always appended, and the header records the first unconsumed byte. After a
+//! crash, the reader repeats at most its last chunk.
 //!
 //! ```text
 //! segment file:  magic u64 | consumed u64 | discarded by the keeper u64 | writer 2 x u64 |
 //!                checkpoint: consumed u64, line number u64 | start of the writer's output u64 | bytes ...
 //! ```
 //!
-//! The checkpoint repeats the consumed offset together with the number of the line that starts there. Both
-//! are written at once. So line numbers continue across daemon crashes, and a line that is read twice has the
-//! same number both times.
+//! The checkpoint repeats the consumed offset together with the number of the line that starts
+//! there. Both are written at once. So line numbers continue across daemon crashes, and a line that
+//! is read twice has the same number both times.
 //!
-//! Consumed bytes are freed by punching holes. When everything is consumed, the file is truncated to the last
-//! [`TAIL`] bytes, which the next daemon can show. A segment is full when it holds [`SEGMENT`] unconsumed
-//! bytes.
+//! Consumed bytes are freed by punching holes. When everything is consumed, the file is truncated
+//! to the last [`TAIL`] bytes, which the next daemon can show. A segment is full when it holds
+//! [`SEGMENT`] unconsumed bytes.
 //!
-//! An *offset* is relative to the start of the file. A *position* counts bytes since the pipe was opened, and
-//! is not affected by truncation.
+//! An *offset* is relative to the start of the file. A *position* counts bytes since the pipe was
+//! opened, and is not affected by truncation.
 
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
@@ -42,7 +42,8 @@ use woodward_keeper::drain;
 use crate::os::Os;
 use crate::os::keeper::client::Client;
 
-/// The output of one service, across all its generations. It has a single reader, so it cannot be cloned.
+/// The output of one service, across all its generations. It has a single reader, so it cannot be
+/// cloned.
 #[derive(Debug)]
 pub struct LogPipe {
     fifo: OwnedFd,
@@ -62,14 +63,14 @@ pub struct LogPipe {
     base: u64,
     /// The number of the first unconsumed line.
     line: u64,
-    /// The offset at which the last writer's output starts. A value up to [`DATA`] means that all bytes are
-    /// its output.
+    /// The offset at which the last writer's output starts. A value up to [`DATA`] means that all
+    /// bytes are its output.
     writer_start: u64,
     registration: Option<Registration>,
 }
 
-/// A pipe's registration with the keeper, which then also holds both descriptors. Dropping it unregisters the
-/// pipe.
+/// A pipe's registration with the keeper, which then also holds both descriptors. Dropping it
+/// unregisters the pipe.
 #[derive(Debug)]
 struct Registration {
     client: Arc<Client>,
@@ -107,8 +108,8 @@ const WRITER: u64 = 24;
 const CAPACITY: i32 = 256 << 10;
 /// The offset of the checkpoint in the header.
 const CHECKPOINT: u64 = 40;
-/// The offset of the header field for the start of the last writer's output. The field is 0 in segments of
-/// earlier releases.
+/// The offset of the header field for the start of the last writer's output. The field is 0 in
+/// segments of earlier releases.
 const WRITER_START: u64 = 56;
 /// The number of consumed bytes that are kept.
 const TAIL: u64 = 4 << 10;
@@ -127,16 +128,17 @@ pub struct Thrown {
 }
 
 impl LogPipe {
-    /// Opens or creates `dir/log/PATH.fifo` and `dir/log/PATH.segment`, and registers both with the keeper if
-    /// `os` is given. Output that an earlier daemon did not consume is still there.
+    /// Opens or creates `dir/log/PATH.fifo` and `dir/log/PATH.segment`, and registers both with the
+    /// keeper if `os` is given. Output that an earlier daemon did not consume is still there.
     pub fn open(dir: &Path, path: &str, os: Option<&Os>) -> io::Result<LogPipe> {
         let (fifo, segment) = files(dir, path);
         let is_new = !fifo.exists();
         if is_new {
             fs::create_dir_all(fifo.parent().unwrap_or(dir))?;
         }
-        // The directory is private, so the FIFO itself can be open to all users. That is needed because a
-        // service that opens /dev/stdout reopens the FIFO, possibly as another user.
+        // The directory is private, so the FIFO itself can be open to all users. That is needed
+        // because a service that opens /dev/stdout reopens the FIFO, possibly as another
+        // user.
         fs::set_permissions(dir.join("log"), Permissions::from_mode(0o700))?;
 
         let removed = os.filter(|_| is_new).and_then(|os| find_deleted_fifo(os, &fifo, path));
@@ -161,8 +163,13 @@ impl LogPipe {
             .or_else(|_| fcntl(&reader, FcntlArg::F_GETPIPE_SZ))?;
 
         let mut options = OpenOptions::new();
-        let segment =
-            options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&segment)?;
+        let segment = options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&segment)?;
         let (consumed, line) = first_unconsumed(&segment)?;
         let base = 0u64.wrapping_sub(consumed);
         let registration = os.map(|os| Registration::new(os, &reader, &segment)).transpose()?;
@@ -198,9 +205,14 @@ impl LogPipe {
         self.capacity = fcntl(&self.fifo, FcntlArg::F_SETPIPE_SZ(wanted)).unwrap_or(self.capacity);
     }
 
-    /// Tells the keeper whether the service waits when the segment is full while no daemon reads it.
+    /// Tells the keeper whether the service waits when the segment is full while no daemon reads
+    /// it.
     pub(crate) fn set_waiting(&self, waits: bool) -> io::Result<()> {
-        self.segment.set_permissions(Permissions::from_mode(if waits { 0o600 | drain::WAITS } else { 0o600 }))
+        self.segment.set_permissions(Permissions::from_mode(if waits {
+            0o600 | drain::WAITS
+        } else {
+            0o600
+        }))
     }
 
     /// Returns whether a service's segment contains any output.
@@ -211,7 +223,8 @@ impl LogPipe {
     /// Removes the FIFO and the segment of a service that no longer exists.
     pub fn remove(dir: &Path, path: &str) {
         let (fifo, segment) = files(dir, path);
-        // Errors are ignored. A leftover file is small, and the directory does not survive a reboot.
+        // Errors are ignored. A leftover file is small, and the directory does not survive a
+        // reboot.
         let _ = (fs::remove_file(fifo), fs::remove_file(segment));
     }
 
@@ -231,8 +244,8 @@ impl LogPipe {
         self.segment.write_all_at(&bytes, WRITER)
     }
 
-    /// Stores the position at which the output of the next writer starts, so that the next daemon does not
-    /// take older lines for that writer's.
+    /// Stores the position at which the output of the next writer starts, so that the next daemon
+    /// does not take older lines for that writer's.
     pub(crate) fn set_writer_start(&mut self, position: u64) -> io::Result<()> {
         self.store_writer_start(position.wrapping_sub(self.base))
     }
@@ -245,16 +258,17 @@ impl LogPipe {
         self.segment.write_all_at(&offset.to_le_bytes(), WRITER_START)
     }
 
-    /// Returns the position at which the output of the last writer starts, or `None` if the segment has no
-    /// older bytes. The position is negative if an earlier daemon consumed that byte.
+    /// Returns the position at which the output of the last writer starts, or `None` if the segment
+    /// has no older bytes. The position is negative if an earlier daemon consumed that byte.
     pub(crate) fn writer_start(&self) -> Option<i64> {
         (self.writer_start > DATA).then(|| self.base.wrapping_add(self.writer_start).cast_signed())
     }
 
-    /// Returns the values last given to [`LogPipe::set_writer`], possibly by an earlier daemon, or zeros if
-    /// there are none.
+    /// Returns the values last given to [`LogPipe::set_writer`], possibly by an earlier daemon, or
+    /// zeros if there are none.
     pub fn last_writer(&self) -> [u64; 2] {
-        let word = |n: u64| u64::from_le(drain::read_word(self.segment.as_raw_fd(), WRITER + 8 * n));
+        let word =
+            |n: u64| u64::from_le(drain::read_word(self.segment.as_raw_fd(), WRITER + 8 * n));
         [word(0), word(1)]
     }
 
@@ -263,8 +277,8 @@ impl LogPipe {
         self.line
     }
 
-    /// Returns the last complete lines that were consumed, at most a few kilobytes. Also returns when the
-    /// segment was last written, in milliseconds since the Unix epoch.
+    /// Returns the last complete lines that were consumed, at most a few kilobytes. Also returns
+    /// when the segment was last written, in milliseconds since the Unix epoch.
     pub fn tail(&self) -> io::Result<(Vec<u8>, u64)> {
         let from = self.consumed.saturating_sub(TAIL).max(DATA);
         let mut bytes = vec![0; (self.consumed - from) as usize];
@@ -277,12 +291,13 @@ impl LogPipe {
         Ok((bytes, written.map_or(0, |since| since.as_millis() as u64)))
     }
 
-    /// Returns the bytes between two positions, as far as the segment still has them. A negative position
-    /// refers to bytes that an earlier daemon consumed.
+    /// Returns the bytes between two positions, as far as the segment still has them. A negative
+    /// position refers to bytes that an earlier daemon consumed.
     pub(crate) fn bytes_between(&self, from: i64, to: i64) -> io::Result<Vec<u8>> {
         let oldest = self.consumed.saturating_sub(TAIL).max(DATA).cast_signed();
-        let place =
-            |position: i64| position.wrapping_sub(self.base.cast_signed()).max(oldest).cast_unsigned();
+        let place = |position: i64| {
+            position.wrapping_sub(self.base.cast_signed()).max(oldest).cast_unsigned()
+        };
         let mut bytes = vec![0; place(to).saturating_sub(place(from)) as usize];
         self.segment.read_exact_at(&mut bytes, place(from))?;
         Ok(bytes)
@@ -298,14 +313,14 @@ impl LogPipe {
         bytes as f32 / self.capacity as f32
     }
 
-    /// Returns whether this daemon may pump. The keeper does it instead while the daemon is starting, or
-    /// after the daemon was silent for a second.
+    /// Returns whether this daemon may pump. The keeper does it instead while the daemon is
+    /// starting, or after the daemon was silent for a second.
     pub fn is_ours(&self) -> bool {
         self.registration.as_ref().is_none_or(|shared| shared.client.reads_logs())
     }
 
-    /// Returns and resets the number of bytes that the keeper discarded because the segment was full. Returns
-    /// 0 while the keeper is still reading the pipe.
+    /// Returns and resets the number of bytes that the keeper discarded because the segment was
+    /// full. Returns 0 while the keeper is still reading the pipe.
     pub fn take_missed(&mut self) -> u64 {
         let missed = drain::read_word(self.segment.as_raw_fd(), drain::DISCARDED);
         if missed == 0 || !self.is_ours() {
@@ -316,8 +331,9 @@ impl LogPipe {
         missed
     }
 
-    /// Moves up to [`PIECE`] bytes from the FIFO into the segment without blocking, and returns how many.
-    /// Returns 0 if the FIFO is empty, the segment is full, or the keeper is reading the pipe.
+    /// Moves up to [`PIECE`] bytes from the FIFO into the segment without blocking, and returns how
+    /// many. Returns 0 if the FIFO is empty, the segment is full, or the keeper is reading the
+    /// pipe.
     pub fn pump(&self) -> io::Result<usize> {
         if !self.is_ours() {
             return Ok(0);
@@ -343,7 +359,8 @@ impl LogPipe {
         }
     }
 
-    /// Returns whether the segment is full, so that nothing can be pumped until some output is consumed.
+    /// Returns whether the segment is full, so that nothing can be pumped until some output is
+    /// consumed.
     pub fn is_full(&self) -> io::Result<bool> {
         let floor = if self.cannot_punch { DATA } else { self.consumed };
         Ok(self.end()? - floor >= SEGMENT)
@@ -378,8 +395,8 @@ impl LogPipe {
         Ok(n)
     }
 
-    /// Marks all bytes before `position` as consumed, so that they are not read again and their space can be
-    /// freed. `line` is the number of the line that starts at `position`.
+    /// Marks all bytes before `position` as consumed, so that they are not read again and their
+    /// space can be freed. `line` is the number of the line that starts at `position`.
     pub fn consumed(&mut self, position: u64, line: u64) -> io::Result<()> {
         let offset = position.wrapping_sub(self.base);
         // Ignore a position that is already consumed or is from before the last truncation.
@@ -395,7 +412,8 @@ impl LogPipe {
             self.segment.write_all_at(&tail, DATA)?;
             self.base = self.base.wrapping_add(self.next - DATA - TAIL);
             (self.next, self.consumed, self.punched) = (DATA + TAIL, DATA + TAIL, DATA);
-            // Write the header first, so that a crash in between repeats output instead of losing it.
+            // Write the header first, so that a crash in between repeats output instead of losing
+            // it.
             self.write_header()?;
             self.store_writer_start(self.writer_start.saturating_sub(end - DATA - TAIL))?;
             return self.segment.set_len(DATA + TAIL);
@@ -404,8 +422,8 @@ impl LogPipe {
         self.punch_hole()
     }
 
-    /// Writes the consumed offset to the header. The checkpoint is written first, because the next reader
-    /// trusts it after a crash in between.
+    /// Writes the consumed offset to the header. The checkpoint is written first, because the next
+    /// reader trusts it after a crash in between.
     fn write_header(&self) -> io::Result<()> {
         let [place, line] = [self.consumed, self.line].map(u64::to_le_bytes);
         self.segment.write_all_at(&[place, line].concat(), CHECKPOINT)?;
@@ -459,10 +477,11 @@ fn files(dir: &Path, path: &str) -> (PathBuf, PathBuf) {
     (log.join(format!("{path}.fifo")), log.join(format!("{path}.segment")))
 }
 
-/// Finds the FIFO of a service that an earlier daemon started, after its name has been deleted. Also returns
-/// the service's generation.
+/// Finds the FIFO of a service that an earlier daemon started, after its name has been deleted.
+/// Also returns the service's generation.
 ///
-/// A deleted file cannot be linked again, so every later daemon finds it through the service's descriptors.
+/// A deleted file cannot be linked again, so every later daemon finds it through the service's
+/// descriptors.
 fn find_deleted_fifo(os: &Os, fifo: &Path, path: &str) -> Option<(File, u64)> {
     // Service names contain no `+`. A suffix after it selects one of two output streams.
     let child = path.split('+').next()?;
@@ -476,8 +495,10 @@ fn find_deleted_fifo(os: &Os, fifo: &Path, path: &str) -> Option<(File, u64)> {
     };
     let is_it = |file: &File| {
         // A service with its own root directory could have another file with the same path.
-        let is_ours = |file: Metadata| file.file_type().is_fifo() && file.uid() == geteuid().as_raw();
-        fs::read_link(proc_fd_path(file)).is_ok_and(|link| link == name) && file.metadata().is_ok_and(is_ours)
+        let is_ours =
+            |file: Metadata| file.file_type().is_fifo() && file.uid() == geteuid().as_raw();
+        fs::read_link(proc_fd_path(file)).is_ok_and(|link| link == name)
+            && file.metadata().is_ok_and(is_ours)
     };
     let file = [1, 2].into_iter().filter_map(open).find(is_it)?;
     Some((file, found.generation))
@@ -488,8 +509,8 @@ fn proc_fd_path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// Returns the offset and the line number at which the previous reader stopped. With an invalid header,
-/// reading starts from the beginning.
+/// Returns the offset and the line number at which the previous reader stopped. With an invalid
+/// header, reading starts from the beginning.
 fn first_unconsumed(segment: &File) -> io::Result<(u64, u64)> {
     let end = segment.metadata()?.len();
     let word = |place| u64::from_le(drain::read_word(segment.as_raw_fd(), place));
@@ -525,7 +546,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mut pipe = LogPipe::open(dir.path(), "t/a", None).expect("a pipe");
         write(&pipe, b"one\ntwo\n");
-        assert_eq!((read(&mut pipe).as_slice(), pipe.last_writer()), (b"one\ntwo\n".as_slice(), [0, 0]));
+        assert_eq!(
+            (read(&mut pipe).as_slice(), pipe.last_writer()),
+            (b"one\ntwo\n".as_slice(), [0, 0])
+        );
         pipe.consumed(4, 2).expect("consumed");
         pipe.set_writer([7, 9]).expect("written");
         write(&pipe, b"three\n");

@@ -1,4 +1,5 @@
-//! Creates and removes the file of a service's Unix socket, which may be in a directory of another account.
+//! Creates and removes the file of a service's Unix socket, which may be in a directory of another
+//! account.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -13,8 +14,8 @@ use nix::sys::stat::{Mode, fchmod};
 use crate::os::process::program;
 use crate::safe_path::{self, Directory};
 
-/// Binds a socket whose file is never more accessible than `mode`. A stale socket file is replaced, but one
-/// that is in use is not.
+/// Binds a socket whose file is never more accessible than `mode`. A stale socket file is replaced,
+/// but one that is in use is not.
 pub(super) fn bind(file: &Path, mode: u32) -> io::Result<OwnedFd> {
     let address = UnixAddr::new(file)?;
     let (Some(parent), Some(name)) = (file.parent(), file.file_name()) else {
@@ -33,25 +34,31 @@ pub(super) fn bind(file: &Path, mode: u32) -> io::Result<OwnedFd> {
         Err(_) => {}
     }
 
-    let socket = socket::socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+    let socket =
+        socket::socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
     // Linux creates the file with the socket's own mode, minus the umask.
     let _ = fchmod(&socket, Mode::from_bits_truncate(mode & 0o777));
     let bind = || Ok(socket::bind(socket.as_raw_fd(), &address)?);
     if directory.is_fixed() { bind() } else { confined_to(&directory, bind) }.map(|()| socket)
 }
 
-/// Makes a call on a thread that can create sockets only below `directory`, if the kernel has Landlock.
+/// Makes a call on a thread that can create sockets only below `directory`, if the kernel has
+/// Landlock.
 ///
-/// `bind` must get the configured path, because services recognize their sockets by it. Another account could
-/// redirect that path after it was checked.
-fn confined_to(directory: &Directory, call: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+/// `bind` must get the configured path, because services recognize their sockets by it. Another
+/// account could redirect that path after it was checked.
+fn confined_to(
+    directory: &Directory,
+    call: impl FnOnce() -> io::Result<()> + Send,
+) -> io::Result<()> {
     let confine = || -> Result<_, RulesetError> {
         let rules = Ruleset::default().handle_access(AccessFs::MakeSock)?.create()?;
         rules.add_rule(PathBeneath::new(directory, AccessFs::MakeSock))?.restrict_self()
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, || {
-            // Without Landlock, the owner and the mode are still set only on a socket in a checked place.
+            // Without Landlock, the owner and the mode are still set only on a socket in a checked
+            // place.
             let _ = confine();
             call()
         })?;
@@ -59,8 +66,8 @@ fn confined_to(directory: &Directory, call: impl FnOnce() -> io::Result<()> + Se
     })
 }
 
-/// Returns whether a socket of any type is bound to this file. The check does not block, because a stopped
-/// process accepts no connections and its backlog may be full.
+/// Returns whether a socket of any type is bound to this file. The check does not block, because a
+/// stopped process accepts no connections and its backlog may be full.
 fn is_in_use(file: &Path) -> io::Result<bool> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let client = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None)?;

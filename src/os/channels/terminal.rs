@@ -28,11 +28,13 @@ impl Default for WindowSize {
 }
 
 impl WindowSize {
-    /// Returns the size of a terminal, or `None` if the descriptor is not a terminal or has no size.
+    /// Returns the size of a terminal, or `None` if the descriptor is not a terminal or has no
+    /// size.
     pub fn of(terminal: impl AsFd) -> Option<WindowSize> {
         let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
         // SAFETY: the call writes only to `size`.
-        let result = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
+        let result =
+            unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
         (result == 0 && size.ws_row > 0 && size.ws_col > 0)
             .then_some(WindowSize { rows: size.ws_row, columns: size.ws_col })
     }
@@ -66,8 +68,10 @@ impl Nonblocking {
 
     /// Opens a pipe a second time, so that its other writers keep blocking.
     pub fn reopen(pipe: &OwnedFd) -> io::Result<Nonblocking> {
-        let file =
-            File::options().read(true).write(true).open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))?;
         Nonblocking::new(Arc::new(file.into()))
     }
 
@@ -86,16 +90,25 @@ impl Nonblocking {
         Ok(nix::unistd::write(self.fd(), bytes)?)
     }
 
-    /// Waits until `attempt`, which calls [`Nonblocking::try_read`], no longer fails with `WouldBlock`.
-    pub async fn when_readable<T>(&self, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    /// Waits until `attempt`, which calls [`Nonblocking::try_read`], no longer fails with
+    /// `WouldBlock`.
+    pub async fn when_readable<T>(
+        &self,
+        mut attempt: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
         self.0.async_io(Interest::READABLE, |_| attempt()).await
     }
 
-    /// Waits until `attempt`, which calls [`Nonblocking::try_write`], no longer fails with `WouldBlock`.
-    pub async fn when_writable<T>(&self, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    /// Waits until `attempt`, which calls [`Nonblocking::try_write`], no longer fails with
+    /// `WouldBlock`.
+    pub async fn when_writable<T>(
+        &self,
+        mut attempt: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
         loop {
             let mut ready = self.0.writable().await?;
-            // A terminal that has been hung up counts as writable forever, even if its buffer is full.
+            // A terminal that has been hung up counts as writable forever, even if its buffer is
+            // full.
             let is_closed = ready.ready().is_write_closed();
             match ready.try_io(|_| attempt()) {
                 Ok(result) => return result,
@@ -115,18 +128,24 @@ impl Nonblocking {
     }
 }
 
-/// The daemon's side of a pseudo-terminal. The terminal is hung up when the last copy of `master` is closed.
+/// The daemon's side of a pseudo-terminal. The terminal is hung up when the last copy of `master`
+/// is closed.
 #[derive(Debug)]
 pub(crate) struct Pty {
     pub master: Nonblocking,
-    /// The process's side. Holding it open keeps `master` usable while the process has closed its own copies.
+    /// The process's side. Holding it open keeps `master` usable while the process has closed its
+    /// own copies.
     pub slave: Arc<OwnedFd>,
 }
 
 impl Pty {
     /// Creates a pseudo-terminal that only its owner can open.
     pub fn new(size: WindowSize) -> io::Result<Pty> {
-        let master = File::options().read(true).write(true).custom_flags(libc::O_NOCTTY).open("/dev/ptmx")?;
+        let master = File::options()
+            .read(true)
+            .write(true)
+            .custom_flags(libc::O_NOCTTY)
+            .open("/dev/ptmx")?;
         // SAFETY: the call takes no pointers.
         if unsafe { libc::unlockpt(master.as_raw_fd()) } != 0 {
             return Err(io::Error::last_os_error());
@@ -162,14 +181,17 @@ impl Pty {
 
     /// Sets the window size. The kernel sends SIGWINCH if it changes.
     pub fn resize(&self, size: WindowSize) {
-        let size = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
+        let size =
+            libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
         // SAFETY: the call only reads `size`. It cannot fail on an open master.
         unsafe { libc::ioctl(self.master.fd().as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
     }
 
-    /// Sends SIGWINCH to the foreground processes, which makes a full-screen program draw its screen again.
+    /// Sends SIGWINCH to the foreground processes, which makes a full-screen program draw its
+    /// screen again.
     pub fn request_redraw(&self) {
-        if let Some(group) = nix::unistd::tcgetpgrp(self.master.fd()).ok().filter(|group| group.as_raw() > 1)
+        if let Some(group) =
+            nix::unistd::tcgetpgrp(self.master.fd()).ok().filter(|group| group.as_raw() > 1)
         {
             // The processes may have exited.
             let _ = nix::sys::signal::killpg(group, nix::sys::signal::Signal::SIGWINCH);
@@ -178,11 +200,13 @@ impl Pty {
 
     /// Returns whether Linux assembles the lines, as opposed to a line editor in the program.
     pub fn is_canonical(&self) -> bool {
-        tcgetattr(self.master.fd()).is_ok_and(|settings| settings.local_flags.contains(LocalFlags::ICANON))
+        tcgetattr(self.master.fd())
+            .is_ok_and(|settings| settings.local_flags.contains(LocalFlags::ICANON))
     }
 
-    /// Notes whether a line has been begun and not entered. The note is the owner's execute bit of the
-    /// device, which has no other meaning, so it outlives the daemon exactly as the line does.
+    /// Notes whether a line has been begun and not entered. The note is the owner's execute bit of
+    /// the device, which has no other meaning, so it outlives the daemon exactly as the line
+    /// does.
     pub fn mark_unfinished_line(&self, is_unfinished: bool) {
         let mut mode = self.mode();
         mode.set(Mode::S_IXUSR, is_unfinished);

@@ -5,11 +5,12 @@
 //!     └ a kernel timer kills the supervisor unless it is renewed
 //! ```
 //!
-//! Kernel timers keep running while processes are frozen or stopped, and a frozen process can be killed. So
-//! when a host thaws after a freeze that outlasted the timer, the supervisor and the command are already
-//! dead. The command never runs before its supervisor has resumed.
+//! Kernel timers keep running while processes are frozen or stopped, and a frozen process can be
+//! killed. So when a host thaws after a freeze that outlasted the timer, the supervisor and the
+//! command are already dead. The command never runs before its supervisor has resumed.
 //!
-//! Processes that the command has forked are not killed this way. The owner of the cgroup must kill them.
+//! Processes that the command has forked are not killed this way. The owner of the cgroup must kill
+//! them.
 #![allow(
     clippy::disallowed_methods,
     reason = "there is no keeper here: the command is a child of this process"
@@ -46,14 +47,16 @@ const FORWARDED: [Signal; 8] = [
     Signal::SIGWINCH,
 ];
 
-/// A kernel timer that kills this process unless it is renewed in time, whatever the process is doing.
+/// A kernel timer that kills this process unless it is renewed in time, whatever the process is
+/// doing.
 pub struct DeadManTimer {
     timer: Timer,
     timeout: Duration,
 }
 
 impl DeadManTimer {
-    /// Starts the timer. This process is killed after `lasts`, unless it calls [`DeadManTimer::renew`] first.
+    /// Starts the timer. This process is killed after `lasts`, unless it calls
+    /// [`DeadManTimer::renew`] first.
     pub fn arm(timeout: Duration) -> io::Result<DeadManTimer> {
         let end = SigevNotify::SigevSignal { signal: Signal::SIGKILL, si_value: 0 };
         let timer = Timer::new(ClockId::CLOCK_BOOTTIME, SigEvent::new(end))?;
@@ -69,8 +72,8 @@ impl DeadManTimer {
     }
 }
 
-/// A command that is killed when this process dies. Start it from the main thread, before any other thread
-/// exists.
+/// A command that is killed when this process dies. Start it from the main thread, before any other
+/// thread exists.
 pub struct BoundCommand {
     child: Child,
     signals: SignalFd,
@@ -109,8 +112,8 @@ impl BoundCommand {
         Ok(BoundCommand { child: builder.spawn()?, signals })
     }
 
-    /// Waits for up to `longest` and forwards signals. If the command has exited, returns its exit code as a
-    /// shell would report it.
+    /// Waits for up to `longest` and forwards signals. If the command has exited, returns its exit
+    /// code as a shell would report it.
     pub fn wait(&mut self, longest: Duration) -> io::Result<Option<u8>> {
         let timeout = PollTimeout::try_from(longest).unwrap_or(PollTimeout::MAX);
         let mut on = [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
@@ -151,7 +154,8 @@ impl BoundCommand {
         loop {
             let own = std::process::id();
             let children = fs::read_to_string(format!("/proc/{own}/task/{own}/children"))?;
-            let left: Vec<i32> = children.split_ascii_whitespace().filter_map(|p| p.parse().ok()).collect();
+            let left: Vec<i32> =
+                children.split_ascii_whitespace().filter_map(|p| p.parse().ok()).collect();
             if left.is_empty() {
                 return Ok(());
             }

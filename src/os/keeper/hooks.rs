@@ -1,8 +1,8 @@
 //! Hooks and stop commands that outlive the daemon that started them.
 //!
-//! The number of such a helper identifies its hook, and the keeper keeps its exit status until the next
-//! step of the generation has begun. The keeper's table therefore tells the next daemon where to continue,
-//! without any other record. Older releases kill these helpers like any other.
+//! The number of such a helper identifies its hook, and the keeper keeps its exit status until the
+//! next step of the generation has begun. The keeper's table therefore tells the next daemon where
+//! to continue, without any other record. Older releases kill these helpers like any other.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use super::slots::{Slot, SlotState, StopCommand, Table};
 use crate::os::{ExitStatus, Found, Role, Sink};
 use crate::plan::KillMode;
 
-/// A hook, with its position in the list. The variants are in the order in which a generation runs them.
+/// A hook, with its position in the list. The variants are in the order in which a generation runs
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hook {
     BeforeStart(usize),
@@ -23,12 +24,12 @@ pub(crate) enum Hook {
 }
 
 impl Hook {
-    /// The lowest helper number of a hook. Below this bit are two bits for the kind, nine for the position
-    /// and twenty for a serial number.
+    /// The lowest helper number of a hook. Below this bit are two bits for the kind, nine for the
+    /// position and twenty for a serial number.
     pub(crate) const FIRST_NUMBER: u32 = wire::FIRST_HOOK;
 
-    /// Returns the helper number of this hook. Returns `None` if the position or the resulting name does not
-    /// fit.
+    /// Returns the helper number of this hook. Returns `None` if the position or the resulting name
+    /// does not fit.
     pub(crate) fn number(self, path: &str, serial: u32) -> Option<u32> {
         let (kind, position) = match self {
             Hook::BeforeStart(position) => (0, position),
@@ -38,7 +39,9 @@ impl Hook {
         };
         // The keeper's name for a helper adds a separator and ten digits to the path.
         let fits = position < 1 << 9 && path.len() + 11 <= wire::NAME;
-        fits.then_some(Hook::FIRST_NUMBER | (kind << 29) | ((position as u32) << 20) | (serial % (1 << 20)))
+        fits.then_some(
+            Hook::FIRST_NUMBER | (kind << 29) | ((position as u32) << 20) | (serial % (1 << 20)),
+        )
     }
 
     /// Returns the hook that a process with this role runs, if it runs one.
@@ -63,8 +66,9 @@ impl Table {
         };
         for (slot, place) in self.slots.iter().enumerate() {
             let main = self.mains.get(&place.path).map(|&main| &self.slots[main as usize]);
-            let is_foreign =
-                main.is_some_and(|main| main.stage != SlotState::Idle && main.generation != place.generation);
+            let is_foreign = main.is_some_and(|main| {
+                main.stage != SlotState::Idle && main.generation != place.generation
+            });
             if Hook::of(place.role).is_some() && place.stage != SlotState::Idle && !is_foreign {
                 let latest = self.hooks.entry(place.path.clone()).or_insert(slot as u32);
                 if order(&self.slots[*latest as usize]) < order(place) {
@@ -99,13 +103,22 @@ impl Client {
     /// See [`crate::os::Os::release_hook`].
     pub(in crate::os) fn release_hook(&self, path: &str, generation: u64) {
         let mut table = self.lock();
-        if table.hooks.get(path).is_some_and(|&slot| table.slots[slot as usize].generation <= generation) {
+        if table
+            .hooks
+            .get(path)
+            .is_some_and(|&slot| table.slots[slot as usize].generation <= generation)
+        {
             self.release_latest_hook(&mut table, path);
         }
     }
 
     /// See [`crate::os::Os::adopt_hook`].
-    pub(in crate::os) fn adopt_hook(&self, hook: &Found, kill: KillMode, sink: Sink) -> Option<ExitStatus> {
+    pub(in crate::os) fn adopt_hook(
+        &self,
+        hook: &Found,
+        kill: KillMode,
+        sink: Sink,
+    ) -> Option<ExitStatus> {
         let mut table = self.lock();
         self.track_found_generation(&mut table, &hook.path, hook.generation);
         if let Some(child) =
@@ -113,7 +126,9 @@ impl Client {
         {
             child.kill = kill;
         }
-        let Some(slot) = table.find(&hook.path, hook.role) else { return Some(ExitStatus::Unknown) };
+        let Some(slot) = table.find(&hook.path, hook.role) else {
+            return Some(ExitStatus::Unknown);
+        };
         table.set_sink(slot, Some(sink));
         table.slots[slot as usize].exit
     }
@@ -124,10 +139,16 @@ impl Client {
         let generation = hook.generation;
         let mut table = self.lock();
         let slot = table.hooks.get(path).copied();
-        let Some(slot) = slot.filter(|&slot| table.find(path, hook.role) == Some(slot)) else { return };
+        let Some(slot) = slot.filter(|&slot| table.find(path, hook.role) == Some(slot)) else {
+            return;
+        };
         table.set_sink(slot, None);
         let signal = libc::SIGKILL as u8;
-        self.send_request(&mut table, &Order::Signal { slot, generation, signal, group: true }, Vec::new());
+        self.send_request(
+            &mut table,
+            &Order::Signal { slot, generation, signal, group: true },
+            Vec::new(),
+        );
         self.release_latest_hook(&mut table, path);
         if let Some(child) = table.children.get_mut(path) {
             child.stop_command = StopCommand::NotRunning;
@@ -139,8 +160,8 @@ impl Client {
         }
     }
 
-    /// Notes that the process in `slot` has been requested. A hook or main process shows that the previous
-    /// hook is over.
+    /// Notes that the process in `slot` has been requested. A hook or main process shows that the
+    /// previous hook is over.
     pub(in crate::os) fn supersede_hook(&self, table: &mut Table, path: &Arc<str>, slot: u32) {
         let role = table.slots[slot as usize].role;
         let is_hook = Hook::of(role).is_some();

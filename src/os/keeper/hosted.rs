@@ -12,9 +12,10 @@
 //! | A C or C++ program, or a shared object | `woodward-keeper` ([`keeper_file`]) | The program itself, then a thread |
 //! | A Rust program | The program itself | A thread |
 //!
-//! Every fallback is reported. In each of these executables, the library's constructor checks `argv[0]` and
-//! takes over before `main` if the process is a keeper or a stage. It runs before the program's own
-//! constructors, but after those of its shared libraries, which is why `woodward-keeper` exists.
+//! Every fallback is reported. In each of these executables, the library's constructor checks
+//! `argv[0]` and takes over before `main` if the process is a keeper or a stage. It runs before the
+//! program's own constructors, but after those of its shared libraries, which is why
+//! `woodward-keeper` exists.
 
 use std::ffi::{CString, OsStr, OsString};
 use std::io::{self, Read, Write};
@@ -44,7 +45,8 @@ const USAGE: u8 = 64;
 
 /// Whether the constructor has run. If it has, it also runs when this program is executed again.
 static CONSTRUCTOR_RAN: AtomicBool = AtomicBool::new(false);
-/// Set if the host uses the C API. Contains the installed path of `woodward-keeper`, if it is known.
+/// Set if the host uses the C API. Contains the installed path of `woodward-keeper`, if it is
+/// known.
 static C_HOST: OnceLock<Option<PathBuf>> = OnceLock::new();
 /// The `woodward-keeper` that the last start of a tree found.
 static KEEPER_FILE: Mutex<Option<PathBuf>> = Mutex::new(None);
@@ -76,18 +78,20 @@ pub(crate) enum KeeperError {
 pub(crate) struct Keeper {
     /// The channel for [`crate::os::Os::connect`].
     pub(crate) channel: OwnedFd,
-    /// Which fallback was used and why, if any. It has been printed, and the caller records it as an event.
+    /// Which fallback was used and why, if any. It has been printed, and the caller records it as
+    /// an event.
     pub(crate) fallback: Option<String>,
 }
 
-/// Declares that the host is a C or C++ program, which should not be executed a second time. `installed` is
-/// the path at which `woodward-keeper` was installed. This function is only for libwoodward.
+/// Declares that the host is a C or C++ program, which should not be executed a second time.
+/// `installed` is the path at which `woodward-keeper` was installed. This function is only for
+/// libwoodward.
 pub fn declare_c_host(installed: Option<PathBuf>) {
     C_HOST.get_or_init(|| installed);
 }
 
-/// The `main` function of `woodward-keeper`. The constructor has already taken over if the library started
-/// the process, so this only answers an operator.
+/// The `main` function of `woodward-keeper`. The constructor has already taken over if the library
+/// started the process, so this only answers an operator.
 pub fn keeper_main() -> ExitCode {
     answer_operator(&std::env::args_os().skip(1).collect::<Vec<_>>()).into()
 }
@@ -96,15 +100,22 @@ fn answer_operator(args: &[OsString]) -> u8 {
     if matches!(args, [flag] if flag == "--version") {
         return writeln!(io::stdout(), "{}", keeper_file::version()).is_err().into();
     }
-    let _ = writeln!(io::stderr(), "error: {NAME} is started by libwoodward; its only option is --version");
+    let _ = writeln!(
+        io::stderr(),
+        "error: {NAME} is started by libwoodward; its only option is --version"
+    );
     USAGE
 }
 
-/// Starts a keeper for this state directory, or connects to the one that an earlier program left running.
+/// Starts a keeper for this state directory, or connects to the one that an earlier program left
+/// running.
 pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<Keeper, KeeperError> {
-    let library = is_shared_object().then(|| keeper_file::mapped_at(constructor as *const () as usize));
+    let library =
+        is_shared_object().then(|| keeper_file::mapped_at(constructor as *const () as usize));
     let file = match keeper_file::specified() {
-        Some(file) => Some(Ok(file.map_err(|why| KeeperError::CannotExecute(io::Error::other(why)))?)),
+        Some(file) => {
+            Some(Ok(file.map_err(|why| KeeperError::CannotExecute(io::Error::other(why)))?))
+        }
         None if library.is_none() && C_HOST.get().is_none() => None,
         None => Some(keeper_file::search(
             library.as_ref().and_then(Option::as_deref),
@@ -119,7 +130,9 @@ pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<Keeper, Keep
     }
 
     let missing = file.and_then(Result::err);
-    let (channel, fallback) = match connect_or(state, options, || execute_again(library, state, options)) {
+    let (channel, fallback) = match connect_or(state, options, || {
+        execute_again(library, state, options)
+    }) {
         Ok(channel) => {
             let effect = "the keeper is a second copy of this program, which runs the constructors of its \
                           shared libraries again";
@@ -131,15 +144,20 @@ pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<Keeper, Keep
             if options.keep_services {
                 return Err(KeeperError::CannotExecute(io::Error::other(why)));
             }
-            let effect = "the keeper is a thread, and services keep running if this program is killed";
-            (crate::os::library().map_err(KeeperError::CannotExecute)?, Some(format!("{why}, so {effect}")))
+            let effect =
+                "the keeper is a thread, and services keep running if this program is killed";
+            (
+                crate::os::library().map_err(KeeperError::CannotExecute)?,
+                Some(format!("{why}, so {effect}")),
+            )
         }
         Err(error) => return Err(error),
     };
 
     if let Some(fallback) = &fallback {
         // A program that was written for an earlier release watches neither events nor `tracing`.
-        let hint = format!("install {} on PATH, or set {VARIABLE} to its path", keeper_file::version());
+        let hint =
+            format!("install {} on PATH, or set {VARIABLE} to its path", keeper_file::version());
         let _ = writeln!(io::stderr(), "woodward: warning: {fallback}\nhint: {hint}");
     }
     Ok(Keeper { channel, fallback })
@@ -151,11 +169,15 @@ fn connect_or(
     options: KeeperOptions,
     start: impl FnOnce() -> Result<OwnedFd, KeeperError>,
 ) -> Result<OwnedFd, KeeperError> {
-    options.keep_services.then(|| woodward_keeper::knock(state).ok()).flatten().map_or_else(start, Ok)
+    options
+        .keep_services
+        .then(|| woodward_keeper::knock(state).ok())
+        .flatten()
+        .map_or_else(start, Ok)
 }
 
-/// Starts this program as the keeper. `library` is set if woodward is in a shared object, and contains the
-/// path of that object if it is known.
+/// Starts this program as the keeper. `library` is set if woodward is in a shared object, and
+/// contains the path of that object if it is known.
 fn execute_again(
     library: Option<Option<PathBuf>>,
     state: &Path,
@@ -174,7 +196,9 @@ fn execute_again(
         Some(Some(path)) if can_preload(path) => {
             return spawn(Path::new(THIS_PROGRAM), Some(path), state, options);
         }
-        Some(_) => "LD_PRELOAD cannot load a library that was deleted or has a space or colon in its path",
+        Some(_) => {
+            "LD_PRELOAD cannot load a library that was deleted or has a space or colon in its path"
+        }
     };
     Err(KeeperError::CannotExecute(io::Error::other(why)))
 }
@@ -199,7 +223,8 @@ fn spawn(
 
     let inherited = std::env::vars_os().filter(|(name, _)| preload.is_none() || name != PRELOAD);
     let environment = inherited.chain(preload.map(|library| (PRELOAD.into(), library.into())));
-    let environment: Vec<_> = environment.map(|(name, value)| [name, value].join(OsStr::new("="))).collect();
+    let environment: Vec<_> =
+        environment.map(|(name, value)| [name, value].join(OsStr::new("="))).collect();
 
     match run_to_exit(program, &args, &environment, (theirs.as_raw_fd(), number)) {
         Ok(status) if status.success() => Ok(ours),
@@ -211,8 +236,9 @@ fn spawn(
     }
 }
 
-/// Runs a program with the descriptor `from` as its descriptor `to`, and waits for it. `Command` would need a
-/// `fork` to pass the descriptor, and that runs the `pthread_atfork` handlers of the host.
+/// Runs a program with the descriptor `from` as its descriptor `to`, and waits for it. `Command`
+/// would need a `fork` to pass the descriptor, and that runs the `pthread_atfork` handlers of the
+/// host.
 fn run_to_exit(
     program: &Path,
     args: &[OsString],
@@ -234,22 +260,23 @@ fn run_to_exit(
 
     let mut pid = 0;
     let mut status = 0;
-    // SAFETY: `actions` is initialized before use, and both lists end with a null pointer and outlive the
-    // call.
+    // SAFETY: `actions` is initialized before use, and both lists end with a null pointer and
+    // outlive the call.
     unsafe {
         let mut actions = std::mem::zeroed();
         check(libc::posix_spawn_file_actions_init(&mut actions))?;
-        let spawned = check(libc::posix_spawn_file_actions_adddup2(&mut actions, from, to)).and_then(|()| {
-            let defaults = std::ptr::null();
-            check(libc::posix_spawn(
-                &mut pid,
-                program.as_ptr(),
-                &actions,
-                defaults,
-                argv.as_ptr(),
-                envp.as_ptr(),
-            ))
-        });
+        let spawned = check(libc::posix_spawn_file_actions_adddup2(&mut actions, from, to))
+            .and_then(|()| {
+                let defaults = std::ptr::null();
+                check(libc::posix_spawn(
+                    &mut pid,
+                    program.as_ptr(),
+                    &actions,
+                    defaults,
+                    argv.as_ptr(),
+                    envp.as_ptr(),
+                ))
+            });
         libc::posix_spawn_file_actions_destroy(&mut actions);
         spawned?;
     }
@@ -264,7 +291,8 @@ fn run_to_exit(
     Ok(ExitStatus::from_raw(status))
 }
 
-/// Waits up to `within` for a keeper to exit. By then it has cleaned up its cgroups and its state directory.
+/// Waits up to `within` for a keeper to exit. By then it has cleaned up its cgroups and its state
+/// directory.
 pub(crate) fn wait_for_exit(keeper: i32, within: Duration) {
     // SAFETY: the call takes no pointers, and the descriptor is new.
     let keeper = unsafe {
@@ -286,11 +314,12 @@ pub(crate) fn wait_for_exit(keeper: i32, within: Duration) {
     }
 }
 
-/// Opens the executable that runs the stage. Returns `None` for a shared object without `woodward-keeper`,
-/// because the stage must not pass `LD_PRELOAD` on to the service.
+/// Opens the executable that runs the stage. Returns `None` for a shared object without
+/// `woodward-keeper`, because the stage must not pass `LD_PRELOAD` on to the service.
 pub(in crate::os) fn open_stage() -> io::Result<Option<Arc<OwnedFd>>> {
     let can_execute_again = || CONSTRUCTOR_RAN.load(Ordering::Relaxed) && !is_shared_object();
-    let file = KEEPER_FILE.locked().clone().or_else(|| can_execute_again().then(|| THIS_PROGRAM.into()));
+    let file =
+        KEEPER_FILE.locked().clone().or_else(|| can_execute_again().then(|| THIS_PROGRAM.into()));
     let open = |file| std::fs::File::options().read(true).custom_flags(libc::O_PATH).open(file);
     Ok(file.map(open).transpose()?.map(|file| Arc::new(file.into())))
 }
@@ -398,7 +427,8 @@ fn run_keeper(args: &[OsString]) -> ! {
 /// Closes the descriptors that were inherited from the host program, except stdio and the channel.
 fn close_inherited(channel: RawFd) {
     let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let numbers: Vec<RawFd> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let numbers: Vec<RawFd> =
+        open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for fd in numbers.into_iter().filter(|fd| *fd > 2 && *fd != channel) {
         // SAFETY: no code that could use the descriptor has run in this process.
         unsafe { libc::close(fd) };

@@ -1,5 +1,5 @@
-//! Finds `woodward-keeper`, the executable that runs the keeper and the stage for a host program that must
-//! not be executed a second time.
+//! Finds `woodward-keeper`, the executable that runs the keeper and the stage for a host program
+//! that must not be executed a second time.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
@@ -9,18 +9,21 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The file name of the executable, and the `argv[0]` by which the library's constructor recognizes a keeper.
+/// The file name of the executable, and the `argv[0]` by which the library's constructor recognizes
+/// a keeper.
 pub(in crate::os) const NAME: &str = "woodward-keeper";
 /// The environment variable that specifies the executable.
 pub(in crate::os) const VARIABLE: &str = "WOODWARD_KEEPER";
 
-/// Returns the output of `woodward-keeper --version`. The protocols between the library, the keeper and the
-/// stage may change with each version, so the library uses only an executable that prints the same line.
+/// Returns the output of `woodward-keeper --version`. The protocols between the library, the keeper
+/// and the stage may change with each version, so the library uses only an executable that prints
+/// the same line.
 pub(in crate::os) fn version() -> String {
     format!("{NAME} {}", env!("CARGO_PKG_VERSION"))
 }
 
-/// Returns whether this is a setuid, setgid or file-capability program, which must not trust its environment.
+/// Returns whether this is a setuid, setgid or file-capability program, which must not trust its
+/// environment.
 pub(in crate::os) fn is_privileged() -> bool {
     // SAFETY: the call takes no pointers.
     unsafe { libc::getauxval(libc::AT_SECURE) != 0 }
@@ -35,10 +38,14 @@ pub(in crate::os) fn specified() -> Option<Result<PathBuf, String>> {
 
 /// Searches for the executable, and returns the first usable one or the reason why there is none.
 ///
-/// `library` is the shared object that contains woodward, if there is one. `installed` is the path that the
-/// installer wrote into the static library.
-pub(in crate::os) fn search(library: Option<&Path>, installed: Option<&Path>) -> Result<PathBuf, String> {
-    // A user can link a privileged program into any directory, so its own directory is not searched.
+/// `library` is the shared object that contains woodward, if there is one. `installed` is the path
+/// that the installer wrote into the static library.
+pub(in crate::os) fn search(
+    library: Option<&Path>,
+    installed: Option<&Path>,
+) -> Result<PathBuf, String> {
+    // A user can link a privileged program into any directory, so its own directory is not
+    // searched.
     let program = std::env::current_exe().ok().filter(|_| !is_privileged());
     let beside = |file: Option<&Path>| {
         let directory = file.and_then(Path::parent);
@@ -47,16 +54,22 @@ pub(in crate::os) fn search(library: Option<&Path>, installed: Option<&Path>) ->
     let own = beside(library).into_iter().chain(beside(program.as_deref())).flatten();
     let path = std::env::var_os("PATH").filter(|_| !is_privileged()).unwrap_or_default();
     let on_path = std::env::split_paths(&path).filter(|directory| directory.is_absolute());
-    let candidates = own.chain(installed.map(Path::to_owned)).chain(on_path.map(|at| at.join(NAME)));
+    let candidates =
+        own.chain(installed.map(Path::to_owned)).chain(on_path.map(|at| at.join(NAME)));
 
     let owner_of = |file: Option<&Path>| Some(file?.metadata().ok()?.uid());
-    let trusted =
-        [Some(0), Some(nix::unistd::geteuid().as_raw()), owner_of(library), owner_of(program.as_deref())];
+    let trusted = [
+        Some(0),
+        Some(nix::unistd::geteuid().as_raw()),
+        owner_of(library),
+        owner_of(program.as_deref()),
+    ];
 
     let mut first_problem = None;
     for candidate in candidates {
         let Some(owner) = owner_of(Some(&candidate)) else { continue };
-        // The program may be in a directory such as /tmp, where any user can create a file with this name.
+        // The program may be in a directory such as /tmp, where any user can create a file with
+        // this name.
         let checked = if trusted.contains(&Some(owner)) {
             check_version(&candidate)
         } else {
@@ -73,11 +86,18 @@ pub(in crate::os) fn search(library: Option<&Path>, installed: Option<&Path>) ->
 fn check_version(file: &Path) -> Result<(), String> {
     #[expect(clippy::disallowed_methods, reason = "there is no keeper yet that could spawn it")]
     let mut command = Command::new(file);
-    command.arg0(NAME).arg("--version").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut child = command.spawn().map_err(|error| format!("cannot execute {}: {error}", file.display()))?;
+    command
+        .arg0(NAME)
+        .arg("--version")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let mut child =
+        command.spawn().map_err(|error| format!("cannot execute {}: {error}", file.display()))?;
     let mut line = String::new();
     if let Some(output) = child.stdout.take() {
-        // Only the output counts, because the host program may reap the child and take its exit status.
+        // Only the output counts, because the host program may reap the child and take its exit
+        // status.
         let _ = BufReader::new(output.take(100)).read_line(&mut line);
     }
     let _ = child.wait();
@@ -90,8 +110,8 @@ fn check_version(file: &Path) -> Result<(), String> {
     }
 }
 
-/// Returns the file that is mapped at an address. Unlike the loader's name for it, the path is absolute and
-/// does not depend on the working directory at the time of `dlopen`.
+/// Returns the file that is mapped at an address. Unlike the loader's name for it, the path is
+/// absolute and does not depend on the working directory at the time of `dlopen`.
 pub(in crate::os) fn mapped_at(address: usize) -> Option<PathBuf> {
     let maps = std::fs::read("/proc/self/maps").ok()?;
     maps.split(|byte| *byte == b'\n').find_map(|line| {

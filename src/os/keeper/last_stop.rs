@@ -1,9 +1,9 @@
 //! Stops the services of a host program that has exited without stopping them.
 //!
-//! The keeper knows nothing about stop signals and hooks, so the program saves [`StopInstructions`] for each
-//! service that needs more than SIGTERM. When the program is gone, a thread of the keeper's process connects
-//! in its place and carries them out. When that thread ends for any reason, the keeper terminates what is
-//! left.
+//! The keeper knows nothing about stop signals and hooks, so the program saves [`StopInstructions`]
+//! for each service that needs more than SIGTERM. When the program is gone, a thread of the
+//! keeper's process connects in its place and carries them out. When that thread ends for any
+//! reason, the keeper terminates what is left.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -64,7 +64,12 @@ impl StopInstructions {
         !plan.task && (plan.stop != Stop::default() || !plan.after_stop.is_empty() || is_slow)
     }
 
-    pub(crate) fn new(path: &str, generation: u64, plan: &WorkerPlan, shutdown: Option<Duration>) -> Self {
+    pub(crate) fn new(
+        path: &str,
+        generation: u64,
+        plan: &WorkerPlan,
+        shutdown: Option<Duration>,
+    ) -> Self {
         StopInstructions {
             path: path.to_owned(),
             generation,
@@ -87,7 +92,8 @@ impl StopInstructions {
     /// Keeps only the names of the variables that the process `keeper` has too.
     pub(crate) fn inherit_from(&mut self, keeper: i32) {
         let available = crate::os::environment_of(keeper);
-        let same = self.environment.extract_if(.., |(name, value)| available.get(name) == Some(value));
+        let same =
+            self.environment.extract_if(.., |(name, value)| available.get(name) == Some(value));
         self.inherited.extend(same.map(|(name, _)| name));
     }
 
@@ -145,7 +151,11 @@ impl StopInstructions {
             Ok(ExitStatus::Signal(number)) => ("signal", "killed", signal_name(number)),
             Ok(ExitStatus::Unknown) | Err(_) => ("exit-code", "exited", String::new()),
         };
-        vec![("SERVICE_RESULT", result.to_owned()), ("EXIT_CODE", code.to_owned()), ("EXIT_STATUS", status)]
+        vec![
+            ("SERVICE_RESULT", result.to_owned()),
+            ("EXIT_CODE", code.to_owned()),
+            ("EXIT_STATUS", status),
+        ]
     }
 
     async fn request_exit(&self, os: &Os, pid: i32, process: &mut Process) {
@@ -162,9 +172,11 @@ impl StopInstructions {
         os.signal(&self.path, self.generation, Role::Main, self.signal, scope);
     }
 
-    /// Runs a command with the service's user, environment and sandbox. Returns whether it has succeeded.
+    /// Runs a command with the service's user, environment and sandbox. Returns whether it has
+    /// succeeded.
     async fn run(&self, os: &Os, step: &str, command: &[String], additions: Variables) -> bool {
-        let inherited = crate::os::own_environment().filter(|(name, _)| self.inherited.contains(name));
+        let inherited =
+            crate::os::own_environment().filter(|(name, _)| self.inherited.contains(name));
         let program = Program {
             path: format!("+{step}-{}", self.generation).into(),
             command: command.to_vec(),
@@ -269,11 +281,15 @@ pub(crate) fn forget_all(state: &Path) {
 
 /// Returns how long the services of this state directory may take to stop without their program.
 pub(crate) fn longest_stop(state: &Path) -> Duration {
-    read_all(state).iter().map(|service| service.timeout).fold(MIN_TIMEOUT, Duration::max).saturating_mul(2)
+    read_all(state)
+        .iter()
+        .map(|service| service.timeout)
+        .fold(MIN_TIMEOUT, Duration::max)
+        .saturating_mul(2)
 }
 
-/// Starts the thread that stops the services, and returns the keeper's end of its channel. Returns `None` if
-/// the keeper is to stop them itself.
+/// Starts the thread that stops the services, and returns the keeper's end of its channel. Returns
+/// `None` if the keeper is to stop them itself.
 pub(super) fn begin(state: PathBuf) -> Option<OwnedFd> {
     let saved = read_all(&state);
     if saved.is_empty() {
@@ -283,7 +299,9 @@ pub(super) fn begin(state: PathBuf) -> Option<OwnedFd> {
     let (ours, keepers) = woodward_keeper::channel().ok()?;
     let stop = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        if let Err(error) = runtime.and_then(|runtime| runtime.block_on(stop_all(ours, &state, saved))) {
+        if let Err(error) =
+            runtime.and_then(|runtime| runtime.block_on(stop_all(ours, &state, saved)))
+        {
             warn("the services", &error.to_string());
         }
     };
@@ -301,12 +319,18 @@ async fn stop_all(channel: OwnedFd, state: &Path, saved: Vec<StopInstructions>) 
         saved.into_iter().map(|service| (service.generation, service)).collect_map();
     for found in os.found().iter().filter(|found| found.ended.is_none()) {
         services.entry(found.generation).or_insert_with(|| {
-            StopInstructions::new(&found.path, found.generation, &WorkerPlan::default(), Some(MIN_TIMEOUT))
+            StopInstructions::new(
+                &found.path,
+                found.generation,
+                &WorkerPlan::default(),
+                Some(MIN_TIMEOUT),
+            )
         });
     }
 
     // Generations are numbered in start order.
-    let mut stops: JoinSet<()> = services.into_values().rev().map(|it| it.carry_out(os.clone())).collect();
+    let mut stops: JoinSet<()> =
+        services.into_values().rev().map(|it| it.carry_out(os.clone())).collect();
     while stops.join_next().await.is_some() {}
 
     forget_all(state);

@@ -1,4 +1,5 @@
-//! Sends the daemon's requests to the keeper, and tracks the generation and the cgroup of each service.
+//! Sends the daemon's requests to the keeper, and tracks the generation and the cgroup of each
+//! service.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd, RawFd};
@@ -10,7 +11,8 @@ use woodward_keeper::wire::{self, Order, Targets};
 
 use super::client::{Client, LocalEvent, ProcessSet};
 use super::slots::{
-    Definition, GenerationState, HELPER, LeftoverStop, SlotState, Staging, StopCommand, Table, TableGuard,
+    Definition, GenerationState, HELPER, LeftoverStop, SlotState, Staging, StopCommand, Table,
+    TableGuard,
 };
 use super::socket::{Descriptor, sealed_memfd, send};
 use crate::os::cgroups::cgroup::{Cgroups, Group};
@@ -24,8 +26,9 @@ use crate::plan::resources::Resources;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
-/// The number of starts that should wait for the keeper at once. It is more than can hang in exec there. Any
-/// further starts pass their images in files, because thousands of images would fragment the keeper's heap.
+/// The number of starts that should wait for the keeper at once. It is more than can hang in exec
+/// there. Any further starts pass their images in files, because thousands of images would fragment
+/// the keeper's heap.
 const MAX_IN_FLIGHT: usize = 128;
 
 fn step_failed(step: &str, source: io::Error) -> SpawnError {
@@ -137,11 +140,15 @@ impl Client {
         }
     }
 
-    /// Returns the leftover processes of the previous generation, which must be killed before this start.
+    /// Returns the leftover processes of the previous generation, which must be killed before this
+    /// start.
     fn previous_leftovers(&self, launch: &Launch) -> Option<ProcessSet> {
         let table = self.lock();
         let former = table.children.get(&launch.program.path)?;
-        if former.generation >= launch.generation || former.empty || former.kill == KillMode::Process {
+        if former.generation >= launch.generation
+            || former.empty
+            || former.kill == KillMode::Process
+        {
             return None;
         }
         Some(self.process_set(&launch.program.path, former)).filter(|left| !left.is_empty())
@@ -149,26 +156,28 @@ impl Client {
 
     /// Sets up a start and sends it to the keeper. Takes the sink out of `launch` only on success.
     fn spawn(&self, launch: &mut Launch, file: PathBuf) -> Result<(), SpawnError> {
-        let Launch { program, generation, role, additions, output, descriptors, kill, sink } = launch;
+        let Launch { program, generation, role, additions, output, descriptors, kill, sink } =
+            launch;
         let generation = *generation;
         let role = *role;
 
         let mut locked = self.lock();
         let table = &mut *locked;
         let slot = table.find_or_allocate(&program.path, role);
-        let slot = slot.ok_or_else(|| step_failed("start", io::Error::other("too many processes")))?;
+        let slot =
+            slot.ok_or_else(|| step_failed("start", io::Error::other("too many processes")))?;
         self.ack_if_due(table, slot);
 
         if role == Role::Main {
-            // A service is being started during a shutdown, so cgroups must no longer be removed in the
-            // background.
+            // A service is being started during a shutdown, so cgroups must no longer be removed in
+            // the background.
             table.remover.take().into_iter().for_each(Remover::finish);
         }
         if program.resources.memory_max.is_some()
             && let Some(former) = table.children.get(&program.path).filter(|former| former.killed)
         {
-            // The previous process may have been OOM-killed. Use a new cgroup, so that the shared memory that
-            // it left behind is not charged to the next one.
+            // The previous process may have been OOM-killed. Use a new cgroup, so that the shared
+            // memory that it left behind is not charged to the next one.
             former.group.iter().filter(|group| !group.was_killed()).for_each(Group::mark_killed);
         }
 
@@ -178,12 +187,14 @@ impl Client {
         let is_used = opened.is_some() || child.is_some_and(|child| child.killed);
         let again = is_used.then(|| descriptors.clone());
         let open = |group: &Group| opened.map_or_else(|| group.open().map(Arc::new), Ok);
-        let directory = group.as_ref().map(open).transpose().map_err(|e| step_failed("cgroup", e))?;
+        let directory =
+            group.as_ref().map(open).transpose().map_err(|e| step_failed("cgroup", e))?;
 
         let home = self.cgroups.as_ref().zip(group.as_ref().map(Group::limits_dir));
         let groups_of_v1 = self.limits.set(home, &program.path, &program.resources)?;
         let (mut image, mut variables) = program::image(program, &file)?;
-        let watch = self.add_stage(program, &mut image, &mut variables, descriptors, groups_of_v1)?;
+        let watch =
+            self.add_stage(program, &mut image, &mut variables, descriptors, groups_of_v1)?;
         let targets: Vec<u32> = descriptors.iter().map(|&(number, _)| number as u32).collect();
         let targets = Targets::new(&targets).ok_or_else(|| {
             step_failed(
@@ -215,17 +226,23 @@ impl Client {
         let with_output = output.is_some();
         let in_file = table.starts_in_flight() >= MAX_IN_FLIGHT || image.len() > wire::IMAGE;
         let mut attached = Vec::new();
-        // Send the acknowledgement, the definition and the start in one message, so that the keeper wakes up
-        // only once.
+        // Send the acknowledgement, the definition and the start in one message, so that the keeper
+        // wakes up only once.
         if !table.message.has_room_for(text.len() + if in_file { 0 } else { image.len() }) {
             self.send_batch(table);
         }
         if in_file {
-            attached.push(Descriptor::Own(sealed_memfd(&image).map_err(|e| step_failed("image", e))?));
+            attached
+                .push(Descriptor::Own(sealed_memfd(&image).map_err(|e| step_failed("image", e))?));
             let image = image.len() as u32;
             table.message.order(&Order::Define { slot, name, image, output: with_output });
         } else {
-            table.message.order(&Order::DefineOnce { slot, name, image: &image, output: with_output });
+            table.message.order(&Order::DefineOnce {
+                slot,
+                name,
+                image: &image,
+                output: with_output,
+            });
         }
         attached.extend(output.clone().map(Descriptor::Shared));
 
@@ -258,8 +275,8 @@ impl Client {
         Ok(())
     }
 
-    /// Makes a start run through the stage if it needs one, by changing its image and its descriptors.
-    /// Returns the reader of the stage's outcome.
+    /// Makes a start run through the stage if it needs one, by changing its image and its
+    /// descriptors. Returns the reader of the stage's outcome.
     fn add_stage(
         &self,
         program: &Program,
@@ -293,21 +310,24 @@ impl Client {
         Ok(Some(ours))
     }
 
-    /// Retries a start whose process was killed on entering a reused cgroup, because another program had used
-    /// its `cgroup.kill`. The retry goes into a new child cgroup. Returns false if the start must not be
-    /// retried.
+    /// Retries a start whose process was killed on entering a reused cgroup, because another
+    /// program had used its `cgroup.kill`. The retry goes into a new child cgroup. Returns
+    /// false if the start must not be retried.
     pub fn retry_in_new_cgroup(&self, slot: u32, generation: u64) -> bool {
         let mut table = self.lock();
         let place = table.slots.get_mut(slot as usize);
-        let Some(place) = place.filter(|p| (p.generation, p.stage) == (generation, SlotState::Requested))
+        let Some(place) =
+            place.filter(|p| (p.generation, p.stage) == (generation, SlotState::Requested))
         else {
             return false;
         };
         let again = place.defined.as_mut().and_then(|defined| defined.retry.take());
         let Some(again) = again else { return false };
-        let child = table.children.get(&again.program.path).filter(|child| child.generation == generation);
+        let child =
+            table.children.get(&again.program.path).filter(|child| child.generation == generation);
         // If woodward itself killed the cgroup, the kill was intended.
-        let Some(group) = child.and_then(|child| child.group.as_ref()).filter(|group| !group.was_killed())
+        let Some(group) =
+            child.and_then(|child| child.group.as_ref()).filter(|group| !group.was_killed())
         else {
             return false;
         };
@@ -334,14 +354,17 @@ impl Client {
         role: Role,
         kill: KillMode,
     ) -> Option<Arc<OwnedFd>> {
-        let child =
-            table.children.entry(path.clone()).or_insert_with(|| Box::new(GenerationState::new(0, kill)));
+        let child = table
+            .children
+            .entry(path.clone())
+            .or_insert_with(|| Box::new(GenerationState::new(0, kill)));
         let mut opened = None;
         if child.generation != generation {
             // Spared processes must not be mistaken for processes of the next generation.
             let all_end = child.kill != KillMode::Process && kill != KillMode::Process;
             let is_empty = |group: &Group| child.empty || group.is_empty();
-            let may_stay = |group: &&Group| all_end && !self.lease.is_bound(path) && is_empty(group);
+            let may_stay =
+                |group: &&Group| all_end && !self.lease.is_bound(path) && is_empty(group);
             opened = child.group.as_ref().filter(may_stay).and_then(Group::open_for_reuse);
             let stays = opened.is_some();
             let again = child.group.take_if(|_| stays);
@@ -354,7 +377,8 @@ impl Client {
 
             let former = child.group.take();
             let home = group.as_ref().map(Group::limits_dir);
-            let left_home = former.as_ref().map(Group::limits_dir).filter(|former| Some(*former) != home);
+            let left_home =
+                former.as_ref().map(Group::limits_dir).filter(|former| Some(*former) != home);
             let starved = left_home.and_then(limits::oom_kills_in).unwrap_or(0);
             table.stale.extend(former);
             **child = GenerationState {
@@ -380,24 +404,32 @@ impl Client {
         child.and_then(|child| child.group.as_ref()).map(Group::all_processes).unwrap_or_default()
     }
 
-    /// Returns the cgroup directory that holds a service's limits, and the number of OOM kills in its earlier
-    /// cgroups.
+    /// Returns the cgroup directory that holds a service's limits, and the number of OOM kills in
+    /// its earlier cgroups.
     pub fn limits_state(&self, path: &str) -> (Option<PathBuf>, u64) {
         let mut table = self.lock();
-        // Skip a service that has been forgotten and has no slot, because its PID may have been reused.
+        // Skip a service that has been forgotten and has no slot, because its PID may have been
+        // reused.
         let slot = table.find(path, Role::Main).filter(|_| !table.children.contains_key(path));
         if let Some(slot) = slot {
             let generation = table.slots[slot as usize].generation;
             self.track_found_generation(&mut table, path, generation);
         }
         table.children.get(path).map_or((None, 0), |child| {
-            (child.group.as_ref().map(|group| group.limits_dir().to_owned()), child.oom_kills_before)
+            (
+                child.group.as_ref().map(|group| group.limits_dir().to_owned()),
+                child.oom_kills_before,
+            )
         })
     }
 
-    /// Applies resource limits to a service. Returns the `cgroup.procs` files of the v1 cgroups that its
-    /// processes must be moved into.
-    pub fn apply_limits(&self, path: &str, resources: &Resources) -> Result<Vec<PathBuf>, SpawnError> {
+    /// Applies resource limits to a service. Returns the `cgroup.procs` files of the v1 cgroups
+    /// that its processes must be moved into.
+    pub fn apply_limits(
+        &self,
+        path: &str,
+        resources: &Resources,
+    ) -> Result<Vec<PathBuf>, SpawnError> {
         let (home, _) = self.limits_state(path);
         self.limits.set(self.cgroups.as_ref().zip(home.as_deref()), path, resources)
     }
@@ -408,8 +440,8 @@ impl Client {
         table.children.get(path).filter(|child| child.generation == generation)?.group.clone()
     }
 
-    /// Returns whether the cgroup that holds the limits was created for this generation, so that its counters
-    /// cover no other.
+    /// Returns whether the cgroup that holds the limits was created for this generation, so that
+    /// its counters cover no other.
     pub fn has_own_limits_cgroup(&self, path: &str, generation: u64) -> bool {
         let group = self.group(path, generation);
         group.is_some_and(|group| {
@@ -433,14 +465,20 @@ impl Client {
                 let Some(slot) = slot else { return };
                 let signal = signal as u8;
                 let group = scope == Scope::All;
-                self.send_request(&mut table, &Order::Signal { slot, generation, signal, group }, Vec::new());
+                self.send_request(
+                    &mut table,
+                    &Order::Signal { slot, generation, signal, group },
+                    Vec::new(),
+                );
             }
         }
     }
 
     /// See [`crate::os::Os::begin_stop_command`].
     pub fn begin_stop_command(&self, path: &str, generation: u64) {
-        if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {
+        if let Some(child) =
+            self.lock().children.get_mut(path).filter(|c| c.generation == generation)
+        {
             child.stop_command = StopCommand::Running;
         }
     }
@@ -448,7 +486,10 @@ impl Client {
     /// See [`crate::os::Os::end_stop_command`].
     pub fn end_stop_command(&self, path: &str, generation: u64) {
         let mut table = self.lock();
-        let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation) else { return };
+        let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation)
+        else {
+            return;
+        };
         let before = std::mem::replace(&mut child.stop_command, StopCommand::NotRunning);
         if before == StopCommand::MainExited {
             let _ = self.inbox.send(LocalEvent::StopCommandFinished(path.into(), generation));
@@ -459,7 +500,8 @@ impl Client {
     pub fn signal_process_group(&self, path: &str, generation: u64, signal: i32) {
         let mut table = self.lock();
         self.cancel_waiting(&mut table, path, generation, Some(Role::Main));
-        let is_current = table.children.get(path).is_some_and(|child| child.generation == generation);
+        let is_current =
+            table.children.get(path).is_some_and(|child| child.generation == generation);
         let Some(slot) = table.find(path, Role::Main).filter(|_| is_current) else { return };
 
         table.cancel_retry(slot);
@@ -469,14 +511,18 @@ impl Client {
 
     /// See [`crate::os::Os::resume_stop`].
     pub fn resume_stop(&self, path: &str, generation: u64, reached_leftovers: bool) {
-        if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {
+        if let Some(child) =
+            self.lock().children.get_mut(path).filter(|c| c.generation == generation)
+        {
             child.all_signalled |= reached_leftovers || child.kill == KillMode::Group;
         }
     }
 
     /// See [`crate::os::Os::stop_leftovers_with`].
     pub fn stop_leftovers_with(&self, path: &str, generation: u64, stop: LeftoverStop) {
-        if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {
+        if let Some(child) =
+            self.lock().children.get_mut(path).filter(|c| c.generation == generation)
+        {
             child.leftover_stop = Some(Box::new(stop));
         }
     }
@@ -486,7 +532,10 @@ impl Client {
         let mut table = self.lock();
         self.cancel_waiting(&mut table, path, generation, None);
         self.track_found_generation(&mut table, path, generation);
-        let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation) else { return };
+        let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation)
+        else {
+            return;
+        };
         child.leftover_stop = None;
         let everything = child.kill != KillMode::Process;
         let group = child.group.clone().filter(|_| everything);
@@ -496,7 +545,8 @@ impl Client {
         }
         if let Some(slot) = table.find(path, Role::Main) {
             let signal = libc::SIGKILL as u8;
-            let order = Order::Signal { slot, generation, signal, group: everything && group.is_none() };
+            let order =
+                Order::Signal { slot, generation, signal, group: everything && group.is_none() };
             self.send_request(&mut table, &order, Vec::new());
             self.mark_exit_delivered(&mut table, slot, generation);
             if table.slots[slot as usize].sink.is_none() {
@@ -509,7 +559,8 @@ impl Client {
         }
     }
 
-    /// Starts tracking a generation that an earlier daemon started, unless `path` is already tracked.
+    /// Starts tracking a generation that an earlier daemon started, unless `path` is already
+    /// tracked.
     pub(super) fn track_found_generation(&self, table: &mut Table, path: &str, generation: u64) {
         let hook = || self.found_hooks.get(path).filter(|hook| hook.generation == generation);
         if !table.children.contains_key(path)
@@ -521,13 +572,15 @@ impl Client {
             self.enter_generation(table, &found.path, generation, Role::Main, kill);
             if let Some(child) = table.children.get_mut(path) {
                 child.group = group;
-                // Only the earlier daemon knew whether the cgroup was killed, so assume that it was.
+                // Only the earlier daemon knew whether the cgroup was killed, so assume that it
+                // was.
                 child.group.iter().for_each(Group::mark_killed);
                 // A cgroup that was created for this generation contains no earlier CPU time.
-                let is_its_own = child.group.as_ref().and_then(Group::created_for) == Some(generation);
+                let is_its_own =
+                    child.group.as_ref().and_then(Group::created_for) == Some(generation);
                 child.cpu_before = is_its_own.then_some(0);
-                // The session keeps the ID of the first main process, even after the main process has
-                // changed.
+                // The session keeps the ID of the first main process, even after the main process
+                // has changed.
                 child.leader = Some(process_tree::session(found.pid))
                     .filter(|&session| session > 0)
                     .unwrap_or(found.pid);
@@ -535,7 +588,8 @@ impl Client {
         }
     }
 
-    /// Marks the exit of a found process as delivered, so that only its acknowledgement is still due.
+    /// Marks the exit of a found process as delivered, so that only its acknowledgement is still
+    /// due.
     pub fn mark_exit_delivered(&self, table: &mut Table, slot: u32, generation: u64) {
         let place = &mut table.slots[slot as usize];
         if place.stage == SlotState::Ended && place.generation == generation {
@@ -548,7 +602,8 @@ impl Client {
     pub fn acknowledge(&self, path: &str, generation: u64) {
         let mut table = self.lock();
         let slot = table.find(path, Role::Main);
-        if let Some(slot) = slot.filter(|&slot| table.slots[slot as usize].generation == generation) {
+        if let Some(slot) = slot.filter(|&slot| table.slots[slot as usize].generation == generation)
+        {
             self.ack_if_due(&mut table, slot);
         }
         drop(table);
@@ -594,14 +649,17 @@ impl Client {
 
         let left = match table.children.get(path).filter(|child| child.generation == generation) {
             Some(child) if child.kill == KillMode::Process => {
-                let main = table.find(path, Role::Main).map(|slot| table.slots[slot as usize].stage);
+                let main =
+                    table.find(path, Role::Main).map(|slot| table.slots[slot as usize].stage);
                 if !matches!(main, Some(SlotState::Requested | SlotState::Running)) {
                     // Spare the processes that the hooks left behind.
                     self.spare_leftovers(path, child);
                 }
                 None
             }
-            child => child.map(|child| self.process_set(path, child)).filter(|left| !left.is_empty()),
+            child => {
+                child.map(|child| self.process_set(path, child)).filter(|left| !left.is_empty())
+            }
         };
 
         let inbox = self.inbox.clone();
@@ -618,8 +676,8 @@ impl Client {
         }
     }
 
-    /// Marks the remaining processes as spared after the main process has exited, so that the next daemon
-    /// does not kill them either.
+    /// Marks the remaining processes as spared after the main process has exited, so that the next
+    /// daemon does not kill them either.
     pub fn spare_leftovers(&self, path: &str, child: &GenerationState) {
         if let Some(group) = child.group.as_ref().filter(|group| !group.is_empty()) {
             group.mark_spared(self.lease.is_bound(path));
@@ -644,7 +702,9 @@ impl Client {
         let found = self.found_generation(path, generation);
         let (Some(slot), Some(found)) = (table.find(path, Role::Main), found) else { return None };
         // Spared processes stay spared, even if the tree file has changed since.
-        if let Some(child) = table.children.get_mut(path).filter(|child| child.kill != KillMode::Process) {
+        if let Some(child) =
+            table.children.get_mut(path).filter(|child| child.kill != KillMode::Process)
+        {
             child.kill = kill;
         }
         table.set_sink(slot, Some(sink));
@@ -689,8 +749,8 @@ impl Client {
         }
     }
 
-    /// See [`crate::os::Os::forget`]. If `generation` is given, the service is forgotten only if that
-    /// generation is still current.
+    /// See [`crate::os::Os::forget`]. If `generation` is given, the service is forgotten only if
+    /// that generation is still current.
     pub fn forget(&self, path: &str, generation: Option<u64>) {
         let mut table = self.lock();
         let now = table.children.get(path).map(|child| child.generation);
@@ -733,7 +793,8 @@ impl Client {
         for group in self.cgroups.iter().flat_map(Cgroups::all).collect::<Vec<_>>().iter().rev() {
             group.remove();
         }
-        // If the keeper has died, the services keep running and still need their sockets and limits.
+        // If the keeper has died, the services keep running and still need their sockets and
+        // limits.
         let keeper = self.lock().signal_sender.is_some();
         if keeper {
             self.limits.clear();
@@ -755,8 +816,10 @@ impl Client {
             if self.flush() {
                 return;
             }
-            let mut wait =
-                [nix::poll::PollFd::new(self.channel.get_ref().as_fd(), nix::poll::PollFlags::POLLOUT)];
+            let mut wait = [nix::poll::PollFd::new(
+                self.channel.get_ref().as_fd(),
+                nix::poll::PollFlags::POLLOUT,
+            )];
             let _ = nix::poll::poll(&mut wait, 10u8);
         }
     }

@@ -29,11 +29,12 @@ pub(in crate::os) struct Table {
     pub mains: FastMap<Arc<str>, u32>,
     /// The slots of helpers, by path and number.
     pub helpers: FastMap<(Arc<str>, u32), u32>,
-    /// The slot of each service's latest hook, whose exit is not acknowledged until the next step has begun.
+    /// The slot of each service's latest hook, whose exit is not acknowledged until the next step
+    /// has begun.
     pub hooks: FastMap<Arc<str>, u32>,
     pub children: FastMap<Arc<str>, Box<GenerationState>>,
-    /// The cgroups of generations that an earlier daemon started, until those generations are tracked in
-    /// `children`.
+    /// The cgroups of generations that an earlier daemon started, until those generations are
+    /// tracked in `children`.
     pub found_groups: HashMap<Arc<str>, Group>,
     /// Starts that wait for a file system, by path.
     pub waiting: HashMap<Arc<str>, Vec<PendingStart>>,
@@ -56,8 +57,8 @@ pub(in crate::os) struct Table {
     retired: Vec<Sink>,
 }
 
-/// The locked table. A sink can own things that lock the table when they are dropped, such as a log pipe, so
-/// retired sinks are dropped only after the lock has been released.
+/// The locked table. A sink can own things that lock the table when they are dropped, such as a log
+/// pipe, so retired sinks are dropped only after the lock has been released.
 pub(in crate::os) struct TableGuard<'a> {
     // Fields are dropped in this order.
     table: MutexGuard<'a, Table>,
@@ -130,20 +131,21 @@ pub(in crate::os) enum SlotState {
     Idle,
     Requested,
     Running,
-    /// The process had already exited when this daemon started, and the keeper still holds its status.
+    /// The process had already exited when this daemon started, and the keeper still holds its
+    /// status.
     Ended,
 }
 
 /// The definition of a start in progress.
 pub(in crate::os) struct Definition {
     pub details: StartDetails,
-    /// Whether the keeper holds the image as a file, which must be released after the start. Otherwise the
-    /// image was sent in the message.
+    /// Whether the keeper holds the image as a file, which must be released after the start.
+    /// Otherwise the image was sent in the message.
     pub in_file: bool,
     /// A clone of [`Table::in_flight`], until the keeper has answered.
     pub in_flight: Option<Arc<()>>,
-    /// A copy of the start without its sink, if it goes into a reused cgroup. It is used for a retry if the
-    /// kernel kills the process on entry.
+    /// A copy of the start without its sink, if it goes into a reused cgroup. It is used for a
+    /// retry if the kernel kills the process on entry.
     pub retry: Option<Launch>,
 }
 
@@ -161,8 +163,8 @@ pub(in crate::os) struct GenerationState {
     pub generation: u64,
     pub kill: KillMode,
     pub group: Option<Group>,
-    /// The CPU time that earlier generations used in the same cgroup, in microseconds. `None` until it is
-    /// first needed.
+    /// The CPU time that earlier generations used in the same cgroup, in microseconds. `None`
+    /// until it is first needed.
     pub cpu_before: Option<u64>,
     /// When this generation entered its predecessor's cgroup, or `None` if it has its own.
     pub reused_since: Option<Time>,
@@ -174,10 +176,11 @@ pub(in crate::os) struct GenerationState {
     pub killed: bool,
     /// Whether the generation is known to have no processes.
     pub empty: bool,
-    /// Whether a stop command is running. It must not be killed as a leftover when the main process exits.
+    /// Whether a stop command is running. It must not be killed as a leftover when the main
+    /// process exits.
     pub stop_command: StopCommand,
-    /// Whether all processes were sent a signal. They then get the full stop timeout, even if the main
-    /// process exits first.
+    /// Whether all processes were sent a signal. They then get the full stop timeout, even if the
+    /// main process exits first.
     pub all_signalled: bool,
     /// During an orderly stop, how the processes that the main process leaves are stopped.
     pub leftover_stop: Option<Box<LeftoverStop>>,
@@ -225,8 +228,8 @@ impl Table {
         self.slots[slot as usize].defined.iter_mut().for_each(|defined| defined.retry = None);
     }
 
-    /// Adds an entry from the keeper's snapshot. Returns it as a [`Found`] if it is a main process that is
-    /// not idle.
+    /// Adds an entry from the keeper's snapshot. Returns it as a [`Found`] if it is a main process
+    /// that is not idle.
     pub fn add_snapshot_entry(
         &mut self,
         slot: u32,
@@ -295,8 +298,8 @@ impl Table {
         }
     }
 
-    /// Returns the slot of a process, allocating one if necessary. Returns `None` if the keeper's table is
-    /// full.
+    /// Returns the slot of a process, allocating one if necessary. Returns `None` if the keeper's
+    /// table is full.
     pub fn find_or_allocate(&mut self, path: &Arc<str>, role: Role) -> Option<u32> {
         if let Some(slot) = self.find(path, role) {
             return Some(slot);
@@ -311,13 +314,14 @@ impl Table {
         let slot = self.free.pop_first()?;
         self.register_name(path, role, slot);
         let place = &mut self.slots[slot as usize];
-        (place.path, place.role, place.generation, place.stage) = (path.clone(), role, 0, SlotState::Idle);
+        (place.path, place.role, place.generation, place.stage) =
+            (path.clone(), role, 0, SlotState::Idle);
         Some(slot)
     }
 
     /// Returns the service and the generation that a relative cgroup path belongs to. The path is
-    /// `acs/naming+17` or, in the nested layout, `acs/naming/17`. It may continue with cgroups that the
-    /// service has created.
+    /// `acs/naming+17` or, in the nested layout, `acs/naming/17`. It may continue with cgroups that
+    /// the service has created.
     pub fn owner_of_cgroup(&self, cgroup: &str) -> Option<(Arc<str>, u64)> {
         let (path, number) = match cgroup.find(GENERATION_MARK) {
             Some(at) => {
@@ -332,8 +336,8 @@ impl Table {
         };
         let child = self.children.get(path)?;
         let is_its_group = child.group.as_ref().and_then(Group::created_for) == Some(number);
-        // If this is not the service's current cgroup, the process is a leftover of the generation in its
-        // name.
+        // If this is not the service's current cgroup, the process is a leftover of the generation
+        // in its name.
         Some((path.clone(), if is_its_group { child.generation } else { number }))
     }
 

@@ -68,7 +68,9 @@ pub(in crate::os) async fn receive(
                 for control in message.cmsgs()? {
                     if let ControlMessageOwned::ScmRights(numbers) = control {
                         // SAFETY: the descriptors are new and have no other owner.
-                        descriptors.extend(numbers.into_iter().map(|n| unsafe { OwnedFd::from_raw_fd(n) }));
+                        descriptors.extend(
+                            numbers.into_iter().map(|n| unsafe { OwnedFd::from_raw_fd(n) }),
+                        );
                     }
                 }
 
@@ -81,8 +83,8 @@ pub(in crate::os) async fn receive(
     }
 }
 
-/// Sends a message, and returns false if the channel is full. Sending on a closed channel counts as success,
-/// because the reader reports the closure.
+/// Sends a message, and returns false if the channel is full. Sending on a closed channel counts as
+/// success, because the reader reports the closure.
 pub(in crate::os) fn send(channel: &OwnedFd, message: &[u8], descriptors: &[Descriptor]) -> bool {
     let numbers: Vec<RawFd> = descriptors.iter().map(Descriptor::number).collect();
     let control = [ControlMessage::ScmRights(&numbers)];
@@ -97,8 +99,10 @@ pub(in crate::os) fn sealed_memfd(bytes: &[u8]) -> io::Result<OwnedFd> {
     let mut file = File::from(fd);
     file.write_all(bytes)?;
     // Seal the file, so that the keeper's image cannot change whatever happens to this process.
-    let seals =
-        SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_SEAL;
+    let seals = SealFlag::F_SEAL_SHRINK
+        | SealFlag::F_SEAL_GROW
+        | SealFlag::F_SEAL_WRITE
+        | SealFlag::F_SEAL_SEAL;
     fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;
     Ok(file.into())
 }

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// Forks a background process in a new session, with stdin on `/dev/null` and stdout and stderr in `log`.
-/// Returns the child's PID in the parent, and `None` in the child. Call this while the process has only one
-/// thread.
+/// Forks a background process in a new session, with stdin on `/dev/null` and stdout and stderr in
+/// `log`. Returns the child's PID in the parent, and `None` in the child. Call this while the
+/// process has only one thread.
 pub fn detach(log: &File) -> io::Result<Option<i32>> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
     // SAFETY: there is only one thread, so the child's state is consistent.

@@ -1,4 +1,5 @@
-//! Gives the programs of a `supervisord.conf` the locale that they would inherit from Python (PEP 538).
+//! Gives the programs of a `supervisord.conf` the locale that they would inherit from Python (PEP
+//! 538).
 
 use std::ffi::CString;
 use std::sync::{Arc, LazyLock};
@@ -16,9 +17,11 @@ static IS_COERCED: LazyLock<bool> = LazyLock::new(|| {
     !is_disabled && locale.is_none_or(is_ascii) && is_installed(UTF8)
 });
 
-/// Sets `LC_CTYPE` in a program's environment if Python would, unless the file gives it another value.
+/// Sets `LC_CTYPE` in a program's environment if Python would, unless the file gives it another
+/// value.
 pub(crate) fn coerce(environment: &mut Arc<Vec<(String, String)>>) {
-    let value = environment.iter().find(|(name, _)| name == VARIABLE).map(|(_, value)| value.clone());
+    let value =
+        environment.iter().find(|(name, _)| name == VARIABLE).map(|(_, value)| value.clone());
     if *IS_COERCED && value == std::env::var(VARIABLE).ok() {
         let environment = Arc::make_mut(environment);
         environment.retain(|(name, _)| name != VARIABLE);

@@ -1,7 +1,7 @@
 //! Recreates the run state directory if it or its contents are deleted while the daemon runs.
 //!
-//! Cleanup jobs for `/tmp` and `/run` do that, and so do operators. The keeper restores its own files in the
-//! same way.
+//! Cleanup jobs for `/tmp` and `/run` do that, and so do operators. The keeper restores its own
+//! files in the same way.
 
 use std::fs::{self, DirBuilder, Metadata};
 use std::io;
@@ -16,14 +16,14 @@ use tokio::io::{Interest, unix::AsyncFd};
 use super::watches::Watches;
 use crate::os::cgroups::cgroup;
 
-/// The delay between the first deletion and the repair. Without it, a recursive delete would find the
-/// directory filled again.
+/// The delay between the first deletion and the repair. Without it, a recursive delete would find
+/// the directory filled again.
 const RESTORE_DELAY: Duration = Duration::from_secs(1);
 /// The delay before a failed repair is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Calls `on_removal` shortly after each deletion in this directory. Before that, it recreates the directory
-/// and the cgroup location file if possible. Returns if inotify is unavailable.
+/// Calls `on_removal` shortly after each deletion in this directory. Before that, it recreates the
+/// directory and the cgroup location file if possible. Returns if inotify is unavailable.
 pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
     let note = directory.join(cgroup::LOCATION_FILE);
     let groups = fs::read(&note);
@@ -74,16 +74,17 @@ pub async fn removal_of(file: PathBuf) {
     tokio::time::sleep(RESTORE_DELAY).await;
 }
 
-/// Locks a directory until the result is dropped. systemd-tmpfiles deletes old files in `/tmp`, but skips
-/// locked directories.
+/// Locks a directory until the result is dropped. systemd-tmpfiles deletes old files in `/tmp`, but
+/// skips locked directories.
 pub(crate) fn keep_from_ageing(directory: &Path) -> Option<fs::File> {
     fs::File::open(directory).ok().filter(|directory| directory.try_lock_shared().is_ok())
 }
 
-/// Returns the directory and those of its ancestors that other users can access. Services that run as other
-/// users need that access.
+/// Returns the directory and those of its ancestors that other users can access. Services that run
+/// as other users need that access.
 fn public_ancestors(directory: &Path) -> Vec<(PathBuf, Metadata)> {
-    let all = directory.ancestors().filter_map(|path| Some((path.to_owned(), fs::metadata(path).ok()?)));
+    let all =
+        directory.ancestors().filter_map(|path| Some((path.to_owned(), fs::metadata(path).ok()?)));
     all.filter(|(_, found)| found.mode() & 0o077 != 0).collect()
 }
 
@@ -101,7 +102,8 @@ fn restore_permissions((path, before): &(PathBuf, Metadata)) {
 /// Returns a watch that has an event when the directory or a file in it is deleted.
 fn watch_removals(directory: &Path) -> io::Result<Watches> {
     let watches = Watches::new()?;
-    let events = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
+    let events =
+        AddWatchFlags::IN_DELETE | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
     watches.add(directory, events | AddWatchFlags::IN_ONLYDIR)?;
     Ok(watches)
 }
@@ -113,7 +115,8 @@ pub(crate) fn watch_mount_table() -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }?)
 }
 
-/// Registers a non-blocking descriptor with the async runtime, so that a task can wait until it is readable.
+/// Registers a non-blocking descriptor with the async runtime, so that a task can wait until it is
+/// readable.
 pub(crate) fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an owned descriptor stays the same and open as long as its owner.
     Ok(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)

@@ -1,6 +1,7 @@
 //! Turns signals into bytes on a pipe, for a client that waits with `poll`.
 //!
-//! A signalfd would need the signals to be blocked in every thread, including threads that already run.
+//! A signalfd would need the signals to be blocked in every thread, including threads that already
+//! run.
 
 use std::io::{self, PipeReader, PipeWriter, Read};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -35,7 +36,8 @@ impl SignalPipe {
         fcntl(&writer, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         WRITER.store(writer.as_raw_fd(), Ordering::Relaxed);
         let mut pipe = SignalPipe { reader, _writer: writer, previous: Vec::new() };
-        let action = SigAction::new(SigHandler::Handler(write_number), SaFlags::SA_RESTART, SigSet::empty());
+        let action =
+            SigAction::new(SigHandler::Handler(write_number), SaFlags::SA_RESTART, SigSet::empty());
         for &signal in signals {
             // SAFETY: the handler makes only a call that is safe in a signal handler.
             pipe.previous.push((signal, unsafe { sigaction(signal, &action) }?));

@@ -1,9 +1,10 @@
-//! Delivers SIGTERM, SIGINT and SIGHUP through a pipe, for a host program that opts in. This is woodward's
-//! only signal handler.
+//! Delivers SIGTERM, SIGINT and SIGHUP through a pipe, for a host program that opts in. This is
+//! woodward's only signal handler.
 //!
-//! The handler shares the signals with the program. It calls the handler that it has replaced, and a later
-//! one, such as tokio's, may call it in turn. signal-hook-registry does the same, but does not reveal whether
-//! the program handles a signal too, which decides what SIGHUP means and what a forked process does.
+//! The handler shares the signals with the program. It calls the handler that it has replaced, and
+//! a later one, such as tokio's, may call it in turn. signal-hook-registry does the same, but does
+//! not reveal whether the program handles a signal too, which decides what SIGHUP means and what a
+//! forked process does.
 
 use std::ffi::c_void;
 use std::io;
@@ -19,7 +20,8 @@ type Handler = extern "C" fn(i32, *mut libc::siginfo_t, *mut c_void);
 
 /// The pipe that the handler writes to, or a negative value if there is none yet.
 static SIGNAL_PIPE: AtomicI32 = AtomicI32::new(-1);
-/// The process that reads the pipe. A forked process inherits the handler and the pipe, but not the reader.
+/// The process that reads the pipe. A forked process inherits the handler and the pipe, but not the
+/// reader.
 static READER: AtomicI32 = AtomicI32::new(0);
 
 /// Each signal, with the action that the handler has replaced.
@@ -69,8 +71,8 @@ extern "C" fn handle(signal: i32, info: *mut libc::siginfo_t, context: *mut c_vo
     let replaced = SIGNALS.iter().find(|(known, _)| *known as i32 == signal);
     let Some(replaced) = replaced.and_then(|(_, action)| action.get()) else { return };
 
-    // SAFETY: the calls are async-signal-safe, the replaced handler has the type that its flags name, and
-    // `errno` is restored for the interrupted code.
+    // SAFETY: the calls are async-signal-safe, the replaced handler has the type that its flags
+    // name, and `errno` is restored for the interrupted code.
     unsafe {
         let errno = *libc::__errno_location();
         let is_outermost = current_action(signal).sa_sigaction == handle as Handler as usize;
@@ -89,8 +91,8 @@ extern "C" fn handle(signal: i32, info: *mut libc::siginfo_t, context: *mut c_vo
 fn deliver(signal: i32, replaced: &libc::sigaction, is_shared: bool) {
     if nix::unistd::getpid().as_raw() != READER.load(Ordering::Relaxed) {
         if !is_shared && replaced.sa_sigaction == libc::SIG_DFL {
-            // A forked process is terminated when the handler returns, as it would be without woodward.
-            // SAFETY: the calls are async-signal-safe and take no pointers.
+            // A forked process is terminated when the handler returns, as it would be without
+            // woodward. SAFETY: the calls are async-signal-safe and take no pointers.
             unsafe {
                 libc::signal(signal, libc::SIG_DFL);
                 libc::raise(signal);
@@ -121,7 +123,8 @@ pub(crate) fn open_pipe() -> io::Result<StopSignals> {
 
 /// Installs the handler. The signals then no longer terminate the program.
 pub(crate) fn install_handlers() -> io::Result<()> {
-    let action = SigAction::new(SigHandler::SigAction(handle), SaFlags::SA_RESTART, SigSet::empty());
+    let action =
+        SigAction::new(SigHandler::SigAction(handle), SaFlags::SA_RESTART, SigSet::empty());
 
     for (signal, replaced) in &SIGNALS {
         let current = current_action(*signal as i32);
@@ -139,8 +142,8 @@ pub(crate) fn install_handlers() -> io::Result<()> {
     Ok(())
 }
 
-/// Exits with the status of a program that SIGTERM has terminated. Exit handlers do not run, because that of
-/// a driver library may wait for the very call that hangs.
+/// Exits with the status of a program that SIGTERM has terminated. Exit handlers do not run,
+/// because that of a driver library may wait for the very call that hangs.
 pub(crate) fn exit_at_once() -> ! {
     // SAFETY: the call takes no pointers.
     unsafe { libc::_exit(128 + libc::SIGTERM) }

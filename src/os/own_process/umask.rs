@@ -1,5 +1,5 @@
-//! The daemon's umask. Its own files have fixed modes, but the files that it creates for the user, such as the
-//! logs of services, follow the umask that woodward was started with.
+//! The daemon's umask. Its own files have fixed modes, but the files that it creates for the user,
+//! such as the logs of services, follow the umask that woodward was started with.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -18,7 +18,8 @@ pub(crate) fn set_own() -> u32 {
     *INHERITED.get_or_init(|| umask(Mode::from_bits_truncate(OWN)).bits())
 }
 
-/// Gives a file or directory that was just created with `mode` the permissions of the inherited umask.
+/// Gives a file or directory that was just created with `mode` the permissions of the inherited
+/// umask.
 pub(crate) fn apply_inherited(new: &File, mode: u32) -> io::Result<()> {
     let Some(&inherited) = INHERITED.get() else { return Ok(()) };
     // Linux applies no umask in a directory that has a default ACL.

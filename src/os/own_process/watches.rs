@@ -1,7 +1,8 @@
 //! An inotify instance that can be dropped without blocking the thread.
 //!
-//! Closing an instance waits until Linux has freed its watches, which takes 10 ms or more. The exit of a process
-//! waits in the same way. Watches that were removed a moment earlier are freed in the background instead.
+//! Closing an instance waits until Linux has freed its watches, which takes 10 ms or more. The exit
+//! of a process waits in the same way. Watches that were removed a moment earlier are freed in the
+//! background instead.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,7 +28,8 @@ impl AsRawFd for Instance {
     }
 }
 
-/// The watches of one inotify instance. Dropping them removes them at once, and closes the instance later.
+/// The watches of one inotify instance. Dropping them removes them at once, and closes the instance
+/// later.
 pub(crate) struct Watches {
     instance: Arc<AsyncFd<Instance>>,
     added: Mutex<BTreeSet<WatchDescriptor>>,
@@ -37,7 +39,8 @@ impl Watches {
     /// Creates an instance without watches. It must be called inside a tokio runtime.
     pub(crate) fn new() -> io::Result<Watches> {
         let instance = Instance(Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?);
-        // SAFETY: the instance owns its descriptor, which stays the same and open as long as its owner.
+        // SAFETY: the instance owns its descriptor, which stays the same and open as long as its
+        // owner.
         let instance = unsafe { AsyncFd::register_with_interest(instance, Interest::READABLE) }?;
 
         Ok(Watches { instance: Arc::new(instance), added: Mutex::default() })

@@ -15,7 +15,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns each process that has a file or a directory at or below `point`, like `bash (pid 812)`.
 pub(crate) fn users_below(point: &Path) -> Vec<String> {
     let (top, point) = (point.to_owned(), point.to_owned());
-    let is_below = move |link: PathBuf| fs::read_link(link).is_ok_and(|file| file.starts_with(&top));
+    let is_below =
+        move |link: PathBuf| fs::read_link(link).is_ok_and(|file| file.starts_with(&top));
     let users = search(move |pid| links_of(pid).any(&is_below));
     if !users.is_empty() {
         return users;
@@ -25,13 +26,14 @@ pub(crate) fn users_below(point: &Path) -> Vec<String> {
     search(move |pid| mapped_files(pid).iter().any(|file| file.starts_with(&point)))
 }
 
-/// Returns each process that uses a device without a mount point here. It has a file there from before `umount -l`,
-/// or it is in another mount namespace that has the device.
+/// Returns each process that uses a device without a mount point here. It has a file there from
+/// before `umount -l`, or it is in another mount namespace that has the device.
 pub(crate) fn users_of_device(device: &Path) -> Vec<String> {
     let Ok(number) = device.metadata().map(|it| it.rdev()) else { return Vec::new() };
     let namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
     let is_device = move |source: &Path| {
-        block_devices::resolve(source).is_some_and(|it| it.metadata().is_ok_and(|it| it.rdev() == number))
+        block_devices::resolve(source)
+            .is_some_and(|it| it.metadata().is_ok_and(|it| it.rdev() == number))
     };
 
     let users = search(move |pid| links_of(pid).any(|link| is_on_device(&link, number)));
@@ -42,7 +44,8 @@ pub(crate) fn users_of_device(device: &Path) -> Vec<String> {
     // Reading the mount tables of all processes takes much longer.
     search(move |pid| {
         let has_mount = || {
-            let table = mounts::parse(&fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default());
+            let table =
+                mounts::parse(&fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default());
             table.iter().any(|mount| is_device(&mount.source))
         };
         namespace(&pid.to_string()) != namespace("self") && has_mount()
@@ -71,7 +74,8 @@ fn search(is_user: impl Fn(u32) -> bool + Send + 'static) -> Vec<String> {
     found.try_iter().collect()
 }
 
-/// Returns the links to the working directory, the root directory, the program and the open files of a process.
+/// Returns the links to the working directory, the root directory, the program and the open files
+/// of a process.
 fn links_of(pid: u32) -> impl Iterator<Item = PathBuf> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     let others = ["cwd", "root", "exe"].map(|name| PathBuf::from(format!("/proc/{pid}/{name}")));

@@ -1,8 +1,9 @@
 //! Observes the container that a wrapper process (`woodward contain`) stands for.
 //!
-//! The wrapper has a recognizable name, and keeps `/proc/PID/cgroup` of the container's first process open.
-//! Any daemon can find the container from that, even one that has adopted the wrapper, and a service without
-//! a container costs one small read. A wrapper whose container is not on this host takes another name.
+//! The wrapper has a recognizable name, and keeps `/proc/PID/cgroup` of the container's first
+//! process open. Any daemon can find the container from that, even one that has adopted the
+//! wrapper, and a service without a container costs one small read. A wrapper whose container is
+//! not on this host takes another name.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,8 @@ pub(crate) struct ContainerProcess {
 
 /// Returns the container of the service whose main process is `main`.
 pub(crate) fn wrapped_by(main: i32) -> Wrapped {
-    if !fs::read(format!("/proc/{main}/comm")).is_ok_and(|name| name.trim_ascii() == WRAPPER_NAME.as_bytes())
+    if !fs::read(format!("/proc/{main}/comm"))
+        .is_ok_and(|name| name.trim_ascii() == WRAPPER_NAME.as_bytes())
     {
         return Wrapped::Nothing;
     }
@@ -59,27 +61,33 @@ pub(crate) fn name_wrapper() {
     let _ = std::ffi::CString::new(WRAPPER_NAME).map(|name| nix::sys::prctl::set_name(&name));
 }
 
-/// Makes the container's first process known for the rest of this wrapper's life. `None` means that it is not
-/// on this host.
+/// Makes the container's first process known for the rest of this wrapper's life. `None` means that
+/// it is not on this host.
 #[cfg(feature = "full")]
 pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
-    let found = first.and_then(|pid| Some((pid, fs::File::open(format!("/proc/{pid}/cgroup")).ok()?)));
-    // Unlike `prctl`, this file names the process whichever thread writes it. If that fails, the service only
-    // lacks its figures.
-    let _ = fs::write("/proc/self/comm", if found.is_some() { WRAPPER_NAME } else { REMOTE_WRAPPER_NAME });
+    let found =
+        first.and_then(|pid| Some((pid, fs::File::open(format!("/proc/{pid}/cgroup")).ok()?)));
+    // Unlike `prctl`, this file names the process whichever thread writes it. If that fails, the
+    // service only lacks its figures.
+    let _ = fs::write(
+        "/proc/self/comm",
+        if found.is_some() { WRAPPER_NAME } else { REMOTE_WRAPPER_NAME },
+    );
 
     let (pid, file) = found?;
     std::mem::forget(file);
     Some(ContainerProcess { pid, wrapper: std::process::id().cast_signed() })
 }
 
-/// Returns a process of the container with this ID. The runtime reports `pid`, which is wrong if it runs in
-/// another PID namespace.
+/// Returns a process of the container with this ID. The runtime reports `pid`, which is wrong if it
+/// runs in another PID namespace.
 #[cfg(feature = "full")]
 pub(crate) fn find_by_id(id: &str, pid: i32) -> Option<i32> {
     let is_member = |pid: &i32| {
-        // The file of the thread is read, because an open `/proc/PID/cgroup` would look like an announcement.
-        fs::read_to_string(format!("/proc/{pid}/task/{pid}/cgroup")).is_ok_and(|groups| groups.contains(id))
+        // The file of the thread is read, because an open `/proc/PID/cgroup` would look like an
+        // announcement.
+        fs::read_to_string(format!("/proc/{pid}/task/{pid}/cgroup"))
+            .is_ok_and(|groups| groups.contains(id))
     };
     let all = fs::read_dir("/proc").ok().filter(|_| has_container_id(id))?.flatten();
     if is_member(&pid) {
@@ -87,7 +95,8 @@ pub(crate) fn find_by_id(id: &str, pid: i32) -> Option<i32> {
     }
 
     // PIDs wrap around, so the lowest one may belong to a child that is about to exit.
-    let members = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()).filter(is_member);
+    let members =
+        all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()).filter(is_member);
     let by_age = members.map(|pid| (crate::os::clock::started(pid), pid));
     by_age.filter(|(started, _)| *started != 0).min().map(|(_, pid)| pid)
 }
@@ -100,7 +109,8 @@ fn has_container_id(name: &str) -> bool {
 fn cgroup_of(pid: i32, controller: &str) -> Option<(PathBuf, bool)> {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     let groups = || text.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    let v1 = groups().find(|(controllers, _)| controllers.split(',').any(|name| name == controller));
+    let v1 =
+        groups().find(|(controllers, _)| controllers.split(',').any(|name| name == controller));
     let (_, group) = v1.or_else(|| groups().find(|(controllers, _)| controllers.is_empty()))?;
     Some((group.into(), v1.is_some()))
 }
@@ -135,13 +145,15 @@ impl ContainerProcess {
         self.pid
     }
 
-    /// Returns the container's cgroup for a controller, unless the container shares it with the wrapper.
+    /// Returns the container's cgroup for a controller, unless the container shares it with the
+    /// wrapper.
     pub(crate) fn cgroup(&self, controller: &str) -> Option<ContainerCgroup> {
         let (group, is_v1) = cgroup_of(self.pid, controller)?;
         let (outside, _) = cgroup_of(self.wrapper, controller)?;
         // An init in the container may have moved itself into a cgroup below the container's.
-        let is_top =
-            |group: &&Path| group.file_name().is_some_and(|name| has_container_id(&name.to_string_lossy()));
+        let is_top = |group: &&Path| {
+            group.file_name().is_some_and(|name| has_container_id(&name.to_string_lossy()))
+        };
         let top = group.ancestors().find(is_top).into_iter();
         let group = top.chain([group.as_path()]).find(|group| !outside.starts_with(group))?;
         let directory = if is_v1 {
@@ -157,8 +169,8 @@ impl ContainerProcess {
         self.cgroup("memory")?.number("memory.usage_in_bytes", "memory.current")
     }
 
-    /// Returns whether a socket in the container's network namespace listens on a TCP port, other than on a
-    /// loopback address.
+    /// Returns whether a socket in the container's network namespace listens on a TCP port, other
+    /// than on a loopback address.
     pub(crate) fn is_listening(&self, port: u16) -> bool {
         let listeners =
             crate::os::channels::address_holders::tcp_listeners(&format!("/proc/{}/net", self.pid));
@@ -170,13 +182,19 @@ impl ContainerProcess {
 #[cfg(feature = "full")]
 pub(crate) fn move_to_parent_cgroups(pid: i32) {
     let parent = nix::unistd::getppid();
-    let groups = fs::read_to_string(format!("/proc/{parent}/task/{parent}/cgroup")).unwrap_or_default();
-    for (controllers, group) in groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {
+    let groups =
+        fs::read_to_string(format!("/proc/{parent}/task/{parent}/cgroup")).unwrap_or_default();
+    for (controllers, group) in
+        groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'))
+    {
         let directory = match controllers {
             "" => directory_of(group),
-            _ => Some(format!("/sys/fs/cgroup/{}{group}", controllers.trim_start_matches("name=")).into()),
+            _ => Some(
+                format!("/sys/fs/cgroup/{}{group}", controllers.trim_start_matches("name=")).into(),
+            ),
         };
         // A hierarchy that this user cannot write to is not one in which the service is stopped.
-        let _ = directory.map(|directory| fs::write(directory.join("cgroup.procs"), pid.to_string()));
+        let _ =
+            directory.map(|directory| fs::write(directory.join("cgroup.procs"), pid.to_string()));
     }
 }

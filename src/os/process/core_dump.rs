@@ -1,4 +1,5 @@
-//! Finds the core dump of a process that was killed by a signal, from `kernel.core_pattern`. See core(5).
+//! Finds the core dump of a process that was killed by a signal, from `kernel.core_pattern`. See
+//! core(5).
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -9,10 +10,11 @@ use std::time::Duration;
 use crate::safe_path;
 use crate::util::input::{READ_TIMEOUT, hang};
 
-/// Where systemd-coredump stores cores, as `core.COMMAND.UID.BOOT.PID.TIME` with an optional extension.
+/// Where systemd-coredump stores cores, as `core.COMMAND.UID.BOOT.PID.TIME` with an optional
+/// extension.
 const SYSTEMD_DIRECTORY: &str = "/var/lib/systemd/coredump";
-/// systemd-coredump compresses a core after the process has exited. The file is looked for after each of
-/// these pauses.
+/// systemd-coredump compresses a core after the process has exited. The file is looked for after
+/// each of these pauses.
 const SYSTEMD_PAUSES_MS: [u64; 6] = [100, 400, 1500, 3000, 10_000, 15_000];
 /// An older file belongs to an earlier process with the same PID.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -29,12 +31,15 @@ pub(crate) struct Found {
 
 /// Returns whether the default action of a signal is to dump core.
 pub(crate) fn dumps_core(signal: i32) -> bool {
-    use libc::{SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGQUIT, SIGSEGV, SIGSYS, SIGTRAP, SIGXCPU, SIGXFSZ};
-    [SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGQUIT, SIGSEGV, SIGSYS, SIGTRAP, SIGXCPU, SIGXFSZ].contains(&signal)
+    use libc::{
+        SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGQUIT, SIGSEGV, SIGSYS, SIGTRAP, SIGXCPU, SIGXFSZ,
+    };
+    [SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGQUIT, SIGSEGV, SIGSYS, SIGTRAP, SIGXCPU, SIGXFSZ]
+        .contains(&signal)
 }
 
-/// Searches for the core of a process that ran in `directory`, or of its child. Returns `None` if cores go to
-/// files and there is none.
+/// Searches for the core of a process that ran in `directory`, or of its child. Returns `None` if
+/// cores go to files and there is none.
 pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) -> Option<Found> {
     let setting = |name: &str| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok();
     let pattern = setting("core_pattern")?.trim_end_matches('\n').to_owned();
@@ -46,7 +51,9 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
         let appends_pid = setting("core_uses_pid").is_some_and(|value| value.trim() != "0");
         let directory = std::path::absolute(directory.unwrap_or_else(|| ".".into())).ok()?;
         // A launcher can pass on the signal of its child, whose PID is not known here.
-        for name in [expand(&pattern, pid, signal, appends_pid), expand(&pattern, ANY, signal, appends_pid)] {
+        for name in
+            [expand(&pattern, pid, signal, appends_pid), expand(&pattern, ANY, signal, appends_pid)]
+        {
             if let Some(file) = search(directory.join(name), pid).await {
                 return dumped(file, "");
             }
@@ -58,7 +65,9 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
     let text = if handler.contains("systemd") {
         for pause in SYSTEMD_PAUSES_MS {
             tokio::time::sleep(Duration::from_millis(pause)).await;
-            if let Some(file) = search(systemd_pattern(Path::new(SYSTEMD_DIRECTORY), pid), pid).await {
+            if let Some(file) =
+                search(systemd_pattern(Path::new(SYSTEMD_DIRECTORY), pid), pid).await
+            {
                 return dumped(file, &format!(" (coredumpctl info {pid})"));
             }
         }
@@ -74,7 +83,8 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
     Some(Found { text, file: None })
 }
 
-/// Matches the PID only between the boot ID and the time, where it cannot be mistaken for the user ID.
+/// Matches the PID only between the boot ID and the time, where it cannot be mistaken for the user
+/// ID.
 fn systemd_pattern(directory: &Path, pid: i32) -> PathBuf {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     directory.join(format!("core.{ANY}.{}.{pid}.{ANY}", boot.trim().replace('-', "")))
@@ -104,7 +114,11 @@ fn expand(pattern: &str, pid: impl Display, signal: i32, mut appends_pid: bool) 
 }
 
 async fn search(pattern: PathBuf, pid: i32) -> Option<PathBuf> {
-    let fixed = pattern.ancestors().skip(1).find(|above| !above.to_string_lossy().contains(ANY))?.to_owned();
+    let fixed = pattern
+        .ancestors()
+        .skip(1)
+        .find(|above| !above.to_string_lossy().contains(ANY))?
+        .to_owned();
     let paths = [fixed.as_path()];
     let work = hang::in_background("find a core", &paths, move || find(&pattern, pid));
     tokio::time::timeout(READ_TIMEOUT, work).await.ok()?
@@ -119,7 +133,8 @@ fn find(pattern: &Path, pid: i32) -> Option<PathBuf> {
             continue;
         }
         let entries = paths.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
-        let matching = entries.filter(|entry| is_match(&text, &entry.file_name().to_string_lossy()));
+        let matching =
+            entries.filter(|entry| is_match(&text, &entry.file_name().to_string_lossy()));
         paths = matching.map(|entry| entry.path()).collect();
     }
     paths.into_iter().find(|file| {
@@ -129,7 +144,10 @@ fn find(pattern: &Path, pid: i32) -> Option<PathBuf> {
         // A compressed or unreadable file is identified by its name.
         let is_named = || {
             let pid = pid.to_string();
-            pattern.to_string_lossy().split(|c: char| !c.is_ascii_digit()).any(|number| number == pid)
+            pattern
+                .to_string_lossy()
+                .split(|c: char| !c.is_ascii_digit())
+                .any(|number| number == pid)
         };
         is_recent && recorded_pids(file).map_or_else(is_named, |recorded| recorded.contains(&pid))
     })
@@ -138,12 +156,14 @@ fn find(pattern: &Path, pid: i32) -> Option<PathBuf> {
 fn is_match(pattern: &str, name: &str) -> bool {
     let Some((first, rest)) = pattern.split_once(ANY) else { return pattern == name };
     let (middle, last) = rest.rsplit_once(ANY).unwrap_or(("", rest));
-    let Some(inner) = name.strip_prefix(first).and_then(|name| name.strip_suffix(last)) else { return false };
+    let Some(inner) = name.strip_prefix(first).and_then(|name| name.strip_suffix(last)) else {
+        return false;
+    };
     middle.split(ANY).try_fold(inner, |name, part| Some(name.split_once(part)?.1)).is_some()
 }
 
-/// Returns the PIDs of the process and of its parent, from the `NT_PRPSINFO` note of a 64-bit ELF core. Linux
-/// writes the notes as the first segment.
+/// Returns the PIDs of the process and of its parent, from the `NT_PRPSINFO` note of a 64-bit ELF
+/// core. Linux writes the notes as the first segment.
 fn recorded_pids(file: &Path) -> Option<[i32; 2]> {
     const ET_CORE: u16 = 4;
     const NT_PRPSINFO: u32 = 3;
@@ -165,7 +185,8 @@ fn recorded_pids(file: &Path) -> Option<[i32; 2]> {
 
     // The note follows the status of the first thread.
     for _ in 0..4 {
-        let word = |offset: u64| read::<4>(&file, note.checked_add(offset)?).map(u32::from_ne_bytes);
+        let word =
+            |offset: u64| read::<4>(&file, note.checked_add(offset)?).map(u32::from_ne_bytes);
         let name = u64::from(word(0)?);
         let size = u64::from(word(4)?);
         let kind = word(8)?;
@@ -189,12 +210,17 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir(dir.path().join("motor")).expect("a directory");
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").expect("a boot ID");
-        let stored = format!("core.motor.7.{}.42.1700000000000000.zst", boot.trim().replace('-', ""));
+        let stored =
+            format!("core.motor.7.{}.42.1700000000000000.zst", boot.trim().replace('-', ""));
         for name in ["motor/core-42-11-1700%", "core", "core.42", &stored] {
             fs::write(dir.path().join(name), "").expect("a file");
         }
-        let found = |pattern, pid, appends| find(&dir.path().join(expand(pattern, pid, 11, appends)), pid);
-        assert_eq!(found("%e/core-%p-%s-%t%%", 42, true), Some(dir.path().join("motor/core-42-11-1700%")));
+        let found =
+            |pattern, pid, appends| find(&dir.path().join(expand(pattern, pid, 11, appends)), pid);
+        assert_eq!(
+            found("%e/core-%p-%s-%t%%", 42, true),
+            Some(dir.path().join("motor/core-42-11-1700%"))
+        );
         assert_eq!(found("%e/core-%p-%s-%t%%", 4, true), None);
         assert_eq!(found("core", 42, true), Some(dir.path().join("core.42")));
         assert_eq!(found("core", 4_194_303, false), None, "nothing ties this file to the process");

@@ -1,7 +1,7 @@
 //! Predicts whether a program can be started, without starting it.
 //!
-//! The search and the errors are those of a start. Whatever only the kernel can decide, such as the permissions
-//! of another user, and whatever a file system does not answer, counts as fine.
+//! The search and the errors are those of a start. Whatever only the kernel can decide, such as the
+//! permissions of another user, and whatever a file system does not answer, counts as fine.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,10 @@ const SHEBANG_LENGTH: usize = 256;
 
 /// Returns the error number if nothing exists at `path`.
 fn absence(path: &Path) -> Option<i32> {
-    hang::stat(path).err()?.raw_os_error().filter(|errno| matches!(*errno, libc::ENOENT | libc::ENOTDIR))
+    hang::stat(path)
+        .err()?
+        .raw_os_error()
+        .filter(|errno| matches!(*errno, libc::ENOENT | libc::ENOTDIR))
 }
 
 /// Returns the error number with which the execution of `file` in `directory` is certain to fail.
@@ -40,12 +43,13 @@ pub(crate) fn places_of(program: &Program) -> Vec<PathBuf> {
     let name = program.command.first().map_or("", String::as_str);
     let directories = if name.contains('/') { "" } else { program::search_path(program) };
 
-    let file_in = |directory: &str| base.join(encoding::to_path(directory)).join(encoding::to_path(name));
+    let file_in =
+        |directory: &str| base.join(encoding::to_path(directory)).join(encoding::to_path(name));
     directories.split(':').map(file_in).chain(program.working_directory.clone()).collect()
 }
 
-/// Fails with the error that a start of `program` would have now. `is_directory_created` says whether a missing
-/// working directory will exist by then. It blocks on the file system.
+/// Fails with the error that a start of `program` would have now. `is_directory_created` says
+/// whether a missing working directory will exist by then. It blocks on the file system.
 pub(crate) fn check(
     program: &Program,
     is_directory_created: &dyn Fn(&Path) -> bool,
@@ -56,7 +60,8 @@ pub(crate) fn check(
         program::start_error(&StartDetails::new(program, file.clone()), step as u8, errno)
     };
 
-    if let Some(errno) = execution_error(program.working_directory.as_deref().unwrap_or(Path::new("")), &file)
+    if let Some(errno) =
+        execution_error(program.working_directory.as_deref().unwrap_or(Path::new("")), &file)
     {
         return Err(error(Step::Execute, errno));
     }

@@ -1,8 +1,10 @@
-//! The part of a start that touches the user's file systems: finding the program and creating `directories`.
+//! The part of a start that touches the user's file systems: finding the program and creating
+//! `directories`.
 //!
-//! A start whose paths are not in the kernel's caches waits here, outside the keeper, until its file systems
-//! respond.
-//! A waiting start does not count as in flight, so any number of them leave capacity for other services.
+//! A start whose paths are not in the kernel's caches waits here, outside the keeper, until its
+//! file systems respond.
+//! A waiting start does not count as in flight, so any number of them leave capacity for other
+//! services.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,17 +24,22 @@ pub(in crate::os) struct PendingStart {
     _task: Task,
 }
 
-/// Returns the paths that the keeper's child could block on: its working directory, and a program that is
-/// given by path.
+/// Returns the paths that the keeper's child could block on: its working directory, and a program
+/// that is given by path.
 fn used_by_child(program: &Program) -> impl Iterator<Item = PathBuf> {
     let base = program.working_directory.as_deref().unwrap_or(Path::new(""));
     let named = program.command.first().filter(|name| name.contains('/'));
-    program.working_directory.clone().into_iter().chain(named.map(|name| base.join(encoding::to_path(name))))
+    program
+        .working_directory
+        .clone()
+        .into_iter()
+        .chain(named.map(|name| base.join(encoding::to_path(name))))
 }
 
 /// Returns whether all `directories` are known to exist, without blocking.
 fn directories_exist(program: &Program) -> bool {
-    let exists = |path: &PathBuf| hang::cached_stat(path).is_ok_and(|stat| hang::is_directory(&stat));
+    let exists =
+        |path: &PathBuf| hang::cached_stat(path).is_ok_and(|stat| hang::is_directory(&stat));
     program.directories.iter().all(exists)
 }
 
@@ -58,28 +65,32 @@ pub(in crate::os) async fn make_directories(program: &Arc<Program>) -> Result<()
     hang::in_background("directories", &paths, make).await
 }
 
-/// Prepares a start without blocking, and returns the file to execute. Returns `None` if that needs a file
-/// system call that could block.
+/// Prepares a start without blocking, and returns the file to execute. Returns `None` if that needs
+/// a file system call that could block.
 fn prepare_now(program: &Program) -> Result<Option<PathBuf>, SpawnError> {
     let Some(file) = program::search(program, hang::cached_stat)? else { return Ok(None) };
-    let is_known = |path: PathBuf| !hang::cached_stat(&path).is_err_and(|error| hang::is_unanswered(&error));
+    let is_known =
+        |path: PathBuf| !hang::cached_stat(&path).is_err_and(|error| hang::is_unanswered(&error));
     Ok((make_directories_now(program)? && used_by_child(program).all(is_known)).then_some(file))
 }
 
 async fn prepare_in_background(program: Arc<Program>) -> Result<PathBuf, SpawnError> {
     let its = program.clone();
     let search = move || {
-        // The child reports any error on these paths. All that matters here is that their file systems
-        // respond.
+        // The child reports any error on these paths. All that matters here is that their file
+        // systems respond.
         used_by_child(&its).for_each(|path| drop(hang::blocking_stat(&path)));
-        program::search(&its, hang::blocking_stat)?
-            .ok_or_else(|| SpawnError::Step { step: "program search".to_owned(), source: hang::timed_out() })
+        program::search(&its, hang::blocking_stat)?.ok_or_else(|| SpawnError::Step {
+            step: "program search".to_owned(),
+            source: hang::timed_out(),
+        })
     };
     let mut paths: Vec<PathBuf> = used_by_child(&program).collect();
     let name = program.command.first().map_or("", String::as_str);
     if !name.contains('/') {
         let base = program.working_directory.as_deref().unwrap_or(Path::new(""));
-        paths.extend(program::search_path(&program).split(':').map(|dir| base.join(dir).join(name)));
+        paths
+            .extend(program::search_path(&program).split(':').map(|dir| base.join(dir).join(name)));
     }
     let paths: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
     let file = hang::in_background("program", &paths, search).await?;
@@ -88,7 +99,8 @@ async fn prepare_in_background(program: Arc<Program>) -> Result<PathBuf, SpawnEr
 }
 
 impl Client {
-    /// Prepares a start and hands it to the keeper, now or as soon as its file systems have responded.
+    /// Prepares a start and hands it to the keeper, now or as soon as its file systems have
+    /// responded.
     pub fn prepare(&self, launch: Launch) {
         if let Some(file) = prepare_now(&launch.program).transpose() {
             return self.launch_prepared(launch, file);
@@ -124,7 +136,8 @@ impl Client {
     ) {
         let mut table = self.lock();
         let taken = take_pending(&mut table, path, generation, Some(role));
-        let is_outdated = table.children.get(path).is_some_and(|child| child.generation > generation);
+        let is_outdated =
+            table.children.get(path).is_some_and(|child| child.generation > generation);
         drop(table);
         if let Some(launch) = taken.into_iter().next() {
             self.launch_prepared(launch, if is_outdated { Err(cancelled()) } else { file });
@@ -132,7 +145,13 @@ impl Client {
     }
 
     /// Fails the waiting starts of a generation: those of one role, or all of them.
-    pub fn cancel_waiting(&self, table: &mut Table, path: &str, generation: u64, role: Option<Role>) {
+    pub fn cancel_waiting(
+        &self,
+        table: &mut Table,
+        path: &str,
+        generation: u64,
+        role: Option<Role>,
+    ) {
         for launch in take_pending(table, path, generation, role) {
             let _ = self.inbox.send(LocalEvent::StartFailed(launch.sink, cancelled()));
         }
@@ -158,6 +177,7 @@ fn take_pending(table: &mut Table, path: &str, generation: u64, role: Option<Rol
 }
 
 fn cancelled() -> SpawnError {
-    let source = io::Error::new(io::ErrorKind::TimedOut, "cancelled while waiting for a file system");
+    let source =
+        io::Error::new(io::ErrorKind::TimedOut, "cancelled while waiting for a file system");
     SpawnError::Step { step: "start".to_owned(), source }
 }

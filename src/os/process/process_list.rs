@@ -21,12 +21,13 @@ pub struct Members {
 }
 
 impl Cgroups {
-    /// Returns each cgroup that contains processes, as its relative path (such as `acs/naming+17`) and its
-    /// PIDs.
+    /// Returns each cgroup that contains processes, as its relative path (such as `acs/naming+17`)
+    /// and its PIDs.
     fn populated(&self) -> Vec<(String, Vec<i32>)> {
         let mut found = Vec::new();
         for group in self.all() {
-            let text = std::fs::read_to_string(group.directory().join("cgroup.procs")).unwrap_or_default();
+            let text =
+                std::fs::read_to_string(group.directory().join("cgroup.procs")).unwrap_or_default();
             let pids: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).collect();
             if let (false, Some(place)) = (pids.is_empty(), self.relative_path(group.directory())) {
                 found.push((place, pids));
@@ -43,8 +44,9 @@ impl Client {
         let table = self.lock();
         let mut found: BTreeMap<(String, u64), Vec<i32>> = BTreeMap::new();
         for (place, pids) in inhabited {
-            let known =
-                table.owner_of_cgroup(&place).map(|(path, generation)| (path.to_string(), generation));
+            let known = table
+                .owner_of_cgroup(&place)
+                .map(|(path, generation)| (path.to_string(), generation));
             found.entry(known.unwrap_or((place, 0))).or_default().extend(pids);
         }
         let members = |((path, generation), pids)| Members { path, generation, pids };
@@ -52,7 +54,13 @@ impl Client {
     }
 
     /// See [`crate::os::Os::signal_member`].
-    pub fn signal_member(&self, path: &str, generation: u64, pid: i32, signal: i32) -> io::Result<()> {
+    pub fn signal_member(
+        &self,
+        path: &str,
+        generation: u64,
+        pid: i32,
+        signal: i32,
+    ) -> io::Result<()> {
         // SAFETY: the call takes no pointers.
         let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
         if fd < 0 {
@@ -60,15 +68,16 @@ impl Client {
         }
         // SAFETY: the descriptor is new and has no other owner.
         let process = unsafe { OwnedFd::from_raw_fd(fd as i32) };
-        // The pidfd is already open, so the signal cannot reach another process even if the PID is reused
-        // after this check.
+        // The pidfd is already open, so the signal cannot reach another process even if the PID is
+        // reused after this check.
         if !self.owner(pid).is_some_and(|(owner, of)| *owner == *path && of == generation) {
             return Err(io::Error::from_raw_os_error(libc::ESRCH));
         }
         let none = std::ptr::null::<libc::siginfo_t>();
         // SAFETY: the pidfd is open, and a null `siginfo_t` pointer is allowed.
-        let sent =
-            unsafe { libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, none, 0) };
+        let sent = unsafe {
+            libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, none, 0)
+        };
         if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
     }
 }

@@ -1,12 +1,13 @@
 //! Finds the processes of a generation without cgroups, and reads process information from `/proc`.
 //!
-//! Every service starts in its own session and process group. A process that leaves both and loses its parent
-//! is reparented to the keeper, which is a subreaper. It is then identified by its environment marker
-//! ([`MARK`]). A program that sets its process title overwrites its environment, so sessions and ancestors
-//! are used too.
+//! Every service starts in its own session and process group. A process that leaves both and loses
+//! its parent is reparented to the keeper, which is a subreaper. It is then identified by its
+//! environment marker ([`MARK`]). A program that sets its process title overwrites its environment,
+//! so sessions and ancestors are used too.
 //!
-//! This is weaker than a cgroup. A process that leaves its session, overwrites its environment and loses its
-//! parent is not found. If the keeper is a thread, it inherits no orphans, so losing the parent is enough.
+//! This is weaker than a cgroup. A process that leaves its session, overwrites its environment and
+//! loses its parent is not found. If the keeper is a thread, it inherits no orphans, so losing the
+//! parent is enough.
 
 use std::fs;
 use std::io::{self, Read};
@@ -18,7 +19,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::util::sort::StableSort;
 
-/// The environment variable that marks the processes of a generation. Its value is `path#generation`.
+/// The environment variable that marks the processes of a generation. Its value is
+/// `path#generation`.
 pub(in crate::os) use woodward_keeper::wire::MARK;
 
 /// The processes of one generation.
@@ -33,8 +35,9 @@ pub(in crate::os) struct ProcessTree {
 }
 
 impl ProcessTree {
-    /// Returns the processes that remain after the main process has been reaped: the keeper's orphans with
-    /// this marker or session, and their relatives. A negative value stands for the process group.
+    /// Returns the processes that remain after the main process has been reaped: the keeper's
+    /// orphans with this marker or session, and their relatives. A negative value stands for
+    /// the process group.
     ///
     /// Fails if the processes cannot be listed, for example without a free descriptor.
     pub fn remaining(&self) -> io::Result<Vec<i32>> {
@@ -47,8 +50,8 @@ impl ProcessTree {
             .filter(|&pid| session(pid) == self.leader || self.is_marked(pid))
             .collect();
 
-        // Include other members of their sessions and their descendants, which may have overwritten their
-        // environment.
+        // Include other members of their sessions and their descendants, which may have overwritten
+        // their environment.
         let sessions: Vec<i32> = left.iter().map(|&pid| session(pid)).collect();
         let ours = [session(0), session(self.keeper), 0];
         let related = |pid: &i32| {
@@ -83,8 +86,8 @@ impl ProcessTree {
         members
     }
 
-    /// Waits until no process is left. With `kill`, it keeps killing them meanwhile. Nothing signals their
-    /// exit, so this polls at growing intervals.
+    /// Waits until no process is left. With `kill`, it keeps killing them meanwhile. Nothing
+    /// signals their exit, so this polls at growing intervals.
     pub async fn wait_until_empty(&self, kill: bool) {
         let mut pause = Duration::from_millis(1);
         loop {
@@ -139,8 +142,8 @@ fn is_marked(pid: i32, mark: &str) -> bool {
     environment.split(|&b| b == 0).any(|variable| variable == mark.as_bytes())
 }
 
-/// Describes processes briefly, as in `nginx, pid 4711, and 3 more`. Returns `None` if they are already
-/// exiting.
+/// Describes processes briefly, as in `nginx, pid 4711, and 3 more`. Returns `None` if they are
+/// already exiting.
 pub(in crate::os) fn describe(mut pids: Vec<i32>) -> Option<String> {
     pids.retain(|&pid| !is_zombie(pid));
     pids.stable_sort();
@@ -163,7 +166,8 @@ pub(in crate::os) fn session(pid: i32) -> i32 {
 /// Returns whether this process group contains a process that is not a zombie.
 fn process_group_is_alive(group: i32) -> bool {
     // SAFETY: the call takes no pointers, and signal 0 only checks for processes.
-    if unsafe { libc::kill(-group, 0) } != 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
+    if unsafe { libc::kill(-group, 0) } != 0
+        && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
     {
         return false;
     }
@@ -186,7 +190,8 @@ pub(in crate::os) fn pidfd(pid: i32) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Returns whether the kernel lacks `pidfd_open`, as RHEL 8 does, or a container runtime blocks the call.
+/// Returns whether the kernel lacks `pidfd_open`, as RHEL 8 does, or a container runtime blocks the
+/// call.
 pub(crate) fn lacks_pidfd_open() -> bool {
     pidfd(std::process::id() as i32)
         .is_err_and(|e| matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)))
@@ -202,17 +207,20 @@ pub fn ends_within(pid: i32, time: Duration) -> bool {
     poll(&mut [PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)], time).is_ok_and(|ended| ended > 0)
 }
 
-/// Returns whether a process will never run its own code again, because each of its threads is exiting or has
-/// SIGKILL pending. Its descriptors stay open for as long as one thread is stuck in the kernel.
+/// Returns whether a process will never run its own code again, because each of its threads is
+/// exiting or has SIGKILL pending. Its descriptors stay open for as long as one thread is stuck in
+/// the kernel.
 pub(crate) fn is_dying(pid: i32) -> bool {
     const PF_EXITING: u64 = 0x4;
     const PF_SIGNALED: u64 = 0x400;
     const SIGKILL_BIT: u64 = 1 << (libc::SIGKILL - 1);
 
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let threads: Vec<i32> = threads.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let threads: Vec<i32> =
+        threads.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     let is_doomed = |stat: Stat| {
-        let has_bits = |field, bits| stat.field::<u64>(field).is_some_and(|value| value & bits != 0);
+        let has_bits =
+            |field, bits| stat.field::<u64>(field).is_some_and(|value| value & bits != 0);
         stat.state().is_none() || has_bits(9, PF_EXITING | PF_SIGNALED) || has_bits(31, SIGKILL_BIT)
     };
     let read = |thread: &i32| Stat::from_file(&format!("/proc/{pid}/task/{thread}/stat"));
@@ -225,7 +233,8 @@ fn poll_for_exit(pid: i32, time: Duration) -> bool {
     const INTERVAL_MS: u16 = 50;
     let has_exited = || {
         // An entry that is missing proves nothing, because `hidepid` hides those of other users.
-        nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), None) == Err(nix::errno::Errno::ESRCH)
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), None)
+            == Err(nix::errno::Errno::ESRCH)
             || Stat::read(pid).is_ok_and(|stat| stat.state().is_some() && stat.has_ended())
     };
     for _ in 0..time.as_millis().div_ceil(INTERVAL_MS.into()) {
@@ -237,7 +246,8 @@ fn poll_for_exit(pid: i32, time: Duration) -> bool {
     has_exited()
 }
 
-/// Returns whether a process is stopped by a signal such as SIGSTOP. A stop by a debugger does not count.
+/// Returns whether a process is stopped by a signal such as SIGSTOP. A stop by a debugger does not
+/// count.
 pub fn is_suspended(pid: i32) -> bool {
     Stat::of(pid).state() == Some('T')
 }
@@ -297,18 +307,20 @@ impl Stat {
         self.field(20)
     }
 
-    /// Returns whether the process has exited. If `main` has called pthread_exit(3), the process shows as a
-    /// zombie while its other threads keep running.
+    /// Returns whether the process has exited. If `main` has called pthread_exit(3), the process
+    /// shows as a zombie while its other threads keep running.
     pub(crate) fn has_ended(&self) -> bool {
-        matches!(self.state(), None | Some('Z' | 'X')) && self.threads().is_none_or(|threads| threads <= 1)
+        matches!(self.state(), None | Some('Z' | 'X'))
+            && self.threads().is_none_or(|threads| threads <= 1)
     }
 }
 
-/// Reads a file under `/proc/PID`, and returns an empty string if the process does not exist. Invalid UTF-8
-/// is replaced, because a process name can be Latin-1 or cut off in the middle of a character.
+/// Reads a file under `/proc/PID`, and returns an empty string if the process does not exist.
+/// Invalid UTF-8 is replaced, because a process name can be Latin-1 or cut off in the middle of a
+/// character.
 pub(in crate::os) fn read_proc_file(file: &str) -> io::Result<String> {
-    // These files report no size, so `fs::read` would need six reads. That matters because every TCP health
-    // check comes here.
+    // These files report no size, so `fs::read` would need six reads. That matters because every
+    // TCP health check comes here.
     let mut bytes = Vec::with_capacity(1024);
     let read = fs::File::open(file).and_then(|file| file.take(u64::MAX).read_to_end(&mut bytes));
     match read.map(|_| bytes) {
@@ -338,7 +350,8 @@ mod tests {
         let of = |state: &str, threads: u8| {
             Stat(format!("{state} 1 7 7 0 -1 4227084 9 0 0 0 5 3 0 0 20 0 {threads} 0 29659 0 0"))
         };
-        let ended = [("S", 1), ("Z", 2), ("Z", 1)].map(|(state, threads)| of(state, threads).has_ended());
+        let ended =
+            [("S", 1), ("Z", 2), ("Z", 1)].map(|(state, threads)| of(state, threads).has_ended());
         assert_eq!(ended, [false, false, true]);
         assert!(Stat::default().has_ended(), "it does not exist");
     }

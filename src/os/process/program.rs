@@ -1,5 +1,5 @@
-//! Turns a [`Program`] into the image that the keeper executes: finds the file, resolves user and group
-//! names, and creates directories. Also turns a failed start step into a readable error.
+//! Turns a [`Program`] into the image that the keeper executes: finds the file, resolves user and
+//! group names, and creates directories. Also turns a failed start step into a readable error.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,11 +22,15 @@ use crate::util::values::encoding;
 
 /// Returns the directories in which the program is searched.
 pub(in crate::os) fn search_path(program: &Program) -> &str {
-    program.environment.iter().find(|(name, _)| name == "PATH").map_or(DEFAULT_PATH, |(_, value)| value)
+    program
+        .environment
+        .iter()
+        .find(|(name, _)| name == "PATH")
+        .map_or(DEFAULT_PATH, |(_, value)| value)
 }
 
-/// Returns the file to execute, searching with the permissions of the service's user. A name with a slash is
-/// returned as written. Returns `None` if `stat` got no answer from a file system.
+/// Returns the file to execute, searching with the permissions of the service's user. A name with a
+/// slash is returned as written. Returns `None` if `stat` got no answer from a file system.
 pub(in crate::os) fn search(program: &Program, stat: Stat) -> Result<Option<PathBuf>, SpawnError> {
     let name = program.command.first().map_or("", String::as_str);
     if name.contains('/') {
@@ -48,14 +52,16 @@ pub(in crate::os) fn search(program: &Program, stat: Stat) -> Result<Option<Path
 /// Environment variables, as the bytes of each name and value.
 pub(in crate::os) type Variables<'a> = Vec<(&'a [u8], &'a [u8])>;
 
-/// Builds the image of a program, which has everything but the descriptors. Variables that need no decoding
-/// are returned separately to avoid copying them. That is most of them, and there may be many.
+/// Builds the image of a program, which has everything but the descriptors. Variables that need no
+/// decoding are returned separately to avoid copying them. That is most of them, and there may be
+/// many.
 pub(in crate::os) fn image<'a>(
     program: &'a Program,
     file: &Path,
 ) -> Result<(Image, Variables<'a>), SpawnError> {
     let identity = &program.identity;
-    let variable = |(name, value): &(String, String)| encoding::into_bytes([name, "=", value].concat());
+    let variable =
+        |(name, value): &(String, String)| encoding::into_bytes([name, "=", value].concat());
     let login = login_environment(identity, &program.environment)?;
 
     let mut plain = Vec::with_capacity(program.environment.len());
@@ -88,8 +94,8 @@ pub(in crate::os) fn image<'a>(
     Ok((image, plain))
 }
 
-/// Returns the variables that a login of the user would set, as systemd and Docker do. Variables in `given`
-/// take precedence.
+/// Returns the variables that a login of the user would set, as systemd and Docker do. Variables in
+/// `given` take precedence.
 ///
 /// A user without a passwd entry gets `HOME=/`. A shell such as `nologin` does not set `SHELL`.
 fn login_environment(
@@ -105,7 +111,8 @@ fn login_environment(
     let (home, shell) = login.map_or_else(Default::default, |login| (login.home, login.shell));
     let home = if home.is_empty() { "/".to_owned() } else { home };
     let name = if user.name.is_empty() { written.clone() } else { user.name };
-    let has_login_shell = !shell.is_empty() && !shell.ends_with("/nologin") && !shell.ends_with("/false");
+    let has_login_shell =
+        !shell.is_empty() && !shell.ends_with("/nologin") && !shell.ends_with("/false");
     let all = [
         ("HOME", Some(home)),
         ("LOGNAME", Some(name.clone())),
@@ -135,13 +142,19 @@ pub(in crate::os) fn resolve_ids(identity: &Identity) -> Result<Option<Ids>, Spa
     // A container's runtime chooses the groups, and often takes away the right to change them.
     let asks_for_no_change =
         uid == own.0 && (group.is_none() || gid == own.1) && supplementary_groups.is_empty();
-    if asks_for_no_change && (identity.skips_login || own.0 != 0 && gid == own.1 || !can_set_groups()) {
+    if asks_for_no_change
+        && (identity.skips_login || own.0 != 0 && gid == own.1 || !can_set_groups())
+    {
         return Ok(None);
     }
 
     let mut groups = match &user {
-        Some(user) if !user.name.is_empty() => accounts::groups_of(&user.name, gid)
-            .map_err(|source| SpawnError::Step { step: format!("groups of user {}", user.name), source })?,
+        Some(user) if !user.name.is_empty() => {
+            accounts::groups_of(&user.name, gid).map_err(|source| SpawnError::Step {
+                step: format!("groups of user {}", user.name),
+                source,
+            })?
+        }
         _ => vec![gid],
     };
     for name in supplementary_groups {
@@ -155,8 +168,9 @@ fn can_set_groups() -> bool {
     const CAP_SETGID: u64 = 1 << 6;
 
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    let effective = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
     effective.map_or(Uid::effective().is_root(), |set| set & CAP_SETGID != 0)
 }
 
@@ -170,8 +184,8 @@ pub fn group_number(text: &str) -> Result<u32, SpawnError> {
     find_group(text)
 }
 
-/// Looks up a user by name or number. A number without a passwd entry yields a nameless user whose group ID
-/// is the same number.
+/// Looks up a user by name or number. A number without a passwd entry yields a nameless user whose
+/// group ID is the same number.
 fn find_user(text: &str) -> Result<User, SpawnError> {
     match (accounts::user_by_name_or_id(text), text.parse().ok()) {
         (Ok(Some(user)), _) => Ok(user),
@@ -192,28 +206,31 @@ fn find_group(text: &str) -> Result<u32, SpawnError> {
     }
 }
 
-/// Creates the missing directories, owned by the user of `identity`. Below a bare mount point nothing is
-/// created, but the mount point itself is, because a hook may be about to mount it.
+/// Creates the missing directories, owned by the user of `identity`. Below a bare mount point
+/// nothing is created, but the mount point itself is, because a hook may be about to mount it.
 pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<(), SpawnError> {
     for directory in directories.iter().filter(|d| !d.is_dir()) {
         let step = |source| directory_error(directory, source);
-        // Resolve the user first. Existing directories are never changed, so one that was created for an
-        // unknown user would stay owned by root.
+        // Resolve the user first. Existing directories are never changed, so one that was created
+        // for an unknown user would stay owned by root.
         let ids = resolve_ids(identity)?;
         let bare = BareMounts::read();
         let target = bare.above(directory).map_or(directory, |point| &point.path);
         let set_up = |made: &File, is_last: bool| match &ids {
-            Some(ids) if is_last && target == directory => fchown(made, Some(ids.uid), Some(ids.gid)),
+            Some(ids) if is_last && target == directory => {
+                fchown(made, Some(ids.uid), Some(ids.gid))
+            }
             Some(_) => make_public(made),
             None => Ok(()),
         };
-        safe_path::directory(target, Some(NewDirectories { device: None, set_up: &set_up })).map_err(step)?;
+        safe_path::directory(target, Some(NewDirectories { device: None, set_up: &set_up }))
+            .map_err(step)?;
     }
     Ok(())
 }
 
-/// Creates a directory and its parents with mode 755 regardless of the umask, so that other users can reach
-/// what is inside. Existing directories are not changed.
+/// Creates a directory and its parents with mode 755 regardless of the umask, so that other users
+/// can reach what is inside. Existing directories are not changed.
 pub(in crate::os) fn create_public_dirs(directory: &Path) -> io::Result<Directory> {
     safe_path::directory(
         directory,
@@ -235,15 +252,16 @@ fn make_public(directory: &File) -> io::Result<()> {
     directory.set_permissions(fs::Permissions::from_mode(0o755))
 }
 
-/// Lowers a resource limit to the highest value that can be set here. Only root can exceed the hard limit,
-/// and often not in a container. No process can exceed `fs.nr_open` open files.
+/// Lowers a resource limit to the highest value that can be set here. Only root can exceed the hard
+/// limit, and often not in a container. No process can exceed `fs.nr_open` open files.
 fn clamp_limit(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u64, u64) {
     let resource = rlimit_number(what);
     let Some(own) = exchange_limit(resource, None) else { return (resource, soft, hard) };
     // If this process can raise the limit, so can the child. Lowering it again is always allowed.
     let is_allowed = |hard: u64| {
         hard <= own.rlim_max || {
-            let raised = exchange_limit(resource, Some(libc::rlimit { rlim_max: hard, ..own })).is_some();
+            let raised =
+                exchange_limit(resource, Some(libc::rlimit { rlim_max: hard, ..own })).is_some();
             exchange_limit(resource, Some(own));
             raised
         }
@@ -251,15 +269,18 @@ fn clamp_limit(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u6
     if is_allowed(hard) {
         return (resource, soft, hard);
     }
-    let files = fs::read_to_string("/proc/sys/fs/nr_open").ok().filter(|_| what == Resource::Nofile);
     let files =
-        files.and_then(|text| text.trim().parse().ok()).filter(|most| *most < hard && is_allowed(*most));
+        fs::read_to_string("/proc/sys/fs/nr_open").ok().filter(|_| what == Resource::Nofile);
+    let files = files
+        .and_then(|text| text.trim().parse().ok())
+        .filter(|most| *most < hard && is_allowed(*most));
     let most = files.unwrap_or(own.rlim_max);
     tracing::warn!(child = path, limit = ?what, wanted = hard, most, "a resource limit (rlimit) is higher than woodward is allowed to set; using the highest allowed value");
     (resource, soft.min(most), most)
 }
 
-/// Returns this process's limit, and sets it to `new` if that is given. Returns `None` if the call fails.
+/// Returns this process's limit, and sets it to `new` if that is given. Returns `None` if the call
+/// fails.
 fn exchange_limit(resource: u32, new: Option<libc::rlimit>) -> Option<libc::rlimit> {
     let mut old = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     let new = new.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
@@ -268,7 +289,8 @@ fn exchange_limit(resource: u32, new: Option<libc::rlimit>) -> Option<libc::rlim
     (done == 0).then_some(old)
 }
 
-/// Returns the `RLIMIT_*` number of a resource. The cast is needed because musl's constants are signed.
+/// Returns the `RLIMIT_*` number of a resource. The cast is needed because musl's constants are
+/// signed.
 #[allow(clippy::unnecessary_cast, reason = "not with every C library")]
 fn rlimit_number(resource: Resource) -> u32 {
     let number = match resource {
@@ -294,8 +316,8 @@ fn rlimit_number(resource: Resource) -> u32 {
 
 /// The details of a start in progress that its error message may need.
 ///
-/// Keeping the whole [`Program`] instead would fragment the heap when thousands of services start at once,
-/// because it is larger than any long-lived allocation.
+/// Keeping the whole [`Program`] instead would fragment the heap when thousands of services start
+/// at once, because it is larger than any long-lived allocation.
 pub(in crate::os) struct StartDetails {
     name: Box<str>,
     file: Box<Path>,
@@ -314,7 +336,8 @@ impl StartDetails {
     pub fn new(program: &Program, file: PathBuf) -> StartDetails {
         let Identity { user, group, nice, .. } = &program.identity;
         let is_set = user.is_some() || group.is_some() || nice.is_some();
-        let names = || Box::new(IdentityNames { user: user.clone(), group: group.clone(), nice: *nice });
+        let names =
+            || Box::new(IdentityNames { user: user.clone(), group: group.clone(), nice: *nice });
         StartDetails {
             name: program.command.first().map_or("", String::as_str).into(),
             file: file.into(),
@@ -328,8 +351,11 @@ impl StartDetails {
 pub(in crate::os) fn start_error(attempt: &StartDetails, step: u8, errno: i32) -> SpawnError {
     let source = io::Error::from_raw_os_error(errno);
     let name = attempt.name.to_string();
-    let identity =
-        attempt.identity.as_deref().unwrap_or(&IdentityNames { user: None, group: None, nice: None });
+    let identity = attempt.identity.as_deref().unwrap_or(&IdentityNames {
+        user: None,
+        group: None,
+        nice: None,
+    });
     let directory = attempt.directory.as_deref().unwrap_or(Path::new("."));
     let at = |what: &str, value: &Option<String>| {
         format!("{what} {}", value.as_deref().unwrap_or("(inherited from woodward)"))
@@ -420,7 +446,8 @@ mod tests {
     fn no_directory_is_created_for_an_unknown_user() {
         let bed = tempfile::tempdir().expect("a directory");
         let data = [bed.path().join("data")];
-        let identity = Identity { user: Some("nobody-of-this-name".to_owned()), ..Identity::default() };
+        let identity =
+            Identity { user: Some("nobody-of-this-name".to_owned()), ..Identity::default() };
         let made = make_directories(&data, &identity);
         assert!(matches!(made, Err(SpawnError::NoUser(_))), "{made:?}");
         assert!(!data[0].exists(), "it would be there, and root's, when the user is known");
@@ -432,7 +459,8 @@ mod tests {
         let way = bed.path().join("srv/app");
         let made = std::thread::scope(|scope| {
             let masked = scope.spawn(|| {
-                // SAFETY: the calls take no pointers. The umask is changed only if this thread has its own.
+                // SAFETY: the calls take no pointers. The umask is changed only if this thread has
+                // its own.
                 unsafe {
                     if libc::unshare(libc::CLONE_FS) == 0 {
                         libc::umask(0o077);
@@ -443,7 +471,8 @@ mod tests {
             masked.join().expect("no panic")
         });
         made.expect("made");
-        let mode = |dir: &Path| fs::metadata(dir).expect("it is there").permissions().mode() & 0o777;
+        let mode =
+            |dir: &Path| fs::metadata(dir).expect("it is there").permissions().mode() & 0o777;
         assert_eq!([mode(&way), mode(&bed.path().join("srv"))], [0o755; 2]);
     }
 

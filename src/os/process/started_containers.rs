@@ -35,7 +35,9 @@ impl StartedContainer {
     }
 
     fn may_be_running(&self) -> bool {
-        self.first.is_none_or(|(pid, started)| !Stat::of(pid).has_ended() && clock::started(pid) == started)
+        self.first.is_none_or(|(pid, started)| {
+            !Stat::of(pid).has_ended() && clock::started(pid) == started
+        })
     }
 
     /// Returns its first process, if that is on this host and has not exited.
@@ -57,7 +59,10 @@ impl StartedContainer {
 
 /// Returns what an operator can do about the containers with these names.
 pub(crate) fn stop_hint<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    format!("when the Docker Engine answers again, run docker stop {}", names.collect::<Vec<_>>().join(" "))
+    format!(
+        "when the Docker Engine answers again, run docker stop {}",
+        names.collect::<Vec<_>>().join(" ")
+    )
 }
 
 /// The directory with a file for each started container.
@@ -85,7 +90,11 @@ impl StartedContainers {
 
     pub(crate) fn add(&self, container: &StartedContainer) -> io::Result<()> {
         atomic_file::create_public_directory(&self.0)?;
-        atomic_file::replace_unsynced(&self.file(&container.name), serde_json::to_vec(container)?, 0o644)
+        atomic_file::replace_unsynced(
+            &self.file(&container.name),
+            serde_json::to_vec(container)?,
+            0o644,
+        )
     }
 
     #[cfg(feature = "full")]
@@ -101,8 +110,9 @@ impl StartedContainers {
     /// Returns the containers that may be running, in the order of their services' paths.
     pub(crate) fn all(&self) -> Vec<StartedContainer> {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        let files =
-            entries.map(|entry| entry.path()).filter(|file| file.extension() == Some("json".as_ref()));
+        let files = entries
+            .map(|entry| entry.path())
+            .filter(|file| file.extension() == Some("json".as_ref()));
 
         let mut containers: Vec<StartedContainer> = files.filter_map(|file| read(&file)).collect();
         containers.stable_sort_by_key(|container| container.path.clone());

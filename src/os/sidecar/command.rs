@@ -1,4 +1,5 @@
-//! Runs the commands of probes and hooks in a process that has no keeper, and captures their output.
+//! Runs the commands of probes and hooks in a process that has no keeper, and captures their
+//! output.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -16,22 +17,25 @@ use super::{BUFFER_SIZE, OURS, Process};
 /// The most bytes that are captured from a command's stdout or stderr.
 const MAX_OUTPUT: usize = 16 << 20;
 
-/// Runs a command with this process's stdout, stderr and environment, except for [`OURS`]. If it fails, the
-/// error describes its exit status. Dropping the future kills the command's process group.
+/// Runs a command with this process's stdout, stderr and environment, except for [`OURS`]. If it
+/// fails, the error describes its exit status. Dropping the future kills the command's process
+/// group.
 pub async fn run(command: &[String]) -> Result<(), String> {
     run_probe(command, None, None).await
 }
 
-/// Like [`run`]. If they are given, `main_pid` becomes `MAINPID`, and `output` becomes stdout and stderr.
+/// Like [`run`]. If they are given, `main_pid` becomes `MAINPID`, and `output` becomes stdout and
+/// stderr.
 pub(crate) async fn run_probe(
     command: &[String],
     main_pid: Option<i32>,
     output: Option<&OwnedFd>,
 ) -> Result<(), String> {
     let stream = || match output {
-        Some(pipe) => {
-            pipe.try_clone().map(Stdio::from).map_err(|error| format!("cannot pass a pipe: {error}"))
-        }
+        Some(pipe) => pipe
+            .try_clone()
+            .map(Stdio::from)
+            .map_err(|error| format!("cannot pass a pipe: {error}")),
         None => Ok(Stdio::inherit()),
     };
     let mut running = Running::start(command, [Stdio::null(), stream()?, stream()?], main_pid)?;
@@ -43,8 +47,8 @@ pub async fn output(command: &[String]) -> Result<String, String> {
     capture(command, Stdio::inherit()).await
 }
 
-/// Like [`output`], but also captures stderr. If the command fails, the last line of its stderr becomes the
-/// error.
+/// Like [`output`], but also captures stderr. If the command fails, the last line of its stderr
+/// becomes the error.
 pub async fn asked(command: &[String]) -> Result<String, String> {
     capture(command, Stdio::piped()).await
 }
@@ -68,7 +72,11 @@ async fn capture(command: &[String], errors: Stdio) -> Result<String, String> {
         Ok(()) => output.finish().map_err(describe),
         Err(how) => {
             let errors = errors.finish().map_err(describe)?;
-            Err(errors.lines().rev().find(|line| !line.trim().is_empty()).map_or(how, str::to_owned))
+            Err(errors
+                .lines()
+                .rev()
+                .find(|line| !line.trim().is_empty())
+                .map_or(how, str::to_owned))
         }
     }
 }
@@ -102,11 +110,12 @@ impl Capture {
 
     /// Returns the output of a command that has exited.
     fn finish(mut self) -> io::Result<String> {
-        // Do not wait for end of file. A background process that the command left, as ssh does, may hold the
-        // pipe open for hours or write forever.
+        // Do not wait for end of file. A background process that the command left, as ssh does, may
+        // hold the pipe open for hours or write forever.
         if let Some(pipe) = self.pipe
-            && let Err(error) =
-                File::from(pipe.into_nonblocking_fd()?).take(BUFFER_SIZE as u64).read_to_end(&mut self.bytes)
+            && let Err(error) = File::from(pipe.into_nonblocking_fd()?)
+                .take(BUFFER_SIZE as u64)
+                .read_to_end(&mut self.bytes)
             && error.kind() != io::ErrorKind::WouldBlock
         {
             return Err(error);
@@ -138,7 +147,9 @@ impl Running {
         [input, output, errors]: [Stdio; 3],
         main_pid: Option<i32>,
     ) -> Result<Running, String> {
-        let Some((program, arguments)) = command.split_first() else { return Err("no command".to_owned()) };
+        let Some((program, arguments)) = command.split_first() else {
+            return Err("no command".to_owned());
+        };
         let mut command = Command::new(program);
         command.args(arguments).stdin(input).stdout(output).stderr(errors).process_group(0);
         command.envs(main_pid.map(|pid| ("MAINPID", pid.to_string())));
@@ -147,7 +158,9 @@ impl Running {
         }
         // SAFETY: the closure makes one system call, which is safe between fork and exec.
         unsafe {
-            command.pre_exec(|| Ok(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)?))
+            command.pre_exec(|| {
+                Ok(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)?)
+            })
         };
         let child = command.spawn().map_err(|error| format!("{program}: {error}"))?;
         Ok(Running { program: program.clone(), child })
@@ -186,9 +199,12 @@ mod tests {
     async fn reading_stops_at_the_capacity_of_a_pipe() {
         let (reader, writer) = io::pipe().expect("a pipe");
         let writing =
-            std::thread::spawn(move || while io::Write::write_all(&mut &writer, &[b'y'; 4096]).is_ok() {});
+            std::thread::spawn(
+                move || while io::Write::write_all(&mut &writer, &[b'y'; 4096]).is_ok() {},
+            );
         assert!(
-            Capture::new(Some(reader)).and_then(Capture::finish).expect("what is there").len() <= BUFFER_SIZE
+            Capture::new(Some(reader)).and_then(Capture::finish).expect("what is there").len()
+                <= BUFFER_SIZE
         );
         writing.join().expect("it has no reader any more");
     }
@@ -205,7 +221,10 @@ mod tests {
     #[tokio::test]
     async fn a_command_may_write_more_than_fits_into_a_pipe() {
         let run = async |script: &str| asked(&["sh", "-c", script].map(str::to_owned)).await;
-        assert_eq!(run("seq 100000 >&2; seq 100000").await.expect("it succeeds").lines().count(), 100_000);
+        assert_eq!(
+            run("seq 100000 >&2; seq 100000").await.expect("it succeeds").lines().count(),
+            100_000
+        );
         assert_eq!(run("seq 100000 >&2; false").await, Err("100000".to_owned()));
         assert_eq!(
             run("head -c 20M /dev/zero").await,

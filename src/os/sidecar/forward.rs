@@ -12,8 +12,8 @@ use nix::unistd::write;
 
 use super::{BUFFER_SIZE, borrowed};
 
-/// Forwards a service's output from a pipe to its original destination, until all writers have closed the
-/// pipe.
+/// Forwards a service's output from a pipe to its original destination, until all writers have
+/// closed the pipe.
 #[derive(Debug)]
 pub struct Passing {
     pipe: File,
@@ -36,8 +36,8 @@ impl State {
         let mut left: libc::c_int = 0;
         // SAFETY: the call writes only to `left`, and `self` owns the descriptor.
         let asked = unsafe { libc::ioctl(self.reader.as_raw_fd(), libc::FIONREAD, &mut left) };
-        // Check the pipe before `busy`. The forwarder sets `busy` before it reads, so output in transit is
-        // not missed.
+        // Check the pipe before `busy`. The forwarder sets `busy` before it reads, so output in
+        // transit is not missed.
         let empty = asked != 0 || left == 0;
         empty && !self.busy.load(Ordering::SeqCst) || self.is_over()
     }
@@ -49,8 +49,9 @@ impl State {
 }
 
 impl Passing {
-    /// Creates a forwarder from `pipe` to stdout (1) or stderr (2). Where permitted, it sends with the
-    /// credentials of process `main`, so that journald attributes the lines to that process.
+    /// Creates a forwarder from `pipe` to stdout (1) or stderr (2). Where permitted, it sends with
+    /// the credentials of process `main`, so that journald attributes the lines to that
+    /// process.
     pub fn new(pipe: OwnedFd, to: RawFd, main: i32) -> io::Result<Passing> {
         let reader = pipe.try_clone()?;
         let state = State { reader, busy: AtomicBool::new(false), over: AtomicBool::new(false) };
@@ -62,17 +63,19 @@ impl Passing {
         self.state.clone()
     }
 
-    /// Forwards output until all writers have closed the pipe. `look` is called with each chunk before it is
-    /// written.
+    /// Forwards output until all writers have closed the pipe. `look` is called with each chunk
+    /// before it is written.
     ///
-    /// This blocks as long as the destination does. A chunk that cannot be written is dropped so that the
-    /// service keeps running. The next chunk is tried again, because a full disk may recover.
+    /// This blocks as long as the destination does. A chunk that cannot be written is dropped so
+    /// that the service keeps running. The next chunk is tried again, because a full disk may
+    /// recover.
     pub fn run(mut self, mut look: impl FnMut(&[u8])) {
         raise_priority();
         let mut buffer = vec![0; BUFFER_SIZE];
         let mut way = WriteMode::AsProcess(self.main);
         loop {
-            let _ = poll(&mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
+            let _ =
+                poll(&mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
             self.state.busy.store(true, Ordering::SeqCst);
             match self.pipe.read(&mut buffer) {
                 Ok(0) => break,
@@ -91,9 +94,9 @@ impl Passing {
 
 /// Gives this thread a real-time priority, where that is permitted.
 ///
-/// When a service crashes, systemd immediately kills its remaining processes (`KillMode=mixed`), including
-/// this one. The service's last output must be forwarded before that, even on a busy machine. The thread
-/// cannot starve others, because it works only as fast as the service writes.
+/// When a service crashes, systemd immediately kills its remaining processes (`KillMode=mixed`),
+/// including this one. The service's last output must be forwarded before that, even on a busy
+/// machine. The thread cannot starve others, because it works only as fast as the service writes.
 fn raise_priority() {
     // Skip this under seccomp, because the unit's filter may kill the caller
     // (`SystemCallFilter=~@resources`).
@@ -130,10 +133,11 @@ fn forward(to: RawFd, mut way: WriteMode, mut text: &[u8]) -> WriteMode {
             (Ok(n), _) => text = &text[n..],
             (Err(EINTR), _) => {}
             (Err(EAGAIN), _) => {
-                let _ = poll(&mut [PollFd::new(borrowed(to), PollFlags::POLLOUT)], PollTimeout::NONE);
+                let _ =
+                    poll(&mut [PollFd::new(borrowed(to), PollFlags::POLLOUT)], PollTimeout::NONE);
             }
-            // The destination is not a socket, the privilege is missing, or the process has exited. Write the
-            // lines without credentials instead.
+            // The destination is not a socket, the privilege is missing, or the process has exited.
+            // Write the lines without credentials instead.
             (Err(_), WriteMode::AsProcess(_)) => way = WriteMode::Plain,
             (Err(_), WriteMode::Plain) => break,
         }
@@ -177,7 +181,8 @@ mod tests {
         let (reader, mut writer) = io::pipe().expect("a pipe");
         let full: OwnedFd = File::create("/dev/full").expect("it is everywhere").into();
         let mut disk = tempfile::tempfile().expect("a file");
-        let passing = Passing::new(reader.into(), full.as_raw_fd(), 0).expect("a second descriptor");
+        let passing =
+            Passing::new(reader.into(), full.as_raw_fd(), 0).expect("a second descriptor");
         let state = passing.state();
         let (seen, pieces) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
@@ -195,7 +200,9 @@ mod tests {
         drop(writer);
         thread.join().expect("it ends with the pipe");
         let mut kept = String::new();
-        disk.seek(io::SeekFrom::Start(0)).and_then(|_| disk.read_to_string(&mut kept)).expect("text");
+        disk.seek(io::SeekFrom::Start(0))
+            .and_then(|_| disk.read_to_string(&mut kept))
+            .expect("text");
         assert_eq!(kept, "kept\n");
     }
 }

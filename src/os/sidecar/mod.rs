@@ -1,14 +1,14 @@
-//! The operating system support for `woodward ready`, which runs a *sidecar* process next to a service under
-//! another service manager.
+//! The operating system support for `woodward ready`, which runs a *sidecar* process next to a
+//! service under another service manager.
 //!
 //! ```text
 //! systemd ──► woodward ready ──exec──► COMMAND    the main process: same PID, same limits, same parent
 //!                   └─fork─fork─► sidecar: reads the command's pipes, writes to $NOTIFY_SOCKET
 //! ```
 //!
-//! The sidecar is forked twice, so that it is not a child that the command could wait for by mistake. It has
-//! its own session and blocks all signals, so signals to the service's process group do not affect it. Of the
-//! service's descriptors it keeps only stdout and stderr.
+//! The sidecar is forked twice, so that it is not a child that the command could wait for by
+//! mistake. It has its own session and blocks all signals, so signals to the service's process
+//! group do not affect it. Of the service's descriptors it keeps only stdout and stderr.
 #![allow(
     clippy::disallowed_methods,
     reason = "there is no keeper here: a probe command is a child of its asker"
@@ -36,7 +36,9 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 pub(crate) use super::cgroups::cgroup::delegation::is_controller_blocked;
-pub use super::cgroups::cgroup::delegation::{child_of, clear_v1, has_guests, kill_with, lend, lent};
+pub use super::cgroups::cgroup::delegation::{
+    child_of, clear_v1, has_guests, kill_with, lend, lent,
+};
 pub(crate) use command::run_probe;
 pub use command::{Running, asked, output, run};
 #[doc(hidden)]
@@ -45,8 +47,8 @@ pub use forward::{Passing, State};
 
 /// systemd's exit code for a command that could not be executed (`systemd.exec(5)`).
 pub const CANNOT_EXECUTE: u8 = 203;
-/// The environment variables that are withheld from the command, because `woodward ready` handles them on its
-/// behalf.
+/// The environment variables that are withheld from the command, because `woodward ready` handles
+/// them on its behalf.
 pub const OURS: &[&str] = &["NOTIFY_SOCKET", "JOURNAL_STREAM"];
 /// How long to wait for the answer to `BARRIER=1`.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,8 +64,8 @@ pub enum Side {
     Aside,
 }
 
-/// Forks the sidecar, which keeps only stdout, stderr and the descriptors in `keep`. Call this while the
-/// process has only one thread.
+/// Forks the sidecar, which keeps only stdout, stderr and the descriptors in `keep`. Call this
+/// while the process has only one thread.
 pub fn sidecar(keep: &[RawFd]) -> io::Result<Side> {
     // SAFETY: there is only one thread, so the child's state is consistent.
     match unsafe { fork() }? {
@@ -87,9 +89,11 @@ pub fn sidecar(keep: &[RawFd]) -> io::Result<Side> {
 
 fn close_all_except(keep: &[RawFd]) {
     let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let open: Vec<RawFd> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let open: Vec<RawFd> =
+        open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for fd in open.into_iter().filter(|fd| !keep.contains(fd) && !(1..=2).contains(fd)) {
-        // SAFETY: these descriptors were passed for the service, and nothing in this process owns them.
+        // SAFETY: these descriptors were passed for the service, and nothing in this process owns
+        // them.
         unsafe { libc::close(fd) };
     }
     if let Ok(null) = File::options().read(true).write(true).open("/dev/null")
@@ -99,16 +103,17 @@ fn close_all_except(keep: &[RawFd]) {
     }
 }
 
-/// Replaces this process with a command that is searched for in `PATH`. The command gets this process's
-/// original signal settings, and its environment except for the variables in `without`. Returns only on
-/// failure.
+/// Replaces this process with a command that is searched for in `PATH`. The command gets this
+/// process's original signal settings, and its environment except for the variables in `without`.
+/// Returns only on failure.
 pub fn execute(command: &[OsString], without: &[&str]) -> io::Error {
     let text = |text: &OsString| CString::new(text.as_bytes());
     let variables = std::env::vars_os().filter(|(name, _)| !without.iter().any(|of| name == of));
-    let variables =
-        variables.map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()));
+    let variables = variables
+        .map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()));
     let prepared = command.iter().map(text).collect::<Result<Vec<_>, _>>();
-    let prepared = prepared.and_then(|command| Ok((command, variables.collect::<Result<Vec<_>, _>>()?)));
+    let prepared =
+        prepared.and_then(|command| Ok((command, variables.collect::<Result<Vec<_>, _>>()?)));
     let (command, variables) = match prepared {
         Ok(prepared) => prepared,
         Err(error) => return error.into(),
@@ -127,7 +132,9 @@ pub(crate) fn replace_environment(variables: std::collections::BTreeMap<OsString
     // SAFETY: the process has only one thread, so nothing reads the environment meanwhile.
     unsafe { nix::libc::clearenv() };
     for (name, value) in variables {
-        if let (Ok(name), Ok(value)) = (CString::new(name.into_vec()), CString::new(value.into_vec())) {
+        if let (Ok(name), Ok(value)) =
+            (CString::new(name.into_vec()), CString::new(value.into_vec()))
+        {
             // SAFETY: as above. Both strings end with NUL, and are copied.
             unsafe { nix::libc::setenv(name.as_ptr(), value.as_ptr(), 1) };
         }
@@ -139,8 +146,8 @@ pub fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(pipe2(nix::fcntl::OFlag::O_CLOEXEC)?)
 }
 
-/// Reopens the write end of a pipe for reading and writing, so that a writer never gets SIGPIPE after the
-/// reader has exited.
+/// Reopens the write end of a pipe for reading and writing, so that a writer never gets SIGPIPE
+/// after the reader has exited.
 pub fn both_directions(writer: &OwnedFd) -> io::Result<OwnedFd> {
     let file = format!("/proc/self/fd/{}", writer.as_raw_fd());
     Ok(File::options().read(true).write(true).open(file)?.into())
@@ -148,9 +155,14 @@ pub fn both_directions(writer: &OwnedFd) -> io::Result<OwnedFd> {
 
 /// Duplicates `of` to the number `fd`, for the next program that is executed to inherit.
 pub fn put(of: &OwnedFd, fd: RawFd) -> io::Result<()> {
-    // SAFETY: any descriptor at this number was passed for the service, or is not used again before the exec.
+    // SAFETY: any descriptor at this number was passed for the service, or is not used again before
+    // the exec.
     let done = unsafe {
-        if of.as_raw_fd() == fd { libc::fcntl(fd, libc::F_SETFD, 0) } else { libc::dup2(of.as_raw_fd(), fd) }
+        if of.as_raw_fd() == fd {
+            libc::fcntl(fd, libc::F_SETFD, 0)
+        } else {
+            libc::dup2(of.as_raw_fd(), fd)
+        }
     };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
@@ -208,7 +220,9 @@ impl Process {
     pub(crate) fn signal(&self, signal: i32) -> io::Result<()> {
         let none = std::ptr::null::<libc::siginfo_t>();
         // SAFETY: the pidfd is open, and a null `siginfo_t` pointer is allowed.
-        let sent = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, self.descriptor(), signal, none, 0) };
+        let sent = unsafe {
+            libc::syscall(libc::SYS_pidfd_send_signal, self.descriptor(), signal, none, 0)
+        };
         if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
     }
 
@@ -221,7 +235,8 @@ impl Process {
     /// Resolves when the process has exited.
     pub async fn ended(&self) {
         // SAFETY: the descriptor stays open and unchanged while `self` is borrowed.
-        let watched = unsafe { AsyncFd::register_with_interest(self.pidfd.as_fd(), Interest::READABLE) };
+        let watched =
+            unsafe { AsyncFd::register_with_interest(self.pidfd.as_fd(), Interest::READABLE) };
         match watched {
             Ok(watched) => drop(watched.readable().await),
             Err(_) => std::future::pending().await,
@@ -262,8 +277,8 @@ impl Manager {
         self.socket.send_to_addr(text.as_bytes(), &address).map(drop)
     }
 
-    /// Sends `BARRIER=1` and waits a few seconds at most until the manager has processed all earlier
-    /// messages. After that, the sender may exit.
+    /// Sends `BARRIER=1` and waits a few seconds at most until the manager has processed all
+    /// earlier messages. After that, the sender may exit.
     pub fn understood(&self) -> io::Result<()> {
         let (reader, writer) = pipe()?;
         let address = match self.address.as_bytes() {
@@ -287,16 +302,16 @@ fn sidecar_address() -> Option<SocketAddr> {
     SocketAddr::from_abstract_name(format!("woodward-ready/{start}")).ok()
 }
 
-/// Binds the socket on which the sidecar accepts [`drained`] requests. Call this before forking the sidecar,
-/// so that no request is missed while it starts.
+/// Binds the socket on which the sidecar accepts [`drained`] requests. Call this before forking the
+/// sidecar, so that no request is missed while it starts.
 pub fn meet() -> Option<UnixListener> {
     let listener = UnixListener::bind_addr(&sidecar_address()?).ok()?;
     listener.set_nonblocking(true).ok()?;
     Some(listener)
 }
 
-/// Waits until this invocation's sidecar has forwarded all pending output, for at most `timeout`. Returns
-/// immediately if there is no sidecar.
+/// Waits until this invocation's sidecar has forwarded all pending output, for at most `timeout`.
+/// Returns immediately if there is no sidecar.
 pub fn drained(timeout: Duration) {
     let Some(mut stream) =
         sidecar_address().and_then(|at| std::os::unix::net::UnixStream::connect_addr(&at).ok())

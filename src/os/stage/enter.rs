@@ -15,16 +15,16 @@ use nix::unistd::Pid;
 use woodward_keeper::image::Step;
 
 use super::{
-    Settings, StageError, StageMessage, check, isolate, mounts, read_only, rights, scheduling, seccomp,
-    variables,
+    Settings, StageError, StageMessage, check, isolate, mounts, read_only, rights, scheduling,
+    seccomp, variables,
 };
 use crate::util::values::quantities::show_cpus;
 
 /// The exit code after a failure. Only an operator who runs the stage manually sees it.
 const FAILED: u8 = 126;
 
-/// Runs `stage EXE SOCKET FILE ARGS`: applies the settings that it reads from descriptor `SOCKET`, and
-/// executes `FILE`. Returns only on failure, after reporting it to the daemon.
+/// Runs `stage EXE SOCKET FILE ARGS`: applies the settings that it reads from descriptor `SOCKET`,
+/// and executes `FILE`. Returns only on failure, after reporting it to the daemon.
 pub fn enter(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     let number = |at: usize| args.get(at).and_then(|arg| arg.to_str()?.parse::<i32>().ok());
@@ -50,25 +50,31 @@ fn send_verdict(daemon: &mut UnixStream, verdict: &StageMessage) {
     let _ = daemon.write_all(&line);
 }
 
-/// Restricts this process to `cpus`. Linux silently drops the CPUs that are offline or outside the cgroup's
-/// cpuset as long as one remains, so the result is read back.
+/// Restricts this process to `cpus`. Linux silently drops the CPUs that are offline or outside the
+/// cgroup's cpuset as long as one remains, so the result is read back.
 fn set_cpu_affinity(cpus: &[usize]) -> Result<(), StageError> {
     let failed = |what: String, errno: Errno| StageError(StageMessage::Own(what, errno as i32));
     let this = Pid::from_raw(0);
     let mut wanted = CpuSet::new();
-    let set =
-        cpus.iter().try_for_each(|cpu| wanted.set(*cpu)).and_then(|()| sched_setaffinity(this, &wanted));
+    let set = cpus
+        .iter()
+        .try_for_each(|cpu| wanted.set(*cpu))
+        .and_then(|()| sched_setaffinity(this, &wanted));
     let granted = match set.and_then(|()| sched_getaffinity(this)) {
         Ok(granted) => granted,
         // None of the CPUs is available.
         Err(Errno::EINVAL) => CpuSet::new(),
         Err(errno) => return Err(failed("cpu_affinity".to_owned(), errno)),
     };
-    let missing: Vec<usize> = cpus.iter().copied().filter(|cpu| granted.is_set(*cpu) != Ok(true)).collect();
+    let missing: Vec<usize> =
+        cpus.iter().copied().filter(|cpu| granted.is_set(*cpu) != Ok(true)).collect();
     if missing.is_empty() {
         return Ok(());
     }
-    Err(failed(format!("cpu_affinity (CPU {} is not available)", show_cpus(&missing)), Errno::EINVAL))
+    Err(failed(
+        format!("cpu_affinity (CPU {} is not available)", show_cpus(&missing)),
+        Errno::EINVAL,
+    ))
 }
 
 fn set_up_and_exec(
@@ -77,7 +83,9 @@ fn set_up_and_exec(
 ) -> Result<Infallible, StageError> {
     let settings = read_settings(daemon).map_err(StageError::custom("stage"))?;
 
-    for (passed, standard) in [(settings.input, libc::STDIN_FILENO), (settings.errors, libc::STDERR_FILENO)] {
+    for (passed, standard) in
+        [(settings.input, libc::STDIN_FILENO), (settings.errors, libc::STDERR_FILENO)]
+    {
         let Some(passed) = passed else { continue };
         // SAFETY: the daemon passed this descriptor for this purpose, and nothing else owns it.
         let moved = unsafe {
@@ -108,8 +116,8 @@ fn set_up_and_exec(
             .map_err(StageError::custom("oom_score_adjust"))?;
     }
 
-    // This follows the fork for the PID namespace, which could reset the policy, and precedes the loss of
-    // privileges.
+    // This follows the fork for the PID namespace, which could reset the policy, and precedes the
+    // loss of privileges.
     scheduling::apply(&settings)?;
 
     let here = std::env::current_dir().ok();
@@ -136,7 +144,9 @@ fn set_up_and_exec(
             libc::getppid()
         };
         if parent != keeper {
-            return Err(StageError::at_step(Step::Lease)(io::Error::from_raw_os_error(libc::ESRCH)));
+            return Err(StageError::at_step(Step::Lease)(io::Error::from_raw_os_error(
+                libc::ESRCH,
+            )));
         }
     }
 
@@ -144,8 +154,8 @@ fn set_up_and_exec(
         (Some(directory), _) => {
             std::env::set_current_dir(directory).map_err(StageError::at_step(Step::Directory))?
         }
-        // Enter the working directory again. The current one refers to the old mounts, through which
-        // everything would be writable.
+        // Enter the working directory again. The current one refers to the old mounts, through
+        // which everything would be writable.
         (None, Some(_)) => {
             let stays = here.is_some_and(|here| std::env::set_current_dir(here).is_ok());
             if !stays {
@@ -177,7 +187,8 @@ fn set_up_and_exec(
         seccomp::install()?;
     }
 
-    // SAFETY: the strings stay valid until the exec, and no other thread can change the environment.
+    // SAFETY: the strings stay valid until the exec, and no other thread can change the
+    // environment.
     let error = unsafe {
         // Rust ignores SIGPIPE. Restore the default that every other service gets.
         libc::signal(libc::SIGPIPE, libc::SIG_DFL);
@@ -185,7 +196,11 @@ fn set_up_and_exec(
             libc::signal(signal, libc::SIG_IGN);
         }
         woodward_keeper::first::unblock();
-        libc::execve(file.as_ptr(), pointers.as_ptr(), environment.as_ref().map_or(environ, Vec::as_ptr));
+        libc::execve(
+            file.as_ptr(),
+            pointers.as_ptr(),
+            environment.as_ref().map_or(environ, Vec::as_ptr),
+        );
         io::Error::last_os_error()
     };
     Err(StageError::at_step(Step::Execute)(error))
@@ -200,9 +215,10 @@ fn to_pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
 fn take_terminal(settings: &Settings) -> io::Result<()> {
     // SAFETY: the call takes no pointers.
     check(unsafe { libc::ioctl(libc::STDIN_FILENO, libc::TIOCSCTTY, 0) })?;
-    // A program that opens `/dev/stdout` opens the terminal again, which only its owner may do. The inherited
-    // descriptors work even if the owner cannot be changed.
-    let _ = std::os::unix::fs::fchown(io::stdin(), settings.ids.as_ref().map(|(uid, _, _)| *uid), None);
+    // A program that opens `/dev/stdout` opens the terminal again, which only its owner may do. The
+    // inherited descriptors work even if the owner cannot be changed.
+    let _ =
+        std::os::unix::fs::fchown(io::stdin(), settings.ids.as_ref().map(|(uid, _, _)| *uid), None);
     Ok(())
 }
 

@@ -1,47 +1,48 @@
-//! Implements `isolate = "pid"`: the service runs in a PID namespace, so that all its descendants die with
-//! the keeper.
+//! Implements `isolate = "pid"`: the service runs in a PID namespace, so that all its descendants
+//! die with the keeper.
 //!
 //! ```text
 //! keeper ─► warden (the keeper's child) ─► init (PID 1 of the namespace) ─► the service (PID 2)
 //!    └ dies ──► is killed ────────────────► is killed ─────────────────────► the whole namespace is killed
 //! ```
 //!
-//! The kernel can kill a child when its parent dies, and it kills a whole PID namespace when its PID 1 dies.
-//! The service cannot be PID 1 itself, because it would ignore every signal that it has no handler for. So
-//! two wrapper processes sit above it. They forward signals down and the exit status up: the *warden* exits
-//! with the same code or signal as the service.
+//! The kernel can kill a child when its parent dies, and it kills a whole PID namespace when its
+//! PID 1 dies. The service cannot be PID 1 itself, because it would ignore every signal that it has
+//! no handler for. So two wrapper processes sit above it. They forward signals down and the exit
+//! status up: the *warden* exits with the same code or signal as the service.
 //!
 //! An isolated service differs from others in these ways:
 //!
 //! * Its PID is not the one that woodward shows, and `/proc` shows only its namespace.
 //! * No process survives the exit of its main process.
-//! * SIGSTOP and SIGKILL reach only the warden. SIGSTOP does not stop the service, and SIGKILL kills
-//!   everything.
+//! * SIGSTOP and SIGKILL reach only the warden. SIGSTOP does not stop the service, and SIGKILL
+//!   kills everything.
 
 use std::os::fd::RawFd;
 
 use super::{StageError, check};
 use crate::os::process::process_tree::read_proc_file;
 
-/// The process name of the two wrappers. They are skipped when a signal is sent to all processes of a
-/// generation.
+/// The process name of the two wrappers. They are skipped when a signal is sent to all processes of
+/// a generation.
 const WRAPPER_NAME: &std::ffi::CStr = c"woodward-warden";
 
-/// Returns the real-time signal that carries a forwarded signal's number from the warden to the init.
+/// Returns the real-time signal that carries a forwarded signal's number from the warden to the
+/// init.
 fn relay_signal() -> i32 {
     libc::SIGRTMAX()
 }
 
-/// Creates the namespace and forks twice. Returns only in the process that becomes the service; the other two
-/// become the warden and the init. The process must have only one thread.
+/// Creates the namespace and forks twice. Returns only in the process that becomes the service; the
+/// other two become the warden and the init. The process must have only one thread.
 pub(super) fn enter() -> Result<(), StageError> {
     let failed = || StageError::custom("isolate");
 
-    // SAFETY: the strings are valid C strings. There is only one thread, so each forked child's state is
-    // consistent.
+    // SAFETY: the strings are valid C strings. There is only one thread, so each forked child's
+    // state is consistent.
     unsafe {
-        // Block all signals before the first fork. The kernel discards SIGCHLD unless it is blocked or
-        // handled.
+        // Block all signals before the first fork. The kernel discards SIGCHLD unless it is blocked
+        // or handled.
         let mut all: libc::sigset_t = std::mem::zeroed();
         let mut before: libc::sigset_t = std::mem::zeroed();
         libc::sigfillset(&mut all);
@@ -71,13 +72,15 @@ pub(super) fn enter() -> Result<(), StageError> {
 
         let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
         let proc = c"proc".as_ptr();
-        check(libc::mount(proc, c"/proc".as_ptr(), proc, flags, std::ptr::null())).map_err(failed())?;
+        check(libc::mount(proc, c"/proc".as_ptr(), proc, flags, std::ptr::null()))
+            .map_err(failed())?;
 
         let service = check(libc::fork()).map_err(failed())? as i32;
         if service > 0 {
             run_init(service, status_writer);
         }
-        check(libc::sigprocmask(libc::SIG_SETMASK, &before, std::ptr::null_mut())).map_err(failed())?;
+        check(libc::sigprocmask(libc::SIG_SETMASK, &before, std::ptr::null_mut()))
+            .map_err(failed())?;
     }
 
     update_listen_pid();
@@ -98,7 +101,8 @@ fn run_warden(init: i32, status_reader: RawFd) -> ! {
             }
             let mut status = 0;
             if libc::waitpid(init, &mut status, libc::WNOHANG) == init {
-                // Use the service's status. If the init was killed before it sent one, use the init's own.
+                // Use the service's status. If the init was killed before it sent one, use the
+                // init's own.
                 let mut service_status = 0i32;
                 if libc::read(status_reader, (&raw mut service_status).cast(), size_of::<i32>())
                     == size_of::<i32>() as isize
@@ -130,13 +134,13 @@ fn exit_with_status(status: i32) -> ! {
     }
 }
 
-/// Runs PID 1 of the namespace, which reaps orphans, forwards signals to the service, and reports its exit
-/// status.
+/// Runs PID 1 of the namespace, which reaps orphans, forwards signals to the service, and reports
+/// its exit status.
 fn run_init(service: i32, status_writer: RawFd) -> ! {
     become_wrapper(status_writer);
     loop {
-        // SAFETY: all signals are blocked. The service's PID is valid, because this process exits as soon as
-        // it has reaped it.
+        // SAFETY: all signals are blocked. The service's PID is valid, because this process exits
+        // as soon as it has reaped it.
         unsafe {
             let info = wait_for_signal();
             if info.si_signo == relay_signal() && info.si_code == libc::SI_QUEUE {
@@ -158,7 +162,8 @@ fn run_init(service: i32, status_writer: RawFd) -> ! {
     }
 }
 
-/// Turns this process into a wrapper: sets its name, and closes all descriptors except `keep` and stdio.
+/// Turns this process into a wrapper: sets its name, and closes all descriptors except `keep` and
+/// stdio.
 fn become_wrapper(keep: RawFd) {
     // SAFETY: the name is a valid C string.
     unsafe { libc::prctl(libc::PR_SET_NAME, WRAPPER_NAME.as_ptr()) };
@@ -172,11 +177,13 @@ fn become_wrapper(keep: RawFd) {
 fn close_range(first: RawFd, last: RawFd) {
     /// The highest descriptor that the fallback closes. No service is passed that many.
     const MAX_FD: RawFd = 4096;
-    // SAFETY: the calls take no pointers, and the caller guarantees that the descriptors are unused.
+    // SAFETY: the calls take no pointers, and the caller guarantees that the descriptors are
+    // unused.
     unsafe {
-        if libc::syscall(libc::SYS_close_range, first as libc::c_uint, last as libc::c_uint, 0) != 0 {
-            // The call is missing before Linux 5.9. `/proc` cannot list the open descriptors, because it may
-            // belong to another namespace by now.
+        if libc::syscall(libc::SYS_close_range, first as libc::c_uint, last as libc::c_uint, 0) != 0
+        {
+            // The call is missing before Linux 5.9. `/proc` cannot list the open descriptors,
+            // because it may belong to another namespace by now.
             for fd in first..=last.min(MAX_FD) {
                 libc::close(fd);
             }
@@ -203,18 +210,25 @@ unsafe extern "C" {
     static environ: *const *mut libc::c_char;
 }
 
-/// Sets `LISTEN_PID` to the service's PID in the namespace. The keeper has set it to the warden's PID.
+/// Sets `LISTEN_PID` to the service's PID in the namespace. The keeper has set it to the warden's
+/// PID.
 fn update_listen_pid() {
     const WRAPPER_NAME: &[u8] = b"LISTEN_PID=";
     let own = format!("{}\0", std::process::id());
-    // SAFETY: the process has only one thread, and the length check ensures that the new value fits into the
-    // old one.
+    // SAFETY: the process has only one thread, and the length check ensures that the new value fits
+    // into the old one.
     unsafe {
         let mut at = environ;
         while !at.is_null() && !(*at).is_null() {
             let variable = std::ffi::CStr::from_ptr(*at).to_bytes();
-            if variable.starts_with(WRAPPER_NAME) && variable.len() + 1 >= WRAPPER_NAME.len() + own.len() {
-                std::ptr::copy_nonoverlapping(own.as_ptr(), (*at).add(WRAPPER_NAME.len()).cast(), own.len());
+            if variable.starts_with(WRAPPER_NAME)
+                && variable.len() + 1 >= WRAPPER_NAME.len() + own.len()
+            {
+                std::ptr::copy_nonoverlapping(
+                    own.as_ptr(),
+                    (*at).add(WRAPPER_NAME.len()).cast(),
+                    own.len(),
+                );
             }
             at = at.add(1);
         }
@@ -227,8 +241,8 @@ pub(in crate::os) fn is_warden(pid: i32) -> bool {
         .is_ok_and(|name| name.strip_suffix(b"\n") == Some(WRAPPER_NAME.to_bytes()))
 }
 
-/// Returns whether the service with this main process handles a signal, either with a handler or by blocking
-/// it to read it from a signalfd.
+/// Returns whether the service with this main process handles a signal, either with a handler or by
+/// blocking it to read it from a signalfd.
 ///
 /// A signal that is ignored or has its default action is not handled. A single thread that waits in
 /// sigwait(3) is not detected, because the kernel unblocks the signal during that wait.
@@ -237,7 +251,8 @@ pub fn handles(pid: i32, signal: i32) -> bool {
         let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
         children.split_ascii_whitespace().next()?.parse::<i32>().ok()
     };
-    // The wrappers of an isolated service block and forward all signals, so inspect the service itself.
+    // The wrappers of an isolated service block and forward all signals, so inspect the service
+    // itself.
     let service = if is_warden(pid) { child(pid).and_then(child) } else { Some(pid) };
     let status = service.and_then(|pid| read_proc_file(&format!("/proc/{pid}/status")).ok());
     let mask = |name: &str| {
@@ -245,7 +260,8 @@ pub fn handles(pid: i32, signal: i32) -> bool {
         u64::from_str_radix(line.trim(), 16).ok()
     };
     let has = |mask: u64, signal: i32| mask >> (signal - 1) & 1 == 1;
-    // Ignore a mask that blocks everything. It is set only briefly, while the service starts another process.
+    // Ignore a mask that blocks everything. It is set only briefly, while the service starts
+    // another process.
     let waited_for = mask("SigBlk:").filter(|&mask| !has(mask, libc::SIGSEGV));
     [mask("SigCgt:"), waited_for].into_iter().flatten().any(|mask| has(mask, signal))
 }
@@ -268,7 +284,8 @@ mod tests {
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("a pipe")).read_line(&mut line).expect("a line");
         let pid = child.id() as i32;
-        let handled = [libc::SIGUSR2, libc::SIGUSR1, libc::SIGQUIT].map(|signal| handles(pid, signal));
+        let handled =
+            [libc::SIGUSR2, libc::SIGUSR1, libc::SIGQUIT].map(|signal| handles(pid, signal));
         drop(child.stdin.take());
         child.wait().expect("reaped");
         assert_eq!(handled, [true, false, false]);

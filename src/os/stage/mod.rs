@@ -1,5 +1,5 @@
-//! The *stage*: a helper mode of woodward's binary that sets up a service's process and then executes the
-//! service.
+//! The *stage*: a helper mode of woodward's binary that sets up a service's process and then
+//! executes the service.
 //!
 //! ```text
 //! keeper ─clone, exec─► stage: v1 cgroups, namespaces, mounts, identity, restrictions ─exec─► service
@@ -8,8 +8,8 @@
 //!                       daemon, at the other end of a socket pair
 //! ```
 //!
-//! Only starts that need this setup go through the stage. The exec of the service closes the stage's socket,
-//! and the daemon interprets what it has read by then:
+//! Only starts that need this setup go through the stage. The exec of the service closes the
+//! stage's socket, and the daemon interprets what it has read by then:
 //!
 //! * [`StageMessage::Leaving`] and nothing else: the service is running.
 //! * Any other verdict: the start has failed, for that reason.
@@ -55,7 +55,8 @@ pub const VERB: &str = "stage";
 /// The setup that the stage performs, in this order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Settings {
-    /// The descriptor that becomes standard input and, if it is a terminal, the controlling terminal.
+    /// The descriptor that becomes standard input and, if it is a terminal, the controlling
+    /// terminal.
     input: Option<i32>,
     /// The descriptor that becomes standard error.
     errors: Option<i32>,
@@ -76,13 +77,14 @@ struct Settings {
     capabilities: Option<Vec<u8>>,
     no_new_privileges: bool,
     seccomp: bool,
-    /// Whether the service must die with the keeper. The keeper has already set this up, but a change of user
-    /// clears the setting.
+    /// Whether the service must die with the keeper. The keeper has already set this up, but a
+    /// change of user clears the setting.
     bound: bool,
-    /// Whether to use a PID namespace, so that all the service's descendants die with the keeper too.
+    /// Whether to use a PID namespace, so that all the service's descendants die with the keeper
+    /// too.
     isolate: bool,
-    /// The value for an isolated service. The keeper sets it only for its own child, which is then a
-    /// different process.
+    /// The value for an isolated service. The keeper sets it only for its own child, which is then
+    /// a different process.
     oom_score_adjust: Option<i32>,
     /// Whether the service's variables have other names until its exec.
     #[serde(default)]
@@ -99,14 +101,14 @@ struct Mounts {
     user_namespace: bool,
     private_tmp: bool,
     read_only: Vec<PathBuf>,
-    /// The writable paths for `harden = "strict"`. Everything else is then read-only, including kernel
-    /// tunables, and `/dev` is minimal.
+    /// The writable paths for `harden = "strict"`. Everything else is then read-only, including
+    /// kernel tunables, and `/dev` is minimal.
     strict: Option<Vec<PathBuf>>,
 }
 
 impl Settings {
-    /// Encodes the settings as one line of JSON. JSON cannot hold raw bytes, so each path is converted to its
-    /// escaped text form.
+    /// Encodes the settings as one line of JSON. JSON cannot hold raw bytes, so each path is
+    /// converted to its escaped text form.
     fn encode(mut self) -> serde_json::Result<Vec<u8>> {
         self.paths().for_each(|path| *path = encoding::from_path(path).into());
         let mut line = serde_json::to_vec(&self)?;
@@ -122,9 +124,11 @@ impl Settings {
 
     fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let mounts = self.mounts.iter_mut();
-        let mounts =
-            mounts.flat_map(|mounts| mounts.read_only.iter_mut().chain(mounts.strict.iter_mut().flatten()));
-        let own = self.groups_of_v1.iter_mut().chain(&mut self.read_only).chain(&mut self.directory);
+        let mounts = mounts.flat_map(|mounts| {
+            mounts.read_only.iter_mut().chain(mounts.strict.iter_mut().flatten())
+        });
+        let own =
+            self.groups_of_v1.iter_mut().chain(&mut self.read_only).chain(&mut self.directory);
         own.chain(mounts)
     }
 }
@@ -167,10 +171,16 @@ pub(super) fn is_needed(program: &Program, groups_of_v1: &[PathBuf]) -> bool {
         || program.identity.scheduling != Scheduling::default()
 }
 
-/// Changes a service's image so that it runs the stage first. `exe` and `socket` are the descriptor numbers
-/// that woodward's binary and the stage's socket will have in the child. `plain` has the variables that are not
-/// in the image.
-pub(super) fn wrap(image: &mut Image, plain: &mut Variables<'_>, program: &Program, exe: i32, socket: i32) {
+/// Changes a service's image so that it runs the stage first. `exe` and `socket` are the descriptor
+/// numbers that woodward's binary and the stage's socket will have in the child. `plain` has the
+/// variables that are not in the image.
+pub(super) fn wrap(
+    image: &mut Image,
+    plain: &mut Variables<'_>,
+    program: &Program,
+    exe: i32,
+    socket: i32,
+) {
     if variables::must_be_hidden(image, program) {
         variables::hide(image, plain);
     }
@@ -178,12 +188,14 @@ pub(super) fn wrap(image: &mut Image, plain: &mut Variables<'_>, program: &Progr
     let arguments = std::mem::take(&mut image.arguments);
     let file = std::mem::replace(&mut image.program, format!("/proc/self/fd/{exe}").into_bytes());
     let own = [NAME.to_owned(), VERB.to_owned(), exe.to_string(), socket.to_string()];
-    image.arguments = own.into_iter().map(String::into_bytes).chain([file]).chain(arguments).collect();
+    image.arguments =
+        own.into_iter().map(String::into_bytes).chain([file]).chain(arguments).collect();
     (image.ids, image.umask, image.directory) = (None, None, None);
     image.limits.clear();
 }
 
-/// Creates the socket pair and writes the settings into it. Returns the daemon's end and the child's end.
+/// Creates the socket pair and writes the settings into it. Returns the daemon's end and the
+/// child's end.
 pub(super) fn prepare(
     image: &Image,
     program: &Program,
@@ -194,8 +206,8 @@ pub(super) fn prepare(
     use std::os::unix::ffi::OsStrExt;
 
     let sandbox = &program.sandbox;
-    let can_mount =
-        (sandbox.needs_mounts() || !sandbox.read_only_paths.is_empty()) && mounting() == Mounting::Itself;
+    let can_mount = (sandbox.needs_mounts() || !sandbox.read_only_paths.is_empty())
+        && mounting() == Mounting::Itself;
     let path = |bytes: &Vec<u8>| PathBuf::from(std::ffi::OsStr::from_bytes(bytes));
     let mounts = sandbox.needs_mounts() || (can_mount && !sandbox.read_only_paths.is_empty());
 
@@ -217,8 +229,8 @@ pub(super) fn prepare(
         ids: image.ids.as_ref().map(|ids| (ids.uid, ids.gid, ids.groups.clone())),
         directory: image.directory.as_ref().map(path),
         capabilities: sandbox.capabilities.clone(),
-        // Without CAP_SETPCAP the bounding set cannot be reduced, so use `no_new_privileges` to keep the
-        // service from regaining capabilities.
+        // Without CAP_SETPCAP the bounding set cannot be reduced, so use `no_new_privileges` to
+        // keep the service from regaining capabilities.
         no_new_privileges: sandbox.no_new_privileges
             || (sandbox.capabilities.is_some() && !capable(CAP_SETPCAP)),
         seccomp: sandbox.strict.is_some(),
@@ -231,8 +243,8 @@ pub(super) fn prepare(
 
     let (ours, theirs) = UnixStream::pair()?;
     let text = settings.encode()?;
-    // The stage is not reading yet, so the settings must fit into the buffer. A blocking write would deadlock
-    // the daemon.
+    // The stage is not reading yet, so the settings must fit into the buffer. A blocking write
+    // would deadlock the daemon.
     ours.set_nonblocking(true)?;
     (&ours).write_all(&text)?;
     Ok((OutcomeReader(ours), theirs.into()))
@@ -256,7 +268,9 @@ fn parse_outcome(text: &str) -> Outcome {
         outcome = match serde_json::from_str(line) {
             Ok(StageMessage::Leaving) => Outcome::Executed,
             Ok(StageMessage::Step(step, errno)) => {
-                return Outcome::Failed(Box::new(move |attempt| program::start_error(attempt, step, errno)));
+                return Outcome::Failed(Box::new(move |attempt| {
+                    program::start_error(attempt, step, errno)
+                }));
             }
             Ok(StageMessage::Own(step, errno)) => {
                 return Outcome::Failed(Box::new(move |_| SpawnError::Step {
@@ -280,7 +294,9 @@ impl StageError {
     }
 
     fn at_step(step: Step) -> impl FnOnce(io::Error) -> StageError {
-        move |error| StageError(StageMessage::Step(step as u8, error.raw_os_error().unwrap_or(libc::EIO)))
+        move |error| {
+            StageError(StageMessage::Step(step as u8, error.raw_os_error().unwrap_or(libc::EIO)))
+        }
     }
 }
 
@@ -297,7 +313,8 @@ mod tests {
     #[test]
     fn non_utf8_paths_reach_the_stage_unchanged() {
         let latin = || encoding::to_path(&encoding::from_bytes(b"/srv/Gr\xf6\xdfe"));
-        let mounts = Mounts { read_only: vec![latin()], strict: Some(vec![latin()]), ..Mounts::default() };
+        let mounts =
+            Mounts { read_only: vec![latin()], strict: Some(vec![latin()]), ..Mounts::default() };
         let settings = Settings {
             directory: Some(latin()),
             read_only: vec![latin()],

@@ -1,5 +1,5 @@
-//! Sets up a service's private mount namespace. The namespace and its mounts disappear with the service's
-//! last process.
+//! Sets up a service's private mount namespace. The namespace and its mounts disappear with the
+//! service's last process.
 
 use std::ffi::CString;
 use std::fs;
@@ -45,9 +45,10 @@ pub(super) fn set_up(mounts: &Mounts) -> Result<(), StageError> {
         enter_user_namespace().map_err(StageError::custom("user namespace"))?;
     }
     // SAFETY: the call takes no pointers, and the process has only one thread.
-    check(unsafe { libc::unshare(libc::CLONE_NEWNS) }).map_err(StageError::custom("mount namespace"))?;
-    // Keep the following mounts from propagating to the host, while unmounts on the host still propagate
-    // here.
+    check(unsafe { libc::unshare(libc::CLONE_NEWNS) })
+        .map_err(StageError::custom("mount namespace"))?;
+    // Keep the following mounts from propagating to the host, while unmounts on the host still
+    // propagate here.
     mount(None, Path::new("/"), None, libc::MS_REC | libc::MS_SLAVE, None)
         .map_err(StageError::custom("mount namespace"))?;
     if let Some(writable) = &mounts.strict {
@@ -60,7 +61,8 @@ pub(super) fn set_up(mounts: &Mounts) -> Result<(), StageError> {
         }
     }
     for path in &mounts.read_only {
-        bind_read_only(path).map_err(StageError::custom(format!("read-only path {}", path.display())))?;
+        bind_read_only(path)
+            .map_err(StageError::custom(format!("read-only path {}", path.display())))?;
     }
     Ok(())
 }
@@ -76,7 +78,8 @@ fn enter_user_namespace() -> io::Result<()> {
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))
 }
 
-/// Names a directory for an error. Nothing can be mounted on a link, and the error number does not show that.
+/// Names a directory for an error. Nothing can be mounted on a link, and the error number does not
+/// show that.
 fn describe_directory(path: &Path) -> String {
     match fs::symlink_metadata(path) {
         Ok(link) if link.is_symlink() => {
@@ -86,12 +89,13 @@ fn describe_directory(path: &Path) -> String {
     }
 }
 
-/// Makes everything read-only except the service's own directories, `/proc` and a minimal `/dev`. The mounts
-/// to keep are cloned first and attached again afterwards.
+/// Makes everything read-only except the service's own directories, `/proc` and a minimal `/dev`.
+/// The mounts to keep are cloned first and attached again afterwards.
 fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
     let mut kept = Vec::new();
     for path in writable.iter().map(PathBuf::as_path).chain([Path::new("/proc")]) {
-        let tree = open_tree(path).map_err(|error| StageError::custom(describe_directory(path))(error))?;
+        let tree =
+            open_tree(path).map_err(|error| StageError::custom(describe_directory(path))(error))?;
         kept.push((path, tree));
     }
 
@@ -102,7 +106,8 @@ fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
     let log_link = fs::read_link(&log).ok();
     let names = DEVICES.iter().chain(&DIRECTORIES).chain(log_link.is_none().then_some(&"log"));
     for path in names.map(|name| dev.join(name)).filter(|path| path.exists()) {
-        let tree = open_tree(&path).map_err(StageError::custom(format!("device {}", path.display())))?;
+        let tree =
+            open_tree(&path).map_err(StageError::custom(format!("device {}", path.display())))?;
         let directory = path.is_dir();
         devices.push((path, tree, directory));
     }
@@ -127,18 +132,21 @@ fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
     };
     build_private_dev().map_err(StageError::custom("private devices"))?;
 
-    for tunable in TUNABLES.map(|name| Path::new("/proc").join(name)).iter().filter(|path| path.exists()) {
+    for tunable in
+        TUNABLES.map(|name| Path::new("/proc").join(name)).iter().filter(|path| path.exists())
+    {
         bind_read_only(tunable)
             .map_err(StageError::custom(format!("kernel tunables {}", tunable.display())))?;
     }
     Ok(())
 }
 
-/// Returns a detached recursive copy of the mounts at `path`. Device nodes are copied this way too, because
-/// only root could create new ones.
+/// Returns a detached recursive copy of the mounts at `path`. Device nodes are copied this way too,
+/// because only root could create new ones.
 fn open_tree(path: &Path) -> io::Result<OwnedFd> {
     let path = c_path(path)?;
-    let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC as libc::c_uint | libc::AT_RECURSIVE as libc::c_uint;
+    let flags =
+        OPEN_TREE_CLONE | libc::O_CLOEXEC as libc::c_uint | libc::AT_RECURSIVE as libc::c_uint;
     // SAFETY: the path is a valid C string, and the descriptor is new.
     unsafe {
         let fd = check(libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags))?;
@@ -156,7 +164,14 @@ fn attach(tree: &OwnedFd, at: &Path) -> io::Result<()> {
     check(unsafe {
         let empty = c"".as_ptr();
         let flags = MOVE_MOUNT_F_EMPTY_PATH;
-        libc::syscall(libc::SYS_move_mount, tree.as_raw_fd(), empty, libc::AT_FDCWD, at.as_ptr(), flags)
+        libc::syscall(
+            libc::SYS_move_mount,
+            tree.as_raw_fd(),
+            empty,
+            libc::AT_FDCWD,
+            at.as_ptr(),
+            flags,
+        )
     })?;
     Ok(())
 }
@@ -176,7 +191,14 @@ fn set_read_only(path: &Path) -> io::Result<()> {
         let at = at.as_ptr();
         let flags = libc::AT_RECURSIVE;
         let size = size_of::<Attributes>();
-        libc::syscall(libc::SYS_mount_setattr, libc::AT_FDCWD, at, flags, &raw const attributes, size)
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            libc::AT_FDCWD,
+            at,
+            flags,
+            &raw const attributes,
+            size,
+        )
     });
     match set {
         // The call is missing before Linux 5.12, and old container runtimes block it.
@@ -207,8 +229,10 @@ fn mounted_below(table: &[Mount], path: &Path) -> impl Iterator<Item = (PathBuf,
         ("relatime", libc::MS_RELATIME),
     ];
     table.iter().filter(move |mount| mount.point.starts_with(path)).map(|mount| {
-        let flags =
-            mount.options.split(',').filter_map(|option| FLAGS.iter().find(|(name, _)| *name == option));
+        let flags = mount
+            .options
+            .split(',')
+            .filter_map(|option| FLAGS.iter().find(|(name, _)| *name == option));
         (mount.point.clone(), flags.fold(0, |all, (_, flag)| all | flag))
     })
 }
@@ -222,7 +246,8 @@ fn mount(
 ) -> io::Result<()> {
     let or_null = |text: Option<&str>| text.map(CString::new).transpose();
     let (what, kind, options) = (or_null(source)?, or_null(kind)?, or_null(options)?);
-    let pointer = |text: &Option<CString>| text.as_ref().map_or(std::ptr::null(), |text| text.as_ptr());
+    let pointer =
+        |text: &Option<CString>| text.as_ref().map_or(std::ptr::null(), |text| text.as_ptr());
     let at = c_path(at)?;
     // SAFETY: each pointer is a valid C string or null.
     check(unsafe {

@@ -1,8 +1,8 @@
 //! Sets the service's user, groups and capabilities.
 //!
-//! The listed capabilities are both the bounding set and the set that the service has. A root service has
-//! exactly these. For any other user they are made inheritable and ambient, so that they survive the exec. An
-//! empty list drops all capabilities.
+//! The listed capabilities are both the bounding set and the set that the service has. A root
+//! service has exactly these. For any other user they are made inheritable and ambient, so that
+//! they survive the exec. An empty list drops all capabilities.
 
 use std::io;
 
@@ -39,13 +39,16 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
     if let (Some(listed), true) = (listed, root) {
         for capability in (0..=MAX_CAPABILITY).filter(|capability| !listed.contains(capability)) {
             // SAFETY: the call takes no pointers.
-            let dropped =
-                unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) };
+            let dropped = unsafe {
+                libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0)
+            };
             match check(dropped) {
                 Err(e) if e.raw_os_error() == Some(libc::EINVAL) => break,
-                // Root in a container may lack CAP_SETPCAP. `no_new_privileges` then enforces the restriction
-                // instead.
-                Err(e) if e.raw_os_error() == Some(libc::EPERM) && settings.no_new_privileges => break,
+                // Root in a container may lack CAP_SETPCAP. `no_new_privileges` then enforces the
+                // restriction instead.
+                Err(e) if e.raw_os_error() == Some(libc::EPERM) && settings.no_new_privileges => {
+                    break;
+                }
                 other => other.map_err(failed())?,
             };
         }
@@ -82,13 +85,16 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
 
     let head = CapHeader { version: VERSION_3, pid: 0 };
     // SAFETY: the call only reads `head` and `sets`.
-    check(unsafe { libc::syscall(libc::SYS_capset, &raw const head, sets.as_ptr()) }).map_err(failed())?;
+    check(unsafe { libc::syscall(libc::SYS_capset, &raw const head, sets.as_ptr()) })
+        .map_err(failed())?;
 
     for &capability in listed.iter().filter(|_| !runs_as_root) {
         let raise = libc::PR_CAP_AMBIENT_RAISE as libc::c_ulong;
         // SAFETY: the call takes no pointers.
-        check(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, libc::c_ulong::from(capability), 0, 0) })
-            .map_err(failed())?;
+        check(unsafe {
+            libc::prctl(libc::PR_CAP_AMBIENT, raise, libc::c_ulong::from(capability), 0, 0)
+        })
+        .map_err(failed())?;
     }
     Ok(())
 }

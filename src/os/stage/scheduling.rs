@@ -28,16 +28,23 @@ fn set_cpu_policy(cpu: CpuScheduling, settings: &Settings) -> Result<(), StageEr
         }
     }
 
-    let policy = i32::from(cpu.policy) | if cpu.reset_on_fork { libc::SCHED_RESET_ON_FORK } else { 0 };
+    let policy =
+        i32::from(cpu.policy) | if cpu.reset_on_fork { libc::SCHED_RESET_ON_FORK } else { 0 };
     let priority = libc::c_int::from(cpu.priority);
     // SAFETY: the call reads one `struct sched_param`, which consists of one `int`.
     let result = unsafe {
-        libc::syscall(libc::SYS_sched_setscheduler, 0, libc::c_long::from(policy), &raw const priority)
+        libc::syscall(
+            libc::SYS_sched_setscheduler,
+            0,
+            libc::c_long::from(policy),
+            &raw const priority,
+        )
     };
     let Err(error) = check(result) else { return Ok(()) };
 
     let has_no_budget = settings.groups_of_v1.iter().any(|procs| {
-        fs::read_to_string(procs.with_file_name("cpu.rt_runtime_us")).is_ok_and(|time| time.trim() == "0")
+        fs::read_to_string(procs.with_file_name("cpu.rt_runtime_us"))
+            .is_ok_and(|time| time.trim() == "0")
     });
     let cause = match (cpu.is_real_time(), has_no_budget) {
         (false, _) => "",
@@ -50,8 +57,8 @@ fn set_cpu_policy(cpu: CpuScheduling, settings: &Settings) -> Result<(), StageEr
 }
 
 fn set_io_priority(io: IoScheduling) -> Result<(), StageError> {
-    let value =
-        (libc::c_long::from(io.class) << IOPRIO_CLASS_SHIFT) | libc::c_long::from(io.priority.unwrap_or(0));
+    let value = (libc::c_long::from(io.class) << IOPRIO_CLASS_SHIFT)
+        | libc::c_long::from(io.priority.unwrap_or(0));
     // SAFETY: the call takes no pointers.
     check(unsafe { libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0, value) })
         .map_err(StageError::custom(format!("io_scheduling_class {}", io.class_name())))?;

@@ -1,15 +1,16 @@
 //! A seccomp filter that makes system administration calls fail with EPERM.
 //!
-//! It is a deny list, so it does not block calls that a service may start to use later. It blocks changes to
-//! the machine (clock, modules, mounts, swap, reboot) and the inspection of other processes.
+//! It is a deny list, so it does not block calls that a service may start to use later. It blocks
+//! changes to the machine (clock, modules, mounts, swap, reboot) and the inspection of other
+//! processes.
 //!
-//! Calls for another architecture kill the process, and so do x32 calls on x86-64, because both would bypass
-//! the list. The `seccompiler` crate lets x32 calls through.
+//! Calls for another architecture kill the process, and so do x32 calls on x86-64, because both
+//! would bypass the list. The `seccompiler` crate lets x32 calls through.
 
 use super::{StageError, check};
 
-/// The blocked calls. systemd groups them as clock, module, reboot, swap, mount, debug, raw-io, keyring and
-/// obsolete.
+/// The blocked calls. systemd groups them as clock, module, reboot, swap, mount, debug, raw-io,
+/// keyring and obsolete.
 const FORBIDDEN: &[libc::c_long] = &[
     libc::SYS_settimeofday,
     libc::SYS_clock_settime,
@@ -102,7 +103,9 @@ pub(super) fn install() -> Result<(), StageError> {
     let mut filter = build_filter();
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: reads `program` and what it points to.
-    check(unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) })
-        .map_err(StageError::custom("system call filter"))?;
+    check(unsafe {
+        libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program)
+    })
+    .map_err(StageError::custom("system call filter"))?;
     Ok(())
 }

@@ -1,7 +1,9 @@
-//! Keeps a confined service's environment away from the stage, which starts with woodward's own rights.
+//! Keeps a confined service's environment away from the stage, which starts with woodward's own
+//! rights.
 //!
-//! The dynamic loader obeys variables such as `LD_PRELOAD` before any of the stage's code runs. The stage
-//! therefore receives the service's variables under other names, and restores them for the final exec.
+//! The dynamic loader obeys variables such as `LD_PRELOAD` before any of the stage's code runs. The
+//! stage therefore receives the service's variables under other names, and restores them for the
+//! final exec.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -30,11 +32,13 @@ pub(super) fn hide(image: &mut Image, plain: &mut Variables<'_>) {
     }
 
     let own = env::var_os(LIBRARY_PATH).map(OsStringExt::into_vec);
-    image.environment.extend(own.map(|path| [LIBRARY_PATH.as_bytes(), path.as_slice()].join(&b'=')));
+    image
+        .environment
+        .extend(own.map(|path| [LIBRARY_PATH.as_bytes(), path.as_slice()].join(&b'=')));
 }
 
-/// Returns the service's environment. The variables that woodward adds to each start were not renamed, and
-/// take precedence.
+/// Returns the service's environment. The variables that woodward adds to each start were not
+/// renamed, and take precedence.
 pub(super) fn restored() -> Vec<CString> {
     let mut all = BTreeMap::new();
     let mut added = Vec::new();
@@ -47,5 +51,7 @@ pub(super) fn restored() -> Vec<CString> {
     }
     all.extend(added);
 
-    all.into_iter().filter_map(|(name, value)| CString::new([name, value].join(&b'=')).ok()).collect()
+    all.into_iter()
+        .filter_map(|(name, value)| CString::new([name, value].join(&b'=')).ok())
+        .collect()
 }

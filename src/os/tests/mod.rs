@@ -89,7 +89,12 @@ impl Bed {
         self.launch_as(program, generation, |_| {})
     }
 
-    fn launch_as(&self, program: Program, generation: u64, change: impl FnOnce(&mut Launch)) -> Events {
+    fn launch_as(
+        &self,
+        program: Program,
+        generation: u64,
+        change: impl FnOnce(&mut Launch),
+    ) -> Events {
         let (sink, events) = mpsc::unbounded_channel();
         let mut launch = Launch {
             program: Arc::new(program),
@@ -124,13 +129,14 @@ impl Bed {
 
 /// Waits until descriptors that this process has closed are also closed in its children.
 ///
-/// A child that another test has cloned holds copies of all descriptors until its exec. Until then a port
-/// stays bound, and a file stays open for writing.
+/// A child that another test has cloned holds copies of all descriptors until its exec. Until then
+/// a port stays bound, and a file stays open for writing.
 pub(crate) fn wait_for_pending_execs() {
     let own = std::fs::read("/proc/self/cmdline").expect("our own");
     let parent = std::process::id().to_string();
     let processes = std::fs::read_dir("/proc").expect("/proc is there").flatten();
-    let mut pids: Vec<i32> = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let mut pids: Vec<i32> =
+        processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     pids.retain(|&pid| stat_field(pid, 1).as_deref() == Some(&parent));
     for pid in pids {
         let has_executed = || {
@@ -196,11 +202,11 @@ async fn an_exit_is_reported_with_its_status() {
 #[tokio::test]
 async fn a_replaced_sink_may_own_a_log_pipe() {
     let bed = bed().await;
-    // Dropping the pipe calls the client, so the client must not hold its lock when it replaces or releases
-    // the sink.
+    // Dropping the pipe calls the client, so the client must not hold its lock when it replaces or
+    // releases the sink.
     for generation in [1, 2] {
-        let pipe =
-            pipe::LogPipe::open(bed.dir.path(), &format!("t/{generation}"), Some(&bed.os)).expect("a pipe");
+        let pipe = pipe::LogPipe::open(bed.dir.path(), &format!("t/{generation}"), Some(&bed.os))
+            .expect("a pipe");
         let mut events = bed.launch_as(program("t/a", &["true"]), generation, |launch| {
             let mut sink = std::mem::replace(&mut launch.sink, Box::new(drop));
             launch.sink = Box::new(move |event| {
@@ -276,7 +282,8 @@ async fn a_child_starts_with_clean_signals_its_own_session_and_only_stdio() {
     let output = bed.output(script, |_| {}).await;
     let zero = "0000000000000000";
     // Descriptor 3 is the directory that `ls` has opened.
-    let expected = format!("SigBlk:\t{zero}\nSigIgn:\t{zero}\nSigCgt:\t{zero}\n0\n1\n2\n3\nleader\n");
+    let expected =
+        format!("SigBlk:\t{zero}\nSigIgn:\t{zero}\nSigCgt:\t{zero}\n0\n1\n2\n3\nleader\n");
     assert_eq!(output, expected);
 }
 
@@ -286,8 +293,10 @@ async fn extra_descriptors_get_the_requested_numbers() {
     let pipes: Vec<_> = (0..3).map(|_| nix::unistd::pipe().expect("a pipe")).collect();
     let (readers, writers): (Vec<_>, Vec<_>) = pipes.into_iter().unzip();
     let descriptors = writers.into_iter().zip([5, 3, 4]).map(|(w, n)| (n, Arc::new(w))).collect();
-    bed.output("echo five >&5; echo three >&3; echo four >&4", |launch| launch.descriptors = descriptors)
-        .await;
+    bed.output("echo five >&5; echo three >&3; echo four >&4", |launch| {
+        launch.descriptors = descriptors
+    })
+    .await;
     let texts: Vec<_> = readers.iter().map(read_available).collect();
     assert_eq!(texts, ["five\n", "three\n", "four\n"]);
 }
@@ -347,13 +356,16 @@ async fn signals_reach_only_the_requested_processes() {
                   sh -c 'trap \"echo child; exit\" USR1; echo up; while :; do sleep 0.01; done' & \
                   while :; do sleep 0.01; done";
     for (generation, (scope, expected)) in
-        [(Scope::Main, &["main", "up"][..]), (Scope::All, &["child", "main", "up"])].into_iter().enumerate()
+        [(Scope::Main, &["main", "up"][..]), (Scope::All, &["child", "main", "up"])]
+            .into_iter()
+            .enumerate()
     {
         let generation = generation as u64 + 1;
         let (reader, writer) = nix::unistd::pipe().expect("a pipe");
-        let mut events = bed.launch_as(program("t/a", &["sh", "-c", script]), generation, |launch| {
-            launch.output = Some(Arc::new(writer));
-        });
+        let mut events =
+            bed.launch_as(program("t/a", &["sh", "-c", script]), generation, |launch| {
+                launch.output = Some(Arc::new(writer));
+            });
         events.started().await;
         let mut seen = read_lines(&reader, 1).await;
         // A signal for another generation or another service has no effect.
@@ -443,8 +455,9 @@ async fn sd_notify_messages_are_accepted_only_from_the_service() {
     );
     let mut events = bed.launch(program("t/a", &["python3", "-c", &script]), 1);
     events.started().await;
-    let mut next =
-        async || tokio::time::timeout(crate::wait::timeout(), notices.recv()).await.expect("in time");
+    let mut next = async || {
+        tokio::time::timeout(crate::wait::timeout(), notices.recv()).await.expect("in time")
+    };
     assert_eq!(next().await, Some(notify::Notice::Status("well".to_owned())));
     assert_eq!(next().await, Some(notify::Notice::Ready));
     bed.os.kill("t/a", 1);
@@ -476,7 +489,8 @@ async fn a_hook_can_run_in_a_generation_that_was_killed() {
     events.started().await;
     bed.os.kill("t/a", 1);
     events.emptied().await;
-    let mut hook = bed.launch_as(program("t/a", &["sh", "-c", "exit 6"]), 1, |l| l.role = Role::Helper(1));
+    let mut hook =
+        bed.launch_as(program("t/a", &["sh", "-c", "exit 6"]), 1, |l| l.role = Role::Helper(1));
     hook.started().await;
     assert_eq!(hook.exited().await, ExitStatus::Code(6));
 }
@@ -512,7 +526,8 @@ async fn bed_without_cgroups() -> Bed {
 async fn without_cgroups_a_notification_sent_before_the_start_report_is_delivered() {
     let bed = bed_without_cgroups().await;
     let file = bed.dir.path().join("notify");
-    let server = notify::NotifyServer::open(&bed.os, &file, |sender| panic!("{sender:?}")).expect("a server");
+    let server = notify::NotifyServer::open(&bed.os, &file, |sender| panic!("{sender:?}"))
+        .expect("a server");
     let (notify, mut notices) = mpsc::unbounded_channel();
     server.listen("t/a", 1, move |notice| {
         let _ = notify.send(notice);
@@ -558,7 +573,11 @@ async fn without_cgroups_the_process_group_is_killed() {
     // A process is attributed by its environment marker and its session.
     let mut events = bed.launch(program("t/a", &["sleep", "1000"]), 2);
     let next = events.started().await;
-    assert!(bed.os.owns("t/a", 2, next) && !bed.os.owns("t/a", 1, next) && !bed.os.owns("t/a", 2, leader));
+    assert!(
+        bed.os.owns("t/a", 2, next)
+            && !bed.os.owns("t/a", 1, next)
+            && !bed.os.owns("t/a", 2, leader)
+    );
     bed.os.kill("t/a", 2);
     assert_eq!(events.emptied().await, ExitStatus::Signal(9));
 }

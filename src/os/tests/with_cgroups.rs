@@ -4,7 +4,11 @@ use super::*;
 
 impl Bed {
     /// Runs a first generation that kills itself, and returns its cgroup.
-    async fn run_until_killed(&self, path: &str, change: impl FnOnce(&mut Program)) -> cgroup::Group {
+    async fn run_until_killed(
+        &self,
+        path: &str,
+        change: impl FnOnce(&mut Program),
+    ) -> cgroup::Group {
         let mut program = program(path, &["sh", "-c", "kill -9 $$"]);
         change(&mut program);
         let mut events = self.launch(program, 1);
@@ -23,8 +27,8 @@ fn write_cgroup_file(group: &cgroup::Group, file: &str, value: &str) {
 async fn leftovers_are_killed_before_a_generation_counts_as_empty() {
     let bed = bed().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");
-    // One process has its own session and ignores SIGTERM, and another is orphaned twice over. Neither exits
-    // by itself.
+    // One process has its own session and ignores SIGTERM, and another is orphaned twice over.
+    // Neither exits by itself.
     let script = "trap 'exit 3' USR1; setsid sh -c 'trap \"\" TERM; echo $$; exec sleep 1000' & \
                   (setsid sh -c 'sh -c \"echo \\$\\$; exec sleep 1000\" &' &) ; while :; do sleep 0.01; done";
     let mut events = bed.launch_as(program("t/a", &["sh", "-c", script]), 1, |launch| {
@@ -83,7 +87,9 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
         ("t/alone", "exit 1", KillMode::Process, false),
     ] {
         let launch = |script: &str, generation| {
-            bed.launch_as(program(path, &["sh", "-c", script]), generation, |launch| launch.kill = kill)
+            bed.launch_as(program(path, &["sh", "-c", script]), generation, |launch| {
+                launch.kill = kill
+            })
         };
         let mut events = launch(script, 1);
         events.started().await;
@@ -96,7 +102,11 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
 
         let pressure = bed.os.pressure(path, 2);
         let has_stalls = std::fs::read("/proc/pressure/cpu").is_ok();
-        assert_eq!(matches!(pressure, pressure::Pressure::Stall { .. }), has_stalls, "{path}: {pressure:?}");
+        assert_eq!(
+            matches!(pressure, pressure::Pressure::Stall { .. }),
+            has_stalls,
+            "{path}: {pressure:?}"
+        );
         if let pressure::Pressure::Stall { source, .. } = pressure
             && clock::now().since(begun) < Duration::from_secs(10)
         {
@@ -111,10 +121,16 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
 
         // Read the generation's time before the total, because its shell may still be using CPU.
         let own = bed.os.usage(path, 2, pid).cpu_us.expect("it has run");
-        let stat = std::fs::read_to_string(after.directory().join("cpu.stat")).expect("version 2 has it");
-        let all =
-            stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse::<u64>().ok()).unwrap_or(0);
-        assert!(!same || own < all / 2, "{path}: what the one before has used is not its: {own} of {all}");
+        let stat =
+            std::fs::read_to_string(after.directory().join("cpu.stat")).expect("version 2 has it");
+        let all = stat
+            .lines()
+            .find_map(|line| line.strip_prefix("usage_usec ")?.parse::<u64>().ok())
+            .unwrap_or(0);
+        assert!(
+            !same || own < all / 2,
+            "{path}: what the one before has used is not its: {own} of {all}"
+        );
 
         if path == "t/crash" {
             bed.os.move_to_legacy_layout();
@@ -124,7 +140,10 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
             // The downgrade does not happen, so the next daemon is the current version.
             let cgroups = bed.os.client.cgroups.as_ref().expect("version 2");
             let found = cgroups.existing_groups(std::iter::once((path, 2)));
-            assert!(found[0].directory().ends_with("t/crash/2") && !found[0].is_empty(), "{found:?}");
+            assert!(
+                found[0].directory().ends_with("t/crash/2") && !found[0].is_empty(),
+                "{found:?}"
+            );
             // SAFETY: this kills a process that the test started.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
@@ -145,8 +164,8 @@ async fn a_service_restarts_after_another_program_kills_or_freezes_its_cgroup() 
     }
 }
 
-/// Some kernels kill every process that enters a cgroup whose `cgroup.kill` was used. A frozen cgroup
-/// reproduces that on any kernel.
+/// Some kernels kill every process that enters a cgroup whose `cgroup.kill` was used. A frozen
+/// cgroup reproduces that on any kernel.
 #[tokio::test]
 async fn a_start_killed_on_entry_is_retried_unless_woodward_killed_it() {
     let bed = bed().await;
@@ -185,7 +204,8 @@ async fn a_possible_oom_kill_gives_the_next_generation_a_new_cgroup() {
 #[tokio::test]
 async fn the_cgroup_of_a_forgotten_service_is_not_kept_open() {
     let bed = bed().await;
-    let place = bed.run_until_killed("t/a", |_| ()).await.directory().to_string_lossy().into_owned();
+    let place =
+        bed.run_until_killed("t/a", |_| ()).await.directory().to_string_lossy().into_owned();
     let mut events = bed.launch(program("t/a", &["true"]), 2);
     events.started().await;
     events.emptied().await;
@@ -243,7 +263,9 @@ async fn adopting_a_service_removes_limits_that_are_no_longer_configured() {
     let mut events = bed.launch(program, 1);
     events.started().await;
     let home = match Controller::Pids.home() {
-        Home::V1(own) => own.join(cgroup::instance_id(bed.dir.path()).expect("a number")).join("t/a"),
+        Home::V1(own) => {
+            own.join(cgroup::instance_id(bed.dir.path()).expect("a number")).join("t/a")
+        }
         Home::V2 => bed.os.client.limits_state("t/a").0.expect("a cgroup"),
         Home::Nowhere => panic!("this test needs the pids controller"),
     };

@@ -1,5 +1,5 @@
-//! Searches commands and their scripts for `mount` and `umount`, because the trees of 0.6 and 0.7 mount their disks
-//! in hooks. Nothing is searched in a tree that has a `mount` child.
+//! Searches commands and their scripts for `mount` and `umount`, because the trees of 0.6 and 0.7
+//! mount their disks in hooks. Nothing is searched in a tree that has a `mount` child.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,12 @@ const SCRIPT_SIZE: usize = 32 << 10;
 const STORAGE_TOOLS: &str =
     "systemctl cryptsetup iscsiadm drbdadm vgchange lvchange mdadm losetup rbd zpool sshfs s3fs";
 
-/// The words of a command and of the scripts that it names, with the values of the service's variables.
+/// The words of a command and of the scripts that it names, with the values of the service's
+/// variables.
 pub(crate) struct Words(Vec<String>);
 
-/// Returns a line without its comment. The definition of a function gets the keyword that is optional in the shell.
+/// Returns a line without its comment. The definition of a function gets the keyword that is
+/// optional in the shell.
 fn code_of(line: &str) -> String {
     let is_definition = line.split_once("()").is_some_and(|(name, _)| !name.contains(['#', '=']));
     let mut code = String::from(if is_definition { "function" } else { "" });
@@ -50,12 +52,14 @@ fn is_output_of(code: &str, file: &str) -> bool {
 fn read_script(path: PathBuf) -> Vec<String> {
     // The files in /proc have no size, and reading one of them can block.
     let has_size = path.is_absolute() && hang::stat(&path).is_ok_and(|file| file.st_size > 0);
-    let start = if has_size { input::peek(&path, SCRIPT_SIZE).unwrap_or_default() } else { Vec::new() };
+    let start =
+        if has_size { input::peek(&path, SCRIPT_SIZE).unwrap_or_default() } else { Vec::new() };
     if start.contains(&0) { Vec::new() } else { split(&String::from_utf8_lossy(&start)) }
 }
 
 fn is_program(path: &Path) -> bool {
-    hang::cached_stat(path).is_ok_and(|file| file.st_mode & 0o100 != 0 && !hang::is_directory(&file))
+    hang::cached_stat(path)
+        .is_ok_and(|file| file.st_mode & 0o100 != 0 && !hang::is_directory(&file))
 }
 
 fn file_name(word: &str) -> &str {
@@ -67,21 +71,27 @@ fn is_unmount(word: &str) -> bool {
 }
 
 impl Words {
-    /// Reads a command of `worker`. A script with a relative path is looked for in `base`, unless that is empty.
+    /// Reads a command of `worker`. A script with a relative path is looked for in `base`, unless
+    /// that is empty.
     pub(super) fn read(command: &[String], worker: &WorkerPlan, base: &Path) -> Words {
-        let (false, [program, ..]) = (worker.tree_has_mounts, command) else { return Words(Vec::new()) };
-        let variable = |name: &str| worker.environment.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
+        let (false, [program, ..]) = (worker.tree_has_mounts, command) else {
+            return Words(Vec::new());
+        };
+        let variable =
+            |name: &str| worker.environment.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
         let text = command.join("\n");
         let mut words = split(&text);
 
         // Any other argument may be a file on a share that hangs.
         let first = usize::from(command_line::is_shell(program));
-        let is_script = |(at, it): &(usize, PathBuf)| *at <= first || hang::is_safe(it) || is_program(it);
+        let is_script =
+            |(at, it): &(usize, PathBuf)| *at <= first || hang::is_safe(it) || is_program(it);
         let inputs = words.clone().into_iter().filter(|word| !is_output_of(&text, word));
         let named = inputs.map(|word| base.join(word)).enumerate().filter(is_script);
         let search_path = variable("PATH").unwrap_or(DEFAULT_PATH);
         let found = programs::search_with(program, search_path, base, None, hang::cached_stat);
-        let scripts: BTreeSet<PathBuf> = named.map(|it| it.1).chain(found.into_iter().flatten()).collect();
+        let scripts: BTreeSet<PathBuf> =
+            named.map(|it| it.1).chain(found.into_iter().flatten()).collect();
         words.extend(scripts.into_iter().flat_map(read_script));
 
         for word in words.clone() {
@@ -107,7 +117,8 @@ impl Words {
         self.0.iter().any(|word| file_name(word).split(['.', '-', '_']).any(|part| part == "mount"))
     }
 
-    /// Like [`Words::may_mount`], but also reads the functions that a script calls in the libraries that it sources.
+    /// Like [`Words::may_mount`], but also reads the functions that a script calls in the libraries
+    /// that it sources.
     pub(crate) fn may_reach_mount(&self) -> bool {
         let libraries = self.0.windows(2).filter(|it| it[0] == "." || it[0] == "source");
         let mut reached = self.0.clone();
@@ -123,10 +134,11 @@ impl Words {
         Words(reached).may_mount()
     }
 
-    /// Returns whether the command may prepare the mount on `point`, and names no path on that file system. The
-    /// system does not mount a `noauto` disk, so any command may be what does.
+    /// Returns whether the command may prepare the mount on `point`, and names no path on that file
+    /// system. The system does not mount a `noauto` disk, so any command may be what does.
     pub(crate) fn may_prepare(&self, point: &MountPoint) -> bool {
-        let has_tool = STORAGE_TOOLS.split(' ').any(|tool| self.0.iter().any(|word| file_name(word) == tool));
+        let has_tool =
+            STORAGE_TOOLS.split(' ').any(|tool| self.0.iter().any(|word| file_name(word) == tool));
         (point.is_noauto || has_tool)
             && !self.paths().any(|it| it != point.path && it.starts_with(&point.path))
     }
@@ -139,16 +151,19 @@ impl Words {
         let paths: Vec<PathBuf> = self.paths().filter(|path| path.parent().is_some()).collect();
         let is_named = |(point, device): &(PathBuf, PathBuf)| {
             let unit = point.to_string_lossy().trim_start_matches('/').replace('/', "-") + ".mount";
-            let is_named_device = device.starts_with("/dev") && paths.contains(&fstab::resolve(device));
+            let is_named_device =
+                device.starts_with("/dev") && paths.contains(&fstab::resolve(device));
             paths.contains(point) || is_named_device || self.0.contains(&unit)
         };
         all.filter(is_named).map(|(point, _)| point).collect()
     }
 
-    /// Returns whether the command can unmount its own working directory, by leaving it or by a lazy unmount.
+    /// Returns whether the command can unmount its own working directory, by leaving it or by a
+    /// lazy unmount.
     pub(super) fn can_stay(&self) -> bool {
         let calls = self.0.split(|word| is_unmount(word)).skip(1);
-        let mut options = calls.flat_map(|rest| rest.iter().take_while(|word| word.starts_with('-')));
+        let mut options =
+            calls.flat_map(|rest| rest.iter().take_while(|word| word.starts_with('-')));
         options.any(|option| !option.starts_with("--") && option.contains(['l', 'z']))
             || self.0.iter().any(|word| ["cd", "pushd", "-l", "--lazy"].contains(&word.as_str()))
     }
@@ -196,14 +211,24 @@ mod tests {
         let mode = std::fs::Permissions::from_mode(0o700);
         let file = tempfile::Builder::new().permissions(mode).tempfile().expect("a file");
         std::fs::write(&file, "mount /no\n").expect("it can be written");
-        let texts = ["date >> FILE", "date >'FILE'; true", "date 2>FILE&", ". FILE >log", "date >&2; . FILE"];
+        let texts = [
+            "date >> FILE",
+            "date >'FILE'; true",
+            "date 2>FILE&",
+            ". FILE >log",
+            "date >&2; . FILE",
+        ];
         let texts = texts.map(|text| text.replace("FILE", &file.path().to_string_lossy()));
-        assert_eq!(texts.map(|text| script(&text, false).may_mount()), [false, false, false, true, true]);
+        assert_eq!(
+            texts.map(|text| script(&text, false).may_mount()),
+            [false, false, false, true, true]
+        );
     }
 
     #[test]
     fn a_lazy_unmount_can_stay_in_its_directory() {
-        let texts = ["rm -f lock; umount -fl /no", "fusermount -u -z /no", "[ -z $a ] && umount -f /no"];
+        let texts =
+            ["rm -f lock; umount -fl /no", "fusermount -u -z /no", "[ -z $a ] && umount -f /no"];
         assert_eq!(texts.map(|text| script(text, false).can_stay()), [true, true, false]);
     }
 }

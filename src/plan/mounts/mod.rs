@@ -18,12 +18,14 @@ const EMPTY_DIRECTORIES: [&str; 2] = ["/proc/tty/ldisc", "/proc/fs/nfsd"];
 
 /// Returns a working directory in which a relative path can neither find nor create a file.
 fn empty_directory() -> Option<PathBuf> {
-    let is_empty = |directory: &PathBuf| directory.read_dir().is_ok_and(|mut all| all.next().is_none());
+    let is_empty =
+        |directory: &PathBuf| directory.read_dir().is_ok_and(|mut all| all.next().is_none());
     EMPTY_DIRECTORIES.into_iter().map(PathBuf::from).find(is_empty)
 }
 
 impl WorkerPlan {
-    /// Returns the required environment files that were missing when the tree was read, and still are.
+    /// Returns the required environment files that were missing when the tree was read, and still
+    /// are.
     pub(crate) fn missing_environment_files(&self) -> impl Iterator<Item = &Path> {
         let late = self.environment_files.iter().filter(|file| !file.may_miss && !file.there);
         late.map(|file| file.path.as_path()).filter(|path| hang::stat(path).is_err())
@@ -37,10 +39,14 @@ impl WorkerPlan {
         own.chain(self.mount.as_deref().and_then(Path::parent)).filter(move |_| waits)
     }
 
-    /// Returns the commands that run when the service stops, apart from those for its container or unit.
+    /// Returns the commands that run when the service stops, apart from those for its container or
+    /// unit.
     #[cfg(feature = "full")]
     pub(crate) fn cleanup_commands(&self) -> impl Iterator<Item = &Vec<String>> {
-        self.after_stop.iter().chain(&self.stop.command).filter(|it| !super::container::is_internal_hook(it))
+        self.after_stop
+            .iter()
+            .chain(&self.stop.command)
+            .filter(|it| !super::container::is_internal_hook(it))
     }
 
     /// Returns the commands with which a tree without a `mount` child can mount a disk.
@@ -65,11 +71,15 @@ pub(crate) struct MountCheck {
 
 impl MountCheck {
     pub(crate) fn new(workers: &[WorkerPlan]) -> MountCheck {
-        MountCheck { bare: OnceCell::new(), declared: declared_points(workers), mounters: Vec::new() }
+        MountCheck {
+            bare: OnceCell::new(),
+            declared: declared_points(workers),
+            mounters: Vec::new(),
+        }
     }
 
-    /// Returns each key of a service that names a path below a bare mount point, with a message. A mount point
-    /// that a `mount` child, this service or an earlier one mounts is left out.
+    /// Returns each key of a service that names a path below a bare mount point, with a message. A
+    /// mount point that a `mount` child, this service or an earlier one mounts is left out.
     pub(crate) fn obstacles(&mut self, worker: &WorkerPlan) -> Vec<(&'static str, String)> {
         let bare = self.bare.get_or_init(BareMounts::read);
         if bare.is_empty() || worker.supervisord.is_some() || worker.external.is_some() {
@@ -187,31 +197,35 @@ pub(crate) fn disks_released_by(command: &[String], worker: &WorkerPlan) -> Vec<
 pub(crate) fn exclusive_disks(workers: &[WorkerPlan]) -> Vec<MountPoint> {
     let mut disks = Vec::new();
     for worker in workers {
-        let points = worker.cleanup_commands().flat_map(|command| disks_released_by(command, worker));
+        let points =
+            worker.cleanup_commands().flat_map(|command| disks_released_by(command, worker));
         disks.extend(points.filter_map(|point| fstab::line_of(&point)));
     }
     disks
 }
 
-/// Returns whether a tree without a `mount` child has a directory on a `noauto` disk that is mounted. Any hook of
-/// such a tree may have been meant to unmount it. No disk is accessed.
+/// Returns whether a tree without a `mount` child has a directory on a `noauto` disk that is
+/// mounted. Any hook of such a tree may have been meant to unmount it. No disk is accessed.
 #[cfg(feature = "full")]
 pub(crate) fn uses_undeclared_disk(workers: &[WorkerPlan]) -> bool {
     let directories =
         || workers.iter().filter(|it| !it.tree_has_mounts).flat_map(WorkerPlan::data_directories);
     noauto_disks().any(|disk| {
-        directories().any(|it| it.starts_with(&disk.path)) && mounted().any(|(point, _)| point == disk.path)
+        directories().any(|it| it.starts_with(&disk.path))
+            && mounted().any(|(point, _)| point == disk.path)
     })
 }
 
-/// Returns the working directory for a `before_start` hook or a one-shot, which may run before the mount.
+/// Returns the working directory for a `before_start` hook or a one-shot, which may run before the
+/// mount.
 pub(crate) fn directory_before_mount(worker: &WorkerPlan) -> Option<PathBuf> {
     let own = worker.working_directory.as_deref()?;
     let bare = first_bare(worker.awaited_directories().filter(|it| *it == own));
     bare.and_then(|_| empty_directory()).or_else(|| Some(own.to_owned()))
 }
 
-/// Returns the working directory for an `after_stop` hook, which must not keep busy what it unmounts.
+/// Returns the working directory for an `after_stop` hook, which must not keep busy what it
+/// unmounts.
 pub(crate) fn directory_after_stop(command: &[String], worker: &WorkerPlan) -> Option<PathBuf> {
     let own = worker.working_directory.as_deref()?;
     // A script with a relative path could not be found from elsewhere.

@@ -1,8 +1,8 @@
 //! The commands of a `mount` child, which `tools/mount.rs` implements.
 //!
-//! The child's process is a proxy, which mounts the file system and runs for as long as that is mounted. The
-//! unmount is the child's first `after_stop` hook. The engine, the keeper and the cluster therefore see an ordinary
-//! service, and a failed unmount is a failed cleanup.
+//! The child's process is a proxy, which mounts the file system and runs for as long as that is
+//! mounted. The unmount is the child's first `after_stop` hook. The engine, the keeper and the
+//! cluster therefore see an ordinary service, and a failed unmount is a failed cleanup.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,9 +19,11 @@ pub(crate) const BUSY_TIMEOUT_VARIABLE: &str = "WOODWARD_BUSY_TIMEOUT";
 /// A monitoring script or `updatedb` has usually left the disk by then.
 const MAX_BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Returns how long a busy disk is tried. The other half of `shutdown` is left for the unmount and the hooks.
+/// Returns how long a busy disk is tried. The other half of `shutdown` is left for the unmount and
+/// the hooks.
 pub(crate) fn busy_timeout(shutdown: Option<Duration>) -> Duration {
-    shutdown.map_or(MAX_BUSY_TIMEOUT, |shutdown| MAX_BUSY_TIMEOUT.min(after_stop_timeout(shutdown) / 2))
+    shutdown
+        .map_or(MAX_BUSY_TIMEOUT, |shutdown| MAX_BUSY_TIMEOUT.min(after_stop_timeout(shutdown) / 2))
 }
 
 pub(crate) fn mount_command(point: &str) -> Vec<String> {
@@ -42,7 +44,9 @@ pub(crate) fn unmount_target(hook: &[String]) -> Option<PathBuf> {
 pub(crate) fn cleanup_label(hook: &[String]) -> String {
     match unmount_target(hook) {
         Some(point) => format!("cannot unmount {}", point.display()),
-        None if crate::plan::container::is_cleanup(hook) => "cannot clean up the container".to_owned(),
+        None if crate::plan::container::is_cleanup(hook) => {
+            "cannot clean up the container".to_owned()
+        }
         None => format!("after_stop {}", hook.first().map_or("", String::as_str)),
     }
 }
@@ -54,7 +58,9 @@ pub(crate) enum UnmountError {
     Busy = 32,
     #[error("it is still mounted; the log has the reason")]
     StillMounted = 33,
-    #[error("its device is still in use, as after `umount -l`, or by another mount or mount namespace")]
+    #[error(
+        "its device is still in use, as after `umount -l`, or by another mount or mount namespace"
+    )]
     DeviceInUse = 34,
     #[error("its state cannot be checked; the log has the reason")]
     Unproved = 35,

@@ -1,4 +1,5 @@
-//! Finds the instants at which an expression matches in a time zone, across changes of the zone's offset.
+//! Finds the instants at which an expression matches in a time zone, across changes of the zone's
+//! offset.
 
 use jiff::Timestamp;
 use jiff::tz::{AmbiguousOffset, TimeZone};
@@ -48,9 +49,10 @@ impl Zone {
         match (TimeZone::try_system(), named) {
             (Ok(rules), _) => Ok(Zone { rules, name: None }),
             (Err(_), None) => Ok(Zone { rules: TimeZone::UTC, name: None }),
-            (Err(_), Some(name)) => {
-                Err(format!("cannot load the time zone \"{name}\" set in the TZ variable: {}", why_missing()))
-            }
+            (Err(_), Some(name)) => Err(format!(
+                "cannot load the time zone \"{name}\" set in the TZ variable: {}",
+                why_missing()
+            )),
         }
     }
 
@@ -104,7 +106,8 @@ pub(crate) enum CalendarError {
 }
 
 impl Calendar {
-    /// Parses an expression. A zone at its end takes precedence over `zone`, and the default is the host's.
+    /// Parses an expression. A zone at its end takes precedence over `zone`, and the default is the
+    /// host's.
     pub(crate) fn parse(text: &str, zone: Option<&Zone>) -> Result<Calendar, CalendarError> {
         let (expression, own_zone) = Expression::parse(text).map_err(|why| {
             CalendarError::Expression(format!("cannot read the schedule \"{text}\": {why}"))
@@ -123,8 +126,8 @@ impl Calendar {
 
     /// Returns the first matching instant after `after`.
     ///
-    /// It searches one period of constant offset at a time. A fixed time that a jump skips matches at the
-    /// jump, and one that occurs twice matches the first time.
+    /// It searches one period of constant offset at a time. A fixed time that a jump skips matches
+    /// at the jump, and one that occurs twice matches the first time.
     pub(crate) fn next(&self, after: i64) -> Option<i64> {
         let rules = &self.zone.rules;
         let mut within = Timestamp::from_second(after).ok()?;
@@ -137,7 +140,8 @@ impl Calendar {
 
             match (local, change) {
                 (_, Some(change))
-                    if local.is_none_or(|local| local - offset >= change.timestamp().as_second()) =>
+                    if local
+                        .is_none_or(|local| local - offset >= change.timestamp().as_second()) =>
                 {
                     let at = change.timestamp().as_second();
                     let new_offset = i64::from(change.offset().seconds());

@@ -9,7 +9,8 @@ const FIRST_YEAR: u32 = 1970;
 const LAST_YEAR: u32 = 2199;
 const DAY: i64 = 86_400;
 
-const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
+const WEEKDAYS: [&str; 7] =
+    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 const MONTHS: [&str; 12] =
     ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 
@@ -43,7 +44,8 @@ pub(crate) struct Expression {
     weekdays: Values,
     /// The days are counted from the end of the month, where 1 is the last day.
     from_end: bool,
-    /// A date needs to match only one of `days` and `weekdays`, as in cron when both are restricted.
+    /// A date needs to match only one of `days` and `weekdays`, as in cron when both are
+    /// restricted.
     either_day: bool,
     /// The minutes were written as an interval, such as `*/20`.
     has_minute_step: bool,
@@ -143,13 +145,16 @@ impl Expression {
         {
             let (minute, second) = after.split_once(':').unwrap_or((after, "0"));
             parsed.hours = list(hour, HOUR)?;
-            (parsed.minutes, parsed.has_minute_step) = (list(minute, MINUTE)?, minute.contains('/'));
+            (parsed.minutes, parsed.has_minute_step) =
+                (list(minute, MINUTE)?, minute.contains('/'));
             parsed.seconds = list(second, SECOND)?;
             words = rest;
         }
 
         match words.first() {
-            Some(word) => Err(format!("\"{word}\" is not a date such as *-*-01 or a time such as 03:00")),
+            Some(word) => {
+                Err(format!("\"{word}\" is not a date such as *-*-01 or a time such as 03:00"))
+            }
             None => Ok(parsed),
         }
     }
@@ -164,11 +169,13 @@ impl Expression {
         self.is_hourly() || self.has_minute_step || self.minutes.len() * self.seconds.len() >= 4
     }
 
-    /// Returns the first matching local time from `from` on. Local times count seconds from 1970-01-01 00:00.
+    /// Returns the first matching local time from `from` on. Local times count seconds from
+    /// 1970-01-01 00:00.
     pub(super) fn first_match(&self, from: i64) -> Option<i64> {
         let mut day = from.div_euclid(DAY);
         let mut earliest = u32::try_from(from.rem_euclid(DAY)).ok()?;
-        let mut date = jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::from_second(from).ok()?).date();
+        let mut date =
+            jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::from_second(from).ok()?).date();
         while i64::from(date.year()) <= i64::from(LAST_YEAR) {
             if !self.matches_month(date) {
                 day += i64::from(date.days_in_month() - date.day());
@@ -198,14 +205,16 @@ impl Expression {
     /// Returns the first matching second of a day from `earliest` on.
     fn first_time(&self, earliest: u32) -> Option<u32> {
         let hours = self.hours.iter().map(|hour| hour * 3600).filter(|hour| hour + 3600 > earliest);
-        let minutes = hours.flat_map(|hour| self.minutes.iter().map(move |minute| hour + minute * 60));
+        let minutes =
+            hours.flat_map(|hour| self.minutes.iter().map(move |minute| hour + minute * 60));
         let minutes = minutes.filter(|minute| minute + 60 > earliest);
         minutes
             .flat_map(|minute| self.seconds.iter().map(move |second| minute + second))
             .find(|time| *time >= earliest)
     }
 
-    /// Returns the values for `OnCalendar=`. cron's choice between two kinds of days needs two of them.
+    /// Returns the values for `OnCalendar=`. cron's choice between two kinds of days needs two of
+    /// them.
     #[cfg(feature = "full")]
     pub(crate) fn to_systemd(&self) -> Vec<String> {
         if self.either_day {
@@ -221,7 +230,8 @@ impl Expression {
                 values.iter().map(|value| format!("{value:02}")).collect::<Vec<_>>().join(",")
             }
         };
-        let names: Vec<&str> = self.weekdays.iter().map(|day| &WEEKDAYS[*day as usize % 7][..3]).collect();
+        let names: Vec<&str> =
+            self.weekdays.iter().map(|day| &WEEKDAYS[*day as usize % 7][..3]).collect();
         vec![format!(
             "{}{}-{}{}{} {}:{}:{}",
             if names.len() == 7 { String::new() } else { names.join(",") + " " },
@@ -260,7 +270,8 @@ fn expand_shorthand(word: &str) -> Result<Option<&'static str>, String> {
         }
         other if other.starts_with('@') => {
             return Err(
-                "the supported shortcuts are @hourly, @daily, @weekly, @monthly and @yearly".to_owned()
+                "the supported shortcuts are @hourly, @daily, @weekly, @monthly and @yearly"
+                    .to_owned(),
             );
         }
         _ => return Ok(None),
@@ -277,9 +288,14 @@ fn sorted(mut values: Values) -> Values {
     values
 }
 
-/// Parses a list of values and ranges, each with an optional step. With `downwards`, a step that follows a
-/// single value counts towards the lowest value, which is the end of the month.
-fn parse_list(text: &str, field: Field, range_mark: &str, downwards: bool) -> Result<Values, String> {
+/// Parses a list of values and ranges, each with an optional step. With `downwards`, a step that
+/// follows a single value counts towards the lowest value, which is the end of the month.
+fn parse_list(
+    text: &str,
+    field: Field,
+    range_mark: &str,
+    downwards: bool,
+) -> Result<Values, String> {
     let Field(name, least, most) = field;
     let mut values = Vec::new();
     for item in text.split(',') {
@@ -322,7 +338,8 @@ fn parse_list(text: &str, field: Field, range_mark: &str, downwards: bool) -> Re
 }
 
 fn parse_value(text: &str, Field(name, least, most): Field) -> Result<u32, String> {
-    let is_named = |full: &&str| full.eq_ignore_ascii_case(text) || full[..3].eq_ignore_ascii_case(text);
+    let is_named =
+        |full: &&str| full.eq_ignore_ascii_case(text) || full[..3].eq_ignore_ascii_case(text);
     let value = match text.parse::<u32>() {
         Ok(year @ 0..70) if name == YEAR.0 => Some(year + 2000),
         Ok(year @ 70..100) if name == YEAR.0 => Some(year + 1900),
@@ -331,7 +348,8 @@ fn parse_value(text: &str, Field(name, least, most): Field) -> Result<u32, Strin
         Err(_) if name == MONTH.0 => MONTHS.iter().position(is_named).map(|at| at as u32 + 1),
         Err(_) => None,
     };
-    let allowed = if name == WEEKDAY.0 { "Mon to Sun".to_owned() } else { format!("{least} to {most}") };
+    let allowed =
+        if name == WEEKDAY.0 { "Mon to Sun".to_owned() } else { format!("{least} to {most}") };
     value
         .filter(|value| (least..=most).contains(value))
         .ok_or_else(|| format!("\"{text}\" is not a valid {name} ({allowed})"))

@@ -1,15 +1,16 @@
-//! Decides what becomes of each due time of a job: it is run, skipped or missed, and never more than one of
-//! these.
+//! Decides what becomes of each due time of a job: it is run, skipped or missed, and never more
+//! than one of these.
 //!
-//! The ledger remembers only how far the due times are settled. A timer that fires early or a clock that is
-//! set back therefore finds nothing to do, and any number of overdue times lead to at most one run.
+//! The ledger remembers only how far the due times are settled. A timer that fires early or a clock
+//! that is set back therefore finds nothing to do, and any number of overdue times lead to at most
+//! one run.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Overlap, Schedule};
 
-/// A clock that is set back by more than this many seconds was wrong before, so the schedule follows the new
-/// time instead of waiting for the old one. cron uses the same limit.
+/// A clock that is set back by more than this many seconds was wrong before, so the schedule
+/// follows the new time instead of waiting for the old one. cron uses the same limit.
 const MAX_SETBACK: i64 = 3 * 3600;
 
 /// Whether a job could start now.
@@ -50,8 +51,8 @@ pub(crate) struct JobLedger {
     /// Why the open due time could not be run at the last attempt.
     #[serde(skip)]
     obstacle: Option<String>,
-    /// How far the due times were settled before the clock went back. The new time may be the wrong
-    /// one, as after a boot without a battery-backed clock.
+    /// How far the due times were settled before the clock went back. The new time may be the
+    /// wrong one, as after a boot without a battery-backed clock.
     #[serde(skip)]
     settled_before_setback: Option<i64>,
 }
@@ -72,7 +73,8 @@ impl JobLedger {
     pub(crate) fn open(&self, schedule: &Schedule, now: i64) -> Option<i64> {
         let first = self.next(schedule).filter(|first| *first <= now)?;
         let due = schedule.latest(first, now);
-        (Some(due) != self.last_run && (self.queued || !is_too_late(schedule, due, now))).then_some(due)
+        (Some(due) != self.last_run && (self.queued || !is_too_late(schedule, due, now)))
+            .then_some(due)
     }
 
     /// Marks all due times up to `due` as settled.
@@ -80,8 +82,8 @@ impl JobLedger {
         (self.settled, self.queued, self.obstacle) = (due, false, None);
     }
 
-    /// Settles the due times up to `now` as far as possible. `absence` explains why the caller did not call
-    /// in time, if it turns out that it did not.
+    /// Settles the due times up to `now` as far as possible. `absence` explains why the caller did
+    /// not call in time, if it turns out that it did not.
     pub(crate) fn advance(
         &mut self,
         schedule: &Schedule,
@@ -91,7 +93,9 @@ impl JobLedger {
     ) -> Vec<Decision> {
         self.follow_clock(schedule, now);
 
-        let Some(first) = self.next(schedule).filter(|first| *first <= now) else { return Vec::new() };
+        let Some(first) = self.next(schedule).filter(|first| *first <= now) else {
+            return Vec::new();
+        };
         let due = schedule.latest(first, now);
         if *job == Availability::Suspended || Some(due) == self.last_run {
             self.settle(due);
@@ -146,15 +150,16 @@ impl JobLedger {
         }
 
         if let Some(before) = self.settled_before_setback.take_if(|before| now >= *before) {
-            let has_jumped = self.next(schedule).is_some_and(|next| now.saturating_sub(next) > MAX_SETBACK);
+            let has_jumped =
+                self.next(schedule).is_some_and(|next| now.saturating_sub(next) > MAX_SETBACK);
             if has_jumped {
                 self.settle(before.max(self.settled));
             }
         }
     }
 
-    /// Limits the wait of the open due time by `late` again, because it now waits for `obstacle` instead of
-    /// the previous run.
+    /// Limits the wait of the open due time by `late` again, because it now waits for `obstacle`
+    /// instead of the previous run.
     pub(crate) fn unqueue(&mut self, obstacle: &str) {
         if std::mem::take(&mut self.queued) {
             self.obstacle = Some(format!("it waited for the previous run, and then {obstacle}"));
@@ -172,7 +177,8 @@ fn is_too_late(schedule: &Schedule, due: i64, now: i64) -> bool {
     schedule.late.is_some_and(|late| now.abs_diff(due) > late.as_secs())
 }
 
-/// Returns whether a node may claim `due` when `claimed` is the last due time that any node has claimed.
+/// Returns whether a node may claim `due` when `claimed` is the last due time that any node has
+/// claimed.
 #[cfg(feature = "full")]
 pub(crate) fn may_claim(due: i64, claimed: i64) -> bool {
     due > claimed || claimed.saturating_sub(due) > MAX_SETBACK

@@ -1,5 +1,5 @@
-//! When scheduled jobs run. Everything here is a pure function of its arguments, except for loading a time
-//! zone.
+//! When scheduled jobs run. Everything here is a pure function of its arguments, except for loading
+//! a time zone.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -46,7 +46,8 @@ pub struct Schedule {
 pub(crate) enum Times {
     /// Whenever one of these calendars matches.
     At(Vec<Calendar>),
-    /// The multiples of this number of seconds. They are the same on all hosts and after every restart.
+    /// The multiples of this number of seconds. They are the same on all hosts and after every
+    /// restart.
     Every(i64),
 }
 
@@ -63,14 +64,18 @@ impl Schedule {
     pub(crate) fn next(&self, after: i64) -> Option<i64> {
         let after = after.checked_sub(self.offset)?;
         let due = match &self.times {
-            Times::At(calendars) => calendars.iter().filter_map(|calendar| calendar.next(after)).min()?,
-            Times::Every(seconds) => after.div_euclid(*seconds).checked_add(1)?.checked_mul(*seconds)?,
+            Times::At(calendars) => {
+                calendars.iter().filter_map(|calendar| calendar.next(after)).min()?
+            }
+            Times::Every(seconds) => {
+                after.div_euclid(*seconds).checked_add(1)?.checked_mul(*seconds)?
+            }
         };
         due.checked_add(self.offset)
     }
 
-    /// Returns the last due time up to `now`, given a due time `first` that is not after `now`. It bisects,
-    /// so a clock that jumps by decades costs about thirty steps.
+    /// Returns the last due time up to `now`, given a due time `first` that is not after `now`. It
+    /// bisects, so a clock that jumps by decades costs about thirty steps.
     pub(crate) fn latest(&self, first: i64, now: i64) -> i64 {
         let (mut low, mut high) = (first, now);
         while let Some(next) = self.next(low).filter(|next| *next <= high) {
@@ -95,8 +100,8 @@ impl Schedule {
         self.offset = offset.unwrap_or(0).cast_signed();
     }
 
-    /// Returns by how many seconds the due times have moved, if `earlier` describes this schedule with any
-    /// offset.
+    /// Returns by how many seconds the due times have moved, if `earlier` describes this schedule
+    /// with any offset.
     pub(crate) fn shift_from(&self, earlier: &str) -> Option<i64> {
         let rest = earlier.strip_prefix(&Schedule { offset: 0, ..self.clone() }.to_string())?;
         let offset = match rest {
@@ -134,9 +139,9 @@ impl std::fmt::Display for Schedule {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let seconds = |n: i64| durations::show(Duration::from_secs(n.unsigned_abs()));
         match &self.times {
-            Times::At(calendars) => {
-                f.write_str(&calendars.iter().map(|one| &*one.text).collect::<Vec<_>>().join(" and "))?
-            }
+            Times::At(calendars) => f.write_str(
+                &calendars.iter().map(|one| &*one.text).collect::<Vec<_>>().join(" and "),
+            )?,
             Times::Every(interval) => write!(f, "every {}", seconds(*interval))?,
         }
         if self.offset == 0 { Ok(()) } else { write!(f, ", plus {}", seconds(self.offset)) }

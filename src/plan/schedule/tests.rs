@@ -25,7 +25,12 @@ fn check(schedule: &Schedule, after: &str, expected: &[&str]) {
     assert_eq!(found.collect::<Vec<_>>(), expected);
 }
 
-fn advance(ledger: &mut JobLedger, schedule: &Schedule, now: i64, job: Availability) -> Vec<Decision> {
+fn advance(
+    ledger: &mut JobLedger,
+    schedule: &Schedule,
+    now: i64,
+    job: Availability,
+) -> Vec<Decision> {
     ledger.advance(schedule, now, &job, "away")
 }
 
@@ -44,18 +49,30 @@ fn a_fixed_time_in_the_skipped_hour_runs_once_at_the_jump() {
         assert!(schedule.show(next).starts_with("Mon 2024-09-09 00:"), "{expression}");
     }
     let both = at("02,03:00", "Europe/Berlin");
-    check(&both, "2024-03-30T12:00:00Z", &["Sun 2024-03-31 03:00:00 CEST", "Mon 2024-04-01 02:00:00 CEST"]);
+    check(
+        &both,
+        "2024-03-30T12:00:00Z",
+        &["Sun 2024-03-31 03:00:00 CEST", "Mon 2024-04-01 02:00:00 CEST"],
+    );
 }
 
 #[test]
 fn in_the_repeated_hour_a_fixed_time_runs_once_and_frequent_jobs_go_on() {
     let fixed = at("02:30", "Europe/Berlin");
-    check(&fixed, "2024-10-26T12:00:00Z", &["Sun 2024-10-27 02:30:00 CEST", "Mon 2024-10-28 02:30:00 CET"]);
+    check(
+        &fixed,
+        "2024-10-26T12:00:00Z",
+        &["Sun 2024-10-27 02:30:00 CEST", "Mon 2024-10-28 02:30:00 CET"],
+    );
     check(&fixed, "2024-10-27T01:10:00Z", &["Mon 2024-10-28 02:30:00 CET"]);
     for (expression, interval) in [("*/5 * * * *", 300), ("*:30", 3600)] {
         for night in ["2024-10-26T22:00:00Z", "2024-03-30T22:00:00Z"] {
-            let times: Vec<i64> = at(expression, "Europe/Berlin").upcoming(time(night)).take(60).collect();
-            assert!(times.windows(2).all(|pair| pair[1] - pair[0] == interval), "{expression} {night}");
+            let times: Vec<i64> =
+                at(expression, "Europe/Berlin").upcoming(time(night)).take(60).collect();
+            assert!(
+                times.windows(2).all(|pair| pair[1] - pair[0] == interval),
+                "{expression} {night}"
+            );
         }
     }
 }
@@ -74,7 +91,10 @@ fn cron_has_its_own_rules_for_days() {
         days("0 0 13 * fri"),
         ["Fri 2026-01-02", "Fri 2026-01-09", "Tue 2026-01-13", "Fri 2026-01-16"]
     );
-    assert_eq!(days("0 0 */2 * 5"), ["Fri 2026-01-09", "Fri 2026-01-23", "Fri 2026-02-13", "Fri 2026-02-27"]);
+    assert_eq!(
+        days("0 0 */2 * 5"),
+        ["Fri 2026-01-09", "Fri 2026-01-23", "Fri 2026-02-13", "Fri 2026-02-27"]
+    );
     assert_eq!(
         days("0 0 29 Feb *"),
         ["Tue 2028-02-29", "Sun 2032-02-29", "Fri 2036-02-29", "Wed 2040-02-29"]
@@ -112,9 +132,10 @@ fn an_early_timer_or_a_clock_that_is_set_back_causes_no_second_run() {
     let mut ledger = JobLedger::starting_at(100_000);
     let mut runs = Vec::new();
     // The clock goes back by a second, by two hours, and by a day.
-    for now in
-        [100_799, 100_800, 100_799, 100_800, 93_600, 97_200, 100_800, 100_801, 14_400, 100_800, 104_400]
-    {
+    for now in [
+        100_799, 100_800, 100_799, 100_800, 93_600, 97_200, 100_800, 100_801, 14_400, 100_800,
+        104_400,
+    ] {
         runs.extend(advance(&mut ledger, &schedule, now, Availability::Ready));
     }
     assert_eq!(runs, [Decision::Run(100_800), Decision::Run(104_400)]);
@@ -168,8 +189,14 @@ fn a_missed_time_runs_once_within_late_and_is_reported_otherwise() {
     let blocked = || Availability::Blocked("db".to_owned());
     let mut ledger = JobLedger::starting_at(due - 9);
     assert_eq!(advance(&mut ledger, &schedule, due, blocked()), []);
-    assert_eq!(advance(&mut ledger.clone(), &schedule, due + 99, Availability::Ready), [Decision::Run(due)]);
-    assert_eq!(advance(&mut ledger, &schedule, due + 7 * 3600, blocked()), [missed(due, due, "db")]);
+    assert_eq!(
+        advance(&mut ledger.clone(), &schedule, due + 99, Availability::Ready),
+        [Decision::Run(due)]
+    );
+    assert_eq!(
+        advance(&mut ledger, &schedule, due + 7 * 3600, blocked()),
+        [missed(due, due, "db")]
+    );
     assert_eq!(advance(&mut ledger, &schedule, due + 86_400, Availability::Suspended), []);
     assert_eq!(advance(&mut ledger, &schedule, due + 86_401, Availability::Ready), []);
 }
@@ -179,7 +206,8 @@ fn overlap_skips_waits_or_replaces() {
     let play = |overlap| {
         let schedule = Schedule { overlap, ..every(600) };
         let mut ledger = JobLedger::starting_at(0);
-        let running = [600, 601, 1200].map(|now| advance(&mut ledger, &schedule, now, Availability::Running));
+        let running =
+            [600, 601, 1200].map(|now| advance(&mut ledger, &schedule, now, Availability::Running));
         [running.concat(), advance(&mut ledger, &schedule, 1500, Availability::Ready)].concat()
     };
     let skipped = |due| Decision::Skipped { first: due, last: due };
@@ -220,7 +248,8 @@ struct Random(u64);
 #[cfg(all(feature = "full", feature = "all-tests"))]
 impl Random {
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
     }
 
@@ -239,8 +268,8 @@ impl Random {
     }
 
     fn systemd(&mut self) -> String {
-        let weekdays =
-            ["", "", "", "Mon ", "Tue..Thu ", "Sat,Sunday ", "mon,Fri..Sun "][self.below(7) as usize];
+        let weekdays = ["", "", "", "Mon ", "Tue..Thu ", "Sat,Sunday ", "mon,Fri..Sun "]
+            [self.below(7) as usize];
         let year = if self.below(4) == 0 { self.field(2024, 2040, "..") } else { "*".to_owned() };
         let day = match self.below(6) {
             0 => format!("~{}", 1 + self.below(20)),
@@ -255,7 +284,10 @@ impl Random {
 
 /// Returns the next times of an expression according to systemd.
 #[cfg(all(feature = "full", feature = "all-tests"))]
-#[allow(clippy::disallowed_methods, reason = "the test waits for this command, which is not a service")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the test waits for this command, which is not a service"
+)]
 fn ask_systemd(expressions: &[String], base: i64, count: usize) -> Vec<Vec<i64>> {
     let mut command = std::process::Command::new("systemd-analyze");
     command.env("TZ", "UTC").args([
@@ -268,7 +300,8 @@ fn ask_systemd(expressions: &[String], base: i64, count: usize) -> Vec<Vec<i64>>
     let instant = |line: &str| {
         let (label, value) = line.split_once(": ")?;
         let [_, date, clock, "UTC"] = value.split(' ').collect::<Vec<_>>()[..] else { return None };
-        (label.contains("Next elapse") || label.contains("Iter")).then(|| time(&format!("{date}T{clock}Z")))
+        (label.contains("Next elapse") || label.contains("Iter"))
+            .then(|| time(&format!("{date}T{clock}Z")))
     };
     let text = String::from_utf8(output.stdout).expect("it is text");
     let answers: Vec<Vec<i64>> =
@@ -277,13 +310,15 @@ fn ask_systemd(expressions: &[String], base: i64, count: usize) -> Vec<Vec<i64>>
     answers
 }
 
-/// The zones have fixed offsets, because systemd has other rules for daylight saving. For the same reason,
-/// the comparison in zones that have it uses only times of the day at which their clocks never change.
+/// The zones have fixed offsets, because systemd has other rules for daylight saving. For the same
+/// reason, the comparison in zones that have it uses only times of the day at which their clocks
+/// never change.
 #[cfg(all(feature = "full", feature = "all-tests"))]
 #[test]
 fn the_calendar_agrees_with_systemd_analyze() {
     let mut random = Random(35);
-    let names = ["minutely", "hourly", "daily", "weekly", "monthly", "quarterly", "semiannually", "yearly"];
+    let names =
+        ["minutely", "hourly", "daily", "weekly", "monthly", "quarterly", "semiannually", "yearly"];
     let mut expressions: Vec<String> = names.iter().map(|name| format!("{name} UTC")).collect();
     for _ in 0..300 {
         let zone = ["UTC", "Asia/Kathmandu", "America/Phoenix"][random.below(3) as usize];
@@ -291,7 +326,9 @@ fn the_calendar_agrees_with_systemd_analyze() {
     }
     for zone in ["America/Santiago", "Europe/Berlin", "Australia/Lord_Howe"] {
         expressions.extend(
-            (0..10).map(|_| format!("*-*-{} {}:15 {zone}", 1 + random.below(31), 5 + random.below(15))),
+            (0..10).map(|_| {
+                format!("*-*-{} {}:15 {zone}", 1 + random.below(31), 5 + random.below(15))
+            }),
         );
     }
     let base = time("2025-12-31T21:59:58Z");
@@ -302,17 +339,23 @@ fn the_calendar_agrees_with_systemd_analyze() {
     for (text, theirs) in expressions.iter().zip(ask_systemd(&expressions, base, 8)) {
         let ours = own(&Calendar::parse(text, None).expect(text));
         if ours != theirs {
-            let show = |times: &[i64]| times.iter().map(|due| Zone::utc().show(*due)).collect::<Vec<_>>();
-            differences.push(format!("{text}\n ours {:?}\n systemd {:?}", show(&ours), show(&theirs)));
+            let show =
+                |times: &[i64]| times.iter().map(|due| Zone::utc().show(*due)).collect::<Vec<_>>();
+            differences.push(format!(
+                "{text}\n ours {:?}\n systemd {:?}",
+                show(&ours),
+                show(&theirs)
+            ));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 
     // The values that are written to timers mean to systemd what the cron expression means here.
     for _ in 0..30 {
-        let fields =
-            [(0, 59), (0, 23), (1, 28), (1, 12), (0, 7)].map(|(least, most)| random.field(least, most, "-"));
-        let calendar = Calendar::parse(&fields.join(" "), Some(&Zone::utc())).expect("it is an expression");
+        let fields = [(0, 59), (0, 23), (1, 28), (1, 12), (0, 7)]
+            .map(|(least, most)| random.field(least, most, "-"));
+        let calendar =
+            Calendar::parse(&fields.join(" "), Some(&Zone::utc())).expect("it is an expression");
         let theirs: std::collections::BTreeSet<i64> =
             ask_systemd(&calendar.expression.to_systemd(), base, 8).concat().into_iter().collect();
         assert_eq!(own(&calendar), Vec::from_iter(theirs.into_iter().take(8)), "{fields:?}");

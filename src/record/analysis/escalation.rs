@@ -1,4 +1,5 @@
-//! Reads from the events how a failure has climbed the tree, and what the service that caused it printed last.
+//! Reads from the events how a failure has climbed the tree, and what the service that caused it
+//! printed last.
 
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
@@ -26,7 +27,8 @@ const MAX_LINES: usize = 3;
 #[serde(default)]
 pub(crate) struct Level {
     pub path: String,
-    /// The limit that was used up here, if that is known. A supervisor also gives up when its start fails.
+    /// The limit that was used up here, if that is known. A supervisor also gives up when its
+    /// start fails.
     pub limit: Option<UsedLimit>,
 }
 
@@ -52,8 +54,9 @@ impl Display for Level {
 }
 
 impl ProblemList {
-    /// Adds the escalation and the last lines to the worst problems. `rows` returns at least the records at and
-    /// below a path, and `events` the latest events of exactly one path, oldest first.
+    /// Adds the escalation and the last lines to the worst problems. `rows` returns at least the
+    /// records at and below a path, and `events` the latest events of exactly one path, oldest
+    /// first.
     pub(crate) fn add_details(
         &mut self,
         rows: &dyn Fn(&str) -> Vec<ChildState>,
@@ -79,17 +82,24 @@ impl ProblemList {
 }
 
 fn last_lines(events: &[FactLine]) -> Vec<String> {
-    let is_exit = |it: &&FactLine| matches!(it.event_kind(), EventKind::Ended | EventKind::StartFailed);
+    let is_exit =
+        |it: &&FactLine| matches!(it.event_kind(), EventKind::Ended | EventKind::StartFailed);
     let Some(exit) = events.iter().rfind(is_exit) else { return Vec::new() };
     let of_run = events.iter().filter(|it| it.generation == exit.generation);
-    let lines = of_run.map(FactLine::last_lines).rfind(|lines| !lines.is_empty()).unwrap_or_default();
+    let lines =
+        of_run.map(FactLine::last_lines).rfind(|lines| !lines.is_empty()).unwrap_or_default();
 
     let skipped = lines.len().saturating_sub(MAX_LINES);
     lines.into_iter().skip(skipped).map(|line| line.text).collect()
 }
 
-/// Returns the levels from the root cause up to the problem's supervisor, unless that is running again.
-fn levels(problem: &OpenProblem, rows: &[ChildState], events: &dyn Fn(&str) -> Vec<FactLine>) -> Vec<Level> {
+/// Returns the levels from the root cause up to the problem's supervisor, unless that is running
+/// again.
+fn levels(
+    problem: &OpenProblem,
+    rows: &[ChildState],
+    events: &dyn Fn(&str) -> Vec<FactLine>,
+) -> Vec<Level> {
     let row = |path: &str| rows.iter().find(|row| row.path == path);
     if !row(&problem.path).is_some_and(ChildState::has_given_up) {
         return Vec::new();
@@ -103,7 +113,9 @@ fn levels(problem: &OpenProblem, rows: &[ChildState], events: &dyn Fn(&str) -> V
     };
 
     let mut levels = Vec::new();
-    for child in ChildPath::new(&problem.root).with_ancestors().take_while(|path| *path != problem.path) {
+    for child in
+        ChildPath::new(&problem.root).with_ancestors().take_while(|path| *path != problem.path)
+    {
         let Some(supervisor) = parent(child) else { break };
         let gave_up = Level { path: supervisor.to_owned(), limit: None };
 

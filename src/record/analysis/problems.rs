@@ -1,5 +1,5 @@
-//! The list of open problems, as `GET /v1/problems` returns it. `status`, `top`, the web console, the metrics
-//! and the alerts all show this list. The daemon assembles it in `alert`.
+//! The list of open problems, as `GET /v1/problems` returns it. `status`, `top`, the web console,
+//! the metrics and the alerts all show this list. The daemon assembles it in `alert`.
 
 // The small build has no alerts, and derives the list from the status.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
@@ -15,7 +15,8 @@ use crate::record::format::is_within;
 use crate::record::state::Cause;
 use crate::util::sort::StableSort;
 
-/// How urgent a problem or a message is. The names are the usual values of Alertmanager's `severity` label.
+/// How urgent a problem or a message is. The names are the usual values of Alertmanager's
+/// `severity` label.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Severity {
@@ -47,8 +48,8 @@ pub(crate) struct ProblemList {
 }
 
 impl ProblemList {
-    /// Derives the list for whole trees whose daemon is gone or keeps no list. `now` is when the rows were
-    /// current.
+    /// Derives the list for whole trees whose daemon is gone or keeps no list. `now` is when the
+    /// rows were current.
     pub(crate) fn derive(report: &Report, now: u64) -> ProblemList {
         ProblemList::merge([ProblemList { problems: report.problems(now), silences: Vec::new() }])
     }
@@ -67,15 +68,17 @@ impl ProblemList {
 
     /// Keeps what is at, above or below one of `tops`, or keeps a service there down.
     pub(crate) fn about(mut self, tops: &[String]) -> ProblemList {
-        let is_related = |path: &String| tops.iter().any(|top| is_within(path, top) || is_within(top, path));
+        let is_related =
+            |path: &String| tops.iter().any(|top| is_within(path, top) || is_within(top, path));
 
-        self.problems.retain(|problem| problem.affected.iter().chain([&problem.path]).any(is_related));
+        self.problems
+            .retain(|problem| problem.affected.iter().chain([&problem.path]).any(is_related));
         self.silences.retain(|silence| is_related(&silence.path));
         self
     }
 
-    /// Makes one entry of everything that a daemon cannot write. Programs get separate entries, because they
-    /// look for the kinds.
+    /// Makes one entry of everything that a daemon cannot write. Programs get separate entries,
+    /// because they look for the kinds.
     pub(crate) fn with_storage_joined(mut self) -> ProblemList {
         let mut joined: Vec<OpenProblem> = Vec::new();
 
@@ -83,7 +86,8 @@ impl ProblemList {
             let is_alike = |other: &&mut OpenProblem| {
                 other.kind.is_about_storage() && other.recovering == problem.recovering
             };
-            let first = problem.kind.is_about_storage().then(|| joined.iter_mut().find(is_alike)).flatten();
+            let first =
+                problem.kind.is_about_storage().then(|| joined.iter_mut().find(is_alike)).flatten();
             let Some(first) = first else {
                 joined.push(problem);
                 continue;
@@ -112,7 +116,8 @@ impl ProblemList {
     }
 }
 
-/// One open problem. Its path and kind identify it. The kind changes with the severity, and at a give-up.
+/// One open problem. Its path and kind identify it. The kind changes with the severity, and at a
+/// give-up.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct OpenProblem {
@@ -168,8 +173,8 @@ impl OpenProblem {
         self.affected.iter().filter(|path| !running.contains(path)).cloned().collect()
     }
 
-    /// Returns the problem for a fault that began at `since`. A client uses this where no daemon keeps a
-    /// list.
+    /// Returns the problem for a fault that began at `since`. A client uses this where no daemon
+    /// keeps a list.
     pub(crate) fn of(fault: &RowFault, since: u64) -> OpenProblem {
         OpenProblem {
             path: fault.path.clone(),
@@ -211,10 +216,14 @@ pub(crate) fn summary(fault: &RowFault) -> String {
         kind if fault.path.is_empty() => {
             return kind.event().map_or(kind.name(), |event| event.subject).to_owned();
         }
-        _ if matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. })) => "could not be loaded",
+        _ if matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. })) => {
+            "could not be loaded"
+        }
         ProblemKind::Parked => "is parked",
         ProblemKind::TreeEnded => "gave up",
-        ProblemKind::CrashLoop if fault.root_cause == Some(Cause::Exited { code: 0 }) => "keeps restarting",
+        ProblemKind::CrashLoop if fault.root_cause == Some(Cause::Exited { code: 0 }) => {
+            "keeps restarting"
+        }
         ProblemKind::JobMissed => "has missed a run",
         ProblemKind::JobSkipped => "overruns its schedule",
         ProblemKind::OutOfMemory => "ran out of memory",
@@ -246,7 +255,8 @@ pub(crate) fn summary(fault: &RowFault) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Silence {
-    /// The silenced path. It is empty for a silence of everything, including the problems of the host.
+    /// The silenced path. It is empty for a silence of everything, including the problems of the
+    /// host.
     pub path: String,
     /// The operator, and the reason that the operator gave.
     pub by: String,

@@ -1,7 +1,7 @@
 //! Counts how often each child was restarted and why, and records how long its last start took.
 //!
-//! Events are counted as they happen, because only the recent ones are in memory and the history is too long
-//! to scan. Like all counters of a process, these start from zero in each daemon.
+//! Events are counted as they happen, because only the recent ones are in memory and the history is
+//! too long to scan. Like all counters of a process, these start from zero in each daemon.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,8 @@ pub enum Restarted {
     Unhealthy,
     /// The child was not ready in time, or could not be started.
     StartFailed,
-    /// The supervisor's strategy restarted it together with a sibling, or its supervisor was restarted.
+    /// The supervisor's strategy restarted it together with a sibling, or its supervisor was
+    /// restarted.
     Sibling,
     /// An apply changed its configuration.
     Apply,
@@ -61,15 +62,16 @@ pub struct Counts {
     pub ready_ms: Option<u64>,
 }
 
-/// The counters of all children. The values are boxed, because a hash table allocates up to twice as many
-/// slots as it uses.
+/// The counters of all children. The values are boxed, because a hash table allocates up to twice
+/// as many slots as it uses.
 #[derive(Debug, Default)]
 pub(crate) struct Tally(FastMap<Box<str>, Box<ChildTally>>);
 
 #[derive(Debug, Default)]
 struct ChildTally {
     counts: Counts,
-    /// How the latest generation has failed, if it has. That becomes the reason for the next restart.
+    /// How the latest generation has failed, if it has. That becomes the reason for the next
+    /// restart.
     last_exit: Option<Restarted>,
     /// The generation that exited last, and the last one whose restart was counted.
     exited: u64,
@@ -79,8 +81,8 @@ struct ChildTally {
     /// The reason under which the next start has been counted, and the same for the latest start.
     due: Option<Restarted>,
     latest: Option<Restarted>,
-    /// Whether the child has finished its work or an operator has stopped it, so that it is not restarted
-    /// when its supervisor is.
+    /// Whether the child has finished its work or an operator has stopped it, so that it is not
+    /// restarted when its supervisor is.
     is_at_rest: bool,
 }
 
@@ -89,7 +91,9 @@ impl Tally {
     pub(in crate::record) fn count(&mut self, fact: &FactLine, now: Time) {
         match fact.meaning() {
             Meaning::Starting => self.count_start(fact, now),
-            Meaning::Completed | Meaning::Command(Command::Stop) => self.child(fact).is_at_rest = true,
+            Meaning::Completed | Meaning::Command(Command::Stop) => {
+                self.child(fact).is_at_rest = true
+            }
             Meaning::Ready => {
                 let child = self.child(fact);
                 let start = child.started.filter(|(generation, _)| *generation == fact.generation);
@@ -104,13 +108,16 @@ impl Tally {
                 child.count_restart(fact.generation, child.last_exit.unwrap_or(Restarted::Exit));
             }
             Meaning::Blame { .. } => {
-                // The child may have been restarted before its dependency turned out to be the cause.
+                // The child may have been restarted before its dependency turned out to be the
+                // cause.
                 let child = self.child(fact);
                 if child.restarted != child.exited {
                     child.count_restart(fact.generation, Restarted::Sibling);
                 }
             }
-            Meaning::WithSibling => self.child(fact).count_restart(fact.generation, Restarted::Sibling),
+            Meaning::WithSibling => {
+                self.child(fact).count_restart(fact.generation, Restarted::Sibling)
+            }
             Meaning::Changed(ByApply::Restarted) => {
                 self.child(fact).count_restart(fact.generation, Restarted::Apply)
             }
@@ -130,7 +137,8 @@ impl Tally {
         u32::from(total(self) > before)
     }
 
-    /// Counts a start that follows the restart of the supervisor, for which the child has no event of its own.
+    /// Counts a start that follows the restart of the supervisor, for which the child has no event
+    /// of its own.
     fn count_start(&mut self, fact: &FactLine, now: Time) {
         let above = parent(&fact.path).and_then(|path| self.0.get(path));
         let restart_above = above.and_then(|above| above.latest.zip(above.started));
@@ -176,7 +184,8 @@ impl ChildTally {
         self.exited = fact.generation;
     }
 
-    /// Counts the restart that follows `generation`. It counts once, however many decisions lead to it.
+    /// Counts the restart that follows `generation`. It counts once, however many decisions lead to
+    /// it.
     fn count_restart(&mut self, generation: u64, why: Restarted) {
         let generation = generation.max(self.exited);
         if self.due.is_none() || generation > self.restarted {
@@ -213,7 +222,9 @@ mod tests {
             fact(0, 1, "restart").with("count", 1),
             fact(0, 2, "ended").with("exit_code", 1),
             fact(0, 2, "restart").with("count", 2),
-            fact(0, 3, "ended").with("exit_signal", 9).with("error", "killed by the kernel: out of memory"),
+            fact(0, 3, "ended")
+                .with("exit_signal", 9)
+                .with("error", "killed by the kernel: out of memory"),
             fact(0, 3, "restart").with("count", 3),
             fact(0, 4, "sick"),
             fact(0, 4, "restart").with("count", 4),
@@ -235,7 +246,8 @@ mod tests {
     #[test]
     fn time_to_readiness_ignores_clock_changes_and_other_generations() {
         let mut tally = Tally::default();
-        // The wall clock jumps, as it does when a host gets the time from the network after booting.
+        // The wall clock jumps, as it does when a host gets the time from the network after
+        // booting.
         tally.count(&fact(1000, 3, "starting"), Time(1000));
         tally.count(&fact(1_795_224_000_000, 3, "ready"), Time(3500));
         assert_eq!(tally.counts("t/a").ready_ms, Some(2500));

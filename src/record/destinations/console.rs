@@ -1,5 +1,5 @@
-//! Writes service output and events to woodward's own standard output and error, either as text prefixed with
-//! the path, as JSON, or unchanged.
+//! Writes service output and events to woodward's own standard output and error, either as text
+//! prefixed with the path, as JSON, or unchanged.
 
 use std::io::IsTerminal;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -61,7 +61,9 @@ impl StdStream {
     }
 
     fn is_regular_file(self) -> bool {
-        self.with_descriptor(|fd| fstat(fd).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFREG))
+        self.with_descriptor(|fd| {
+            fstat(fd).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFREG)
+        })
     }
 }
 
@@ -87,19 +89,22 @@ pub(in crate::record) struct Console {
     cut_line: Option<StdStream>,
     loss: Option<Loss>,
     callback: EventCallback,
-    /// The number of output lines that are queued for the console and have not been written completely.
+    /// The number of output lines that are queued for the console and have not been written
+    /// completely.
     unwritten: Arc<AtomicU64>,
     /// Set if routine events are left out.
     init_log: Option<InitLog>,
 }
 
-/// The name of the file, next to the history, to which a detached woodward writes its standard error.
+/// The name of the file, next to the history, to which a detached woodward writes its standard
+/// error.
 pub const LOG: &str = "woodward.log";
-/// The output of a service that waits is written in pieces of about this size, so that an exiting daemon can
-/// tell a slow reader from a stalled one.
+/// The output of a service that waits is written in pieces of about this size, so that an exiting
+/// daemon can tell a slow reader from a stalled one.
 const PIECE: usize = 8 << 10;
 
-/// The kinds of events that the console omits, because an adjacent event reports the same thing better.
+/// The kinds of events that the console omits, because an adjacent event reports the same thing
+/// better.
 const HIDDEN_KINDS: [EventKind; 2] = [EventKind::Starting, EventKind::DraggedAlong];
 
 fn is_shown(line: &FactLine) -> bool {
@@ -228,7 +233,8 @@ impl Console {
         };
 
         // The caller counts what was written of its own text.
-        self.write(stream, notice.as_bytes()).map_err(|error| WriteError { written: 0, ..error })?;
+        self.write(stream, notice.as_bytes())
+            .map_err(|error| WriteError { written: 0, ..error })?;
         if let Some(loss) = &mut self.loss {
             loss.noted = loss.dropped;
         }
@@ -237,7 +243,11 @@ impl Console {
 
     fn end_loss(&mut self) {
         if let Some(loss) = self.loss.take() {
-            self.callback.report_restored_output(self.file_name(loss.stream), &loss.path, loss.dropped);
+            self.callback.report_restored_output(
+                self.file_name(loss.stream),
+                &loss.path,
+                loss.dropped,
+            );
         }
     }
 
@@ -254,15 +264,20 @@ impl Console {
         self.terminal
     }
 
-    /// Returns the prefix of a text line. The log file of `run -d` gets timestamps, because nothing else adds
-    /// them there.
+    /// Returns the prefix of a text line. The log file of `run -d` gets timestamps, because nothing
+    /// else adds them there.
     fn timestamp(&self, at: u64) -> String {
-        if self.log.is_some() && self.format == Format::Text { rfc3339(at) + " " } else { String::new() }
+        if self.log.is_some() && self.format == Format::Text {
+            rfc3339(at) + " "
+        } else {
+            String::new()
+        }
     }
 
     fn format_lines(&self, out: StdStream, batch: &Batch) -> Vec<u8> {
         // A file or a log collector gets the lines as the service wrote them.
-        let is_terminal = if out == StdStream::Output { self.is_output_terminal } else { self.terminal };
+        let is_terminal =
+            if out == StdStream::Output { self.is_output_terminal } else { self.terminal };
         let path = &*batch.source.path;
         let (on, off) = if self.colour { ("\x1b[36m", "\x1b[0m") } else { ("", "") };
         let prefix = format!("{}{on}{path}{off}: ", self.timestamp(batch.at));
@@ -282,7 +297,10 @@ impl Console {
                 let generation = batch.origin.generation;
                 let path = path.to_owned();
                 let stream = batch.source.stream();
-                push_json_line(&mut text, &Line { seq, at: batch.at, path, generation, text: line, stream });
+                push_json_line(
+                    &mut text,
+                    &Line { seq, at: batch.at, path, generation, text: line, stream },
+                );
             }
         });
         text
@@ -297,7 +315,10 @@ impl Console {
 
                 let path = with_program_names(&line.path);
                 // A note about a revision may begin with the name of its tree.
-                let rest = line.text.strip_prefix(line.path.as_str()).and_then(|rest| rest.strip_prefix(' '));
+                let rest = line
+                    .text
+                    .strip_prefix(line.path.as_str())
+                    .and_then(|rest| rest.strip_prefix(' '));
                 let rest = rest.filter(|_| line.has_kind(EventKind::Revision));
                 let sentence = with_program_names(rest.unwrap_or(&line.text));
 
@@ -319,7 +340,8 @@ impl JobHandler for Console {
 
     fn handle(&mut self, job: Job) {
         self.write_job(&job);
-        // The job is dropped only after the write, because dropping a batch marks its lines as delivered.
+        // The job is dropped only after the write, because dropping a batch marks its lines as
+        // delivered.
         if let Job::Lines(_, batch) | Job::Raw(_, batch) = job {
             self.unwritten.fetch_sub(batch.lines, Ordering::Relaxed);
         }
@@ -344,8 +366,12 @@ impl JobHandler for Console {
 impl Console {
     fn write_job(&mut self, job: &Job) {
         match job {
-            Job::Lines(out, batch) => self.write_output(*out, &self.format_lines(*out, batch), batch),
-            Job::Raw(out, batch) if self.raw.is_whole(batch.source.token, batch.offset, &batch.bytes) => {
+            Job::Lines(out, batch) => {
+                self.write_output(*out, &self.format_lines(*out, batch), batch)
+            }
+            Job::Raw(out, batch)
+                if self.raw.is_whole(batch.source.token, batch.offset, &batch.bytes) =>
+            {
                 self.write_output(*out, &batch.bytes, batch);
             }
             Job::Raw(out, batch) => {
@@ -405,7 +431,8 @@ pub(in crate::record) fn is_one_stream() -> bool {
 
 /// Returns a message that is neither an event nor a service's output as a line of JSON.
 pub(crate) fn json_message(text: &str) -> String {
-    serde_json::json!({ "at": crate::os::clock::wall(), "path": "", "text": text.trim_end() }).to_string()
+    serde_json::json!({ "at": crate::os::clock::wall(), "path": "", "text": text.trim_end() })
+        .to_string()
         + "\n"
 }
 

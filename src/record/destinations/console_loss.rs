@@ -23,7 +23,14 @@ pub(super) struct Loss {
 
 impl Loss {
     pub(super) fn new(stream: StdStream, path: &str, error: String) -> Loss {
-        Loss { stream, path: path.to_owned(), error, dropped: 0, noted: 0, last_retry: clock::precise() }
+        Loss {
+            stream,
+            path: path.to_owned(),
+            error,
+            dropped: 0,
+            noted: 0,
+            last_retry: clock::precise(),
+        }
     }
 
     /// Returns the notice about the lines that the file does not mention yet, without a newline.

@@ -1,4 +1,5 @@
-//! Keeps the log file of a detached woodward in place and small. No other program rotates that file.
+//! Keeps the log file of a detached woodward in place and small. No other program rotates that
+//! file.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, stderr};
@@ -15,12 +16,13 @@ use super::console::{LOG, is_one_stream};
 const MAX_SIZE: i64 = 4 << 20;
 const MODE: u32 = 0o640;
 
-/// Returns the log file of a detached woodward, if standard error points to it. The file may have been deleted,
-/// because a new daemon inherits it from the keeper.
+/// Returns the log file of a detached woodward, if standard error points to it. The file may have
+/// been deleted, because a new daemon inherits it from the keeper.
 pub(in crate::record) fn detached_log() -> Option<PathBuf> {
     let target = fs::read_link("/proc/self/fd/2").ok()?;
     let name = target.as_os_str().as_bytes();
-    let path = Path::new(std::ffi::OsStr::from_bytes(name.strip_suffix(b" (deleted)").unwrap_or(name)));
+    let path =
+        Path::new(std::ffi::OsStr::from_bytes(name.strip_suffix(b" (deleted)").unwrap_or(name)));
 
     path.ends_with(LOG).then(|| path.to_owned())
 }
@@ -28,7 +30,8 @@ pub(in crate::record) fn detached_log() -> Option<PathBuf> {
 /// Opens the log again if it has been deleted or moved, and rotates it if it is too large.
 pub(super) fn prepare_write(log: &Path) {
     let Ok(open) = fstat(stderr()) else { return };
-    let is_in_place = fs::metadata(log).is_ok_and(|it| (it.dev(), it.ino()) == (open.st_dev, open.st_ino));
+    let is_in_place =
+        fs::metadata(log).is_ok_and(|it| (it.dev(), it.ino()) == (open.st_dev, open.st_ino));
 
     if !is_in_place {
         // The keeper still has a deleted file open, so its space is not freed otherwise.
@@ -46,7 +49,8 @@ fn reopen(log: &Path) -> io::Result<()> {
     let is_new = !log.exists();
     // Whatever has taken the place of the log must neither redirect nor block the output.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    let file = File::options().create(true).append(true).mode(MODE).custom_flags(flags).open(log)?;
+    let file =
+        File::options().create(true).append(true).mode(MODE).custom_flags(flags).open(log)?;
     if is_new {
         // The mode must not depend on the umask, but a file system without modes will do.
         let _ = file.set_permissions(Permissions::from_mode(MODE));
@@ -58,8 +62,8 @@ fn reopen(log: &Path) -> io::Result<()> {
     Ok(dup2_stderr(&file)?)
 }
 
-/// Copies and truncates the log, because both the keeper and the daemon have it open. If the copy fails, the log
-/// keeps growing.
+/// Copies and truncates the log, because both the keeper and the daemon have it open. If the copy
+/// fails, the log keeps growing.
 fn rotate(log: &Path) {
     if fs::copy(log, log.with_extension("log.old")).is_ok() {
         let _ = ftruncate(stderr(), 0);

@@ -1,12 +1,12 @@
 //! The `tracing` subscriber for woodward's own diagnostics, including those of its dependencies.
 //!
-//! [`Diagnostics`] turns each `tracing` event into a record of the journal's native protocol and queues it
-//! for the journal thread. It also prints the event on standard error if that is a terminal or there is no
-//! journal.
+//! [`Diagnostics`] turns each `tracing` event into a record of the journal's native protocol and
+//! queues it for the journal thread. It also prints the event on standard error if that is a
+//! terminal or there is no journal.
 //!
-//! The `tracing-journald` crate is not used, because it writes to a blocking socket from the calling thread
-//! and does not report refused records. Only the journal thread may wait for journald, and lost records must
-//! be counted.
+//! The `tracing-journald` crate is not used, because it writes to a blocking socket from the
+//! calling thread and does not report refused records. Only the journal thread may wait for
+//! journald, and lost records must be counted.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -72,8 +72,11 @@ impl Subscriber for Diagnostics {
 
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
-        let mut fields =
-            FieldCollector { record: Vec::with_capacity(512), message: String::new(), others: String::new() };
+        let mut fields = FieldCollector {
+            record: Vec::with_capacity(512),
+            message: String::new(),
+            others: String::new(),
+        };
         event.record(&mut fields);
         let FieldCollector { mut record, message, others } = fields;
         put(&mut record, "MESSAGE", message.as_bytes());
@@ -91,7 +94,8 @@ impl Subscriber for Diagnostics {
         if let Some(console) = &self.console {
             let text = format!("woodward: {word}: {message}{others}\n");
             let bytes = text.len();
-            // Lines that the console drops are not counted, because only the journal is meant to be complete.
+            // Lines that the console drops are not counted, because only the journal is meant to be
+            // complete.
             console.send(console::Job::Diagnostic(text), bytes);
         }
     }

@@ -1,6 +1,6 @@
-//! Selects the events that an init prints. The container's log belongs to its services, so the steps of a start
-//! or a stop that goes well are left out. They are still recorded. A service's readiness is printed, because
-//! scripts wait for that line.
+//! Selects the events that an init prints. The container's log belongs to its services, so the
+//! steps of a start or a stop that goes well are left out. They are still recorded. A service's
+//! readiness is printed, because scripts wait for that line.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,8 +21,9 @@ impl InitLog {
     /// Returns those of a batch of events that are printed.
     pub(super) fn select<'f>(&mut self, events: &'f [Arc<FactLine>]) -> Vec<&'f FactLine> {
         // These events say more than the exit that precedes them.
-        let is_conclusion =
-            |event: &&Arc<FactLine>| matches!(event.event_kind(), EventKind::Done | EventKind::StartFailed);
+        let is_conclusion = |event: &&Arc<FactLine>| {
+            matches!(event.event_kind(), EventKind::Done | EventKind::StartFailed)
+        };
         let concluded: HashSet<&str> =
             events.iter().filter(is_conclusion).map(|it| it.path.as_str()).collect();
 

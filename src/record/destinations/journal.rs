@@ -1,5 +1,5 @@
-//! Writes to journald with its native protocol: one datagram per output line or event, with woodward's own
-//! fields.
+//! Writes to journald with its native protocol: one datagram per output line or event, with
+//! woodward's own fields.
 //!
 //! | field | content |
 //! |---|---|
@@ -11,11 +11,11 @@
 //! | `MESSAGE_ID`, `WOODWARD_KIND` | Set for events only. |
 //! | `WOODWARD_<NAME>` | Each field of an event, such as `WOODWARD_REASON`. |
 //!
-//! `WOODWARD_SEQ` continues across daemon restarts, so a repeated number reveals a duplicate, and a gap
-//! reveals dropped lines.
+//! `WOODWARD_SEQ` continues across daemon restarts, so a repeated number reveals a duplicate, and a
+//! gap reveals dropped lines.
 //!
-//! Lines arrive in batches, which count as consumed only once the journal has them. Diagnostics come from
-//! [`super::diagnostics`]. Only this thread ever waits for journald.
+//! Lines arrive in batches, which count as consumed only once the journal has them. Diagnostics
+//! come from [`super::diagnostics`]. Only this thread ever waits for journald.
 //!
 //! The protocol is described at <https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>.
 
@@ -59,8 +59,8 @@ pub(in crate::record) enum Job {
 pub(in crate::record) struct JournalWriter {
     socket: UnixDatagram,
     address: PathBuf,
-    /// The number of records refused since the last accepted one. If it is not zero, the failure has been
-    /// reported.
+    /// The number of records refused since the last accepted one. If it is not zero, the failure
+    /// has been reported.
     lost: u64,
     /// The number of events and diagnostics that did not fit into the queue.
     unsent: Arc<AtomicU64>,
@@ -74,7 +74,8 @@ const DRAIN_POLL_DELAY: Duration = Duration::from_millis(1);
 const INFO: u8 = 6;
 
 impl JournalWriter {
-    /// Creates the socket. Senders increment `unsent` for each event or diagnostic that the queue refuses.
+    /// Creates the socket. Senders increment `unsent` for each event or diagnostic that the queue
+    /// refuses.
     pub(in crate::record) fn open(
         address: &Path,
         unsent: Arc<AtomicU64>,
@@ -86,7 +87,9 @@ impl JournalWriter {
 
     fn send(&mut self, datagram: &[u8]) -> bool {
         let result = match self.socket.send_to(datagram, &self.address) {
-            Err(error) if error.raw_os_error() == Some(Errno::EMSGSIZE as i32) => self.send_file(datagram),
+            Err(error) if error.raw_os_error() == Some(Errno::EMSGSIZE as i32) => {
+                self.send_file(datagram)
+            }
             Err(error) => Err(error),
             Ok(_) => Ok(()),
         };
@@ -96,7 +99,9 @@ impl JournalWriter {
                 let lost = std::mem::take(&mut self.lost) + self.unsent.swap(0, Ordering::Relaxed);
                 if lost > 0 {
                     let s = if lost == 1 { "" } else { "s" };
-                    let text = format!("writing to the journal again; {lost} record{s} could not be written");
+                    let text = format!(
+                        "writing to the journal again; {lost} record{s} could not be written"
+                    );
                     self.callback.note("", "journal_back", text);
                 }
                 true
@@ -115,15 +120,15 @@ impl JournalWriter {
         }
     }
 
-    /// Blocks until journald has processed everything that was sent. journald looks up a record's unit in
-    /// `/proc`, so the sender must not exit before that.
+    /// Blocks until journald has processed everything that was sent. journald looks up a record's
+    /// unit in `/proc`, so the sender must not exit before that.
     #[allow(
         clippy::disallowed_methods,
         reason = "there is no notification when a datagram is read, and this is a dedicated thread"
     )]
     fn wait_until_read(&self) {
-        // journald processes records in order and ignores empty ones. Once it has read this one, all earlier
-        // ones are done.
+        // journald processes records in order and ignores empty ones. Once it has read this one,
+        // all earlier ones are done.
         if self.socket.send_to(&[], &self.address).is_err() {
             return;
         }
@@ -137,8 +142,10 @@ impl JournalWriter {
 
     /// Sends a record that is too big for a datagram as a sealed memfd.
     fn send_file(&self, datagram: &[u8]) -> io::Result<()> {
-        let mut file =
-            File::from(memfd_create("woodward", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?);
+        let mut file = File::from(memfd_create(
+            "woodward",
+            MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING,
+        )?);
         file.write_all(datagram)?;
         fcntl(&file, FcntlArg::F_ADD_SEALS(SealFlag::all()))?;
         let descriptors = [file.as_raw_fd()];

@@ -1,14 +1,15 @@
-//! A thread with a bounded queue in front of a destination that may be slow: files, the journal or the
-//! console.
+//! A thread with a bounded queue in front of a destination that may be slow: files, the journal or
+//! the console.
 //!
-//! * Each destination has its own thread, so that a paused terminal does not delay the log files, and a hung
-//!   disk does not delay the journal.
-//! * Senders never block. A job that does not fit into the queue is refused, and the sender counts it as
-//!   dropped.
-//! * A sender that prefers to retry checks for space first, and is called back when there is space again.
-//! * An idle thread sleeps. While events arrive, it polls every [`POLL_INTERVAL`], because waking up for each
-//!   of thousands of events costs more than writing them. Output lines are handled at once, because they
-//!   arrive in batches and use memory while they wait.
+//! * Each destination has its own thread, so that a paused terminal does not delay the log files,
+//!   and a hung disk does not delay the journal.
+//! * Senders never block. A job that does not fit into the queue is refused, and the sender counts
+//!   it as dropped.
+//! * A sender that prefers to retry checks for space first, and is called back when there is space
+//!   again.
+//! * An idle thread sleeps. While events arrive, it polls every [`POLL_INTERVAL`], because waking
+//!   up for each of thousands of events costs more than writing them. Output lines are handled at
+//!   once, because they arrive in batches and use memory while they wait.
 
 use std::io;
 use std::sync::Arc;
@@ -30,7 +31,8 @@ pub(in crate::record) trait JobHandler: Send + 'static {
     type Job: Send + 'static;
     /// Performs a job. This may block.
     fn handle(&mut self, job: Self::Job);
-    /// Returns whether the thread may pause briefly after this job, so that further jobs accumulate.
+    /// Returns whether the thread may pause briefly after this job, so that further jobs
+    /// accumulate.
     fn may_pause_after(_: &Self::Job) -> bool {
         false
     }
@@ -68,8 +70,8 @@ enum Message<J> {
 }
 
 impl<J: Send + 'static> SinkThread<J> {
-    /// Starts the thread, with a queue of about `bound` bytes. The thread calls `room` when there is space
-    /// again after a sender found the queue full.
+    /// Starts the thread, with a queue of about `bound` bytes. The thread calls `room` when there
+    /// is space again after a sender found the queue full.
     pub(in crate::record) fn start(
         name: &str,
         capacity: usize,
@@ -77,13 +79,18 @@ impl<J: Send + 'static> SinkThread<J> {
         room: impl Fn() + Send + 'static,
     ) -> io::Result<SinkThread<J>> {
         let (queue, jobs) = channel();
-        let account =
-            QueueUsage { capacity, queued: AtomicUsize::new(0), has_waiter: AtomicBool::new(false) };
+        let account = QueueUsage {
+            capacity,
+            queued: AtomicUsize::new(0),
+            has_waiter: AtomicBool::new(false),
+        };
         let usage = Arc::new(account);
         let shared = usage.clone();
         let body = move || run(&mut work, &jobs, &shared, &room);
-        let thread =
-            thread::Builder::new().name(format!("woodward-{name}")).stack_size(256 << 10).spawn(body)?;
+        let thread = thread::Builder::new()
+            .name(format!("woodward-{name}"))
+            .stack_size(256 << 10)
+            .spawn(body)?;
         Ok(SinkThread { queue, usage, thread: thread.thread().clone() })
     }
 
@@ -112,8 +119,8 @@ impl<J: Send + 'static> SinkThread<J> {
         taken
     }
 
-    /// Like [`SinkThread::send`], for a job that writes `batch`. The output of a service that waits is
-    /// bounded at its source, so it is always accepted.
+    /// Like [`SinkThread::send`], for a job that writes `batch`. The output of a service that waits
+    /// is bounded at its source, so it is always accepted.
     pub(in crate::record) fn send_output(&self, job: J, batch: &Batch) -> bool {
         if batch.source.waits() {
             self.queue.send(Message::Job(job, 0)).is_ok()
@@ -165,7 +172,9 @@ fn run<W: JobHandler>(
                 may_pause = W::may_pause_after(&job);
                 work.handle(job);
                 let waiting = account.queued.fetch_sub(bytes, Ordering::SeqCst) - bytes;
-                if waiting <= account.capacity / 2 && account.has_waiter.swap(false, Ordering::SeqCst) {
+                if waiting <= account.capacity / 2
+                    && account.has_waiter.swap(false, Ordering::SeqCst)
+                {
                     room();
                 }
             }

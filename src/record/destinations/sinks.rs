@@ -1,4 +1,5 @@
-//! Routes output lines and events to their destinations: the journal, the console, log files and the history.
+//! Routes output lines and events to their destinations: the journal, the console, log files and
+//! the history.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,14 +36,14 @@ type FileThread = Arc<SinkThread<file_writer::Job>>;
 pub(in crate::record) struct Sinks {
     journal: Option<Arc<SinkThread<journal::Job>>>,
     console: Arc<SinkThread<console::Job>>,
-    /// The thread for standard output, if that has a reader of its own. It is started when it is first
-    /// needed.
+    /// The thread for standard output, if that has a reader of its own. It is started when it is
+    /// first needed.
     stdout: OnceLock<Option<SinkThread<console::Job>>>,
     format: settings::Format,
     /// The number of output lines that wait for the console.
     unwritten: Arc<AtomicU64>,
-    /// Whether woodward may write to the console when the tree file does not ask for it. It is false when
-    /// woodward is embedded.
+    /// Whether woodward may write to the console when the tree file does not ask for it. It is
+    /// false when woodward is embedded.
     owns_console: bool,
     /// Whether the console gets the same lines and events as the journal, as a terminal does.
     terminal: bool,
@@ -64,21 +65,27 @@ pub(in crate::record) struct Sinks {
     pub(super) supervisord: supervisord::Destinations,
 }
 
-/// Returns whether this user could not read its own records. A volatile journal has no files for single users.
+/// Returns whether this user could not read its own records. A volatile journal has no files for
+/// single users.
 pub(crate) fn is_journal_unreadable() -> bool {
     let is_denied = |directory: &std::path::PathBuf| {
-        let access = nix::unistd::access(&directory.join("system.journal"), nix::unistd::AccessFlags::R_OK);
+        let access =
+            nix::unistd::access(&directory.join("system.journal"), nix::unistd::AccessFlags::R_OK);
         // The directory of a journal namespace has its name as an extension.
         directory.extension().is_none() && access == Err(nix::errno::Errno::EACCES)
     };
 
     !nix::unistd::geteuid().is_root()
-        && crate::util::input::list("/run/log/journal".as_ref()).unwrap_or_default().iter().any(is_denied)
+        && crate::util::input::list("/run/log/journal".as_ref())
+            .unwrap_or_default()
+            .iter()
+            .any(is_denied)
 }
 
 /// Returns whether systemd has connected standard error to the journal.
 fn is_in_unit() -> bool {
-    let errors = nix::sys::stat::fstat(io::stderr()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
+    let errors =
+        nix::sys::stat::fstat(io::stderr()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
     errors.is_ok_and(|errors| std::env::var("JOURNAL_STREAM").is_ok_and(|stream| stream == errors))
 }
 
@@ -99,7 +106,8 @@ impl Sinks {
         let wanted = match settings.journal {
             // The output of a unit would end up in the journal in any case.
             settings::Journal::Auto
-                if places.journal == std::path::Path::new(crate::record::JOURNAL) && !is_in_unit() =>
+                if places.journal == std::path::Path::new(crate::record::JOURNAL)
+                    && !is_in_unit() =>
             {
                 places.journal.exists() && !is_journal_unreadable()
             }
@@ -122,21 +130,25 @@ impl Sinks {
         let history = history.map(|history| {
             HistoryWriter::new(history, &places.run, queue_capacity, refused.clone(), back.clone())
         });
-        let history =
-            history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
+        let history = history
+            .map(|files| SinkThread::start("history", queue_capacity, files, room()))
+            .transpose()?;
 
         let unwritten = Arc::new(AtomicU64::new(0));
         let mut console = Console::new(settings.format, unwritten.clone(), back.clone());
         // A drop-in has a selection of its own, and programs that read JSON expect every event.
         let is_verbose = matches!(settings.log_level, Level::Info | Level::Debug | Level::Trace);
-        if is_init && drop_in.is_none() && settings.format == settings::Format::Text && !is_verbose {
+        if is_init && drop_in.is_none() && settings.format == settings::Format::Text && !is_verbose
+        {
             console = console.without_routine_events();
         }
         let owns_console = places.console;
-        let terminal = owns_console && (console.is_terminal() || places.copies_to_console && !is_in_unit());
+        let terminal =
+            owns_console && (console.is_terminal() || places.copies_to_console && !is_in_unit());
         let console = Arc::new(SinkThread::start("console", queue_capacity, console, room())?);
 
-        let looked_at = Some(console.clone()).filter(|_| terminal || (owns_console && journal.is_none()));
+        let looked_at =
+            Some(console.clone()).filter(|_| terminal || (owns_console && journal.is_none()));
         let to = journal.as_ref().map(|journal| (journal.clone(), unsent.clone()));
         let own = Diagnostics::new(to, looked_at, settings.log_level);
 
@@ -162,22 +174,35 @@ impl Sinks {
     }
 
     /// Returns the sinks for a worker's `output` key, given the destinations that are available.
-    pub(in crate::record) fn for_worker(&self, worker: &WorkerPlan, stream: Option<StreamName>) -> Vec<Sink> {
+    pub(in crate::record) fn for_worker(
+        &self,
+        worker: &WorkerPlan,
+        stream: Option<StreamName>,
+    ) -> Vec<Sink> {
         let is_error_output = stream == Some(StreamName::Stderr) && worker.error_output.is_some();
         let inherited = if is_error_output { StdStream::Error } else { StdStream::Output };
-        // One thread must write each of woodward's own streams, or lines mix when the reader is slow.
+        // One thread must write each of woodward's own streams, or lines mix when the reader is
+        // slow.
         let is_own = |file: &Path, name: &str| {
             worker.log_waits && worker.log_file.stamp == Stamp::None && file == Path::new(name)
         };
 
         match &worker.output {
-            Output::File { file, .. } if is_own(file, "/dev/stdout") => vec![Sink::Raw(StdStream::Output)],
-            Output::File { file, .. } if is_own(file, "/dev/stderr") => vec![Sink::Raw(StdStream::Error)],
+            Output::File { file, .. } if is_own(file, "/dev/stdout") => {
+                vec![Sink::Raw(StdStream::Output)]
+            }
+            Output::File { file, .. } if is_own(file, "/dev/stderr") => {
+                vec![Sink::Raw(StdStream::Error)]
+            }
             Output::Null => Vec::new(),
             Output::Inherit if worker.raw_output => vec![Sink::Raw(inherited)],
             Output::Inherit => vec![Sink::Console(inherited)],
-            Output::Auto | Output::Journal if self.journal.is_none() && !self.owns_console => Vec::new(),
-            Output::Auto | Output::Journal if self.journal.is_none() => vec![Sink::Console(StdStream::Error)],
+            Output::Auto | Output::Journal if self.journal.is_none() && !self.owns_console => {
+                Vec::new()
+            }
+            Output::Auto | Output::Journal if self.journal.is_none() => {
+                vec![Sink::Console(StdStream::Error)]
+            }
             Output::Auto if self.terminal => vec![Sink::Journal, Sink::Console(StdStream::Error)],
             Output::Auto | Output::Journal => vec![Sink::Journal],
             Output::File { file, max_size, keep } => match self.get_or_open_log(file) {
@@ -200,8 +225,8 @@ impl Sinks {
     /// Returns the log file at this path and its thread. Other services may already write to it.
     fn get_or_open_log(&self, file: &Path) -> io::Result<(Arc<LogFile>, FileThread)> {
         let mut logs = self.logs.locked();
-        // Prune only occasionally. With thousands of services, pruning every time takes as long as starting
-        // them.
+        // Prune only occasionally. With thousands of services, pruning every time takes as long as
+        // starting them.
         if logs.len().is_power_of_two() {
             logs.retain(|_, (log, _)| log.strong_count() > 0);
         }
@@ -225,8 +250,8 @@ impl Sinks {
         }
     }
 
-    /// Returns the thread for the file system that contains `file`, and starts it if necessary. The file
-    /// system is not accessed, because it may hang.
+    /// Returns the thread for the file system that contains `file`, and starts it if necessary. The
+    /// file system is not accessed, because it may hang.
     fn thread_for(&self, file: &Path) -> io::Result<FileThread> {
         let mount = mounts::mount_point(&mounts::read().unwrap_or_default(), file).to_owned();
         let mut devices = self.files.locked();
@@ -244,18 +269,24 @@ impl Sinks {
         Ok(device)
     }
 
-    /// Returns the thread that writes to `out`. A stalled standard output must not hold back the events on
-    /// standard error.
+    /// Returns the thread that writes to `out`. A stalled standard output must not hold back the
+    /// events on standard error.
     fn console_for(&self, out: StdStream) -> &SinkThread<console::Job> {
         let start = || {
             if console::is_one_stream() {
                 return None;
             }
             let console = Console::new(self.format, self.unwritten.clone(), self.callback.clone());
-            SinkThread::start("stdout", self.queue_capacity, console, space_callback(self.logger.clone()))
-                .ok()
+            SinkThread::start(
+                "stdout",
+                self.queue_capacity,
+                console,
+                space_callback(self.logger.clone()),
+            )
+            .ok()
         };
-        let own = if out == StdStream::Output { self.stdout.get_or_init(start).as_ref() } else { None };
+        let own =
+            if out == StdStream::Output { self.stdout.get_or_init(start).as_ref() } else { None };
         own.unwrap_or(&*self.console)
     }
 
@@ -299,16 +330,19 @@ impl Sinks {
         for sink in &batch.source.sinks {
             let taken = match sink {
                 Sink::Journal => match &self.journal {
-                    Some(journal) => journal.send_output(journal::Job::Lines(batch.clone()), &batch),
+                    Some(journal) => {
+                        journal.send_output(journal::Job::Lines(batch.clone()), &batch)
+                    }
                     None => false,
                 },
                 Sink::Console(out) => self.send_to_console(*out, &batch, false),
                 // Raw output contains only what the service wrote.
-                Sink::Raw(_) if batch.is_notice => self.send_to_console(StdStream::Error, &batch, false),
-                Sink::Raw(out) => self.send_to_console(*out, &batch, true),
-                Sink::File(share, device) => {
-                    device.send_output(file_writer::Job::Lines(share.clone(), batch.clone()), &batch)
+                Sink::Raw(_) if batch.is_notice => {
+                    self.send_to_console(StdStream::Error, &batch, false)
                 }
+                Sink::Raw(out) => self.send_to_console(*out, &batch, true),
+                Sink::File(share, device) => device
+                    .send_output(file_writer::Job::Lines(share.clone(), batch.clone()), &batch),
             };
             lost += if taken { 0 } else { lines };
         }
@@ -319,22 +353,24 @@ impl Sinks {
         lost
     }
 
-    /// Adds to the history those events of earlier daemons of this boot that it lacks. They are given oldest
-    /// first.
+    /// Adds to the history those events of earlier daemons of this boot that it lacks. They are
+    /// given oldest first.
     pub(in crate::record) fn catch_up_history(&self, facts: Vec<InheritedEvent>) {
         if let Some(history) = &self.history {
             history.send(history_writer::Job::CatchUp(facts), 0);
         }
     }
 
-    /// Queues events for the history, the journal and the console. `lines` is their encoding for the history.
-    /// Events that a queue refuses are still in memory. Losses on the console are not counted. Returns whether
-    /// the history's queue has just begun to overflow.
+    /// Queues events for the history, the journal and the console. `lines` is their encoding for
+    /// the history. Events that a queue refuses are still in memory. Losses on the console are
+    /// not counted. Returns whether the history's queue has just begun to overflow.
     pub(in crate::record) fn send_events(&self, facts: Vec<Arc<FactLine>>, lines: Vec<u8>) -> bool {
         let count = facts.len() as u64;
         let bytes = lines.len();
-        let is_refused =
-            self.history.as_ref().is_some_and(|it| !it.send(history_writer::Job::Events(lines), bytes));
+        let is_refused = self
+            .history
+            .as_ref()
+            .is_some_and(|it| !it.send(history_writer::Job::Events(lines), bytes));
         let begins_overflow = is_refused && self.refused.fetch_add(count, Ordering::Relaxed) == 0;
 
         let facts = Arc::new(facts);
@@ -361,7 +397,8 @@ impl Sinks {
         self.diagnostics.clone()
     }
 
-    /// Makes the next flush wait until journald has processed all records. Call this after the last record.
+    /// Makes the next flush wait until journald has processed all records. Call this after the last
+    /// record.
     pub(in crate::record) fn drain_journal(&self) {
         if let Some(journal) = &self.journal {
             journal.send(journal::Job::Drain, 0);

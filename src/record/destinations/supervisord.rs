@@ -1,4 +1,5 @@
-//! The destinations that only a `supervisord.conf` has: the activity log, syslog and event listeners.
+//! The destinations that only a `supervisord.conf` has: the activity log, syslog and event
+//! listeners.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -59,8 +60,13 @@ pub(in crate::record) struct Entry {
 }
 
 impl Entry {
-    /// Queues the job that `job` makes of this entry. A full queue drops it, unless its service waits.
-    pub(super) fn send<J: Send + 'static>(self, thread: &SinkThread<J>, job: impl FnOnce(Entry) -> J) {
+    /// Queues the job that `job` makes of this entry. A full queue drops it, unless its service
+    /// waits.
+    pub(super) fn send<J: Send + 'static>(
+        self,
+        thread: &SinkThread<J>,
+        job: impl FnOnce(Entry) -> J,
+    ) {
         let size = self.text.len();
         match self.repeats.clone() {
             Some(batch) => thread.send_output(job(self), &batch),
@@ -99,12 +105,17 @@ impl JobHandler for Syslog {
 
     fn handle(&mut self, batch: Arc<Batch>) {
         let name = batch.source.program.as_ref().map_or("", |program| &program.name);
-        batch.for_each_line(|_, line| syslog::send(c"supervisord", [name.as_bytes(), b" ", line].concat()));
+        batch.for_each_line(|_, line| {
+            syslog::send(c"supervisord", [name.as_bytes(), b" ", line].concat())
+        });
     }
 }
 
 impl Destinations {
-    pub(super) fn start(drop_in: Option<DropIn>, queue_capacity: usize) -> io::Result<Destinations> {
+    pub(super) fn start(
+        drop_in: Option<DropIn>,
+        queue_capacity: usize,
+    ) -> io::Result<Destinations> {
         let start_file = |options: &DropIn| {
             let mut file = RotatingFile::for_service_log(options.log_file.clone()?);
             let access = Arc::new(LogPermissions::for_new_files(options.log_mode));
@@ -129,7 +140,8 @@ impl Destinations {
             return facts;
         }
 
-        let is_shown = |fact: &&Arc<FactLine>| !REPLACED_KINDS.split(' ').any(|kind| kind == fact.kind);
+        let is_shown =
+            |fact: &&Arc<FactLine>| !REPLACED_KINDS.split(' ').any(|kind| kind == fact.kind);
         Arc::new(facts.iter().filter(is_shown).cloned().collect())
     }
 
@@ -144,7 +156,9 @@ impl Destinations {
 impl Sinks {
     fn log_activity(&self, level: Level, message: &str, repeats: Option<&Arc<Batch>>) {
         let Destinations { drop_in, file, .. } = &self.supervisord;
-        let Some(options) = drop_in.as_ref().filter(|options| level >= options.log_level) else { return };
+        let Some(options) = drop_in.as_ref().filter(|options| level >= options.log_level) else {
+            return;
+        };
 
         let label = match level {
             Level::Debug => "DEBG",
@@ -163,8 +177,10 @@ impl Sinks {
         );
         let output = repeats.map_or(&[][..], |batch| &batch.bytes);
         let text = format!("{head}{}\n", String::from_utf8_lossy(output));
-        let entry =
-            Entry { text: terminal::inert(&text).into_owned().into_bytes(), repeats: repeats.cloned() };
+        let entry = Entry {
+            text: terminal::inert(&text).into_owned().into_bytes(),
+            repeats: repeats.cloned(),
+        };
 
         if let Some(file) = file {
             entry.clone().send(file, |entry| entry);
@@ -174,19 +190,24 @@ impl Sinks {
         }
     }
 
-    /// Passes a program's output to the destinations that it has besides its log file. Returns the number of
-    /// lines that were dropped.
+    /// Passes a program's output to the destinations that it has besides its log file. Returns the
+    /// number of lines that were dropped.
     pub(super) fn send_copies(&self, program: &Program, batch: &Arc<Batch>) -> u64 {
         let own = &self.supervisord;
         let stream = batch.source.name.unwrap_or(StreamName::Stdout);
         let copies = if stream == StreamName::Stdout { program.stdout } else { program.stderr };
         let channel = stream.as_str();
 
-        self.log_activity(Level::Debug, &format!("'{}' {channel} output:\n", program.name), Some(batch));
+        self.log_activity(
+            Level::Debug,
+            &format!("'{}' {channel} output:\n", program.name),
+            Some(batch),
+        );
 
         let start_syslog = || SinkThread::start("syslog", own.queue_capacity, Syslog, || ()).ok();
         let syslog = || own.syslog.get_or_init(start_syslog).as_ref();
-        let is_dropped = copies.to_syslog && !syslog().is_some_and(|it| it.send_output(batch.clone(), batch));
+        let is_dropped =
+            copies.to_syslog && !syslog().is_some_and(|it| it.send_output(batch.clone(), batch));
 
         if let Some(observer) = own.observer.get().filter(|_| copies.to_listeners) {
             let path = batch.source.path.clone();
@@ -223,7 +244,10 @@ impl Record {
     }
 
     /// Sets the receiver of the output that is meant for event listeners.
-    pub(crate) fn observe_program_output(&self, observer: impl Fn(ProgramOutput) + Send + Sync + 'static) {
+    pub(crate) fn observe_program_output(
+        &self,
+        observer: impl Fn(ProgramOutput) + Send + Sync + 'static,
+    ) {
         self.0.sinks.supervisord.observer.get_or_init(|| Box::new(observer));
     }
 }

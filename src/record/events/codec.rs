@@ -1,5 +1,5 @@
-//! The encoder and the decoder between typed events and the JSON fields of a [`FactLine`]. No other code knows
-//! those fields. [`super::older`] adds what earlier releases did not record.
+//! The encoder and the decoder between typed events and the JSON fields of a [`FactLine`]. No other
+//! code knows those fields. [`super::older`] adds what earlier releases did not record.
 
 use std::borrow::Cow;
 
@@ -13,8 +13,8 @@ use super::external::Change;
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::typed::{
-    CauseAndIntent, End, Event, LastLines, Marks, ProgramError, Restart, RevisionCause, RevisionState,
-    StartFailure, TreeOutcome,
+    CauseAndIntent, End, Event, LastLines, Marks, ProgramError, Restart, RevisionCause,
+    RevisionState, StartFailure, TreeOutcome,
 };
 use crate::record::analysis::condition::ProblemKind;
 use crate::record::analysis::problems::Severity;
@@ -69,11 +69,14 @@ impl FactLine {
     pub(super) fn shift_times(&mut self, by: i64) {
         if by != 0 {
             self.at = self.at.saturating_add_signed(by);
-            self.number("until").map(|at| at.saturating_add_signed(by)).write(&mut self.fields, "until");
+            self.number("until")
+                .map(|at| at.saturating_add_signed(by))
+                .write(&mut self.fields, "until");
         }
     }
 
-    /// Returns the event without its times, which differ between copies that were corrected for a clock change.
+    /// Returns the event without its times, which differ between copies that were corrected for a
+    /// clock change.
     #[cfg(feature = "full")]
     pub(crate) fn without_times(&self) -> FactLine {
         let mut timeless = FactLine { at: 0, ..self.clone() };
@@ -102,8 +105,8 @@ impl FactLine {
         self.fields.contains_key(STATE_CAUSE)
     }
 
-    /// Returns the standing that the event gives its child, or `None` if the child keeps the one that it got
-    /// in the incident `previous`.
+    /// Returns the standing that the event gives its child, or `None` if the child keeps the one
+    /// that it got in the incident `previous`.
     pub(crate) fn standing(&self, previous: u64) -> Option<CauseAndIntent> {
         if self.has_standing() {
             return Some(CauseAndIntent {
@@ -117,7 +120,8 @@ impl FactLine {
         match event {
             Event::DependencyDown { .. } if self.keeps_own_cause() => None,
             _ if cause.is_some() => Some(CauseAndIntent { cause, wanted: None }),
-            // A requested exit keeps the cause of its request, and ends that of an earlier incident.
+            // A requested exit keeps the cause of its request, and ends that of an earlier
+            // incident.
             Event::Ended { .. } if self.incident != previous => Some(CauseAndIntent::default()),
             Event::Plain(EventKind::StoppedByHand) => {
                 let cause = Cause::Stopped { operator: self.operator(), saved: false };
@@ -141,7 +145,9 @@ pub(super) fn stated_cause(event: &Event<'_>) -> Option<Cause> {
         }
         Event::Plain(EventKind::BackgroundKilled) => Some(Cause::Daemonized),
         Event::DraggedAlong { with } => Some(Cause::RestartedWith { path: with.to_owned() }),
-        Event::DependencyDown { dependency } => Some(Cause::DependencyDown { path: dependency.to_owned() }),
+        Event::DependencyDown { dependency } => {
+            Some(Cause::DependencyDown { path: dependency.to_owned() })
+        }
         _ => None,
     }
 }
@@ -429,7 +435,12 @@ impl Field<'_> for Restart {
 
 impl Field<'_> for LastLines {
     fn read(line: &FactLine, _: &str) -> Self {
-        LastLines(line.fields.get("last_lines").and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default())
+        LastLines(
+            line.fields
+                .get("last_lines")
+                .and_then(|it| Vec::deserialize(it).ok())
+                .unwrap_or_default(),
+        )
     }
 
     fn write(self, fields: &mut Fields, _: &str) {
@@ -456,7 +467,13 @@ mod tests {
     #[test]
     fn an_event_has_its_released_fields_and_is_decoded_as_it_was() {
         let restart = |reason, period| Event::Restart {
-            restart: Restart { reason, strategy: Some(Strategy::OneForOne), others: 0, intensity: 5, period },
+            restart: Restart {
+                reason,
+                strategy: Some(Strategy::OneForOne),
+                others: 0,
+                intensity: 5,
+                period,
+            },
         };
         let restart_fields = |count: u32, period: u32, own_limit: bool| {
             json!({
@@ -492,7 +509,11 @@ mod tests {
             (restart(RestartReason::External, 60), "restart", restart_fields(0, 60, true)),
             (restart(RestartReason::AfterLongRun, 0), "restart", restart_fields(0, 0, true)),
             (
-                Event::Applied { revision: Some(2), cause: Some(RevisionCause::Undo), pending: false },
+                Event::Applied {
+                    revision: Some(2),
+                    cause: Some(RevisionCause::Undo),
+                    pending: false,
+                },
                 "applied",
                 json!({ "revision": 2, "cause": "undo" }),
             ),
@@ -522,8 +543,11 @@ mod tests {
 
     #[test]
     fn a_standing_is_read_back_and_an_ordinary_crash_needs_no_field_for_it() {
-        let limit =
-            Cause::LimitExceeded { intensity: 1, period: 5, last: Box::new(Cause::Exited { code: 3 }) };
+        let limit = Cause::LimitExceeded {
+            intensity: 1,
+            period: 5,
+            last: Box::new(Cause::Exited { code: 3 }),
+        };
 
         for (cause, wanted, needs_field) in [
             (Some(Cause::Exited { code: 3 }), None, false),

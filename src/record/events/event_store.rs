@@ -1,7 +1,7 @@
 //! Keeps recent events in memory, with a size limit and lookup by path and by incident.
 //!
-//! Each path also has a limit of its own, so a child in a crash loop evicts its own old events and not those
-//! of other children.
+//! Each path also has a limit of its own, so a child in a crash loop evicts its own old events and
+//! not those of other children.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -24,8 +24,8 @@ pub(in crate::record) struct EventStore {
     last_seq: u64,
     bytes: usize,
     paths: BTreeMap<Box<str>, PackedEvents>,
-    /// The paths whose events can explain those of other paths. Each has begun an incident, was the first to
-    /// be adopted in a takeover, or has an event that is not routine.
+    /// The paths whose events can explain those of other paths. Each has begun an incident, was
+    /// the first to be adopted in a takeover, or has an event that is not routine.
     notable: Vec<Box<str>>,
     /// The highest numbers of all incidents, and of those in which a service was adopted.
     newest_incident: u64,
@@ -47,8 +47,8 @@ impl EventStore {
         }
     }
 
-    /// Adds an event of an earlier daemon, unless it is a duplicate. Call this oldest first. Sequence numbers
-    /// continue after it.
+    /// Adds an event of an earlier daemon, unless it is a duplicate. Call this oldest first.
+    /// Sequence numbers continue after it.
     pub(in crate::record) fn restore(&mut self, line: &FactLine) {
         if self.paths.get(line.path.as_str()).is_none_or(|facts| !facts.contains(line.seq)) {
             self.last_seq = self.last_seq.max(line.seq);
@@ -67,7 +67,8 @@ impl EventStore {
         self.last_seq
     }
 
-    /// Adds an event that already has its sequence number. `fields` must equal [`FactLine::fields_as_json`].
+    /// Adds an event that already has its sequence number. `fields` must equal
+    /// [`FactLine::fields_as_json`].
     pub(in crate::record) fn push(&mut self, line: &FactLine, fields: &[u8]) {
         let facts = match self.paths.get_mut(line.path.as_str()) {
             Some(facts) => facts,
@@ -77,7 +78,8 @@ impl EventStore {
         if begins_incident {
             self.newest_incident = line.incident;
         }
-        let begins_takeover = line.incident > self.newest_takeover && line.kind == EventKind::Adopted.name();
+        let begins_takeover =
+            line.incident > self.newest_takeover && line.kind == EventKind::Adopted.name();
         if begins_takeover {
             self.newest_takeover = line.incident;
         }
@@ -96,11 +98,11 @@ impl EventStore {
         }
     }
 
-    /// Evicts the oldest eighth of all events. Finding them takes a pass over every path, so many are evicted
-    /// at once.
+    /// Evicts the oldest eighth of all events. Finding them takes a pass over every path, so many
+    /// are evicted at once.
     fn evict_oldest(&mut self) {
-        // Count the events that are still stored, because one path may have used most sequence numbers and
-        // dropped those events.
+        // Count the events that are still stored, because one path may have used most sequence
+        // numbers and dropped those events.
         let mut kept: Vec<u64> = self.all().map(|entry| entry.seq).collect();
         let eighth = kept.len() / 8;
         let until = *kept.select_nth_unstable(eighth).1;
@@ -132,7 +134,8 @@ impl EventStore {
         decode_sorted(facts.iter(key).skip(facts.len().saturating_sub(count)))
     }
 
-    /// Returns the events of the daemon and of the notable paths that follow number `seq`, oldest first.
+    /// Returns the events of the daemon and of the notable paths that follow number `seq`, oldest
+    /// first.
     #[cfg(feature = "full")]
     pub(in crate::record) fn notable_after(&self, seq: u64) -> Vec<FactLine> {
         let paths = self.notable.iter().filter_map(|path| self.paths.get_key_value(&**path));
@@ -141,7 +144,8 @@ impl EventStore {
         decode_sorted(events.filter(|event| event.seq > seq))
     }
 
-    /// Like [`EventStore::within`], but corrects the timestamps for later changes of the wall clock.
+    /// Like [`EventStore::within`], but corrects the timestamps for later changes of the wall
+    /// clock.
     pub(in crate::record) fn within_clock_corrected(&self, path: &str) -> Vec<FactLine> {
         // Clock changes are recorded among the daemon's own events.
         let mut facts = steady(decode_sorted(self.entries(path).chain(self.daemon_events())));
@@ -149,19 +153,28 @@ impl EventStore {
         facts
     }
 
-    /// Returns the events of these incidents, oldest first. The daemon's own events are included, because
-    /// they separate its runs.
+    /// Returns the events of these incidents, oldest first. The daemon's own events are included,
+    /// because they separate its runs.
     #[cfg(any(test, feature = "full"))]
     pub(in crate::record) fn in_incidents(&self, incidents: &[u64]) -> Vec<FactLine> {
         self.select(self.all(), incidents)
     }
 
-    /// Like [`EventStore::in_incidents`], but leaves out the unrelated children that have only ever started.
-    /// They explain nothing about `path`, and the start of a large tree has thousands of them.
-    pub(in crate::record) fn in_incidents_around(&self, path: &str, incidents: &[u64]) -> Vec<FactLine> {
-        let others = ChildPath::new(path).ancestors().chain(self.notable.iter().map(|path| &**path));
+    /// Like [`EventStore::in_incidents`], but leaves out the unrelated children that have only ever
+    /// started. They explain nothing about `path`, and the start of a large tree has thousands
+    /// of them.
+    pub(in crate::record) fn in_incidents_around(
+        &self,
+        path: &str,
+        incidents: &[u64],
+    ) -> Vec<FactLine> {
+        let others =
+            ChildPath::new(path).ancestors().chain(self.notable.iter().map(|path| &**path));
         let others = others.filter_map(|path| self.paths.get_key_value(path));
-        self.select(self.entries(path).chain(others.flat_map(|(key, facts)| facts.iter(key))), incidents)
+        self.select(
+            self.entries(path).chain(others.flat_map(|(key, facts)| facts.iter(key))),
+            incidents,
+        )
     }
 
     fn select<'s>(
@@ -214,7 +227,9 @@ mod tests {
     #[test]
     fn events_are_found_by_path_and_by_incident() {
         let mut ledger = EventStore::new(&Settings::default());
-        for (path, incident, text) in [("a", 1, "1"), ("a/b/c", 1, "2"), ("a/b#1", 2, "3"), ("a/b", 2, "4")] {
+        for (path, incident, text) in
+            [("a", 1, "1"), ("a/b/c", 1, "2"), ("a/b#1", 2, "3"), ("a/b", 2, "4")]
+        {
             push(&mut ledger, path, incident, text);
         }
         let check = |path, found: &[&str]| assert_eq!(texts(ledger.within(path)), found);
@@ -254,8 +269,11 @@ mod tests {
         let mut set = crate::record::events::steady::clock_set(5000, 5000);
         set.seq = ledger.next_seq();
         ledger.push(&set, &set.fields_as_json());
-        let found: Vec<_> =
-            ledger.within_clock_corrected("t/a").into_iter().map(|fact| (fact.at, fact.text)).collect();
+        let found: Vec<_> = ledger
+            .within_clock_corrected("t/a")
+            .into_iter()
+            .map(|fact| (fact.at, fact.text))
+            .collect();
         assert_eq!(found, [(5000, "before".to_owned())]);
     }
 

@@ -1,4 +1,5 @@
-//! The events of external children, and how they link an incident on this host to one on the provider's host.
+//! The events of external children, and how they link an incident on this host to one on the
+//! provider's host.
 
 use woodward_engine::What;
 
@@ -6,11 +7,12 @@ use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::typed::External;
 
-/// Starts the `status_text` of an external child whose provider cannot be observed. The reason follows it.
+/// Starts the `status_text` of an external child whose provider cannot be observed. The reason
+/// follows it.
 pub(crate) const STATE_UNKNOWN: &str = "external, state unknown: ";
 
-/// What an external child has learned about its provider. It is stored in the fields of `ready` and `ended`
-/// events.
+/// What an external child has learned about its provider. It is stored in the fields of `ready` and
+/// `ended` events.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Link {
     /// The path of the provider.
@@ -21,7 +23,8 @@ pub(crate) struct Link {
     pub incident: u64,
     /// The cause on that node, as a clause such as `because it was killed`.
     pub cause: Option<String>,
-    /// For an `ended` event: why the provider no longer counts as up, and the node on which it last ran.
+    /// For an `ended` event: why the provider no longer counts as up, and the node on which it
+    /// last ran.
     pub change: Option<(Change, String)>,
     /// For an `ended` event: whether an operator has stopped the provider.
     pub planned: bool,
@@ -73,7 +76,9 @@ impl Link {
             Some((Change::Stopped, _)) => format!("{provider} was stopped on {node}"),
             Some((Change::Down, _)) => format!("{provider} went down on {node}"),
             Some((Change::Restarted, _)) => format!("{provider} was restarted on {node}"),
-            Some((Change::Moved, previous)) => format!("{provider} moved from {previous} to {node}"),
+            Some((Change::Moved, previous)) => {
+                format!("{provider} moved from {previous} to {node}")
+            }
             Some((Change::Lost, _)) => format!("the state of {provider} was unknown"),
         }
     }
@@ -91,14 +96,17 @@ impl Link {
     }
 }
 
-/// Rewords an event of an external child, which has no process. `link` is what made it ready or made it exit.
+/// Rewords an event of an external child, which has no process. `link` is what made it ready or
+/// made it exit.
 pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
     line.add_part(External { external: true, ..External::default() });
     line.text = match (what, link) {
         (What::Started, _) => "waiting for the external service".to_owned(),
         (What::Adopted, _) => "the new daemon continues to watch the external service".to_owned(),
         (What::Asked { .. }, _) => "asked to stop watching".to_owned(),
-        (What::Ended { asked: true, .. }, _) => "ended: the external service is no longer watched".to_owned(),
+        (What::Ended { asked: true, .. }, _) => {
+            "ended: the external service is no longer watched".to_owned()
+        }
         (What::Ended { .. }, Some(link)) if link.change.is_some() => {
             link.add_to(line);
             format!("ended: {}", link.description())
@@ -112,9 +120,14 @@ pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
     };
 }
 
-/// Rewords an event of an external child that stands for a device. `change` says why the device no longer
-/// counts as present.
-pub(crate) fn reword_for_device(line: &mut FactLine, what: What, device: &str, change: Option<&str>) {
+/// Rewords an event of an external child that stands for a device. `change` says why the device no
+/// longer counts as present.
+pub(crate) fn reword_for_device(
+    line: &mut FactLine,
+    what: What,
+    device: &str,
+    change: Option<&str>,
+) {
     line.add_part(External { device: Some(device), ..External::default() });
     line.text = match (what, change) {
         (What::Started, _) => format!("waiting for the device {device}"),
@@ -129,20 +142,23 @@ pub(crate) fn reword_for_device(line: &mut FactLine, what: What, device: &str, c
     };
 }
 
-/// Explains an incident that began because of a provider or a device. Returns `None` if `cause` is any other
-/// event.
+/// Explains an incident that began because of a provider or a device. Returns `None` if `cause` is
+/// any other event.
 ///
-/// A provider that is stopped for a move is only known to have moved when it is ready again, so the later
-/// events of the incident are taken into account.
+/// A provider that is stopped for a move is only known to have moved when it is ready again, so the
+/// later events of the incident are taken into account.
 pub(in crate::record) fn explain(cause: &FactLine, events: &[&FactLine]) -> Option<String> {
     if let Some(change) = cause.part::<External<'_>>().device_change {
         return Some(change.to_owned());
     }
     let ended = Link::read(cause)?;
     let (_, previous) = ended.change.clone()?;
-    let ready = events.iter().rfind(|event| event.path == cause.path && event.has_kind(EventKind::Ready));
+    let ready =
+        events.iter().rfind(|event| event.path == cause.path && event.has_kind(EventKind::Ready));
     let link = match ready.and_then(|ready| Link::read(ready)) {
-        Some(ready) if ready.node != previous => Link { change: Some((Change::Moved, previous)), ..ready },
+        Some(ready) if ready.node != previous => {
+            Link { change: Some((Change::Moved, previous)), ..ready }
+        }
         Some(ready) if ready.incident == ended.incident && ready.incident != 0 => {
             Link { change: Some((Change::Restarted, previous)), ..ended }
         }

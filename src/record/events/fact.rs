@@ -1,9 +1,9 @@
 //! The recorded form of an event, with paths, wall-clock time and a readable text.
 //!
-//! This is the only module that puts the engine's events into words. A [`Fact`] has numeric paths and the
-//! engine's clock, and [`FactContext`] translates both. [`Extras`] adds what only the dispatcher knows, such
-//! as the PID, the probe, a spawn error or the requester. The fields are encoded from, and decoded into, the
-//! private types of `typed`.
+//! This is the only module that puts the engine's events into words. A [`Fact`] has numeric paths
+//! and the engine's clock, and [`FactContext`] translates both. [`Extras`] adds what only the
+//! dispatcher knows, such as the PID, the probe, a spawn error or the requester. The fields are
+//! encoded from, and decoded into, the private types of `typed`.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -25,7 +25,8 @@ use crate::record::Who;
 pub use crate::record::compat::Scene;
 use crate::record::format::{self, leaf, span};
 
-/// A recorded event: one line of `woodward events`, one step of `woodward why`, and one line of the history.
+/// A recorded event: one line of `woodward events`, one step of `woodward why`, and one line of the
+/// history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FactLine {
     /// The sequence number, which increases by one with each event.
@@ -62,8 +63,8 @@ pub struct FactContext<'a> {
     pub path: &'a dyn Fn(PathId) -> String,
 }
 
-/// Details that the dispatcher knows but the engine does not. Each event uses the fields that it needs, and
-/// `Extras::default()` is always valid.
+/// Details that the dispatcher knows but the engine does not. Each event uses the fields that it
+/// needs, and `Extras::default()` is always valid.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Extras<'a> {
     /// The child's plan, for its probe, stop command and stop signal.
@@ -76,8 +77,8 @@ pub struct Extras<'a> {
     pub settle: Duration,
     /// For a `StartFailed` that timed out: the timeout.
     pub within: Option<Duration>,
-    /// An error text. For `StartFailed` it is the part after `cannot start PATH: `, for `Ended` the cause if
-    /// it is known, and for `Sick` the last failed check.
+    /// An error text. For `StartFailed` it is the part after `cannot start PATH: `, for `Ended`
+    /// the cause if it is known, and for `Sick` the last failed check.
     pub error: Option<&'a str>,
     /// For a manual action: the operator who requested it.
     pub who: Option<&'a Who>,
@@ -106,8 +107,11 @@ impl FactLine {
             return FactLine::of_blame(scene.at, fact.incident, &path, &(scene.path)(dependency));
         }
 
-        let with =
-            if let What::DraggedAlong { with } = fact.what { (scene.path)(with) } else { String::new() };
+        let with = if let What::DraggedAlong { with } = fact.what {
+            (scene.path)(with)
+        } else {
+            String::new()
+        };
         let writer = FactWriter { fact, scene, extras, path: &path, with: &with };
         let (event, text) = writer.describe();
         let mut line = FactLine::new(scene.at, fact.incident.0, "", fact.generation.0, event, text);
@@ -118,17 +122,25 @@ impl FactLine {
         FactLine { path, ..line }
     }
 
-    /// Creates the event that charges the failure of `path` to a dependency. It belongs to the dependency's
-    /// incident, and can stand for the failures of several generations.
+    /// Creates the event that charges the failure of `path` to a dependency. It belongs to the
+    /// dependency's incident, and can stand for the failures of several generations.
     pub(crate) fn of_blame(at: u64, incident: Incident, path: &str, dependency: &str) -> FactLine {
-        let text = format!("its dependency {} went down, so the failure is not counted", leaf(dependency));
+        let text =
+            format!("its dependency {} went down, so the failure is not counted", leaf(dependency));
         FactLine::new(at, incident.0, path, 0, Event::DependencyDown { dependency }, text)
     }
 
-    /// Creates an event that does not come from the engine, such as a failed hook, killed leftover processes
-    /// or a worker panic. `kind` is a snake_case name, and `text` is one clause in the style of the other
-    /// events.
-    pub fn note(at: u64, incident: u64, path: &str, generation: u64, kind: &str, text: String) -> FactLine {
+    /// Creates an event that does not come from the engine, such as a failed hook, killed leftover
+    /// processes or a worker panic. `kind` is a snake_case name, and `text` is one clause in
+    /// the style of the other events.
+    pub fn note(
+        at: u64,
+        incident: u64,
+        path: &str,
+        generation: u64,
+        kind: &str,
+        text: String,
+    ) -> FactLine {
         let path = path.to_owned();
         let kind = kind.to_owned();
         FactLine { seq: 0, at, incident, path, generation, kind, text, fields: Map::new() }
@@ -159,8 +171,8 @@ impl FactLine {
         self.text.strip_prefix(self.prefix()).unwrap_or(&self.text)
     }
 
-    /// Like [`FactLine::outcome`], but without the remark after a semicolon. Returns `None` for an exit that
-    /// was not observed.
+    /// Like [`FactLine::outcome`], but without the remark after a semicolon. Returns `None` for an
+    /// exit that was not observed.
     pub fn end(&self) -> Option<&str> {
         self.text.strip_prefix(self.prefix())?.split(';').next()
     }
@@ -225,7 +237,11 @@ impl FactLine {
 
     /// Returns the fields as a JSON object, or nothing if there are none.
     pub(in crate::record) fn fields_as_json(&self) -> Vec<u8> {
-        if self.fields.is_empty() { Vec::new() } else { serde_json::to_vec(&self.fields).unwrap_or_default() }
+        if self.fields.is_empty() {
+            Vec::new()
+        } else {
+            serde_json::to_vec(&self.fields).unwrap_or_default()
+        }
     }
 
     /// Returns a numeric field.
@@ -263,19 +279,23 @@ pub fn probe(probe: &Probe) -> String {
         Probe::Unix(path) => format!("unix {}", path.display()),
         Probe::Http { url, .. } => url.clone(),
         Probe::Exec(command) => match probe.closure() {
-            // A closure that is passed to a child's method is registered under the name of that method.
+            // A closure that is passed to a child's method is registered under the name of that
+            // method.
             Some("ready" | "health" | "busy") => "check".to_owned(),
             Some(name) => format!("check {name}"),
             None => format!("exec {}", container::inside(command).join(" ")),
         },
         Probe::Log(text) => format!("\"{text}\""),
         Probe::File { path, contains: None } => format!("file {}", path.display()),
-        Probe::File { path, contains: Some(text) } => format!("file {} with \"{text}\"", path.display()),
+        Probe::File { path, contains: Some(text) } => {
+            format!("file {} with \"{text}\"", path.display())
+        }
         Probe::Corbaloc(url) => url.clone(),
     }
 }
 
-/// Describes an exit before the child was ready. The exit reason of a task says little without its `error`.
+/// Describes an exit before the child was ready. The exit reason of a task says little without its
+/// `error`.
 pub(crate) fn exit_before_ready(exit: Exit, error: Option<&str>) -> String {
     let text = format!("{} before it was ready", format::exit(exit));
     match error {
@@ -290,13 +310,19 @@ pub fn strategy(strategy: Strategy) -> &'static str {
 }
 
 /// Describes a restart decision in one clause. `along` names the siblings that also restart.
-pub(in crate::record) fn restart_clause(restart: Restart, operator: Option<&Who>, along: &str) -> String {
+pub(in crate::record) fn restart_clause(
+    restart: Restart,
+    operator: Option<&Who>,
+    along: &str,
+) -> String {
     let budget = match restart.reason {
         RestartReason::AfterLongRun => {
-            "it ran for at least `min_uptime`, so the restart does not count toward the limit".to_owned()
+            "it ran for at least `min_uptime`, so the restart does not count toward the limit"
+                .to_owned()
         }
         RestartReason::External => {
-            "the cause is outside the tree, so this does not count toward the limit on restarts".to_owned()
+            "the cause is outside the tree, so this does not count toward the limit on restarts"
+                .to_owned()
         }
         RestartReason::Requested => {
             let by = operator.map(|who| format!(" by {who}")).unwrap_or_default();
@@ -311,7 +337,11 @@ pub(in crate::record) fn restart_clause(restart: Restart, operator: Option<&Who>
     };
 
     let strategy = restart.strategy.map_or("restart", strategy);
-    if along.is_empty() { format!("{strategy}: {budget}") } else { format!("{strategy}: {along}; {budget}") }
+    if along.is_empty() {
+        format!("{strategy}: {budget}")
+    } else {
+        format!("{strategy}: {along}; {budget}")
+    }
 }
 
 /// Describes how many siblings restart too, or returns an empty string if none does.
@@ -340,12 +370,15 @@ struct FactWriter<'a> {
 impl<'a> FactWriter<'a> {
     /// Returns a deadline on the wall clock, and the remaining time as text.
     fn until(&self, until: Option<Time>) -> (Option<u64>, Option<String>) {
-        let Some(left) = until.map(|until| until.since(self.scene.now)) else { return (None, None) };
+        let Some(left) = until.map(|until| until.since(self.scene.now)) else {
+            return (None, None);
+        };
         let ms = millis(left);
 
-        // Round to seconds, so that a duration set by an operator is shown as it was given although a moment
-        // has passed.
-        let rounded = if ms < 10_000 { left } else { Duration::from_secs(ms.saturating_add(500) / 1000) };
+        // Round to seconds, so that a duration set by an operator is shown as it was given although
+        // a moment has passed.
+        let rounded =
+            if ms < 10_000 { left } else { Duration::from_secs(ms.saturating_add(500) / 1000) };
         (Some(self.scene.at.saturating_add(ms)), Some(span(rounded)))
     }
 
@@ -371,10 +404,13 @@ impl<'a> FactWriter<'a> {
         let plain = |kind, text: &str| (Event::Plain(kind), text.to_owned());
 
         match self.fact.what {
-            What::Starting => {
-                (Event::Starting { supervisor: self.extras.worker.is_none() }, "starting".to_owned())
+            What::Starting => (
+                Event::Starting { supervisor: self.extras.worker.is_none() },
+                "starting".to_owned(),
+            ),
+            What::Adopted => {
+                plain(EventKind::Adopted, "already running, taken over by the new daemon")
             }
-            What::Adopted => plain(EventKind::Adopted, "already running, taken over by the new daemon"),
             What::Started => self.started(),
             What::Ready => (Event::Plain(EventKind::Ready), self.ready()),
             What::Declined => plain(EventKind::Declined, "declined to start"),
@@ -387,7 +423,8 @@ impl<'a> FactWriter<'a> {
             }
             What::Restart { strategy, others, count, intensity, period, own_limit } => {
                 let reason = RestartReason::from_numbers(count, period, own_limit);
-                let restart = Restart { reason, strategy: Some(strategy), others, intensity, period };
+                let restart =
+                    Restart { reason, strategy: Some(strategy), others, intensity, period };
                 (
                     Event::Restart { restart },
                     restart_clause(restart, self.requester(), &count_siblings(restart)),
@@ -424,7 +461,8 @@ impl<'a> FactWriter<'a> {
             ),
             What::ReportStartError => plain(EventKind::ReportStartError, "report: start_error"),
             What::ReportShutdownError { reason, count } => {
-                let instances = count.map(|count| format!(", {count} instances")).unwrap_or_default();
+                let instances =
+                    count.map(|count| format!(", {count} instances")).unwrap_or_default();
                 let text = format!("report: shutdown_error, {reason}{instances}");
                 (Event::ReportShutdownError { reason: Some(reason), count }, text)
             }
@@ -453,8 +491,12 @@ impl<'a> FactWriter<'a> {
                 (Event::Held { until }, format!("held{left}{}", self.by()))
             }
             What::Released => (Event::Plain(EventKind::Released), format!("released{}", self.by())),
-            What::StoppedByHand => (Event::Plain(EventKind::StoppedByHand), format!("stopped{}", self.by())),
-            What::StartedByHand => (Event::Plain(EventKind::StartedByHand), format!("started{}", self.by())),
+            What::StoppedByHand => {
+                (Event::Plain(EventKind::StoppedByHand), format!("stopped{}", self.by()))
+            }
+            What::StartedByHand => {
+                (Event::Plain(EventKind::StartedByHand), format!("started{}", self.by()))
+            }
             What::Stopping { reason } => {
                 (Event::Stopping { reason: Some(reason) }, format!("stopping: {reason}"))
             }
@@ -468,12 +510,14 @@ impl<'a> FactWriter<'a> {
         let changed = (!keys.is_empty()).then(|| keys.iter().map(String::as_str).collect());
 
         match what {
-            ByApply::Started => {
-                (Event::StartedByApply { changed }, "started by apply: new in the tree file".to_owned())
-            }
-            ByApply::Stopped => {
-                (Event::StoppedByApply { changed }, "stopped by apply: no longer in the tree".to_owned())
-            }
+            ByApply::Started => (
+                Event::StartedByApply { changed },
+                "started by apply: new in the tree file".to_owned(),
+            ),
+            ByApply::Stopped => (
+                Event::StoppedByApply { changed },
+                "stopped by apply: no longer in the tree".to_owned(),
+            ),
             ByApply::Restarted if keys.is_empty() => {
                 (Event::RestartedByApply { changed }, "restarted by apply".to_owned())
             }
@@ -524,7 +568,9 @@ impl<'a> FactWriter<'a> {
             FailedStart::Error => {
                 (StartFailure::Error, None, error.unwrap_or("it could not be started").to_owned())
             }
-            FailedStart::Ended(exit) => (StartFailure::Ended, Some(exit), exit_before_ready(exit, error)),
+            FailedStart::Ended(exit) => {
+                (StartFailure::Ended, Some(exit), exit_before_ready(exit, error))
+            }
             FailedStart::TooLate => {
                 let within = self.extras.within.map(|time| format!("within {}", span(time)));
                 let cause = error.map(|error| format!(": {error}")).unwrap_or_default();
@@ -563,27 +609,43 @@ impl<'a> FactWriter<'a> {
         };
 
         let out_of_memory = self.extras.is_out_of_memory;
-        let end = End { exit: Some(exit), reason: Some(reason), asked, error, by_operator, out_of_memory };
+        let end = End {
+            exit: Some(exit),
+            reason: Some(reason),
+            asked,
+            error,
+            by_operator,
+            out_of_memory,
+        };
         (Event::Ended { end }, text)
     }
 
     fn stop_requested(&self, within: Option<Duration>) -> (Event<'a>, String) {
         let time = within.map_or_else(|| "none".to_owned(), span);
         let within_ms = within.map(millis);
-        let Some(worker) = self.extras.worker.filter(|worker| !worker.task && !self.extras.is_external)
+        let Some(worker) =
+            self.extras.worker.filter(|worker| !worker.task && !self.extras.is_external)
         else {
-            let text =
-                within.map_or("asked to stop".to_owned(), |_| format!("asked to stop: timeout {time}"));
+            let text = within
+                .map_or("asked to stop".to_owned(), |_| format!("asked to stop: timeout {time}"));
             return (Event::Asked { within_ms, signal: None }, text);
         };
 
         let signal = format::signal(worker.stop.signal);
-        let wait = worker.stop_wait.map(|wait| format!(" after {}", span(wait))).unwrap_or_default();
-        let text = match worker.stop.command.as_ref().and_then(|command| container::inside(command).first()) {
+        let wait =
+            worker.stop_wait.map(|wait| format!(" after {}", span(wait))).unwrap_or_default();
+        let text = match worker
+            .stop
+            .command
+            .as_ref()
+            .and_then(|command| container::inside(command).first())
+        {
             _ if worker.stop_input().is_some() => {
                 format!("asked to stop: console input, then {signal}, timeout {time}")
             }
-            Some(program) => format!("asked to stop: command {program}, then {signal}{wait}, timeout {time}"),
+            Some(program) => {
+                format!("asked to stop: command {program}, then {signal}{wait}, timeout {time}")
+            }
             None => format!("asked to stop: {signal}, timeout {time}"),
         };
         (Event::Asked { within_ms, signal: Some(Cow::Owned(signal)) }, text)
@@ -600,7 +662,9 @@ impl<'a> FactWriter<'a> {
             (Exhausted::Park, _) => "is parked".to_owned(),
             (Exhausted::Failover, _) => "gives up, failing over to another node".to_owned(),
             (Exhausted::Reboot, _) => "gives up, rebooting the host".to_owned(),
-            (Exhausted::Escalate, Some(above)) => format!("gives up, escalating to {}", leaf(above)),
+            (Exhausted::Escalate, Some(above)) => {
+                format!("gives up, escalating to {}", leaf(above))
+            }
             (Exhausted::Escalate | Exhausted::Exit, _) => "gives up, the tree stops".to_owned(),
         };
         format!("{limit}: {name} {what}")
@@ -621,12 +685,15 @@ fn tree_ended(how: TreeEnd) -> (Event<'static>, String) {
         }
         TreeEnd::GaveUp => (TreeOutcome::GaveUp, "it gave up".to_owned()),
         TreeEnd::Shutdown => (TreeOutcome::Shutdown, "it shut itself down".to_owned()),
-        TreeEnd::Failover => (TreeOutcome::Failover, "it gave up, failing over to another node".to_owned()),
+        TreeEnd::Failover => {
+            (TreeOutcome::Failover, "it gave up, failing over to another node".to_owned())
+        }
         TreeEnd::Reboot => (TreeOutcome::Reboot, "it gave up, rebooting the host".to_owned()),
     };
 
     let exit = if let TreeEnd::Essential(exit) = how { Some(exit) } else { None };
-    let event = Event::TreeEnded { how: Some(outcome), exit, cause: None, failure: None, hint: None };
+    let event =
+        Event::TreeEnded { how: Some(outcome), exit, cause: None, failure: None, hint: None };
     (event, format!("{TREE_ENDED}{text}"))
 }
 
@@ -645,7 +712,8 @@ mod tests {
     fn line(path: u32, what: What, extras: &Extras<'_>) -> FactLine {
         let spell = |id: PathId| PATHS[id.0 as usize].to_owned();
         let scene = FactContext { at: 1_000_000, now: Time(5000), path: &spell };
-        let fact = Fact { incident: Incident(0x7f3a), path: PathId(path), generation: Gen(3), what };
+        let fact =
+            Fact { incident: Incident(0x7f3a), path: PathId(path), generation: Gen(3), what };
         FactLine::of(&fact, &scene, extras)
     }
 
@@ -657,7 +725,12 @@ mod tests {
     fn an_exit_names_the_sender_of_the_signal() {
         let ended = |exit, reason, asked| What::Ended { exit, reason, asked };
         let none = Extras::default();
-        check(2, ended(Exit::Signal(9), Reason::Crash, false), &none, "ended: SIGKILL, not sent by woodward");
+        check(
+            2,
+            ended(Exit::Signal(9), Reason::Crash, false),
+            &none,
+            "ended: SIGKILL, not sent by woodward",
+        );
         let by_hand = Extras { by_hand: Some(10), ..none };
         check(
             2,
@@ -671,10 +744,25 @@ mod tests {
             &by_hand,
             "ended: SIGKILL, not sent by woodward",
         );
-        check(2, ended(Exit::Signal(15), Reason::Shutdown, true), &none, "ended: SIGTERM; no processes left");
-        check(2, ended(Exit::Code(0), Reason::Normal, true), &none, "ended: exit 0; no processes left");
+        check(
+            2,
+            ended(Exit::Signal(15), Reason::Shutdown, true),
+            &none,
+            "ended: SIGTERM; no processes left",
+        );
+        check(
+            2,
+            ended(Exit::Code(0), Reason::Normal, true),
+            &none,
+            "ended: exit 0; no processes left",
+        );
         check(2, ended(Exit::Code(1), Reason::Crash, false), &none, "ended: exit 1");
-        check(2, ended(Exit::Unknown, Reason::Crash, false), &none, "exited unobserved: status unknown");
+        check(
+            2,
+            ended(Exit::Unknown, Reason::Crash, false),
+            &none,
+            "exited unobserved: status unknown",
+        );
         let end = Exit::Reason(Reason::Shutdown);
         check(1, ended(end, Reason::Shutdown, false), &none, "ended: shutdown");
         let text = "ended: SIGTERM; it was not ready in time";
@@ -702,7 +790,8 @@ mod tests {
     #[test]
     fn a_failed_start_gives_the_reason() {
         let failed = |why| What::StartFailed { why };
-        let extras = Extras { error: Some("omniNames: not found in /usr/bin:/bin"), ..Extras::default() };
+        let extras =
+            Extras { error: Some("omniNames: not found in /usr/bin:/bin"), ..Extras::default() };
         let text = "start failed: omniNames: not found in /usr/bin:/bin";
         check(2, failed(FailedStart::Error), &extras, text);
         let text = "start failed: exit 42 before it was ready";
@@ -725,7 +814,12 @@ mod tests {
             own_limit,
         };
         let none = Extras::default();
-        check(2, restart(1, 2, false), &none, "rest_for_one: also restarts 1 sibling; restart 2 of 5 in 1m");
+        check(
+            2,
+            restart(1, 2, false),
+            &none,
+            "rest_for_one: also restarts 1 sibling; restart 2 of 5 in 1m",
+        );
         check(2, restart(0, 2, true), &none, "rest_for_one: restart 2 of 5 in 1m (its own limit)");
         check(
             2,
@@ -744,9 +838,19 @@ mod tests {
             Extras { worker: Some(worker), ..Extras::default() }
         }
         check(2, asked, &extras(&worker), "asked to stop: SIGTERM, timeout 10s");
-        check(2, What::Asked { within: None }, &extras(&worker), "asked to stop: SIGTERM, timeout none");
+        check(
+            2,
+            What::Asked { within: None },
+            &extras(&worker),
+            "asked to stop: SIGTERM, timeout none",
+        );
         worker.stop.command = Some(vec!["acsStopManager".to_owned(), "2".to_owned()]);
-        check(2, asked, &extras(&worker), "asked to stop: command acsStopManager, then SIGTERM, timeout 10s");
+        check(
+            2,
+            asked,
+            &extras(&worker),
+            "asked to stop: command acsStopManager, then SIGTERM, timeout 10s",
+        );
         worker.task = true;
         check(2, asked, &extras(&worker), "asked to stop: timeout 10s");
     }

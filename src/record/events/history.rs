@@ -1,11 +1,12 @@
-//! The history: events on disk, one JSON object per line, written asynchronously by a thread of its own.
+//! The history: events on disk, one JSON object per line, written asynchronously by a thread of its
+//! own.
 //!
 //! ```text
 //! {"crc":"9b1c5d02","fact":{"seq":17,"at":1795230760118,...}}
 //! ```
 //!
-//! The CRC-32 checksum covers the bytes of the event. Incomplete or damaged lines are skipped, so a power cut
-//! loses only the last moment's events. `history.jsonl` is rotated by size.
+//! The CRC-32 checksum covers the bytes of the event. Incomplete or damaged lines are skipped, so a
+//! power cut loses only the last moment's events. `history.jsonl` is rotated by size.
 
 use std::fs::{DirBuilder, File, Metadata};
 use std::io::{self, Read, Write};
@@ -27,16 +28,16 @@ const FRAMING: (&str, &str) = ("{\"crc\":\"", "\",\"fact\":");
 /// The number of hexadecimal digits in the checksum.
 const CHECKSUM_DIGITS: usize = 8;
 
-/// Returns all readable events in a history directory, oldest first. No daemon is needed. Each run of the
-/// daemon begins with a `daemon_started` event.
+/// Returns all readable events in a history directory, oldest first. No daemon is needed. Each run
+/// of the daemon begins with a `daemon_started` event.
 pub fn read(directory: &Path) -> io::Result<Vec<FactLine>> {
     let mut facts = Vec::new();
     for_each_event(&history_file(directory), |line, _| facts.push(line))?;
     Ok(facts)
 }
 
-/// Like [`read`], but adds the events from the run state that did not reach the history, for example because
-/// both keeper and daemon died.
+/// Like [`read`], but adds the events from the run state that did not reach the history, for
+/// example because both keeper and daemon died.
 pub fn read_with(directory: Option<&Path>, run: Option<&Path>) -> io::Result<Vec<FactLine>> {
     let mut facts = directory.map_or(Ok(Vec::new()), read)?;
     let recent = run.map(recent::read).unwrap_or_default();
@@ -51,7 +52,8 @@ pub fn read_with(directory: Option<&Path>, run: Option<&Path>) -> io::Result<Vec
 pub(in crate::record) fn count_already_written(last: Option<Mark>, recent: &[Mark]) -> usize {
     let Some(last) = last else { return 0 };
     let same = recent.iter().rposition(|mark| *mark == last);
-    // If `last` is from another boot, or too old for the run state, only later events are certainly missing.
+    // If `last` is from another boot, or too old for the run state, only later events are certainly
+    // missing.
     same.map_or_else(|| recent.iter().take_while(|mark| mark.at <= last.at).count(), |at| at + 1)
 }
 
@@ -62,8 +64,8 @@ pub(in crate::record) fn last_event(directory: &Path) -> Option<FactLine> {
 
 pub(in crate::record) use rotated_files::files;
 
-/// Calls `each` with every readable event in a file and its rotated files, oldest first, and with the event's
-/// JSON.
+/// Calls `each` with every readable event in a file and its rotated files, oldest first, and with
+/// the event's JSON.
 pub(in crate::record) fn for_each_event(
     path: &Path,
     mut each: impl FnMut(FactLine, &[u8]),
@@ -79,8 +81,9 @@ pub(in crate::record) fn for_each_event(
 
 /// Opens a file and its rotated files, oldest first.
 ///
-/// All are opened before any is read, because reading may last until the next rotation. If a rotation happens
-/// while they are being opened, one may have been missed, so they are opened again.
+/// All are opened before any is read, because reading may last until the next rotation. If a
+/// rotation happens while they are being opened, one may have been missed, so they are opened
+/// again.
 pub(in crate::record) fn open_all(path: &Path) -> io::Result<Vec<File>> {
     let id = |file: Metadata| (file.dev(), file.ino());
     let id_at = |path: &Path| std::fs::metadata(path).map(id).ok();
@@ -102,9 +105,11 @@ pub(in crate::record) fn open_all(path: &Path) -> io::Result<Vec<File>> {
             }
         }
 
-        // Two listings during a rotation can have the same names, so each name must also still have its file.
+        // Two listings during a rotation can have the same names, so each name must also still have
+        // its file.
         let is_same_listing = files(path) == names;
-        if is_same_listing && names.iter().map(|name| id_at(name)).eq(ids) && id_at(path) == current {
+        if is_same_listing && names.iter().map(|name| id_at(name)).eq(ids) && id_at(path) == current
+        {
             return Ok(found);
         }
     }
@@ -113,7 +118,11 @@ pub(in crate::record) fn open_all(path: &Path) -> io::Result<Vec<File>> {
 /// Returns the history file for appending. If it cannot be created, the first append reports that.
 pub(in crate::record) fn open(directory: &Path, settings: &Settings) -> RotatingFile {
     let _ = create_directory(directory);
-    RotatingFile::new(history_file(directory), Some(settings.history_max_size.0), settings.history_keep.0)
+    RotatingFile::new(
+        history_file(directory),
+        Some(settings.history_max_size.0),
+        settings.history_keep.0,
+    )
 }
 
 /// Creates the history directory, accessible only to its owner.
@@ -121,11 +130,11 @@ pub(in crate::record) fn create_directory(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
-/// Appends the history line of an event, including the newline. Returns the JSON of its `fields` within that
-/// line, which is empty if it has none.
+/// Appends the history line of an event, including the newline. Returns the JSON of its `fields`
+/// within that line, which is empty if it has none.
 ///
-/// The event is written as its `Serialize` implementation would write it. That implementation takes twice as
-/// long, because it escapes each key, and a restart records four events.
+/// The event is written as its `Serialize` implementation would write it. That implementation takes
+/// twice as long, because it escapes each key, and a restart records four events.
 pub(in crate::record) fn encode<'b>(fact: &FactLine, into: &'b mut Vec<u8>) -> &'b [u8] {
     fn put(into: &mut Vec<u8>, key: &str, value: &impl Serialize) {
         into.extend_from_slice(key.as_bytes());
@@ -221,7 +230,8 @@ mod tests {
 
     #[test]
     fn encoding_from_json_gives_the_same_line() {
-        let without_fields = FactLine::note(u64::MAX, 0, "t/\"ä\"", 0, "a\\b", "\u{1}\t☎".to_owned());
+        let without_fields =
+            FactLine::note(u64::MAX, 0, "t/\"ä\"", 0, "a\\b", "\u{1}\t☎".to_owned());
         for fact in [fact(1).with("changed", vec!["a", "b\n"]), without_fields] {
             let mut expected = Vec::new();
             let mut line = Vec::new();
@@ -254,8 +264,11 @@ mod tests {
                 let before = memchr::memchr_iter(b'\n', &whole[..end]).count() as u64;
                 let mut history = RotatingFile::new(history_file(dir.path()), Some(1 << 20), 1);
                 history.append(&bytes(100)).expect("written");
-                let found: Vec<u64> =
-                    read(dir.path()).expect("readable").iter().map(|fact| fact.generation).collect();
+                let found: Vec<u64> = read(dir.path())
+                    .expect("readable")
+                    .iter()
+                    .map(|fact| fact.generation)
+                    .collect();
                 assert_eq!(
                     found,
                     (0..before).chain([100]).collect::<Vec<_>>(),

@@ -1,4 +1,5 @@
-//! Reads the history from its end, so that a question about the recent past does not depend on its length.
+//! Reads the history from its end, so that a question about the recent past does not depend on its
+//! length.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,12 +17,13 @@ use crate::record::format::is_within;
 
 pub(in crate::record) const BLOCK_SIZE: u64 = 64 << 10;
 
-/// Open files of events, oldest first. Their lengths are fixed, so that events that are appended meanwhile
-/// are not read.
+/// Open files of events, oldest first. Their lengths are fixed, so that events that are appended
+/// meanwhile are not read.
 pub(in crate::record) type Files = Vec<(File, u64)>;
 
-/// Returns the last events of a history and a run state, oldest first, as [`history::read_with`] does for all
-/// events. `is_first` sees the events newest first. Reading ends with the first event that it accepts.
+/// Returns the last events of a history and a run state, oldest first, as [`history::read_with`]
+/// does for all events. `is_first` sees the events newest first. Reading ends with the first event
+/// that it accepts.
 pub(crate) fn read_back_to(
     directory: Option<&Path>,
     run: Option<&Path>,
@@ -30,7 +32,9 @@ pub(crate) fn read_back_to(
     let stored = open(directory)?;
     let mut facts = Vec::new();
     let mut take = |_: Mark, json: &[u8]| {
-        let Ok(fact) = serde_json::from_slice::<FactLine>(json) else { return ControlFlow::Continue(()) };
+        let Ok(fact) = serde_json::from_slice::<FactLine>(json) else {
+            return ControlFlow::Continue(());
+        };
         let is_last_needed = is_first(&fact);
         facts.push(fact);
         if is_last_needed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -42,8 +46,8 @@ pub(crate) fn read_back_to(
     Ok(facts)
 }
 
-/// Calls `each` with the events of a history about `top` from the time `since` on, newest first, until it returns
-/// `Break`.
+/// Calls `each` with the events of a history about `top` from the time `since` on, newest first,
+/// until it returns `Break`.
 pub(crate) fn visit_back_to(
     directory: &Path,
     top: &str,
@@ -69,16 +73,18 @@ pub(crate) fn visit_back_to(
     backwards(&open(Some(directory))?, &mut visit).map(drop)
 }
 
-/// Returns the last event of one of `kinds` for each of `paths`. Each path comes with the time back to which
-/// it is searched.
+/// Returns the last event of one of `kinds` for each of `paths`. Each path comes with the time back
+/// to which it is searched.
 pub(crate) fn last_of_paths(
     directory: Option<&Path>,
     run: &Path,
     mut paths: BTreeMap<String, u64>,
     kinds: &[EventKind],
 ) -> io::Result<Vec<FactLine>> {
-    let kinds: Vec<_> =
-        kinds.iter().map(|kind| Finder::new(&format!(r#""kind":"{}""#, kind.name())).into_owned()).collect();
+    let kinds: Vec<_> = kinds
+        .iter()
+        .map(|kind| Finder::new(&format!(r#""kind":"{}""#, kind.name())).into_owned())
+        .collect();
     let stored = open(directory)?;
     let mut facts = Vec::new();
     let mut take = |mark: Mark, json: &[u8]| {
@@ -103,8 +109,8 @@ pub(in crate::record) fn open(directory: Option<&Path>) -> io::Result<Files> {
     with_lengths(files.transpose()?.unwrap_or_default())
 }
 
-/// Calls `each` with the events of the run state that have not reached `stored`, newest first, until it
-/// returns `Break`.
+/// Calls `each` with the events of the run state that have not reached `stored`, newest first,
+/// until it returns `Break`.
 pub(in crate::record) fn unwritten(
     stored: &Files,
     run: Option<&Path>,
@@ -141,8 +147,9 @@ impl Mark {
     /// Reads the first two fields of an event's JSON, which is much faster than decoding all of it.
     pub(in crate::record) fn read(json: &[u8]) -> Option<Mark> {
         let mut fields = json.splitn(3, |byte| *byte == b',');
-        let mut number =
-            |name: &[u8]| std::str::from_utf8(fields.next()?.strip_prefix(name)?).ok()?.parse::<u64>().ok();
+        let mut number = |name: &[u8]| {
+            std::str::from_utf8(fields.next()?.strip_prefix(name)?).ok()?.parse::<u64>().ok()
+        };
         Some(Mark { seq: number(br#"{"seq":"#)?, at: number(br#""at":"#)? })
     }
 }
@@ -152,7 +159,10 @@ fn with_lengths(files: Vec<File>) -> io::Result<Files> {
 }
 
 /// Calls `each` with every intact event of `files`, newest first, until it returns `Break`.
-pub(in crate::record) fn backwards(files: &Files, each: Visitor<'_>) -> io::Result<ControlFlow<()>> {
+pub(in crate::record) fn backwards(
+    files: &Files,
+    each: Visitor<'_>,
+) -> io::Result<ControlFlow<()>> {
     for (file, length) in files.iter().rev() {
         // `carried` is the end of a line whose beginning is in an earlier block.
         let mut end = *length;
@@ -162,12 +172,14 @@ pub(in crate::record) fn backwards(files: &Files, each: Visitor<'_>) -> io::Resu
             let start = end.saturating_sub(BLOCK_SIZE.max(carried.len() as u64));
             let mut block = vec![0; (end - start) as usize];
             match file.read_exact_at(&mut block, start) {
-                // The writer has cut off a line that it could not complete. The missing bytes stay zero.
+                // The writer has cut off a line that it could not complete. The missing bytes stay
+                // zero.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
                 result => result?,
             }
             block.append(&mut carried);
-            let cut = if start == 0 { 0 } else { memchr::memchr(b'\n', &block).unwrap_or(block.len()) };
+            let cut =
+                if start == 0 { 0 } else { memchr::memchr(b'\n', &block).unwrap_or(block.len()) };
             for json in block[cut..].rsplit(|byte| *byte == b'\n').filter_map(history::verified) {
                 if Mark::read(json).is_some_and(|mark| each(mark, json).is_break()) {
                     return Ok(ControlFlow::Break(()));

@@ -1,8 +1,9 @@
-//! The table of event kinds, with the severity, journal message ID and journal catalog text of each.
+//! The table of event kinds, with the severity, journal message ID and journal catalog text of
+//! each.
 //!
-//! A kind's `MESSAGE_ID` is derived from its name, so it is the same on every machine and in every version.
-//! `units/woodward.catalog` is generated from this table. After `journalctl --update-catalog`,
-//! `journalctl -x` explains every record.
+//! A kind's `MESSAGE_ID` is derived from its name, so it is the same on every machine and in every
+//! version. `units/woodward.catalog` is generated from this table. After
+//! `journalctl --update-catalog`, `journalctl -x` explains every record.
 
 use std::sync::LazyLock;
 
@@ -496,8 +497,8 @@ impl EventKind {
     }
 }
 
-/// Returns the index of a kind in [`KINDS`]. Each event is looked up several times, and a `match` would
-/// compare its kind with every name in turn.
+/// Returns the index of a kind in [`KINDS`]. Each event is looked up several times, and a `match`
+/// would compare its kind with every name in turn.
 pub(super) fn position(name: &str) -> Option<usize> {
     static POSITIONS: LazyLock<FastMap<&str, usize>> =
         LazyLock::new(|| KINDS.iter().enumerate().map(|(at, kind)| (kind.name, at)).collect());
@@ -510,8 +511,8 @@ pub fn find(name: &str) -> Option<&'static Kind> {
     KINDS.get(position(name)?)
 }
 
-/// Returns a kind's `MESSAGE_ID`: the 128-bit FNV-1a hash of `woodward:KIND`, marked as a custom UUID (RFC
-/// 9562, version 8).
+/// Returns a kind's `MESSAGE_ID`: the 128-bit FNV-1a hash of `woodward:KIND`, marked as a custom
+/// UUID (RFC 9562, version 8).
 pub fn message_id(name: &str) -> String {
     const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
@@ -573,7 +574,8 @@ mod tests {
         assert_eq!(ids.len(), KINDS.len());
     }
 
-    /// Events from outside the engine give their kind as a string literal, so this test searches the sources.
+    /// Events from outside the engine give their kind as a string literal, so this test searches
+    /// the sources.
     #[test]
     fn every_kind_used_in_the_sources_is_in_the_table() {
         fn collect(dir: &Path, into: &mut Vec<String>) {
@@ -581,10 +583,16 @@ mod tests {
                 let path = entry.path();
                 let name = entry.file_name();
                 match path.is_dir() {
-                    true if !["engine", "keeper", "tree", "tests"].iter().any(|other| name == *other) => {
+                    true if !["engine", "keeper", "tree", "tests"]
+                        .iter()
+                        .any(|other| name == *other) =>
+                    {
                         collect(&path, into)
                     }
-                    false if path.extension().is_some_and(|end| end == "rs") && name != "tests.rs" => {
+                    false
+                        if path.extension().is_some_and(|end| end == "rs")
+                            && name != "tests.rs" =>
+                    {
                         let text = std::fs::read_to_string(&path).expect("a source can be read");
                         into.push(text.split("#[cfg(test)]").next().unwrap_or_default().to_owned());
                     }
@@ -596,8 +604,9 @@ mod tests {
         let mut sources = Vec::new();
         collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut sources);
 
-        let is_kind =
-            |word: &&str| word.len() > 3 && word.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+        let is_kind = |word: &&str| {
+            word.len() > 3 && word.chars().all(|c| c.is_ascii_lowercase() || c == '_')
+        };
         let mut missing = Vec::new();
         for text in &sources {
             for start in [
@@ -618,10 +627,14 @@ mod tests {
         }
 
         // The kinds of cluster events are all in one function.
-        let function = sources.iter().find_map(|text| text.split_once("pub fn fact(fact: &Fact) -> "));
+        let function =
+            sources.iter().find_map(|text| text.split_once("pub fn fact(fact: &Fact) -> "));
         let (_, function) = function.expect("it is in cluster/messages.rs");
-        let literals = function.split("\n}\n").next().unwrap_or_default().split('"').skip(1).step_by(2);
-        missing.extend(literals.filter(is_kind).filter(|word| find(word).is_none()).map(str::to_owned));
+        let literals =
+            function.split("\n}\n").next().unwrap_or_default().split('"').skip(1).step_by(2);
+        missing.extend(
+            literals.filter(is_kind).filter(|word| find(word).is_none()).map(str::to_owned),
+        );
 
         assert_eq!(missing, [] as [&str; 0], "kinds without a row in the table");
     }

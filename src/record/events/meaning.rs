@@ -1,5 +1,5 @@
-//! Classifies events. `why`, incidents, availability and the restart counters all decide from [`Meaning`], so
-//! they agree on what is a failure and what an operator has requested.
+//! Classifies events. `why`, incidents, availability and the restart counters all decide from
+//! [`Meaning`], so they agree on what is a failure and what an operator has requested.
 //!
 //! [`End::failure`] is the one answer to whether an exit was a failure.
 
@@ -14,13 +14,15 @@ use super::typed::{End, Event, External, StartFailure, TreeOutcome};
 use crate::record::analysis::condition::ProblemKind;
 use crate::record::{Who, format};
 
-/// The longest time between a failure and the event that charges it to a dependency, in milliseconds.
+/// The longest time between a failure and the event that charges it to a dependency, in
+/// milliseconds.
 pub(crate) const BLAME_DELAY: u64 = 2000;
 
 /// What an event means for the child that it is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Meaning<'a> {
-    /// A daemon has started. Unless it `follows` another one, incident and generation numbers start over.
+    /// A daemon has started. Unless it `follows` another one, incident and generation numbers start
+    /// over.
     DaemonStart {
         follows: bool,
     },
@@ -32,7 +34,8 @@ pub(crate) enum Meaning<'a> {
     Completed,
     /// A socket-activated service waits for the next connection.
     Resting,
-    /// The child itself has failed. One failure can have several events, all with the same generation.
+    /// The child itself has failed. One failure can have several events, all with the same
+    /// generation.
     Failure(Failure),
     /// A supervisor could not start one of its children, which has an event of its own.
     ChildNotStarted,
@@ -54,7 +57,8 @@ pub(crate) enum Meaning<'a> {
     Complication,
     /// The child is restarted because of a sibling.
     WithSibling,
-    /// The child's last exit is charged to a dependency. The event belongs to that dependency's incident.
+    /// The child's last exit is charged to a dependency. The event belongs to that dependency's
+    /// incident.
     Blame {
         dependency: &'a str,
     },
@@ -67,7 +71,8 @@ pub(crate) enum Meaning<'a> {
     Command(Command),
     /// An external child waits for a provider that an operator has stopped.
     ProviderStopped,
-    /// A configuration has taken effect. [`Meaning::Changed`] follows for each child that it affects.
+    /// A configuration has taken effect. [`Meaning::Changed`] follows for each child that it
+    /// affects.
     Applied,
     Changed(ByApply),
     TreeEnd {
@@ -90,7 +95,8 @@ pub(crate) enum Meaning<'a> {
 pub(crate) struct Opened<'a> {
     /// The kind of event that usually starts such a problem.
     pub kind: EventKind,
-    /// Whether the root should be up and is not, as opposed to being impaired or having crashed once.
+    /// Whether the root should be up and is not, as opposed to being impaired or having crashed
+    /// once.
     pub is_outage: bool,
     /// The path of the root cause, and the sentence that describes it.
     pub root: &'a str,
@@ -100,7 +106,8 @@ pub(crate) struct Opened<'a> {
 
 impl<'a> Opened<'a> {
     pub(crate) fn new(kind: &ProblemKind, root: &'a str, cause: &'a str, since: u64) -> Opened<'a> {
-        let is_outage = matches!(kind, ProblemKind::Down | ProblemKind::Parked | ProblemKind::Ended);
+        let is_outage =
+            matches!(kind, ProblemKind::Down | ProblemKind::Parked | ProblemKind::Ended);
         Opened { kind: EventKind::named(kind.name()), is_outage, root, cause, since }
     }
 }
@@ -165,7 +172,11 @@ impl Command {
             Command::Restart => Some("restarted"),
             Command::Hold => Some("held"),
             Command::Release => Some("released"),
-            Command::Signal | Command::Reload | Command::Exec | Command::Input | Command::Silence => None,
+            Command::Signal
+            | Command::Reload
+            | Command::Exec
+            | Command::Input
+            | Command::Silence => None,
         }
     }
 }
@@ -185,12 +196,15 @@ impl Failure {
         }
     }
 
-    /// Like [`Failure::describe`], but without the details that differ from one occurrence to the next.
+    /// Like [`Failure::describe`], but without the details that differ from one occurrence to the
+    /// next.
     pub(crate) fn summarize(self, event: &FactLine) -> String {
         let exit = format::exit(event.exit_status().unwrap_or(Exit::Unknown));
         let external: External<'_> = event.part();
         let text = match self {
-            Failure::Exit if event.is_planned_exit() => "an operator has stopped the external service",
+            Failure::Exit if event.is_planned_exit() => {
+                "an operator has stopped the external service"
+            }
             Failure::Exit if external.external => {
                 external.device_change.unwrap_or("the external service went down")
             }
@@ -238,7 +252,9 @@ impl FactLine {
             },
             Event::Sick { .. } => Meaning::Failure(Failure::Unhealthy),
             Event::StartFailed { why: Some(StartFailure::Child), .. } => Meaning::ChildNotStarted,
-            Event::StartFailed { out_of_memory: true, .. } => Meaning::Failure(Failure::OutOfMemory),
+            Event::StartFailed { out_of_memory: true, .. } => {
+                Meaning::Failure(Failure::OutOfMemory)
+            }
             Event::StartFailed { .. } => Meaning::Failure(Failure::Start),
             Event::JobSkipped { .. } | Event::HealthFailing { .. } => Meaning::Impaired,
             Event::HealthRestored { .. } => Meaning::Restored,
@@ -284,13 +300,14 @@ impl FactLine {
         matches!(self.meaning(), Meaning::Failure(_))
     }
 
-    /// Returns whether the child has failed, or has exited normally without a request. Either can make its
-    /// supervisor give up.
+    /// Returns whether the child has failed, or has exited normally without a request. Either can
+    /// make its supervisor give up.
     pub(crate) fn is_unrequested_end(&self) -> bool {
         matches!(self.meaning(), Meaning::Failure(_) | Meaning::NormalExit)
     }
 
-    /// Returns whether the event takes a failure off the restart count without naming a dependency as its cause.
+    /// Returns whether the event takes a failure off the restart count without naming a dependency
+    /// as its cause.
     pub(crate) fn keeps_own_cause(&self) -> bool {
         let marks = self.marks();
         marks.own_failure || marks.keeps_cause
@@ -322,7 +339,8 @@ impl FactLine {
 
     /// Returns whether the event is the start of the first daemon of a run.
     pub(crate) fn begins_run(&self) -> bool {
-        self.has_kind(EventKind::DaemonStarted) && self.meaning() == Meaning::DaemonStart { follows: false }
+        self.has_kind(EventKind::DaemonStarted)
+            && self.meaning() == Meaning::DaemonStart { follows: false }
     }
 
     /// Returns the boot ID of a `daemon_started` event.
@@ -354,8 +372,8 @@ impl FactLine {
         }
     }
 
-    /// Returns whether an external child has exited because an operator has stopped its provider. Its
-    /// supervisor handles that as a failure, but the downtime is planned.
+    /// Returns whether an external child has exited because an operator has stopped its provider.
+    /// Its supervisor handles that as a failure, but the downtime is planned.
     pub(crate) fn is_planned_exit(&self) -> bool {
         self.has_kind(EventKind::Ended) && self.part::<External<'_>>().planned
     }
@@ -374,7 +392,9 @@ impl FactLine {
     /// Returns whether the event shows that its child is a scheduled job.
     pub(crate) fn is_of_job(&self) -> bool {
         use EventKind::{JobDue, JobFailed, JobMissed, JobReplaced, JobSkipped};
-        [JobDue, JobFailed, JobMissed, JobReplaced, JobSkipped].into_iter().any(|kind| self.has_kind(kind))
+        [JobDue, JobFailed, JobMissed, JobReplaced, JobSkipped]
+            .into_iter()
+            .any(|kind| self.has_kind(kind))
     }
 
     /// Returns whether `woodward chaos` has sent SIGKILL to the child.
@@ -390,7 +410,8 @@ impl FactLine {
 
     /// Returns the paths that are down because of a problem, given its `problem_opened` event.
     pub(crate) fn affected_paths(&self) -> impl Iterator<Item = &str> {
-        let paths = if let Event::ProblemOpened { entry } = self.event() { entry.affected } else { None };
+        let paths =
+            if let Event::ProblemOpened { entry } = self.event() { entry.affected } else { None };
         paths.into_iter().flatten()
     }
 }

@@ -1,13 +1,14 @@
-//! Stores the events of one child back to back in a single buffer. This saves memory, because there may be
-//! thousands of children, and most have only three events.
+//! Stores the events of one child back to back in a single buffer. This saves memory, because there
+//! may be thousands of children, and most have only three events.
 //!
 //! ```text
 //! length  seq  incident  at  generation  kind  text  fields
 //! ```
 //!
-//! * Numbers are LEB128 varints: seven bits per byte, lowest first, with the top bit clear in the last byte.
-//! * `kind` is the index in [`KINDS`] plus one. A 0 is followed by the length and the name of an unknown
-//!   kind.
+//! * Numbers are LEB128 varints: seven bits per byte, lowest first, with the top bit clear in the
+//!   last byte.
+//! * `kind` is the index in [`KINDS`] plus one. A 0 is followed by the length and the name of an
+//!   unknown kind.
 //! * `text` is preceded by its length plus one. A 0 means that the text equals the kind.
 //! * `fields` is JSON, or empty.
 
@@ -96,11 +97,19 @@ impl PackedEvents {
     }
 
     /// Iterates over the events. `path` is the child that they belong to.
-    pub(in crate::record) fn iter<'p>(&'p self, path: &'p str) -> impl Iterator<Item = PackedEvent<'p>> {
+    pub(in crate::record) fn iter<'p>(
+        &'p self,
+        path: &'p str,
+    ) -> impl Iterator<Item = PackedEvent<'p>> {
         let mut rest = &self.bytes[self.start..];
         std::iter::from_fn(move || {
             let mut rest = read_bytes(&mut rest)?;
-            Some(PackedEvent { path, seq: read_varint(&mut rest)?, incident: read_varint(&mut rest)?, rest })
+            Some(PackedEvent {
+                path,
+                seq: read_varint(&mut rest)?,
+                incident: read_varint(&mut rest)?,
+                rest,
+            })
         })
     }
 }
@@ -123,7 +132,8 @@ impl PackedEvent<'_> {
                 utf8_string(found)?
             }
         };
-        let fields = if rest.is_empty() { Default::default() } else { serde_json::from_slice(rest).ok()? };
+        let fields =
+            if rest.is_empty() { Default::default() } else { serde_json::from_slice(rest).ok()? };
         let seq = self.seq;
         let incident = self.incident;
         let path = self.path.to_owned();
@@ -131,8 +141,8 @@ impl PackedEvent<'_> {
     }
 }
 
-/// Up to this many events, the buffer has no spare capacity, because most children start once and then keep
-/// running.
+/// Up to this many events, the buffer has no spare capacity, because most children start once and
+/// then keep running.
 const EXACT_FIT_COUNT: u32 = 4;
 
 /// Returns the number of bytes in the varint encoding of `number`.
@@ -184,8 +194,10 @@ mod tests {
         all.enumerate()
             .map(|(at, (number, text))| {
                 let kind = if at % 3 == 0 { "of_another_release" } else { "ready" };
-                let line = FactLine::note(number, number / 2, "a/b", number, kind, (*text).to_owned());
-                let line = if at % 2 == 0 { line.with("pid", number).with("error", *text) } else { line };
+                let line =
+                    FactLine::note(number, number / 2, "a/b", number, kind, (*text).to_owned());
+                let line =
+                    if at % 2 == 0 { line.with("pid", number).with("error", *text) } else { line };
                 FactLine { seq: at as u64, ..line }
             })
             .collect()

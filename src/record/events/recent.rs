@@ -1,12 +1,12 @@
 //! Keeps the most recent events in the run state, for the next daemon.
 //!
-//! The history is written asynchronously, because its disk may be slow, full or missing. A daemon that is
-//! killed loses what it has not written yet, and the next daemon must not wait for a disk before it takes
-//! over its services. The events of each dispatcher turn are therefore also appended to the file `facts` in
-//! the run state, with one `write(2)` to an in-memory file system.
+//! The history is written asynchronously, because its disk may be slow, full or missing. A daemon
+//! that is killed loses what it has not written yet, and the next daemon must not wait for a disk
+//! before it takes over its services. The events of each dispatcher turn are therefore also
+//! appended to the file `facts` in the run state, with one `write(2)` to an in-memory file system.
 //!
-//! The file has the same size limit as the events in memory, and is valid for one boot. `facts.boot`
-//! identifies that boot, in case the run state is kept on a disk.
+//! The file has the same size limit as the events in memory, and is valid for one boot.
+//! `facts.boot` identifies that boot, in case the run state is kept on a disk.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,8 @@ use crate::os::clock;
 use crate::record::files::rotate::RotatingFile;
 use crate::record::losses::OpenLosses;
 
-/// The file in the run state that exists from the exit of a daemon for an upgrade until the next one starts.
+/// The file in the run state that exists from the exit of a daemon for an upgrade until the next
+/// one starts.
 const UPGRADE_MARKER: &str = "upgrading";
 
 pub(in crate::record) fn leave_upgrade_marker(run: &Path) {
@@ -58,8 +59,8 @@ impl InheritedEvent {
 }
 
 impl RecentEvents {
-    /// Opens the file. The events of earlier daemons of this boot are added to the in-memory store, and also
-    /// returned, oldest first. Their losses are added to `losses`.
+    /// Opens the file. The events of earlier daemons of this boot are added to the in-memory store,
+    /// and also returned, oldest first. Their losses are added to `losses`.
     pub(in crate::record) fn open(
         run: &Path,
         bytes: u64,
@@ -69,8 +70,9 @@ impl RecentEvents {
         let boot = (run.join("facts.boot"), clock::boot().unwrap_or_default());
         if std::fs::read_to_string(&boot.0).ok().as_deref() != Some(&boot.1) {
             // Errors are ignored here, because the first append will then fail too and report it.
-            let old =
-                history::files(&events_file(run)).into_iter().chain([alerted_file(run), history_marker(run)]);
+            let old = history::files(&events_file(run))
+                .into_iter()
+                .chain([alerted_file(run), history_marker(run)]);
             old.for_each(|file| drop(std::fs::remove_file(file)));
             let _ = std::fs::create_dir_all(run).and_then(|()| std::fs::write(&boot.0, &boot.1));
         }
@@ -83,13 +85,16 @@ impl RecentEvents {
         // Events that cannot be read are skipped.
         let _ = history::for_each_event(&events_file(run), each);
         (
-            RecentEvents { file: RotatingFile::new(events_file(run), Some(bytes / 2), 1), failing: false },
+            RecentEvents {
+                file: RotatingFile::new(events_file(run), Some(bytes / 2), 1),
+                failing: false,
+            },
             facts,
         )
     }
 
-    /// Appends events in the history's encoding. If that fails, they are still in memory and on their way to
-    /// the history.
+    /// Appends events in the history's encoding. If that fails, they are still in memory and on
+    /// their way to the history.
     pub(in crate::record) fn append(&mut self, lines: &[u8]) {
         self.file.close_if_deleted();
         let failed = self.file.append(lines).err().map(|unwritten| unwritten.error);

@@ -1,7 +1,7 @@
 //! Corrects the timestamps of events for changes of the wall clock.
 //!
-//! The daemon notices when the clock jumps, and records by how much. Earlier events are shifted by that
-//! amount, so that the difference between two timestamps is the time that really elapsed.
+//! The daemon notices when the clock jumps, and records by how much. Earlier events are shifted by
+//! that amount, so that the difference between two timestamps is the time that really elapsed.
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
@@ -15,13 +15,14 @@ pub fn clock_set(at: u64, by: i64) -> FactLine {
     FactLine::new(at, 0, "", 0, Event::ClockSet { by_ms: Some(by) }, text)
 }
 
-/// Returns by how many milliseconds a `clock_set` event has moved the clock, and 0 for any other event.
+/// Returns by how many milliseconds a `clock_set` event has moved the clock, and 0 for any other
+/// event.
 pub(in crate::record) fn clock_jump(fact: &FactLine) -> i64 {
     if let Event::ClockSet { by_ms: Some(by) } = fact.event() { by } else { 0 }
 }
 
-/// Converts all timestamps to the clock as it was at the last event of the same boot. Boots are handled
-/// separately, because each begins with its own, often wrong, time.
+/// Converts all timestamps to the clock as it was at the last event of the same boot. Boots are
+/// handled separately, because each begins with its own, often wrong, time.
 pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
     let mut boots = boot_starts(&facts);
     let mut by = 0i64;
@@ -39,8 +40,10 @@ pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
 
 /// Returns the index of the first event of each boot, except for the first boot.
 fn boot_starts(facts: &[FactLine]) -> Vec<usize> {
-    let started = facts.iter().enumerate().filter(|(_, fact)| fact.has_kind(EventKind::DaemonStarted));
-    let known: Vec<(usize, &str)> = started.filter_map(|(n, fact)| Some((n, fact.boot()?))).collect();
+    let started =
+        facts.iter().enumerate().filter(|(_, fact)| fact.has_kind(EventKind::DaemonStarted));
+    let known: Vec<(usize, &str)> =
+        started.filter_map(|(n, fact)| Some((n, fact.boot()?))).collect();
     known.windows(2).filter(|two| two[0].1 != two[1].1).map(|two| two[1].0).collect()
 }
 

@@ -1,9 +1,10 @@
 //! The typed form of an event, which is the only one that logic reads and writes.
 //!
 //! [`FactLine`] is released and stored, and has its kind as a string and its data as JSON.
-//! [`FactLine::new`] encodes an [`Event`], and [`FactLine::event`] decodes the event of any release. Both
-//! follow from the declarations here, in which each field has the name of its JSON field, so names never
-//! change. A field is optional if a release may have left it out. Decoding borrows its strings from the line.
+//! [`FactLine::new`] encodes an [`Event`], and [`FactLine::event`] decodes the event of any
+//! release. Both follow from the declarations here, in which each field has the name of its JSON
+//! field, so names never change. A field is optional if a release may have left it out. Decoding
+//! borrows its strings from the line.
 
 // The small build records all events, but has few commands that read them.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
@@ -25,8 +26,8 @@ use crate::record::analysis::problems::Severity;
 use crate::record::state::{Cause, Wanted};
 
 events! {
-    /// `follows` means that event and incident numbers continue from an earlier daemon, and `planned` that this
-    /// has exited for an upgrade.
+    /// `follows` means that event and incident numbers continue from an earlier daemon, and
+    /// `planned` that this has exited for an upgrade.
     DaemonStarted { follows: bool, planned: bool, boot: Option<&'a str> }
     /// `by_ms` is negative if the clock was set back.
     ClockSet { by_ms: Option<i64> }
@@ -70,12 +71,13 @@ events! {
     Revision { revision: Option<u64>, state: Option<RevisionState>, digest: Option<&'a str>, notice: Notice<'a> }
 
     JobDue { due: Option<&'a str> }
-    /// `cut` is set if woodward has stopped the run, and `stays_down` if the job does not become idle again.
+    /// `cut` is set if woodward has stopped the run, and `stays_down` if the job does not become
+    /// idle again.
     JobFailed { cut: bool, stays_down: bool }
     JobReplaced { due: Option<&'a str> }
     JobSkipped { due: Option<&'a str> }
-    /// `planned` is set if a stop or a hold by an operator has caused the miss, and `dependency` if the job
-    /// has waited for one.
+    /// `planned` is set if a stop or a hold by an operator has caused the miss, and `dependency` if
+    /// the job has waited for one.
     JobMissed { due: Option<&'a str>, planned: bool, dependency: Option<&'a str> }
 
     /// `elsewhere` is set if the interrupted service is on another host.
@@ -124,7 +126,8 @@ parts! {
         apply_first: bool,
         /// The revision that the event is about.
         revision: Option<u64>,
-        /// Whether the request of the client that receives the event has created or joined that revision.
+        /// Whether the request of the client that receives the event has created or joined that
+        /// revision.
         followed: bool,
         /// Whether the event describes a failover group on another node.
         remote: bool,
@@ -132,13 +135,15 @@ parts! {
         node: Option<&'a str>,
         /// The file or the data that cannot be written, or can be written again.
         subject: Option<&'a str>,
-        /// The dependency that suspends a service's checks, or that has caused its exit while it was running.
+        /// The dependency that suspends a service's checks, or that has caused its exit while it
+        /// was running.
         down_dependency: Option<&'a str>,
         /// For how long a service has done no work, if it was up for some of that time.
         down_ms: Option<u64>,
         /// For how long a service has worked, if it counted as down until it had shown that.
         up_ms: Option<u64>,
-        /// Whether a failure is the service's own, although a dependency keeps it off the restart count.
+        /// Whether a failure is the service's own, although a dependency keeps it off the restart
+        /// count.
         own_failure: bool,
         /// Whether a dependency excuses a failure, but is not known to be its cause.
         keeps_cause: bool,
@@ -260,7 +265,8 @@ pub(crate) struct Restart {
     pub period: u32,
 }
 
-/// The state of a revision. `Preparing` and `Switching` are under way, and each other state is an outcome.
+/// The state of a revision. `Preparing` and `Switching` are under way, and each other state is an
+/// outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RevisionState {

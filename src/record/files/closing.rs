@@ -69,7 +69,9 @@ impl Record {
     pub(crate) async fn close_logs_below(&self, points: &[PathBuf]) -> ClosedLogs {
         let mut files: Vec<Destination> =
             self.0.streams.locked().within(&[]).filter_map(destination).collect();
-        files.retain(|file| points.iter().any(|point| fstab::resolve(&file.log.path).starts_with(point)));
+        files.retain(|file| {
+            points.iter().any(|point| fstab::resolve(&file.log.path).starts_with(point))
+        });
         flush(&self.0.logger, &files).await;
 
         files.iter().for_each(|file| file.log.pause());

@@ -49,12 +49,18 @@ impl FileWriter {
             AppendOutcome::Failed { missed, first } => {
                 batch.source.count_dropped(missed);
                 if first {
-                    self.callback.report_dropped_output(file.name(), &batch.source.path, &file.error());
+                    self.callback.report_dropped_output(
+                        file.name(),
+                        &batch.source.path,
+                        &file.error(),
+                    );
                     self.failing.push((share.clone(), batch.source.path.to_string()));
                     self.last_attempt = clock::precise();
                 }
             }
-            AppendOutcome::Recovered { missed } => self.report_recovery(file, &batch.source.path, missed),
+            AppendOutcome::Recovered { missed } => {
+                self.report_recovery(file, &batch.source.path, missed)
+            }
         }
 
         if file.take_damage() {
@@ -62,7 +68,8 @@ impl FileWriter {
                 "the list of the rotated files of {} was damaged, and is set aside; rotated files that woodward no longer recognizes are never deleted",
                 file.name()
             );
-            self.callback.report_loss(&format!("the list of rotated files of {}", file.name()), text);
+            self.callback
+                .report_loss(&format!("the list of rotated files of {}", file.name()), text);
         }
     }
 

@@ -84,7 +84,8 @@ impl HistoryFile {
     /// Writes as many lines as the disk takes, and notes where the history ends afterwards.
     fn write(&mut self, lines: &[u8]) -> Result<(), PartialWrite> {
         let mut result = self.file.append(lines);
-        if result.as_ref().is_err_and(|unwritten| unwritten.error.kind() == io::ErrorKind::NotFound) {
+        if result.as_ref().is_err_and(|unwritten| unwritten.error.kind() == io::ErrorKind::NotFound)
+        {
             // The directory was removed, or there was no space to create it.
             let made = self.file.path().parent().map_or(Ok(()), history::create_directory);
             let made = made.map_err(|error| PartialWrite { written: 0, error });
@@ -131,11 +132,18 @@ mod tests {
             history.append(format!("{n:03}\n").into_bytes()).map(|(kind, _)| kind)
         };
         let text = || std::fs::read_to_string(&path).expect("a file");
-        let numbers = |all: std::ops::Range<u32>| all.map(|n| format!("{n:03}\n")).collect::<String>();
+        let numbers =
+            |all: std::ops::Range<u32>| all.map(|n| format!("{n:03}\n")).collect::<String>();
         std::fs::create_dir(&path).expect("in the way");
-        assert_eq!((append(&mut history, 0), append(&mut history, 1)), (Some("history_lost"), None));
+        assert_eq!(
+            (append(&mut history, 0), append(&mut history, 1)),
+            (Some("history_lost"), None)
+        );
         std::fs::remove_dir(&path).expect("away");
-        assert_eq!((append(&mut history, 2), append(&mut history, 3)), (Some("history_back"), None));
+        assert_eq!(
+            (append(&mut history, 2), append(&mut history, 3)),
+            (Some("history_back"), None)
+        );
         assert_eq!(text(), numbers(0..4));
 
         std::fs::remove_file(&path).expect("away");
@@ -148,12 +156,19 @@ mod tests {
         let there = text();
         let lost = 97 - there.lines().count();
         assert!(
-            kind == "history_back" && said.ends_with(&format!("; {lost} events are missing from it")),
+            kind == "history_back"
+                && said.ends_with(&format!("; {lost} events are missing from it")),
             "{said}"
         );
         std::fs::remove_dir_all(dir.path()).expect("away");
         history.file.close();
-        assert!(history.append(b"101\n".to_vec()).is_none() && path.exists(), "its directory is made again");
-        assert!((1..=21).contains(&there.lines().count()) && numbers(0..101).ends_with(&there), "{there}");
+        assert!(
+            history.append(b"101\n".to_vec()).is_none() && path.exists(),
+            "its directory is made again"
+        );
+        assert!(
+            (1..=21).contains(&there.lines().count()) && numbers(0..101).ends_with(&there),
+            "{there}"
+        );
     }
 }

@@ -146,8 +146,9 @@ impl HistoryWriter {
 
         let last = last_mark(&self.directory);
         let restored = lacking(last, &recent);
-        let is_complete = self.last_seq_in(last, written, &recent).map(|seq| seq + restored.len() as u64)
-            == Some(written.seq);
+        let is_complete =
+            self.last_seq_in(last, written, &recent).map(|seq| seq + restored.len() as u64)
+                == Some(written.seq);
 
         self.history.backlog.splice(..0, encode(restored));
         self.append(Vec::new());
@@ -160,7 +161,12 @@ impl HistoryWriter {
 
     /// Returns the sequence number up to which a history that ends with `last` has the events of
     /// the run state. Returns `None` if it lacks events that are older than the run state.
-    fn last_seq_in(&self, last: Option<Mark>, written: Mark, recent: &[InheritedEvent]) -> Option<u64> {
+    fn last_seq_in(
+        &self,
+        last: Option<Mark>,
+        written: Mark,
+        recent: &[InheritedEvent],
+    ) -> Option<u64> {
         if let Some(last) = last
             && (last == written || recent.iter().any(|event| event.mark() == last))
         {

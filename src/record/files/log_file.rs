@@ -1,11 +1,11 @@
-//! A log file that one or several services write to. Their lines are never interleaved, and they share one
-//! rotation.
+//! A log file that one or several services write to. Their lines are never interleaved, and they
+//! share one rotation.
 //!
-//! A long line arrives in pieces as it is read. Until it is complete, the lines of other services wait in
-//! their segments, for at most [`LONG_LINE_TIMEOUT`].
+//! A long line arrives in pieces as it is read. Until it is complete, the lines of other services
+//! wait in their segments, for at most [`LONG_LINE_TIMEOUT`].
 //!
-//! If the daemon dies in the middle of a line, the beginning is in the file and the whole line is in the
-//! segment. The next daemon continues where the file ends.
+//! If the daemon dies in the middle of a line, the beginning is in the file and the whole line is
+//! in the segment. The next daemon continues where the file ends.
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ use crate::record::format;
 use crate::record::output::stream::Batch;
 use crate::util::sync::Locked;
 
-/// How long an unfinished line may keep other services from writing to the file. A program that writes a line
-/// in one go needs far less.
+/// How long an unfinished line may keep other services from writing to the file. A program that
+/// writes a line in one go needs far less.
 pub(in crate::record) const LONG_LINE_TIMEOUT: Duration =
     Duration::from_secs(if cfg!(test) { 60 } else { 1 });
 
@@ -71,7 +71,8 @@ struct PartialLine {
     token: u64,
     /// How many of its bytes are in the file.
     written: u64,
-    /// Whether an earlier daemon wrote those bytes, so that they will be read from the segment again.
+    /// Whether an earlier daemon wrote those bytes, so that they will be read from the segment
+    /// again.
     is_replayed: bool,
 }
 
@@ -119,8 +120,14 @@ impl LogFile {
         let access = Arc::new(LogPermissions::from_plan(worker));
         let stamp = worker.log_file.stamp;
         let is_of_supervisord = worker.supervisord.is_some();
-        let share =
-            Arc::new(LogFileHandle { log: self.clone(), max_size, keep, access, is_of_supervisord, stamp });
+        let share = Arc::new(LogFileHandle {
+            log: self.clone(),
+            max_size,
+            keep,
+            access,
+            is_of_supervisord,
+            stamp,
+        });
         let mut shares = self.handles.locked();
         shares.retain(|share| share.strong_count() > 0);
         shares.push(Arc::downgrade(&share));
@@ -225,8 +232,10 @@ impl LogFileHandle {
         let token = batch.source.token;
         if !std::mem::replace(&mut writer.has_written, true) {
             let unfinished = writer.file.file.unfinished_line();
-            let written = unfinished.and_then(|unfinished| self.already_written(&unfinished, batch));
-            writer.partial_line = written.map(|written| PartialLine { token, written, is_replayed: true });
+            let written =
+                unfinished.and_then(|unfinished| self.already_written(&unfinished, batch));
+            writer.partial_line =
+                written.map(|written| PartialLine { token, written, is_replayed: true });
         }
 
         // A line that another service has interrupted got its newline then.
@@ -240,7 +249,11 @@ impl LogFileHandle {
 
         let long = writer.partial_line.take().filter(|long| {
             long.token == token
-                && if long.is_replayed { batch.offset <= long.written } else { batch.offset == long.written }
+                && if long.is_replayed {
+                    batch.offset <= long.written
+                } else {
+                    batch.offset == long.written
+                }
         });
         let end = memchr::memchr(b'\n', &batch.bytes).unwrap_or(batch.bytes.len());
         let there = long.map_or(0, |long| long.written - batch.offset);
@@ -262,7 +275,8 @@ impl LogFileHandle {
         if !fails && !batch.bytes.is_empty() && !batch.bytes.ends_with(b"\n") {
             let length = batch.offset + batch.bytes.len() as u64;
             let written = long.map_or(length, |long| long.written.max(length));
-            writer.partial_line = Some(PartialLine { token, written, is_replayed: written > length });
+            writer.partial_line =
+                Some(PartialLine { token, written, is_replayed: written > length });
         }
         outcome
     }
@@ -285,18 +299,20 @@ impl LogFileHandle {
         }
     }
 
-    /// Combines the settings of all writers: the smallest size limit, the most rotated files, and the first
-    /// configured permissions.
+    /// Combines the settings of all writers: the smallest size limit, the most rotated files, and
+    /// the first configured permissions.
     fn combined_settings(&self) -> (Option<u64>, u32, Arc<LogPermissions>) {
         let shares = self.log.handles.locked();
         let all: Vec<Arc<LogFileHandle>> = shares.iter().filter_map(Weak::upgrade).collect();
         let max_size = all.iter().filter_map(|share| share.max_size).chain(self.max_size).min();
         let keep = all.iter().map(|share| share.keep).max().unwrap_or(self.keep);
-        let access = all.iter().find(|share| share.access.is_configured()).map(|share| share.access.clone());
+        let access =
+            all.iter().find(|share| share.access.is_configured()).map(|share| share.access.clone());
         (max_size, keep, access.unwrap_or_else(|| self.access.clone()))
     }
 
-    /// If the file ends with the beginning of this batch, returns how many bytes of it are already written.
+    /// If the file ends with the beginning of this batch, returns how many bytes of it are already
+    /// written.
     fn already_written(&self, unfinished: &UnfinishedLine, batch: &Batch) -> Option<u64> {
         let stamp = self.line_prefix(batch).len();
         let text = unfinished.start.get(stamp..).filter(|text| !text.is_empty())?;
@@ -304,7 +320,9 @@ impl LogFileHandle {
         let written = unfinished.len - stamp as u64;
         let whole = line.len() < batch.bytes.len();
         let len = text.len().min(line.len());
-        let same = batch.offset == 0 && text[..len] == line[..len] && !(whole && written > line.len() as u64);
+        let same = batch.offset == 0
+            && text[..len] == line[..len]
+            && !(whole && written > line.len() as u64);
         same.then_some(written)
     }
 
@@ -329,7 +347,8 @@ impl LogFileHandle {
 
         let now = clock::wall();
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
-        let prefix = if has_time { format::stamp(now, clock::zone(now)) + " " } else { String::new() };
+        let prefix =
+            if has_time { format::stamp(now, clock::zone(now)) + " " } else { String::new() };
         let missed = writer.file.retry(|missed, error| loss_notice(&prefix, missed, error));
         writer.close_if_idle();
         missed
@@ -344,8 +363,8 @@ impl LogFileHandle {
         let mut out = Vec::with_capacity(bytes.len() + (batch.lines as usize + 1) * stamp.len());
         let mut start = 0;
         while start < bytes.len() {
-            let end =
-                memchr::memchr(b'\n', &bytes[start..]).map_or(bytes.len(), |newline| start + newline + 1);
+            let end = memchr::memchr(b'\n', &bytes[start..])
+                .map_or(bytes.len(), |newline| start + newline + 1);
             if start > 0 || !goes_on {
                 out.extend_from_slice(stamp.as_bytes());
             }

@@ -1,5 +1,5 @@
-//! A log file that drops and counts the lines that cannot be written, and notes the loss in the file when it
-//! is writable again.
+//! A log file that drops and counts the lines that cannot be written, and notes the loss in the
+//! file when it is writable again.
 
 use std::io;
 use std::time::Duration;
@@ -11,15 +11,16 @@ use super::rotate::{PartialWrite, RotatingFile};
 /// How often a file that cannot be written is tried again. Its next line may be days away.
 pub(in crate::record) const RETRY_EVERY: Duration = Duration::from_secs(5);
 
-/// A log file that counts the lines it could not write, and notes the loss once it is writable again.
+/// A log file that counts the lines it could not write, and notes the loss once it is writable
+/// again.
 #[derive(Debug)]
 pub(in crate::record) struct LossTrackingFile {
     pub(in crate::record) file: RotatingFile,
-    /// The number of lines lost since the last successful write. If it is not zero, the failure has been
-    /// reported.
+    /// The number of lines lost since the last successful write. If it is not zero, the failure
+    /// has been reported.
     missed: u64,
-    /// How many of the lost lines are already noted in the file. There may have been space for that notice
-    /// and nothing else.
+    /// How many of the lost lines are already noted in the file. There may have been space for
+    /// that notice and nothing else.
     reported: u64,
     /// The last error from the operating system.
     pub(in crate::record) error: String,
@@ -57,16 +58,20 @@ impl LossTrackingFile {
         self.file.path().parent().is_some_and(|directory| statvfs(directory).is_ok_and(has_room))
     }
 
-    /// Writes the notice about the lost lines alone. Returns their number if that has ended the failure.
-    pub(in crate::record) fn retry(&mut self, word: impl FnOnce(u64, &str) -> Vec<u8>) -> Option<u64> {
+    /// Writes the notice about the lost lines alone. Returns their number if that has ended the
+    /// failure.
+    pub(in crate::record) fn retry(
+        &mut self,
+        word: impl FnOnce(u64, &str) -> Vec<u8>,
+    ) -> Option<u64> {
         self.file.append(&word(self.missed - self.reported, &self.error)).ok()?;
         self.reported = 0;
 
         Some(std::mem::take(&mut self.missed))
     }
 
-    /// Appends `bytes`, preceded by a notice from `word` if earlier lines were lost. For `goes_on`, see
-    /// [`RotatingFile::append_partial`].
+    /// Appends `bytes`, preceded by a notice from `word` if earlier lines were lost. For `goes_on`,
+    /// see [`RotatingFile::append_partial`].
     pub(in crate::record) fn append(
         &mut self,
         bytes: &[u8],
@@ -79,8 +84,10 @@ impl LossTrackingFile {
             0 => self.file.append_partial(bytes, goes_on),
             _ => {
                 let word = word(missed - self.reported, &self.error);
-                let written =
-                    self.file.append(&word).map_err(|unwritten| PartialWrite { written: 0, ..unwritten });
+                let written = self
+                    .file
+                    .append(&word)
+                    .map_err(|unwritten| PartialWrite { written: 0, ..unwritten });
                 written.and_then(|()| {
                     self.reported = missed;
                     self.file.append(bytes)
@@ -155,7 +162,10 @@ mod tests {
         let n = disk.read(&mut text).expect("what was written");
         assert!(text[4096..n].starts_with(b"1 dropped\n"));
 
-        assert!(matches!(file.append(b"end\n", 1, false, word), AppendOutcome::Recovered { missed: 2 }));
+        assert!(matches!(
+            file.append(b"end\n", 1, false, word),
+            AppendOutcome::Recovered { missed: 2 }
+        ));
         let n = disk.read(&mut text).expect("what was written");
         assert_eq!(&text[..n], b"1 dropped\nend\n");
     }

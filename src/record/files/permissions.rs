@@ -1,8 +1,8 @@
 //! Sets the owner, group and mode of the log files and directories that woodward creates.
 //!
-//! Existing files, such as those created by logrotate, are left unchanged. The exception is a plain file that
-//! woodward's own user owns: it is updated, so that a change in the tree file takes effect before the next
-//! rotation. `preserve` turns that off.
+//! Existing files, such as those created by logrotate, are left unchanged. The exception is a plain
+//! file that woodward's own user owns: it is updated, so that a change in the tree file takes
+//! effect before the next rotation. `preserve` turns that off.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io;
@@ -17,8 +17,8 @@ use crate::safe_path::{self, Entry, NewDirectories};
 /// The default mode of a log file.
 pub(in crate::record) const DEFAULT_MODE: u32 = 0o640;
 
-/// The ownership and mode of a log file, as given in the tree file. Names are resolved when a file is
-/// created.
+/// The ownership and mode of a log file, as given in the tree file. Names are resolved when a file
+/// is created.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::record) struct LogPermissions {
     /// The owner. The default is woodward's own user.
@@ -30,7 +30,8 @@ pub(in crate::record) struct LogPermissions {
     service_user: Option<String>,
     /// The group that the service runs as, if one is set.
     service_group: Option<String>,
-    /// Whether an existing file keeps its owner and mode, and passes its mode on when it is rotated.
+    /// Whether an existing file keeps its owner and mode, and passes its mode on when it is
+    /// rotated.
     preserve: bool,
 }
 
@@ -77,7 +78,8 @@ impl LogPermissions {
         }
     }
 
-    /// Returns the permissions of a log that belongs to woodward, and has this mode unless it already exists.
+    /// Returns the permissions of a log that belongs to woodward, and has this mode unless it
+    /// already exists.
     pub(in crate::record) fn for_new_files(mode: u32) -> LogPermissions {
         LogPermissions { mode: Some(mode), preserve: true, ..LogPermissions::default() }
     }
@@ -105,21 +107,25 @@ impl LogPermissions {
         Ok(Owner { uid, gid })
     }
 
-    /// Returns the mode for creating a file: the configured mode, else that of the rotated file `before`,
-    /// else the default. A rotation thus never widens access.
+    /// Returns the mode for creating a file: the configured mode, else that of the rotated file
+    /// `before`, else the default. A rotation thus never widens access.
     pub(in crate::record) fn creation_mode(&self, before: Option<&Metadata>) -> u32 {
         self.chosen_mode(before).unwrap_or(DEFAULT_MODE)
     }
 
-    /// Sets the owner and mode of a newly created file. Anything that the tree file does not set is copied
-    /// from the rotated file `before`.
-    pub(in crate::record) fn apply_to_new(&self, file: &File, before: Option<&Metadata>) -> io::Result<()> {
+    /// Sets the owner and mode of a newly created file. Anything that the tree file does not set is
+    /// copied from the rotated file `before`.
+    pub(in crate::record) fn apply_to_new(
+        &self,
+        file: &File,
+        before: Option<&Metadata>,
+    ) -> io::Result<()> {
         let owner = self.owner()?;
         let uid = owner.uid.or(before.map(Metadata::uid));
         let gid = before.filter(|_| self.group.is_none()).map(Metadata::gid).or(owner.gid);
         let given = fchown(file, uid, gid);
-        // Without root, changing the owner can fail. That is only an error if the tree file sets an owner or
-        // group.
+        // Without root, changing the owner can fail. That is only an error if the tree file sets an
+        // owner or group.
         if self.user.is_some() || self.group.is_some() {
             given?;
         }
@@ -130,8 +136,13 @@ impl LogPermissions {
         }
     }
 
-    /// Sets the owner and mode of a file from an earlier run, but only if the file is certainly woodward's.
-    pub(in crate::record) fn apply_to_existing(&self, entry: &Entry, file: &File) -> io::Result<()> {
+    /// Sets the owner and mode of a file from an earlier run, but only if the file is certainly
+    /// woodward's.
+    pub(in crate::record) fn apply_to_existing(
+        &self,
+        entry: &Entry,
+        file: &File,
+    ) -> io::Result<()> {
         let there = file.metadata()?;
         let own = nix::unistd::geteuid().as_raw();
         if self.preserve || !there.is_file() || there.uid() != own || !entry.may_hand_over(&there) {
@@ -140,7 +151,9 @@ impl LogPermissions {
         let owner = self.owner()?;
         let untouched = there.gid() == nix::unistd::getegid().as_raw();
         let gid = owner.gid.filter(|_| self.group.is_some() || untouched);
-        if owner.uid.is_some_and(|uid| uid != there.uid()) || gid.is_some_and(|gid| gid != there.gid()) {
+        if owner.uid.is_some_and(|uid| uid != there.uid())
+            || gid.is_some_and(|gid| gid != there.gid())
+        {
             fchown(file, owner.uid, gid)?;
         }
         match self.mode.filter(|mode| *mode != there.mode() & 0o7777) {
@@ -149,8 +162,8 @@ impl LogPermissions {
         }
     }
 
-    /// Finds the place of a log file, and creates its missing directories. If `device` is given, they are
-    /// created only on that file system.
+    /// Finds the place of a log file, and creates its missing directories. If `device` is given,
+    /// they are created only on that file system.
     pub(in crate::record) fn resolve(&self, path: &Path, device: Option<u64>) -> io::Result<Entry> {
         let set_up = |directory: &File, _| self.apply_to_directory(directory);
         safe_path::resolve_creating(path, NewDirectories { device, set_up: &set_up })

@@ -1,7 +1,9 @@
-//! An append-only file that is rotated by size: `x.log` becomes `x.log.1`, then `x.log.2`, and so on.
+//! An append-only file that is rotated by size: `x.log` becomes `x.log.1`, then `x.log.2`, and so
+//! on.
 //!
-//! Others may also touch a service's log file: logrotate moves or truncates it, and operators delete it. The
-//! path is therefore checked before appending, and the file is reopened if it is no longer there.
+//! Others may also touch a service's log file: logrotate moves or truncates it, and operators
+//! delete it. The path is therefore checked before appending, and the file is reopened if it is no
+//! longer there.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +23,8 @@ use crate::os::clock;
 use crate::safe_path::{self, Accept, Entry};
 use crate::util::sync::Locked;
 
-/// A file that is opened on first use and reopened after an error. It is rotated only between lines.
+/// A file that is opened on first use and reopened after an error. It is rotated only between
+/// lines.
 #[derive(Debug)]
 pub(in crate::record) struct RotatingFile {
     path: PathBuf,
@@ -29,7 +32,8 @@ pub(in crate::record) struct RotatingFile {
     max_size: Option<u64>,
     /// The number of rotated files to keep.
     keep: u32,
-    /// The permissions of a service's log. `None` marks an internal file in a directory of woodward's own.
+    /// The permissions of a service's log. `None` marks an internal file in a directory of
+    /// woodward's own.
     access: Option<Arc<LogPermissions>>,
     file: Option<OpenFile>,
     /// After a failed rotation, the size at which rotation is tried again.
@@ -64,8 +68,8 @@ struct OpenFile {
     size: u64,
     /// When the path was last confirmed to refer to this file.
     checked_at: Option<Time>,
-    /// Whether the last line lacks its newline, because it continues, a write failed halfway, or the writer
-    /// died.
+    /// Whether the last line lacks its newline, because it continues, a write failed halfway, or
+    /// the writer died.
     ends_mid_line: bool,
 }
 
@@ -102,11 +106,11 @@ pub(in crate::record) struct UnfinishedLine {
     pub(in crate::record) start: Vec<u8>,
 }
 
-/// How long lines still go to a log file that has been moved. logrotate creates the new file a moment after
-/// moving the old one, and fails if it already exists.
+/// How long lines still go to a log file that has been moved. logrotate creates the new file a
+/// moment after moving the old one, and fails if it already exists.
 const MOVE_GRACE_PERIOD: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
-/// The minimum time between two checks of the path, because a busy service causes thousands of writes a
-/// second. If the file is deleted, the output in this interval is lost with it.
+/// The minimum time between two checks of the path, because a busy service causes thousands of
+/// writes a second. If the file is deleted, the output in this interval is lost with it.
 const PATH_CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 5 });
 /// The number of bytes that are read at once when searching for the start of an unfinished line.
 const BUFFER_SIZE: u64 = 64 << 10;
@@ -149,10 +153,11 @@ impl RotatingFile {
         access: Arc<LogPermissions>,
     ) {
         // Permissions that an apply has changed take effect immediately.
-        let changed = access.is_configured() && self.access.as_ref().is_none_or(|old| **old != *access);
+        let changed =
+            access.is_configured() && self.access.as_ref().is_none_or(|old| **old != *access);
         if let Some(open) = self.file.as_ref().filter(|_| changed)
-            && let Err(error) =
-                safe_path::resolve(&self.path).and_then(|entry| access.apply_to_existing(&entry, &open.file))
+            && let Err(error) = safe_path::resolve(&self.path)
+                .and_then(|entry| access.apply_to_existing(&entry, &open.file))
         {
             tracing::warn!(file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
         }
@@ -168,8 +173,8 @@ impl RotatingFile {
         self.append_partial(lines, false)
     }
 
-    /// Appends lines, of which the last may be unfinished. If `goes_on` is set, the first continues the
-    /// unfinished line at the end of the file.
+    /// Appends lines, of which the last may be unfinished. If `goes_on` is set, the first continues
+    /// the unfinished line at the end of the file.
     pub(in crate::record) fn append_partial(
         &mut self,
         lines: &[u8],
@@ -179,8 +184,8 @@ impl RotatingFile {
         while written < lines.len() {
             let goes_on = goes_on && written == 0;
             let done = self.append_some(&lines[written..], goes_on).map_err(|(more, error)| {
-                // If nothing was written, reopen next time: the disk may be back, or the directory may exist
-                // by then.
+                // If nothing was written, reopen next time: the disk may be back, or the directory
+                // may exist by then.
                 self.file = self.file.take().filter(|_| more > 0);
                 PartialWrite { written: written + more, error }
             })?;
@@ -194,7 +199,8 @@ impl RotatingFile {
         self.file.as_ref().map_or(Ok(()), |open| open.file.sync_data())
     }
 
-    /// Closes a regular file until it is next used. The reader of a FIFO would take that for the end.
+    /// Closes a regular file until it is next used. The reader of a FIFO would take that for the
+    /// end.
     pub(in crate::record) fn close(&mut self) {
         self.file.take_if(|open| open.regular && !open.is_descriptor);
     }
@@ -250,8 +256,8 @@ impl RotatingFile {
         Some(UnfinishedLine { len, start })
     }
 
-    /// Appends as many lines as fit into the current file, and at least one if it is empty. If none fits,
-    /// rotates the file instead.
+    /// Appends as many lines as fit into the current file, and at least one if it is empty. If none
+    /// fits, rotates the file instead.
     fn append_some(&mut self, lines: &[u8], goes_on: bool) -> Result<usize, (usize, io::Error)> {
         let max_size = self.max_size;
         let again_at = self.retry_at_size;
@@ -266,7 +272,8 @@ impl RotatingFile {
             open.size += 1;
         }
 
-        let max_size = max_size.filter(|_| open.regular && !open.is_descriptor && open.size >= again_at);
+        let max_size =
+            max_size.filter(|_| open.regular && !open.is_descriptor && open.size >= again_at);
         let Some(fit) = bytes_that_fit(lines, open.size, max_size, goes_on) else {
             self.rotate();
             return Ok(0);
@@ -279,7 +286,8 @@ impl RotatingFile {
         while written < fit {
             match open.file.write(&lines[written..fit]) {
                 Ok(0) => {
-                    return Err(open.discard_partial_line(&lines[..written], io::ErrorKind::WriteZero.into()));
+                    return Err(open
+                        .discard_partial_line(&lines[..written], io::ErrorKind::WriteZero.into()));
                 }
                 Ok(n) => {
                     written += n;
@@ -288,8 +296,10 @@ impl RotatingFile {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if waits && error.kind() == io::ErrorKind::WouldBlock => {
-                    let _ =
-                        poll(&mut [PollFd::new(open.file.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
+                    let _ = poll(
+                        &mut [PollFd::new(open.file.as_fd(), PollFlags::POLLOUT)],
+                        PollTimeout::NONE,
+                    );
                 }
                 Err(error) => return Err(open.discard_partial_line(&lines[..written], error)),
             }
@@ -301,11 +311,14 @@ impl RotatingFile {
     fn ensure_open(&mut self, goes_on: bool) -> io::Result<&mut OpenFile> {
         let now = clock::now();
         let there = match &mut self.file {
-            // The owner of an internal file checks it, because only the owner can replace its contents.
+            // The owner of an internal file checks it, because only the owner can replace its
+            // contents.
             Some(_) if self.access.is_none() => true,
             // Finish a line in the file in which it began.
             Some(open) if goes_on && open.ends_mid_line && open.is_linked() => true,
-            Some(open) if open.checked_at.is_some_and(|seen| now < seen + PATH_CHECK_INTERVAL) => true,
+            Some(open) if open.checked_at.is_some_and(|seen| now < seen + PATH_CHECK_INTERVAL) => {
+                true
+            }
             Some(open) => {
                 let there = open.is_at(&self.path);
                 open.checked_at = there.then_some(now);
@@ -320,8 +333,9 @@ impl RotatingFile {
             self.missing_since = None;
             match self.open() {
                 Ok(open) => self.file = Some(open),
-                // The file was moved and no new one can be created, so keep writing to the moved file.
-                // A refusal is reported instead, because it does not pass by itself.
+                // The file was moved and no new one can be created, so keep writing to the moved
+                // file. A refusal is reported instead, because it does not pass by
+                // itself.
                 Err(error)
                     if !safe_path::is_refusal(&error)
                         && self.file.as_ref().is_some_and(OpenFile::is_linked) => {}
@@ -336,7 +350,8 @@ impl RotatingFile {
 
     fn open(&mut self) -> io::Result<OpenFile> {
         let Some(access) = self.access.clone() else {
-            let file = append_options().create(true).mode(permissions::DEFAULT_MODE).open(&self.path)?;
+            let file =
+                append_options().create(true).mode(permissions::DEFAULT_MODE).open(&self.path)?;
             return OpenFile::new(file, safe_path::resolve(&self.path).ok().as_ref());
         };
 
@@ -356,7 +371,9 @@ impl RotatingFile {
                 }
                 OpenFile::new(file, Some(&entry))?
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.create(&entry, &access)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.create(&entry, &access)?
+            }
             Err(error) => return Err(error),
         };
         self.device_id = Some(open.id.0);
@@ -397,10 +414,15 @@ impl RotatingFile {
         }
     }
 
-    /// Renames the file that was just closed. The path is walked again, which saves a descriptor for each log.
+    /// Renames the file that was just closed. The path is walked again, which saves a descriptor
+    /// for each log.
     fn rename_files(&mut self) -> io::Result<()> {
         if self.access.is_none() {
-            return rotated_files::rotate(&safe_path::locate(&self.path)?, self.keep, DirectoryKind::Own);
+            return rotated_files::rotate(
+                &safe_path::locate(&self.path)?,
+                self.keep,
+                DirectoryKind::Own,
+            );
         }
 
         match safe_path::resolve(&self.path) {
@@ -411,7 +433,8 @@ impl RotatingFile {
                 self.found_damage |= rotated_files::repair_manifest(&entry)?;
                 rotated_files::rotate(&entry, self.keep, DirectoryKind::Shared)
             }
-            // The file has been moved away, and the next write opens or reports whatever has its name now.
+            // The file has been moved away, and the next write opens or reports whatever has its
+            // name now.
             _ => Ok(()),
         }
     }
@@ -431,7 +454,8 @@ impl OpenFile {
             checked_at: None,
             ends_mid_line: false,
         };
-        open.ends_mid_line = entry.and_then(|entry| open.last_byte(entry)).is_some_and(|byte| byte != b'\n');
+        open.ends_mid_line =
+            entry.and_then(|entry| open.last_byte(entry)).is_some_and(|byte| byte != b'\n');
         Ok(open)
     }
 
@@ -447,8 +471,8 @@ impl OpenFile {
         self.reader(entry)?.read_exact_at(&mut last, offset).ok().map(|()| last[0])
     }
 
-    /// Returns whether `path` still refers to this file. Also updates the size, because another program may
-    /// have truncated the file (`copytruncate`) or written to it.
+    /// Returns whether `path` still refers to this file. Also updates the size, because another
+    /// program may have truncated the file (`copytruncate`) or written to it.
     fn is_at(&mut self, path: &Path) -> bool {
         let Ok(now) = std::fs::metadata(path) else { return false };
         let is_same = (now.dev(), now.ino()) == self.id;
@@ -463,8 +487,9 @@ impl OpenFile {
         self.file.metadata().is_ok_and(|file| file.nlink() > 0)
     }
 
-    /// Handles a failed write, as on a full disk. The incomplete last line of `written` is removed from the
-    /// file, so that it can be reported as lost entirely. Returns the number of bytes in complete lines.
+    /// Handles a failed write, as on a full disk. The incomplete last line of `written` is removed
+    /// from the file, so that it can be reported as lost entirely. Returns the number of bytes
+    /// in complete lines.
     fn discard_partial_line(&mut self, written: &[u8], error: io::Error) -> (usize, io::Error) {
         let whole = memchr::memrchr(b'\n', written).map_or(0, |newline| newline + 1);
         let part = (written.len() - whole) as u64;
@@ -484,8 +509,8 @@ fn append_options() -> OpenOptions {
     options
 }
 
-/// Returns how many bytes of `lines` fit into a file of `size` bytes, or `None` if it must be rotated first.
-/// The rest of a continued line (`goes_on`) always stays with its beginning.
+/// Returns how many bytes of `lines` fit into a file of `size` bytes, or `None` if it must be
+/// rotated first. The rest of a continued line (`goes_on`) always stays with its beginning.
 fn bytes_that_fit(lines: &[u8], size: u64, max_size: Option<u64>, goes_on: bool) -> Option<usize> {
     let Some(max) = max_size else { return Some(lines.len()) };
     let room = usize::try_from(max.saturating_sub(size)).unwrap_or(usize::MAX);
@@ -518,7 +543,11 @@ mod tests {
         let names: Vec<&str> = files.iter().map(|(name, _)| *name).collect();
         assert_eq!(found, names);
         for (name, text) in files {
-            assert_eq!(std::fs::read_to_string(dir.path().join(name)).expect("a file"), *text, "{name}");
+            assert_eq!(
+                std::fs::read_to_string(dir.path().join(name)).expect("a file"),
+                *text,
+                "{name}"
+            );
         }
     }
 
@@ -538,7 +567,9 @@ mod tests {
     fn an_interrupted_rotation_loses_nothing_and_a_lower_keep_applies() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("x.log");
-        for (name, text) in [("x.log.9", "9\n"), ("x.log.3", "3\n"), ("x.log.2", "2\n"), ("x.log", "0\n")] {
+        for (name, text) in
+            [("x.log.9", "9\n"), ("x.log.3", "3\n"), ("x.log.2", "2\n"), ("x.log", "0\n")]
+        {
             std::fs::write(dir.path().join(name), text).expect("written");
         }
         let text = |path: &Path| -> String {
@@ -629,7 +660,10 @@ mod tests {
         let mut file = RotatingFile::new(PathBuf::from("/dev/full"), None, 0);
         for _ in 0..2 {
             let unwritten = file.append(b"line\n").expect_err("no room");
-            assert_eq!((unwritten.written, unwritten.error.kind()), (0, io::ErrorKind::StorageFull));
+            assert_eq!(
+                (unwritten.written, unwritten.error.kind()),
+                (0, io::ErrorKind::StorageFull)
+            );
         }
     }
 }

@@ -1,21 +1,24 @@
-//! Renames and deletes the rotated files of a log, without touching files that woodward did not create.
+//! Renames and deletes the rotated files of a log, without touching files that woodward did not
+//! create.
 //!
-//! A file such as `x.log.20260101` or `x.log.2` may be an operator's archive or copy. woodward therefore
-//! lists its own rotated files in a manifest, `.x.log.rotated`, before it renames them:
+//! A file such as `x.log.20260101` or `x.log.2` may be an operator's archive or copy. woodward
+//! therefore lists its own rotated files in a manifest, `.x.log.rotated`, before it renames them:
 //!
 //! ```text
 //! OLD-NUMBER NEW-NUMBER SIZE MODIFIED INODE BORN
 //! ```
 //!
-//! * A file is woodward's if it has one of the two numbers and matches the entry: by inode and creation time
-//!   or, after a restore from backup, by size and modification time.
+//! * A file is woodward's if it has one of the two numbers and matches the entry: by inode and
+//!   creation time or, after a restore from backup, by size and modification time.
 //! * Numbers that other files use are skipped.
-//! * Without a manifest, the files may be from an earlier release. They count as woodward's if they form an
-//!   unbroken sequence, have woodward's default permissions, and each was finished before the next was
-//!   created.
+//! * Without a manifest, the files may be from an earlier release. They count as woodward's if they
+//!   form an unbroken sequence, have woodward's default permissions, and each was finished before
+//!   the next was created.
 //! * A damaged manifest is set aside, and the files are recognized as without a manifest.
-//! * In a directory that belongs to woodward, such as that of the history, all numbered files are woodward's.
-//! * The logs of a `supervisord.conf` have no manifest. As under supervisord, the numbers up to `keep` are theirs.
+//! * In a directory that belongs to woodward, such as that of the history, all numbered files are
+//!   woodward's.
+//! * The logs of a `supervisord.conf` have no manifest. As under supervisord, the numbers up to
+//!   `keep` are theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -97,18 +100,20 @@ impl ManifestEntry {
 }
 
 fn nanos(time: io::Result<SystemTime>) -> u128 {
-    time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos())
+    time.ok()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
+        .map_or(0, |since| since.as_nanos())
 }
 
-/// Returns the rotated files in a directory of woodward's own, oldest first, and then the current file, which
-/// need not exist. The numbers may have a gap if the power failed between two renames.
+/// Returns the rotated files in a directory of woodward's own, oldest first, and then the current
+/// file, which need not exist. The numbers may have a gap if the power failed between two renames.
 pub(in crate::record) fn files(path: &Path) -> Vec<PathBuf> {
     let numbers = safe_path::locate(path).map(|log| numbered_files(&log)).unwrap_or_default();
     numbers.into_keys().rev().map(|n| numbered_path(path, n)).chain([path.to_owned()]).collect()
 }
 
-/// Renames `log` to number 1, shifts the other rotated files as far as necessary, and deletes the oldest
-/// beyond `keep`.
+/// Renames `log` to number 1, shifts the other rotated files as far as necessary, and deletes the
+/// oldest beyond `keep`.
 pub(in crate::record) fn rotate(log: &Entry, keep: u32, place: DirectoryKind) -> io::Result<()> {
     let directory = log.directory();
     let there = numbered_files(log);
@@ -118,8 +123,8 @@ pub(in crate::record) fn rotate(log: &Entry, keep: u32, place: DirectoryKind) ->
         DirectoryKind::Supervisord => there.keys().copied().filter(|n| *n <= keep).collect(),
     };
 
-    // Delete first, because that frees space on a full disk. Files that cannot be deleted are retried next
-    // time.
+    // Delete first, because that frees space on a full disk. Files that cannot be deleted are
+    // retried next time.
     let mut stay = ours.split_off(ours.len().min(keep.saturating_sub(1) as usize));
     stay.retain(|n| directory.remove(&numbered_name(log, *n)).is_err());
     if keep == 0 {
@@ -155,8 +160,10 @@ fn numbered_files(log: &Entry) -> BTreeMap<u32, Metadata> {
     let number = |found: OsString| -> Option<(u32, Metadata)> {
         let digits = found.as_bytes().strip_prefix(log.name().as_bytes())?.strip_prefix(b".")?;
         let digits = std::str::from_utf8(digits).ok()?;
-        let number: u32 =
-            digits.parse().ok().filter(|n| (1..=MAX_FILES).contains(n) && n.to_string() == digits)?;
+        let number: u32 = digits
+            .parse()
+            .ok()
+            .filter(|n| (1..=MAX_FILES).contains(n) && n.to_string() == digits)?;
         Some((number, metadata(log, &found).filter(Metadata::is_file)?))
     };
     log.directory().names().into_iter().filter_map(number).collect_map()
@@ -169,13 +176,17 @@ fn metadata(log: &Entry, name: &OsStr) -> Option<Metadata> {
 
 /// Returns the numbers of the files that are provably woodward's, newest first.
 fn own_numbers(log: &Entry, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
-    let Ok(list) = read_manifest(log) else { return own_numbers_without_manifest(log, there, false) };
+    let Ok(list) = read_manifest(log) else {
+        return own_numbers_without_manifest(log, there, false);
+    };
     let known: Vec<ManifestEntry> = list.lines().filter_map(ManifestEntry::parse).collect();
-    let is_known = |(n, file): &(&u32, &Metadata)| known.iter().any(|known| known.matches(**n, file));
+    let is_known =
+        |(n, file): &(&u32, &Metadata)| known.iter().any(|known| known.matches(**n, file));
     there.iter().filter(is_known).map(|(n, _)| *n).collect()
 }
 
-/// Replaces a damaged manifest, whose files would otherwise never be deleted. Returns whether it was damaged.
+/// Replaces a damaged manifest, whose files would otherwise never be deleted. Returns whether it
+/// was damaged.
 pub(in crate::record) fn repair_manifest(log: &Entry) -> io::Result<bool> {
     let is_whole = |list: &str| {
         let entries = list.lines().skip(1);
@@ -190,15 +201,16 @@ pub(in crate::record) fn repair_manifest(log: &Entry) -> io::Result<bool> {
     }
 
     let there = numbered_files(log);
-    let ours = own_numbers(log, &there).into_iter().chain(own_numbers_without_manifest(log, &there, true));
+    let ours =
+        own_numbers(log, &there).into_iter().chain(own_numbers_without_manifest(log, &there, true));
     let ours: BTreeSet<(u32, u32)> = ours.map(|n| (n, n)).collect();
 
     log.directory().rename(&manifest_name(log), &hidden_name(log, ".rotated.damaged"))?;
     write_manifest(log, &Vec::from_iter(ours)).map(|()| true)
 }
 
-/// Creates an empty manifest when a log is first created, so that existing numbered files count as someone
-/// else's.
+/// Creates an empty manifest when a log is first created, so that existing numbered files count as
+/// someone else's.
 pub(in crate::record) fn init_manifest(log: &Entry) {
     if metadata(log, &manifest_name(log)).is_none() {
         // If the directory is not writable, nothing can be rotated either.
@@ -206,9 +218,9 @@ pub(in crate::record) fn init_manifest(log: &Entry) {
     }
 }
 
-/// Recognizes the rotated files of a release that kept no manifest. It always created them with the default
-/// permissions, and last wrote to each before it created the next. A copy made by an operator is newer than
-/// that.
+/// Recognizes the rotated files of a release that kept no manifest. It always created them with the
+/// default permissions, and last wrote to each before it created the next. A copy made by an
+/// operator is newer than that.
 fn own_numbers_without_manifest(
     log: &Entry,
     there: &BTreeMap<u32, Metadata>,
@@ -217,8 +229,9 @@ fn own_numbers_without_manifest(
     let Ok(current) = log.metadata() else { return Vec::new() };
     let own = nix::unistd::geteuid().as_raw();
     // In a setgid directory, files get the directory's group.
-    let group =
-        Some(log.directory().metadata()).filter(|above| above.mode() & 0o2000 != 0).map(|above| above.gid());
+    let group = Some(log.directory().metadata())
+        .filter(|above| above.mode() & 0o2000 != 0)
+        .map(|above| above.gid());
     let group = group.unwrap_or(nix::unistd::getegid().as_raw());
     let mut found = Vec::new();
     let mut younger = current;
@@ -231,7 +244,8 @@ fn own_numbers_without_manifest(
         let access = |it: &Metadata| (it.uid(), it.gid(), it.mode(), it.nlink());
         let rights = rights || is_manifest_damaged && access(file) == access(current);
         let born = nanos(younger.created());
-        let before = nanos(file.modified()) <= if born == 0 { nanos(younger.modified()) } else { born };
+        let before =
+            nanos(file.modified()) <= if born == 0 { nanos(younger.modified()) } else { born };
         if !in_row || !rights || !before {
             break;
         }
@@ -247,8 +261,10 @@ fn read_manifest(log: &Entry) -> io::Result<String> {
 }
 
 fn write_manifest(log: &Entry, moves: &[(u32, u32)]) -> io::Result<()> {
-    let mut text =
-        format!("# The old files of {} that woodward made. It removes no others.\n", log.name().display());
+    let mut text = format!(
+        "# The old files of {} that woodward made. It removes no others.\n",
+        log.name().display()
+    );
     for (from, to) in moves {
         if let Some(file) = metadata(log, &numbered_name(log, *from)) {
             text.push_str(&ManifestEntry::new(*from, *to, &file).to_line());
@@ -294,8 +310,8 @@ mod tests {
         super::rotate(&safe_path::resolve(path)?, keep, place)
     }
 
-    /// Creates `files` in a directory and rotates `x.log` there `times` times. Returns the directory and its
-    /// visible files.
+    /// Creates `files` in a directory and rotates `x.log` there `times` times. Returns the
+    /// directory and its visible files.
     fn rotated(files: &[&str], keep: u32, times: u32) -> (tempfile::TempDir, Vec<String>) {
         let dir = tempfile::tempdir().expect("a directory");
         for name in files {
@@ -307,7 +323,9 @@ mod tests {
             std::fs::write(&path, n.to_string()).expect("written");
             rotate(&path, keep, DirectoryKind::Shared).expect("rotated");
         }
-        let names = std::fs::read_dir(dir.path()).expect("a directory").map(|entry| entry.expect("an entry"));
+        let names = std::fs::read_dir(dir.path())
+            .expect("a directory")
+            .map(|entry| entry.expect("an entry"));
         let mut names: Vec<String> =
             names.map(|entry| entry.file_name().into_string().expect("a name")).collect();
         names.retain(|name| !name.starts_with('.'));
@@ -321,8 +339,15 @@ mod tests {
 
     #[test]
     fn foreign_files_next_to_a_log_are_left_alone() {
-        let others =
-            ["x.log.007", "x.log.1", "x.log.20260101", "x.log.2025", "x.log.3", "x.log.4.gz", "x.logs.1"];
+        let others = [
+            "x.log.007",
+            "x.log.1",
+            "x.log.20260101",
+            "x.log.2025",
+            "x.log.3",
+            "x.log.4.gz",
+            "x.logs.1",
+        ];
         let (dir, names) = rotated(&others, 2, 5);
         // Numbers that are already in use are skipped.
         let ours = [("x.log.2", "4"), ("x.log.4", "3")];
@@ -344,7 +369,10 @@ mod tests {
             rotate(&path, 1, DirectoryKind::Shared).expect("rotated");
         }
         assert!(numbered_path(&path, 1).is_dir());
-        assert_eq!((text(&dir, "x.log.2"), numbered_path(&path, 3).exists()), ("2".to_owned(), false));
+        assert_eq!(
+            (text(&dir, "x.log.2"), numbered_path(&path, 3).exists()),
+            ("2".to_owned(), false)
+        );
     }
 
     #[test]
@@ -352,7 +380,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let [path, manifest, marker] =
             ["x.log", ".x.log.rotated", "marker"].map(|name| dir.path().join(name));
-        std::fs::write(&path, "log").and_then(|()| std::fs::write(&marker, "marker")).expect("written");
+        std::fs::write(&path, "log")
+            .and_then(|()| std::fs::write(&marker, "marker"))
+            .expect("written");
         nix::unistd::mkfifo(&manifest, nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");
         std::os::unix::fs::symlink(&marker, dir.path().join(".x.log.rotated.new")).expect("a link");
 
@@ -391,7 +421,10 @@ mod tests {
         write(&numbered_path(&path, 2026), "a year", 0o640);
         write(&path, "0", 0o640);
         rotate(&path, 2, DirectoryKind::Shared).expect("rotated");
-        assert_eq!((text(&dir, "x.log.1"), text(&dir, "x.log.2")), ("0".to_owned(), "1".to_owned()));
+        assert_eq!(
+            (text(&dir, "x.log.1"), text(&dir, "x.log.2")),
+            ("0".to_owned(), "1".to_owned())
+        );
         assert!(!numbered_path(&path, 3).exists() && numbered_path(&path, 2026).exists());
 
         // A file with other permissions, or one that is newer than the log, belongs to an operator.
@@ -400,6 +433,9 @@ mod tests {
         write(&numbered_path(&path, 1), "mine", 0o644);
         write(&path, "0", 0o640);
         rotate(&path, 1, DirectoryKind::Shared).expect("rotated");
-        assert_eq!((text(&dir, "x.log.1"), text(&dir, "x.log.2")), ("mine".to_owned(), "0".to_owned()));
+        assert_eq!(
+            (text(&dir, "x.log.1"), text(&dir, "x.log.2")),
+            ("mine".to_owned(), "0".to_owned())
+        );
     }
 }

@@ -1,8 +1,8 @@
-//! Remembers when each part of a log file was written, so that a file without timestamps can be searched by
-//! time.
+//! Remembers when each part of a log file was written, so that a file without timestamps can be
+//! searched by time.
 //!
-//! The index is kept in memory and has a fixed size. When it is full, old neighbours are merged, so recent
-//! times are exact and older ones are known to about a sixteenth of their age.
+//! The index is kept in memory and has a fixed size. When it is full, old neighbours are merged, so
+//! recent times are exact and older ones are known to about a sixteenth of their age.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,9 +34,12 @@ impl Spans {
     /// Records that lines with the time `at` were written at `offset`.
     pub(in crate::record) fn record(&mut self, inode: u64, offset: u64, at: u64) {
         match self.0.last() {
-            Some(last) if last.inode == inode && last.offset < offset && last.latest == at => return,
+            Some(last) if last.inode == inode && last.offset < offset && last.latest == at => {
+                return;
+            }
             Some(last) if last.inode == inode && last.offset < offset => {}
-            // The file was truncated, or it is a new file, which may have the inode of a deleted one.
+            // The file was truncated, or it is a new file, which may have the inode of a deleted
+            // one.
             _ => self.0.retain(|span| span.inode != inode),
         }
         self.0.push(Span { inode, offset, earliest: at, latest: at });
@@ -47,7 +50,8 @@ impl Spans {
 
     fn compact(&mut self, now: u64) {
         self.0.dedup_by(|next, span| {
-            let (earliest, latest) = (span.earliest.min(next.earliest), span.latest.max(next.latest));
+            let (earliest, latest) =
+                (span.earliest.min(next.earliest), span.latest.max(next.latest));
             let allowed = (now.saturating_sub(latest) / PRECISION).max(EXACT);
             let merge = span.inode == next.inode && latest - earliest <= allowed;
             if merge {
@@ -71,7 +75,10 @@ mod tests {
         assert!(spans.0.len() < CAPACITY.0 && spans.0[0].offset == 0);
         for span in &spans.0 {
             assert_eq!(span.earliest, span.offset * 100);
-            assert!(span.latest - span.earliest <= ((seconds * 1000 - span.latest) / PRECISION).max(EXACT));
+            assert!(
+                span.latest - span.earliest
+                    <= ((seconds * 1000 - span.latest) / PRECISION).max(EXACT)
+            );
         }
     }
 

@@ -1,5 +1,5 @@
-//! Reads the output of services back from the log file of `run -d`, which they share with woodward's own
-//! messages.
+//! Reads the output of services back from the log file of `run -d`, which they share with
+//! woodward's own messages.
 
 use std::collections::HashSet;
 use std::io;
@@ -20,7 +20,8 @@ pub(super) struct DetachedLog {
 pub(super) fn read(log: &Path, paths: &HashSet<&str>) -> io::Result<DetachedLog> {
     let current = std::fs::read(log)?;
     let old = std::fs::read(log.with_extension("log.old")).ok();
-    let texts = || old.iter().chain([&current]).flat_map(|bytes| bytes.split(|byte| *byte == b'\n'));
+    let texts =
+        || old.iter().chain([&current]).flat_map(|bytes| bytes.split(|byte| *byte == b'\n'));
     let all = || texts().filter_map(|text| parse(&String::from_utf8_lossy(text)));
     Ok(DetachedLog {
         lines: all().filter(|line| paths.contains(line.path.as_str())).collect(),
@@ -40,5 +41,12 @@ pub(super) fn parse(text: &str) -> Option<Line> {
     let (time, rest) = text.split_once(' ')?;
     let at = from_rfc3339(time)?;
     let (path, text) = rest.split_once(": ")?;
-    Some(Line { seq: 0, at, path: path.to_owned(), generation: 0, text: text.to_owned(), stream: None })
+    Some(Line {
+        seq: 0,
+        at,
+        path: path.to_owned(),
+        generation: 0,
+        text: text.to_owned(),
+        stream: None,
+    })
 }

@@ -19,8 +19,8 @@ const TIMESTAMP_LENGTH: usize = 30;
 /// A file server's clock, which sets modification times, may be behind by this many milliseconds.
 const CLOCK_SKEW: u64 = 60_000;
 
-/// The number of extra lines read from the end of a file. They are needed because the newest lines are
-/// skipped and taken from the daemon's memory.
+/// The number of extra lines read from the end of a file. They are needed because the newest lines
+/// are skipped and taken from the daemon's memory.
 const TAIL_MARGIN: usize = 50_000;
 
 /// Reads the matching lines of a log file and its rotated files, oldest first.
@@ -73,7 +73,8 @@ impl FileCursor {
         self.parts.len().saturating_sub(1)
     }
 
-    /// Returns whether the file system shows when the oldest file was begun. Compressing or copying hides that.
+    /// Returns whether the file system shows when the oldest file was begun. Compressing or copying
+    /// hides that.
     pub fn has_known_beginning(&self) -> bool {
         self.regions.front().is_some_and(|region| region.earliest > 0)
     }
@@ -83,18 +84,22 @@ impl FileCursor {
         let Some(region) = self.regions.front() else { return (0, false) };
         let mut start = [0; TIMESTAMP_LENGTH];
         if self.has_time
-            && self.parts[region.part].read(region).and_then(|mut text| text.read_exact(&mut start)).is_ok()
+            && self.parts[region.part]
+                .read(region)
+                .and_then(|mut text| text.read_exact(&mut start))
+                .is_ok()
             && let Some(at) = self.times.parse(&start)
         {
             return (at, true);
         }
-        // If the beginning of the oldest file is unknown, only the time after it is certain to be covered.
+        // If the beginning of the oldest file is unknown, only the time after it is certain to be
+        // covered.
         (if region.earliest == 0 { region.latest } else { region.earliest }, region.is_indexed)
     }
 
-    /// Leaves the newest lines to the daemon's memory, which has every line from the time `memory` on.
-    /// Returns the time from which lines must be taken from memory. It is later than `memory` if a region
-    /// spans that time.
+    /// Leaves the newest lines to the daemon's memory, which has every line from the time `memory`
+    /// on. Returns the time from which lines must be taken from memory. It is later than
+    /// `memory` if a region spans that time.
     pub fn leave_to_memory(&mut self, memory: u64) -> u64 {
         self.memory_cutoff = memory;
         if !self.has_time {
@@ -109,7 +114,8 @@ impl FileCursor {
         self.memory_cutoff
     }
 
-    /// Reads the next block that may contain lines of the range. Returns false at the end of the last file.
+    /// Reads the next block that may contain lines of the range. Returns false at the end of the
+    /// last file.
     fn next_block(&mut self, filter: &Filter, warnings: &mut Warnings) -> bool {
         loop {
             if let Some((region, reader)) = &mut self.reading {
@@ -141,13 +147,15 @@ impl FileCursor {
         }
     }
 
-    /// Returns whether the whole block is before or after the time range, judging by its first and last line.
+    /// Returns whether the whole block is before or after the time range, judging by its first and
+    /// last line.
     fn is_block_outside(&mut self, filter: &Filter) -> bool {
         let lines = self.block.lines();
         if !self.has_time || !filter.has_range() || lines.is_empty() {
             return false;
         }
-        let last = memchr::memrchr(b'\n', &lines[..lines.len() - 1]).map_or(0, |newline| newline + 1);
+        let last =
+            memchr::memrchr(b'\n', &lines[..lines.len() - 1]).map_or(0, |newline| newline + 1);
         let times = self.times.parse(lines).zip(self.times.parse(&lines[last..]));
         times.is_some_and(|(first, last)| first <= last && !filter.overlaps(first, last))
     }
@@ -167,7 +175,8 @@ impl Cursor for FileCursor {
 
     fn next(&mut self, filter: &Filter, entry: &mut FoundLine, warnings: &mut Warnings) -> bool {
         loop {
-            let (Some((region, _)), Some(mut text)) = (&self.reading, self.block.next_candidate(filter))
+            let (Some((region, _)), Some(mut text)) =
+                (&self.reading, self.block.next_candidate(filter))
             else {
                 if self.next_block(filter, warnings) {
                     continue;
@@ -177,7 +186,9 @@ impl Cursor for FileCursor {
 
             let stamp = if self.has_time { self.times.parse(text) } else { None };
             let (earliest, latest) = stamp.map_or((region.earliest, region.latest), |at| (at, at));
-            if !filter.overlaps(earliest, latest) || stamp.is_some_and(|at| at >= self.memory_cutoff) {
+            if !filter.overlaps(earliest, latest)
+                || stamp.is_some_and(|at| at >= self.memory_cutoff)
+            {
                 continue;
             }
 
@@ -249,7 +260,8 @@ impl Block {
                 self.buffer.resize(2 * filled, 0);
             }
             let length = reader.read(&mut self.buffer[filled..])?;
-            let newline = memchr::memrchr(b'\n', &self.buffer[filled..filled + length]).map(|at| filled + at);
+            let newline =
+                memchr::memrchr(b'\n', &self.buffer[filled..filled + length]).map(|at| filled + at);
             filled += length;
             match newline {
                 Some(newline) => break newline + 1,
@@ -257,7 +269,8 @@ impl Block {
                 None => {}
             }
         };
-        (self.unsearched, self.incomplete) = (0..strip_colours(&mut self.buffer[..end]), end..filled);
+        (self.unsearched, self.incomplete) =
+            (0..strip_colours(&mut self.buffer[..end]), end..filled);
         Ok(end > 0)
     }
 
@@ -267,13 +280,15 @@ impl Block {
         let last = lines.len().checked_sub(1)?;
         let found = filter.grep.as_ref().map_or(Some(0), |grep| grep.candidate(lines))?.min(last);
         let start = memchr::memrchr(b'\n', &lines[..found]).map_or(0, |newline| newline + 1);
-        let end = memchr::memchr(b'\n', &lines[found..]).map_or(lines.len(), |newline| found + newline);
+        let end =
+            memchr::memchr(b'\n', &lines[found..]).map_or(lines.len(), |newline| found + newline);
         self.unsearched.start += (end + 1).min(lines.len());
         Some(&lines[start..end])
     }
 }
 
-/// Parses timestamps. It remembers the last minute, which most lines share with the line before them.
+/// Parses timestamps. It remembers the last minute, which most lines share with the line before
+/// them.
 #[derive(Default)]
 struct TimeParser {
     minute: Option<([u8; 16], u64)>,
@@ -283,7 +298,8 @@ impl TimeParser {
     /// Returns the time at the beginning of `line`, in milliseconds since 1970.
     fn parse(&mut self, line: &[u8]) -> Option<u64> {
         let (minute, rest) = line.split_first_chunk::<16>()?;
-        let &[b':', s1, s2, b'.', f1, f2, f3, sign @ (b'+' | b'-'), h1, h2, b':', m1, m2, b' ', ..] = rest
+        let &[b':', s1, s2, b'.', f1, f2, f3, sign @ (b'+' | b'-'), h1, h2, b':', m1, m2, b' ', ..] =
+            rest
         else {
             return None;
         };
@@ -293,9 +309,9 @@ impl TimeParser {
         };
         self.minute = Some((*minute, start));
         let number = |digits: &[u8]| {
-            digits
-                .iter()
-                .try_fold(0, |sum, digit| digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0')))
+            digits.iter().try_fold(0, |sum, digit| {
+                digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0'))
+            })
         };
         let local = start + number(&[s1, s2, f1, f2, f3])?;
         let offset = (number(&[h1, h2])? * 60 + number(&[m1, m2])?) * 60_000;
@@ -320,7 +336,8 @@ mod tests {
     #[test]
     fn lines_stay_whole_across_blocks_and_huge_lines_are_split() {
         let text =
-            [b"one\n\n\x1b[1mtwo\x1b[0m and more\n", &vec![b'x'; MAX_LINE + 2][..], b"\nlast"].concat();
+            [b"one\n\n\x1b[1mtwo\x1b[0m and more\n", &vec![b'x'; MAX_LINE + 2][..], b"\nlast"]
+                .concat();
         let mut reader = &text[..];
         let mut lengths = Vec::new();
         let mut block = Block { buffer: vec![0; 8], ..Block::default() };

@@ -39,25 +39,34 @@ pub fn parse_time(flag: &str, text: &str, now: u64) -> Result<u64, Failure> {
         .map_err(|why| Failure::usage(format!("cannot read {flag}: {why}")).hint(moments::SUCH_AS))
 }
 
-/// Parses `--until`. A time of day normally means its most recent occurrence. If that is before `since`, it
-/// means the next one, so that `--since 22:00 --until 07:00` also works during the night.
+/// Parses `--until`. A time of day normally means its most recent occurrence. If that is before
+/// `since`, it means the next one, so that `--since 22:00 --until 07:00` also works during the
+/// night.
 pub(crate) fn parse_until(text: &str, since: u64, now: u64) -> Result<u64, Failure> {
     const DAY_MS: u64 = 86_400_000;
     let until = parse_time("--until", text, now)?;
     let is_time_of_day =
         text.contains(':') && text.trim().bytes().all(|byte| b"0123456789:.".contains(&byte));
-    if is_time_of_day && until < since { parse_time("--until", text, now + DAY_MS) } else { Ok(until) }
+    if is_time_of_day && until < since {
+        parse_time("--until", text, now + DAY_MS)
+    } else {
+        Ok(until)
+    }
 }
 
 impl Filter {
     /// Parses the options.
     pub fn new(options: &Options) -> Result<Filter, Failure> {
         let now = clock::wall();
-        let since = options.since.as_ref().map_or(Ok(0), |text| parse_time("--since", text, now))?;
-        let until = options.until.as_ref().map_or(Ok(u64::MAX), |text| parse_until(text, since, now))?;
+        let since =
+            options.since.as_ref().map_or(Ok(0), |text| parse_time("--since", text, now))?;
+        let until =
+            options.until.as_ref().map_or(Ok(u64::MAX), |text| parse_until(text, since, now))?;
         if since > until {
-            return Err(Failure::usage("cannot use this time range: --since is later than --until")
-                .hint("swap the two values; note that a duration such as 10m means 10 minutes ago"));
+            return Err(Failure::usage(
+                "cannot use this time range: --since is later than --until",
+            )
+            .hint("swap the two values; note that a duration such as 10m means 10 minutes ago"));
         }
         let grep = options.grep.as_ref().map(|text| {
             Matcher::new(text).map_err(|why| {
@@ -66,7 +75,11 @@ impl Filter {
             })
         });
         // An explicit `--since` counts as a range even if it is before 1970.
-        Ok(Filter { since: since.max(options.since.is_some().into()), until, grep: grep.transpose()? })
+        Ok(Filter {
+            since: since.max(options.since.is_some().into()),
+            until,
+            grep: grep.transpose()?,
+        })
     }
 
     /// Returns whether `--since` or `--until` was given.
@@ -79,9 +92,12 @@ impl Filter {
         self.until < clock::wall()
     }
 
-    /// Returns how long a follower keeps reading: until `--until`, and a second more for lines in transit.
+    /// Returns how long a follower keeps reading: until `--until`, and a second more for lines in
+    /// transit.
     pub(crate) fn time_to_follow(&self) -> std::time::Duration {
-        std::time::Duration::from_millis(self.until.saturating_sub(clock::wall()).saturating_add(1000))
+        std::time::Duration::from_millis(
+            self.until.saturating_sub(clock::wall()).saturating_add(1000),
+        )
     }
 
     /// Returns whether any option was given.
@@ -105,8 +121,8 @@ impl Filter {
     }
 }
 
-/// Returns [`format::printable`] of `text`. Plain ASCII is recognized eight bytes at a time, because a search
-/// may print millions of lines.
+/// Returns [`format::printable`] of `text`. Plain ASCII is recognized eight bytes at a time,
+/// because a search may print millions of lines.
 pub fn displayed(text: &str) -> Cow<'_, str> {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     let (words, rest) = text.as_bytes().as_chunks::<8>();
@@ -117,8 +133,8 @@ pub fn displayed(text: &str) -> Cow<'_, str> {
     if is_plain { Cow::Borrowed(text) } else { format::printable(text) }
 }
 
-/// Removes the colour codes that [`format::printable`] does not display, and returns the new length of
-/// `block`.
+/// Removes the colour codes that [`format::printable`] does not display, and returns the new length
+/// of `block`.
 pub fn strip_colours(block: &mut [u8]) -> usize {
     let mut kept = 0;
     let mut from = 0;
@@ -154,7 +170,11 @@ mod tests {
     fn entries_are_selected_by_time_and_displayed_text() {
         let errors = filter("err(or)?\\b");
         assert!(errors.accepts(10, "an Error!") && errors.accepts(20, "err"));
-        assert!(!errors.accepts(9, "err") && !errors.accepts(21, "err") && !errors.accepts(15, "errors"));
+        assert!(
+            !errors.accepts(9, "err")
+                && !errors.accepts(21, "err")
+                && !errors.accepts(15, "errors")
+        );
         assert!(filter("^ERROR disk$").matches("\x1b[31mERROR\x1b[0m disk\r"));
         assert!(!filter("31m").matches("\x1b[31mERROR") && !filter("Error").matches("error"));
     }

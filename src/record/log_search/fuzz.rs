@@ -7,8 +7,8 @@ use super::{detached, journal};
 use crate::record::Line;
 use crate::record::destinations::supervisord::strip_ansi;
 
-/// Reads the input as a record of the journal. Then checks that it is preserved as the message of a record,
-/// whichever identifier the service has chosen.
+/// Reads the input as a record of the journal. Then checks that it is preserved as the message of a
+/// record, whichever identifier the service has chosen.
 pub(crate) fn journal_record(data: &[u8]) {
     for line in read_with_both(data).into_iter().flatten() {
         assert_survives_as_json(line);
@@ -35,7 +35,8 @@ pub(crate) fn journal_record(data: &[u8]) {
 
 /// Reads a record as the output of a daemon's service, and as that of a native unit.
 fn read_with_both(json: &[u8]) -> [Option<Line>; 2] {
-    let units = UnitJournal { paths: [("t-a.service".to_owned(), "t/a".to_owned())].into(), user: None };
+    let units =
+        UnitJournal { paths: [("t-a.service".to_owned(), "t/a".to_owned())].into(), user: None };
 
     [serde_json::from_slice(json).ok().and_then(journal::Record::into_line), units.parse(json)]
 }
@@ -46,7 +47,8 @@ pub(crate) fn detached_line(text: &str) {
         assert_survives_as_json(line);
     }
 
-    let line = detached::parse(&format!("1970-01-01T00:00:00.007Z t/a: {text}")).expect("a line of output");
+    let line = detached::parse(&format!("1970-01-01T00:00:00.007Z t/a: {text}"))
+        .expect("a line of output");
     assert_eq!((line.at, &*line.path, &*line.text), (7, "t/a", text));
 }
 
@@ -54,7 +56,8 @@ fn assert_survives_as_json(line: Line) {
     assert_eq!(detached::parse(&json!(line).to_string()), Some(line));
 }
 
-/// Checks that a control sequence never extends into the next line, or into a character of several bytes.
+/// Checks that a control sequence never extends into the next line, or into a character of several
+/// bytes.
 pub(crate) fn control_sequences(text: &str) {
     let plain = strip_ansi(text.as_bytes());
     let lines: Vec<Vec<u8>> = text.split('\n').map(|line| strip_ansi(line.as_bytes())).collect();

@@ -43,7 +43,9 @@ impl Message {
         match self {
             Message::Text(text) => text,
             Message::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Message::Repeated(all) => all.into_iter().next().map(Message::into_text).unwrap_or_default(),
+            Message::Repeated(all) => {
+                all.into_iter().next().map(Message::into_text).unwrap_or_default()
+            }
         }
     }
 }
@@ -59,28 +61,38 @@ impl Record {
         let text = self.message.filter(|_| self.woodward_kind.is_none())?.into_text();
         let seq = number(self.woodward_seq)?;
         let generation = number(self.woodward_generation)?;
-        Some(Line { seq, at, path: self.woodward_path?, generation, text, stream: self.woodward_stream })
+        Some(Line {
+            seq,
+            at,
+            path: self.woodward_path?,
+            generation,
+            text,
+            stream: self.woodward_stream,
+        })
     }
 }
 
 /// Reads the matching lines of some services, oldest first.
 pub struct JournalCursor {
     output: BufReader<Program>,
-    /// For each stream, the line number and time from which lines are taken from the daemon's memory instead.
+    /// For each stream, the line number and time from which lines are taken from the daemon's
+    /// memory instead.
     in_memory: HashMap<StreamKey, (u64, u64)>,
-    /// The matching lines from memory. journald's timestamps are later than the daemon's, so merging by time
-    /// would put these lines before older ones. Instead, each is released when the journal reaches it.
+    /// The matching lines from memory. journald's timestamps are later than the daemon's, so
+    /// merging by time would put these lines before older ones. Instead, each is released when
+    /// the journal reaches it.
     held: HashMap<StreamKey, VecDeque<Line>>,
     released: VecDeque<Line>,
     is_finished: bool,
 }
 
-/// Starts `journalctl`. Any user can write records with woodward's fields, so only those of the daemon's user
-/// are read.
+/// Starts `journalctl`. Any user can write records with woodward's fields, so only those of the
+/// daemon's user are read.
 fn journalctl(uid: u32, more: impl IntoIterator<Item = String>) -> io::Result<BufReader<Program>> {
     let fields = "--output-fields=MESSAGE,WOODWARD_PATH,WOODWARD_STREAM,WOODWARD_GENERATION,WOODWARD_SEQ,WOODWARD_KIND";
     let options = ["--no-pager", "--quiet", "--all", "--output=json", fields].map(str::to_owned);
-    let args: Vec<String> = options.into_iter().chain([format!("_UID={uid}")]).chain(more).collect();
+    let args: Vec<String> =
+        options.into_iter().chain([format!("_UID={uid}")]).chain(more).collect();
     Program::start("journalctl", &args, Stdio::null()).map(BufReader::new)
 }
 
@@ -95,12 +107,15 @@ fn next_record(output: &mut BufReader<Program>) -> io::Result<Option<Record>> {
     Ok(None)
 }
 
-/// Returns the time of the oldest record of a user. It fails if the caller can read none of that user's
-/// records.
+/// Returns the time of the oldest record of a user. It fails if the caller can read none of that
+/// user's records.
 pub fn oldest(uid: u32) -> io::Result<u64> {
     let first = next_record(&mut journalctl(uid, [])?)?;
-    let denied =
-        || io::Error::other(format!("the journal has no records of user {uid} that you are allowed to read"));
+    let denied = || {
+        io::Error::other(format!(
+            "the journal has no records of user {uid} that you are allowed to read"
+        ))
+    };
     first.map(|record| record.at()).ok_or_else(denied)
 }
 
@@ -121,7 +136,13 @@ impl JournalCursor {
         }
         let held = HashMap::new();
         let released = VecDeque::new();
-        Ok(JournalCursor { output: journalctl(uid, args)?, in_memory, held, released, is_finished: false })
+        Ok(JournalCursor {
+            output: journalctl(uid, args)?,
+            in_memory,
+            held,
+            released,
+            is_finished: false,
+        })
     }
 
     /// Takes the lines of this cursor's streams out of `memory`.
@@ -174,6 +195,9 @@ impl Cursor for JournalCursor {
                 }
             }
         }
-        self.released.pop_front().map(|line| *entry = FoundLine { sort_time: line.at, line }).is_some()
+        self.released
+            .pop_front()
+            .map(|line| *entry = FoundLine { sort_time: line.at, line })
+            .is_some()
     }
 }

@@ -1,5 +1,5 @@
-//! Searches the stored output of services: log files, rotated files and the journal. [`search`] merges the
-//! sources.
+//! Searches the stored output of services: log files, rotated files and the journal. [`search`]
+//! merges the sources.
 
 mod detached;
 pub mod files;

@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-/// A running program. Reading fails at the end of its output if the program failed, and dropping it kills the
-/// program.
+/// A running program. Reading fails at the end of its output if the program failed, and dropping it
+/// kills the program.
 pub struct Program {
     name: &'static str,
     child: Child,
@@ -23,8 +23,8 @@ impl Program {
         Program::spawn(name, Command::new(name).args(args).stdin(input))
     }
 
-    /// Starts a program that reads `input` as the file's owner. That may be a service, which must not be able to
-    /// feed a parser that runs as root.
+    /// Starts a program that reads `input` as the file's owner. That may be a service, which must
+    /// not be able to feed a parser that runs as root.
     pub fn start_as_owner(name: &'static str, args: &[&str], input: File) -> io::Result<Program> {
         let metadata = input.metadata()?;
         let mut command = Command::new(name);
@@ -37,8 +37,8 @@ impl Program {
 
     fn spawn(name: &'static str, command: &mut Command) -> io::Result<Program> {
         let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let child =
-            child.map_err(|error| io::Error::other(format!("cannot run {name}: {}", error.kind())))?;
+        let child = child
+            .map_err(|error| io::Error::other(format!("cannot run {name}: {}", error.kind())))?;
         Ok(Program { name, child })
     }
 }
@@ -75,7 +75,8 @@ mod tests {
         }
         let owner = file.metadata().unwrap().uid();
 
-        let output = io::read_to_string(Program::start_as_owner("id", &["-u"], file).unwrap()).unwrap();
+        let output =
+            io::read_to_string(Program::start_as_owner("id", &["-u"], file).unwrap()).unwrap();
         assert_eq!(output.trim(), owner.to_string());
     }
 }

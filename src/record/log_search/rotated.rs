@@ -14,8 +14,10 @@ use crate::safe_path::{self, Accept, Entry};
 use crate::util::sort::StableSort;
 
 /// The extensions that logrotate gives to compressed files, and the programs that decompress them.
-const COMPRESSED: [(&str, &str); 4] = [(".gz", "gzip"), (".zst", "zstd"), (".xz", "xz"), (".bz2", "bzip2")];
-/// The kernel takes modification times from a coarse clock, which lags by up to this many milliseconds.
+const COMPRESSED: [(&str, &str); 4] =
+    [(".gz", "gzip"), (".zst", "zstd"), (".xz", "xz"), (".bz2", "bzip2")];
+/// The kernel takes modification times from a coarse clock, which lags by up to this many
+/// milliseconds.
 const MTIME_LAG: u64 = 10;
 
 /// An open log file, current or rotated.
@@ -39,11 +41,13 @@ pub struct Region {
     pub earliest: u64,
     /// No line is newer than this.
     pub latest: u64,
-    /// Whether the daemon recorded the bounds. Otherwise they are estimated from the times of the files.
+    /// Whether the daemon recorded the bounds. Otherwise they are estimated from the times of the
+    /// files.
     pub is_indexed: bool,
 }
 
-/// Opens a log file and its rotated files, oldest first. Files that cannot be opened are returned separately.
+/// Opens a log file and its rotated files, oldest first. Files that cannot be opened are returned
+/// separately.
 pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     // Rotation happens next to the target of a symbolic link.
     let current = match safe_path::resolve(current) {
@@ -67,7 +71,9 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
                 Ok(Some((metadata, file))) => {
                     parts.push(LogFile { name, file, metadata, decompressor, number })
                 }
-                Err(error) if error.kind() != io::ErrorKind::NotFound => failures.push((name, error)),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    failures.push((name, error))
+                }
                 Ok(None) | Err(_) => {}
             }
         }
@@ -79,12 +85,17 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
 
     let by_number = parts.iter().all(|part| part.number.is_some());
     parts.stable_sort_by_key(|part| {
-        (part.number == Some(0), part.metadata.modified().ok().filter(|_| !by_number), Reverse(part.number))
+        (
+            part.number == Some(0),
+            part.metadata.modified().ok().filter(|_| !by_number),
+            Reverse(part.number),
+        )
     });
     (parts, failures)
 }
 
-/// Opens a regular file. Opening a FIFO or a device could block, or take lines away from its reader.
+/// Opens a regular file. Opening a FIFO or a device could block, or take lines away from its
+/// reader.
 fn open_regular(entry: &Entry) -> io::Result<Option<(Metadata, File)>> {
     if entry.is_descriptor() || !entry.metadata()?.is_file() {
         return Ok(None);
@@ -98,14 +109,17 @@ fn list_file_names(current: &Entry) -> Vec<(OsString, Option<u32>, Option<&'stat
     let base = current.name().to_string_lossy();
     let rotated = |name: OsString| {
         let suffix = name.to_str()?.strip_prefix(&*base)?;
-        let compressed =
-            COMPRESSED.iter().find_map(|(end, program)| Some((suffix.strip_suffix(end)?, Some(*program))));
+        let compressed = COMPRESSED
+            .iter()
+            .find_map(|(end, program)| Some((suffix.strip_suffix(end)?, Some(*program))));
         let (suffix, decompressor) = compressed.unwrap_or((suffix, None));
         let digits = suffix.strip_prefix(['.', '-'])?;
-        let is_date =
-            digits.len() >= 8 && digits.bytes().all(|byte| byte.is_ascii_digit() || b"-_".contains(&byte));
-        let number =
-            digits.parse().ok().filter(|number| suffix.starts_with('.') && (1..10_000).contains(number));
+        let is_date = digits.len() >= 8
+            && digits.bytes().all(|byte| byte.is_ascii_digit() || b"-_".contains(&byte));
+        let number = digits
+            .parse()
+            .ok()
+            .filter(|number| suffix.starts_with('.') && (1..10_000).contains(number));
         (is_date || number.is_some()).then(|| (name.clone(), number, decompressor))
     };
     let mut names: Vec<_> = current.directory().names().into_iter().filter_map(rotated).collect();
@@ -123,9 +137,11 @@ pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
         let is_plain = part.decompressor.is_none();
         let modified = millis(part.metadata.modified());
 
-        // A compressed file, or a copy made by `copytruncate`, was created after its lines were written.
-        let is_original =
-            is_plain && born(part) <= modified && parts.last().is_some_and(|last| born(part) <= born(last));
+        // A compressed file, or a copy made by `copytruncate`, was created after its lines were
+        // written.
+        let is_original = is_plain
+            && born(part) <= modified
+            && parts.last().is_some_and(|last| born(part) <= born(last));
         let created = if is_original { born(part) } else { 0 };
         let earliest = regions.last().map_or(created, |previous| previous.latest.min(modified));
         let mut region = Region {
@@ -136,11 +152,13 @@ pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
             is_indexed: false,
         };
 
-        for span in
-            spans.iter().filter(|span| is_plain && span.inode == part.metadata.ino() && span.offset < length)
+        for span in spans
+            .iter()
+            .filter(|span| is_plain && span.inode == part.metadata.ino() && span.offset < length)
         {
             if span.offset > region.bytes.0 {
-                let latest = if region.is_indexed { region.latest } else { span.earliest.saturating_sub(1) };
+                let latest =
+                    if region.is_indexed { region.latest } else { span.earliest.saturating_sub(1) };
                 regions.push(Region { bytes: (region.bytes.0, span.offset), latest, ..region });
             }
             let bytes = (span.offset, length);
@@ -154,8 +172,8 @@ pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
 }
 
 impl LogFile {
-    /// Shortens a region to its last `count` lines. If it has too few, this returns `None` and subtracts them
-    /// from `count`.
+    /// Shortens a region to its last `count` lines. If it has too few, this returns `None` and
+    /// subtracts them from `count`.
     pub fn shorten(&self, region: &mut Region, count: &mut usize) -> Option<()> {
         let mut buffer = vec![0; 64 << 10];
         let mut end = region.bytes.1;
@@ -175,8 +193,8 @@ impl LogFile {
         None
     }
 
-    /// Returns a reader for the text of one of this file's regions. The readers of a file share its offset,
-    /// so only one may be in use.
+    /// Returns a reader for the text of one of this file's regions. The readers of a file share its
+    /// offset, so only one may be in use.
     pub fn read(&self, region: &Region) -> io::Result<Box<dyn Read>> {
         let mut file = self.file.try_clone()?;
         file.seek(SeekFrom::Start(region.bytes.0))?;

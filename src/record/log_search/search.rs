@@ -1,7 +1,8 @@
 //! Combines the daemon's memory, log files and the journal into one sequence of lines.
 //!
-//! The newest lines always come from memory, because it has their numbers and exact times, and lines that are
-//! not written yet. Older lines come from where the service's output is stored. The two never overlap.
+//! The newest lines always come from memory, because it has their numbers and exact times, and
+//! lines that are not written yet. Older lines come from where the service's output is stored. The
+//! two never overlap.
 
 use std::cell::LazyCell;
 use std::cmp::Reverse;
@@ -41,19 +42,26 @@ pub struct FoundLine {
 
 impl FoundLine {
     fn empty() -> FoundLine {
-        let line =
-            Line { seq: 0, at: 0, path: String::new(), generation: 0, text: String::new(), stream: None };
+        let line = Line {
+            seq: 0,
+            at: 0,
+            path: String::new(),
+            generation: 0,
+            text: String::new(),
+            stream: None,
+        };
         FoundLine { line, sort_time: 0 }
     }
 }
 
 /// A source of lines, oldest first.
 pub trait Cursor {
-    /// Overwrites `entry` with the next line that `filter` selects, reusing its buffers. Returns false at the
-    /// end.
+    /// Overwrites `entry` with the next line that `filter` selects, reusing its buffers. Returns
+    /// false at the end.
     fn next(&mut self, filter: &Filter, entry: &mut FoundLine, warnings: &mut Warnings) -> bool;
 
-    /// Tells the cursor that only its last `count` lines are needed, so that it may skip earlier ones.
+    /// Tells the cursor that only its last `count` lines are needed, so that it may skip earlier
+    /// ones.
     fn skip_to_last(&mut self, _count: usize) {}
 }
 
@@ -64,7 +72,8 @@ impl Cursor for std::vec::IntoIter<Line> {
     }
 }
 
-/// One output stream: where it is stored, and the unbroken run of its newest lines that is in memory.
+/// One output stream: where it is stored, and the unbroken run of its newest lines that is in
+/// memory.
 struct Stream<'a> {
     store: &'a Store,
     /// The number and time of the first line of that run.
@@ -76,7 +85,8 @@ impl Stream<'_> {
         (self.store.path.clone(), self.store.stream.clone())
     }
 
-    /// Returns the first line of the run if this daemon has read earlier lines that are no longer in memory.
+    /// Returns the first line of the run if this daemon has read earlier lines that are no longer
+    /// in memory.
     fn truncated_at(&self) -> Option<(u64, u64)> {
         self.first.filter(|(seq, at)| *seq > 1 && *at >= self.store.opened)
     }
@@ -90,7 +100,8 @@ impl Stream<'_> {
 /// Evidence from the history that a service may have written output earlier.
 #[derive(Default)]
 struct EarlierActivity {
-    /// When each service was started, and when it exited. The latter is `u64::MAX` if no exit is recorded.
+    /// When each service was started, and when it exited. The latter is `u64::MAX` if no exit is
+    /// recorded.
     runs: HashMap<String, Vec<(u64, u64)>>,
     /// The last event of each service in earlier runs of woodward, whose in-memory logs are gone.
     earlier_run: HashMap<String, u64>,
@@ -105,7 +116,8 @@ impl EarlierActivity {
                 if fact.has_kind(EventKind::Started) {
                     past.runs.entry(fact.path.clone()).or_default().push((fact.at, u64::MAX));
                 } else if fact.has_kind(EventKind::Ended)
-                    && let Some((_, end)) = past.runs.get_mut(&fact.path).and_then(|runs| runs.last_mut())
+                    && let Some((_, end)) =
+                        past.runs.get_mut(&fact.path).and_then(|runs| runs.last_mut())
                 {
                     *end = fact.at;
                 }
@@ -117,11 +129,12 @@ impl EarlierActivity {
         past
     }
 
-    /// Returns whether the stream had output between `since` and `oldest`, which may be late by `delay`
-    /// milliseconds.
+    /// Returns whether the stream had output between `since` and `oldest`, which may be late by
+    /// `delay` milliseconds.
     fn has_output_between(&self, store: &Store, since: u64, oldest: u64, delay: u64) -> bool {
         let mut runs = self.runs.get(&store.path).into_iter().flatten();
-        let earlier = runs.rfind(|(start, _)| *start < store.opened && start + MAX_FIRST_LINE_DELAY < oldest);
+        let earlier =
+            runs.rfind(|(start, _)| *start < store.opened && start + MAX_FIRST_LINE_DELAY < oldest);
 
         store.first_line.is_some_and(|at| at + delay < oldest)
             || earlier.is_some_and(|(_, end)| *end >= since)
@@ -132,15 +145,15 @@ impl EarlierActivity {
 pub struct Search<'a> {
     filter: &'a Filter,
     cursors: Vec<Box<dyn Cursor>>,
-    /// The number and time from which each stream's lines are taken from memory. All lines are taken for any
-    /// other stream.
+    /// The number and time from which each stream's lines are taken from memory. All lines are
+    /// taken for any other stream.
     memory_cutoffs: HashMap<StreamKey, (u64, u64)>,
     warnings: Warnings,
 }
 
 impl<'a> Search<'a> {
-    /// Opens the sources. `memory` has the lines of the daemons, oldest first. `histories` is called only if
-    /// it is needed.
+    /// Opens the sources. `memory` has the lines of the daemons, oldest first. `histories` is
+    /// called only if it is needed.
     pub fn new(
         filter: &'a Filter,
         stores: &[Store],
@@ -161,13 +174,23 @@ impl<'a> Search<'a> {
         let mut detached: BTreeMap<&std::path::Path, Vec<Stream<'_>>> = BTreeMap::new();
         let mut unstored = Vec::new();
         for store in stores {
-            let stream = Stream { store, first: runs.get(&(&*store.path, store.stream.as_deref())).copied() };
+            let stream = Stream {
+                store,
+                first: runs.get(&(&*store.path, store.stream.as_deref())).copied(),
+            };
             match (&store.file, store.journal_uid) {
-                (Some(file), _) => files.entry(&file.name).or_insert((file, Vec::new())).1.push(stream),
+                (Some(file), _) => {
+                    files.entry(&file.name).or_insert((file, Vec::new())).1.push(stream)
+                }
                 (None, Some(uid)) => {
                     // The history does not say whether the output has gone to the journal.
-                    if let Some(log) = store.detached_log.as_ref().filter(|_| store.opened == u64::MAX) {
-                        detached.entry(log).or_default().push(Stream { store, first: stream.first });
+                    if let Some(log) =
+                        store.detached_log.as_ref().filter(|_| store.opened == u64::MAX)
+                    {
+                        detached
+                            .entry(log)
+                            .or_default()
+                            .push(Stream { store, first: stream.first });
                     }
                     journals.entry(uid).or_default().push(stream);
                 }
@@ -178,9 +201,12 @@ impl<'a> Search<'a> {
             }
         }
 
-        let block_size = (TOTAL_BUFFER_BYTES / files.len().max(1)).clamp(BLOCK_SIZE.0, BLOCK_SIZE.1);
+        let block_size =
+            (TOTAL_BUFFER_BYTES / files.len().max(1)).clamp(BLOCK_SIZE.0, BLOCK_SIZE.1);
         for (file, streams) in files.into_values() {
-            if !search.memory_suffices(&streams) && !search.add_file(file, &streams, block_size, &past) {
+            if !search.memory_suffices(&streams)
+                && !search.add_file(file, &streams, block_size, &past)
+            {
                 unstored.extend(streams);
             }
         }
@@ -201,8 +227,9 @@ impl<'a> Search<'a> {
                 Ok(cursor) => journal_cursors.push(cursor),
                 Err(error) => {
                     search.warnings.unreadable("the journal", &error);
-                    let is_in_log =
-                        |it: &Stream<'_>| it.store.opened == u64::MAX && it.store.detached_log.is_some();
+                    let is_in_log = |it: &Stream<'_>| {
+                        it.store.opened == u64::MAX && it.store.detached_log.is_some()
+                    };
                     unstored.extend(streams.into_iter().filter(|stream| !is_in_log(stream)));
                 }
             }
@@ -216,7 +243,9 @@ impl<'a> Search<'a> {
                 _ if filter.since >= store.opened => None,
                 _ => past.earlier_run.get(&store.path).copied(),
             };
-            until.into_iter().for_each(|until| search.warnings.add_gap(&store.path, until, GapCause::Memory));
+            until
+                .into_iter()
+                .for_each(|until| search.warnings.add_gap(&store.path, until, GapCause::Memory));
         }
 
         search.filter_memory(stores, &mut memory);
@@ -234,8 +263,8 @@ impl<'a> Search<'a> {
         self
     }
 
-    /// Returns whether memory has the whole range. If so, lines that an earlier daemon left behind are
-    /// excluded.
+    /// Returns whether memory has the whole range. If so, lines that an earlier daemon left behind
+    /// are excluded.
     fn memory_suffices(&mut self, streams: &[Stream<'_>]) -> bool {
         let suffices = streams.iter().all(|stream| stream.memory_from() <= self.filter.since);
         if suffices {
@@ -245,8 +274,8 @@ impl<'a> Search<'a> {
         suffices
     }
 
-    /// Returns whether the search has a time range that reaches back to `oldest`. Without one, it is a search of
-    /// whatever rotation has kept.
+    /// Returns whether the search has a time range that reaches back to `oldest`. Without one, it
+    /// is a search of whatever rotation has kept.
     fn asks_for(&self, oldest: u64) -> bool {
         self.filter.has_range() && self.filter.since <= oldest
     }
@@ -260,22 +289,29 @@ impl<'a> Search<'a> {
         past: &impl std::ops::Deref<Target = EarlierActivity>,
     ) -> bool {
         // A shared file does not record which service wrote a line.
-        let label =
-            if file.writers > 1 { file.name.display().to_string() } else { streams[0].store.path.clone() };
+        let label = if file.writers > 1 {
+            file.name.display().to_string()
+        } else {
+            streams[0].store.path.clone()
+        };
         let Some(mut cursor) = FileCursor::open(file, label, block_size, &mut self.warnings) else {
             return false;
         };
-        let is_only =
-            |name: &&str| streams.iter().all(|stream| stream.store.stream.as_deref() == Some(*name));
-        cursor.stream = ["stdout", "stderr"].into_iter().find(is_only).filter(|_| file.writers <= 1);
+        let is_only = |name: &&str| {
+            streams.iter().all(|stream| stream.store.stream.as_deref() == Some(*name))
+        };
+        cursor.stream =
+            ["stdout", "stderr"].into_iter().find(is_only).filter(|_| file.writers <= 1);
 
         let memory_from = streams.iter().map(Stream::memory_from).max().unwrap_or(u64::MAX);
         let (oldest, is_exact) = cursor.oldest();
-        let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated_count() >= keep as usize);
+        let is_full =
+            file.keep.is_some_and(|keep| keep > 0 && cursor.rotated_count() >= keep as usize);
         let oldest = oldest.min(memory_from);
         let delay = if is_exact { 0 } else { WRITE_DELAY };
-        let has_lost =
-            |stream: &Stream<'_>| past.has_output_between(stream.store, self.filter.since, oldest, delay);
+        let has_lost = |stream: &Stream<'_>| {
+            past.has_output_between(stream.store, self.filter.since, oldest, delay)
+        };
         if self.asks_for(oldest) && (is_full || streams.iter().any(has_lost)) {
             if is_exact || cursor.has_known_beginning() {
                 for stream in streams {
@@ -289,7 +325,9 @@ impl<'a> Search<'a> {
             }
         }
 
-        if file.writers > streams.iter().map(|stream| &stream.store.path).collect::<HashSet<_>>().len() {
+        if file.writers
+            > streams.iter().map(|stream| &stream.store.path).collect::<HashSet<_>>().len()
+        {
             let name = file.name.display();
             self.warnings
                 .add(format!("several services write to {name}; lines shown under that file name may be from other services"));
@@ -311,8 +349,8 @@ impl<'a> Search<'a> {
         let paths = streams.iter().map(|stream| stream.store.path.as_str()).collect();
         let detached::DetachedLog { mut lines, rotated_before } = detached::read(log, &paths)?;
 
-        // Lines from an earlier daemon or from the history may lack the exact times that would match them with
-        // those in the file.
+        // Lines from an earlier daemon or from the history may lack the exact times that would
+        // match them with those in the file.
         let opened: HashMap<&str, u64> =
             streams.iter().map(|it| (&*it.store.path, it.store.opened)).collect();
         let stored: HashSet<&str> = lines.iter().map(|line| line.path.as_str()).collect();
@@ -320,7 +358,9 @@ impl<'a> Search<'a> {
         drop_later_lines(&mut lines, memory, opened);
 
         let mut known: HashMap<(u64, &str, &str), usize> = HashMap::new();
-        memory.iter().for_each(|line| *known.entry((line.at, &line.path, &line.text)).or_default() += 1);
+        memory
+            .iter()
+            .for_each(|line| *known.entry((line.at, &line.path, &line.text)).or_default() += 1);
         // Memory has the newest of several equal lines.
         let mut is_known = Vec::new();
         for line in lines.iter().rev() {
@@ -329,19 +369,22 @@ impl<'a> Search<'a> {
             *count = count.saturating_sub(1);
         }
 
-        lines.retain(|line| is_known.pop() == Some(false) && self.filter.accepts(line.at, &line.text));
+        lines.retain(|line| {
+            is_known.pop() == Some(false) && self.filter.accepts(line.at, &line.text)
+        });
         lines.stable_sort_by_key(|line| line.at);
         self.cursors.push(Box::new(lines.into_iter()));
 
         if let Some(until) = rotated_before.filter(|until| self.asks_for(*until)) {
-            streams
-                .iter()
-                .for_each(|stream| self.warnings.add_gap(&stream.store.path, until, GapCause::File));
+            streams.iter().for_each(|stream| {
+                self.warnings.add_gap(&stream.store.path, until, GapCause::File)
+            });
         }
         Ok(())
     }
 
-    /// Opens the journal. Its times differ from those in memory, so the two are divided by line number.
+    /// Opens the journal. Its times differ from those in memory, so the two are divided by line
+    /// number.
     fn open_journal(
         &mut self,
         uid: u32,
@@ -349,9 +392,11 @@ impl<'a> Search<'a> {
         past: &impl std::ops::Deref<Target = EarlierActivity>,
     ) -> std::io::Result<JournalCursor> {
         let oldest = journal::oldest(uid)?;
-        let cut =
-            |stream: &Stream<'_>| (stream.truncated_at().map_or(0, |(seq, _)| seq + 1), stream.store.opened);
-        let cuts: HashMap<_, _> = streams.iter().map(|stream| (stream.key(), cut(stream))).collect();
+        let cut = |stream: &Stream<'_>| {
+            (stream.truncated_at().map_or(0, |(seq, _)| seq + 1), stream.store.opened)
+        };
+        let cuts: HashMap<_, _> =
+            streams.iter().map(|stream| (stream.key(), cut(stream))).collect();
         let cursor = JournalCursor::open(uid, cuts.clone(), self.filter)?;
         self.memory_cutoffs.extend(cuts);
         for stream in streams {
@@ -367,18 +412,23 @@ impl<'a> Search<'a> {
 
     /// Keeps the lines in memory that match and that no other source supplies.
     fn filter_memory(&mut self, stores: &[Store], memory: &mut Vec<Line>) {
-        let opened: HashMap<&str, u64> = stores.iter().map(|store| (&*store.path, store.opened)).collect();
+        let opened: HashMap<&str, u64> =
+            stores.iter().map(|store| (&*store.path, store.opened)).collect();
         memory.retain(|line| {
             let cut = self.memory_cutoffs.get(&(line.path.clone(), line.stream.clone()));
             // A line without a time was written before this daemon started.
-            let latest =
-                if line.at > 0 { line.at } else { opened.get(&*line.path).copied().unwrap_or(u64::MAX) };
+            let latest = if line.at > 0 {
+                line.at
+            } else {
+                opened.get(&*line.path).copied().unwrap_or(u64::MAX)
+            };
             let is_selected = cut.is_none_or(|(seq, at)| line.seq >= *seq && line.at >= *at)
                 && self.filter.overlaps(line.at, latest)
                 && self.filter.matches(&line.text);
             if is_selected && line.at == 0 && self.filter.has_range() {
-                self.warnings
-                    .add("lines without a timestamp may be outside the requested time range".to_owned());
+                self.warnings.add(
+                    "lines without a timestamp may be outside the requested time range".to_owned(),
+                );
             }
             is_selected
         });
@@ -389,8 +439,8 @@ impl<'a> Search<'a> {
         self.cursors.iter_mut().for_each(|cursor| cursor.skip_to_last(count));
     }
 
-    /// Passes every line to `each`, oldest first, and returns the warnings. `each` may swap the entry for
-    /// another one.
+    /// Passes every line to `each`, oldest first, and returns the warnings. `each` may swap the
+    /// entry for another one.
     pub fn run(mut self, mut each: impl FnMut(&mut FoundLine)) -> Warnings {
         let mut entries = vec![FoundLine::empty(); self.cursors.len()];
         let mut queue = BinaryHeap::new();
@@ -413,8 +463,9 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Drops the last of the stored `lines` of each service, as far as they were written after `memory` was read. A
-/// follower gets them from the daemon. `opened` has the time at which the daemon began to read each service.
+/// Drops the last of the stored `lines` of each service, as far as they were written after `memory`
+/// was read. A follower gets them from the daemon. `opened` has the time at which the daemon began
+/// to read each service.
 fn drop_later_lines(lines: &mut Vec<Line>, memory: &[Line], opened: HashMap<&str, u64>) {
     let mut later_from = opened;
     for line in memory {
@@ -432,13 +483,14 @@ fn drop_later_lines(lines: &mut Vec<Line>, memory: &[Line], opened: HashMap<&str
     lines.reverse();
 }
 
-/// Returns the number and time of the first line of each stream's last run of consecutive lines. A burst of
-/// output can leave older lines in memory with a gap after them.
+/// Returns the number and time of the first line of each stream's last run of consecutive lines. A
+/// burst of output can leave older lines in memory with a gap after them.
 fn newest_runs(memory: &[Line]) -> HashMap<(&str, Option<&str>), (u64, u64)> {
     let mut runs = HashMap::new();
     for line in memory {
         let this = (line.seq, line.at);
-        let (first, last) = runs.entry((&*line.path, line.stream.as_deref())).or_insert((this, line.seq));
+        let (first, last) =
+            runs.entry((&*line.path, line.stream.as_deref())).or_insert((this, line.seq));
         // The pieces of a long line have the same number.
         if !(*last..=*last + 1).contains(&line.seq) {
             *first = this;
@@ -455,9 +507,14 @@ mod tests {
     #[test]
     fn nothing_is_lost_from_a_time_in_which_the_service_did_not_run() {
         const HOUR: u64 = 3_600_000;
-        let event = |at, kind: EventKind| FactLine::note(at * HOUR, 1, "t/a", 1, kind.name(), String::new());
-        let history =
-            vec![event(1, EventKind::Started), event(3, EventKind::Ended), event(9, EventKind::Started)];
+        let event = |at, kind: EventKind| {
+            FactLine::note(at * HOUR, 1, "t/a", 1, kind.name(), String::new())
+        };
+        let history = vec![
+            event(1, EventKind::Started),
+            event(3, EventKind::Ended),
+            event(9, EventKind::Started),
+        ];
         let past = EarlierActivity::from_histories(vec![history]);
         let store = Store { path: "t/a".to_owned(), opened: 9 * HOUR, ..Store::default() };
 

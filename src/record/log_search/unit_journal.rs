@@ -43,9 +43,15 @@ impl UnitJournal {
     }
 
     /// Returns the lines from the millisecond `begin` on, and waits for new ones.
-    pub(crate) fn follow(&self, begin: u64) -> io::Result<impl Iterator<Item = io::Result<Line>> + use<>> {
-        let options =
-            vec!["--follow".to_owned(), "--no-tail".to_owned(), format!("--since=@{}", begin / 1000)];
+    pub(crate) fn follow(
+        &self,
+        begin: u64,
+    ) -> io::Result<impl Iterator<Item = io::Result<Line>> + use<>> {
+        let options = vec![
+            "--follow".to_owned(),
+            "--no-tail".to_owned(),
+            format!("--since=@{}", begin / 1000),
+        ];
         Ok(self.read(options)?.filter(move |line| !line.as_ref().is_ok_and(|line| line.at < begin)))
     }
 
@@ -55,7 +61,8 @@ impl UnitJournal {
 
         if let Some(uid) = self.user {
             args.extend(self.paths.keys().map(|unit| format!("_SYSTEMD_USER_UNIT={unit}")));
-            // journald cannot find the user unit of a process that has exited before its line is read.
+            // journald cannot find the user unit of a process that has exited before its line is
+            // read.
             args.extend([format!("_UID={uid}"), "+".to_owned(), format!("_UID={uid}")]);
             args.extend(self.paths.values().map(|path| format!("SYSLOG_IDENTIFIER={path}")));
             args.push("_TRANSPORT=stdout".to_owned());
@@ -65,7 +72,8 @@ impl UnitJournal {
 
         let output = BufReader::new(Program::start("journalctl", &args, Stdio::null())?);
         let journal = self.clone();
-        let parse = move |json: io::Result<Vec<u8>>| json.map(|json| journal.parse(&json)).transpose();
+        let parse =
+            move |json: io::Result<Vec<u8>>| json.map(|json| journal.parse(&json)).transpose();
         Ok(Box::new(output.split(b'\n').filter_map(parse)))
     }
 
@@ -76,7 +84,14 @@ impl UnitJournal {
         let path = unit.and_then(|unit| self.paths.get(&unit).cloned()).or(identifier)?;
         let at = record.microseconds.parse::<u64>().ok()? / 1000;
 
-        Some(Line { seq: 0, at, path, generation: 0, text: record.message.into_text(), stream: None })
+        Some(Line {
+            seq: 0,
+            at,
+            path,
+            generation: 0,
+            text: record.message.into_text(),
+            stream: None,
+        })
     }
 }
 
@@ -96,9 +111,12 @@ impl UnitCursor {
             // journalctl refuses a count that does not fit into an int.
             let last = self.last.and_then(|count| i32::try_from(count).ok());
             let mut options = Vec::from_iter(last.map(|count| format!("--lines={count}")));
-            options.extend((filter.since >= 1000).then(|| format!("--since=@{}", filter.since / 1000)));
-            options
-                .extend((filter.until < u64::MAX).then(|| format!("--until=@{}", filter.until / 1000 + 1)));
+            options.extend(
+                (filter.since >= 1000).then(|| format!("--since=@{}", filter.since / 1000)),
+            );
+            options.extend(
+                (filter.until < u64::MAX).then(|| format!("--until=@{}", filter.until / 1000 + 1)),
+            );
             self.lines = Some(self.journal.read(options)?);
         }
 
@@ -114,7 +132,8 @@ impl UnitCursor {
 
 impl Cursor for UnitCursor {
     fn next(&mut self, filter: &Filter, entry: &mut FoundLine, warnings: &mut Warnings) -> bool {
-        let line = self.next_line(filter).inspect_err(|error| warnings.unreadable("the journal", error));
+        let line =
+            self.next_line(filter).inspect_err(|error| warnings.unreadable("the journal", error));
         line.ok().flatten().map(|line| *entry = FoundLine { sort_time: line.at, line }).is_some()
     }
 
@@ -129,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_line_is_kept_if_its_identifier_is_repeated_or_not_text() {
-        let journal = UnitJournal { paths: [("a.service".to_owned(), "t/a".to_owned())].into(), user: None };
+        let journal =
+            UnitJournal { paths: [("a.service".to_owned(), "t/a".to_owned())].into(), user: None };
         let fields = r#""__REALTIME_TIMESTAMP":"1","_SYSTEMD_UNIT":"a.service","MESSAGE":"up""#;
 
         for identifier in [r#"["a","b"]"#, "[97,255]"] {

@@ -12,8 +12,7 @@ use crate::util::report::print_stderr;
 /// At most this many warnings of one kind are printed.
 const MAX_SHOWN: usize = 5;
 
-const LOG_FILE_HINT: &str =
-    "to keep more lines, send the output to the journal or set `output = { file = ..., stamp = \"time\" }`";
+const LOG_FILE_HINT: &str = "to keep more lines, send the output to the journal or set `output = { file = ..., stamp = \"time\" }`";
 const TIMESTAMP_HINT: &str = "set `stamp = \"time\"` in `output` to search the file by exact times";
 
 /// Why older output is missing.
@@ -32,13 +31,15 @@ pub enum GapCause {
 pub struct Warnings {
     /// Services, the time before which their output is missing, and why.
     gaps: Vec<(String, u64, GapCause)>,
-    /// Files without timestamps, and the times between which the lines that were shown were written.
+    /// Files without timestamps, and the times between which the lines that were shown were
+    /// written.
     imprecise: Vec<(PathBuf, u64, u64)>,
     others: Vec<String>,
 }
 
 impl Warnings {
-    /// Notes that output of `path` from before `until` is missing. `u64::MAX` means all of its output.
+    /// Notes that output of `path` from before `until` is missing. `u64::MAX` means all of its
+    /// output.
     pub fn add_gap(&mut self, path: &str, until: u64, loss: GapCause) {
         match self.gaps.last_mut() {
             Some((last, known, _)) if last == path => *known = until.max(*known),
@@ -56,7 +57,11 @@ impl Warnings {
 
     /// Notes that a file or the journal could not be read.
     pub fn unreadable(&mut self, what: impl Display, error: &io::Error) {
-        let why = if error.raw_os_error().is_some() { error.kind().to_string() } else { error.to_string() };
+        let why = if error.raw_os_error().is_some() {
+            error.kind().to_string()
+        } else {
+            error.to_string()
+        };
         self.add(format!("cannot read {what}: {why}; its lines are missing"));
     }
 
@@ -67,14 +72,14 @@ impl Warnings {
         }
     }
 
-    /// Prints the warnings to standard error. A gap matters only if it ends at or after `from`, where the
-    /// result begins.
+    /// Prints the warnings to standard error. A gap matters only if it ends at or after `from`,
+    /// where the result begins.
     pub fn print(self, from: u64) {
         self.groups(from).into_iter().for_each(|(warnings, hint)| print(warnings, hint));
     }
 
-    /// Returns the warnings that [`Warnings::print`] shows, with each hint appended to the last warning of
-    /// its kind.
+    /// Returns the warnings that [`Warnings::print`] shows, with each hint appended to the last
+    /// warning of its kind.
     #[cfg(feature = "web")]
     pub fn texts(self, from: u64) -> Vec<String> {
         let mut all = Vec::new();
@@ -94,10 +99,12 @@ impl Warnings {
     /// Returns the warnings of each kind, with the hint for that kind.
     fn groups(mut self, from: u64) -> [(Vec<String>, Option<&'static str>); 3] {
         self.gaps.retain(|(_, until, _)| *until >= from);
-        // The services that have the same cause share one warning, which has the latest of their times.
+        // The services that have the same cause share one warning, which has the latest of their
+        // times.
         let mut alike = BTreeMap::new();
         for (path, until, loss) in &self.gaps {
-            let (_, latest, count) = alike.entry((*loss, *until == u64::MAX)).or_insert((path, 0, 0));
+            let (_, latest, count) =
+                alike.entry((*loss, *until == u64::MAX)).or_insert((path, 0, 0));
             (*latest, *count) = ((*until).max(*latest), *count + 1);
         }
         let gaps = alike.into_iter().map(|((loss, _), (path, until, count))| {
@@ -138,7 +145,10 @@ impl Warnings {
 fn print(warnings: Vec<String>, hint: Option<&str>) {
     warnings.iter().take(MAX_SHOWN).for_each(|text| print_stderr(format_args!("warning: {text}")));
     if warnings.len() > MAX_SHOWN {
-        print_stderr(format_args!("warning: {} similar warnings are not shown", warnings.len() - MAX_SHOWN));
+        print_stderr(format_args!(
+            "warning: {} similar warnings are not shown",
+            warnings.len() - MAX_SHOWN
+        ));
     }
     if let Some(hint) = hint.filter(|_| !warnings.is_empty()) {
         print_stderr(format_args!("hint: {hint}"));

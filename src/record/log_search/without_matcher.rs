@@ -1,5 +1,5 @@
-//! Replaces the regular expression of `--grep` in the small build, whose size limit leaves no room for a
-//! regex library.
+//! Replaces the regular expression of `--grep` in the small build, whose size limit leaves no room
+//! for a regex library.
 
 /// A pattern, which cannot be created in this build.
 pub enum Matcher {}

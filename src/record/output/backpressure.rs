@@ -1,11 +1,12 @@
 //! Slows a service with `log_overflow = "wait"` down to the speed of its destinations.
 //!
-//! The logger stops reading the pipe while a [`WINDOW`] of its output has not been written, so the pipe fills
-//! and the service blocks. The window bounds the memory. Such output therefore takes no space in the queues
-//! of the sinks, where it would crowd out events and the output of other services.
+//! The logger stops reading the pipe while a [`WINDOW`] of its output has not been written, so the
+//! pipe fills and the service blocks. The window bounds the memory. Such output therefore takes no
+//! space in the queues of the sinks, where it would crowd out events and the output of other
+//! services.
 //!
-//! `last_output` delivers the rest when the service exits. A bit in the segment's mode makes the keeper
-//! discard nothing (`keeper/drain.rs`).
+//! `last_output` delivers the rest when the service exits. A bit in the segment's mode makes the
+//! keeper discard nothing (`keeper/drain.rs`).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
@@ -14,13 +15,15 @@ use super::logger::Logger;
 
 /// No more is read from a pipe while this many of its bytes are on their way to the sinks.
 const WINDOW: usize = 256 << 10;
-/// The window, and the capacity of the pipe, of a program of a `supervisord.conf` that writes to the console.
-/// The exit waits for a slow reader to take both, so they are about as small as under supervisord.
+/// The window, and the capacity of the pipe, of a program of a `supervisord.conf` that writes to
+/// the console. The exit waits for a slow reader to take both, so they are about as small as under
+/// supervisord.
 pub(in crate::record) const SMALL_WINDOW: usize = 32 << 10;
 /// The approximate memory of a batch without its bytes.
 const BATCH_OVERHEAD: usize = 256;
 
-/// The totals of all waiting pipes, including those of removed services. An exiting daemon watches them.
+/// The totals of all waiting pipes, including those of removed services. An exiting daemon watches
+/// them.
 #[derive(Debug, Default)]
 pub(in crate::record) struct Deliveries {
     /// The number of batches that have not been written.
@@ -39,12 +42,18 @@ pub(in crate::record) struct Backpressure {
     in_flight: AtomicUsize,
     /// Whether the logger waits for a batch to be written.
     is_awaited: AtomicBool,
-    /// Whether the service was removed. The rest of its output then moves to the queues of the sinks.
+    /// Whether the service was removed. The rest of its output then moves to the queues of the
+    /// sinks.
     is_lifted: AtomicBool,
 }
 
 impl Backpressure {
-    pub fn new(token: u64, logger: &Arc<Logger>, totals: Arc<Deliveries>, is_small: bool) -> Backpressure {
+    pub fn new(
+        token: u64,
+        logger: &Arc<Logger>,
+        totals: Arc<Deliveries>,
+        is_small: bool,
+    ) -> Backpressure {
         Backpressure {
             token,
             logger: Arc::downgrade(logger),

@@ -1,4 +1,5 @@
-//! Remembers the dynamic children that finished last, so that `why` and `logs` can still answer for them.
+//! Remembers the dynamic children that finished last, so that `why` and `logs` can still answer for
+//! them.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -29,7 +30,8 @@ struct Finished {
 impl FinishedChildren {
     /// Returns the lines at or below any of `paths`, or all lines if `paths` is empty.
     pub(in crate::record) fn lines(&self, paths: &[String]) -> Vec<(ReadTime, Line)> {
-        let is_selected = |path: &str| paths.is_empty() || paths.iter().any(|top| is_within(path, top));
+        let is_selected =
+            |path: &str| paths.is_empty() || paths.iter().any(|top| is_within(path, top));
         let selected = self.0.iter().filter(|child| is_selected(&child.path));
         selected.filter_map(|child| child.lines.get()).flatten().cloned().collect()
     }
@@ -62,7 +64,8 @@ impl Record {
     /// Returns the paths of the remembered children, without duplicates.
     pub(crate) fn finished_paths(&self) -> Vec<String> {
         let streams = self.0.streams.locked();
-        let mut paths: Vec<String> = streams.finished.0.iter().map(|child| child.path.clone()).collect();
+        let mut paths: Vec<String> =
+            streams.finished.0.iter().map(|child| child.path.clone()).collect();
         paths.stable_sort();
         paths.dedup();
         paths

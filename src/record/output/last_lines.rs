@@ -1,5 +1,5 @@
-//! Keeps the last lines of a service beyond the life of the daemon: in the event that reports a crash, and
-//! across an upgrade.
+//! Keeps the last lines of a service beyond the life of the daemon: in the event that reports a
+//! crash, and across an upgrade.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -19,17 +19,20 @@ use crate::util::sync::Locked;
 
 /// The number of lines that are stored with a crash.
 pub(crate) const COUNT: usize = 5;
-/// Each stored line is cut to this many characters, because a crash loop must not flood the history.
+/// Each stored line is cut to this many characters, because a crash loop must not flood the
+/// history.
 const MAX_CHARS: usize = 300;
 /// The number of lines in which the beginning of a stack trace is looked for.
 pub(crate) const WINDOW: usize = 50;
 
-/// Returns the `count` lines that explain a crash best, which are usually the last ones. Node.js and Java print
-/// the error above its stack trace, so the excerpt then begins there, and only its last line is the final one.
+/// Returns the `count` lines that explain a crash best, which are usually the last ones. Node.js
+/// and Java print the error above its stack trace, so the excerpt then begins there, and only its
+/// last line is the final one.
 ///
 /// The secrets in the lines are masked.
 pub(crate) fn excerpt<L: Borrow<Line>>(lines: &[L], count: usize) -> Vec<Line> {
-    let lines: Vec<&Line> = lines[lines.len().saturating_sub(WINDOW)..].iter().map(L::borrow).collect();
+    let lines: Vec<&Line> =
+        lines[lines.len().saturating_sub(WINDOW)..].iter().map(L::borrow).collect();
     let tail = lines.len().saturating_sub(count);
 
     let mut chosen: Vec<Line> = match error_above_trace(&lines) {
@@ -56,14 +59,18 @@ pub(crate) fn masked_excerpt(lines: &[Arc<Line>], count: usize, plan: Option<&Pl
 
 /// Returns the index of the line that names the error, if the lines end with a stack trace.
 fn error_above_trace(lines: &[&Line]) -> Option<usize> {
-    let is_frame =
-        |line: &&Line| line.text.starts_with([' ', '\t']) && line.text.trim_start().starts_with("at ");
+    let is_frame = |line: &&Line| {
+        line.text.starts_with([' ', '\t']) && line.text.trim_start().starts_with("at ")
+    };
     let last_frame = lines.iter().rposition(is_frame)?;
     let first_frame = lines[..last_frame].iter().rposition(|line| !is_frame(line))? + 1;
 
-    // Node.js adds the error's properties and its own version. Other lines mean that the program went on.
+    // Node.js adds the error's properties and its own version. Other lines mean that the program
+    // went on.
     let is_of_trace = |line: &&Line| {
-        line.text.is_empty() || line.text.starts_with([' ', '\t', '}']) || line.text.starts_with("Node.js v")
+        line.text.is_empty()
+            || line.text.starts_with([' ', '\t', '}'])
+            || line.text.starts_with("Node.js v")
     };
     let names_error = |line: &&Line| {
         !line.text.starts_with(['-', ' ', '\t'])
@@ -74,12 +81,13 @@ fn error_above_trace(lines: &[&Line]) -> Option<usize> {
 }
 
 impl FactLine {
-    /// Stores the last lines that this event's generation wrote to `stream`. `mask` removes secrets from a
-    /// line.
+    /// Stores the last lines that this event's generation wrote to `stream`. `mask` removes secrets
+    /// from a line.
     pub(crate) fn keep_last_lines(&mut self, stream: &Stream, mask: impl Fn(&str) -> String) {
         // Output that the tree discards must not end up in the history.
         let sources = stream.sources().filter(|source| !source.is_discarded);
-        let mut lines: Vec<Line> = sources.flat_map(|source| final_lines(source, self.generation)).collect();
+        let mut lines: Vec<Line> =
+            sources.flat_map(|source| final_lines(source, self.generation)).collect();
         lines.stable_sort_by_key(|line| line.at);
         let mut lines = excerpt(&lines, COUNT);
         for line in &mut lines {
@@ -97,12 +105,13 @@ impl FactLine {
     }
 }
 
-/// Returns the last lines of a generation that has exited. The logger may not have read them yet and the
-/// caller must not wait for it, so the text comes from the segment. The in-memory log supplies the times of
-/// the lines that it already has.
+/// Returns the last lines of a generation that has exited. The logger may not have read them yet
+/// and the caller must not wait for it, so the text comes from the segment. The in-memory log
+/// supplies the times of the lines that it already has.
 fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
     let bytes = source.reader.locked().final_bytes(generation);
-    let mut known: Vec<Line> = source.last(2 * WINDOW, 0).into_iter().map(|(_, line)| line).collect();
+    let mut known: Vec<Line> =
+        source.last(2 * WINDOW, 0).into_iter().map(|(_, line)| line).collect();
     known.retain(|line| line.generation == generation);
     if bytes.is_empty() {
         return known;
@@ -128,7 +137,8 @@ fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
     lines
 }
 
-/// The number, time and generation of the last lines of each pipe. The segment keeps only their text.
+/// The number, time and generation of the last lines of each pipe. The segment keeps only their
+/// text.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(in crate::record) struct LineTimes(HashMap<String, Vec<(u64, u64, u64)>>);
 
@@ -153,13 +163,14 @@ impl LineTimes {
         }
     }
 
-    /// Writes the times for the next daemon. If that fails, the next daemon knows only their seconds.
+    /// Writes the times for the next daemon. If that fails, the next daemon knows only their
+    /// seconds.
     pub(in crate::record) fn save(&self, run: &Path) {
         let _ = serde_json::to_vec(self).map(|bytes| std::fs::write(file(run), bytes));
     }
 
-    /// Reads and removes what the previous daemon saved. Line numbers may be reused later, so the file is
-    /// valid only once.
+    /// Reads and removes what the previous daemon saved. Line numbers may be reused later, so the
+    /// file is valid only once.
     pub(in crate::record) fn take(run: &Path) -> LineTimes {
         let Ok(bytes) = std::fs::read(file(run)) else { return LineTimes::default() };
         let _ = std::fs::remove_file(file(run));

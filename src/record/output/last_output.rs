@@ -21,8 +21,9 @@ impl Record {
         self.0.streams.locked().within(&[]).filter(|source| source.waits()).cloned().collect()
     }
 
-    /// Like [`Record::close`], but for a daemon without a successor. Output with `log_overflow = "wait"` is
-    /// delivered first, until its destinations have accepted nothing for `flush_within`.
+    /// Like [`Record::close`], but for a daemon without a successor. Output with
+    /// `log_overflow = "wait"` is delivered first, until its destinations have accepted nothing for
+    /// `flush_within`.
     pub(crate) async fn close_for_good(&self) {
         let sources = self.waiting_sources();
         for source in &sources {
@@ -33,7 +34,8 @@ impl Record {
         self.settled().await;
 
         let totals = &self.0.deliveries;
-        let has_unread = |source: &Arc<Source>| source.reader.locked().pipe.unread().unwrap_or(0) > 0;
+        let has_unread =
+            |source: &Arc<Source>| source.reader.locked().pipe.unread().unwrap_or(0) > 0;
         let mut progress = totals.progress.load(Ordering::SeqCst);
         let mut progressed_at = Instant::now();
         while sources.iter().any(has_unread) || totals.pending.load(Ordering::SeqCst) > 0 {
@@ -55,8 +57,8 @@ impl Record {
         self.release_history();
     }
 
-    /// Records the output that is lost because woodward exits before its destination has accepted it. Call
-    /// this after [`Record::close_for_good`].
+    /// Records the output that is lost because woodward exits before its destination has accepted
+    /// it. Call this after [`Record::close_for_good`].
     pub(crate) async fn report_unwritten_output(&self) {
         let unread: u64 =
             self.waiting_sources().iter().map(|source| source.reader.locked().unread_lines()).sum();
@@ -66,10 +68,18 @@ impl Record {
             return;
         }
 
-        let dropped: u64 =
-            self.0.streams.locked().within(&[]).map(|source| source.dropped.load(Ordering::Relaxed)).sum();
-        let earlier =
-            if dropped > 0 { format!(", in addition to {dropped} dropped earlier") } else { String::new() };
+        let dropped: u64 = self
+            .0
+            .streams
+            .locked()
+            .within(&[])
+            .map(|source| source.dropped.load(Ordering::Relaxed))
+            .sum();
+        let earlier = if dropped > 0 {
+            format!(", in addition to {dropped} dropped earlier")
+        } else {
+            String::new()
+        };
         let loss = if queued > 0 {
             format!("up to {} lines of output are lost{earlier}: the console", queued + unread)
         } else {

@@ -1,7 +1,9 @@
-//! Notes in which second a pipe's lines were read, so that they have times after a crash of the daemon.
+//! Notes in which second a pipe's lines were read, so that they have times after a crash of the
+//! daemon.
 //!
-//! A file beside the segment has one entry for each second with output: the number of that second's first
-//! line, and the second. So a service costs at most one write a second, however much it prints.
+//! A file beside the segment has one entry for each second with output: the number of that second's
+//! first line, and the second. So a service costs at most one write a second, however much it
+//! prints.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -30,7 +32,9 @@ impl LineSeconds {
     /// Notes that the lines from `seq` on were read at the time `at`.
     pub(super) fn note(&mut self, seq: u64, at: u64) {
         let second = at / 1000;
-        if std::mem::replace(&mut self.latest, second) != second && self.append(seq, second).is_err() {
+        if std::mem::replace(&mut self.latest, second) != second
+            && self.append(seq, second).is_err()
+        {
             // The earlier entries would give these lines a wrong time.
             self.remove();
         }
@@ -46,11 +50,13 @@ impl LineSeconds {
         Ok(())
     }
 
-    /// Returns a function from a line's number to its time, which is 0 if it is unknown. The time is the end
-    /// of the line's second, so that a follower never takes a line for older than it is.
+    /// Returns a function from a line's number to its time, which is 0 if it is unknown. The time
+    /// is the end of the line's second, so that a follower never takes a line for older than it
+    /// is.
     pub(super) fn read(&self) -> impl Fn(u64) -> u64 + use<> {
         let bytes = fs::read(&self.file).unwrap_or_default();
-        let numbers: Vec<u64> = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+        let numbers: Vec<u64> =
+            bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
         // The lines that this daemon reads must sort after these.
         let limit = clock::wall().saturating_sub(1);
 

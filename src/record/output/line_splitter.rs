@@ -1,11 +1,12 @@
 //! Splits the output of one child into lines. This is the logger's side of a stream.
 //!
-//! Individual lines are processed only if a follower, the journal or the console needs them. The ring needs
-//! only the tail of a batch, and a file takes the batch as it is. That keeps a flood of output cheap.
+//! Individual lines are processed only if a follower, the journal or the console needs them. The
+//! ring needs only the tail of a batch, and a file takes the batch as it is. That keeps a flood of
+//! output cheap.
 //!
-//! A line that stays unfinished, such as a prompt, is shown to the sinks as far as it goes, and they later get
-//! only the rest. The ring and the followers always get the whole line. A line of JSON is not shown early,
-//! because its readers cannot use a piece.
+//! A line that stays unfinished, such as a prompt, is shown to the sinks as far as it goes, and
+//! they later get only the rest. The ring and the followers always get the whole line. A line of
+//! JSON is not shown early, because its readers cannot use a piece.
 //!
 //! A line can be lost for four reasons:
 //!
@@ -16,8 +17,9 @@
 //!
 //! A service with `log_overflow = "wait"` waits for a slow sink and for the next daemon instead.
 //!
-//! Each loss is counted immediately, and reported in the stream itself at most once a second. Only the
-//! rate limit drops lines on purpose, so the other losses are a problem too, until they have stopped.
+//! Each loss is counted immediately, and reported in the stream itself at most once a second. Only
+//! the rate limit drops lines on purpose, so the other losses are a problem too, until they have
+//! stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +31,9 @@ use woodward_engine::Time;
 use super::backpressure::Backpressure;
 use super::line_seconds::LineSeconds;
 use super::rate::TokenBucket;
-use super::stream::{Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, PipeReader, Source, split_lines};
+use super::stream::{
+    Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, PipeReader, Source, split_lines,
+};
 use crate::os::channels::pipe::LogPipe;
 use crate::os::clock;
 use crate::plan::RateLimit;
@@ -40,10 +44,11 @@ use crate::record::events::kinds::EventKind;
 use crate::record::files::log_file;
 use crate::util::sync::Locked;
 
-/// How long lines wait for a full sink before they are dropped. The child itself blocks only if its segment
-/// fills up too.
+/// How long lines wait for a full sink before they are dropped. The child itself blocks only if its
+/// segment fills up too.
 const FULL_SINK_TIMEOUT: Duration = Duration::from_millis(100);
-/// How many bytes of an unfinished line stay in the segment, so that the next daemon can continue it.
+/// How many bytes of an unfinished line stay in the segment, so that the next daemon can continue
+/// it.
 const MAX_UNFINISHED: u64 = 1 << 20;
 /// How long a line stays unfinished before the sinks get it as far as it goes.
 const SHOW_DELAY: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 1 });
@@ -74,7 +79,8 @@ pub(in crate::record) struct LineSplitter {
     is_long_json: bool,
     /// What happened to the earlier pieces of an overlong line, if one is in progress.
     long_line: Option<LongLine>,
-    /// Whether a long line has just ended. Other services may be waiting to write to the same file.
+    /// Whether a long line has just ended. Other services may be waiting to write to the same
+    /// file.
     line_ended: bool,
     /// The segment position after the last byte processed.
     position: u64,
@@ -95,7 +101,8 @@ enum Unshown {
     DueAt(Time),
 }
 
-/// The state of a line that is passed on in pieces, because it is longer than [`MAX_LINE`] or has been shown.
+/// The state of a line that is passed on in pieces, because it is longer than [`MAX_LINE`] or has
+/// been shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LongLine {
     /// This many bytes have been passed on.
@@ -135,7 +142,8 @@ const DAEMON_WAS_DOWN: &str = "the log buffer was full while the daemon was down
 pub(in crate::record) enum PollResult {
     /// There was no new output.
     Idle,
-    /// Some output was processed, and there may be more. The amount is a fraction of the pipe's capacity.
+    /// Some output was processed, and there may be more. The amount is a fraction of the pipe's
+    /// capacity.
     Progress(f32),
     /// Output is waiting for a sink; see [`LineSplitter::next_deadline`].
     Blocked,
@@ -174,11 +182,14 @@ impl LineSplitter {
         }
     }
 
-    /// Moves one chunk of output along: from the pipe into the segment, and from there as lines to the sinks.
+    /// Moves one chunk of output along: from the pipe into the segment, and from there as lines to
+    /// the sinks.
     pub(in crate::record) fn poll(&mut self) -> PollResult {
         let result = self.move_chunk();
         match (result, self.unshown) {
-            (PollResult::Idle, Unshown::Growing) => self.unshown = Unshown::DueAt(clock::now() + SHOW_DELAY),
+            (PollResult::Idle, Unshown::Growing) => {
+                self.unshown = Unshown::DueAt(clock::now() + SHOW_DELAY)
+            }
             (PollResult::Idle, Unshown::DueAt(at)) if at <= clock::now() => self.show_unfinished(),
             (PollResult::Blocked, Unshown::DueAt(_)) => self.unshown = Unshown::Growing,
             _ => {}
@@ -213,7 +224,8 @@ impl LineSplitter {
         let piece = intake.read(&mut bytes);
         let fill = fill.max(intake.pipe.fill(bytes.len() - before));
         drop(intake);
-        let Some(piece) = piece.ok().filter(|piece| piece.len > 0 || !piece.marks.is_empty()) else {
+        let Some(piece) = piece.ok().filter(|piece| piece.len > 0 || !piece.marks.is_empty())
+        else {
             self.unfinished = bytes;
             return if moved > 0 { PollResult::Progress(fill) } else { PollResult::Idle };
         };
@@ -232,7 +244,8 @@ impl LineSplitter {
         PollResult::Progress(fill)
     }
 
-    /// Moves output from the FIFO into the segment, and returns the number of bytes taken from the FIFO.
+    /// Moves output from the FIFO into the segment, and returns the number of bytes taken from the
+    /// FIFO.
     fn pump(&mut self, intake: &mut PipeReader, window: Option<&Backpressure>) -> usize {
         if intake.is_sealed || window.is_some() && intake.pipe.unread().unwrap_or(0) > 0 {
             return 0;
@@ -283,7 +296,8 @@ impl LineSplitter {
         [until, show_at, self.report_at, self.quiet_at].into_iter().flatten().min()
     }
 
-    /// Returns whether lines are waiting for a full sink, as opposed to another service's long line.
+    /// Returns whether lines are waiting for a full sink, as opposed to another service's long
+    /// line.
     pub(in crate::record) fn waits_for_sink(&self) -> bool {
         matches!(self.flow, Flow::Waiting(_)) && self.source.may_write()
     }
@@ -338,17 +352,23 @@ impl LineSplitter {
         matches!(self.flow, Flow::Waiting(_))
     }
 
-    /// Writes a notice about lost lines into the stream. It is postponed if the notice would be lost too.
+    /// Writes a notice about lost lines into the stream. It is postponed if the notice would be
+    /// lost too.
     pub(in crate::record) fn report_losses(&mut self) {
         // Do not interrupt a long line.
-        if self.report_at.is_none() || self.long_line.is_some() || !self.sinks.have_space(&self.source.sinks)
+        if self.report_at.is_none()
+            || self.long_line.is_some()
+            || !self.sinks.have_space(&self.source.sinks)
         {
             return;
         }
         self.report_at = None;
         let missed = std::mem::take(&mut self.losses);
         if missed.keeper_bytes > 0 {
-            self.emit_notice(format!("woodward: {} bytes dropped: {DAEMON_WAS_DOWN}\n", missed.keeper_bytes));
+            self.emit_notice(format!(
+                "woodward: {} bytes dropped: {DAEMON_WAS_DOWN}\n",
+                missed.keeper_bytes
+            ));
         }
         for (lines, why) in [
             (missed.rate_limited, " by log_rate_limit".to_owned()),
@@ -362,11 +382,11 @@ impl LineSplitter {
         }
     }
 
-    /// Frees space when the segment or the run directory is full, and returns the number of bytes taken from
-    /// the FIFO.
+    /// Frees space when the segment or the run directory is full, and returns the number of bytes
+    /// taken from the FIFO.
     ///
-    /// First, everything that was read is marked as consumed. If that is not enough, the contents of the
-    /// FIFO, which `generation` wrote, are discarded.
+    /// First, everything that was read is marked as consumed. If that is not enough, the contents
+    /// of the FIFO, which `generation` wrote, are discarded.
     fn free_space(&mut self, pipe: &mut LogPipe, generation: u64) -> usize {
         // The unfinished line is in memory too. Giving up its copy lets the segment be truncated.
         let kept = if self.source.waits() { 0 } else { self.unfinished.len() as u64 };
@@ -382,8 +402,9 @@ impl LineSplitter {
             return 0;
         }
         // A `ready.log` probe must still see its line, even though the line is discarded.
-        let thrown =
-            pipe.discard_with(|bytes| self.source.notify_waiters(generation, bytes)).unwrap_or_default();
+        let thrown = pipe
+            .discard_with(|bytes| self.source.notify_waiters(generation, bytes))
+            .unwrap_or_default();
         if thrown.bytes > 0 {
             self.count_loss(|missed| &mut missed.no_space, thrown.lines.max(1));
             self.open_problem(NO_SPACE);
@@ -404,8 +425,10 @@ impl LineSplitter {
         match memchr::memrchr(b'\n', &bytes) {
             Some(last) => {
                 self.unfinished = bytes.split_off(last + 1);
-                // A program whose buffer has run full in the middle of a line is still writing whole lines.
-                let is_whole = self.unfinished.is_empty() || added.is_multiple_of(STDIO_BUFFER as u64);
+                // A program whose buffer has run full in the middle of a line is still writing
+                // whole lines.
+                let is_whole =
+                    self.unfinished.is_empty() || added.is_multiple_of(STDIO_BUFFER as u64);
                 self.unshown = if is_whole { Unshown::Nothing } else { Unshown::Growing };
                 self.emit_rate_limited(bytes, position - self.unfinished.len() as u64);
             }
@@ -422,8 +445,12 @@ impl LineSplitter {
             let pieces = (self.unfinished.len() - 1) / MAX_LINE * MAX_LINE;
             let rest = self.unfinished.split_off(pieces);
             let bytes = std::mem::replace(&mut self.unfinished, rest);
-            let held = matches!(self.long_line, Some(LongLine::Passed(passed)) if passed > MAX_UNFINISHED);
-            self.emit_rate_limited(bytes, if held { position - self.unfinished.len() as u64 } else { 0 });
+            let held =
+                matches!(self.long_line, Some(LongLine::Passed(passed)) if passed > MAX_UNFINISHED);
+            self.emit_rate_limited(
+                bytes,
+                if held { position - self.unfinished.len() as u64 } else { 0 },
+            );
         }
         self.source.notify_waiters(self.origin.generation, &self.unfinished);
         let mut ring = self.source.ring.locked();
@@ -441,8 +468,8 @@ impl LineSplitter {
         matches!((start.next(), start.next()), (Some(b'{' | b'['), None | Some(b'"' | b'{')))
     }
 
-    /// Passes the new text of the unfinished line to the sinks. Other writers of the same file do not wait for
-    /// the end of such a line.
+    /// Passes the new text of the unfinished line to the sinks. Other writers of the same file do
+    /// not wait for the end of such a line.
     fn show_unfinished(&mut self) {
         self.unshown = Unshown::Nothing;
         if self.is_in_json() {
@@ -450,7 +477,9 @@ impl LineSplitter {
         }
 
         // A line counts against the rate limit when it begins.
-        if self.long_line.is_none() && self.bucket.as_mut().is_none_or(|it| it.take(1, clock::now()) == 1) {
+        if self.long_line.is_none()
+            && self.bucket.as_mut().is_none_or(|it| it.take(1, clock::now()) == 1)
+        {
             self.long_line = Some(LongLine::Passed(0));
         }
         let Some(LongLine::Passed(offset)) = self.long_line else { return };
@@ -485,7 +514,8 @@ impl LineSplitter {
         self.source.ring.locked().set_unfinished(0, 0, 0, &[]);
     }
 
-    /// Applies the rate limit to whole lines, or to a piece of a long line, and passes on what remains.
+    /// Applies the rate limit to whole lines, or to a piece of a long line, and passes on what
+    /// remains.
     fn emit_rate_limited(&mut self, mut bytes: Vec<u8>, position: u64) {
         self.source.notify_waiters(self.origin.generation, &bytes);
         let piece = !bytes.ends_with(b"\n");
@@ -517,7 +547,9 @@ impl LineSplitter {
             if given < lines {
                 let end = match given {
                     0 => 0,
-                    n => memchr::memchr_iter(b'\n', &bytes).nth(n - 1).map_or(0, |newline| newline + 1),
+                    n => memchr::memchr_iter(b'\n', &bytes)
+                        .nth(n - 1)
+                        .map_or(0, |newline| newline + 1),
                 };
                 bytes.truncate(end);
                 dropped = (lines - given) as u64;
@@ -544,18 +576,26 @@ impl LineSplitter {
         self.send(batch);
     }
 
-    /// Passes on output of the child. `dropped` lines follow the batch, which leaves a gap in the line
-    /// numbers.
+    /// Passes on output of the child. `dropped` lines follow the batch, which leaves a gap in the
+    /// line numbers.
     fn emit_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
         // The pieces of a long line keep their length, by which the sinks join them.
-        let bytes = if self.strips_ansi() && bytes.ends_with(b"\n") { strip_ansi(&bytes) } else { bytes };
+        let bytes =
+            if self.strips_ansi() && bytes.ends_with(b"\n") { strip_ansi(&bytes) } else { bytes };
 
         let batch = self.next_batch(bytes, offset, lines, dropped, position);
         self.send(batch);
     }
 
     /// Numbers the lines of a new batch.
-    fn next_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) -> Batch {
+    fn next_batch(
+        &mut self,
+        bytes: Vec<u8>,
+        offset: u64,
+        lines: u64,
+        dropped: u64,
+        position: u64,
+    ) -> Batch {
         let at = clock::wall();
         let seq = self.seq;
         let origin = self.origin;
@@ -564,7 +604,19 @@ impl LineSplitter {
         let source = self.source.clone();
         let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
         let (is_notice, is_stalled) = (false, false);
-        Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position, is_notice, is_stalled }
+        Batch {
+            source,
+            bytes,
+            offset,
+            lines,
+            seq,
+            next_seq,
+            at,
+            origin,
+            position,
+            is_notice,
+            is_stalled,
+        }
     }
 
     /// Passes a batch to the ring, the followers and the sinks.

@@ -60,7 +60,8 @@ impl Logger {
     /// Starts the thread.
     pub(in crate::record) fn start() -> io::Result<Logger> {
         let (sender, commands) = channel();
-        let event = EventFd::from_value_and_flags(0, EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
+        let event =
+            EventFd::from_value_and_flags(0, EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
         let waker = Arc::new(Waker { event, is_pending: AtomicBool::new(false) });
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         epoll.add(&waker.event, EpollEvent::new(EpollFlags::EPOLLIN, WAKER_TOKEN))?;
@@ -90,7 +91,8 @@ impl Logger {
         self.send(Command::Remove(token));
     }
 
-    /// Calls `action` on the logger's thread, after the pipes that were removed so far have been read.
+    /// Calls `action` on the logger's thread, after the pipes that were removed so far have been
+    /// read.
     pub(in crate::record) fn then(&self, action: impl FnOnce() + Send + 'static) {
         self.send(Command::Then(Box::new(action)));
     }
@@ -110,8 +112,8 @@ impl Logger {
         self.send(Command::PollBlocked);
     }
 
-    /// Resolves when the output so far of these pipes has been split into lines, even if other children keep
-    /// writing.
+    /// Resolves when the output so far of these pipes has been split into lines, even if other
+    /// children keep writing.
     pub(in crate::record) fn drain(&self, tokens: HashSet<u64>) -> oneshot::Receiver<()> {
         let (done, read) = oneshot::channel();
         self.send(Command::Drain(tokens, done));
@@ -144,12 +146,13 @@ struct LoggerThread {
     epoll: Epoll,
     waker: Arc<Waker>,
     commands: Receiver<Command>,
-    /// The splitters are boxed, because a hash table allocates up to twice as many slots as it uses.
+    /// The splitters are boxed, because a hash table allocates up to twice as many slots as it
+    /// uses.
     splitters: HashMap<u64, Box<LineSplitter>>,
     /// The pipes that may have had more output when their turn ended.
     backlogged: HashSet<u64>,
-    /// The backlogged pipes that have been taken out of the epoll set. They are polled in every turn anyway,
-    /// and a watched pipe makes each write of the service slower.
+    /// The backlogged pipes that have been taken out of the epoll set. They are polled in every
+    /// turn anyway, and a watched pipe makes each write of the service slower.
     unwatched: HashSet<u64>,
     /// The pipes that have a deadline: they have losses to report, or wait for a full sink.
     with_deadline: HashSet<u64>,
@@ -160,10 +163,11 @@ struct LoggerThread {
 
 /// Adds a pipe to the epoll set, which also reports output that is already in the pipe.
 fn watch(epoll: &Epoll, splitter: &LineSplitter) {
-    // Use edge triggering, so that a FIFO that the keeper is responsible for does not keep this thread awake.
+    // Use edge triggering, so that a FIFO that the keeper is responsible for does not keep this
+    // thread awake.
     let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, splitter.source.token);
-    // This fails only if the kernel is out of memory. The pipe is then read only when a generation starts or
-    // exits.
+    // This fails only if the kernel is out of memory. The pipe is then read only when a generation
+    // starts or exits.
     let _ = epoll.add(splitter.source.reader.locked().pipe.reader(), event);
 }
 
@@ -179,12 +183,15 @@ impl LoggerThread {
             };
 
             let mut ready: HashSet<u64> = std::mem::take(&mut self.backlogged);
-            ready.extend(events[..found].iter().map(EpollEvent::data).filter(|token| *token != WAKER_TOKEN));
+            ready.extend(
+                events[..found].iter().map(EpollEvent::data).filter(|token| *token != WAKER_TOKEN),
+            );
             let rung = events[..found].iter().any(|event| event.data() == WAKER_TOKEN);
             if rung && !self.handle_commands(&mut ready) {
                 return;
             }
-            if ready.is_empty() && !rung && !self.settling.is_empty() && !self.is_waiting_for_sink() {
+            if ready.is_empty() && !rung && !self.settling.is_empty() && !self.is_waiting_for_sink()
+            {
                 self.settle();
             }
 
@@ -223,26 +230,30 @@ impl LoggerThread {
 
     /// Returns the epoll timeout, which is infinite unless work or a deadline is pending.
     fn timeout(&self) -> EpollTimeout {
-        if !self.backlogged.is_empty() || (!self.settling.is_empty() && !self.is_waiting_for_sink()) {
+        if !self.backlogged.is_empty() || (!self.settling.is_empty() && !self.is_waiting_for_sink())
+        {
             return EpollTimeout::ZERO;
         }
-        let times = self.with_deadline.iter().filter_map(|token| self.splitters.get(token)?.next_deadline());
+        let times = self
+            .with_deadline
+            .iter()
+            .filter_map(|token| self.splitters.get(token)?.next_deadline());
         let Some(next) = times.min() else { return EpollTimeout::NONE };
         // Add a millisecond so as not to wake up just before the deadline.
         let ms = next.since(clock::now()).as_millis() + 1;
         EpollTimeout::from(u16::try_from(ms).unwrap_or(u16::MAX))
     }
 
-    /// Returns whether any lines wait for a full sink. They will be passed on when it has space, or dropped
-    /// after a timeout.
+    /// Returns whether any lines wait for a full sink. They will be passed on when it has space, or
+    /// dropped after a timeout.
     fn is_waiting_for_sink(&self) -> bool {
-        self.with_deadline
-            .iter()
-            .any(|token| self.splitters.get(token).is_some_and(|splitter| splitter.waits_for_sink()))
+        self.with_deadline.iter().any(|token| {
+            self.splitters.get(token).is_some_and(|splitter| splitter.waits_for_sink())
+        })
     }
 
-    /// Answers the settle requests now that no output is left. Losses are reported first, because the
-    /// requester may exit the program.
+    /// Answers the settle requests now that no output is left. Losses are reported first, because
+    /// the requester may exit the program.
     fn settle(&mut self) {
         for token in &self.with_deadline {
             if let Some(splitter) = self.splitters.get_mut(token) {
@@ -298,9 +309,9 @@ impl LoggerThread {
         true
     }
 
-    /// Gives one pipe its turn, and returns the amount of output as a fraction of the pipe's capacity. If
-    /// `is_paced` is set, the turn ends with the first small chunk, because the next one would be even
-    /// smaller.
+    /// Gives one pipe its turn, and returns the amount of output as a fraction of the pipe's
+    /// capacity. If `is_paced` is set, the turn ends with the first small chunk, because the
+    /// next one would be even smaller.
     fn poll_pipe(&mut self, token: u64, is_paced: bool) -> f32 {
         let Some(splitter) = self.splitters.get_mut(&token) else { return 0.0 };
         let mut total = 0.0;

@@ -1,10 +1,10 @@
 //! Decides how long the logger lets the output of a busy service accumulate in its pipe.
 //!
-//! A batch costs about twenty system calls and two thread wake-ups, whatever its size. A logger that reads as
-//! soon as it can gets only a few lines at a time from a service that writes line by line, and slows that
-//! service down by competing for the pipe. So while output keeps arriving, the logger pauses between its
-//! turns. The pause follows the rate of output, so that no pipe fills up. Output after a quiet period is read
-//! at once.
+//! A batch costs about twenty system calls and two thread wake-ups, whatever its size. A logger
+//! that reads as soon as it can gets only a few lines at a time from a service that writes line by
+//! line, and slows that service down by competing for the pipe. So while output keeps arriving, the
+//! logger pauses between its turns. The pause follows the rate of output, so that no pipe fills up.
+//! Output after a quiet period is read at once.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ const MAX_GAP: Duration = Duration::from_micros(500);
 const MAX_INTERVAL: Duration = Duration::from_millis(1);
 /// A shorter pause is skipped, because Linux may extend any pause by this much.
 const MIN_PAUSE: Duration = Duration::from_micros(50);
-/// The fraction of the busiest pipe that should fill between two turns. The rest is a reserve for bursts and
-/// for partly used pages.
+/// The fraction of the busiest pipe that should fill between two turns. The rest is a reserve for
+/// bursts and for partly used pages.
 pub(in crate::record) const TARGET_FILL: f32 = 0.25;
 
 /// The timing of the logger's turns. All times are readings of the monotonic clock.
@@ -33,15 +33,21 @@ impl Pacing {
         now < self.continuous_until
     }
 
-    /// Records a turn and returns the pause that should follow it. `fill` is the most output that the turn
-    /// read from one pipe, as a fraction of that pipe's capacity.
-    pub(in crate::record) fn pause_after(&mut self, began: Duration, ended: Duration, fill: f32) -> Duration {
+    /// Records a turn and returns the pause that should follow it. `fill` is the most output that
+    /// the turn read from one pipe, as a fraction of that pipe's capacity.
+    pub(in crate::record) fn pause_after(
+        &mut self,
+        began: Duration,
+        ended: Duration,
+        fill: f32,
+    ) -> Duration {
         if fill <= 0.0 {
             return Duration::ZERO;
         }
         let mut pause = Duration::ZERO;
         if self.is_continuous(began) {
-            let interval = began.saturating_sub(self.began).mul_f32(TARGET_FILL / fill).min(MAX_INTERVAL);
+            let interval =
+                began.saturating_sub(self.began).mul_f32(TARGET_FILL / fill).min(MAX_INTERVAL);
             pause = interval.saturating_sub(ended.saturating_sub(began));
         }
         if pause < MIN_PAUSE {
@@ -58,9 +64,13 @@ mod tests {
 
     const TURN: Duration = Duration::from_micros(20);
 
-    /// Simulates a service that would fill its pipe in `fills_in`. Returns the fill and the pause of each of
-    /// 100 turns.
-    fn simulate(pacing: &mut Pacing, now: &mut Duration, fills_in: Duration) -> Vec<(f32, Duration)> {
+    /// Simulates a service that would fill its pipe in `fills_in`. Returns the fill and the pause
+    /// of each of 100 turns.
+    fn simulate(
+        pacing: &mut Pacing,
+        now: &mut Duration,
+        fills_in: Duration,
+    ) -> Vec<(f32, Duration)> {
         let turn = |_| {
             let fill = (*now - pacing.began).div_duration_f32(fills_in).min(1.0);
             let pause = pacing.pause_after(*now, *now + TURN, fill);

@@ -4,8 +4,8 @@ use woodward_engine::Time;
 
 use crate::plan::RateLimit;
 
-/// A token bucket with one token per line. It starts full, so that an initial burst of `lines` passes at
-/// once.
+/// A token bucket with one token per line. It starts full, so that an initial burst of `lines`
+/// passes at once.
 #[derive(Debug)]
 pub(in crate::record) struct TokenBucket {
     limit: RateLimit,
@@ -23,7 +23,8 @@ impl TokenBucket {
     /// Takes up to `wanted` tokens and returns how many were available.
     pub(in crate::record) fn take(&mut self, wanted: usize, now: Time) -> usize {
         let full = f64::from(self.limit.lines);
-        let passed = now.since(self.last_refill).as_secs_f64() / self.limit.per.as_secs_f64().max(0.001);
+        let passed =
+            now.since(self.last_refill).as_secs_f64() / self.limit.per.as_secs_f64().max(0.001);
         self.tokens = (self.tokens + passed * full).min(full);
         self.last_refill = now;
         let given = wanted.min(self.tokens as usize);

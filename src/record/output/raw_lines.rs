@@ -1,14 +1,15 @@
 //! Reassembles long lines for raw output.
 //!
-//! The logger passes a long line on in pieces. Raw output holds the pieces back until the line is complete,
-//! so that the output of other services never appears inside it. Only a line that has stalled is released
-//! earlier.
+//! The logger passes a long line on in pieces. Raw output holds the pieces back until the line is
+//! complete, so that the output of other services never appears inside it. Only a line that has
+//! stalled is released earlier.
 
 use std::collections::HashMap;
 
 use crate::util::input::limits::RAW_LINE;
 
-/// More text than this is a large record, and not a prompt or a progress indicator, so it stays whole.
+/// More text than this is a large record, and not a prompt or a progress indicator, so it stays
+/// whole.
 const MAX_RELEASED: usize = 64 << 10;
 
 /// The incomplete lines, by the token of their pipe.
@@ -24,18 +25,23 @@ struct Incomplete {
 }
 
 impl RawLines {
-    /// Returns whether a batch consists of whole lines within the length limit, so that it can be written
-    /// without [`RawLines::push`].
+    /// Returns whether a batch consists of whole lines within the length limit, so that it can be
+    /// written without [`RawLines::push`].
     pub(in crate::record) fn is_whole(&self, token: u64, offset: u64, bytes: &[u8]) -> bool {
-        offset == 0 && bytes.ends_with(b"\n") && bytes.len() <= RAW_LINE.max && !self.0.contains_key(&token)
+        offset == 0
+            && bytes.ends_with(b"\n")
+            && bytes.len() <= RAW_LINE.max
+            && !self.0.contains_key(&token)
     }
 
-    /// Returns the complete lines to write for a batch. `offset` bytes of its first line were in earlier
-    /// batches.
+    /// Returns the complete lines to write for a batch. `offset` bytes of its first line were in
+    /// earlier batches.
     pub(in crate::record) fn push(&mut self, token: u64, offset: u64, mut bytes: &[u8]) -> Vec<u8> {
-        let mut line = self.0.remove(&token).filter(|line| line.received == offset).unwrap_or_default();
+        let mut line =
+            self.0.remove(&token).filter(|line| line.received == offset).unwrap_or_default();
         if line.received != offset {
-            // A piece was dropped, which has been counted. The rest of that line would be invalid on its own.
+            // A piece was dropped, which has been counted. The rest of that line would be invalid
+            // on its own.
             bytes = memchr::memchr(b'\n', bytes).map_or(&[], |newline| &bytes[newline + 1..]);
         }
         let mut complete = Vec::with_capacity(line.held.len() + bytes.len());
@@ -59,7 +65,8 @@ impl RawLines {
         complete
     }
 
-    /// Returns the text that is held back of a pipe's incomplete line. The rest of the line follows as usual.
+    /// Returns the text that is held back of a pipe's incomplete line. The rest of the line follows
+    /// as usual.
     pub(in crate::record) fn release(&mut self, token: u64) -> Vec<u8> {
         let line = self.0.get_mut(&token).filter(|line| line.held.len() <= MAX_RELEASED);
         line.map(|line| std::mem::take(&mut line.held)).unwrap_or_default()

@@ -1,4 +1,5 @@
-//! A ring buffer with the last output lines of one child. It allocates no memory until the first line.
+//! A ring buffer with the last output lines of one child. It allocates no memory until the first
+//! line.
 
 use std::collections::VecDeque;
 
@@ -6,12 +7,12 @@ use woodward_engine::Time;
 
 use crate::record::Line;
 
-/// The ring holds at most one line per this many bytes of capacity, which limits the overhead of many short
-/// lines.
+/// The ring holds at most one line per this many bytes of capacity, which limits the overhead of
+/// many short lines.
 const BYTES_PER_LINE: usize = 64;
 
-/// The last lines of a child, oldest first. When the ring is full, the oldest lines are dropped. They are not
-/// lost, because the sinks have them.
+/// The last lines of a child, oldest first. When the ring is full, the oldest lines are dropped.
+/// They are not lost, because the sinks have them.
 #[derive(Debug)]
 pub(in crate::record) struct Ring {
     /// The maximum number of bytes of text.
@@ -30,8 +31,8 @@ struct Contents {
     unfinished: Option<(LineInfo, Vec<u8>)>,
 }
 
-/// When a line was read, on the monotonic clock. It counts steps of 64 ms so that it fits into 32 bits. 0
-/// means that an earlier daemon read the line.
+/// When a line was read, on the monotonic clock. It counts steps of 64 ms so that it fits into 32
+/// bits. 0 means that an earlier daemon read the line.
 pub(in crate::record) type ReadTime = u32;
 
 #[derive(Clone, Copy, Debug)]
@@ -69,13 +70,14 @@ impl Ring {
         kept.lines.push_back(LineInfo { seq, at, generation, len, read_time: self.read_time });
     }
 
-    /// Returns the last lines of a batch that fit into the ring. Earlier lines would be dropped immediately.
+    /// Returns the last lines of a batch that fit into the ring. Earlier lines would be dropped
+    /// immediately.
     pub(in crate::record) fn fitting_tail<'b>(&self, batch: &'b [u8]) -> &'b [u8] {
         let mut from = batch.len().saturating_sub(self.capacity);
         if from > 0 {
             // If a single line is larger than the ring, keep its end.
-            let first =
-                memchr::memchr(b'\n', &batch[from..]).filter(|newline| from + newline + 1 < batch.len());
+            let first = memchr::memchr(b'\n', &batch[from..])
+                .filter(|newline| from + newline + 1 < batch.len());
             from += first.map_or(0, |newline| newline + 1);
         }
         let mut newlines = memchr::memrchr_iter(b'\n', &batch[from..]);
@@ -87,7 +89,13 @@ impl Ring {
     }
 
     /// Sets the unfinished line. Empty text means that there is none.
-    pub(in crate::record) fn set_unfinished(&mut self, seq: u64, at: u64, generation: u64, text: &[u8]) {
+    pub(in crate::record) fn set_unfinished(
+        &mut self,
+        seq: u64,
+        at: u64,
+        generation: u64,
+        text: &[u8],
+    ) {
         let meta = LineInfo { seq, at, generation, len: 0, read_time: self.read_time };
         let open = (!text.is_empty()).then(|| (meta, text.to_vec()));
         if open.is_some() || self.contents.is_some() {
@@ -95,8 +103,14 @@ impl Ring {
         }
     }
 
-    /// Returns the last `n` lines read at or after `since`, oldest first. The unfinished line is included.
-    pub(in crate::record) fn last(&self, n: usize, since: ReadTime, path: &str) -> Vec<(ReadTime, Line)> {
+    /// Returns the last `n` lines read at or after `since`, oldest first. The unfinished line is
+    /// included.
+    pub(in crate::record) fn last(
+        &self,
+        n: usize,
+        since: ReadTime,
+        path: &str,
+    ) -> Vec<(ReadTime, Line)> {
         let line = |meta: &LineInfo, text: &[u8]| {
             let line = Line {
                 seq: meta.seq,

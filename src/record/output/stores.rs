@@ -1,5 +1,5 @@
-//! Describes where the output of each service is stored, so that a client can read further back than the
-//! in-memory log.
+//! Describes where the output of each service is stored, so that a client can read further back
+//! than the in-memory log.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -25,7 +25,8 @@ pub struct Store {
     pub file: Option<StoredFile>,
     /// The user ID of the journal records, if the output goes to the journal.
     pub journal_uid: Option<u32>,
-    /// The log file of `run -d`, if the output goes there with the path of the service before each line.
+    /// The log file of `run -d`, if the output goes there with the path of the service before each
+    /// line.
     pub detached_log: Option<PathBuf>,
     /// When this daemon began to read the stream, in milliseconds since 1970.
     pub opened: u64,
@@ -49,9 +50,9 @@ pub struct StoredFile {
 }
 
 impl Record {
-    /// Returns the stores of the services at or below `paths`, once the lines read so far have been written.
-    /// `planned` contains the services of the tree, because a service that has not run yet may have output
-    /// from an earlier run.
+    /// Returns the stores of the services at or below `paths`, once the lines read so far have been
+    /// written. `planned` contains the services of the tree, because a service that has not run
+    /// yet may have output from an earlier run.
     pub(crate) async fn stores(&self, paths: &[String], planned: Vec<&WorkerPlan>) -> Vec<Store> {
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.files_flushed()).await;
         let uid = nix::unistd::geteuid().as_raw();
@@ -63,23 +64,35 @@ impl Record {
         let is_idle = |pipe: &str| !streams.by_path.contains_key(pipe);
         let errors: Vec<WorkerPlan> =
             planned.iter().filter_map(|worker| worker.with_error_output()).collect();
-        let errors = errors.iter().filter(|worker| is_idle(&StreamName::Stderr.pipe_name(&worker.path)));
-        let idle = planned.iter().filter(|worker| is_idle(&worker.path)).map(|worker| (*worker, None));
+        let errors =
+            errors.iter().filter(|worker| is_idle(&StreamName::Stderr.pipe_name(&worker.path)));
+        let idle =
+            planned.iter().filter(|worker| is_idle(&worker.path)).map(|worker| (*worker, None));
 
         for (worker, stream) in
             idle.chain(errors.map(|worker| (worker, Some(StreamName::Stderr.as_str().to_owned()))))
         {
-            let mut store =
-                Store { path: worker.path.clone(), stream, opened: clock::wall(), ..Store::default() };
+            let mut store = Store {
+                path: worker.path.clone(),
+                stream,
+                opened: clock::wall(),
+                ..Store::default()
+            };
             match &worker.output {
                 Output::File { file, max_size, keep } => {
                     writers.entry(file).or_default().insert(&worker.path);
                     let stamp = worker.log_file.stamp.name().to_owned();
                     let keep = max_size.map(|_| *keep);
-                    store.file =
-                        Some(StoredFile { name: file.clone(), stamp, keep, ..StoredFile::default() });
+                    store.file = Some(StoredFile {
+                        name: file.clone(),
+                        stamp,
+                        keep,
+                        ..StoredFile::default()
+                    });
                 }
-                Output::Auto | Output::Journal if self.0.sinks.has_journal() => store.journal_uid = Some(uid),
+                Output::Auto | Output::Journal if self.0.sinks.has_journal() => {
+                    store.journal_uid = Some(uid)
+                }
                 Output::Auto | Output::Journal | Output::Inherit if worker.raw_output => {}
                 Output::Auto | Output::Journal | Output::Inherit => {
                     store.detached_log.clone_from(&detached_log)
@@ -87,7 +100,8 @@ impl Record {
                 Output::Null => continue,
             }
 
-            if paths.is_empty() || paths.iter().any(|top| crate::record::format::is_within(&worker.path, top))
+            if paths.is_empty()
+                || paths.iter().any(|top| crate::record::format::is_within(&worker.path, top))
             {
                 stores.push(store);
             }
@@ -103,7 +117,8 @@ impl Record {
             let first_line = Some(source.first_line.load(Ordering::Relaxed)).filter(|at| *at > 0);
             let path = source.path.to_string();
             let stream = source.stream();
-            let mut store = Store { path, stream, opened: source.opened, first_line, ..Store::default() };
+            let mut store =
+                Store { path, stream, opened: source.opened, first_line, ..Store::default() };
             match source.sinks.first() {
                 Some(Sink::File(share, _)) => store.file = Some(share.describe()),
                 Some(Sink::Journal) => store.journal_uid = Some(uid),

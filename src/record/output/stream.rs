@@ -1,4 +1,5 @@
-//! The output of one child: a pipe, a bounded segment file behind it, a bounded ring of lines, and the sinks.
+//! The output of one child: a pipe, a bounded segment file behind it, a bounded ring of lines, and
+//! the sinks.
 //!
 //! Three kinds of threads share a stream, and none blocks another for longer than a copy takes:
 //!
@@ -6,8 +7,8 @@
 //! * the logger thread reads the output and splits it into lines;
 //! * the sink threads mark output as consumed.
 //!
-//! Generations are told apart by byte position. When one starts or exits, the FIFO is drained first, so
-//! everything before the mark belongs to the previous generation.
+//! Generations are told apart by byte position. When one starts or exits, the FIFO is drained
+//! first, so everything before the mark belongs to the previous generation.
 
 use std::cell::LazyCell;
 use std::collections::VecDeque;
@@ -36,7 +37,8 @@ use crate::util::sync::Locked;
 /// The output of one child. It is cheap to clone, and all clones refer to the same stream.
 #[derive(Clone, Debug)]
 pub struct Stream {
-    /// Standard output, or both streams if they are combined. It is `None` if output is not captured.
+    /// Standard output, or both streams if they are combined. It is `None` if output is not
+    /// captured.
     pub(in crate::record) source: Option<Arc<Source>>,
     /// Standard error, if it is kept separate.
     pub(in crate::record) errors: Option<Arc<Source>>,
@@ -65,7 +67,8 @@ impl StreamName {
 }
 
 impl Stream {
-    /// Returns the descriptor for the child's standard output and error, or `None` if they are not captured.
+    /// Returns the descriptor for the child's standard output and error, or `None` if they are not
+    /// captured.
     pub fn writer(&self) -> Option<Arc<OwnedFd>> {
         self.source.as_ref().map(|source| source.writer())
     }
@@ -80,11 +83,11 @@ impl Stream {
         self.mark(|_| OutputOrigin { generation, incident, ended: false });
     }
 
-    /// Marks the generation as exited, once none of its processes is left. Its remaining output is read, and
-    /// an unfinished line is terminated.
+    /// Marks the generation as exited, once none of its processes is left. Its remaining output is
+    /// read, and an unfinished line is terminated.
     ///
-    /// Call this after the cgroup is empty and before the engine learns of the exit, so that `why` has the
-    /// last lines.
+    /// Call this after the cgroup is empty and before the engine learns of the exit, so that `why`
+    /// has the last lines.
     pub fn end(&self) {
         self.mark(|turn| OutputOrigin { ended: true, ..turn });
     }
@@ -146,7 +149,8 @@ pub(in crate::record) struct Source {
     pub(in crate::record) first_line: AtomicU64,
     /// The destinations, each of which gets every line.
     pub(in crate::record) sinks: Vec<Sink>,
-    /// Whether the tree discards this output. An embedded tree may have no destination, and still keeps it.
+    /// Whether the tree discards this output. An embedded tree may have no destination, and still
+    /// keeps it.
     pub(in crate::record) is_discarded: bool,
     /// The window of a service with `log_overflow = "wait"`.
     pub(in crate::record) backpressure: Option<Box<Backpressure>>,
@@ -168,7 +172,8 @@ pub(in crate::record) enum Sink {
 pub(in crate::record) struct OutputOrigin {
     pub(in crate::record) generation: u64,
     pub(in crate::record) incident: u64,
-    /// Whether the generation has exited. Further output then comes from a process that it left behind.
+    /// Whether the generation has exited. Further output then comes from a process that it left
+    /// behind.
     pub(in crate::record) ended: bool,
 }
 
@@ -182,8 +187,8 @@ pub(in crate::record) struct PipeReader {
     marks: VecDeque<(u64, OutputOrigin)>,
     /// Whether the logger holds an unfinished line, or has losses to report.
     pub(in crate::record) pending: bool,
-    /// The position at which the output of the current generation begins, or `i64::MIN` if there is no older
-    /// output.
+    /// The position at which the output of the current generation begins, or `i64::MIN` if there
+    /// is no older output.
     began: i64,
     /// The generation that exited last, and the positions between which its output is.
     finished: (u64, i64, i64),
@@ -211,15 +216,25 @@ impl PipeReader {
         let [generation, incident] = pipe.last_writer();
         let turn = OutputOrigin { generation, incident, ended: false };
         let began = pipe.writer_start().unwrap_or(i64::MIN);
-        // Unread bytes in front of its output are from an earlier generation, whose number is not stored.
+        // Unread bytes in front of its output are from an earlier generation, whose number is not
+        // stored.
         let (origin, marks) = match began {
             1.. => (OutputOrigin::default(), VecDeque::from([(began.cast_unsigned(), turn)])),
             _ => (turn, VecDeque::new()),
         };
-        PipeReader { pipe, origin, marks, pending: false, began, finished: (0, 0, 0), is_sealed: false }
+        PipeReader {
+            pipe,
+            origin,
+            marks,
+            pending: false,
+            began,
+            finished: (0, 0, 0),
+            is_sealed: false,
+        }
     }
 
-    /// Takes the last output from the FIFO. A process that the service has left behind could write forever.
+    /// Takes the last output from the FIFO. A process that the service has left behind could write
+    /// forever.
     pub(in crate::record) fn seal(&mut self) {
         let _ = self.pipe.pump();
         self.is_sealed = true;
@@ -229,13 +244,14 @@ impl PipeReader {
     pub(in crate::record) fn unread_lines(&self) -> u64 {
         let from = self.pipe.position().cast_signed();
         let to = from + self.pipe.unread().unwrap_or(0).cast_signed();
-        memchr::memchr_iter(b'\n', &self.pipe.bytes_between(from, to).unwrap_or_default()).count() as u64
+        memchr::memchr_iter(b'\n', &self.pipe.bytes_between(from, to).unwrap_or_default()).count()
+            as u64
     }
 
     /// Changes the origin of all further output. Returns whether the logger must poll the pipe now.
     fn mark(&mut self, next: impl FnOnce(OutputOrigin) -> OutputOrigin) -> bool {
-        // If the segment is full, the rest is attributed to the wrong generation. The logger frees space
-        // right away.
+        // If the segment is full, the rest is attributed to the wrong generation. The logger frees
+        // space right away.
         while self.pipe.pump().is_ok_and(|moved| moved > 0) {}
         let unread = self.pipe.unread().unwrap_or(0);
         let next = next(self.write_origin());
@@ -256,26 +272,26 @@ impl PipeReader {
         unread > 0 || self.pending
     }
 
-    /// Returns the end of the output of a generation that has just exited, beginning with a whole line if
-    /// there is one.
+    /// Returns the end of the output of a generation that has just exited, beginning with a whole
+    /// line if there is one.
     pub(in crate::record) fn final_bytes(&self, generation: u64) -> Vec<u8> {
         let (finished, from, to) = self.finished;
         if finished != generation || from == to {
             return Vec::new();
         }
         let mut bytes = self.pipe.bytes_between(from.max(to - FINAL_BYTES), to).unwrap_or_default();
-        let is_cut =
-            from < to - bytes.len() as i64 && (from != i64::MIN || bytes.len() as i64 == FINAL_BYTES);
+        let is_cut = from < to - bytes.len() as i64
+            && (from != i64::MIN || bytes.len() as i64 == FINAL_BYTES);
         if is_cut {
             bytes.drain(..memchr::memchr(b'\n', &bytes).map_or(bytes.len(), |newline| newline + 1));
         }
         bytes
     }
 
-    /// Fills `ring` with the last lines that an earlier daemon passed on. `times` has the number, time and
-    /// generation of those lines if that daemon saved them. Any other line gets its time from `seconds`, and
-    /// the last writer's generation. A line that is older than that writer gets generation 0, so that it cannot
-    /// satisfy its `ready.log`.
+    /// Fills `ring` with the last lines that an earlier daemon passed on. `times` has the number,
+    /// time and generation of those lines if that daemon saved them. Any other line gets its
+    /// time from `seconds`, and the last writer's generation. A line that is older than that
+    /// writer gets generation 0, so that it cannot satisfy its `ready.log`.
     pub(in crate::record) fn restore(
         &self,
         ring: &mut Ring,
@@ -285,7 +301,8 @@ impl PipeReader {
         let (bytes, _) = self.pipe.tail()?;
         let lines = memchr::memchr_iter(b'\n', &bytes).count() as u64;
         let first = self.pipe.first_line().saturating_sub(lines);
-        let older = (bytes.len() as i64).saturating_add(self.began).clamp(0, bytes.len() as i64) as usize;
+        let older =
+            (bytes.len() as i64).saturating_add(self.began).clamp(0, bytes.len() as i64) as usize;
         let first_own = first + memchr::memchr_iter(b'\n', &bytes[..older]).count() as u64;
         let time_of = LazyCell::new(|| seconds.read());
         split_lines(&bytes, first, false, &mut |seq, text| {
@@ -313,7 +330,9 @@ impl PipeReader {
         let len = self.pipe.read(buffer)?;
         let position = self.pipe.position();
         let mut marks = Vec::new();
-        while let Some((place, turn)) = self.marks.front().copied().filter(|(place, _)| *place <= position) {
+        while let Some((place, turn)) =
+            self.marks.front().copied().filter(|(place, _)| *place <= position)
+        {
             marks.push(((place - start) as usize, turn));
             self.origin = turn;
             self.marks.pop_front();
@@ -322,8 +341,8 @@ impl PipeReader {
     }
 }
 
-/// The tasks that wait for a text in the output. The `ready.log` text is searched for from the start, because
-/// it may have left the ring by the time a task waits for it.
+/// The tasks that wait for a text in the output. The `ready.log` text is searched for from the
+/// start, because it may have left the ring by the time a task waits for it.
 #[derive(Debug, Default)]
 pub(in crate::record) struct Waiters {
     all: Vec<Waiter>,
@@ -376,7 +395,9 @@ impl Source {
         let (done, found) = oneshot::channel();
         {
             let mut waiters = self.waiters.locked();
-            if waiters.ready_generation == Some(generation) && waiters.ready_text.as_deref() == Some(text) {
+            if waiters.ready_generation == Some(generation)
+                && waiters.ready_text.as_deref() == Some(text)
+            {
                 return;
             }
             waiters.all.push(Waiter { generation, text: text.to_owned(), done });
@@ -409,7 +430,8 @@ impl Source {
         }
     }
 
-    /// Returns `false` while another service is in the middle of writing a long line to the same file.
+    /// Returns `false` while another service is in the middle of writing a long line to the same
+    /// file.
     pub(in crate::record) fn may_write(&self) -> bool {
         self.sinks.iter().all(|sink| match sink {
             Sink::File(share, _) => share.log.is_free_for(self.token),
@@ -417,7 +439,8 @@ impl Source {
         })
     }
 
-    /// Notes that a long line has begun (`open`) or ended, so that other writers of the file wait for it.
+    /// Notes that a long line has begun (`open`) or ended, so that other writers of the file wait
+    /// for it.
     pub(in crate::record) fn set_line_open(&self, open: bool) {
         for sink in &self.sinks {
             if let Sink::File(share, _) = sink {
@@ -434,8 +457,8 @@ impl Source {
 
 /// Output of one generation on its way to the sinks: whole lines, or a piece of a long line.
 ///
-/// The bytes are marked as consumed when the last sink drops the batch. If the daemon dies before that, the
-/// next one reads them again.
+/// The bytes are marked as consumed when the last sink drops the batch. If the daemon dies before
+/// that, the next one reads them again.
 #[derive(Debug)]
 pub(in crate::record) struct Batch {
     pub(in crate::record) source: Arc<Source>,
@@ -452,17 +475,20 @@ pub(in crate::record) struct Batch {
     /// When the lines were read.
     pub(in crate::record) at: u64,
     pub(in crate::record) origin: OutputOrigin,
-    /// The segment position after the batch. It is 0 if the batch is not from the pipe, or is only a piece. A
-    /// long line is consumed when it ends, so the next daemon reads all of it again if this one dies earlier.
+    /// The segment position after the batch. It is 0 if the batch is not from the pipe, or is only
+    /// a piece. A long line is consumed when it ends, so the next daemon reads all of it again
+    /// if this one dies earlier.
     pub(in crate::record) position: u64,
     /// Whether the batch is woodward's own report of lost lines.
     pub(in crate::record) is_notice: bool,
-    /// Whether the batch is a piece of a line whose end is not in sight, so that no sink should hold it back.
+    /// Whether the batch is a piece of a line whose end is not in sight, so that no sink should
+    /// hold it back.
     pub(in crate::record) is_stalled: bool,
 }
 
 impl Batch {
-    /// Calls `each` with the number and text of every line, without the newline. Overlong lines are split.
+    /// Calls `each` with the number and text of every line, without the newline. Overlong lines are
+    /// split.
     pub(in crate::record) fn for_each_line(&self, mut each: impl FnMut(u64, &[u8])) {
         split_lines(&self.bytes, self.seq, true, &mut each);
     }
@@ -471,8 +497,8 @@ impl Batch {
 impl Drop for Batch {
     fn drop(&mut self) {
         if self.position > 0 {
-            // If the position cannot be stored, the only effect is that lines are repeated after a daemon
-            // crash.
+            // If the position cannot be stored, the only effect is that lines are repeated after a
+            // daemon crash.
             let _ = self.source.reader.locked().pipe.consumed(self.position, self.next_seq);
         }
         if let Some(backpressure) = &self.source.backpressure {
@@ -486,8 +512,8 @@ pub(in crate::record) const MAX_LINE: usize = 16 << 10;
 /// The suffix of a piece of a long line that continues in the next piece.
 pub(in crate::record) const CONTINUATION_MARK: &str = " [woodward: line continues]";
 
-/// Calls `each` with every line of `bytes`, without its newline. The pieces of a long line share one number.
-/// If `pieces` is set, a last line without a newline is marked as continuing.
+/// Calls `each` with every line of `bytes`, without its newline. The pieces of a long line share
+/// one number. If `pieces` is set, a last line without a newline is marked as continuing.
 pub(in crate::record) fn split_lines(
     bytes: &[u8],
     first: u64,

@@ -7,8 +7,9 @@ use crate::record::Who;
 use crate::record::events::fact::exit_before_ready;
 use crate::record::format;
 
-/// The cause of a child's state. A `detail` is text for people. `Display` gives the clause that `status`
-/// shows. The variants and their fields appear in JSON and in the run state, so they are never renamed.
+/// The cause of a child's state. A `detail` is text for people. `Display` gives the clause that
+/// `status` shows. The variants and their fields appear in JSON and in the run state, so they are
+/// never renamed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(crate) enum Cause {
@@ -22,7 +23,8 @@ pub(crate) enum Cause {
     OutOfMemory {
         detail: String,
     },
-    /// It ended without an exit status, as a task or an external child does, or with an explanation.
+    /// It ended without an exit status, as a task or an external child does, or with an
+    /// explanation.
     Ended {
         detail: String,
     },
@@ -95,7 +97,8 @@ pub(crate) enum Cause {
         operator: Option<Who>,
         saved: bool,
     },
-    /// Its systemd unit is inactive. systemd does not show whether it was stopped, has finished or never ran.
+    /// Its systemd unit is inactive. systemd does not show whether it was stopped, has finished or
+    /// never ran.
     Inactive,
     Started {
         operator: Option<Who>,
@@ -158,7 +161,8 @@ impl Cause {
         }
     }
 
-    /// Returns whether the child itself went down without a request, as opposed to following another child.
+    /// Returns whether the child itself went down without a request, as opposed to following
+    /// another child.
     pub(crate) fn is_failure(&self) -> bool {
         matches!(
             self,
@@ -190,7 +194,8 @@ impl Cause {
         }
     }
 
-    /// Returns the failure behind an exceeded limit or a supervisor that gave up, and otherwise `self`.
+    /// Returns the failure behind an exceeded limit or a supervisor that gave up, and otherwise
+    /// `self`.
     pub(crate) fn innermost(&self) -> &Cause {
         match self {
             Cause::LimitExceeded { last, .. }

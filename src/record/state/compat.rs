@@ -1,5 +1,5 @@
-//! Recovers typed records from the sentences that releases before 0.4 sent and stored. No other code reads
-//! the text of a row. The wording here is that of those releases, and never changes.
+//! Recovers typed records from the sentences that releases before 0.4 sent and stored. No other
+//! code reads the text of a row. The wording here is that of those releases, and never changes.
 
 use super::{Cause, ChildState, Delayed, JobState, LastRun, Wanted};
 use crate::plan::ChildPath;
@@ -60,15 +60,19 @@ fn read_reason(child: &mut ChildState, mut text: &str) {
         (State::Stopping | State::Stopped, Some(Cause::Stopped { .. } | Cause::Removed)) => {
             child.wanted = Wanted::Down
         }
-        (State::Stopped, _) if success.is_some() && !child.manual => child.wanted = Wanted::Completed,
+        (State::Stopped, _) if success.is_some() && !child.manual => {
+            child.wanted = Wanted::Completed
+        }
         _ => {}
     }
 }
 
 fn delayed(clause: &str) -> Option<Delayed> {
-    let rest = clause.strip_prefix("busy, delaying ").or(clause.strip_prefix("being probed, delaying "))?;
+    let rest =
+        clause.strip_prefix("busy, delaying ").or(clause.strip_prefix("being probed, delaying "))?;
     // Earlier releases have added the time.
-    let with_time = rest.strip_suffix(" at the latest").and_then(|rest| rest.rsplit_once(" until "));
+    let with_time =
+        rest.strip_suffix(" at the latest").and_then(|rest| rest.rsplit_once(" until "));
     let (operation, until) = with_time.unwrap_or((rest, ""));
 
     Some(Delayed { operation: operation.to_owned(), until: until.to_owned() })
@@ -81,7 +85,10 @@ fn obstacle(row: &Row) -> Option<Cause> {
         State::Starting => {
             // The result of the probe follows in parentheses once it has failed.
             let probe = row.waits_for.as_deref()?.strip_prefix("device ")?.strip_suffix(')')?;
-            Some(Cause::DeviceMissing { device: probe.split_once(" (")?.0.to_owned(), is_mount: false })
+            Some(Cause::DeviceMissing {
+                device: probe.split_once(" (")?.0.to_owned(),
+                is_mount: false,
+            })
         }
         State::Up if row.pid.is_none() => {
             let detail = row.status_text.as_deref()?.strip_prefix("external, state unknown: ")?;
@@ -120,7 +127,8 @@ pub(crate) fn cause(path: &str, text: &str) -> Cause {
 pub(crate) fn gave_up(path: &str, text: &str) -> Cause {
     let essential = text.strip_prefix("essential service ");
 
-    match essential.unwrap_or(text).split_once(": ").filter(|(culprit, _)| is_within(culprit, path)) {
+    match essential.unwrap_or(text).split_once(": ").filter(|(culprit, _)| is_within(culprit, path))
+    {
         Some((culprit, last)) => Cause::GaveUp {
             path: Some(culprit.to_owned()),
             essential: essential.is_some(),
@@ -130,8 +138,8 @@ pub(crate) fn gave_up(path: &str, text: &str) -> Cause {
     }
 }
 
-/// Returns whether a stopped supervisor may have given up. The first releases noted that only on the child
-/// that exceeded the limit.
+/// Returns whether a stopped supervisor may have given up. The first releases noted that only on
+/// the child that exceeded the limit.
 pub(crate) fn may_have_given_up(row: &Row) -> bool {
     row.kind == Kind::Supervisor && row.reason.as_deref() == Some("shutdown")
 }
@@ -145,7 +153,9 @@ fn request(text: &str) -> Option<Cause> {
         "started" | "restarted" if by == "apply" || by.starts_with("apply: ") => {
             Cause::Applied { detail: text.to_owned() }
         }
-        "stopped" => Cause::Stopped { operator: operator(saved.unwrap_or(by)), saved: saved.is_some() },
+        "stopped" => {
+            Cause::Stopped { operator: operator(saved.unwrap_or(by)), saved: saved.is_some() }
+        }
         "started" => Cause::Started { operator: operator(by) },
         "restarted" => Cause::Restarted { operator: operator(by) },
         _ => return None,
@@ -213,7 +223,9 @@ fn failure(text: &str) -> Cause {
 
     match text.split_once(": ").map_or((text, None), |(start, rest)| (start, Some(rest))) {
         ("not ready in time", rest) => Cause::NotReady { detail: rest.map(str::to_owned) },
-        ("health" | "its health check failed", rest) => Cause::Unhealthy { detail: rest.map(str::to_owned) },
+        ("health" | "its health check failed", rest) => {
+            Cause::Unhealthy { detail: rest.map(str::to_owned) }
+        }
         ("went into the background and was killed", None) => Cause::Daemonized,
         ("killed, but has not exited", None) => Cause::Unkillable,
         ("it exceeded `runtime_max`", None) => Cause::RuntimeExceeded,
@@ -267,14 +279,19 @@ mod tests {
 
     #[test]
     fn a_busy_and_outdated_service_is_read_and_rendered_again() {
-        let reason = "exit 1; busy, delaying a restart until 04:00:00 at the latest; restart pending";
-        let mut child = read(Row { state: State::Up, reason: Some(reason.to_owned()), ..blank("t/a") });
+        let reason =
+            "exit 1; busy, delaying a restart until 04:00:00 at the latest; restart pending";
+        let mut child =
+            read(Row { state: State::Up, reason: Some(reason.to_owned()), ..blank("t/a") });
         assert!(child.is_busy && child.is_outdated);
         assert_eq!(child.cause(), Some(&Cause::Exited { code: 1 }));
 
         child.set_cause(child.cause().cloned());
         child.complete_text();
-        assert_eq!(child.reason.as_deref(), Some("exit 1; busy, delaying a restart; restart pending"));
+        assert_eq!(
+            child.reason.as_deref(),
+            Some("exit 1; busy, delaying a restart; restart pending")
+        );
         assert!(read(child.row).delayed.is_some_and(|delayed| delayed.operation == "a restart"));
     }
 }

@@ -3,13 +3,19 @@
 use super::{Cause, compat};
 use crate::record::view::{Row, State, blank};
 
-/// Reads three lines as `reason`, `waits_for` and `status_text`. The row must stay as it is, and its cause must
-/// survive a round trip.
+/// Reads three lines as `reason`, `waits_for` and `status_text`. The row must stay as it is, and
+/// its cause must survive a round trip.
 pub(crate) fn older_row(text: &str) {
     let field = |index| text.lines().nth(index).filter(|line| !line.is_empty()).map(str::to_owned);
 
     for state in [State::Up, State::Starting, State::Waiting, State::Stopped, State::Done] {
-        let row = Row { state, reason: field(0), waits_for: field(1), status_text: field(2), ..blank("t/g") };
+        let row = Row {
+            state,
+            reason: field(0),
+            waits_for: field(1),
+            status_text: field(2),
+            ..blank("t/g")
+        };
         let child = compat::read(row.clone());
         assert_eq!(child.row, row);
 

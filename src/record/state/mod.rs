@@ -1,8 +1,8 @@
 //! The typed record of a child: what is wanted, what is actual, and why.
 //!
-//! [`Row`] is released and cannot gain fields, so [`ChildState`] contains it. The sentences of the row are
-//! rendered from the record (`text`), and are only for display. `older` alone reads them, for daemons and
-//! files of earlier releases.
+//! [`Row`] is released and cannot gain fields, so [`ChildState`] contains it. The sentences of the
+//! row are rendered from the record (`text`), and are only for display. `older` alone reads them,
+//! for daemons and files of earlier releases.
 //!
 //! `runtime/status/annotations.rs` derives the cause from the engine's facts, and
 //! `record/analysis/condition/roots.rs` follows causes to their root.
@@ -31,53 +31,61 @@ use crate::os::clock;
 pub(crate) use cause::{Cause, RootCause};
 pub(crate) use proof::Proof;
 
-/// A child that fails sooner than this after it came up has not recovered from its previous failure.
+/// A child that fails sooner than this after it came up has not recovered from its previous
+/// failure.
 pub(crate) const STEADY_AFTER: Duration = Duration::from_secs(10);
 
-/// One supervisor or service. It dereferences to its row, which has the state, generation and health.
+/// One supervisor or service. It dereferences to its row, which has the state, generation and
+/// health.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ChildState {
     pub row: Row,
     pub wanted: Wanted,
-    /// What the child is waiting for, or else its last change. A child that is up again still has the cause
-    /// of its restart.
+    /// What the child is waiting for, or else its last change. A child that is up again still has
+    /// the cause of its restart.
     pub cause: Option<Box<Cause>>,
     /// When the child entered its state, on the monotonic clock. Only its own daemon knows this.
     pub entered: Option<Time>,
-    /// The first of its failures in a row, on the monotonic clock. It no longer applies once the child
-    /// [works](ChildState::works). Only its own daemon knows this.
+    /// The first of its failures in a row, on the monotonic clock. It no longer applies once the
+    /// child [works](ChildState::works). Only its own daemon knows this.
     pub failing_since: Option<Time>,
     /// What a run of a service must show. Only its own daemon knows this.
     pub proof: Option<Proof>,
-    /// Whether the dependency that it waits for does not explain its exit. Only its own daemon knows this.
+    /// Whether the dependency that it waits for does not explain its exit. Only its own daemon
+    /// knows this.
     pub has_failed_by_itself: bool,
-    /// Whether a dependency excuses its last failure, whatever its `cause` says. Only its own daemon knows this.
+    /// Whether a dependency excuses its last failure, whatever its `cause` says. Only its own
+    /// daemon knows this.
     pub is_excused: bool,
     /// Whether an operator has stopped or started what it relies on since it last failed. Only its
     /// own daemon knows this.
     pub is_repaired: bool,
-    /// The last change of a child whose `cause` is the dependency that it waits for. Only its own daemon knows
-    /// this.
+    /// The last change of a child whose `cause` is the dependency that it waits for. Only its own
+    /// daemon knows this.
     pub earlier_cause: Option<Box<Cause>>,
-    /// Set from its stop for the failure of another service until it is back. Only its own daemon knows this.
+    /// Set from its stop for the failure of another service until it is back. Only its own daemon
+    /// knows this.
     pub stopped_for: Option<Box<StoppedFor>>,
     /// Set for a scheduled job that is idle or running.
     pub job: Option<Box<JobState>>,
     /// The planned operation that waits until the service is no longer busy.
     pub delayed: Option<Box<Delayed>>,
     pub is_busy: bool,
-    /// Set while the service is drained, or its `busy` probe gives no answer or has never found it busy.
+    /// Set while the service is drained, or its `busy` probe gives no answer or has never found it
+    /// busy.
     pub protection: Option<Box<Protection>>,
-    /// The time from which it will have been busy or drained for too long. Only its own daemon knows this.
+    /// The time from which it will have been busy or drained for too long. Only its own daemon
+    /// knows this.
     pub overdue_from: Option<Time>,
     /// Whether its restart type is `temporary`. Only its own daemon knows this.
     pub is_temporary: bool,
     /// Whether the running process belongs to an earlier revision, so that a restart is pending.
     pub is_outdated: bool,
-    /// Whether the service was parked while no apply had it on trial. Only its own daemon knows this.
+    /// Whether the service was parked while no apply had it on trial. Only its own daemon knows
+    /// this.
     pub is_parked_without_trial: bool,
-    /// Whether an apply has started the service, and no earlier process has run steadily since. Only its own
-    /// daemon knows this.
+    /// Whether an apply has started the service, and no earlier process has run steadily since.
+    /// Only its own daemon knows this.
     pub is_on_trial: bool,
 }
 
@@ -90,7 +98,8 @@ pub(crate) struct StoppedFor {
     pub since: Time,
 }
 
-/// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its [`RootCause`].
+/// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its
+/// [`RootCause`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Wanted {
@@ -107,7 +116,11 @@ pub(crate) enum Wanted {
 impl Wanted {
     /// Returns what is wanted of a child about which nothing else is known.
     pub(crate) fn usual(kind: Kind, state: State) -> Wanted {
-        if kind == Kind::Oneshot || state == State::Done { Wanted::Completed } else { Wanted::Running }
+        if kind == Kind::Oneshot || state == State::Done {
+            Wanted::Completed
+        } else {
+            Wanted::Running
+        }
     }
 }
 
@@ -120,7 +133,8 @@ pub(crate) struct JobState {
     pub last_run: Option<LastRun>,
     /// When a run last succeeded, as an RFC 3339 timestamp.
     pub last_success: Option<String>,
-    /// The clause that says which runs it has missed since its last run, and why. A failure takes precedence.
+    /// The clause that says which runs it has missed since its last run, and why. A failure takes
+    /// precedence.
     pub missed: Option<String>,
     /// The clause that says which runs it has skipped. A failure or a miss takes precedence.
     pub skipped: Option<String>,
@@ -132,8 +146,8 @@ pub(crate) struct JobState {
     /// The dependency that was down at the miss or the failure. Only its own daemon knows this.
     #[serde(skip)]
     pub blamed_dependency: Option<String>,
-    /// Whether a check may yet excuse its failure: a health check of a dependency, or the query for
-    /// later runs on other nodes. Only its own daemon knows this.
+    /// Whether a check may yet excuse its failure: a health check of a dependency, or the query
+    /// for later runs on other nodes. Only its own daemon knows this.
     #[serde(skip)]
     pub awaits_check: bool,
 }
@@ -173,7 +187,8 @@ impl Moment {
         Moment { monotonic: clock::now(), wall: clock::wall() }
     }
 
-    /// Returns a moment for records that have no monotonic times, because they come from another process.
+    /// Returns a moment for records that have no monotonic times, because they come from another
+    /// process.
     pub(crate) fn at_wall(wall: u64) -> Moment {
         Moment { monotonic: Time(0), wall }
     }
@@ -228,7 +243,8 @@ impl ChildState {
         self.cause = self.job_failure().cloned().map(Box::new);
     }
 
-    /// Returns how long the child has been in its state, by the monotonic clock where that is known.
+    /// Returns how long the child has been in its state, by the monotonic clock where that is
+    /// known.
     pub(crate) fn age(&self, now: Moment) -> Duration {
         Duration::from_millis(match self.entered {
             Some(entered) => now.monotonic.0.saturating_sub(entered.0),
@@ -236,15 +252,18 @@ impl ChildState {
         })
     }
 
-    /// Returns whether the child itself is down, or going down, because an operator has stopped it. An
-    /// inactive unit counts too, because it likewise stays down until an operator starts it.
+    /// Returns whether the child itself is down, or going down, because an operator has stopped it.
+    /// An inactive unit counts too, because it likewise stays down until an operator starts it.
     pub(crate) fn is_stopped_by_operator(&self) -> bool {
-        self.wanted == Wanted::Down && matches!(self.cause(), Some(Cause::Stopped { .. } | Cause::Inactive))
+        self.wanted == Wanted::Down
+            && matches!(self.cause(), Some(Cause::Stopped { .. } | Cause::Inactive))
     }
 
     /// Returns whether the child has exited normally, and its restart type leaves it down.
     pub(crate) fn has_exited_normally(&self) -> bool {
-        self.state == State::Stopped && self.wanted == Wanted::Completed && self.kind != Kind::Oneshot
+        self.state == State::Stopped
+            && self.wanted == Wanted::Completed
+            && self.kind != Kind::Oneshot
     }
 
     /// Returns whether the child is a supervisor that gave up and has not been started since.
@@ -257,19 +276,22 @@ impl ChildState {
         self.cause().filter(|cause| cause.is_failure() && !self.is_excused)
     }
 
-    /// Returns the dependency without which a service that has failed by itself is not started again. A service
-    /// that is tried once a minute needs none.
+    /// Returns the dependency without which a service that has failed by itself is not started
+    /// again. A service that is tried once a minute needs none.
     pub(crate) fn dependency_to_start(&self) -> Option<&str> {
         match self.cause() {
-            Some(Cause::WaitingFor { path }) if self.has_failed_by_itself && self.next.is_none() => {
+            Some(Cause::WaitingFor { path })
+                if self.has_failed_by_itself && self.next.is_none() =>
+            {
                 Some(path)
             }
             _ => None,
         }
     }
 
-    /// Returns the subcommand that brings the child back when it is down. The `start` of a supervisor that gave
-    /// up would also start the services that an operator has stopped below it.
+    /// Returns the subcommand that brings the child back when it is down. The `start` of a
+    /// supervisor that gave up would also start the services that an operator has stopped below
+    /// it.
     pub(crate) fn repair_command(&self) -> &'static str {
         match self.state {
             State::Parked if self.kind == Kind::Supervisor => "restart",

@@ -1,6 +1,6 @@
-//! The one rule for when a service works again: it has passed its health check or, if it has none, it has
-//! outlived the runs that failed. `runtime/status/outage.rs` keeps the history from which a [`Proof`]
-//! follows.
+//! The one rule for when a service works again: it has passed its health check or, if it has none,
+//! it has outlived the runs that failed. `runtime/status/outage.rs` keeps the history from which a
+//! [`Proof`] follows.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ pub(crate) struct Proof {
     pub uptime: Duration,
     /// Whether the uptime counts only up to the last sign of work, because earlier runs have hung.
     pub needs_work: bool,
-    /// Whether runs have failed so often, or hung for so long, that the service is down until a run shows this.
+    /// Whether runs have failed so often, or hung for so long, that the service is down until a
+    /// run shows this.
     pub is_looping: bool,
 }
 
@@ -23,7 +24,8 @@ impl ChildState {
     pub(crate) fn works(&self, now: Moment) -> bool {
         let proof = self.proof.unwrap_or(Proof { uptime: STEADY_AFTER, ..Proof::default() });
         // A check that a dependency excuses has failed nevertheless.
-        let is_excused = self.health.as_ref().is_some_and(|health| health.now().waits_for.is_some());
+        let is_excused =
+            self.health.as_ref().is_some_and(|health| health.now().waits_for.is_some());
 
         self.state == State::Up
             && !self.awaits_first_check()
@@ -50,6 +52,8 @@ impl ChildState {
 
     /// Returns whether the service fails again and again, and its current run has not ended that.
     pub(crate) fn keeps_failing(&self, now: Moment) -> bool {
-        self.proof.is_some_and(|proof| proof.is_looping) && self.failing_since.is_some() && !self.works(now)
+        self.proof.is_some_and(|proof| proof.is_looping)
+            && self.failing_since.is_some()
+            && !self.works(now)
     }
 }

@@ -35,7 +35,9 @@ impl Display for Cause {
                 let period = span(Duration::from_secs((*period).into()));
                 write!(f, "{last}, {} times in {period}", intensity.saturating_add(1))
             }
-            Cause::GaveUp { .. } => write!(f, "gave up: {}", self.give_up_text().unwrap_or_default()),
+            Cause::GaveUp { .. } => {
+                write!(f, "gave up: {}", self.give_up_text().unwrap_or_default())
+            }
             Cause::InvalidConfiguration { detail } => write!(f, "invalid configuration: {detail}"),
             Cause::RestartedAfter { last } => write!(f, "restarted after it {last}"),
 
@@ -47,7 +49,9 @@ impl Display for Cause {
                 write!(f, "stopped with its sibling {} and not restarted", leaf(path))
             }
 
-            Cause::Stopped { operator, saved: false } => write!(f, "stopped by {}", name(operator.as_ref())),
+            Cause::Stopped { operator, saved: false } => {
+                write!(f, "stopped by {}", name(operator.as_ref()))
+            }
             Cause::Stopped { operator, saved: true } => {
                 write!(f, "stopped by {} (saved)", name(operator.as_ref()))
             }
@@ -76,13 +80,14 @@ fn name(operator: Option<&Who>) -> &dyn Display {
 }
 
 impl Cause {
-    /// Returns the reason that a row shows. `is_declared_normal` marks an exit status that only the tree file
-    /// makes a success.
+    /// Returns the reason that a row shows. `is_declared_normal` marks an exit status that only the
+    /// tree file makes a success.
     pub(crate) fn describe(&self, is_declared_normal: bool) -> String {
         if is_declared_normal { format!("{self} (a normal exit)") } else { self.to_string() }
     }
 
-    /// Describes why a supervisor gave up, such as `site/web: exit 1`. Returns `None` for other causes.
+    /// Describes why a supervisor gave up, such as `site/web: exit 1`. Returns `None` for other
+    /// causes.
     pub(crate) fn give_up_text(&self) -> Option<String> {
         let Cause::GaveUp { path, essential, last } = self else { return None };
 
@@ -109,7 +114,9 @@ impl JobState {
     /// Describes the last run, such as `last run succeeded`.
     pub(crate) fn result(&self) -> Option<String> {
         Some(match self.last_run.as_ref()? {
-            LastRun::Succeeded if self.may_have_run_elsewhere => "last run on this node succeeded".to_owned(),
+            LastRun::Succeeded if self.may_have_run_elsewhere => {
+                "last run on this node succeeded".to_owned()
+            }
             run => run.to_string(),
         })
     }
@@ -127,7 +134,9 @@ impl JobState {
         let is_idle = state == State::Done;
 
         let dropped = self.missed.clone().or_else(|| self.skipped.clone());
-        dropped.or_else(|| self.result()).or_else(|| is_idle.then(|| self.lack_of_result().to_owned()))
+        dropped
+            .or_else(|| self.result())
+            .or_else(|| is_idle.then(|| self.lack_of_result().to_owned()))
     }
 }
 
@@ -145,8 +154,8 @@ impl ChildState {
         Some(format!("{state}, delaying {}", delayed.operation))
     }
 
-    /// Adds the job, the busy state and a pending restart to the row's text, once the record is complete.
-    /// Clients of earlier releases recognize this wording.
+    /// Adds the job, the busy state and a pending restart to the row's text, once the record is
+    /// complete. Clients of earlier releases recognize this wording.
     pub(crate) fn complete_text(&mut self) {
         if let Some(job) = &self.job {
             self.row.reason = job.reason(self.row.state);

@@ -104,15 +104,17 @@ async fn a_long_line_stays_whole_across_a_daemon_crash() {
         let mut service = bed.service("a", None, log_file.clone());
         service.write_all(b"first\n").expect("written");
         service.write_all(&[b'x'; LONG]).expect("written");
-        let there = || std::fs::read(bed.log()).is_ok_and(|text| text.len() > 2 * output::stream::MAX_LINE);
+        let there =
+            || std::fs::read(bed.log()).is_ok_and(|text| text.len() > 2 * output::stream::MAX_LINE);
         wait_until("some of it is in the file", there).await;
         bed.record = open_record(bed.dir.path(), false);
         let _stream = bed.stream("a", None, log_file);
         service.write_all(b"end\nnext\n").expect("written");
         let text = bed.text().await;
-        let text: Vec<&str> = text.lines().map(|line| line.rsplit(' ').next().unwrap_or_default()).collect();
-        // Later lines may be repeated, because delivery is at least once and the first record may still be
-        // writing.
+        let text: Vec<&str> =
+            text.lines().map(|line| line.rsplit(' ').next().unwrap_or_default()).collect();
+        // Later lines may be repeated, because delivery is at least once and the first record may
+        // still be writing.
         assert_eq!(text[..3], ["first", &("x".repeat(LONG) + "end"), "next"]);
     }
 }
@@ -120,8 +122,8 @@ async fn a_long_line_stays_whole_across_a_daemon_crash() {
 #[tokio::test]
 async fn services_that_share_a_file_share_its_rotation() {
     let bed = SharedLog::new();
-    let mut services =
-        ["a", "b"].map(|name| (name, bed.service(name, (name == "a").then_some(1000), LogFile::default())));
+    let mut services = ["a", "b"]
+        .map(|name| (name, bed.service(name, (name == "a").then_some(1000), LogFile::default())));
     for n in 0..500 {
         for (name, service) in &mut services {
             writeln!(service, "{name} {n}").expect("written");
@@ -129,8 +131,11 @@ async fn services_that_share_a_file_share_its_rotation() {
     }
     closed(&bed.record).await;
     let files = files::rotated_files::files(&bed.log());
-    assert!(files.len() > 5 && files.iter().all(|file| file.metadata().expect("a file").len() <= 1000));
-    let text: String = files.iter().map(|file| std::fs::read_to_string(file).expect("a file")).collect();
+    assert!(
+        files.len() > 5 && files.iter().all(|file| file.metadata().expect("a file").len() <= 1000)
+    );
+    let text: String =
+        files.iter().map(|file| std::fs::read_to_string(file).expect("a file")).collect();
     for (name, _) in &services {
         let theirs: Vec<&str> = text.lines().filter(|line| line.starts_with(name)).collect();
         assert_eq!(theirs, (0..500).map(|n| format!("{name} {n}")).collect::<Vec<_>>());
@@ -165,8 +170,9 @@ async fn a_timestamp_includes_the_utc_offset() {
     service.write_all(b"one\ntwo\n").expect("written");
     let text = bed.text().await;
     let lines = bed.record.lines(&[], 2);
-    let expected =
-        lines.iter().map(|line| format!("{} {}\n", format::stamp(line.at, clock::zone(line.at)), line.text));
+    let expected = lines
+        .iter()
+        .map(|line| format!("{} {}\n", format::stamp(line.at, clock::zone(line.at)), line.text));
     assert_eq!(text, expected.collect::<String>());
     assert_eq!(format::stamp(1_795_224_000_123, -5400), "2026-11-20T23:50:00.123-01:30");
 }
@@ -183,7 +189,8 @@ async fn separate_stdout_and_stderr_are_labelled_in_memory_and_files() {
         let stream = record.stream(&worker, "t/a").expect("a stream");
         stream.begin(n as u64 + 1, 0);
         for (writer, text) in [(stream.writer(), "out\n"), (stream.errors(), "err\n")] {
-            let mut child = File::from(writer.expect("captured").try_clone().expect("a descriptor"));
+            let mut child =
+                File::from(writer.expect("captured").try_clone().expect("a descriptor"));
             child.write_all(text.as_bytes()).expect("written");
             settled(&record).await;
         }
@@ -193,7 +200,11 @@ async fn separate_stdout_and_stderr_are_labelled_in_memory_and_files() {
         let lines = record.lines(&["t/a".to_owned()], 10);
         let lines = lines.iter().map(|line| (line.stream.as_deref(), line.text.as_str()));
         for expected in [(Some("stderr"), "err"), (Some("stdout"), "out")] {
-            assert_eq!(lines.clone().filter(|line| *line == expected).count(), n + 1, "{expected:?}");
+            assert_eq!(
+                lines.clone().filter(|line| *line == expected).count(),
+                n + 1,
+                "{expected:?}"
+            );
         }
     }
     let text = std::fs::read_to_string(dir.path().join("a.log")).expect("a file");

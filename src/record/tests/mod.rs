@@ -15,7 +15,12 @@ use crate::plan::RateLimit;
 
 /// Returns a minimal worker plan with this output.
 pub(super) fn worker(output: Output) -> WorkerPlan {
-    WorkerPlan { path: "t/a".to_owned(), command: vec!["true".to_owned()], output, ..WorkerPlan::default() }
+    WorkerPlan {
+        path: "t/a".to_owned(),
+        command: vec!["true".to_owned()],
+        output,
+        ..WorkerPlan::default()
+    }
 }
 
 /// A record in a temporary directory, with the stream of one child.
@@ -34,8 +39,10 @@ impl Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let journal = dir.path().join("journal");
         listen(&journal);
-        let places =
-            Places { journal, ..Places::new(dir.path().join("run"), Some(dir.path().join("history"))) };
+        let places = Places {
+            journal,
+            ..Places::new(dir.path().join("run"), Some(dir.path().join("history")))
+        };
         let record = Record::open(places, None).expect("a record");
         let stream = record.stream(worker, "t/a").expect("a stream");
         Fixture { dir, record, stream }
@@ -79,7 +86,8 @@ impl Fixture {
     }
 }
 
-/// Like [`Record::settled`], but with a longer timeout, because the usual one may expire on a busy machine.
+/// Like [`Record::settled`], but with a longer timeout, because the usual one may expire on a busy
+/// machine.
 async fn settled(record: &Record) {
     let settled = tokio::time::timeout(crate::wait::timeout(), record.0.logger.settled()).await;
     assert!(settled.is_ok(), "the logger should have read all output");
@@ -128,7 +136,9 @@ async fn lines_belong_to_the_generation_that_wrote_them() {
 async fn lines_stay_in_order_after_the_clock_is_set_back() {
     let dir = tempfile::tempdir().expect("a directory");
     let record = open_record(dir.path(), false);
-    for (path, now, at, text) in [("t/a", 1000, 7_200_000, "before"), ("t/b", 2000, 3_600_000, "after")] {
+    for (path, now, at, text) in
+        [("t/a", 1000, 7_200_000, "before"), ("t/b", 2000, 3_600_000, "after")]
+    {
         let stream = record.stream(&worker(Output::Auto), path).expect("a stream");
         let mut ring = stream.source.as_ref().expect("captured").ring.locked();
         ring.set_read_time(woodward_engine::Time(now));
@@ -146,7 +156,8 @@ async fn the_last_lines_are_selected_across_many_services() {
     let dir = tempfile::tempdir().expect("a directory");
     let record = open_record(dir.path(), false);
     for service in 0..20u64 {
-        let stream = record.stream(&worker(Output::Auto), &format!("t/{service}")).expect("a stream");
+        let stream =
+            record.stream(&worker(Output::Auto), &format!("t/{service}")).expect("a stream");
         let mut ring = stream.source.as_ref().expect("captured").ring.locked();
         for line in 0..10 {
             let at = service * 7 % 20 + line * 3;
@@ -184,7 +195,9 @@ async fn an_endless_line_is_split_and_marked() {
     wait_until("the writer is never blocked", || writer.is_finished()).await;
     bed.stream.end();
     let lines = bed.lines().await;
-    assert!(lines.iter().rev().skip(1).all(|(_, text)| text.ends_with(" [woodward: line continues]")));
+    assert!(
+        lines.iter().rev().skip(1).all(|(_, text)| text.ends_with(" [woodward: line continues]"))
+    );
     let kept: usize = lines.iter().map(|(_, text)| text.len()).sum();
     assert!((32 << 10..=64 << 10).contains(&kept), "{kept}");
     assert_eq!(bed.file().await, "x".repeat(1 << 20) + "\n", "a file has it whole");
@@ -218,7 +231,9 @@ async fn dropped_lines_are_reported_while_the_child_is_running() {
     let limit = RateLimit { lines: 1, per: Duration::from_secs(3600) };
     let bed = Fixture::with_file(None, 0, Some(limit));
     bed.write("x\n".repeat(3));
-    let shown = || bed.record.lines(&[], 1).first().is_some_and(|line| line.text.contains("2 lines dropped"));
+    let shown = || {
+        bed.record.lines(&[], 1).first().is_some_and(|line| line.text.contains("2 lines dropped"))
+    };
     wait_until("the drops are shown within a second or so", shown).await;
 }
 
@@ -233,7 +248,8 @@ async fn every_line_of_a_flood_is_written_or_counted_as_dropped() {
     wait_until("the writer is never blocked", || writer.is_finished()).await;
     bed.stream.end();
     let file = bed.file().await;
-    let whole = file.lines().filter(|line| line.len() == 99 && !line.starts_with("woodward")).count();
+    let whole =
+        file.lines().filter(|line| line.len() == 99 && !line.starts_with("woodward")).count();
     assert_eq!(whole as u64 + bed.stream.dropped(), LINES as u64);
     assert!(file.lines().all(|line| line.len() == 99 || line.starts_with("woodward: ")));
     let segment = bed.dir.path().join("run/log/t/a.segment");
@@ -297,14 +313,17 @@ async fn events_stay_in_memory_if_the_history_is_unwritable() {
     let dir = tempfile::tempdir().expect("a directory");
     let nowhere = dir.path().join("file");
     std::fs::write(&nowhere, "in the way").expect("written");
-    let places = Places { journal: dir.path().join("none"), ..Places::new(dir.path().into(), Some(nowhere)) };
+    let places = Places {
+        journal: dir.path().join("none"),
+        ..Places::new(dir.path().into(), Some(nowhere))
+    };
     let record = Record::open(places, None).expect("a record");
     record.fact(FactLine::note(0, 1, "t/a", 1, "ended", "ended: exit 1".to_owned()));
     record.keep();
     closed(&record).await;
     let mut kinds: Vec<_> = record.facts("").iter().map(|fact| fact.kind.clone()).collect();
-    // The failure may be reported before or after the other event, depending on when the disk is first
-    // accessed.
+    // The failure may be reported before or after the other event, depending on when the disk is
+    // first accessed.
     kinds.sort();
     assert_eq!(kinds, ["daemon_started", "ended", "history_lost"]);
 }
@@ -326,7 +345,8 @@ async fn the_history_query_includes_events_that_could_not_be_written() {
     closed(&next).await;
     assert!(next.facts("").iter().any(|fact| fact.kind == "history_lost"));
     let facts = next.history().await;
-    let ends: Vec<&str> = facts.iter().filter(|fact| fact.kind == "ended").map(FactLine::outcome).collect();
+    let ends: Vec<&str> =
+        facts.iter().filter(|fact| fact.kind == "ended").map(FactLine::outcome).collect();
     assert_eq!(ends, ["exit 1", "exit 2"]);
 }
 
@@ -443,7 +463,8 @@ async fn the_next_daemon_reads_unconsumed_output() {
     pipe.read(&mut Vec::new()).expect("read, but not consumed");
     pipe.set_writer([7, 1]).expect("written");
     drop((pipe, child));
-    let places = Places { journal: dir.path().join("none"), ..Places::new(dir.path().join("run"), None) };
+    let places =
+        Places { journal: dir.path().join("none"), ..Places::new(dir.path().join("run"), None) };
     let record = Record::open(places, None).expect("a record");
     record.stream(&worker(Output::Auto), "t/a").expect("a stream");
     settled(&record).await;
@@ -459,7 +480,8 @@ async fn lines_and_their_numbers_survive_daemon_restarts() {
         let record = open_record(dir.path(), false);
         let stream = record.stream(&worker(Output::Auto), "t/a").expect("a stream");
         stream.begin(n + 1, 0);
-        let mut child = File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
+        let mut child =
+            File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
         for line in 0..2 {
             child.write_all(format!("{n}.{line}\n").as_bytes()).expect("written");
         }
@@ -483,19 +505,23 @@ async fn a_hung_disk_does_not_delay_other_disks() {
     let lives = stream("lives", dir.path());
     let write = |stream: &Stream, text: &str| {
         stream.begin(1, 0);
-        let mut child = File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
+        let mut child =
+            File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
         child.write_all(text.as_bytes()).expect("written");
     };
 
     let source = hangs.source.as_ref().expect("captured");
-    let [output::stream::Sink::File(share, _)] = source.sinks.as_slice() else { panic!("it goes to a file") };
+    let [output::stream::Sink::File(share, _)] = source.sinks.as_slice() else {
+        panic!("it goes to a file")
+    };
     let disk = share.log.hang();
     write(&hangs, "one\n");
     write(&lives, "two\n");
     record.fact(FactLine::note(1, 1, "t/lives", 1, "ended", "ended: exit 1".to_owned()));
     record.keep();
 
-    let there = |path: &Path, text: &str| std::fs::read_to_string(path).is_ok_and(|all| all.contains(text));
+    let there =
+        |path: &Path, text: &str| std::fs::read_to_string(path).is_ok_and(|all| all.contains(text));
     wait_until("the other file", || there(&dir.path().join("lives"), "two")).await;
     wait_until("the history", || there(&dir.path().join("history/history.jsonl"), "exit 1")).await;
     assert!(!there(&shm.path().join("hangs"), "one"));
@@ -550,8 +576,8 @@ async fn the_next_daemon_adds_missing_events_to_the_history_once() {
     // Without a daemon, reading also returns the events that are only in the run state.
     let last = open_record(dir.path(), false);
     drop(last);
-    let all =
-        history::read_with(Some(&dir.path().join("history")), Some(&dir.path().join("run"))).expect("read");
+    let all = history::read_with(Some(&dir.path().join("history")), Some(&dir.path().join("run")))
+        .expect("read");
     assert_eq!(all.iter().map(|fact| fact.seq).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
 }
 
@@ -579,7 +605,9 @@ fn next_output_record(socket: &UnixDatagram) -> String {
 #[tokio::test]
 async fn the_journal_gets_lines_and_events_with_woodward_fields() {
     let mut journal = None;
-    let bed = Fixture::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
+    let bed = Fixture::with_journal(&worker(Output::Auto), |path| {
+        journal = UnixDatagram::bind(path).ok()
+    });
     let journal = journal.expect("a socket");
     bed.stream.begin(3, 0x7f3a);
     bed.write("hello\n");
@@ -610,7 +638,9 @@ async fn a_record_too_big_for_a_datagram_is_sent_as_a_file() {
     use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
     use std::os::fd::AsRawFd;
     let mut journal = None;
-    let bed = Fixture::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
+    let bed = Fixture::with_journal(&worker(Output::Auto), |path| {
+        journal = UnixDatagram::bind(path).ok()
+    });
     let journal = journal.expect("a socket");
     let text = "x".repeat(1 << 20);
     bed.record.fact(FactLine::note(0, 0, "t/a", 0, "big", text));
@@ -619,9 +649,11 @@ async fn a_record_too_big_for_a_datagram_is_sent_as_a_file() {
     let mut buffer = [0; 4096];
     let file = loop {
         let mut parts = [std::io::IoSliceMut::new(&mut buffer)];
-        let message = recvmsg::<()>(journal.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::empty());
+        let message =
+            recvmsg::<()>(journal.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::empty());
         let message = message.expect("a record");
-        if let Some(ControlMessageOwned::ScmRights(files)) = message.cmsgs().expect("whole").next() {
+        if let Some(ControlMessageOwned::ScmRights(files)) = message.cmsgs().expect("whole").next()
+        {
             break files[0];
         }
     };
@@ -632,7 +664,9 @@ async fn a_record_too_big_for_a_datagram_is_sent_as_a_file() {
 #[tokio::test]
 async fn a_stalled_journal_blocks_no_child_and_losses_are_counted() {
     let mut journal = None;
-    let bed = Fixture::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
+    let bed = Fixture::with_journal(&worker(Output::Auto), |path| {
+        journal = UnixDatagram::bind(path).ok()
+    });
     let journal = journal.expect("a socket");
     bed.stream.begin(1, 0);
 
@@ -686,17 +720,21 @@ async fn closing_waits_for_lines_held_back_by_a_full_queue() {
 
     let mut settings = Settings::default();
     settings.memory_queue.0 = 64 << 10;
-    let places = Places { journal: address.clone(), settings, ..Places::new(dir.path().join("run"), None) };
+    let places =
+        Places { journal: address.clone(), settings, ..Places::new(dir.path().join("run"), None) };
     let record = Record::open(places, None).expect("a record");
     let stream = record.stream(&worker(Output::Auto), "t/a").expect("a stream");
-    let mut child = File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
+    let mut child =
+        File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
 
     let text = [[b'x'; 999].as_slice(), b"\n"].concat();
     (0..LINES).for_each(|_| child.write_all(&text).expect("written"));
     closed(&record).await;
 
     // Mark the point at which the program would exit.
-    UnixDatagram::unbound().and_then(|end| end.send_to(b"end", address)).expect("the journal is there");
+    UnixDatagram::unbound()
+        .and_then(|end| end.send_to(b"end", address))
+        .expect("the journal is there");
     // On a busy machine, some lines wait too long and are dropped.
     assert_eq!(reader.join().expect("no panic") + stream.dropped() as usize, LINES);
 }

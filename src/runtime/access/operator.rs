@@ -1,5 +1,6 @@
 //! An operator's direct access to one service, through its console or by running a command in its
-//! environment. The engine is not involved. Everything that the operator does is recorded as an event.
+//! environment. The engine is not involved. Everything that the operator does is recorded as an
+//! event.
 
 use std::sync::Arc;
 
@@ -45,8 +46,10 @@ impl Operator {
     /// Records an event in the operator's name.
     pub fn record(&self, generation: u64, kind: &str, text: &str) {
         let text = printable(&secrets::hide(&self.secrets, text)).into_owned();
-        self.record
-            .fact(FactLine::note(clock::wall(), 0, &self.path, generation, kind, text).wanted_by(&self.who));
+        self.record.fact(
+            FactLine::note(clock::wall(), 0, &self.path, generation, kind, text)
+                .wanted_by(&self.who),
+        );
     }
 
     /// Records a typed line, which has no text if it was not visible.
@@ -75,8 +78,8 @@ pub(crate) struct ClientTerminal {
 }
 
 impl Handle {
-    /// Attaches a client to the console of a service. Also returns the last screenful, and the queue of
-    /// everything that follows it.
+    /// Attaches a client to the console of a service. Also returns the last screenful, and the
+    /// queue of everything that follows it.
     pub(crate) async fn attach(
         &self,
         path: &str,
@@ -89,9 +92,12 @@ impl Handle {
         let (attachment, mut screen, events) = console.attach(self.operator(path, who), mode, size);
         if screen.is_empty() {
             // The service has exited, or an earlier daemon has read its output.
-            let lines = self.record.lines(&[path.to_owned()], usize::from(size.unwrap_or_default().rows));
-            screen =
-                lines.iter().flat_map(|line| format!("{}\r\n", printable(&line.text)).into_bytes()).collect();
+            let lines =
+                self.record.lines(&[path.to_owned()], usize::from(size.unwrap_or_default().rows));
+            screen = lines
+                .iter()
+                .flat_map(|line| format!("{}\r\n", printable(&line.text)).into_bytes())
+                .collect();
         }
         Ok((attachment, screen, events))
     }
@@ -117,13 +123,16 @@ impl Handle {
         terminal: Option<ClientTerminal>,
         who: Who,
     ) -> Result<Execution, Failure> {
-        let cannot = |code, why: &str| Failure::new(code, format!("cannot run a command in {path}: {why}"));
+        let cannot =
+            |code, why: &str| Failure::new(code, format!("cannot run a command in {path}: {why}"));
         if command.is_empty() || command.iter().any(|word| word.contains('\0')) {
             return Err(cannot(Code::Usage, "the command is empty or contains a NUL byte"));
         }
 
-        let service =
-            self.find_service(path).await?.ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
+        let service = self
+            .find_service(path)
+            .await?
+            .ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
         if service.plan.task {
             return Err(cannot(Code::Failed, "it is a task, which has no process"));
         }
@@ -134,7 +143,9 @@ impl Handle {
             return Err(cannot(Code::Failed, &format!("it is run by systemd as the unit {unit}")));
         }
         let Some(worker) = service.worker.filter(|worker| worker.pid().is_some()) else {
-            return Err(cannot(Code::Failed, "it is not running").hint(format!("woodward status {path}")));
+            return Err(
+                cannot(Code::Failed, "it is not running").hint(format!("woodward status {path}"))
+            );
         };
 
         Execution::start(worker, command, terminal, self.operator(path, who))
@@ -142,11 +153,16 @@ impl Handle {
     }
 
     async fn find_console(&self, path: &str) -> Result<Arc<super::console::Console>, Failure> {
-        let cannot = |code, why: &str| Failure::new(code, format!("cannot attach to {path}: {why}"));
-        let service =
-            self.find_service(path).await?.ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
+        let cannot =
+            |code, why: &str| Failure::new(code, format!("cannot attach to {path}: {why}"));
+        let service = self
+            .find_service(path)
+            .await?
+            .ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
         if service.plan.console.is_none() {
-            let hint = format!("set console = true for it in the tree file, or run: woodward logs -f {path}");
+            let hint = format!(
+                "set console = true for it in the tree file, or run: woodward logs -f {path}"
+            );
             return Err(cannot(Code::Failed, "it has no console").hint(hint));
         }
         let console = service.context.consoles.open(&path.into());
@@ -157,7 +173,10 @@ impl Handle {
         Ok(console)
     }
 
-    pub(in crate::runtime) async fn find_service(&self, path: &str) -> Result<Option<FoundService>, Failure> {
+    pub(in crate::runtime) async fn find_service(
+        &self,
+        path: &str,
+    ) -> Result<Option<FoundService>, Failure> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::FindService { path: path.into(), answer });
         answered.await.map_err(|_| Failure::new(Code::TryAgain, Closed.to_string()))

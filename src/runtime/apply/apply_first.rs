@@ -1,5 +1,5 @@
-//! One-shots with `apply_first = true`. They run before an apply changes anything, so the old release serves
-//! meanwhile.
+//! One-shots with `apply_first = true`. They run before an apply changes anything, so the old
+//! release serves meanwhile.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,13 +26,17 @@ use crate::util::secrets::hide;
 
 /// How often a change checks whether an earlier run of a one-shot has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a change waits for a one-shot that has been signalled to exit. Only a process that hangs in the
-/// kernel takes longer.
+/// How long a change waits for a one-shot that has been signalled to exit. Only a process that
+/// hangs in the kernel takes longer.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the paths of the one-shots that have the key.
 fn marked(plan: &Plan) -> HashSet<&str> {
-    plan.workers.iter().filter(|worker| worker.apply_first).map(|worker| worker.path.as_str()).collect()
+    plan.workers
+        .iter()
+        .filter(|worker| worker.apply_first)
+        .map(|worker| worker.path.as_str())
+        .collect()
 }
 
 /// Returns whether an apply changes or adds a child, as far as the engine can tell.
@@ -40,7 +44,8 @@ fn is_changed(path: &PathForecast) -> bool {
     match path.what {
         What::Start => true,
         What::Restart => {
-            path.with.is_none() || path.changed.iter().any(|key| key.change.effect == Effect::Restart)
+            path.with.is_none()
+                || path.changed.iter().any(|key| key.change.effect == Effect::Restart)
         }
         What::Stay | What::Stop => false,
     }
@@ -48,11 +53,11 @@ fn is_changed(path: &PathForecast) -> bool {
 
 /// Returns the marked one-shots that this apply changes or adds, in the order in which they run.
 ///
-/// The engine has not seen the runs for an earlier change that it is still carrying out. For those one-shots,
-/// `differs` says whether this apply changes them again.
+/// The engine has not seen the runs for an earlier change that it is still carrying out. For those
+/// one-shots, `differs` says whether this apply changes them again.
 ///
-/// A one-shot is left to its usual place in the start order if it needs something that only this apply
-/// provides.
+/// A one-shot is left to its usual place in the start order if it needs something that only this
+/// apply provides.
 fn due(
     marked: &HashSet<&str>,
     plan: &Plan,
@@ -66,9 +71,9 @@ fn due(
     let is_changed =
         |path: &PathForecast| differs.get(&path.path).copied().unwrap_or_else(|| is_changed(path));
     let is_oneshot = |path: &str| {
-        specs
-            .get(path)
-            .is_some_and(|child| matches!(&child.kind, spec::Kind::Worker(worker) if worker.oneshot))
+        specs.get(path).is_some_and(
+            |child| matches!(&child.kind, spec::Kind::Worker(worker) if worker.oneshot),
+        )
     };
     let is_missing = |path: &str| {
         by_path
@@ -92,15 +97,16 @@ fn due(
     }
 }
 
-/// Returns the marked one-shots that would have run or be skipped when the engine gets the proposal.
+/// Returns the marked one-shots that would have run or be skipped when the engine gets the
+/// proposal.
 pub(super) fn expected_to_precede(proposal: &Proposal, forecast: &Forecast) -> Vec<String> {
     let mut steps = due(&marked(&proposal.plan), &proposal.plan, forecast, &HashMap::new());
     steps.extend(skipped_by_going_back(proposal, forecast));
     steps
 }
 
-/// Returns the marked one-shots that going back changes or adds, and does not run. Those of a supervisor that it
-/// adds run as at any start, except in an exact rollback.
+/// Returns the marked one-shots that going back changes or adds, and does not run. Those of a
+/// supervisor that it adds run as at any start, except in an exact rollback.
 pub(super) fn skipped_by_going_back(proposal: &Proposal, forecast: &Forecast) -> Vec<String> {
     if proposal.purpose != Purpose::Undo {
         return Vec::new();
@@ -112,16 +118,22 @@ pub(super) fn skipped_by_going_back(proposal: &Proposal, forecast: &Forecast) ->
     for step in forecast.paths.iter().filter(|it| marked.contains(&*it.path)) {
         let is_rerun = step.what == What::Restart && is_changed(step) && step.generation == 0;
         let is_forbidden = proposal.is_exact && matches!(step.what, What::Start | What::Restart);
-        if (is_forbidden || is_rerun || due.contains(&step.path)) && !proposal.may_rebuild(&step.path) {
+        if (is_forbidden || is_rerun || due.contains(&step.path))
+            && !proposal.may_rebuild(&step.path)
+        {
             skipped.push(step.path.clone());
         }
     }
     skipped
 }
 
-/// Returns the refusal for a step that has failed. Unlike the released text, it does not claim that the steps
-/// have changed nothing. `submitted` has the named files from before the first step.
-pub(super) fn refusal_after_steps(refused: Refused, proposal: &Proposal, submitted: &Recorded) -> Refusal {
+/// Returns the refusal for a step that has failed. Unlike the released text, it does not claim that
+/// the steps have changed nothing. `submitted` has the named files from before the first step.
+pub(super) fn refusal_after_steps(
+    refused: Refused,
+    proposal: &Proposal,
+    submitted: &Recorded,
+) -> Refusal {
     let Refused::Hook { tree, command, why } = &refused else { return refused.into() };
     let changed = proposal.named().all_changed_since(submitted);
     let effect = if changed.is_empty() {
@@ -131,7 +143,8 @@ pub(super) fn refusal_after_steps(refused: Refused, proposal: &Proposal, submitt
         format!("no service was restarted, but files have changed at {paths}")
     };
 
-    let message = format!("cannot apply {tree}: `{command}` failed before the apply: {why}; {effect}");
+    let message =
+        format!("cannot apply {tree}: `{command}` failed before the apply: {why}; {effect}");
     let mut refusal = Refusal::from(refused);
     refusal.failure.message = message;
     refusal
@@ -152,9 +165,9 @@ impl Attempt<'_> {
 }
 
 impl Applier<'_> {
-    /// Runs the one-shots with `apply_first` for the change `id`, and notes in the proposal which of them the
-    /// engine is to skip. Going back runs only builds: an old migration must not run against a newer
-    /// schema, and its failure must not keep the old release down.
+    /// Runs the one-shots with `apply_first` for the change `id`, and notes in the proposal which
+    /// of them the engine is to skip. Going back runs only builds: an old migration must not
+    /// run against a newer schema, and its failure must not keep the old release down.
     pub(in crate::runtime) async fn run_one_shots_first(
         &self,
         id: u64,
@@ -168,19 +181,28 @@ impl Applier<'_> {
 
         // A step can make another one due by writing its files.
         while !marked.is_empty() && proposal.purpose != Purpose::Set {
-            let forecast = self.preview_after_earlier_runs(Attempt { id, proposal, who }, &marked).await?;
+            let forecast =
+                self.preview_after_earlier_runs(Attempt { id, proposal, who }, &marked).await?;
             let mut with_stale = differs.clone();
             with_stale.extend(
-                proposal.builds.iter().filter(|(_, it)| it.is_stale).map(|(path, _)| (path.clone(), true)),
+                proposal
+                    .builds
+                    .iter()
+                    .filter(|(_, it)| it.is_stale)
+                    .map(|(path, _)| (path.clone(), true)),
             );
 
-            let may_run = |path: &String| proposal.purpose == Purpose::Files || proposal.may_rebuild(path);
+            let may_run =
+                |path: &String| proposal.purpose == Purpose::Files || proposal.may_rebuild(path);
             let next = due(&marked, &plan, &forecast, &with_stale)
                 .into_iter()
                 .find(|it| may_run(it) && !ran.contains(it));
             let Some(path) = next else {
-                // The engine skips the next start of these steps, so it must be about to start them.
-                ran.retain(|step| forecast.paths.iter().any(|it| it.path == *step && it.what != What::Stay));
+                // The engine skips the next start of these steps, so it must be about to start
+                // them.
+                ran.retain(|step| {
+                    forecast.paths.iter().any(|it| it.path == *step && it.what != What::Stay)
+                });
                 ran.extend(due(&marked, &plan, &forecast, &differs));
                 let mut skipped = skipped_by_going_back(proposal, &forecast);
                 skipped.retain(|step| !ran.contains(step));
@@ -203,19 +225,26 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Returns the one-shots that have run for an earlier change and that the engine has not skipped yet,
-    /// each with whether the proposal changes it.
-    async fn changed_since_their_run(&self, proposal: &Proposal) -> Result<HashMap<String, bool>, Refused> {
-        let is_oneshot =
-            |child: &spec::Child| matches!(&child.kind, spec::Kind::Worker(worker) if worker.oneshot);
-        let all = children_by_path(&proposal.plan.tree).into_iter().filter(|(_, child)| is_oneshot(child));
+    /// Returns the one-shots that have run for an earlier change and that the engine has not
+    /// skipped yet, each with whether the proposal changes it.
+    async fn changed_since_their_run(
+        &self,
+        proposal: &Proposal,
+    ) -> Result<HashMap<String, bool>, Refused> {
+        let is_oneshot = |child: &spec::Child| matches!(&child.kind, spec::Kind::Worker(worker) if worker.oneshot);
+        let all = children_by_path(&proposal.plan.tree)
+            .into_iter()
+            .filter(|(_, child)| is_oneshot(child));
         let paths = all.map(|(path, _)| path).collect();
         let (answer, answered) = oneshot::channel();
-        self.runtime.inbox.post(Input::ApplyStep(Box::new(ApplyStep::AlreadyRun { paths, answer })));
+        self.runtime
+            .inbox
+            .post(Input::ApplyStep(Box::new(ApplyStep::AlreadyRun { paths, answer })));
         let paths = answered.await.map_err(|_| Refused::Closed)?;
         let running = self.runtime.plans.load();
         let differs = |path: String| {
-            let old = running.iter().flat_map(|plan| &plan.workers).find(|worker| *worker.path == *path);
+            let old =
+                running.iter().flat_map(|plan| &plan.workers).find(|worker| *worker.path == *path);
             let new = proposal.plan.workers.iter().find(|worker| worker.path == path);
             let is_same = old.zip(new).is_some_and(|(old, new)| diff::is_same(&old.to_plan(), new));
             (path, !is_same)
@@ -223,8 +252,8 @@ impl Applier<'_> {
         Ok(paths.into_iter().map(differs).collect())
     }
 
-    /// Previews a proposal once no earlier run of its one-shots is left. Such a run belongs to the start of
-    /// the tree, or to a daemon that has exited.
+    /// Previews a proposal once no earlier run of its one-shots is left. Such a run belongs to the
+    /// start of the tree, or to a daemon that has exited.
     async fn preview_after_earlier_runs(
         &self,
         attempt: Attempt<'_>,
@@ -240,10 +269,14 @@ impl Applier<'_> {
             let is_running = |path: &&PathForecast| {
                 marked.contains(&*path.path) && is_changed(path) && path.generation != 0
             };
+            let left_over = self
+                .left_over_one_shots
+                .iter()
+                .find(|(_, pid, started)| clock::started(*pid) == *started);
             let left_over =
-                self.left_over_one_shots.iter().find(|(_, pid, started)| clock::started(*pid) == *started);
-            let left_over = left_over.filter(|_| began.elapsed() < EXIT_TIMEOUT).map(|(path, ..)| path);
-            let Some(path) = forecast.paths.iter().find(is_running).map(|path| &path.path).or(left_over)
+                left_over.filter(|_| began.elapsed() < EXIT_TIMEOUT).map(|(path, ..)| path);
+            let Some(path) =
+                forecast.paths.iter().find(is_running).map(|path| &path.path).or(left_over)
             else {
                 return Ok(forecast);
             };
@@ -256,8 +289,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Runs the one-shot `path` of the new plan once, alongside the running tree. It has exited when this
-    /// returns.
+    /// Runs the one-shot `path` of the new plan once, alongside the running tree. It has exited
+    /// when this returns.
     async fn run_first(&self, attempt: Attempt<'_>, path: &str) -> Result<(), Refused> {
         let Attempt { id, proposal: Proposal { plan, revision, .. }, who } = attempt;
         let worker = plan.workers.iter().find(|worker| worker.path == path);
@@ -290,10 +323,15 @@ impl Applier<'_> {
             self.runtime.record().keep();
             self.progress.notify(
                 id,
-                Update::Event(fact.with_part(Marks { followed: revision.is_some(), ..Marks::default() })),
+                Update::Event(
+                    fact.with_part(Marks { followed: revision.is_some(), ..Marks::default() }),
+                ),
             );
         };
-        record("started_by_apply", "started before the apply changes anything (`apply_first`)".to_owned());
+        record(
+            "started_by_apply",
+            "started before the apply changes anything (`apply_first`)".to_owned(),
+        );
 
         let limit = spec.runtime_max.unwrap_or(Duration::MAX);
         let exited = tokio::select! {
@@ -319,8 +357,8 @@ impl Applier<'_> {
     }
 }
 
-/// Returns the path, PID and start time of each one-shot that the previous daemon was running first. This
-/// daemon stops them.
+/// Returns the path, PID and start time of each one-shot that the previous daemon was running
+/// first. This daemon stops them.
 pub(in crate::runtime) fn left_over(os: &crate::os::Os) -> Arc<[(String, i32, u64)]> {
     let found = os.found().into_iter().filter(|found| found.ended.is_none());
     let first = found.filter_map(|found| {

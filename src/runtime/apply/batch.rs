@@ -24,7 +24,10 @@ use crate::util::report::Failure;
 use crate::util::task::spawn_blocking;
 
 /// What a request asks for.
-#[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no apply command"))]
+#[cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, reason = "the small build has no apply command")
+)]
 #[derive(Clone)]
 pub(crate) enum Operation {
     Wanted(Wanted),
@@ -38,12 +41,14 @@ pub(crate) enum Operation {
     Remove(String),
     /// A change to the groups of a tree that was converted from a `supervisord.conf`.
     Groups(String, GroupChange),
-    /// The applied files of these trees, with exactly these variables. With `Purpose::Set`, no hooks run.
+    /// The applied files of these trees, with exactly these variables. With `Purpose::Set`, no
+    /// hooks run.
     Variables(Vec<Source>, Purpose),
 }
 
 impl Operation {
-    /// Returns the tree and the revision to record if the files of this request turn out to be invalid.
+    /// Returns the tree and the revision to record if the files of this request turn out to be
+    /// invalid.
     pub(in crate::runtime) fn as_invalid_revision(
         &self,
         applied: &Applied,
@@ -70,7 +75,8 @@ pub(in crate::runtime) struct Batch {
     pub(in crate::runtime) restores: HashMap<String, u64>,
     /// What the client learns before anything is done.
     pub(in crate::runtime) announcements: Vec<FactLine>,
-    /// The files that were invalid when woodward started, and that have been fixed or removed since.
+    /// The files that were invalid when woodward started, and that have been fixed or removed
+    /// since.
     pub(super) no_longer_invalid: Vec<PathBuf>,
     pub(super) changes_only_limits: bool,
     pub(super) limits: Option<Set>,
@@ -88,8 +94,15 @@ pub(in crate::runtime) struct Batch {
 
 impl Batch {
     /// Notes which revision the proposal for `tree` creates or joins.
-    pub(in crate::runtime) fn assign(&mut self, tree: &str, revision: Option<Revision>, is_joined: bool) {
-        if let Some(proposal) = self.proposals.iter_mut().find(|proposal| proposal.source.id == tree) {
+    pub(in crate::runtime) fn assign(
+        &mut self,
+        tree: &str,
+        revision: Option<Revision>,
+        is_joined: bool,
+    ) {
+        if let Some(proposal) =
+            self.proposals.iter_mut().find(|proposal| proposal.source.id == tree)
+        {
             (proposal.revision, proposal.is_joined) = (revision, is_joined);
         }
     }
@@ -100,7 +113,10 @@ impl Batch {
 
     /// Returns the IDs of the trees that it changes or removes.
     pub(in crate::runtime) fn trees(&self) -> impl Iterator<Item = &String> {
-        self.removals.iter().map(|(tree, _)| tree).chain(self.proposals.iter().map(|it| &it.source.id))
+        self.removals
+            .iter()
+            .map(|(tree, _)| tree)
+            .chain(self.proposals.iter().map(|it| &it.source.id))
     }
 
     /// Returns the identities of the revisions that it creates or joins.
@@ -113,15 +129,19 @@ impl Batch {
         self.notices.clone()
     }
 
-    /// Returns the warnings about its files. They are only for the client, because each SIGHUP would repeat
-    /// them.
+    /// Returns the warnings about its files. They are only for the client, because each SIGHUP
+    /// would repeat them.
     pub(in crate::runtime) fn warnings(&self) -> Vec<FactLine> {
-        let all = self.proposals.iter().flat_map(|it| it.warnings.iter().map(|text| (&it.source.id, text)));
+        let all = self
+            .proposals
+            .iter()
+            .flat_map(|it| it.warnings.iter().map(|text| (&it.source.id, text)));
         let notes = self.data_notes.iter().chain(&self.remarks).cloned();
         all.map(|(tree, text)| notice(tree, text.clone())).chain(notes).collect()
     }
 
-    /// Reads the files of all running trees, and those that were invalid at the start and are valid now.
+    /// Reads the files of all running trees, and those that were invalid at the start and are valid
+    /// now.
     fn read_all(
         &mut self,
         handle: &Handle,
@@ -129,9 +149,11 @@ impl Batch {
         running: &[Arc<Plan>],
     ) -> Result<(), Refusal> {
         let earlier = self.earlier.clone();
-        let read =
-            |files: &[PathBuf]| proposal::read_proposals(&earlier, files, vars, running, &handle.saved);
-        let mut files: Vec<PathBuf> = earlier.sources().iter().map(|source| source.file.clone()).collect();
+        let read = |files: &[PathBuf]| {
+            proposal::read_proposals(&earlier, files, vars, running, &handle.saved)
+        };
+        let mut files: Vec<PathBuf> =
+            earlier.sources().iter().map(|source| source.file.clone()).collect();
         self.proposals = read(&files)?;
         if earlier.invalid.is_empty() {
             return Ok(());
@@ -139,7 +161,8 @@ impl Batch {
 
         // A tree that is still invalid must not hold up the deploys of the others.
         let still_invalid = NextStart::new(&earlier, &handle.saved).invalid_trees();
-        let installed = earlier.start_command().map(|command| command.files_now()).unwrap_or_default();
+        let installed =
+            earlier.start_command().map(|command| command.files_now()).unwrap_or_default();
         for InvalidTree { id, installed: entry, .. } in &earlier.invalid {
             if !installed.contains(entry) {
                 self.no_longer_invalid.push(entry.clone());
@@ -148,17 +171,21 @@ impl Batch {
 
             files.push(entry.clone());
             let invalid = still_invalid.iter().find(|it| it.installed == *entry);
-            match invalid.map_or_else(|| read(&files), |it| Err(Refused::Broken(it.error.clone()).into())) {
+            match invalid
+                .map_or_else(|| read(&files), |it| Err(Refused::Broken(it.error.clone()).into()))
+            {
                 Ok(proposals) => {
                     self.proposals = proposals;
                     self.no_longer_invalid.push(entry.clone());
                 }
                 Err(why) => {
                     files.pop();
-                    let event = notice("", format!("{id} still cannot start: {}", Refused::from(why)));
-                    self.announcements.push(
-                        event.with_part(Notice { invalid_tree: Some(id.as_str()), ..Notice::default() }),
-                    );
+                    let event =
+                        notice("", format!("{id} still cannot start: {}", Refused::from(why)));
+                    self.announcements.push(event.with_part(Notice {
+                        invalid_tree: Some(id.as_str()),
+                        ..Notice::default()
+                    }));
                 }
             }
         }
@@ -169,10 +196,17 @@ impl Batch {
     fn read(&mut self, handle: &Handle, operation: Operation) -> Result<(), Refusal> {
         let running = handle.plans();
         match operation {
-            Operation::Wanted(Wanted::File(None, vars)) => self.read_all(handle, &vars, &running)?,
+            Operation::Wanted(Wanted::File(None, vars)) => {
+                self.read_all(handle, &vars, &running)?
+            }
             Operation::Wanted(Wanted::File(Some(file), vars)) => {
-                self.proposals =
-                    proposal::read_proposals(&self.earlier, &[file], &vars, &running, &handle.saved)?;
+                self.proposals = proposal::read_proposals(
+                    &self.earlier,
+                    &[file],
+                    &vars,
+                    &running,
+                    &handle.saved,
+                )?;
             }
             Operation::Wanted(Wanted::Set(set)) => {
                 let proposal = proposal::override_proposal(&self.earlier, &set, &running)?;
@@ -186,11 +220,14 @@ impl Batch {
                 self.skips_hooks = set.save;
                 self.limits = Some(set);
             }
-            Operation::Wanted(Wanted::Before) => self.read_undo(handle.revisions(), None, &running)?,
+            Operation::Wanted(Wanted::Before) => {
+                self.read_undo(handle.revisions(), None, &running)?
+            }
             Operation::Undo(tree) => self.read_undo(handle.revisions(), Some(&tree), &running)?,
             Operation::Rollback { tree, to } => {
                 let read = self.read_rollback(handle.revisions(), &tree, to, &running);
-                // The target is known only now, and the full list of differences says more than a plain refusal.
+                // The target is known only now, and the full list of differences says more than a
+                // plain refusal.
                 self.exact_files.as_ref().map_or(Ok(()), ExactFiles::check)?;
                 read?
             }
@@ -202,7 +239,8 @@ impl Batch {
                 self.removals.push((tree, None));
             }
             Operation::Groups(tree, change) => {
-                self.proposals = vec![proposal::change_groups(&tree, &change, &self.earlier, &running)?];
+                self.proposals =
+                    vec![proposal::change_groups(&tree, &change, &self.earlier, &running)?];
             }
             Operation::Variables(sources, purpose) => {
                 self.proposals = proposal::rebind(sources, purpose, &self.earlier, &running)?;
@@ -228,7 +266,8 @@ impl Batch {
 
         for proposal in self.proposals.iter().filter(|_| !self.changes_only_limits) {
             // A rollout leaves most hosts unchanged on purpose.
-            let is_idle = self.terms.rollout.is_none() && proposal.has_running_input(&self.earlier, &running);
+            let is_idle =
+                self.terms.rollout.is_none() && proposal.has_running_input(&self.earlier, &running);
             let note = proposal.note_on_unnamed_code(&running, is_idle);
             self.remarks.extend(note.map(|text| notice(&proposal.source.id, text)));
         }
@@ -241,7 +280,8 @@ impl Batch {
 type Candidates = (Vec<(String, Candidate)>, Vec<Snapshot>);
 
 impl Applier<'_> {
-    /// Reads and validates a request, also against the other trees and against the digests that it must have.
+    /// Reads and validates a request, also against the other trees and against the digests that it
+    /// must have.
     pub(in crate::runtime) async fn read_batch(
         &self,
         operation: Operation,
@@ -250,9 +290,12 @@ impl Applier<'_> {
         self.runtime.wait_for_compared_files().await;
         let earlier = self.runtime.applied.load_full();
         if earlier.sources().is_empty() {
-            let failure =
-                Failure::usage("cannot change the tree: the program that embeds woodward defines it");
-            return Err(failure.hint("change the tree in that program, and start the program again").into());
+            let failure = Failure::usage(
+                "cannot change the tree: the program that embeds woodward defines it",
+            );
+            return Err(failure
+                .hint("change the tree in that program, and start the program again")
+                .into());
         }
 
         if !terms.dry && matches!(operation, Operation::Wanted(Wanted::File(..))) {
@@ -293,15 +336,17 @@ impl Applier<'_> {
             }
         }
 
-        self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
+        self.check_failover(
+            &proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>(),
+        )?;
         self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
         self.check_paths(&batch).await?;
         self.name_skipped_steps(&mut batch).await?;
         Ok(batch)
     }
 
-    /// Returns each tree of a request with the paths that it stops at once. A rolling restart is not
-    /// included, because it waits for each instance separately.
+    /// Returns each tree of a request with the paths that it stops at once. A rolling restart is
+    /// not included, because it waits for each instance separately.
     pub(in crate::runtime) async fn stopped_by(
         &self,
         batch: &Batch,
@@ -324,8 +369,10 @@ impl Applier<'_> {
     ) -> Result<Vec<Update>, Refusal> {
         let batch = self.read_batch(operation, terms.clone()).await;
         self.progress.notify_apply_finished();
-        let Batch { removals, proposals, mut announcements, remarks, data_notes, cause, .. } = batch?;
-        // Programs read the preview of an apply as forecasts alone. That of a rollback has always had events.
+        let Batch { removals, proposals, mut announcements, remarks, data_notes, cause, .. } =
+            batch?;
+        // Programs read the preview of an apply as forecasts alone. That of a rollback has always
+        // had events.
         if cause == Cause::Rollback {
             announcements.extend(remarks);
         }
@@ -353,13 +400,21 @@ impl Applier<'_> {
         digest::publish(&mut reloads);
 
         let forecasts = reloads.into_iter().map(|reload| reload.forecast).collect();
-        let preview =
-            Update::Switched { forecasts, waits, revisions: HashMap::new(), events: notices, facts: None };
+        let preview = Update::Switched {
+            forecasts,
+            waits,
+            revisions: HashMap::new(),
+            events: notices,
+            facts: None,
+        };
         Ok(announcements.into_iter().map(Update::Event).chain([preview]).collect())
     }
 
     /// Describes the trees of a request for the machine.
-    pub(in crate::runtime) async fn candidates(&self, batch: &Batch) -> Result<Candidates, Refusal> {
+    pub(in crate::runtime) async fn candidates(
+        &self,
+        batch: &Batch,
+    ) -> Result<Candidates, Refusal> {
         let mut trees: Vec<_> =
             batch.removals.iter().map(|(tree, _)| (tree.clone(), Candidate::Remove)).collect();
         let running = self.runtime.plans();
@@ -382,7 +437,8 @@ impl Applier<'_> {
 
             let snapshot = Snapshot::new(proposal.source.clone(), proposal.options.files.used());
             let earlier = batch.earlier.snapshot(&tree);
-            let source = batch.restores.get(&tree).copied().filter(|_| batch.cause == Cause::Rollback);
+            let source =
+                batch.restores.get(&tree).copied().filter(|_| batch.cause == Cause::Rollback);
             let summary = match (source, snapshot.summary(earlier.as_ref())) {
                 (Some(source), _) => format!("rollback to {source}"),
                 (None, summary) if batch.cause == Cause::Undo => format!("undo: {summary}"),
@@ -392,13 +448,17 @@ impl Applier<'_> {
             let stored = self.runtime.revisions().stored();
             let is_rebuilt = !proposal.builds.is_empty() && !batch.terms.keeps_environment;
             let restored = source.and_then(|number| stored.revision(&tree, number));
-            let continues =
-                if is_rebuilt { restored.map(|it| it.configuration.release().to_owned()) } else { None };
+            let continues = if is_rebuilt {
+                restored.map(|it| it.configuration.release().to_owned())
+            } else {
+                None
+            };
 
             let running_files = earlier.as_ref().map(Snapshot::named).unwrap_or_default();
             let in_place = proposal.steps_replaced_in_place(&running_files);
             let mut skipped_steps = proposal.skipped_steps.clone();
-            // Later applies name these steps again, because what they wrote outside the named files is still there.
+            // Later applies name these steps again, because what they wrote outside the named files
+            // is still there.
             skipped_steps.retain(|step| {
                 in_place.iter().any(|it| it.path == *step)
                     || proposal.builds.contains_key(step)
@@ -409,7 +469,9 @@ impl Applier<'_> {
                 identity: snapshot.identity(),
                 cause: batch.cause,
                 source,
-                changed_variables: earlier.map(|it| snapshot.differing_environment(&it)).unwrap_or_default(),
+                changed_variables: earlier
+                    .map(|it| snapshot.differing_environment(&it))
+                    .unwrap_or_default(),
                 summary,
                 skipped_steps,
                 overdue_steps: self.overdue_steps(proposal, &batch.terms.who).await?,

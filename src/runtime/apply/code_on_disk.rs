@@ -1,4 +1,5 @@
-//! Finds out which release the disk has, because going back changes no files and starts whatever is there.
+//! Finds out which release the disk has, because going back changes no files and starts whatever is
+//! there.
 //!
 //! Every function here blocks on the file system.
 
@@ -46,8 +47,9 @@ impl<'a> Disk<'a> {
         self.snapshot(self.ledger.revisions.last().filter(|it| it.stage == Stage::Refused)?)
     }
 
-    /// Fails with `refusal` if a link or Git shows that another release has replaced that of the refused apply.
-    /// Other differences only get a notice, because a build that fails halfway causes them too.
+    /// Fails with `refusal` if a link or Git shows that another release has replaced that of the
+    /// refused apply. Other differences only get a notice, because a build that fails halfway
+    /// causes them too.
     pub(super) fn check_refused_release(
         &self,
         refusal: Refusal,
@@ -59,8 +61,10 @@ impl<'a> Disk<'a> {
         let recorded = refused.named();
         let changed = recorded.changed(&refused.source.file, &[]);
         let lost = recorded.with_other_code(&changed, &[running.as_later_release(&refused)]);
-        // A `before_apply` command runs after the files were read, and may have fetched the refused release itself.
-        let has_hook = plans.iter().any(|plan| *plan.tree.id == *self.tree && !plan.before_apply.is_empty());
+        // A `before_apply` command runs after the files were read, and may have fetched the refused
+        // release itself.
+        let has_hook =
+            plans.iter().any(|plan| *plan.tree.id == *self.tree && !plan.before_apply.is_empty());
         if !has_hook && lost.iter().any(|path| recorded.is_other_checkout(path)) {
             return Err(refusal);
         }
@@ -83,7 +87,8 @@ impl<'a> Disk<'a> {
             own.is_back_in_place_of(&Vec::from_iter([&running].into_iter().chain(refused)), &file)
         };
 
-        let mut earlier = self.ledger.served().filter(|it| Some(it.number) != self.ledger.in_effect);
+        let mut earlier =
+            self.ledger.served().filter(|it| Some(it.number) != self.ledger.in_effect);
         earlier.find(|it| self.snapshot(it).is_some_and(|it| is_back(it.named())))
     }
 
@@ -94,8 +99,9 @@ impl<'a> Disk<'a> {
         later.filter_map(|it| self.snapshot(it)).map(|it| it.as_later_release(target)).collect()
     }
 
-    /// Fails if the `changed` paths plainly have other code than revision `number`, which going back would start
-    /// under the name of that revision. Other differences are usually data, so they only get a notice.
+    /// Fails if the `changed` paths plainly have other code than revision `number`, which going
+    /// back would start under the name of that revision. Other differences are usually data, so
+    /// they only get a notice.
     pub(super) fn check(
         &self,
         target: &Snapshot,
@@ -116,15 +122,16 @@ impl<'a> Disk<'a> {
         for path in other_code.iter_mut().filter(|path| !path.has_only_new_files()) {
             path.files.retain(|file| file.before.is_some());
         }
-        // Unless a step has run for another release, what a restart has found may be no more than a cache.
+        // Unless a step has run for another release, what a restart has found may be no more than a
+        // cache.
         let unapplied = if proposal.steps_of_other_release.is_empty() {
             Vec::new()
         } else {
             proposal.unapplied_output(&changed, &recorded, self.applied)
         };
         for path in &changed {
-            let is_other =
-                unapplied.contains(&path.root) || proposal.has_later_output(path, &running, self.ledger);
+            let is_other = unapplied.contains(&path.root)
+                || proposal.has_later_output(path, &running, self.ledger);
             if is_other && other_code.iter().all(|it| it.root != path.root) {
                 other_code.push(path.clone());
             }
@@ -170,8 +177,9 @@ impl<'a> Disk<'a> {
 }
 
 impl Proposal {
-    /// Returns the paths that a restart has deployed without an apply, if they are all still as it found them,
-    /// and a checkout does not restore them. `changed` is how the disk differs from the `recorded` files.
+    /// Returns the paths that a restart has deployed without an apply, if they are all still as it
+    /// found them, and a checkout does not restore them. `changed` is how the disk differs from
+    /// the `recorded` files.
     pub(super) fn unapplied_output(
         &self,
         changed: &[ChangedPath],
@@ -180,7 +188,9 @@ impl Proposal {
     ) -> Vec<PathBuf> {
         let mut started_with: HashSet<u64> = HashSet::new();
         for service in self.plan.workers.iter().filter(|worker| !worker.oneshot) {
-            if let Some(other) = applied.other_files.get(&service.path).filter(|it| it.is_other_release) {
+            if let Some(other) =
+                applied.other_files.get(&service.path).filter(|it| it.is_other_release)
+            {
                 started_with.extend(&other.changes);
             }
         }

@@ -1,10 +1,11 @@
-//! Recognizes builds among the `apply_first` steps. Release 0.7 taught a build in the tree, and those trees need
-//! a rollback to run it. A build in the shell needs nothing of this.
+//! Recognizes builds among the `apply_first` steps. Release 0.7 taught a build in the tree, and
+//! those trees need a rollback to run it. A build in the shell needs nothing of this.
 //!
-//! A step counts as a *build* if it has replaced more than half of the files of a path that another service names.
-//! That is a guess, so the apply reports it. A build runs again whenever its output was made from another release,
-//! even in a rollback, unless that output has been restored. Every other step may be a migration, which must not
-//! meet a newer schema. If it may be an incremental build too, the rollback is refused.
+//! A step counts as a *build* if it has replaced more than half of the files of a path that another
+//! service names. That is a guess, so the apply reports it. A build runs again whenever its output
+//! was made from another release, even in a rollback, unless that output has been restored. Every
+//! other step may be a migration, which must not meet a newer schema. If it may be an incremental
+//! build too, the rollback is refused.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -30,8 +31,8 @@ pub(super) struct KnownBuild {
     pub outputs: Vec<PathBuf>,
     /// Whether that run has failed, or had another input than the proposal gives it.
     pub is_stale: bool,
-    /// Whether the output is already that of the revision. A checkout restores the schema that a migration has
-    /// dumped, and that migration must not run.
+    /// Whether the output is already that of the revision. A checkout restores the schema that a
+    /// migration has dumped, and that migration must not run.
     is_restored: bool,
 }
 
@@ -42,8 +43,8 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Adds the rewritten paths to the known `outputs`, unless the next deploy may have written them. It blocks
-    /// on the file system.
+    /// Adds the rewritten paths to the known `outputs`, unless the next deploy may have written
+    /// them. It blocks on the file system.
     pub(super) fn between(
         before: &Fingerprints,
         after: Fingerprints,
@@ -69,9 +70,14 @@ fn input_of(step: &WorkerPlan) -> u64 {
     fnv1a(step.command.join("\0").bytes().chain(files))
 }
 
-/// A running service may write a few files while a migration runs, but it does not replace most of them.
+/// A running service may write a few files while a migration runs, but it does not replace most of
+/// them.
 fn is_rewritten(before: &HashSet<u64>, after: &HashSet<u64>) -> bool {
-    if before.is_empty() { !after.is_empty() } else { before.intersection(after).count() * 2 < before.len() }
+    if before.is_empty() {
+        !after.is_empty()
+    } else {
+        before.intersection(after).count() * 2 < before.len()
+    }
 }
 
 impl Proposal {
@@ -79,7 +85,8 @@ impl Proposal {
         self.builds.values().any(|build| build.is_stale)
     }
 
-    /// Makes it the proposal of an exact rollback, which takes effect only if every output is restored.
+    /// Makes it the proposal of an exact rollback, which takes effect only if every output is
+    /// restored.
     pub(super) fn make_exact(&mut self) {
         self.is_exact = true;
         for build in self.builds.values_mut() {
@@ -92,9 +99,9 @@ impl Proposal {
         self.builds.get(step).is_some_and(|build| !build.is_restored)
     }
 
-    /// Looks up which of its steps are builds, and which have last run for a release that never took effect.
-    /// `changed` is how the disk differs from `revision`, which is the target of going back, or else the running
-    /// one. It blocks on the file system.
+    /// Looks up which of its steps are builds, and which have last run for a release that never
+    /// took effect. `changed` is how the disk differs from `revision`, which is the target of
+    /// going back, or else the running one. It blocks on the file system.
     pub(super) fn find_builds(
         &mut self,
         ledger: &RevisionLedger,
@@ -111,7 +118,8 @@ impl Proposal {
             |root: &PathBuf| revision.has_files(root) && changed.iter().all(|it| it.root != *root);
         let (_, running) = applied.named_files(&self.source.id).unwrap_or_default();
 
-        let steps: Vec<(String, u64)> = self.steps().map(|it| (it.path.clone(), input_of(it))).collect();
+        let steps: Vec<(String, u64)> =
+            self.steps().map(|it| (it.path.clone(), input_of(it))).collect();
         for (step, input) in steps {
             let run = ledger.builds.get(&step);
             let has_other_input = run.is_some_and(|run| run.input != Some(input));
@@ -131,23 +139,27 @@ impl Proposal {
             outputs.retain(|root| run.is_some_and(|it| it.outputs.contains(&without_links(root))));
 
             if !outputs.is_empty() || self.is_from_disk && has_left_files {
-                // Untracked output that both releases share has not been restored, and neither have the pages or
-                // the dependencies that the other release has written beside it.
+                // Untracked output that both releases share has not been restored, and neither have
+                // the pages or the dependencies that the other release has written
+                // beside it.
                 let is_shared = |root: &PathBuf| {
                     !revision.differs_in_place(&running, root) && is_tracked(root) == Some(false)
                 };
-                let leaves_other_release = if self.is_from_disk { was_refused } else { has_other_input };
+                let leaves_other_release =
+                    if self.is_from_disk { was_refused } else { has_other_input };
                 let must_repeat = leaves_other_release && outputs.iter().all(is_shared);
-                let is_restored =
-                    is_reliable && !must_repeat && !outputs.is_empty() && outputs.iter().all(is_as_recorded);
+                let is_restored = is_reliable
+                    && !must_repeat
+                    && !outputs.is_empty()
+                    && outputs.iter().all(is_as_recorded);
                 let is_stale = !is_restored && (has_other_input || restart.is_some());
                 self.builds.insert(step, KnownBuild { outputs, is_stale, is_restored });
             }
         }
     }
 
-    /// Returns whether a `changed` path seems to have the later output of a step that going back skips. It
-    /// blocks on the file system.
+    /// Returns whether a `changed` path seems to have the later output of a step that going back
+    /// skips. It blocks on the file system.
     pub(super) fn has_later_output(
         &self,
         changed: &ChangedPath,
@@ -155,16 +167,19 @@ impl Proposal {
         ledger: &RevisionLedger,
     ) -> bool {
         let root = &changed.root;
-        let Some((own, theirs)) = self.named().files(root).zip(running.files(root)) else { return false };
+        let Some((own, theirs)) = self.named().files(root).zip(running.files(root)) else {
+            return false;
+        };
         if changed.has_only_new_files() && !own.is_empty() {
             return false;
         }
 
         let differing: HashSet<&PathBuf> = changed.files.iter().map(|file| &file.name).collect();
-        let is_partly_restored = own
-            .iter()
-            .any(|(name, sum)| theirs.get(name).is_some_and(|it| it != sum) && !differing.contains(name));
-        let is_as_left = changed.files.iter().all(|file| file.now == theirs.get(&file.name).copied());
+        let is_partly_restored = own.iter().any(|(name, sum)| {
+            theirs.get(name).is_some_and(|it| it != sum) && !differing.contains(name)
+        });
+        let is_as_left =
+            changed.files.iter().all(|file| file.now == theirs.get(&file.name).copied());
 
         let has_written = |step: &WorkerPlan| {
             match ledger.builds.get(&step.path) {
@@ -176,10 +191,12 @@ impl Proposal {
         !is_partly_restored && self.steps_replaced_in_place(running).into_iter().any(has_written)
     }
 
-    /// Returns the files that a step may be about to build. A path that contains its source is no output.
+    /// Returns the files that a step may be about to build. A path that contains its source is no
+    /// output.
     pub(super) async fn possible_outputs(&self, step: &str) -> Fingerprints {
         let (recorded, sources) = (self.named(), self.files_of(&[step.to_owned()]));
-        let read = move || recorded.fingerprints(&|root| !sources.iter().any(|it| it.starts_with(root)));
+        let read =
+            move || recorded.fingerprints(&|root| !sources.iter().any(|it| it.starts_with(root)));
         spawn_blocking(read).await.unwrap_or_default()
     }
 }
@@ -215,10 +232,13 @@ impl Applier<'_> {
 
         let input = proposal.steps().find(|it| has_succeeded && it.path == step).map(input_of);
         let tree = proposal.source.id.clone();
-        self.changes.feed(Event::Built { tree, step, build: Build { input, outputs, touched } }).await;
+        self.changes
+            .feed(Event::Built { tree, step, build: Build { input, outputs, touched } })
+            .await;
     }
 
-    /// Records the builds that going back skips as up to date, so that no later apply makes up for them.
+    /// Records the builds that going back skips as up to date, so that no later apply makes up for
+    /// them.
     pub(super) async fn record_restored_outputs(&self, proposal: &Proposal) {
         let tree = &proposal.source.id;
         let stored = self.runtime.revisions().stored();
@@ -230,7 +250,9 @@ impl Applier<'_> {
             {
                 let input = proposal.steps().find(|it| it.path == *step).map(input_of);
                 let build = Build { input, ..run.clone() };
-                self.changes.feed(Event::Built { tree: tree.clone(), step: step.clone(), build }).await;
+                self.changes
+                    .feed(Event::Built { tree: tree.clone(), step: step.clone(), build })
+                    .await;
             }
         }
     }

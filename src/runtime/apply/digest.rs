@@ -1,9 +1,10 @@
-//! The digest of a preview, with which a client can demand that an apply does exactly what was previewed.
+//! The digest of a preview, with which a client can demand that an apply does exactly what was
+//! previewed.
 //!
-//! A tree's digest covers the configuration that runs, the configuration that would replace it, and what
-//! would happen to each child. It leaves out generations, so that a restart in between matters only if it
-//! changes the effect of the apply. The digest guards against accidents, not against forgery: whoever can
-//! edit the files can also apply them.
+//! A tree's digest covers the configuration that runs, the configuration that would replace it, and
+//! what would happen to each child. It leaves out generations, so that a restart in between matters
+//! only if it changes the effect of the apply. The digest guards against accidents, not against
+//! forgery: whoever can edit the files can also apply them.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,8 +14,8 @@ use crate::plan::ChildPath;
 use crate::plan::Plan;
 use crate::runtime::recovery::applied::Source;
 
-/// Returns the digest of one tree. `old` is the version and source of the running tree, and `new` is `None`
-/// for a removal.
+/// Returns the digest of one tree. `old` is the version and source of the running tree, and `new`
+/// is `None` for a removal.
 pub(in crate::runtime) fn of_tree(
     forecast: &Forecast,
     old: Option<(u64, &Source)>,
@@ -26,8 +27,11 @@ pub(in crate::runtime) fn of_tree(
         side.map(|(version, source)| (version, &source.file, &source.vars)).hash(&mut hasher);
     }
     let mut touched = HashSet::new();
-    for path in forecast.paths.iter().filter(|path| path.what != What::Stay || !path.changed.is_empty()) {
-        format!("{:?}", (&path.path, path.what, &path.with, &path.changed, path.in_turn)).hash(&mut hasher);
+    for path in
+        forecast.paths.iter().filter(|path| path.what != What::Stay || !path.changed.is_empty())
+    {
+        format!("{:?}", (&path.path, path.what, &path.with, &path.changed, path.in_turn))
+            .hash(&mut hasher);
         touched.insert(ChildPath::new(&path.path).planned());
     }
     // The version covers only the tree files. Environment files are resolved in the plan.
@@ -53,11 +57,15 @@ pub(super) fn publish(reloads: &mut [Reload]) {
 
 /// Fails unless the digests of `trees` add up to one of the digests that the client expects.
 pub(super) fn check_request(trees: &[String], expect: &[String]) -> Result<(), Refused> {
-    if expect.contains(&of_request(trees)) { Ok(()) } else { Err(Refused::Outdated { applied: Vec::new() }) }
+    if expect.contains(&of_request(trees)) {
+        Ok(())
+    } else {
+        Err(Refused::Outdated { applied: Vec::new() })
+    }
 }
 
-/// Fails if the digest of a tree is not the `expected` one. Otherwise returns the digest, if a dry run needs
-/// it.
+/// Fails if the digest of a tree is not the `expected` one. Otherwise returns the digest, if a dry
+/// run needs it.
 pub(in crate::runtime) fn check_tree(
     expected: Option<&str>,
     dry: bool,

@@ -1,5 +1,5 @@
-//! `rollback --exact`, which infers nothing from the files on disk. It goes back only if the named files are those
-//! of its target, so it never has a reason to run an `apply_first` step.
+//! `rollback --exact`, which infers nothing from the files on disk. It goes back only if the named
+//! files are those of its target, so it never has a reason to run an `apply_first` step.
 
 use std::path::PathBuf;
 
@@ -44,14 +44,14 @@ impl ExactFiles {
         lines.push(format!(
             "cannot roll back {tree}: the named files are not those of revision {revision}; nothing was changed"
         ));
-        let hint =
-            "restore or rebuild these files and repeat the command; if they are only data, leave out --exact";
+        let hint = "restore or rebuild these files and repeat the command; if they are only data, leave out --exact";
         Err(Failure::new(Code::Failed, hide(&self.secrets, &lines.join("\n"))).hint(hint).into())
     }
 }
 
 impl Applier<'_> {
-    /// Compares the files of an exact rollback again, because they may have changed while it waited or its hooks ran.
+    /// Compares the files of an exact rollback again, because they may have changed while it waited
+    /// or its hooks ran.
     pub(in crate::runtime) async fn check_exact_files(&self, batch: &Batch) -> Result<(), Refusal> {
         let Some(files) = batch.exact_files.clone() else { return Ok(()) };
         spawn_blocking(move || files.check()).await.map_err(|_| Refused::Closed)?

@@ -48,9 +48,10 @@ fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
 }
 
 impl Batch {
-    /// Reads a rollback after a refused apply. It only undoes what the refused release has done nevertheless,
-    /// through its build or through a restart, and only once the files of the `current` revision are back. It fails
-    /// if a link or Git shows that the disk has neither of the two releases.
+    /// Reads a rollback after a refused apply. It only undoes what the refused release has done
+    /// nevertheless, through its build or through a restart, and only once the files of the
+    /// `current` revision are back. It fails if a link or Git shows that the disk has neither
+    /// of the two releases.
     fn read_rollback_of_refusal(
         &mut self,
         disk: &Disk<'_>,
@@ -61,9 +62,12 @@ impl Batch {
         let runs_other_release = self.earlier.runs_other_release(tree);
         match self.read_revision(revisions, tree, current, running) {
             Err(refusal) if runs_other_release => return Err(refusal),
-            Err(refusal) => self.announcements.extend(disk.check_refused_release(refusal, running)?),
+            Err(refusal) => {
+                self.announcements.extend(disk.check_refused_release(refusal, running)?)
+            }
             Ok(_) => {
-                let has_other_files = self.earlier.other_files.keys().any(|path| is_within(path, tree));
+                let has_other_files =
+                    self.earlier.other_files.keys().any(|path| is_within(path, tree));
                 let is_withdrawn = runs_other_release || has_other_files && self.notices.is_empty();
                 if is_withdrawn || self.proposals.iter().any(Proposal::has_stale_build) {
                     return Ok(());
@@ -75,7 +79,8 @@ impl Batch {
         }
 
         let source = source_of(&self.earlier, tree).cloned();
-        self.proposals = proposal::rebind(Vec::from_iter(source), Purpose::Set, &self.earlier, running)?;
+        self.proposals =
+            proposal::rebind(Vec::from_iter(source), Purpose::Set, &self.earlier, running)?;
         self.notices.clear();
         self.restores.clear();
         self.changes_only_limits = true;
@@ -102,11 +107,15 @@ impl Batch {
             }
             self.read_rollback_of_refusal(&disk, current, running)?;
 
-            let mut text =
-                format!("the last apply was refused, so {tree} stays at revision {}", current.number);
+            let mut text = format!(
+                "the last apply was refused, so {tree} stays at revision {}",
+                current.number
+            );
             text.extend(self.changes_only_limits.then_some(", and nothing is changed"));
             text.push_str(&match ledger.previous() {
-                Some(it) => format!("; to go further back, run woodward rollback {tree} --to {}", it.number),
+                Some(it) => {
+                    format!("; to go further back, run woodward rollback {tree} --to {}", it.number)
+                }
                 None => "; choose another revision with --to".to_owned(),
             });
             self.announcements.push(notice(tree, text));
@@ -126,9 +135,12 @@ impl Batch {
         }
 
         let (target, snapshot) = match (read, ledger.current()) {
-            // After a pull and a restart, the release before the running one is the revision in effect.
+            // After a pull and a restart, the release before the running one is the revision in
+            // effect.
             (Err(_), Some(current))
-                if to.is_none() && current.has_served() && self.earlier.runs_other_release(tree) =>
+                if to.is_none()
+                    && current.has_served()
+                    && self.earlier.runs_other_release(tree) =>
             {
                 self.notices.clear();
                 (current, self.read_revision(revisions, tree, current, running)?)
@@ -136,21 +148,25 @@ impl Batch {
             (read, _) => read?,
         };
 
-        let current = ledger.current().filter(|it| it.has_served() && !self.earlier.runs_other_release(tree));
-        let text = if current.is_some_and(|current| current.configuration.identity == snapshot.identity()) {
+        let current =
+            ledger.current().filter(|it| it.has_served() && !self.earlier.runs_other_release(tree));
+        let text = if current
+            .is_some_and(|current| current.configuration.identity == snapshot.identity())
+        {
             format!("{tree} already runs revision {}; choose another one with --to", target.number)
         } else {
             format!("going back to {}", describe(target, &snapshot))
         };
         self.announcements.push(
-            notice(tree, text).with_part(Notice { rollback_to: Some(target.number), ..Notice::default() }),
+            notice(tree, text)
+                .with_part(Notice { rollback_to: Some(target.number), ..Notice::default() }),
         );
         self.announcements.append(&mut self.notices);
         Ok(())
     }
 
-    /// Reads the state before the last change of the daemon, or of `only` one tree. Undoing the addition of a
-    /// tree removes the tree.
+    /// Reads the state before the last change of the daemon, or of `only` one tree. Undoing the
+    /// addition of a tree removes the tree.
     pub(super) fn read_undo(
         &mut self,
         revisions: &Revisions,
@@ -171,7 +187,8 @@ impl Batch {
         match undo.ok_or(Refused::NothingBefore)? {
             Undo::Limits { tree, layer } => {
                 let snapshot = self.earlier.snapshot(&tree).ok_or(Refused::NothingBefore)?;
-                let proposal = proposal::restore(&snapshot, Some(layer.clone()), &self.earlier, running)?;
+                let proposal =
+                    proposal::restore(&snapshot, Some(layer.clone()), &self.earlier, running)?;
                 self.proposals.push(Proposal { overrides: Some(Some(layer)), ..proposal });
                 self.changes_only_limits = true;
             }
@@ -187,7 +204,8 @@ impl Batch {
             }
         }
 
-        let changes_a_tree = self.proposals.iter().any(|it| it.changes_anything(&self.earlier, running));
+        let changes_a_tree =
+            self.proposals.iter().any(|it| it.changes_anything(&self.earlier, running));
         if self.removals.is_empty() && !changes_a_tree {
             return Err(Refused::NothingBefore.into());
         }
@@ -215,8 +233,9 @@ impl Batch {
         let running_vars = source.map_or(&[][..], |source| &source.vars);
         let reread = snapshot.restore_secrets(running_vars).join(", ");
         if !reread.is_empty() {
-            let text =
-                format!("secrets are not stored over a reboot, so these have their present values: {reread}");
+            let text = format!(
+                "secrets are not stored over a reboot, so these have their present values: {reread}"
+            );
             self.notices.push(notice(tree, text));
         }
 
@@ -230,12 +249,15 @@ impl Batch {
         let limits = match source {
             Some(source) => Some(self.earlier.override_layer(&source.file)),
             // A tree that was removed has only its saved limits.
-            None => input::read(&set::layer_of(&snapshot.source.file)).ok().and_then(|it| it.try_into().ok()),
+            None => input::read(&set::layer_of(&snapshot.source.file))
+                .ok()
+                .and_then(|it| it.try_into().ok()),
         };
         let mut proposal = proposal::restore(&snapshot, limits, &self.earlier, running)?;
         if proposal.overrides.is_some() {
-            let text =
-                format!("the limits of woodward set do not fit revision {number}, and no longer apply");
+            let text = format!(
+                "the limits of woodward set do not fit revision {number}, and no longer apply"
+            );
             self.notices.push(notice(tree, text));
         }
 
@@ -277,7 +299,8 @@ impl Batch {
 /// Returns a notice that names the variables whose `stored` values are not the `current` ones.
 fn older_values(stored: &Snapshot, current: &Snapshot, number: u64) -> Option<FactLine> {
     let mut names = stored.differing_environment(current);
-    let flags = stored.source.vars.iter().filter(|variable| !current.source.vars.contains(variable));
+    let flags =
+        stored.source.vars.iter().filter(|variable| !current.source.vars.contains(variable));
     names.extend(flags.map(|(name, _)| name.clone()));
     if names.is_empty() {
         return None;
@@ -288,5 +311,7 @@ fn older_values(stored: &Snapshot, current: &Snapshot, number: u64) -> Option<Fa
     let text = format!(
         "this brings back older values of {names}; to keep the current ones, run woodward rollback {tree} --to {number} --environment current"
     );
-    Some(notice(tree, text).with_part(Notice { older_variables: Some(&names), ..Notice::default() }))
+    Some(
+        notice(tree, text).with_part(Notice { older_variables: Some(&names), ..Notice::default() }),
+    )
 }

@@ -1,4 +1,5 @@
-//! Finds the edits of a tree file that have no effect, because a `--var` or a `woodward set` overrides them.
+//! Finds the edits of a tree file that have no effect, because a `--var` or a `woodward set`
+//! overrides them.
 
 use crate::runtime::plans::{set, values};
 use crate::runtime::recovery::applied::{Applied, Source};
@@ -6,8 +7,8 @@ use crate::tree::{self, Files, Options};
 use crate::util::sort::CollectMap;
 use crate::util::values::shell_quote;
 
-/// Returns a sentence for each such edit. `options` has read the new files, and `given` has the variables of
-/// this apply. It blocks on the file system.
+/// Returns a sentence for each such edit. `options` has read the new files, and `given` has the
+/// variables of this apply. It blocks on the file system.
 pub(super) fn describe(
     applied: &Applied,
     running: &Source,
@@ -26,7 +27,8 @@ pub(super) fn describe(
     if !overridden.is_empty() {
         let [before, after] = sides.clone().map(|(source, options)| {
             let variables =
-                tree::read_without_keys(&source.file, &Options { vars: Vec::new(), ..options }).variables;
+                tree::read_without_keys(&source.file, &Options { vars: Vec::new(), ..options })
+                    .variables;
             variables.into_iter().map(|known| (known.name, known.value)).collect_map()
         });
         let file = shell_quote(&[new.file.display().to_string()]);

@@ -1,7 +1,7 @@
 //! Looks for the image of a container on behalf of an apply, and pulls it.
 //!
-//! The service's own wrapper does that (`tools/container/prefetch.rs`), with the service's variables, so it uses
-//! the runtime, the options and the logins that the start will use.
+//! The service's own wrapper does that (`tools/container/prefetch.rs`), with the service's
+//! variables, so it uses the runtime, the options and the logins that the start will use.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,7 +37,8 @@ pub(super) enum Availability {
 }
 
 impl Image {
-    /// Returns the image that a service starts from, if it has one. `wrapper` is the program of its start.
+    /// Returns the image that a service starts from, if it has one. `wrapper` is the program of its
+    /// start.
     pub(super) fn of(worker: &WorkerPlan, wrapper: &Program) -> Option<Image> {
         let container = worker.container.as_ref()?;
         let Root::Image(name) = &container.root else { return None };
@@ -47,7 +48,12 @@ impl Image {
         let variables = wrapper.environment.iter().filter(|(name, _)| is_engines(name));
         key.extend(variables.map(|(name, value)| format!("{name}={value}")));
 
-        Some(Image { name: name.clone(), key, service: worker.path.clone(), wrapper: wrapper.clone() })
+        Some(Image {
+            name: name.clone(),
+            key,
+            service: worker.path.clone(),
+            wrapper: wrapper.clone(),
+        })
     }
 
     /// Looks for the image without pulling it.
@@ -65,25 +71,32 @@ impl Image {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let name = format!("+image{}", LAST.fetch_add(1, Ordering::Relaxed));
         let command = container::image_command(&self.wrapper.command, pulls);
-        let program =
-            Program { environment: self.wrapper.environment.clone(), ..Program::plain(&name, command) };
+        let program = Program {
+            environment: self.wrapper.environment.clone(),
+            ..Program::plain(&name, command)
+        };
 
         let (os, variables) = (os.clone(), vec![("WOODWARD_PATH", self.service.clone())]);
-        let run =
-            spawn(async move { command::run_program(&os, program, variables, Vec::new(), within).await });
+        let run = spawn(async move {
+            command::run_program(&os, program, variables, Vec::new(), within).await
+        });
         let completed = match run.await.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(completed) => completed,
             Err(why) => return Availability::Unavailable(why),
         };
 
         match completed.status {
-            ExitStatus::Code(code) if code == i32::from(IMAGE_NEEDS_PULL) => Availability::NeedsPull,
+            ExitStatus::Code(code) if code == i32::from(IMAGE_NEEDS_PULL) => {
+                Availability::NeedsPull
+            }
             ExitStatus::Code(code) if code == i32::from(IMAGE_UNAVAILABLE) => {
                 let line = completed.output.lines().next_back().unwrap_or_default();
-                Availability::Unavailable(hide_output(line).chars().filter(|c| !c.is_control()).collect())
+                Availability::Unavailable(
+                    hide_output(line).chars().filter(|c| !c.is_control()).collect(),
+                )
             }
-            // The wrapper is the keeper's program, which may be too old to know the option. Only the start can
-            // tell then.
+            // The wrapper is the keeper's program, which may be too old to know the option. Only
+            // the start can tell then.
             _ => Availability::Usable,
         }
     }

@@ -1,8 +1,9 @@
-//! Refuses an apply that would stop a running service for a replacement whose program or image is missing,
-//! or for such a one-shot that the service would wait for.
+//! Refuses an apply that would stop a running service for a replacement whose program or image is
+//! missing, or for such a one-shot that the service would wait for.
 //!
-//! The check runs after the `apply_first` steps, which may have built the program. It passes over a service
-//! for which something else has yet to run ([`Providers`]), and it never refuses going back.
+//! The check runs after the `apply_first` steps, which may have built the program. It passes over a
+//! service for which something else has yet to run ([`Providers`]), and it never refuses going
+//! back.
 
 use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
@@ -30,8 +31,8 @@ use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide;
 use crate::util::task::spawn_blocking;
 
-/// How long the search for an image goes on although a later change is waiting. A registry reports a missing image
-/// within this time, whereas a download can take many minutes.
+/// How long the search for an image goes on although a later change is waiting. A registry reports
+/// a missing image within this time, whereas a download can take many minutes.
 const IMAGE_GRACE: Duration = Duration::from_secs(5);
 const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -46,21 +47,27 @@ struct Replacement {
     image: Option<Image>,
 }
 
-/// Returns whether a restart could end something that works. A lazy service without a process may never have had its
-/// program, so it counts only if it gets another one.
+/// Returns whether a restart could end something that works. A lazy service without a process may
+/// never have had its program, so it counts only if it gets another one.
 fn is_at_risk(child: &ChildState, restart: &PathForecast) -> bool {
     let has_new_command = || restart.changed.iter().any(|it| it.change.key == "command");
-    matches!(child.state, State::Up | State::Starting) && (child.wanted != Wanted::Idle || has_new_command())
+    matches!(child.state, State::Up | State::Starting)
+        && (child.wanted != Wanted::Idle || has_new_command())
 }
 
-/// Returns the program that a restart of the service runs, with the variables that one-shots have written.
+/// Returns the program that a restart of the service runs, with the variables that one-shots have
+/// written.
 fn program_of(worker: &WorkerPlan) -> Program {
     let command = worker.command_on_restart.as_ref().unwrap_or(&worker.command);
-    let mut program =
-        Arc::unwrap_or_clone(worker::program(&worker.path.as_str().into(), worker, command.clone()));
+    let mut program = Arc::unwrap_or_clone(worker::program(
+        &worker.path.as_str().into(),
+        worker,
+        command.clone(),
+    ));
 
     let read = |file: &File| {
-        let values = safe_path::read(&file.path).ok().and_then(|it| environment_file::read_values(&it).ok());
+        let values =
+            safe_path::read(&file.path).ok().and_then(|it| environment_file::read_values(&it).ok());
         Ok(values.map(Vec::from_iter))
     };
     if let Some(sources) = &worker.step_environment
@@ -75,7 +82,10 @@ fn program_of(worker: &WorkerPlan) -> Program {
 fn examine(plan: &Plan, replacements: &mut [Replacement]) {
     let bare = LazyCell::new(BareMounts::read);
     let is_created = |directory: &Path| {
-        plan.workers.iter().flat_map(|worker| &worker.directories).any(|it| it.starts_with(directory))
+        plan.workers
+            .iter()
+            .flat_map(|worker| &worker.directories)
+            .any(|it| it.starts_with(directory))
     };
 
     for replacement in replacements {
@@ -95,7 +105,8 @@ fn examine(plan: &Plan, replacements: &mut [Replacement]) {
     }
 }
 
-/// Returns the one-shots that the apply has yet to run, and that one of the `running` services waits for.
+/// Returns the one-shots that the apply has yet to run, and that one of the `running` services
+/// waits for.
 fn awaited_one_shots<'a>(
     proposal: &Proposal,
     forecast: &'a Forecast,
@@ -105,12 +116,15 @@ fn awaited_one_shots<'a>(
     let services = plan.workers.iter().filter(|it| !it.oneshot && running.contains_key(&*it.path));
     let services: Vec<&str> = services.map(|it| &*it.path).collect();
     let earlier: HashSet<String> = started_before(&plan.tree, &services).into_iter().collect();
-    let steps =
-        plan.workers.iter().filter(|it| it.oneshot && it.schedule.is_none() && earlier.contains(&it.path));
+    let steps = plan
+        .workers
+        .iter()
+        .filter(|it| it.oneshot && it.schedule.is_none() && earlier.contains(&it.path));
     let steps: HashSet<&str> = steps.map(|it| &*it.path).collect();
 
     let started = forecast.paths.iter().filter(|it| matches!(it.what, What::Start | What::Restart));
-    let due = started.filter(|it| steps.contains(&*it.path) && !proposal.already_run.contains(&it.path));
+    let due =
+        started.filter(|it| steps.contains(&*it.path) && !proposal.already_run.contains(&it.path));
     due.map(|it| &*it.path).collect()
 }
 
@@ -148,8 +162,7 @@ fn refusal_of_program(plan: &Plan, worker: &WorkerPlan, error: &SpawnError) -> R
         && !plan.workers.iter().any(WorkerPlan::is_step)
         && worker.container.is_none()
         && matches!(error, SpawnError::NotFound { .. } | SpawnError::NotExecutable { .. });
-    let hint =
-        "install the program on every node of the group, or name it in `files` so that apply -H copies it";
+    let hint = "install the program on every node of the group, or name it in `files` so that apply -H copies it";
     refusal(plan, if is_invalid { Code::Config } else { Code::Failed }, &what, hint)
 }
 
@@ -159,7 +172,8 @@ fn refusal_of_image(plan: &Plan, worker: &WorkerPlan, image: &Image, why: &str) 
 }
 
 impl Proposal {
-    /// Returns whether its programs are checked. `supervisorctl` starts whatever it is given, as supervisord does.
+    /// Returns whether its programs are checked. `supervisorctl` starts whatever it is given, as
+    /// supervisord does.
     fn has_checked_programs(&self) -> bool {
         self.purpose == Purpose::Files && !self.skips_trials && !self.is_joined
     }
@@ -174,11 +188,15 @@ impl Applier<'_> {
     ) -> Result<Vec<Replacement>, Refused> {
         let view = self.runtime.states();
         let plan = proposal.plan.clone();
-        let restarted = forecast.paths.iter().filter(|it| it.what == What::Restart && !it.supervisor);
-        let running = restarted.filter(|it| view.row(&it.path).is_some_and(|row| is_at_risk(&row, it)));
+        let restarted =
+            forecast.paths.iter().filter(|it| it.what == What::Restart && !it.supervisor);
+        let running =
+            restarted.filter(|it| view.row(&it.path).is_some_and(|row| is_at_risk(&row, it)));
         // The value is whether the service is an instance of a template.
         let running: HashMap<&str, bool> = running
-            .map(|it| (ChildPath::new(&it.path).planned(), ChildPath::new(&it.path).planned() != it.path))
+            .map(|it| {
+                (ChildPath::new(&it.path).planned(), ChildPath::new(&it.path).planned() != it.path)
+            })
             .collect();
         if running.is_empty() {
             return Ok(Vec::new());
@@ -192,7 +210,8 @@ impl Applier<'_> {
                 one_shots.contains(&*worker.path)
             } else {
                 // The instances of a template may need arguments.
-                let is_known = |&is_instance: &bool| !is_instance || instantiate(worker, &[]).is_ok();
+                let is_known =
+                    |&is_instance: &bool| !is_instance || instantiate(worker, &[]).is_ok();
                 running.get(&*worker.path).is_some_and(is_known)
             };
             let has_own_program =
@@ -210,8 +229,9 @@ impl Applier<'_> {
         examined.await.map_err(|_| Refused::Closed)
     }
 
-    /// Fails if the change `id` would replace a running service with one that cannot start. It pulls the images
-    /// that the starts would pull, unless that holds up a later change, such as a rollback.
+    /// Fails if the change `id` would replace a running service with one that cannot start. It
+    /// pulls the images that the starts would pull, unless that holds up a later change, such
+    /// as a rollback.
     pub(super) async fn check_programs(
         &self,
         id: u64,
@@ -237,7 +257,8 @@ impl Applier<'_> {
         for Replacement { at, image, .. } in &replacements {
             let Some(image) = image.as_ref().filter(|it| seen.insert(&it.key)) else { continue };
             let worker = &plan.workers[*at];
-            let shown = hide(&plan.secrets, &format!("the image {} of {}", image.name, worker.path));
+            let shown =
+                hide(&plan.secrets, &format!("the image {} of {}", image.name, worker.path));
             self.progress.waiting_for(id, shown.clone());
 
             let fetch = async {
@@ -245,7 +266,8 @@ impl Applier<'_> {
                 if !matches!(found, Availability::NeedsPull) {
                     return found;
                 }
-                self.progress.notify(id, Update::Event(notice(&plan.tree.id, format!("pulling {shown}"))));
+                self.progress
+                    .notify(id, Update::Event(notice(&plan.tree.id, format!("pulling {shown}"))));
                 image.pull(&self.runtime.os).await
             };
             let availability = tokio::select! {
@@ -274,8 +296,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Like [`Applier::check_programs`], for a dry run. It pulls nothing, and returns a warning instead of failing
-    /// if a step or a pull may help.
+    /// Like [`Applier::check_programs`], for a dry run. It pulls nothing, and returns a warning
+    /// instead of failing if a step or a pull may help.
     pub(super) async fn preview_programs(
         &self,
         proposal: &Proposal,
@@ -285,16 +307,20 @@ impl Applier<'_> {
             return Ok(Vec::new());
         }
         let plan = &proposal.plan;
-        let is_due =
-            |step: &WorkerPlan| forecast.paths.iter().any(|it| it.path == step.path && it.what != What::Stay);
-        let has_hook = |old: &Arc<Plan>| old.tree.id == plan.tree.id && !old.before_apply.is_empty();
+        let is_due = |step: &WorkerPlan| {
+            forecast.paths.iter().any(|it| it.path == step.path && it.what != What::Stay)
+        };
+        let has_hook =
+            |old: &Arc<Plan>| old.tree.id == plan.tree.id && !old.before_apply.is_empty();
         let is_prepared = proposal.steps().any(is_due)
             || proposal.has_stale_build()
             || self.runtime.plan_headers().iter().any(has_hook);
 
         let mut warnings = Vec::new();
         let mut known: HashMap<Vec<String>, Availability> = HashMap::new();
-        for Replacement { at, provider, error, image } in self.replacements(proposal, forecast).await? {
+        for Replacement { at, provider, error, image } in
+            self.replacements(proposal, forecast).await?
+        {
             let worker = &plan.workers[at];
             let may_appear = provider.is_some() || is_prepared;
             let unless = |what: String| match &provider {

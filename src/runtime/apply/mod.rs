@@ -1,14 +1,14 @@
-//! The steps of a change: reading its files, preparing it, and handing it to the dispatcher. They are
-//! methods of `Applier`, and `changes` decides when each step runs.
+//! The steps of a change: reading its files, preparing it, and handing it to the dispatcher. They
+//! are methods of `Applier`, and `changes` decides when each step runs.
 //!
-//! The client supplies only a file name and variables. The daemon reads the file as its own user, with the
-//! environment and host name that `woodward run` started with. Earlier variables stay in effect unless they
-//! are given again. SIGHUP, and `woodward apply` without a file, reread every tree from the file it was last
-//! read from.
+//! The client supplies only a file name and variables. The daemon reads the file as its own user,
+//! with the environment and host name that `woodward run` started with. Earlier variables stay in
+//! effect unless they are given again. SIGHUP, and `woodward apply` without a file, reread every
+//! tree from the file it was last read from.
 //!
-//! An apply is all or nothing. A file is fully read and validated, also against the other trees, before the
-//! dispatcher sees it. The dispatcher then saves a copy ([`super::recovery::applied`]) and hands the plan to
-//! the engine.
+//! An apply is all or nothing. A file is fully read and validated, also against the other trees,
+//! before the dispatcher sees it. The dispatcher then saves a copy ([`super::recovery::applied`])
+//! and hands the plan to the engine.
 
 pub(crate) mod apply_first;
 mod batch;
@@ -60,14 +60,15 @@ pub use result::{Changed, Forecast, PathForecast, Refused, Reload, What};
 pub(super) use skipped_steps::note_on_overdue_steps;
 pub(crate) use waits::Waits;
 
-/// The timeout of a `before_apply` or `before_move` command. It is long because a snapshot of large data
-/// takes time.
+/// The timeout of a `before_apply` or `before_move` command. It is long because a snapshot of large
+/// data takes time.
 pub(crate) const HOOK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The change to apply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Wanted {
-    /// A tree file and additional variables. `None` rereads every tree from the file it was last read from.
+    /// A tree file and additional variables. `None` rereads every tree from the file it was last
+    /// read from.
     File(Option<PathBuf>, Vec<(String, String)>),
     /// An undo, which restores the configuration from before the last apply.
     Before,
@@ -75,9 +76,14 @@ pub enum Wanted {
     Set(Set),
 }
 
-/// Returns the event which records that a change has taken effect. `counts` says what it does to the
-/// services.
-pub(super) fn applied_event(tree: &str, counts: &str, revision: Option<&Revision>, who: &Who) -> FactLine {
+/// Returns the event which records that a change has taken effect. `counts` says what it does to
+/// the services.
+pub(super) fn applied_event(
+    tree: &str,
+    counts: &str,
+    revision: Option<&Revision>,
+    who: &Who,
+) -> FactLine {
     let what = match revision.map(|it| (it.configuration.cause, it.configuration.source)) {
         Some((_, Some(source))) => format!("rolled back to revision {source}"),
         Some((Cause::Undo, _)) => "undone".to_owned(),
@@ -91,11 +97,13 @@ pub(super) fn applied_event(tree: &str, counts: &str, revision: Option<&Revision
         pending: false,
     };
 
-    FactLine::new(clock::wall(), 0, tree, 0, event, format!("{what}: {counts}{number}{by}")).wanted_by(who)
+    FactLine::new(clock::wall(), 0, tree, 0, event, format!("{what}: {counts}{number}{by}"))
+        .wanted_by(who)
 }
 
 impl Handle {
-    /// Applies `file`, or rereads every tree if it is `None`. With `dry`, it only reports what would happen.
+    /// Applies `file`, or rereads every tree if it is `None`. With `dry`, it only reports what
+    /// would happen.
     pub async fn apply(
         &self,
         file: Option<PathBuf>,
@@ -107,23 +115,31 @@ impl Handle {
     }
 
     /// Like [`Handle::apply`], but for any kind of change.
-    pub async fn change(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
+    pub async fn change(
+        &self,
+        wanted: Wanted,
+        dry: bool,
+        who: Who,
+    ) -> Result<Vec<Reload>, Refused> {
         self.changes()
             .submit(Operation::Wanted(wanted), Terms { who, dry, ..Terms::default() })
             .into_reloads(dry)
             .await
     }
 
-    /// Returns the paths of a tree that an apply has started and that have not come up, or `None` if the
-    /// daemon is stopping.
+    /// Returns the paths of a tree that an apply has started and that have not come up, or `None`
+    /// if the daemon is stopping.
     pub(crate) async fn unfinished_paths(&self, tree: &str) -> Option<Vec<String>> {
         let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Unfinished { tree: tree.to_owned(), answer })));
+        self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Unfinished {
+            tree: tree.to_owned(),
+            answer,
+        })));
         answered.await.ok()
     }
 
-    /// Waits until it is known which of the services that have started so far have other files than their
-    /// revision.
+    /// Waits until it is known which of the services that have started so far have other files than
+    /// their revision.
     pub(super) async fn wait_for_compared_files(&self) {
         let (waiting, compared) = oneshot::channel();
         self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::AwaitComparisons(waiting))));
@@ -131,20 +147,25 @@ impl Handle {
         _ = compared.await;
     }
 
-    /// Returns the limits of a service that `woodward set` has overridden, each with its value in the tree
-    /// files.
+    /// Returns the limits of a service that `woodward set` has overridden, each with its value in
+    /// the tree files.
     pub fn set_values(&self, path: &str) -> Vec<(String, Option<String>)> {
         let applied = self.applied.load();
         let Some(source) = source_of(&applied, path) else { return Vec::new() };
-        let Some((layer, beneath)) = applied.unsaved_overrides(&source.file) else { return Vec::new() };
+        let Some((layer, beneath)) = applied.unsaved_overrides(&source.file) else {
+            return Vec::new();
+        };
         let keys = set::differing(layer, beneath, path);
         if keys.is_empty() {
             return Vec::new();
         }
-        let options =
-            Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, beneath) };
+        let options = Options {
+            vars: source.vars.clone(),
+            ..applied.options_with_overrides(&source.file, beneath)
+        };
         let plan = tree::load(&source.file, &options).ok().map(|(plan, _)| plan);
-        let worker = plan.as_ref().and_then(|plan| plan.workers.iter().find(|worker| worker.path == path));
+        let worker =
+            plan.as_ref().and_then(|plan| plan.workers.iter().find(|worker| worker.path == path));
         let of_files = |key: &String| worker.and_then(|worker| worker.resources.text(key));
         keys.into_iter().map(|key| (key.clone(), of_files(&key))).collect()
     }
@@ -161,9 +182,9 @@ pub(crate) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Previews the removals and proposals of a request, and refuses unless they have one of the digests in
-    /// `expect`. Each tree is given its own digest, which the dispatcher checks again when it makes the
-    /// change.
+    /// Previews the removals and proposals of a request, and refuses unless they have one of the
+    /// digests in `expect`. Each tree is given its own digest, which the dispatcher checks
+    /// again when it makes the change.
     async fn require_digest(
         &self,
         expect: &[String],
@@ -176,7 +197,8 @@ impl Applier<'_> {
         }
         let mut digests = Vec::new();
         for (tree, expected) in removals {
-            *expected = self.remove_tree(tree.clone(), true, None, who.clone()).await?.forecast.digest;
+            *expected =
+                self.remove_tree(tree.clone(), true, None, who.clone()).await?.forecast.digest;
             digests.extend(expected.clone());
         }
         for proposal in proposals {
@@ -195,7 +217,8 @@ impl Applier<'_> {
         who: Who,
     ) -> Result<Reload, Refused> {
         let (answer, answered) = oneshot::channel();
-        let step = ApplyStep::Remove { tree: tree.clone(), dry, expected, who: who.clone(), answer };
+        let step =
+            ApplyStep::Remove { tree: tree.clone(), dry, expected, who: who.clone(), answer };
         self.runtime.inbox.post(Input::ApplyStep(Box::new(step)));
         let forecast = answered.await.map_err(|_| Refused::Closed)??;
         if dry {
@@ -208,9 +231,10 @@ impl Applier<'_> {
             // An operator may start the tree again between its stop and the moment it is forgotten.
             while handle.request(&tree, Verb::StopTree, who.clone()).await.is_ok() {
                 let (answer, forgotten) = oneshot::channel();
-                handle
-                    .inbox
-                    .post(Input::ApplyStep(Box::new(ApplyStep::Forget { tree: tree.clone(), answer })));
+                handle.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Forget {
+                    tree: tree.clone(),
+                    answer,
+                })));
                 if forgotten.await == Ok(true) {
                     // The client may have disconnected.
                     let _ = removed.send(Reply::Ok);
@@ -221,8 +245,8 @@ impl Applier<'_> {
         Ok(Reload { forecast, done: Some(done) })
     }
 
-    /// Runs the `before_apply` commands and the one-shots with `apply_first` of the change `id`, and then looks for
-    /// the programs that it would restart.
+    /// Runs the `before_apply` commands and the one-shots with `apply_first` of the change `id`,
+    /// and then looks for the programs that it would restart.
     pub(super) async fn prepare(&self, id: u64, batch: &mut Batch) -> Result<(), Refusal> {
         if batch.skips_hooks {
             return Ok(());
@@ -239,8 +263,8 @@ impl Applier<'_> {
             self.check_programs(id, proposal, &batch.terms.who).await?;
         }
         if batch.removals.len() + batch.proposals.len() > 1 && !batch.terms.expect.is_empty() {
-            // The commands may have run for minutes, and no tree should change if a later one would be
-            // refused.
+            // The commands may have run for minutes, and no tree should change if a later one would
+            // be refused.
             let who = &batch.terms.who;
             for (tree, expected) in &batch.removals {
                 self.remove_tree(tree.clone(), true, expected.clone(), who.clone()).await?;
@@ -252,11 +276,22 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Hands the trees of the change `id` to the dispatcher, one after the other. Returns what it does to
-    /// each.
-    pub(super) async fn switch(&self, id: u64, batch: Batch) -> Result<(Vec<Forecast>, Vec<Waits>), Refused> {
+    /// Hands the trees of the change `id` to the dispatcher, one after the other. Returns what it
+    /// does to each.
+    pub(super) async fn switch(
+        &self,
+        id: u64,
+        batch: Batch,
+    ) -> Result<(Vec<Forecast>, Vec<Waits>), Refused> {
         let Batch {
-            earlier, removals, proposals, changes_only_limits, no_longer_invalid, limits, terms, ..
+            earlier,
+            removals,
+            proposals,
+            changes_only_limits,
+            no_longer_invalid,
+            limits,
+            terms,
+            ..
         } = batch;
         let who = &terms.who;
 
@@ -265,13 +300,14 @@ impl Applier<'_> {
             None => None,
         };
         let running = self.runtime.plans();
-        let last_generation = self.runtime.view.load().rows().map(|row| row.generation).max().unwrap_or(0);
+        let last_generation =
+            self.runtime.view.load().rows().map(|row| row.generation).max().unwrap_or(0);
 
         let mut forecasts: Vec<Forecast> = Vec::new();
         let after = |refused: Refused, done: &[Forecast]| match refused {
-            Refused::Outdated { .. } => {
-                Refused::Outdated { applied: done.iter().map(|forecast| forecast.tree.clone()).collect() }
-            }
+            Refused::Outdated { .. } => Refused::Outdated {
+                applied: done.iter().map(|forecast| forecast.tree.clone()).collect(),
+            },
             other => other,
         };
 
@@ -286,12 +322,14 @@ impl Applier<'_> {
         for mut proposal in proposals {
             // An apply that is bound to a preview reports all that the preview has.
             proposal.explains_waits = proposal.expected.is_some();
-            let undo = (changes_only_limits && proposal.changes_anything(&earlier, &running)).then(|| {
-                let layer = earlier.override_layer(&proposal.source.file);
-                Undo::Limits { tree: proposal.source.id.clone(), layer }
-            });
+            let undo =
+                (changes_only_limits && proposal.changes_anything(&earlier, &running)).then(|| {
+                    let layer = earlier.override_layer(&proposal.source.file);
+                    Undo::Limits { tree: proposal.source.id.clone(), layer }
+                });
             if let Some(revision) = proposal.revision.as_ref().filter(|_| proposal.is_joined) {
-                let counts = format!("the same as revision {}, which is under way", revision.number);
+                let counts =
+                    format!("the same as revision {}, which is under way", revision.number);
                 self.runtime.record.fact(applied_event(&proposal.source.id, &counts, None, who));
             }
 
@@ -308,7 +346,9 @@ impl Applier<'_> {
             if let Some(undo) = undo {
                 self.changes.feed(Event::Undoable(undo)).await;
             }
-            self.changes.report_switch(id, &terms, reload, last_generation, changes_only_limits).await;
+            self.changes
+                .report_switch(id, &terms, reload, last_generation, changes_only_limits)
+                .await;
         }
 
         self.forget_invalid_trees(&no_longer_invalid)?;
@@ -324,22 +364,31 @@ impl Applier<'_> {
         let (old_keys, new_keys) = (proposal.keys_before.clone(), proposal.keys.clone());
         let is_from_disk = proposal.is_from_disk;
         let (plan, new_files) = (proposal.plan.clone(), proposal.named());
-        let (_, old_files) = self.runtime.applied.load().named_files(&proposal.source.id).unwrap_or_default();
+        let (_, old_files) =
+            self.runtime.applied.load().named_files(&proposal.source.id).unwrap_or_default();
         let (answer, answered) = oneshot::channel();
-        self.runtime.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
-        let (Reload { mut forecast, done }, waits) = answered.await.map_err(|_| Refused::Closed)??;
+        self.runtime.inbox.post(Input::Apply {
+            proposal: Box::new(proposal),
+            dry,
+            who: who.clone(),
+            answer,
+        });
+        let (Reload { mut forecast, done }, waits) =
+            answered.await.map_err(|_| Refused::Closed)??;
         // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
         let explained = spawn_blocking(move || {
-            old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys, is_from_disk));
+            old_keys.inspect(|old_keys| {
+                values::explain(&mut forecast, old_keys, &new_keys, is_from_disk)
+            });
             values::name_changed_files(&mut forecast, &plan, &old_files, &new_files);
             forecast
         });
         Ok((Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done }, waits))
     }
 
-    /// Runs the `before_apply` commands of each running tree in which something is started, stopped or
-    /// restarted. If there are several trees, all are previewed first, so that a refusal comes before any
-    /// command has run and any tree has changed.
+    /// Runs the `before_apply` commands of each running tree in which something is started, stopped
+    /// or restarted. If there are several trees, all are previewed first, so that a refusal
+    /// comes before any command has run and any tree has changed.
     async fn run_before_apply_hooks(&self, batch: &mut Batch) -> Result<(), Refused> {
         let plans = self.runtime.plan_headers();
         let mut due = Vec::new();
@@ -348,42 +397,61 @@ impl Applier<'_> {
             let with_hooks = running.filter(|plan| !plan.before_apply.is_empty());
             if with_hooks.is_some() || batch.proposals.len() > 1 {
                 let forecast = self.preview(proposal, &batch.terms.who).await?;
-                due.extend(with_hooks.filter(|_| forecast.paths.iter().any(|path| path.what != What::Stay)));
+                due.extend(
+                    with_hooks
+                        .filter(|_| forecast.paths.iter().any(|path| path.what != What::Stay)),
+                );
             }
         }
 
         // The commands often need the very service that the failed release has broken.
         let is_going_back = batch.cause != Cause::Apply;
-        let within =
-            batch.terms.timeout.filter(|_| is_going_back).map_or(HOOK_TIMEOUT, |it| it.min(HOOK_TIMEOUT));
+        let within = batch
+            .terms
+            .timeout
+            .filter(|_| is_going_back)
+            .map_or(HOOK_TIMEOUT, |it| it.min(HOOK_TIMEOUT));
 
         for plan in due {
-            let done = command::run_all(&self.runtime.os, "+before_apply", &plan.before_apply, within).await;
+            let done =
+                command::run_all(&self.runtime.os, "+before_apply", &plan.before_apply, within)
+                    .await;
             let hide = |text: String| crate::util::secrets::hide(&plan.secrets, &text);
-            let Err((command, why)) = done.map_err(|(command, why)| (hide(command), hide(why))) else {
+            let Err((command, why)) = done.map_err(|(command, why)| (hide(command), hide(why)))
+            else {
                 continue;
             };
 
             if !is_going_back {
                 return Err(Refused::Hook { tree: plan.tree.id.to_string(), command, why });
             }
-            let text = format!("`before_apply` failed, but going back continues: `{command}`: {why}");
+            let text =
+                format!("`before_apply` failed, but going back continues: `{command}`: {why}");
             batch.notices.push(notice(&plan.tree.id, text));
         }
         Ok(())
     }
 
     /// Returns what a proposal would do, or why it would be refused.
-    pub(super) async fn preview(&self, proposal: &Proposal, who: &Who) -> Result<Forecast, Refused> {
+    pub(super) async fn preview(
+        &self,
+        proposal: &Proposal,
+        who: &Who,
+    ) -> Result<Forecast, Refused> {
         let (answer, answered) = oneshot::channel();
         let asked = Box::new(proposal.clone());
-        self.runtime.inbox.post(Input::Apply { proposal: asked, dry: true, who: who.clone(), answer });
+        self.runtime.inbox.post(Input::Apply {
+            proposal: asked,
+            dry: true,
+            who: who.clone(),
+            answer,
+        });
         let (reload, _) = answered.await.map_err(|_| Refused::Closed)??;
         Ok(reload.forecast)
     }
 
-    /// Writes the runtime overrides of the tree that contains `path` to its layer file, so that they survive
-    /// a restart of woodward.
+    /// Writes the runtime overrides of the tree that contains `path` to its layer file, so that
+    /// they survive a restart of woodward.
     async fn save_overrides(&self, path: &str) -> Result<(), Refused> {
         let mut applied = (*self.runtime.applied.load_full()).clone();
         let Some(source) = source_of(&applied, path).cloned() else { return Ok(()) };
@@ -392,7 +460,8 @@ impl Applier<'_> {
         let file = layer.clone();
         let text = applied.override_layer(&source.file);
         let write = move || set::write_layer(&file, text.as_bytes());
-        let written = tokio::time::timeout(READ_TIMEOUT, hang::in_background("save", &[&layer], write)).await;
+        let written =
+            tokio::time::timeout(READ_TIMEOUT, hang::in_background("save", &[&layer], write)).await;
         let written = written.unwrap_or_else(|_| Err(hang::timed_out()));
         written.map_err(|error| Refused::NotSet {
             path: path.to_owned(),

@@ -1,4 +1,5 @@
-//! Reads and validates the tree files of a change. The result is one [`Proposal`] for each affected tree.
+//! Reads and validates the tree files of a change. The result is one [`Proposal`] for each affected
+//! tree.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashSet};
@@ -33,8 +34,8 @@ pub(in crate::runtime) struct Proposal {
     pub(super) keys: Arc<TreeKeys>,
     /// The keys that the files of the running tree set. It is `None` for a new tree.
     pub(super) keys_before: Option<Arc<TreeKeys>>,
-    /// Whether the files were read from disk. The locations in a saved copy are not shown, since the files
-    /// may differ.
+    /// Whether the files were read from disk. The locations in a saved copy are not shown, since
+    /// the files may differ.
     pub(super) is_from_disk: bool,
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
     pub(in crate::runtime) overrides: Option<Option<String>>,
@@ -53,7 +54,8 @@ pub(in crate::runtime) struct Proposal {
     pub(super) is_exact: bool,
     /// The ones that going back skips.
     pub(super) skipped_steps: Vec<String>,
-    /// The ones that have last run for a release that was refused, rolled back or deployed by a restart.
+    /// The ones that have last run for a release that was refused, rolled back or deployed by a
+    /// restart.
     pub(super) steps_of_other_release: Vec<String>,
     /// The version of the plan before any of them has run.
     pub(super) submitted_version: u64,
@@ -76,7 +78,13 @@ pub(crate) enum Purpose {
 }
 
 impl Proposal {
-    fn new(plan: Plan, source: Source, options: Options, keys: TreeKeys, purpose: Purpose) -> Proposal {
+    fn new(
+        plan: Plan,
+        source: Source,
+        options: Options,
+        keys: TreeKeys,
+        purpose: Purpose,
+    ) -> Proposal {
         let plan = Arc::new(plan);
         let keys = Arc::new(keys);
         Proposal {
@@ -109,10 +117,12 @@ impl Proposal {
         self.is_from_disk || self.purpose == Purpose::Undo
     }
 
-    /// Returns whether the proposal changes anything. Rereading an unchanged tree, as on a SIGHUP for log
-    /// rotation, must not create a revision.
+    /// Returns whether the proposal changes anything. Rereading an unchanged tree, as on a SIGHUP
+    /// for log rotation, must not create a revision.
     pub(super) fn changes_anything(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
-        let Some(old) = running.iter().find(|old| old.tree.id == self.plan.tree.id) else { return true };
+        let Some(old) = running.iter().find(|old| old.tree.id == self.plan.tree.id) else {
+            return true;
+        };
         let (before, after) = (&old.workers, &self.plan.workers);
         !self.has_same_input(applied, old)
             || self.has_stale_build()
@@ -120,8 +130,8 @@ impl Proposal {
             || before.iter().zip(after).any(|(old, new)| !diff::worker(old, new).is_empty())
     }
 
-    /// Reads the keys of the running tree from the saved files, so that the result can show the old values.
-    /// Unchanged files are not parsed a second time, which is slow for a large tree.
+    /// Reads the keys of the running tree from the saved files, so that the result can show the old
+    /// values. Unchanged files are not parsed a second time, which is slow for a large tree.
     pub(super) fn with_old_keys(self, applied: &Applied, running: &[Arc<Plan>]) -> Proposal {
         let old = running.iter().find(|old| old.tree.id == self.plan.tree.id);
         let keys_before = if old.is_some_and(|old| self.has_same_input(applied, old)) {
@@ -137,13 +147,16 @@ impl Proposal {
 
     /// Returns whether its tree is among the `running` ones, with the same files and variables.
     pub(super) fn has_running_input(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
-        running.iter().any(|old| old.tree.id == self.plan.tree.id && self.has_same_input(applied, old))
+        running
+            .iter()
+            .any(|old| old.tree.id == self.plan.tree.id && self.has_same_input(applied, old))
     }
 
     /// Returns whether the files and variables are identical to those of the running plan.
     fn has_same_input(&self, applied: &Applied, running: &Plan) -> bool {
         let source = applied.sources().iter().find(|source| source.id == self.source.id);
-        running.version == self.plan.version && source.is_some_and(|source| source.vars == self.source.vars)
+        running.version == self.plan.version
+            && source.is_some_and(|source| source.vars == self.source.vars)
     }
 }
 
@@ -186,8 +199,8 @@ pub(super) fn source_of<'a>(applied: &'a Applied, path: &str) -> Option<&'a Sour
     applied.sources().iter().find(|source| source.id == root)
 }
 
-/// Returns the proposal that restores a revision. The layer `limits` of `woodward set` applies, unless it
-/// does not fit the revision.
+/// Returns the proposal that restores a revision. The layer `limits` of `woodward set` applies,
+/// unless it does not fit the revision.
 pub(super) fn restore(
     snapshot: &Snapshot,
     limits: Option<String>,
@@ -209,7 +222,8 @@ pub(super) fn restore(
             source.id
         ))
     })?;
-    let proposal = Proposal::new(applied.with_step_files(plan), source.clone(), options, keys, Purpose::Undo);
+    let proposal =
+        Proposal::new(applied.with_step_files(plan), source.clone(), options, keys, Purpose::Undo);
     Ok(Proposal { overrides, ..proposal }.with_old_keys(applied, running))
 }
 
@@ -226,9 +240,9 @@ pub(super) fn change_groups(
     let options = applied.options_for(&snapshot, Some(applied.override_layer(&source.file)));
     let (reading, keys) = tree::read_for_apply(&source.file, &options);
     let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
-    let plan = reading
-        .plan
-        .ok_or_else(|| Refused::Broken(format!("{errors}cannot apply {tree}; nothing was changed")))?;
+    let plan = reading.plan.ok_or_else(|| {
+        Refused::Broken(format!("{errors}cannot apply {tree}; nothing was changed"))
+    })?;
     let proposal = Proposal::new(plan, source, options, keys, Purpose::Files);
     Ok(proposal.with_old_keys(applied, running))
 }
@@ -244,8 +258,10 @@ pub(super) fn override_proposal(
         .ok_or_else(|| wrong("no such tree is running on this host".to_owned()))?;
     let layer = set::put(&applied.override_layer(&source.file), set).map_err(wrong)?;
 
-    let options =
-        Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, &layer) };
+    let options = Options {
+        vars: source.vars.clone(),
+        ..applied.options_with_overrides(&source.file, &layer)
+    };
     let (reading, keys) = tree::read_for_apply(&source.file, &options);
     let error = || {
         let error = reading.diagnostics.iter().find(|said| said.severity == Severity::Error);
@@ -259,7 +275,8 @@ pub(super) fn override_proposal(
     let old = running.iter().find(|old| old.tree.id == plan.tree.id);
     if old.is_some_and(|old| !set::reaches(old, &plan, &set.path)) {
         return Err(wrong(
-            "it is generated by `each`, `include` or a template: set its limits in the tree file".to_owned(),
+            "it is generated by `each`, `include` or a template: set its limits in the tree file"
+                .to_owned(),
         ));
     }
     if old.is_some_and(|old| set::restarts(old, &plan, &set.path)) {
@@ -294,7 +311,8 @@ pub(super) fn read_proposals(
         }
     }
 
-    let news = |id: &str| proposals.iter().find(|new| *new.plan.tree.id == *id).map(|new| &new.plan);
+    let news =
+        |id: &str| proposals.iter().find(|new| *new.plan.tree.id == *id).map(|new| &new.plan);
     let added = proposals
         .iter()
         .map(|new| &new.plan)
@@ -320,7 +338,8 @@ pub(super) fn read_proposals(
 
 /// Why a tree file cannot be applied.
 enum Unreadable {
-    /// The file or its variables are invalid. The other files are still read, so that all errors are shown.
+    /// The file or its variables are invalid. The other files are still read, so that all errors
+    /// are shown.
     Invalid {
         error: String,
         hint: Option<String>,
@@ -328,8 +347,8 @@ enum Unreadable {
     Refused(Refused),
 }
 
-/// Returns the path under which a file is applied. If a tree runs from a symbolic link to it, the path of the
-/// link stays, because `${dir}` would otherwise differ until the next start.
+/// Returns the path under which a file is applied. If a tree runs from a symbolic link to it, the
+/// path of the link stays, because `${dir}` would otherwise differ until the next start.
 fn path_to_apply(applied: &Applied, file: &Path) -> PathBuf {
     let file = head::follow_pointer(file);
     let mut running = applied.sources().iter().map(|source| &source.file);
@@ -338,11 +357,14 @@ fn path_to_apply(applied: &Applied, file: &Path) -> PathBuf {
     }
 
     let target = input::resolved(&file);
-    running.find(|path| input::resolved(path) == target && path.is_symlink()).cloned().unwrap_or(file)
+    running
+        .find(|path| input::resolved(path) == target && path.is_symlink())
+        .cloned()
+        .unwrap_or(file)
 }
 
-/// Reads one tree file, with the tree's earlier variables and the new `vars`. A tree that is new to this
-/// daemon begins with its saved variables.
+/// Reads one tree file, with the tree's earlier variables and the new `vars`. A tree that is new to
+/// this daemon begins with its saved variables.
 fn read_proposal(
     applied: &Applied,
     given: &Path,
@@ -351,19 +373,22 @@ fn read_proposal(
     saved: &Saved,
 ) -> Result<Proposal, Unreadable> {
     let file = &path_to_apply(applied, given);
-    let known = applied.sources().iter().find(|source| source.file == *file || source.file == given);
+    let known =
+        applied.sources().iter().find(|source| source.file == *file || source.file == given);
     let without_earlier = || Options { vars: vars.to_vec(), ..applied.options() };
 
     // The earlier variables belong to the tree, whichever file it was read from.
-    let id = known.map(|source| source.id.clone()).or_else(|| head::tree_id(file, &without_earlier()));
+    let id =
+        known.map(|source| source.id.clone()).or_else(|| head::tree_id(file, &without_earlier()));
     let of_tree = id.as_ref().and_then(|id| source_of(applied, id));
     let mut all = match (of_tree, &id) {
         (Some(source), _) => source.vars.clone(),
         (None, Some(id)) => {
             saved.reread(id);
-            saved
-                .check_readable(id)
-                .map_err(|failure| Unreadable::Invalid { error: failure.message, hint: failure.hint })?;
+            saved.check_readable(id).map_err(|failure| Unreadable::Invalid {
+                error: failure.message,
+                hint: failure.hint,
+            })?;
             let was_due = applied.invalid.iter().any(|invalid| invalid.file == *file);
             let command = applied.start_command().filter(|_| was_due);
             saved.with_variables(id, command.map_or(&[], |command| &command.vars))
@@ -378,20 +403,25 @@ fn read_proposal(
     let options = applied.options();
     let options = Options { vars: all, files: options.files.hashing(Hashing::Strict), ..options };
     let (reading, keys) = tree::read_for_apply(&shown, &options);
-    let errors =
-        reading.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
+    let errors = reading
+        .diagnostics
+        .iter()
+        .filter(|diagnostic| diagnostic.severity == Severity::Error)
+        .count();
     let Some(plan) = reading.plan else {
         let s = if errors == 1 { "" } else { "s" };
         let mut text: String =
             reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
-        text += &format!("cannot apply {}: {errors} error{s}; nothing was changed", shown.display());
-        let repair = of_tree.is_none().then(|| saved.repair_hint(file, &without_earlier())).flatten();
+        text +=
+            &format!("cannot apply {}: {errors} error{s}; nothing was changed", shown.display());
+        let repair =
+            of_tree.is_none().then(|| saved.repair_hint(file, &without_earlier())).flatten();
         return Err(Unreadable::Invalid { error: text, hint: repair });
     };
 
     let id = plan.tree.id.to_string();
-    // A known file with a new id is refused, or its services would run twice. A daemon joins a cluster only
-    // when it starts.
+    // A known file with a new id is refused, or its services would run twice. A daemon joins a
+    // cluster only when it starts.
     let can_be_added = known.is_none()
         && !applied.sources().is_empty()
         && options.at.is_none()
@@ -406,18 +436,21 @@ fn read_proposal(
         }));
     }
     if of_tree.is_none() {
-        crate::runtime::systemd::claim::check_unclaimed(&id)
-            .map_err(|failure| Unreadable::Invalid { error: failure.message, hint: failure.hint })?;
+        crate::runtime::systemd::claim::check_unclaimed(&id).map_err(|failure| {
+            Unreadable::Invalid { error: failure.message, hint: failure.hint }
+        })?;
     }
 
     let source = Source { id, file: file.clone(), vars: options.vars.clone() };
     let mut diagnostics = reading.diagnostics;
     if let Some(of_tree) = of_tree {
-        let is_same = of_tree.vars == source.vars && running.iter().any(|old| old.version == plan.version);
+        let is_same =
+            of_tree.vars == source.vars && running.iter().any(|old| old.version == plan.version);
         drop_known_warnings(&mut diagnostics, applied, of_tree, is_same);
     }
     let mut warnings: Vec<String> = diagnostics.iter().map(boot::one_line).collect();
-    if let Some(of_tree) = of_tree.filter(|_| running.iter().all(|old| old.version != plan.version)) {
+    if let Some(of_tree) = of_tree.filter(|_| running.iter().all(|old| old.version != plan.version))
+    {
         warnings.extend(super::hidden_edits::describe(applied, of_tree, &source, &options, vars));
     }
     Ok(Proposal {
@@ -427,8 +460,9 @@ fn read_proposal(
     })
 }
 
-/// Drops the warnings that the `running` configuration has too, because they were printed when it was applied.
-/// If the new one `is_same`, the saved files need not be parsed. What the host lacks is always reported.
+/// Drops the warnings that the `running` configuration has too, because they were printed when it
+/// was applied. If the new one `is_same`, the saved files need not be parsed. What the host lacks
+/// is always reported.
 fn drop_known_warnings(
     diagnostics: &mut Vec<Diagnostic>,
     applied: &Applied,
@@ -440,5 +474,6 @@ fn drop_known_warnings(
         let reading = tree::read_without_keys(&running.file, &options);
         reading.diagnostics.into_iter().map(|it| it.message).collect::<HashSet<_>>()
     });
-    diagnostics.retain(|it| it.severity == Severity::Host || !is_same && !known.contains(&it.message));
+    diagnostics
+        .retain(|it| it.severity == Severity::Host || !is_same && !known.contains(&it.message));
 }

@@ -1,5 +1,5 @@
-//! Finds the services whose program or image may still appear during an apply, because a hook or an earlier
-//! child runs before they start.
+//! Finds the services whose program or image may still appear during an apply, because a hook or an
+//! earlier child runs before they start.
 
 use std::collections::HashMap;
 
@@ -15,38 +15,54 @@ use crate::runtime::CompactView;
 pub(super) struct Providers<'a> {
     /// The children after a one-shot, a mount, a hook, or a service that is not running yet.
     after_setup: HashMap<String, &'a str>,
-    /// The children that wait for a running service to become ready after its restart. Such a service
-    /// may build or mount programs, whereas a registry that runs can already serve its images.
+    /// The children that wait for a running service to become ready after its restart. Such a
+    /// service may build or mount programs, whereas a registry that runs can already serve its
+    /// images.
     after_restart: HashMap<String, &'a str>,
 }
 
 impl<'a> Providers<'a> {
-    /// Examines the children that have yet to run. The steps in `already_run` of the proposal do not count.
-    pub(super) fn find(proposal: &Proposal, forecast: &'a Forecast, view: &CompactView) -> Providers<'a> {
+    /// Examines the children that have yet to run. The steps in `already_run` of the proposal do
+    /// not count.
+    pub(super) fn find(
+        proposal: &Proposal,
+        forecast: &'a Forecast,
+        view: &CompactView,
+    ) -> Providers<'a> {
         let plan = &proposal.plan;
-        let workers: HashMap<&str, &WorkerPlan> = plan.workers.iter().map(|it| (&*it.path, it)).collect();
+        let workers: HashMap<&str, &WorkerPlan> =
+            plan.workers.iter().map(|it| (&*it.path, it)).collect();
         let children = outline::children_by_path(&plan.tree);
-        let is_down = |path: &PathForecast| view.row(&path.path).is_none_or(|row| row.state != State::Up);
+        let is_down =
+            |path: &PathForecast| view.row(&path.path).is_none_or(|row| row.state != State::Up);
         let is_on_its_way = |path: &PathForecast| {
             let row = view.row(&path.path);
-            row.is_some_and(|row| matches!(row.state, State::Waiting | State::Starting | State::Backoff))
+            row.is_some_and(|row| {
+                matches!(row.state, State::Waiting | State::Starting | State::Backoff)
+            })
         };
 
         let mut setup = Vec::new();
         let mut restarted = Vec::new();
         for path in forecast.paths.iter().filter(|it| !proposal.already_run.contains(&it.path)) {
-            let Some(worker) = workers.get(&*path.path).filter(|it| it.schedule.is_none()) else { continue };
+            let Some(worker) = workers.get(&*path.path).filter(|it| it.schedule.is_none()) else {
+                continue;
+            };
             let has_hooks = !worker.before_start.is_empty() || !worker.after_ready.is_empty();
             let is_setup = match path.what {
                 What::Start => true,
-                What::Restart => worker.oneshot || worker.mount.is_some() || has_hooks || is_down(path),
+                What::Restart => {
+                    worker.oneshot || worker.mount.is_some() || has_hooks || is_down(path)
+                }
                 What::Stay => is_on_its_way(path),
                 What::Stop => false,
             };
 
             if is_setup {
                 setup.push(&*path.path);
-            } else if path.what == What::Restart && may_build(worker, children.get(&path.path).copied()) {
+            } else if path.what == What::Restart
+                && may_build(worker, children.get(&path.path).copied())
+            {
                 restarted.push(&*path.path);
             }
         }
@@ -75,10 +91,12 @@ impl<'a> Providers<'a> {
 
 /// Returns whether a service can write a program to the host before the children after it start.
 fn may_build(worker: &WorkerPlan, child: Option<&Child>) -> bool {
-    let settles =
-        child.is_some_and(|it| matches!(&it.kind, Kind::Worker(spec) if !spec.ready.settle.is_zero()));
-    let reaches_host =
-        worker.container.as_ref().is_none_or(|it| it.mounts.iter().any(|mount| mount.starts_with('/')));
+    let settles = child
+        .is_some_and(|it| matches!(&it.kind, Kind::Worker(spec) if !spec.ready.settle.is_zero()));
+    let reaches_host = worker
+        .container
+        .as_ref()
+        .is_none_or(|it| it.mounts.iter().any(|mount| mount.starts_with('/')));
 
     (worker.ready.is_some() || settles) && reaches_host
 }

@@ -16,7 +16,8 @@ pub enum Refused {
     /// The dispatcher is not available.
     #[error("cannot apply: the daemon is stopping")]
     Closed,
-    /// The change is invalid. For errors in a file, the text has every diagnostic with its location.
+    /// The change is invalid. For errors in a file, the text has every diagnostic with its
+    /// location.
     #[error("{0}")]
     Broken(String),
     /// No tree with this ID is running, and it cannot be added.
@@ -88,17 +89,20 @@ pub struct Forecast {
     pub tree: String,
     /// Every path of the tree, with removed paths last.
     pub paths: Vec<PathForecast>,
-    /// In a dry run, the digest that an apply can be required to match. All trees of a request have the same
-    /// one.
+    /// In a dry run, the digest that an apply can be required to match. All trees of a request
+    /// have the same one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
 }
 
 impl Forecast {
-    /// Returns a summary such as `stay 11, restart 2, start 1`. It counts services, not supervisors.
+    /// Returns a summary such as `stay 11, restart 2, start 1`. It counts services, not
+    /// supervisors.
     pub fn count(&self) -> String {
-        let counts =
-            What::ALL.into_iter().map(|what| (what, self.number(what))).filter(|(_, count)| *count > 0);
+        let counts = What::ALL
+            .into_iter()
+            .map(|what| (what, self.number(what)))
+            .filter(|(_, count)| *count > 0);
         let words: Vec<String> = counts.map(|(what, count)| format!("{what} {count}")).collect();
         if words.is_empty() { "no services".to_owned() } else { words.join(", ") }
     }
@@ -127,7 +131,8 @@ pub struct PathForecast {
     pub values: Vec<ChangedValue>,
     /// The running generation, or 0 if there is none.
     pub generation: u64,
-    /// Whether the restart is a rolling one, which waits until equivalent siblings are ready to keep serving.
+    /// Whether the restart is a rolling one, which waits until equivalent siblings are ready to
+    /// keep serving.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_turn: bool,
 }

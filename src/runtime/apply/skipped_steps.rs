@@ -1,5 +1,5 @@
-//! Finds the `apply_first` steps that a change does not run although they last ran for another release, and
-//! names them to the client.
+//! Finds the `apply_first` steps that a change does not run although they last ran for another
+//! release, and names them to the client.
 
 use super::apply_first::skipped_by_going_back;
 use super::{Applier, Batch, Forecast, Proposal, Purpose, Refused, What};
@@ -39,19 +39,26 @@ fn not_run_since(handle: &Handle, revision: &Revision, steps: &[String]) -> Vec<
         view.row(step).is_some_and(|child| {
             // A skipped step is done too, but its cause is the change that has skipped it.
             let has_exited = matches!(child.cause.as_deref(), Some(ChildCause::Exited { .. }));
-            has_exited && child.row.state == State::Done && child.row.since > rfc3339(revision.origin.at)
+            has_exited
+                && child.row.state == State::Done
+                && child.row.since > rfc3339(revision.origin.at)
         })
     };
     steps.iter().filter(|step| !has_run(step)).cloned().collect()
 }
 
-/// Returns the steps that going back to `revision` has skipped, except those that have completed since.
+/// Returns the steps that going back to `revision` has skipped, except those that have completed
+/// since.
 pub(super) fn still_skipped(handle: &Handle, revision: &Revision) -> Vec<String> {
     not_run_since(handle, revision, &revision.configuration.skipped_steps)
 }
 
-/// Returns a sentence if the next start will run a step that going back has skipped. `revision` is the one in effect.
-pub(in crate::runtime) fn note_on_overdue_steps(handle: &Handle, revision: &Revision) -> Option<String> {
+/// Returns a sentence if the next start will run a step that going back has skipped. `revision` is
+/// the one in effect.
+pub(in crate::runtime) fn note_on_overdue_steps(
+    handle: &Handle,
+    revision: &Revision,
+) -> Option<String> {
     let view = handle.view.load();
     let mut steps = not_run_since(handle, revision, &revision.configuration.overdue_steps);
     // A step that has failed meanwhile is a problem already.
@@ -79,25 +86,34 @@ impl Proposal {
     /// Returns the steps that going back skips, although their files were replaced in place.
     pub(super) fn steps_replaced_in_place(&self, running: &Recorded) -> Vec<&WorkerPlan> {
         let recorded = self.named();
-        let is_replaced =
-            |step: &WorkerPlan| step.files.iter().any(|it| recorded.differs_in_place(running, &it.path));
-        self.steps().filter(|step| !self.builds.contains_key(&step.path) && is_replaced(step)).collect()
+        let is_replaced = |step: &WorkerPlan| {
+            step.files.iter().any(|it| recorded.differs_in_place(running, &it.path))
+        };
+        self.steps()
+            .filter(|step| !self.builds.contains_key(&step.path) && is_replaced(step))
+            .collect()
     }
 }
 
 impl Applier<'_> {
     /// Returns the steps that the revision of a proposal will have left to the next start.
-    pub(super) async fn overdue_steps(&self, proposal: &Proposal, who: &Who) -> Result<Vec<String>, Refused> {
+    pub(super) async fn overdue_steps(
+        &self,
+        proposal: &Proposal,
+        who: &Who,
+    ) -> Result<Vec<String>, Refused> {
         let stored = self.runtime.revisions().stored();
         let ledger = stored.ledgers.get(&proposal.source.id);
         let current = ledger.and_then(RevisionLedger::current);
-        let earlier = current.map(|it| not_run_since(self.runtime, it, &it.configuration.overdue_steps));
+        let earlier =
+            current.map(|it| not_run_since(self.runtime, it, &it.configuration.overdue_steps));
 
         let mut steps = earlier.unwrap_or_default();
         if !steps.is_empty() {
             let forecast = self.preview(proposal, who).await?;
-            let stays =
-                |step: &String| forecast.paths.iter().any(|it| it.path == *step && it.what == What::Stay);
+            let stays = |step: &String| {
+                forecast.paths.iter().any(|it| it.path == *step && it.what == What::Stay)
+            };
             steps.retain(|step| stays(step) && !proposal.skipped_steps.contains(step));
         }
 
@@ -113,14 +129,16 @@ impl Applier<'_> {
     /// Notes in each proposal which steps it skips, and adds a notice for each of them.
     pub(super) async fn name_skipped_steps(&self, batch: &mut Batch) -> Result<(), Refused> {
         for proposal in &mut batch.proposals {
-            let is_going_back = proposal.purpose == Purpose::Undo && proposal.steps().next().is_some();
+            let is_going_back =
+                proposal.purpose == Purpose::Undo && proposal.steps().next().is_some();
             if !is_going_back && proposal.steps_of_other_release.is_empty() {
                 continue;
             }
 
             let forecast = self.preview(proposal, &batch.terms.who).await?;
             let mut skipped = skipped_by_going_back(proposal, &forecast);
-            for path in forecast.paths.iter().filter(|it| it.what == What::Stay).map(|it| &it.path) {
+            for path in forecast.paths.iter().filter(|it| it.what == What::Stay).map(|it| &it.path)
+            {
                 let will_run = proposal.builds.get(path).is_some_and(|build| build.is_stale);
                 if proposal.steps_of_other_release.contains(path) && !will_run {
                     skipped.push(path.clone());
@@ -143,7 +161,11 @@ impl Applier<'_> {
                 _ => &mut batch.remarks,
             };
             for step in &skipped {
-                let note = if overdue.contains(step) { note_on_overdue_step } else { note_on_skipped_step };
+                let note = if overdue.contains(step) {
+                    note_on_overdue_step
+                } else {
+                    note_on_skipped_step
+                };
                 notes.push(note(&proposal.source.id, step));
             }
         }

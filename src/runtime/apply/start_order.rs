@@ -58,13 +58,16 @@ impl<'a> Search<'a> {
     /// `inherited` is the path from which the supervisor itself was reached.
     fn visit(&mut self, above: &str, supervisor: &Supervisor, inherited: Option<&'a str>) {
         let children = supervisor.list();
-        let paths: Vec<String> = children.iter().map(|child| format!("{above}/{}", child.id)).collect();
+        let paths: Vec<String> =
+            children.iter().map(|child| format!("{above}/{}", child.id)).collect();
         let waves = outline::waves(supervisor);
         let mut sequence: Vec<usize> = (0..children.len()).collect();
         sequence.stable_sort_by_key(|at| waves[*at]);
 
         let mut neighbours = match supervisor.order {
-            Order::Listed => (0..children.len()).map(|at| Vec::from_iter(at.checked_sub(1))).collect(),
+            Order::Listed => {
+                (0..children.len()).map(|at| Vec::from_iter(at.checked_sub(1))).collect()
+            }
             Order::Dependencies => spec::predecessors(children),
         };
         if self.direction == Direction::Earlier {
@@ -74,7 +77,8 @@ impl<'a> Search<'a> {
 
         let mut reached: Vec<Option<&'a str>> = vec![None; children.len()];
         for at in sequence {
-            let origin_of = |&other: &usize| self.origins.get(&*paths[other]).copied().or(reached[other]);
+            let origin_of =
+                |&other: &usize| self.origins.get(&*paths[other]).copied().or(reached[other]);
             let origin = neighbours[at].iter().find_map(origin_of).or(inherited);
             reached[at] = origin;
             if let Some(origin) = origin {

@@ -1,4 +1,5 @@
-//! Reads the named files again after an `apply_first` step, so that the revision has what the step has written.
+//! Reads the named files again after an `apply_first` step, so that the revision has what the step
+//! has written.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,12 +24,13 @@ impl Proposal {
     }
 
     pub(super) fn files_of(&self, steps: &[String]) -> Vec<PathBuf> {
-        let named = self.steps().filter(|step| steps.contains(&step.path)).flat_map(|step| &step.files);
+        let named =
+            self.steps().filter(|step| steps.contains(&step.path)).flat_map(|step| &step.files);
         named.map(|it| it.path.clone()).collect()
     }
 
-    /// Reads the named files again, except those in `kept`. Returns whether any have changed. It blocks on the
-    /// file system.
+    /// Reads the named files again, except those in `kept`. Returns whether any have changed. It
+    /// blocks on the file system.
     fn rehash(&mut self, kept: &[PathBuf]) -> bool {
         let file = &self.source.file;
         let mut recorded = self.named();
@@ -52,7 +54,8 @@ impl Proposal {
 }
 
 impl Applier<'_> {
-    /// Records what the last of the steps that `ran` has written, in the proposal and in its revision.
+    /// Records what the last of the steps that `ran` has written, in the proposal and in its
+    /// revision.
     pub(super) async fn record_step(
         &self,
         proposal: &mut Proposal,
@@ -66,17 +69,21 @@ impl Applier<'_> {
             return Ok(());
         }
         // No dry run can know the output of a build, so the digest is checked before it changes.
-        let is_as_expected = proposal.expected.is_some() && self.preview(proposal, who).await.is_ok();
+        let is_as_expected =
+            proposal.expected.is_some() && self.preview(proposal, who).await.is_ok();
 
         let after = proposal.possible_outputs(&step).await;
         let is_followed =
             self.runtime.revisions().stored().changes.iter().any(|it| it.phase == Phase::Queued);
         let sources = proposal.files_of(ran);
-        let outputs = proposal.builds.get(&step).map(|build| build.outputs.clone()).unwrap_or_default();
+        let outputs =
+            proposal.builds.get(&step).map(|build| build.outputs.clone()).unwrap_or_default();
         let mut new = proposal.clone();
         let read = spawn_blocking(move || {
-            // If the next deploy has begun, it may have written the files, and the steps must still run for it.
-            let is_overtaken = is_followed || sources.iter().any(|root| new.named().has_moved(root));
+            // If the next deploy has begun, it may have written the files, and the steps must still
+            // run for it.
+            let is_overtaken =
+                is_followed || sources.iter().any(|root| new.named().has_moved(root));
             let written = Written::between(&before, after, outputs, is_overtaken);
 
             let has_changed = new.rehash(if is_overtaken { &sources[..] } else { &[] });

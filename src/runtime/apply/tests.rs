@@ -35,14 +35,15 @@ fn running(files: &[PathBuf]) -> (Applied, Vec<Arc<Plan>>) {
 fn rereading_an_unchanged_tree_is_not_a_change() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("t.toml");
-    let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("a file");
+    let write =
+        |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("a file");
     write("env", "COLOUR=red\n");
     write("t.toml", &(tree("t", 1000, "") + "environment_file = \"env\"\n"));
     let files = [file];
     let (applied, plans) = running(&files);
     let is_news = |vars: &[(String, String)]| {
-        let proposals =
-            read_proposals(&applied, &files, vars, &plans, &Default::default()).expect("it is a tree");
+        let proposals = read_proposals(&applied, &files, vars, &plans, &Default::default())
+            .expect("it is a tree");
         proposals[0].changes_anything(&applied, &plans)
     };
     assert!(!is_news(&[]), "a SIGHUP for the log files");
@@ -72,16 +73,21 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
     let (mut applied, mut plans) = running(std::slice::from_ref(&file));
 
     let weight = |plans: &[Arc<Plan>], n: usize| plans[0].workers[n].resources.text("cpu_weight");
-    for (path, value, weights) in
-        [("t/b", "300", ["200", "300"]), ("t/a", "400", ["400", "300"]), ("t/a", "200", ["200", "300"])]
-    {
+    for (path, value, weights) in [
+        ("t/b", "300", ["200", "300"]),
+        ("t/a", "400", ["400", "300"]),
+        ("t/a", "200", ["200", "300"]),
+    ] {
         let set = request(path, "cpu_weight", value);
-        let proposal =
-            proposal::override_proposal(&applied, &set, &plans).unwrap_or_else(|why| panic!("{path}: {why}"));
+        let proposal = proposal::override_proposal(&applied, &set, &plans)
+            .unwrap_or_else(|why| panic!("{path}: {why}"));
         applied.set_overrides(&file, proposal.overrides.expect("a layer"));
         applied.store_tree(proposal.source, &proposal.options);
         plans = vec![proposal.plan];
-        assert_eq!([0, 1].map(|n| weight(&plans, n)), weights.map(|weight| Some(weight.to_owned())));
+        assert_eq!(
+            [0, 1].map(|n| weight(&plans, n)),
+            weights.map(|weight| Some(weight.to_owned()))
+        );
     }
 
     let (layer, beneath) = applied.unsaved_overrides(&file).expect("what was set and not saved");
@@ -99,7 +105,8 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
 async fn no_tree_changes_if_one_tree_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = |id: &str| dir.path().join(id).with_extension("toml");
-    let write = |id, seconds, more| std::fs::write(file(id), tree(id, seconds, more)).expect("a file");
+    let write =
+        |id, seconds, more| std::fs::write(file(id), tree(id, seconds, more)).expect("a file");
     write("s", 1000, "");
     write("t", 1000, "");
     let (applied, plans) = running(&[file("s"), file("t")]);
@@ -125,7 +132,10 @@ async fn no_tree_changes_if_one_tree_is_refused() {
     write("t", 1001, "[failover]\nnodes = [\"h1\", \"h2\"]\ngate = false");
     let refused = handle.apply(None, Vec::new(), false, Who::default()).await.err();
     let refused = refused.expect("t cannot get a [failover] while it runs").to_string();
-    assert!(refused.starts_with("cannot apply t: ") && refused.ends_with("nothing was changed"), "{refused}");
+    assert!(
+        refused.starts_with("cannot apply t: ") && refused.ends_with("nothing was changed"),
+        "{refused}"
+    );
     assert_eq!(handle.plans()[0].workers[0].command, ["sleep", "1000"]);
 
     // A refused apply also triggers memory trimming, because it has read the files.

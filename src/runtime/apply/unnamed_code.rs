@@ -1,5 +1,5 @@
-//! Says that a change cannot deploy or restore the code of services that do not name their `files`, or code
-//! that has the name of data.
+//! Says that a change cannot deploy or restore the code of services that do not name their `files`,
+//! or code that has the name of data.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::util::values::list_first;
 /// A note names at most this many files.
 const MAX_NAMED: usize = 5;
 
-/// Returns whether a service runs code from this host's disk, and does not name it. A one-shot loads its code
-/// at each run.
+/// Returns whether a service runs code from this host's disk, and does not name it. A one-shot
+/// loads its code at each run.
 fn has_unnamed_code(worker: &WorkerPlan) -> bool {
     worker.files.is_empty()
         && !worker.oneshot
@@ -26,8 +26,8 @@ fn has_unnamed_code(worker: &WorkerPlan) -> bool {
 }
 
 impl Proposal {
-    /// Returns one line for the client, if files that were written `since` the `running` revision are left out
-    /// because of their names. It blocks on the file system.
+    /// Returns one line for the client, if files that were written `since` the `running` revision
+    /// are left out because of their names. It blocks on the file system.
     pub(super) fn note_on_presumed_data(&self, running: &Recorded, since: u64) -> Option<String> {
         let files = self.named().presumed_data(running, since);
         if files.is_empty() {
@@ -42,12 +42,18 @@ impl Proposal {
         Some(hide(&self.plan.secrets, &text))
     }
 
-    /// Returns one line for the client, if the outcome could be mistaken for a deploy or a rollback of code.
-    /// `is_idle` is whether an apply has no purpose that woodward can see.
-    pub(super) fn note_on_unnamed_code(&self, running: &[Arc<Plan>], is_idle: bool) -> Option<String> {
+    /// Returns one line for the client, if the outcome could be mistaken for a deploy or a rollback
+    /// of code. `is_idle` is whether an apply has no purpose that woodward can see.
+    pub(super) fn note_on_unnamed_code(
+        &self,
+        running: &[Arc<Plan>],
+        is_idle: bool,
+    ) -> Option<String> {
         let old = running.iter().find(|old| old.tree.id == self.plan.tree.id)?;
-        let old: HashMap<&str, &WorkerPlan> = old.workers.iter().map(|it| (&*it.path, it)).collect();
-        let stays = |new: &WorkerPlan| old.get(&*new.path).is_some_and(|old| diff::is_same(old, new));
+        let old: HashMap<&str, &WorkerPlan> =
+            old.workers.iter().map(|it| (&*it.path, it)).collect();
+        let stays =
+            |new: &WorkerPlan| old.get(&*new.path).is_some_and(|old| diff::is_same(old, new));
         let workers = || self.plan.workers.iter();
         let mut unnamed = workers().filter(|worker| has_unnamed_code(worker));
 
@@ -60,6 +66,7 @@ impl Proposal {
         let does_nothing = is_idle && old.len() == workers().len() && workers().all(stays);
         let uses_key = workers().any(|worker| !worker.files.is_empty());
         let text = "woodward cannot tell whether services without `files` run old code; name their code in that key, or restart them";
-        (self.is_from_disk && does_nothing && !uses_key && unnamed.next().is_some()).then(|| text.to_owned())
+        (self.is_from_disk && does_nothing && !uses_key && unnamed.next().is_some())
+            .then(|| text.to_owned())
     }
 }

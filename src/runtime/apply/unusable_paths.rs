@@ -1,4 +1,5 @@
-//! Refuses a change that would start a service with a path that cannot be used, before anything is stopped.
+//! Refuses a change that would start a service with a path that cannot be used, before anything is
+//! stopped.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -25,16 +26,20 @@ fn errors(plan: &Plan) -> HashMap<String, String> {
         let mut unusable = unusable_paths(worker).into_iter();
         let first = unusable.find(|it| it.error.kind() != ErrorKind::NotFound || !may_appear);
 
-        let unmounted = if may_create_files { None } else { first_bare(worker.missing_environment_files()) };
-        let unmounted = unmounted.map(|point| format!("cannot read its `environment_file`: {point}"));
-        let error = worker.environment_refusal.clone().or(unmounted).or(first.map(|it| it.to_string()));
+        let unmounted =
+            if may_create_files { None } else { first_bare(worker.missing_environment_files()) };
+        let unmounted =
+            unmounted.map(|point| format!("cannot read its `environment_file`: {point}"));
+        let error =
+            worker.environment_refusal.clone().or(unmounted).or(first.map(|it| it.to_string()));
         errors.extend(error.map(|error| (worker.path.clone(), error)));
 
         // The failed start would make the group give up on this node.
         if let (Some(point), Some(_)) = (&worker.mount, &plan.failover)
             && let Err(error) = mountable_line(point)
         {
-            errors.insert(worker.path.clone(), format!("cannot mount {}: {error}", point.display()));
+            errors
+                .insert(worker.path.clone(), format!("cannot mount {}: {error}", point.display()));
         }
     }
     errors
@@ -47,8 +52,10 @@ pub(super) async fn mount_notices(plan: Arc<Plan>) -> Vec<FactLine> {
         let mut notices = Vec::new();
         for worker in &plan.workers {
             for (_, message) in check.obstacles(worker) {
-                notices
-                    .push(notice(&plan.tree.id, hide(&plan.secrets, &format!("{}: {message}", worker.path))));
+                notices.push(notice(
+                    &plan.tree.id,
+                    hide(&plan.secrets, &format!("{}: {message}", worker.path)),
+                ));
             }
         }
         notices
@@ -57,12 +64,15 @@ pub(super) async fn mount_notices(plan: Arc<Plan>) -> Vec<FactLine> {
 }
 
 impl Applier<'_> {
-    /// Fails if a service that the change starts or alters has such a path. Another account can cause that, so
-    /// the other services can still be deployed, and going back is never refused.
+    /// Fails if a service that the change starts or alters has such a path. Another account can
+    /// cause that, so the other services can still be deployed, and going back is never
+    /// refused.
     pub(super) async fn check_paths(&self, batch: &Batch) -> Result<(), Refusal> {
-        for proposal in batch.proposals.iter().filter(|proposal| proposal.purpose == Purpose::Files) {
+        for proposal in batch.proposals.iter().filter(|proposal| proposal.purpose == Purpose::Files)
+        {
             let plan = Arc::clone(&proposal.plan);
-            let errors = spawn_blocking(move || errors(&plan)).await.map_err(|_| Refused::Closed)?;
+            let errors =
+                spawn_blocking(move || errors(&plan)).await.map_err(|_| Refused::Closed)?;
             if errors.is_empty() {
                 continue;
             }

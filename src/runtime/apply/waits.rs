@@ -24,7 +24,8 @@ struct Awaited {
 
 impl From<ApplyWaits> for Waits {
     fn from(waits: ApplyWaits) -> Waits {
-        let convert = |it: woodward_engine::Awaited| Awaited { paths: it.paths, has_more: it.has_more };
+        let convert =
+            |it: woodward_engine::Awaited| Awaited { paths: it.paths, has_more: it.has_more };
         Waits {
             path: waits.path,
             while_running: convert(waits.while_running),

@@ -1,4 +1,5 @@
-//! Makes a change wait for busy services while it is being prepared, when it has not changed anything yet.
+//! Makes a change wait for busy services while it is being prepared, when it has not changed
+//! anything yet.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -33,7 +34,8 @@ pub(crate) struct SavedChange {
     keeps_environment: bool,
     #[serde(default)]
     is_exact: bool,
-    /// The identities of its configurations. It must not apply files that were edited while it waited.
+    /// The identities of its configurations. It must not apply files that were edited while it
+    /// waited.
     identities: Vec<String>,
 }
 
@@ -54,7 +56,9 @@ impl SavedRequest {
             Operation::Undo(tree) => SavedRequest::Undo(Some(tree)),
             Operation::Rollback { tree, to } => SavedRequest::Rollback(tree, to),
             Operation::Remove(tree) => SavedRequest::Remove(tree),
-            Operation::Wanted(Wanted::Set(_)) | Operation::Variables(..) | Operation::Groups(..) => {
+            Operation::Wanted(Wanted::Set(_))
+            | Operation::Variables(..)
+            | Operation::Groups(..) => {
                 return None;
             }
         })
@@ -75,7 +79,9 @@ impl Changes {
             SavedRequest::Rollback(tree, to) => Operation::Rollback { tree, to },
             SavedRequest::Remove(tree) => Operation::Remove(tree),
         };
-        let SavedChange { rollback, save, rollout, keeps_environment, is_exact, identities, .. } = change;
+        let SavedChange {
+            rollback, save, rollout, keeps_environment, is_exact, identities, ..
+        } = change;
         let terms = Terms {
             who,
             rollback,
@@ -102,35 +108,55 @@ impl Changes {
                 }
             };
 
-            // A change that was refused before it could wait again must not leave its services drained.
+            // A change that was refused before it could wait again must not leave its services
+            // drained.
             if let Err(refusal) = &result {
-                let _ =
-                    changes.runtime.end_wait(&id, Decision::Cancel(refusal.failure.message.clone())).await;
+                let _ = changes
+                    .runtime
+                    .end_wait(&id, Decision::Cancel(refusal.failure.message.clone()))
+                    .await;
             }
             let _ = client.send(Update::Finished(result));
         });
     }
 
-    /// Returns all updates of the change that continues this wait of the previous daemon. Only one client
-    /// gets them.
+    /// Returns all updates of the change that continues this wait of the previous daemon. Only one
+    /// client gets them.
     pub(crate) fn take_resumed(&self, id: &str) -> Option<(Following, Terms)> {
         self.progress.resumed.locked().remove(id)
     }
 
-    /// Returns the ID of the wait at which a rolling restart in this tree was last cancelled, and the reason.
+    /// Returns the ID of the wait at which a rolling restart in this tree was last cancelled, and
+    /// the reason.
     pub(super) fn cancelled_roll(&self, tree: &str) -> Option<(String, String)> {
         let waits = self.runtime.waits.borrow();
-        let mut rolls =
-            waits.iter().filter(|it| it.kind == WaitKind::RollingRestart && is_within(&it.path, tree));
+        let mut rolls = waits
+            .iter()
+            .filter(|it| it.kind == WaitKind::RollingRestart && is_within(&it.path, tree));
         let wait = rolls.rfind(|wait| wait.state == WaitState::Cancelled)?;
 
-        Some((wait.id.clone(), format!("{} did not take place: {}", wait.operation, wait.error.as_ref()?)))
+        Some((
+            wait.id.clone(),
+            format!("{} did not take place: {}", wait.operation, wait.error.as_ref()?),
+        ))
     }
 
-    /// Runs the preparation of a change at a time when no service that the change interrupts is busy.
-    pub(super) async fn prepare_when_idle(&self, id: u64, batch: &mut Batch) -> Result<(), Refusal> {
-        if batch.terms().resumes.as_ref().is_some_and(|identities| *identities != batch.identities()) {
-            return Err(not_applied("the files were edited while the apply was waiting for a busy service"));
+    /// Runs the preparation of a change at a time when no service that the change interrupts is
+    /// busy.
+    pub(super) async fn prepare_when_idle(
+        &self,
+        id: u64,
+        batch: &mut Batch,
+    ) -> Result<(), Refusal> {
+        if batch
+            .terms()
+            .resumes
+            .as_ref()
+            .is_some_and(|identities| *identities != batch.identities())
+        {
+            return Err(not_applied(
+                "the files were edited while the apply was waiting for a busy service",
+            ));
         }
         if self.runtime.trees_with_busy().is_empty() && batch.terms().resumes.is_none() {
             self.applier().prepare(id, batch).await?;
@@ -145,7 +171,8 @@ impl Changes {
         self.applier().check_exact_files(batch).await
     }
 
-    /// Waits for all trees of a change at once. A second call for the same change continues the first wait.
+    /// Waits for all trees of a change at once. A second call for the same change continues the
+    /// first wait.
     async fn wait_for_busy_services(&self, id: u64, batch: &Batch) -> Result<(), Refusal> {
         let terms = batch.terms();
         let request = self.progress.with_pending(id, |pending| pending.saved_request.clone());
@@ -164,14 +191,22 @@ impl Changes {
         let Some(path) = first.map(|(tree, _)| tree.clone()) else { return Ok(()) };
         let (trees, stops): (Vec<String>, Vec<Vec<String>>) = stopped.into_iter().unzip();
         let not_awaited = self.started_by_failed_revision(id);
-        let operation =
-            busy::Operation::Apply { stops: stops.concat(), change: request.map(saved), trees, not_awaited };
+        let operation = busy::Operation::Apply {
+            stops: stops.concat(),
+            change: request.map(saved),
+            trees,
+            not_awaited,
+        };
         let interruption = Interruption { operation, path, who: terms.who.clone() };
 
-        let earlier =
-            self.progress.with_pending(id, |pending| Some(pending.deferral.as_ref()?.id()?.to_owned()));
-        let mut deferral =
-            self.runtime.defer_with_id(interruption, terms.now, earlier.or_else(|| terms.wait_id.clone()));
+        let earlier = self
+            .progress
+            .with_pending(id, |pending| Some(pending.deferral.as_ref()?.id()?.to_owned()));
+        let mut deferral = self.runtime.defer_with_id(
+            interruption,
+            terms.now,
+            earlier.or_else(|| terms.wait_id.clone()),
+        );
         self.follow_deferral(id, batch, &mut deferral).await?;
         self.progress.with_pending(id, |pending| pending.deferral = Some(deferral));
         Ok(())
@@ -197,9 +232,14 @@ impl Changes {
         view.within(tree).filter(|child| is_its_own(child)).map(|child| child.generation).collect()
     }
 
-    /// Passes the events of a wait to the client until it is over, or until the change is cancelled or
-    /// superseded.
-    async fn follow_deferral(&self, id: u64, batch: &Batch, deferral: &mut Deferral) -> Result<(), Refusal> {
+    /// Passes the events of a wait to the client until it is over, or until the change is cancelled
+    /// or superseded.
+    async fn follow_deferral(
+        &self,
+        id: u64,
+        batch: &Batch,
+        deferral: &mut Deferral,
+    ) -> Result<(), Refusal> {
         let mut examined = HashSet::new();
         let mut is_delayed = false;
         loop {
@@ -207,7 +247,9 @@ impl Changes {
                 Ok(busy::Update::Over(Err(busy::Cancellation::Stopping))) => {
                     return Err(Refused::Closed.into());
                 }
-                Ok(busy::Update::Over(result)) => return result.map_err(|why| not_applied(&why.to_string())),
+                Ok(busy::Update::Over(result)) => {
+                    return result.map_err(|why| not_applied(&why.to_string()));
+                }
                 Ok(busy::Update::Event(event)) => {
                     if event.has_kind(EventKind::Deferred) {
                         is_delayed = true;
@@ -217,11 +259,14 @@ impl Changes {
                 }
                 Err(_) if is_delayed => {
                     let is_cancelled = self.progress.with_pending(id, |pending| {
-                        let has_left = pending.follower.as_ref().is_some_and(|follower| follower.is_closed());
+                        let has_left =
+                            pending.follower.as_ref().is_some_and(|follower| follower.is_closed());
                         *pending.abort.borrow() || (has_left && batch.terms().is_attached)
                     });
                     if is_cancelled {
-                        return Err(not_applied("it was cancelled while it was waiting for a busy service"));
+                        return Err(not_applied(
+                            "it was cancelled while it was waiting for a busy service",
+                        ));
                     }
                     if self.is_superseded(batch, &mut examined).await {
                         return Err(not_applied("a later change has superseded it"));
@@ -232,20 +277,24 @@ impl Changes {
         }
     }
 
-    /// Returns whether a valid change of one of the same trees is queued. `examined` has the changes that are
-    /// not.
+    /// Returns whether a valid change of one of the same trees is queued. `examined` has the
+    /// changes that are not.
     async fn is_superseded(&self, batch: &Batch, examined: &mut HashSet<u64>) -> bool {
         let stored = self.revisions.stored();
         for change in &stored.changes {
             if change.phase != Phase::Queued || !examined.insert(change.id) {
                 continue;
             }
-            let request = self.progress.pending.locked().get(&change.id).and_then(|it| it.request.clone());
-            let Some((operation, terms)) = request.filter(|(it, _)| SavedRequest::of(it).is_some()) else {
+            let request =
+                self.progress.pending.locked().get(&change.id).and_then(|it| it.request.clone());
+            let Some((operation, terms)) = request.filter(|(it, _)| SavedRequest::of(it).is_some())
+            else {
                 continue;
             };
             let later = self.applier().read_batch(operation, Terms { dry: true, ..terms }).await;
-            if later.is_ok_and(|later| later.trees().any(|tree| batch.trees().any(|own| own == tree))) {
+            if later
+                .is_ok_and(|later| later.trees().any(|tree| batch.trees().any(|own| own == tree)))
+            {
                 return true;
             }
         }

@@ -1,5 +1,6 @@
-//! Finds out whether a release that was refused or rolled back is still on disk, where the next start would run
-//! it. That is a problem until the files are restored, or another apply takes effect.
+//! Finds out whether a release that was refused or rolled back is still on disk, where the next
+//! start would run it. That is a problem until the files are restored, or another apply takes
+//! effect.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,14 +55,16 @@ pub(crate) struct FailedRelease {
 
 impl FailedRelease {
     fn new(cause: String, restore: Option<String>, tree: &str, file: &Path) -> FailedRelease {
-        let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
+        let apply =
+            shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
         let advice = match &restore {
             Some(command) => {
                 format!("restore the files with `{command}` and rebuild if needed, or apply a fix")
             }
             None => format!("restore or fix the files, and run {apply}"),
         };
-        // An apply alone would fail again, so the next step is then the list that has the whole instruction.
+        // An apply alone would fail again, so the next step is then the list that has the whole
+        // instruction.
         let command = restore.unwrap_or_else(|| format!("woodward revisions {tree}"));
         FailedRelease { cause, command, advice, is_invalid: false }
     }
@@ -71,11 +74,13 @@ impl FailedRelease {
     }
 }
 
-/// Returns a tree file or environment file whose contents on disk are those of `failed`, and do not run.
+/// Returns a tree file or environment file whose contents on disk are those of `failed`, and do not
+/// run.
 fn edited_file(running: &Snapshot, failed: &Snapshot) -> Option<String> {
     let file = &running.source.file;
     let own = running.files();
-    let layers: Vec<String> = Files::default().layers(file).iter().map(|layer| from_path(layer)).collect();
+    let layers: Vec<String> =
+        Files::default().layers(file).iter().map(|layer| from_path(layer)).collect();
 
     let is_left = |(path, content): &(&str, &[u8])| {
         let is_read = own.contains_key(path) || layers.iter().any(|layer| layer == path);
@@ -88,29 +93,36 @@ fn edited_file(running: &Snapshot, failed: &Snapshot) -> Option<String> {
 }
 
 /// Returns the first of the `changed` paths that has code of `failed`, with those files only.
-fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) -> Option<ChangedPath> {
+fn named_path(
+    running: &Snapshot,
+    failed: &Snapshot,
+    changed: &[ChangedPath],
+) -> Option<ChangedPath> {
     let [own, theirs] = [running, failed].map(|it| it.seen.named(&it.source.file));
 
     // What a rollback would accept as data is not the failed release either.
     let other_code = own.with_other_code(changed, &[failed.as_later_release(running)]);
-    let is_suspect =
-        |path: &&ChangedPath| path.has_only_new_files() || other_code.iter().any(|it| it.root == path.root);
+    let is_suspect = |path: &&ChangedPath| {
+        path.has_only_new_files() || other_code.iter().any(|it| it.root == path.root)
+    };
 
-    let is_checked_out = |path: &ChangedPath| own.has_moved(&path.root) && !theirs.has_moved(&path.root);
+    let is_checked_out =
+        |path: &ChangedPath| own.has_moved(&path.root) && !theirs.has_moved(&path.root);
 
     changed.iter().filter(is_suspect).find_map(|path| {
         let files = theirs.files(&path.root).filter(|_| !path.files.is_empty());
         let Some(files) = files else {
             // Without the names of the files, the whole path must be that of the failed release.
             let is_named = theirs.digests().contains_key(from_path(&path.root).as_str());
-            let differs = theirs.changed(&failed.source.file, &[]).iter().any(|it| it.root == path.root);
+            let differs =
+                theirs.changed(&failed.source.file, &[]).iter().any(|it| it.root == path.root);
             return (is_named && !differs).then(|| path.clone());
         };
 
         let mut left = path.clone();
         left.files.retain(|file| file.now == files.get(&file.name).copied());
-        // Any two builds with hashed file names lack the same files of a third, and a fix has most files of the
-        // release that it fixes.
+        // Any two builds with hashed file names lack the same files of a third, and a fix has most
+        // files of the release that it fixes.
         let is_only_missing = left.files.iter().all(|file| file.now.is_none());
         let is_third_release = own.has_moved(&path.root) && theirs.has_moved(&path.root);
         if left.files.len() < path.files.len()
@@ -119,8 +131,8 @@ fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) ->
             return None;
         }
 
-        // New files may be uploads. They count while the commit or the link is another one, or if the failed
-        // release had no other change, as with a new migration.
+        // New files may be uploads. They count while the commit or the link is another one, or if
+        // the failed release had no other change, as with a new migration.
         let is_whole_change = || {
             let before = own.files(&path.root).unwrap_or_default();
             running.files() == failed.files()
@@ -134,7 +146,8 @@ fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) ->
     })
 }
 
-/// Returns those of the `services` whose last start found the very files that the named path `root` has now.
+/// Returns those of the `services` whose last start found the very files that the named path `root`
+/// has now.
 fn started_from<'s>(
     applied: &Applied,
     services: &'s [String],
@@ -152,14 +165,16 @@ fn started_from<'s>(
 /// Fails if a service would not start because a path is refused.
 fn check_links(plan: &Plan) -> Result<(), Failure> {
     let refusal = plan.workers.iter().find_map(|worker| {
-        let refused = tree::unusable_paths(worker).into_iter().find(|it| safe_path::is_refusal(&it.error));
+        let refused =
+            tree::unusable_paths(worker).into_iter().find(|it| safe_path::is_refusal(&it.error));
         worker.environment_refusal.clone().or(refused.map(|it| it.to_string()))
     });
     refusal.map_or(Ok(()), |why| Err(Failure::new(Code::Config, hide(&plan.secrets, &why))))
 }
 
 impl Revisions {
-    /// Returns a failed release that a boot has started, while the files of the last live revision are missing.
+    /// Returns a failed release that a boot has started, while the files of the last live revision
+    /// are missing.
     fn find_started_release(&self, tree: &str, ledger: &RevisionLedger) -> Option<FailedRelease> {
         let number = ledger.abandoned_but_started()?.number;
         let live = ledger.last_live()?;
@@ -170,15 +185,16 @@ impl Revisions {
 
         let restore = recorded.command_to_restore(&changed);
         let is_on_disk = restore.is_some() || changed.iter().any(|it| !it.has_only_new_files());
-        let cause =
-            format!("revision {number} of {tree} is a release that had failed, and was started from disk");
-        let restore =
-            restore.map(|command| format!("{command} && woodward rollback {tree} --to {}", live.number));
+        let cause = format!(
+            "revision {number} of {tree} is a release that had failed, and was started from disk"
+        );
+        let restore = restore
+            .map(|command| format!("{command} && woodward rollback {tree} --to {}", live.number));
         is_on_disk.then(|| FailedRelease::new(cause, restore, tree, file))
     }
 
-    /// Returns the failed release of a tree that is on disk now. `services` are those of its children that
-    /// keep running from named files. It blocks on the file system.
+    /// Returns the failed release of a tree that is on disk now. `services` are those of its
+    /// children that keep running from named files. It blocks on the file system.
     fn find_failed_release(&self, tree: &str, services: &[String]) -> Option<FailedRelease> {
         let stored = self.stored();
         let ledger = stored.ledgers.get(tree)?;
@@ -205,7 +221,8 @@ impl Revisions {
             if identity.is_empty() {
                 let invalid = NextStart::new(&applied, &self.saved).rejected_trees(check_links);
                 let error = &invalid.iter().find(|it| it.file == *file)?.error;
-                let cause = format!("the next start of {tree}, such as at a boot, would fail: {error}");
+                let cause =
+                    format!("the next start of {tree}, such as at a boot, would fail: {error}");
                 return Some(FailedRelease {
                     is_invalid: true,
                     ..FailedRelease::new(cause, restore(), tree, file)
@@ -214,15 +231,20 @@ impl Revisions {
 
             let failed = self.store().read_snapshot(tree, identity).ok()?;
             let named = named_path(&running, &failed, &changed);
-            let started = named.as_ref().map(|it| started_from(&applied, services, &changed, &it.root));
+            let started =
+                named.as_ref().map(|it| started_from(&applied, services, &changed, &it.root));
             let effect = match started.unwrap_or_default().as_slice() {
                 [] => "the next start, such as at a boot, would run it".to_owned(),
                 [only] => format!("{only} has already been started from it"),
-                several => format!("{} have already been started from it", list_first(several, MAX_NAMED)),
+                several => {
+                    format!("{} have already been started from it", list_first(several, MAX_NAMED))
+                }
             };
 
-            let place = named.map(|path| path.to_string()).or_else(|| edited_file(&running, &failed))?;
-            let fate = if revision.stage == Stage::Refused { "was refused" } else { "was rolled back" };
+            let place =
+                named.map(|path| path.to_string()).or_else(|| edited_file(&running, &failed))?;
+            let fate =
+                if revision.stage == Stage::Refused { "was refused" } else { "was rolled back" };
             let cause = format!(
                 "revision {} of {tree} {fate}, but is still on disk at {place}, and {effect}",
                 revision.number
@@ -263,8 +285,13 @@ impl Changes {
         all
     }
 
-    /// Brings the problem of a tree up to date, and returns it. A slow examination goes on in the background.
-    pub(super) async fn failed_release(&self, tree: &str, timeout: Duration) -> Option<FailedRelease> {
+    /// Brings the problem of a tree up to date, and returns it. A slow examination goes on in the
+    /// background.
+    pub(super) async fn failed_release(
+        &self,
+        tree: &str,
+        timeout: Duration,
+    ) -> Option<FailedRelease> {
         let (changes, tree) = (self.clone(), tree.to_owned());
         let examination = spawn(async move { changes.examine_disk(tree).await });
         tokio::time::timeout(timeout, examination).await.ok()?.ok()?
@@ -293,8 +320,9 @@ impl Changes {
 
     /// Returns the failed release on disk, and whether the tree had none before.
     async fn update_failed_release(&self, tree: &str) -> (Option<FailedRelease>, bool) {
-        let has_any =
-            |it: &RevisionLedger| !it.abandoned().is_empty() || it.abandoned_but_started().is_some();
+        let has_any = |it: &RevisionLedger| {
+            !it.abandoned().is_empty() || it.abandoned_but_started().is_some()
+        };
         let has_abandoned = self.revisions.stored().ledgers.get(tree).is_some_and(has_any);
         let mut found = None;
         if has_abandoned {

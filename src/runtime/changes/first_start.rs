@@ -12,7 +12,8 @@ use crate::record::view::State;
 use crate::runtime::verdict::{self, Goal, Judge, Phase, Proof, Retries};
 use crate::util::task::spawn;
 
-/// How often a tree is judged at most while its root is starting, which thousands of services keep busy.
+/// How often a tree is judged at most while its root is starting, which thousands of services keep
+/// busy.
 const INTERVAL_WHILE_STARTING: Duration = Duration::from_secs(1);
 /// How long a slow disk may delay a client that waits for a start.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,8 +24,13 @@ impl Changes {
         Judge::new(Goal { excuses_decisions: true, ..goal }, Phase::CarriedOut)
     }
 
-    /// Waits for the verdict on the start of a tree. Returns `None` if no verdict is needed any more.
-    pub(super) async fn watch_first_start(&self, tree: &str, subject: Subject) -> Option<ChangeResult> {
+    /// Waits for the verdict on the start of a tree. Returns `None` if no verdict is needed any
+    /// more.
+    pub(super) async fn watch_first_start(
+        &self,
+        tree: &str,
+        subject: Subject,
+    ) -> Option<ChangeResult> {
         if self.is_failover_group(tree) {
             return Some(Ok(()));
         }
@@ -43,9 +49,14 @@ impl Changes {
 
             if let Some(root) = self.root(tree) {
                 let is_down = matches!(root.state, State::Stopping | State::Stopped);
-                // A stop or a shutdown of a tree that has come up says nothing against its configuration.
+                // A stop or a shutdown of a tree that has come up says nothing against its
+                // configuration.
                 if is_down && !root.cause().is_some_and(state::Cause::is_failure) {
-                    break if is_starting { interrupted("the tree was stopped") } else { Some(Ok(())) };
+                    break if is_starting {
+                        interrupted("the tree was stopped")
+                    } else {
+                        Some(Ok(()))
+                    };
                 }
                 if let Some(fault) = tree_down(&root) {
                     break Some(Err(fault));
@@ -75,8 +86,9 @@ impl Changes {
         }
     }
 
-    /// Returns a success for each first start whose services are all ready. A change that is submitted before
-    /// they have reached their uptime would otherwise have no live revision to roll back to.
+    /// Returns a success for each first start whose services are all ready. A change that is
+    /// submitted before they have reached their uptime would otherwise have no live revision to
+    /// roll back to.
     pub(super) fn accept_ready_starts(&self, machine: &Machine) -> Vec<Event> {
         let is_ready = |tree: &str| {
             let mut judge = self.first_start_judge(tree, Proof::Readiness);
@@ -85,8 +97,9 @@ impl Changes {
 
         let mut events = Vec::new();
         for (tree, ledger) in &machine.ledgers {
-            let first =
-                ledger.current().filter(|it| it.is_under_way() && it.configuration.cause == Cause::Run);
+            let first = ledger
+                .current()
+                .filter(|it| it.is_under_way() && it.configuration.cause == Cause::Run);
             if let Some(revision) = first.filter(|_| is_ready(tree)) {
                 events.push(Event::Observed {
                     tree: tree.clone(),
@@ -98,8 +111,8 @@ impl Changes {
         events
     }
 
-    /// Stores the success of the first starts before a client is notified that all trees are up, so that its
-    /// next command finds them live.
+    /// Stores the success of the first starts before a client is notified that all trees are up, so
+    /// that its next command finds them live.
     pub(crate) async fn wait_for_first_revisions(&self) {
         let changes = self.clone();
         let stored = spawn(async move {

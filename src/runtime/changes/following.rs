@@ -39,7 +39,13 @@ pub(crate) enum Update {
 impl Update {
     /// Returns the update for forecasts that belong to no revision of the follower.
     pub(crate) fn forecasts(forecasts: Vec<Forecast>, events: Vec<FactLine>) -> Update {
-        Update::Switched { forecasts, waits: Vec::new(), revisions: HashMap::new(), events, facts: None }
+        Update::Switched {
+            forecasts,
+            waits: Vec::new(),
+            revisions: HashMap::new(),
+            events,
+            facts: None,
+        }
     }
 }
 
@@ -59,9 +65,11 @@ impl Following {
     pub(crate) async fn next(&mut self) -> Update {
         match self.read_ahead.pop_front() {
             Some(update) => update,
-            None => {
-                self.updates.recv().await.unwrap_or_else(|| Update::Finished(Err(Refused::Closed.into())))
-            }
+            None => self
+                .updates
+                .recv()
+                .await
+                .unwrap_or_else(|| Update::Finished(Err(Refused::Closed.into()))),
         }
     }
 

@@ -32,8 +32,8 @@ pub(crate) struct Listed {
     pub number: u64,
     /// A digest of the files and variables. It is empty if the files were invalid.
     pub digest: String,
-    /// For the revision in effect, a digest without the files that may differ between the nodes of a failover
-    /// group.
+    /// For the revision in effect, a digest without the files that may differ between the nodes of
+    /// a failover group.
     #[serde(default)]
     pub shared_digest: Option<String>,
     pub state: Stage,
@@ -83,7 +83,9 @@ fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
     let Revision { number, configuration, origin, fault, .. } = revision.clone();
     let target = machine.ledgers.get(tree).and_then(|ledger| {
         let current = ledger.current()?;
-        ledger.rollback_target().filter(|target| !target.is_same(current) || current.stage == Stage::Failed)
+        ledger
+            .rollback_target()
+            .filter(|target| !target.is_same(current) || current.stage == Stage::Failed)
     });
 
     Listed {
@@ -123,7 +125,8 @@ fn compare(
 ) -> Option<Vec<Difference>> {
     let [old, new] = revisions.map(|it| store.read_snapshot(tree, &it.configuration.identity).ok());
     let (mut old, mut new) = (old?, new?);
-    let running = applied.sources().iter().find(|source| source.id == tree).map_or(&[][..], |it| &it.vars);
+    let running =
+        applied.sources().iter().find(|source| source.id == tree).map_or(&[][..], |it| &it.vars);
     old.restore_secrets(running);
     new.restore_secrets(running);
     let of_tree = |key: String, from, to| Difference { path: tree.to_owned(), key, from, to };
@@ -134,33 +137,50 @@ fn compare(
         let shown = |value: Option<&&String>| value.map(|value| hide_value(name, value));
         all.push(of_tree(format!("--var {name}"), shown(from.get(name)), shown(to.get(name))));
     }
-    all.extend(new.differing_files(&old).into_iter().map(|path| of_tree(format!("file {path}"), None, None)));
+    all.extend(
+        new.differing_files(&old)
+            .into_iter()
+            .map(|path| of_tree(format!("file {path}"), None, None)),
+    );
     let variables = &revisions[1].configuration.changed_variables;
-    all.extend(variables.iter().map(|name| of_tree(format!("environment variable {name}"), None, None)));
+    all.extend(
+        variables.iter().map(|name| of_tree(format!("environment variable {name}"), None, None)),
+    );
 
-    let keys = |it: &Snapshot| tree::read_for_apply(&it.source.file, &applied.options_for(it, None)).1;
+    let keys =
+        |it: &Snapshot| tree::read_for_apply(&it.source.file, &applied.options_for(it, None)).1;
     for (path, value) in values::between(&keys(&old), &keys(&new)) {
         all.push(Difference { path, key: value.key, from: value.from, to: value.to });
     }
     Some(all)
 }
 
-/// Reads the revisions of one tree, or of all trees, from a state directory. No revision is in effect,
-/// because no daemon runs these trees.
-pub(crate) fn stored_revisions(state: &Path, only: Option<&str>, number: Option<u64>) -> Vec<Listed> {
+/// Reads the revisions of one tree, or of all trees, from a state directory. No revision is in
+/// effect, because no daemon runs these trees.
+pub(crate) fn stored_revisions(
+    state: &Path,
+    only: Option<&str>,
+    number: Option<u64>,
+) -> Vec<Listed> {
     let store = Store::for_reading(None, Some(state.to_owned()));
     let applied = Applied::new(None, &tree::Options::of_this_process(), Vec::new());
     let mut directories = input::list(&revisions_directory(state, "")).unwrap_or_default();
     directories.stable_sort();
 
     let mut all = Vec::new();
-    let trees = directories.iter().filter_map(|it| Some(it.file_name()?.to_str()?.replace('+', "/")));
+    let trees =
+        directories.iter().filter_map(|it| Some(it.file_name()?.to_str()?.replace('+', "/")));
     for tree in trees.filter(|tree| only.is_none_or(|only| only == tree)) {
         let ledger = store.read_ledger(&tree).unwrap_or_default();
-        for revision in ledger.revisions.iter().rev().filter(|it| number.is_none_or(|n| n == it.number)) {
+        for revision in
+            ledger.revisions.iter().rev().filter(|it| number.is_none_or(|n| n == it.number))
+        {
             let mut listed = describe(&Machine::default(), &tree, revision);
-            if let Some(earlier) = ledger.before(revision.number).next().filter(|_| number.is_some()) {
-                listed.difference = compare(&store, &applied, &tree, [earlier, revision]).unwrap_or_default();
+            if let Some(earlier) =
+                ledger.before(revision.number).next().filter(|_| number.is_some())
+            {
+                listed.difference =
+                    compare(&store, &applied, &tree, [earlier, revision]).unwrap_or_default();
             }
             all.push(listed);
         }
@@ -181,41 +201,58 @@ impl Revisions {
     }
 
     /// Returns the revisions of a tree, newest first, or only the one with this `number`.
-    pub(crate) async fn list(&self, runtime: &Handle, tree: &str, number: Option<u64>) -> Vec<Listed> {
+    pub(crate) async fn list(
+        &self,
+        runtime: &Handle,
+        tree: &str,
+        number: Option<u64>,
+    ) -> Vec<Listed> {
         // An outcome that is already visible in the status is usually being stored.
         drop(tokio::time::timeout(STORE_TIMEOUT, self.lock()).await);
         let machine = self.stored();
         let Some(ledger) = machine.ledgers.get(tree) else { return Vec::new() };
 
         let mut all = Vec::new();
-        for revision in
-            ledger.revisions.iter().rev().filter(|it| number.is_none_or(|number| number == it.number))
+        for revision in ledger
+            .revisions
+            .iter()
+            .rev()
+            .filter(|it| number.is_none_or(|number| number == it.number))
         {
             let mut listed = describe(&machine, tree, revision);
             if listed.in_effect {
                 #[cfg(feature = "full")]
                 {
-                    listed.shared_digest = super::release::shared_digest(&self.applied.load(), tree);
+                    listed.shared_digest =
+                        super::release::shared_digest(&self.applied.load(), tree);
                 }
                 listed.notices = self.next_start(tree, revision.stage, true).await;
                 listed.notices.extend(note_on_overdue_steps(runtime, revision));
                 let failed = self.failed_releases.locked().get(tree).map(FailedRelease::describe);
-                listed.notices.extend(if failed.is_some() { failed } else { runtime.new_code(tree).await });
+                listed.notices.extend(if failed.is_some() {
+                    failed
+                } else {
+                    runtime.new_code(tree).await
+                });
                 listed.notices.extend(self.store().error(tree));
                 if !self.store().has_state_directory() && revision.number > 1 {
                     listed.notices.push(
-                        "the revisions will not survive a reboot: there is no state directory".to_owned(),
+                        "the revisions will not survive a reboot: there is no state directory"
+                            .to_owned(),
                     );
                 }
             }
 
-            if let Some(earlier) = ledger.before(revision.number).next().filter(|_| number.is_some()) {
+            if let Some(earlier) =
+                ledger.before(revision.number).next().filter(|_| number.is_some())
+            {
                 let [old, new] = [earlier, revision].map(Revision::clone);
                 let store = self.store().clone();
                 let applied = self.applied.load_full();
                 let tree = tree.to_owned();
                 let compare = move || compare(&store, &applied, &tree, [&old, &new]);
-                listed.difference = hang::in_background("compare", &[], compare).await.unwrap_or_default();
+                listed.difference =
+                    hang::in_background("compare", &[], compare).await.unwrap_or_default();
             }
 
             all.push(listed);

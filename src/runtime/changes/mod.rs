@@ -1,8 +1,8 @@
 //! Takes every change of configuration from its request to its outcome.
 //!
-//! The [`machine`] makes all decisions. [`Changes`] stores it after each step, carries out its effects in
-//! tasks of their own, and passes the results to the clients that follow a change. A change continues when
-//! its follower is dropped.
+//! The [`machine`] makes all decisions. [`Changes`] stores it after each step, carries out its
+//! effects in tasks of their own, and passes the results to the clients that follow a change. A
+//! change continues when its follower is dropped.
 //!
 //! | Type | Purpose |
 //! |---|---|
@@ -53,15 +53,16 @@ pub(crate) use deferral::SavedChange;
 pub(crate) use following::{Following, Update};
 pub(crate) use list::{Listed, stored_revisions};
 use machine::{
-    Cause, Change, ChangeFault, Configuration, Effect, Event, Machine, Order, Origin, Phase, Role, Subject,
-    Undo,
+    Cause, Change, ChangeFault, Configuration, Effect, Event, Machine, Order, Origin, Phase, Role,
+    Subject, Undo,
 };
 pub(crate) use report::{Outcome, Refusal};
 pub(crate) use revisions::Revisions;
 use store::Snapshot;
 use watch::Watch;
 
-/// The least time that a new daemon has to look at a change whose timeout expired while no daemon watched it.
+/// The least time that a new daemon has to look at a change whose timeout expired while no daemon
+/// watched it.
 const GRACE_AFTER_RESTART: u64 = 3000;
 
 /// The options of a request.
@@ -78,7 +79,8 @@ pub(crate) struct Terms {
     pub timeout: Option<Duration>,
     /// The variables to save if the change succeeds.
     pub save: Vec<(String, String)>,
-    /// How the request changes the saved variables, whenever it does so. `None` removes a variable.
+    /// How the request changes the saved variables, whenever it does so. `None` removes a
+    /// variable.
     pub saving: Vec<(String, Option<String>)>,
     /// Whether a rollback keeps the current environment files and secret variables.
     pub keeps_environment: bool,
@@ -88,15 +90,15 @@ pub(crate) struct Terms {
     pub rollout: Option<String>,
     /// Whether to interrupt busy services.
     pub now: bool,
-    /// Whether only the restart limits judge the services that the change starts. Otherwise a service is
-    /// parked at its first failed start, and is retried by the next apply.
+    /// Whether only the restart limits judge the services that the change starts. Otherwise a
+    /// service is parked at its first failed start, and is retried by the next apply.
     pub skips_trials: bool,
     /// Whether the change is cancelled if its client leaves while it waits for a busy service.
     pub is_attached: bool,
     /// The ID of its wait, if the client or the previous daemon has chosen one.
     pub wait_id: Option<String>,
-    /// For a change that the previous daemon had deferred, the identities that its configurations must still
-    /// have.
+    /// For a change that the previous daemon had deferred, the identities that its configurations
+    /// must still have.
     pub resumes: Option<Vec<String>>,
 }
 
@@ -125,8 +127,8 @@ pub(super) struct Progress {
     pending: Mutex<HashMap<u64, Pending>>,
     /// For each tree, what its latest change is waiting for.
     waits_for: Mutex<HashMap<String, String>>,
-    /// The changes that the previous daemon had deferred, by the ID of their wait, until a client follows
-    /// them.
+    /// The changes that the previous daemon had deferred, by the ID of their wait, until a client
+    /// follows them.
     resumed: Mutex<HashMap<String, (Following, Terms)>>,
     /// See [`apply_first::left_over`].
     left_over_one_shots: Arc<[(String, i32, u64)]>,
@@ -159,7 +161,9 @@ impl Progress {
 
     /// Sends an update to the follower of a change, if it has one.
     pub(super) fn notify(&self, id: u64, update: Update) {
-        if let Some(follower) = self.pending.locked().get(&id).and_then(|pending| pending.follower.as_ref()) {
+        if let Some(follower) =
+            self.pending.locked().get(&id).and_then(|pending| pending.follower.as_ref())
+        {
             // The client may have disconnected.
             let _ = follower.send(update);
         }
@@ -174,10 +178,12 @@ pub(crate) fn notice(tree: &str, text: String) -> FactLine {
     FactLine::new(clock::wall(), 0, tree, 0, event, text)
 }
 
-/// Reads the first line of the input as each of the stored files, and the rest as events for the machine.
+/// Reads the first line of the input as each of the stored files, and the rest as events for the
+/// machine.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn fuzz(data: &[u8]) {
-    let (json, script) = data.split_at(data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len()));
+    let (json, script) =
+        data.split_at(data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len()));
     store::fuzz::snapshot(json);
     machine::fuzz::run(store::fuzz::machine(json), script.get(1..).unwrap_or_default());
 }
@@ -214,13 +220,15 @@ impl Changes {
         spawn(async move {
             if terms.dry || changes.runtime.applied.load().sources().is_empty() {
                 let previewed = changes.applier().dry_run(operation, &terms).await;
-                let result = previewed
-                    .map(|updates| updates.into_iter().for_each(|update| drop(follower.send(update))));
+                let result = previewed.map(|updates| {
+                    updates.into_iter().for_each(|update| drop(follower.send(update)))
+                });
                 // The client may have disconnected.
                 return drop(follower.send(Update::Finished(result.map(|()| Vec::new()))));
             }
 
-            let timeout = terms.timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+            let timeout =
+                terms.timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
             let order = Order {
                 origin: Origin {
                     by: terms.who.by.clone(),
@@ -255,15 +263,20 @@ impl Changes {
         }
         let applied = self.runtime.applied.load();
         let is_cold = !applied.is_continued();
-        let (cause, by) = if is_cold { (Cause::Run, "run") } else { (Cause::Found, "an earlier version") };
+        let (cause, by) =
+            if is_cold { (Cause::Run, "run") } else { (Cause::Found, "an earlier version") };
         let origin = Origin { by: by.to_owned(), at: clock::wall(), ..Origin::default() };
         let describe = |it: &Snapshot| Configuration::new(it.identity(), cause, it.summary(None));
-        let mut trees: Vec<_> = snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
-        // `supervisord` names its `AUTO` log files differently at each start, so its revisions always differ.
+        let mut trees: Vec<_> =
+            snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
+        // `supervisord` names its `AUTO` log files differently at each start, so its revisions
+        // always differ.
         let drop_in = self.runtime.program_groups().drop_in_tree();
         for (tree, running) in trees.iter_mut().filter(|(tree, _)| drop_in.as_ref() != Some(tree)) {
-            let last = machine.ledgers.get(tree.as_str()).and_then(machine::RevisionLedger::last_live);
-            let last = last.filter(|last| is_cold && last.configuration.identity != running.identity);
+            let last =
+                machine.ledgers.get(tree.as_str()).and_then(machine::RevisionLedger::last_live);
+            let last =
+                last.filter(|last| is_cold && last.configuration.identity != running.identity);
             let Some(last) = last else { continue };
 
             let stored = self.revisions.store().read_snapshot(tree, &last.configuration.identity);
@@ -287,7 +300,11 @@ impl Changes {
         let mut earlier_revisions = std::collections::BTreeMap::new();
         for (tree, earlier) in applied.legacy_undo() {
             let number = earlier.as_ref().map(|earlier| {
-                machine.ledgers.entry(tree.clone()).or_default().adopt(describe(earlier), origin.clone())
+                machine
+                    .ledgers
+                    .entry(tree.clone())
+                    .or_default()
+                    .adopt(describe(earlier), origin.clone())
             });
             earlier_revisions.insert(tree, number);
             snapshots.extend(earlier);
@@ -311,8 +328,8 @@ impl Changes {
         });
     }
 
-    /// Waits until the next apply or dry run has been read and handed to the engine, which takes a lot of
-    /// memory for large trees.
+    /// Waits until the next apply or dry run has been read and handed to the engine, which takes a
+    /// lot of memory for large trees.
     pub(crate) async fn wait_for_next_apply(&self) {
         self.progress.apply_finished.notified().await;
     }
@@ -329,8 +346,10 @@ impl Changes {
     /// Sends an update to each change that follows a revision.
     fn notify_all(&self, tree: &str, number: u64, update: impl Fn() -> Update) {
         let stored = self.revisions.stored();
-        let following =
-            stored.changes.iter().filter(|it| it.parts.iter().any(|part| part.follows(tree, number)));
+        let following = stored
+            .changes
+            .iter()
+            .filter(|it| it.parts.iter().any(|part| part.follows(tree, number)));
         following.for_each(|change| self.progress.notify(change.id, update()));
     }
 
@@ -340,19 +359,26 @@ impl Changes {
 
     /// Gives a revision that is being prepared the files that its `apply_first` steps have left.
     pub(super) async fn amend(&self, number: u64, snapshot: Snapshot) {
-        let event =
-            Event::Rehashed { tree: snapshot.source.id.clone(), number, identity: snapshot.identity() };
+        let event = Event::Rehashed {
+            tree: snapshot.source.id.clone(),
+            number,
+            identity: snapshot.identity(),
+        };
         self.advance(self.revisions.lock().await, vec![event], vec![snapshot]).await;
     }
 
-    /// Records that an apply of `file` was refused, so that a rollback after it undoes no earlier deploy. If
-    /// the file does not show which tree was meant, that applies to all of them.
+    /// Records that an apply of `file` was refused, so that a rollback after it undoes no earlier
+    /// deploy. If the file does not show which tree was meant, that applies to all of them.
     pub(crate) async fn note_refused_apply(&self, file: Option<PathBuf>) {
         let applied = self.runtime.applied.load_full();
-        let meant = match applied.sources().iter().find(|source| Some(&source.file) == file.as_ref()) {
-            Some(source) => Some(source.id.clone()),
-            None => hang::in_background("tree id", &[], move || literal_tree_id(file.as_ref()?)).await,
-        };
+        let meant =
+            match applied.sources().iter().find(|source| Some(&source.file) == file.as_ref()) {
+                Some(source) => Some(source.id.clone()),
+                None => {
+                    hang::in_background("tree id", &[], move || literal_tree_id(file.as_ref()?))
+                        .await
+                }
+            };
 
         let trees = meant.map_or_else(|| self.revisions.trees(), |tree| vec![tree]);
         let events = trees.into_iter().map(Event::ApplyRefused).collect();
@@ -367,11 +393,14 @@ impl Changes {
         snapshots: Vec<Snapshot>,
     ) {
         let before = self.revisions.stored();
-        let effects: Vec<Effect> = events.into_iter().flat_map(|event| machine.step(event)).collect();
+        let effects: Vec<Effect> =
+            events.into_iter().flat_map(|event| machine.step(event)).collect();
         for (tree, text) in self.revisions.store().write(&before, &machine, snapshots).await {
             self.runtime.record.fact(notice(&tree, text));
         }
-        report::events(&before, &machine).into_iter().for_each(|event| self.runtime.record.fact(event));
+        report::events(&before, &machine)
+            .into_iter()
+            .for_each(|event| self.runtime.record.fact(event));
         self.runtime.record.keep();
         self.revisions.publish(&machine);
         self.runtime.review_saved();
@@ -397,7 +426,9 @@ impl Changes {
             Effect::Finish(change) => {
                 let pending = self.progress.pending.locked().remove(&change.id);
                 let machine = self.revisions.stored();
-                spawn(async move { changes.finish(&change, pending.unwrap_or_default(), &machine).await });
+                spawn(async move {
+                    changes.finish(&change, pending.unwrap_or_default(), &machine).await
+                });
             }
         }
     }
@@ -406,14 +437,17 @@ impl Changes {
         self.review_revisions().await;
         let stored = self.revisions.stored();
         let request = self.progress.with_pending(id, |pending| pending.request.take());
-        let Some((operation, terms)) = request.or_else(|| rollback_request(&stored, stored.change(id)?))
+        let Some((operation, terms)) =
+            request.or_else(|| rollback_request(&stored, stored.change(id)?))
         else {
             return self.refuse(id, Refused::Closed.into(), None).await;
         };
 
         let invalid = operation.as_invalid_revision(&self.runtime.applied.load());
         let checked = match self.applier().read_batch(operation, terms).await {
-            Ok(batch) => self.applier().candidates(&batch).await.map(|candidates| (batch, candidates)),
+            Ok(batch) => {
+                self.applier().candidates(&batch).await.map(|candidates| (batch, candidates))
+            }
             Err(refusal) => Err(refusal),
         };
         let (batch, (trees, snapshots)) = match checked {
@@ -425,15 +459,20 @@ impl Changes {
         };
 
         let mut events = Vec::new();
-        for tree in
-            snapshots.iter().map(|it| &it.source.id).filter(|tree| !stored.ledgers.contains_key(*tree))
+        for tree in snapshots
+            .iter()
+            .map(|it| &it.source.id)
+            .filter(|tree| !stored.ledgers.contains_key(*tree))
         {
             let ledger = self.revisions.store().recall_ledger(tree).await;
             events.extend(ledger.map(|ledger| Event::Recalled { tree: tree.clone(), ledger }));
         }
         events.push(Event::Checked { id, trees });
 
-        batch.announcements.iter().for_each(|it| self.progress.notify(id, Update::Event(it.clone())));
+        batch
+            .announcements
+            .iter()
+            .for_each(|it| self.progress.notify(id, Update::Event(it.clone())));
         self.progress.with_pending(id, |pending| {
             pending.restores.clone_from(&batch.restores);
             pending.batch = Some(batch);
@@ -442,7 +481,9 @@ impl Changes {
     }
 
     async fn prepare(&self, id: u64) {
-        let Some(mut batch) = self.progress.with_pending(id, |pending| pending.batch.take()) else { return };
+        let Some(mut batch) = self.progress.with_pending(id, |pending| pending.batch.take()) else {
+            return;
+        };
         let stored = self.revisions.stored();
         for part in stored.change(id).iter().flat_map(|change| &change.parts) {
             let revision = part.revision().and_then(|number| stored.revision(&part.tree, number));
@@ -458,7 +499,9 @@ impl Changes {
     }
 
     async fn commit(&self, id: u64) {
-        let Some(batch) = self.progress.with_pending(id, |pending| pending.batch.take()) else { return };
+        let Some(batch) = self.progress.with_pending(id, |pending| pending.batch.take()) else {
+            return;
+        };
         let stored = self.revisions.stored();
         let Some(change) = stored.change(id) else { return };
         let facts = self.runtime.record.follow_facts();
@@ -473,12 +516,19 @@ impl Changes {
             change.parts.iter().filter_map(|part| report::followed(&stored, part)).collect();
         events.extend(notices.into_iter().chain(warnings));
         if let Some((tree, failed)) = &change.reverts {
-            self.notify_all(tree, *failed, || Update::forecasts(forecasts.clone(), all_notices.clone()));
+            self.notify_all(tree, *failed, || {
+                Update::forecasts(forecasts.clone(), all_notices.clone())
+            });
         }
-        let revisions =
-            change.parts.iter().filter_map(|part| Some((part.tree.clone(), part.revision()?))).collect();
-        self.progress
-            .notify(id, Update::Switched { forecasts, waits, revisions, events, facts: Some(facts) });
+        let revisions = change
+            .parts
+            .iter()
+            .filter_map(|part| Some((part.tree.clone(), part.revision()?)))
+            .collect();
+        self.progress.notify(
+            id,
+            Update::Switched { forecasts, waits, revisions, events, facts: Some(facts) },
+        );
         all_notices.into_iter().for_each(|notice| self.runtime.record.fact(notice));
         self.progress.notify_apply_finished();
         self.feed(Event::Committed { id }).await;
@@ -495,7 +545,8 @@ impl Changes {
     ) {
         let tree = reload.forecast.tree.clone();
         let stored = self.revisions.stored();
-        let part = stored.change(id).and_then(|change| change.parts.iter().find(|part| part.tree == tree));
+        let part =
+            stored.change(id).and_then(|change| change.parts.iter().find(|part| part.tree == tree));
         self.feed(Event::Switched { id, tree }).await;
         let (subject, includes_unfinished) = match part.map(|part| part.role) {
             Some(Role::Creates(number)) => (Subject::Revision(number), true),
@@ -517,7 +568,8 @@ impl Changes {
         // Any diagnostics precede the error itself.
         let mut error = message.lines().next_back().unwrap_or_default().to_owned();
         // No client follows an automatic rollback, so its hint would be lost.
-        let is_automatic = self.revisions.stored().change(id).is_some_and(|change| change.reverts.is_some());
+        let is_automatic =
+            self.revisions.stored().change(id).is_some_and(|change| change.reverts.is_some());
         error.extend(hint.iter().filter(|_| is_automatic).map(|hint| format!("\n{hint}")));
         let fault = ChangeFault::Refused { code: code.number(), error };
         self.progress.with_pending(id, |pending| pending.refusal = Some(refusal));
@@ -527,7 +579,8 @@ impl Changes {
 
     /// Reports the timeout of a change, unless the change finishes first and `finished` is closed.
     async fn time_out(&self, id: u64, mut finished: tokio::sync::watch::Receiver<bool>) {
-        let Some(order) = self.revisions.stored().change(id).map(|change| change.order.clone()) else {
+        let Some(order) = self.revisions.stored().change(id).map(|change| change.order.clone())
+        else {
             return;
         };
         let timeout = order.timeout.unwrap_or_default();
@@ -546,13 +599,15 @@ impl Changes {
             _ => self.progress.with_pending(id, |pending| pending.waits_for.clone()),
         };
         let what = what.unwrap_or_else(|| "the apply to finish".to_owned());
-        let why = format!("timed out after {} waiting for {what}", span(Duration::from_millis(timeout)));
+        let why =
+            format!("timed out after {} waiting for {what}", span(Duration::from_millis(timeout)));
         self.feed(Event::Expired { id, fault: ChangeFault::TimedOut(why) }).await;
     }
 
     /// Saves the variables of a change that has succeeded, and reports its outcome.
     async fn finish(&self, change: &Change, pending: Pending, machine: &Machine) {
-        let who = Who { by: change.order.origin.by.clone(), text: change.order.origin.message.clone() };
+        let who =
+            Who { by: change.order.origin.by.clone(), text: change.order.origin.message.clone() };
         let is_apply = matches!(pending.saved_request, Some(deferral::SavedRequest::File(..)));
         if let Some(deferral::SavedRequest::File(file, _)) = pending.saved_request
             && change.refusal.is_some()
@@ -564,7 +619,9 @@ impl Changes {
         let mut result: Result<Vec<Outcome>, Refusal> = match (&change.refusal, pending.refusal) {
             (Some(ChangeFault::Refused { .. }), Some(refusal)) => Err(refusal),
             (Some(fault), _) => Err(report::refusal(fault).into()),
-            (None, _) => Ok(change.parts.iter().map(|part| self.outcome(change, part, machine)).collect()),
+            (None, _) => {
+                Ok(change.parts.iter().map(|part| self.outcome(change, part, machine)).collect())
+            }
         };
         #[cfg(feature = "full")]
         if let (Ok(outcomes), false) = (&mut result, change.order.save.is_empty()) {
@@ -576,9 +633,12 @@ impl Changes {
             let Some(ledger) = machine.ledgers.get(&outcome.tree) else { continue };
             // A change that an earlier daemon has begun is known only by its revision.
             let stored = || ledger.restored_by(ledger.get(outcome.revision?)?);
-            let Some(number) = pending.restores.get(&outcome.tree).copied().or_else(stored) else { continue };
+            let Some(number) = pending.restores.get(&outcome.tree).copied().or_else(stored) else {
+                continue;
+            };
 
-            match self.runtime.restore_saved(&outcome.tree, ledger.saved_since(number), &who).await {
+            match self.runtime.restore_saved(&outcome.tree, ledger.saved_since(number), &who).await
+            {
                 Ok(text) => notices.extend(text.map(|text| notice(&outcome.tree, text))),
                 Err(failure) => outcome.failure = Some(failure),
             }
@@ -587,7 +647,9 @@ impl Changes {
         for part in &change.parts {
             // A rollout restores the files on each host itself.
             let release = self.failed_release(&part.tree, failed_release::RESULT_TIMEOUT).await;
-            let Some(release) = release.filter(|_| change.order.origin.rollout.is_none()) else { continue };
+            let Some(release) = release.filter(|_| change.order.origin.rollout.is_none()) else {
+                continue;
+            };
             match &mut result {
                 Err(refusal) if refusal.failure.code != Code::Config => {
                     refusal.failure.message.push_str(&format!("\n{}", release.cause));
@@ -609,7 +671,9 @@ impl Changes {
 
         let Some(follower) = pending.follower else { return };
         notices.into_iter().for_each(|notice| drop(follower.send(Update::Event(notice))));
-        for part in change.parts.iter().filter(|part| part.role == Role::Removes && part.is_switched) {
+        for part in
+            change.parts.iter().filter(|part| part.role == Role::Removes && part.is_switched)
+        {
             if let Some(text) = self.revisions.return_at_next_start(&part.tree).await {
                 let _ = follower.send(Update::Event(notice(&part.tree, text)));
             }
@@ -620,7 +684,8 @@ impl Changes {
                 let _ = follower.send(Update::Event(notice(&outcome.tree, changed.describe())));
             }
 
-            let revision = outcome.revision.and_then(|number| machine.revision(&outcome.tree, number));
+            let revision =
+                outcome.revision.and_then(|number| machine.revision(&outcome.tree, number));
             let Some(revision) = revision else { continue };
             if revision.configuration.cause == Cause::Apply
                 && self.runtime.may_build_later(&outcome.tree)
@@ -631,7 +696,9 @@ impl Changes {
 
             // An apply has just read the files on disk.
             let compares_files = revision.configuration.cause != Cause::Apply;
-            for text in self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await {
+            for text in
+                self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await
+            {
                 let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
             }
         }
@@ -653,14 +720,15 @@ impl Changes {
                 failure.message.push_str("; the variables were not saved");
             } else if !has_failed {
                 let unsaved = self.runtime.save_variables(tree, vars, who).await.err();
-                *failure =
-                    unsaved.map(|it| Failure { message: format!("applied, but {}", it.message), ..it });
+                *failure = unsaved
+                    .map(|it| Failure { message: format!("applied, but {}", it.message), ..it });
             }
         }
     }
 }
 
-/// Returns the request of an automatic rollback. Rolling back the addition of a tree removes the tree.
+/// Returns the request of an automatic rollback. Rolling back the addition of a tree removes the
+/// tree.
 fn rollback_request(machine: &Machine, change: &Change) -> Option<(Operation, Terms)> {
     let (tree, failed) = change.reverts.clone()?;
     let operation = match machine.revision(&tree, failed)?.fallback {

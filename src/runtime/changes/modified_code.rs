@@ -1,7 +1,8 @@
-//! Finds the running services without `files` whose program, script or working directory has changed on disk.
+//! Finds the running services without `files` whose program, script or working directory has
+//! changed on disk.
 //!
-//! A service can also load code that its command does not name, so the result may be incomplete. Only clients of
-//! the API get it, and no command prints it or acts on it.
+//! A service can also load code that its command does not name, so the result may be incomplete.
+//! Only clients of the API get it, and no command prints it or acts on it.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -24,14 +25,17 @@ use crate::util::values::encoding::to_path;
 
 /// The comparison is left out if it takes longer, so that a hung disk cannot hold up the response.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Linux rounds the start time of a process down to a clock tick. This margin, in milliseconds, keeps a file
-/// that a `before_start` hook has just written from counting as newer than the process.
+/// Linux rounds the start time of a process down to a clock tick. This margin, in milliseconds,
+/// keeps a file that a `before_start` hook has just written from counting as newer than the
+/// process.
 const START_MARGIN: i64 = 15;
 /// The programs whose first operand is a script, without a version such as `3.11`.
-const INTERPRETERS: &str = "sh bash dash ash zsh ksh python pypy perl ruby node php lua tclsh Rscript julia";
+const INTERPRETERS: &str =
+    "sh bash dash ash zsh ksh python pypy perl ruby node php lua tclsh Rscript julia";
 const SCRIPT_EXTENSIONS: &str = "sh bash py pyz pl rb js mjs cjs ts php lua tcl jar";
 
-/// Returns the arguments that name a script. Other files in a command are often data, which changes all the time.
+/// Returns the arguments that name a script. Other files in a command are often data, which changes
+/// all the time.
 fn scripts(command: &[String]) -> Vec<String> {
     let is_in = |list: &str, name: &str| list.split(' ').any(|it| it == name);
     // The text after `sh -c` is a command too.
@@ -42,7 +46,8 @@ fn scripts(command: &[String]) -> Vec<String> {
     for (before, word) in words.iter().zip(words.iter().skip(1)) {
         let program = before.rsplit('/').next().unwrap_or_default();
         let program = program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
-        let has_extension = word.rsplit_once('.').is_some_and(|(_, end)| is_in(SCRIPT_EXTENSIONS, end));
+        let has_extension =
+            word.rsplit_once('.').is_some_and(|(_, end)| is_in(SCRIPT_EXTENSIONS, end));
 
         if *before == "-m" {
             found.extend([".py", "/__main__.py"].map(|end| word.replace('.', "/") + end));
@@ -53,19 +58,22 @@ fn scripts(command: &[String]) -> Vec<String> {
     found
 }
 
-/// Describes the first change that the process `pid` of a service has missed. It blocks on the file system.
+/// Describes the first change that the process `pid` of a service has missed. It blocks on the file
+/// system.
 fn missed_change(worker: &WorkerRef, pid: i32) -> Option<String> {
     let ticks = i64::try_from(clock::started(pid)).ok().filter(|ticks| *ticks > 0)?;
     let started = clock::ahead() + ticks * 1000 / sysconf(SysconfVar::CLK_TCK).ok()??;
     // A time in the future comes from a wrong clock, and no restart would get past it.
     let since_start = started + START_MARGIN..=i64::try_from(clock::wall()).ok()?;
-    let is_new =
-        |file: &Metadata| since_start.contains(&(file.ctime() * 1000 + file.ctime_nsec() / 1_000_000));
+    let is_new = |file: &Metadata| {
+        since_start.contains(&(file.ctime() * 1000 + file.ctime_nsec() / 1_000_000))
+    };
 
     let has_changed = |path: &Path, link: &str| {
         let Ok(file) = safe_path::metadata(path) else { return false };
         let in_use = hang::blocking_stat(Path::new(&format!("/proc/{pid}/{link}")));
-        let mut links = path.ancestors().flat_map(Path::symlink_metadata).filter(Metadata::is_symlink);
+        let mut links =
+            path.ancestors().flat_map(Path::symlink_metadata).filter(Metadata::is_symlink);
         // A new entry sets both times of a directory, whereas a rename sets only the change time.
         let has_only_new_entries =
             file.is_dir() && (file.ctime(), file.ctime_nsec()) == (file.mtime(), file.mtime_nsec());
@@ -80,7 +88,9 @@ fn missed_change(worker: &WorkerRef, pid: i32) -> Option<String> {
     let search_path = worker.environment.iter().find(|(name, _)| name == "PATH");
     let program = match command.first()? {
         name if name.contains('/') => Some(base.join(to_path(name))),
-        name => programs::search(name, search_path.map_or(DEFAULT_PATH, |(_, it)| it), &base, None).ok(),
+        name => {
+            programs::search(name, search_path.map_or(DEFAULT_PATH, |(_, it)| it), &base, None).ok()
+        }
     };
 
     let mut parts = Vec::from_iter(directory.map(|path| ("working directory", path, "cwd")));
@@ -92,27 +102,34 @@ fn missed_change(worker: &WorkerRef, pid: i32) -> Option<String> {
 }
 
 impl Handle {
-    /// Returns the changes that the running services without `files` at and below `top` have missed.
+    /// Returns the changes that the running services without `files` at and below `top` have
+    /// missed.
     pub(crate) async fn modified_code(&self, top: &str) -> Vec<ChangedCode> {
         let mut changes: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for plan in self.plans.load_full().iter() {
             let view = self.states();
-            // A one-shot loads its code at each run, and the process of a container or a unit is only a proxy.
+            // A one-shot loads its code at each run, and the process of a container or a unit is
+            // only a proxy.
             let services: Arc<[(WorkerRef, i32)]> = plan
                 .workers_within(top)
                 .filter(|it| {
-                    it.files.is_empty() && !it.oneshot && it.container.is_none() && it.unit.is_none()
+                    it.files.is_empty()
+                        && !it.oneshot
+                        && it.container.is_none()
+                        && it.unit.is_none()
                 })
                 .filter(|it| it.mount.is_none())
                 .filter_map(|it| Some((it.clone(), view.row(&it.path)?.pid?)))
                 .collect();
 
             let compare = move || -> Vec<(String, String)> {
-                let of_service =
-                    |(it, pid): &(WorkerRef, i32)| Some((missed_change(it, *pid)?, it.path.to_string()));
+                let of_service = |(it, pid): &(WorkerRef, i32)| {
+                    Some((missed_change(it, *pid)?, it.path.to_string()))
+                };
                 services.iter().filter_map(of_service).collect()
             };
-            let found = tokio::time::timeout(TIMEOUT, hang::in_background("modified code", &[], compare));
+            let found =
+                tokio::time::timeout(TIMEOUT, hang::in_background("modified code", &[], compare));
             for (change, path) in found.await.unwrap_or_default() {
                 changes.entry(hide(plan.secrets(), &change)).or_default().push(path);
             }

@@ -1,8 +1,8 @@
-//! Finds the running containers whose image name now refers to another local image, as it does after a pull or a
-//! build.
+//! Finds the running containers whose image name now refers to another local image, as it does
+//! after a pull or a build.
 //!
-//! `status` must not wait for a container runtime, so it gets the result of the latest comparison and requests the
-//! next one. An apply waits for a new comparison.
+//! `status` must not wait for a container runtime, so it gets the result of the latest comparison
+//! and requests the next one. An apply waits for a new comparison.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,7 +30,8 @@ use crate::util::task::spawn;
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a runtime may take for one query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time between two comparisons if `status` is called all the time, and if it is not called at all.
+/// The time between two comparisons if `status` is called all the time, and if it is not called at
+/// all.
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(300);
 /// The number of containers in one query. Only the end of a longer output would be kept.
@@ -59,7 +60,8 @@ struct RunningContainer {
 }
 
 impl Handle {
-    /// Returns a note for the containers at and below `top` that were last seen to run an earlier image.
+    /// Returns a note for the containers at and below `top` that were last seen to run an earlier
+    /// image.
     pub(super) fn moved_images(&self, top: &str) -> Vec<ChangedCode> {
         self.watch_images();
 
@@ -77,7 +79,8 @@ impl Handle {
         }
 
         let plans = self.plans.load_full();
-        let masked = |change: String| plans.iter().fold(change, |text, plan| hide(plan.secrets(), &text));
+        let masked =
+            |change: String| plans.iter().fold(change, |text, plan| hide(plan.secrets(), &text));
         let note = |(change, containers): (String, Vec<&RunningContainer>)| ChangedCode {
             paths: containers.iter().map(|it| it.path.to_string()).collect(),
             change: masked(change),
@@ -87,8 +90,8 @@ impl Handle {
         by_change.into_iter().map(note).collect()
     }
 
-    /// Returns the one-shots of a tree that start before these containers and have their image, such
-    /// as a migration. Those that are manual or stopped are left to the operator.
+    /// Returns the one-shots of a tree that start before these containers and have their image,
+    /// such as a migration. Those that are manual or stopped are left to the operator.
     fn steps_before(&self, plan: &RunningPlan, containers: &[&RunningContainer]) -> Vec<String> {
         let view = self.states();
         let is_step = |worker: &&WorkerRef| {
@@ -99,7 +102,8 @@ impl Handle {
                 && containers.iter().any(|it| it.engine == own.engine && it.image == *image)
                 && view.row(&worker.path).is_none_or(|row| row.state != State::Stopped)
         };
-        let steps: HashSet<&str> = plan.workers.iter().filter(is_step).map(|it| &*it.path).collect();
+        let steps: HashSet<&str> =
+            plan.workers.iter().filter(is_step).map(|it| &*it.path).collect();
         if steps.is_empty() {
             return Vec::new();
         }
@@ -107,7 +111,9 @@ impl Handle {
         let tree = plan.tree();
         let children = outline::children_by_path(&tree);
         let is_manual = |path: &String| {
-            children.get(path).is_some_and(|it| matches!(&it.kind, Kind::Worker(worker) if worker.manual))
+            children
+                .get(path)
+                .is_some_and(|it| matches!(&it.kind, Kind::Worker(worker) if worker.manual))
         };
         let paths: Vec<&str> = containers.iter().map(|it| &*it.path).collect();
         let mut earlier = started_before(&tree, &paths);
@@ -138,8 +144,8 @@ impl Handle {
         });
     }
 
-    /// Compares the image of each running container with the one that has its name now. Returns the number of
-    /// containers.
+    /// Compares the image of each running container with the one that has its name now. Returns the
+    /// number of containers.
     async fn compare_images(&self) -> usize {
         let mut containers = self.running_containers();
         let count = containers.len();
@@ -178,12 +184,17 @@ impl Handle {
         running.collect()
     }
 
-    /// Returns those containers of one runtime whose image has moved, or `None` if the runtime hangs.
-    async fn with_moved_image(&self, mut containers: Vec<RunningContainer>) -> Option<Vec<RunningContainer>> {
+    /// Returns those containers of one runtime whose image has moved, or `None` if the runtime
+    /// hangs.
+    async fn with_moved_image(
+        &self,
+        mut containers: Vec<RunningContainer>,
+    ) -> Option<Vec<RunningContainer>> {
         // A service cannot change the variables that select the runtime's socket or storage.
         let any = containers.first()?;
 
-        let fields = format!("{{{{.Name}}}} {{{{.Image}}}} {{{{index .Config.Labels \"{IMAGE_LABEL}\"}}}}");
+        let fields =
+            format!("{{{{.Name}}}} {{{{.Image}}}} {{{{index .Config.Labels \"{IMAGE_LABEL}\"}}}}");
         let mut started_from = BTreeMap::new();
         for batch in containers.chunks(BATCH) {
             let names: Vec<&str> = batch.iter().map(|it| it.name.as_str()).collect();
@@ -212,8 +223,8 @@ impl Handle {
         Some(containers)
     }
 
-    /// Returns a line with the `fields` of each object that the runtime of `container` has. Returns `None` if it
-    /// hangs or cannot be run.
+    /// Returns a line with the `fields` of each object that the runtime of `container` has. Returns
+    /// `None` if it hangs or cannot be run.
     async fn inspect(
         &self,
         container: &RunningContainer,
@@ -231,8 +242,16 @@ impl Handle {
             Program::plain(&name, words.iter().chain(names).map(|it| (*it).to_owned()).collect());
         program.environment = container.environment.clone();
 
-        let ended =
-            command::run_program(&self.os, program, Vec::new(), Vec::new(), QUERY_TIMEOUT).await.ok()?;
-        Some(ended.output.lines().filter_map(|line| line.strip_prefix(MARK)).map(str::to_owned).collect())
+        let ended = command::run_program(&self.os, program, Vec::new(), Vec::new(), QUERY_TIMEOUT)
+            .await
+            .ok()?;
+        Some(
+            ended
+                .output
+                .lines()
+                .filter_map(|line| line.strip_prefix(MARK))
+                .map(str::to_owned)
+                .collect(),
+        )
     }
 }

@@ -1,7 +1,7 @@
 //! Finds out how the next cold start would differ from the configuration in effect.
 //!
-//! A cold start reads the files of its command line from disk, with the variables of the command line and the
-//! saved ones.
+//! A cold start reads the files of its command line from disk, with the variables of the command
+//! line and the saved ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,11 +55,14 @@ fn differing_variables(
     // Without the file, the command would also change the trees of every other daemon.
     let file = shell_quote(&[running.source.file.display().to_string()]);
     let describe = |name: &String| match now.get(name).map(|value| hide_value(name, value)) {
-        // The value of a failed revision is not one to recommend, and an apply that fails saves nothing.
-        Some(_) if matches!(stage, Stage::Failed) => format!("{name} will not keep its value after a reboot"),
+        // The value of a failed revision is not one to recommend, and an apply that fails saves
+        // nothing.
+        Some(_) if matches!(stage, Stage::Failed) => {
+            format!("{name} will not keep its value after a reboot")
+        }
         Some(value) => {
-            let flag =
-                shlex::try_quote(if value.contains(HIDDEN) { "VALUE" } else { &value }).unwrap_or_default();
+            let flag = shlex::try_quote(if value.contains(HIDDEN) { "VALUE" } else { &value })
+                .unwrap_or_default();
             format!(
                 "{name} will not keep its value after a reboot; to keep it, run woodward apply {file} --var {name}={flag} --save"
             )
@@ -75,14 +78,18 @@ fn differing_files(running: &Snapshot) -> Option<String> {
     let file = &running.source.file;
     let files = running.files();
     let is_edited = |path: &str, content: &[u8]| {
-        // The snapshot of a `supervisord.conf` has the converted text, which is never that of the file.
+        // The snapshot of a `supervisord.conf` has the converted text, which is never that of the
+        // file.
         Programs::from_text(content).is_none()
             && safe_path::read(&to_path(path)).ok().as_deref() != Some(content)
     };
-    let edited =
-        files.iter().find(|(path, content)| is_edited(path, content)).map(|(path, _)| (*path).to_owned());
+    let edited = files
+        .iter()
+        .find(|(path, content)| is_edited(path, content))
+        .map(|(path, _)| (*path).to_owned());
     let added = || {
-        let layers = Files::default().layers(file).into_iter().filter(|layer| *layer != set::layer_of(file));
+        let layers =
+            Files::default().layers(file).into_iter().filter(|layer| *layer != set::layer_of(file));
         layers.map(|layer| from_path(&layer)).find(|layer| !files.contains_key(layer.as_str()))
     };
     let path = edited.or_else(added)?;
@@ -98,11 +105,14 @@ impl Revisions {
         let tree = tree.to_owned();
 
         let find = move || {
-            let find_in =
-                |files: Vec<std::path::PathBuf>| files.into_iter().find(|it| boot::tree_of(it) == tree);
+            let find_in = |files: Vec<std::path::PathBuf>| {
+                files.into_iter().find(|it| boot::tree_of(it) == tree)
+            };
             let installed = command.directory.clone().or_else(boot::directory);
             let entry = installed.and_then(|directory| find_in(boot::entries(&directory)));
-            if let Some(entry) = entry.filter(|entry| !crate::tree::syntax::head::is_disabled(entry)) {
+            if let Some(entry) =
+                entry.filter(|entry| !crate::tree::syntax::head::is_disabled(entry))
+            {
                 return Some(format!(
                     "the next boot will start {tree} again from {}; to prevent that, run woodward disable {tree}",
                     entry.display()
@@ -118,11 +128,17 @@ impl Revisions {
         tokio::time::timeout(TIMEOUT, hang::in_background("next start", &[], find)).await.ok()?
     }
 
-    /// Returns a sentence for each way in which the next start of a tree would differ from what runs. `stage`
-    /// is that of the revision in effect.
-    pub(super) async fn next_start(&self, tree: &str, stage: Stage, compares_files: bool) -> Vec<String> {
+    /// Returns a sentence for each way in which the next start of a tree would differ from what
+    /// runs. `stage` is that of the revision in effect.
+    pub(super) async fn next_start(
+        &self,
+        tree: &str,
+        stage: Stage,
+        compares_files: bool,
+    ) -> Vec<String> {
         let applied = self.applied.load_full();
-        let (Some(command), Some(running)) = (applied.start_command(), applied.snapshot(tree)) else {
+        let (Some(command), Some(running)) = (applied.start_command(), applied.snapshot(tree))
+        else {
             return Vec::new();
         };
         let next = self.saved.with_variables(tree, &command.vars);
@@ -131,7 +147,9 @@ impl Revisions {
         let compare = move || {
             let (running, next, command, saved) = &*inputs;
             let mut all = Vec::new();
-            if command.reads(&running.source.file) || boot::entry_of_file(&running.source.file).is_some() {
+            if command.reads(&running.source.file)
+                || boot::entry_of_file(&running.source.file).is_some()
+            {
                 all.extend(differing_variables(&applied, running, next, stage));
                 all.extend(compares_files.then(|| differing_files(running)).flatten());
             } else {
@@ -144,7 +162,9 @@ impl Revisions {
             if !all.is_empty() {
                 let mut invalid = NextStart::new(&applied, saved).invalid_trees();
                 invalid.retain(|it| it.id == running.source.id || it.file == running.source.file);
-                all.extend(invalid.iter().map(|it| format!("the next start will fail: {}", it.error)));
+                all.extend(
+                    invalid.iter().map(|it| format!("the next start will fail: {}", it.error)),
+                );
             }
             all
         };

@@ -34,9 +34,11 @@ impl Releases {
 
         let mut release = Release::default();
         release.files = *self.files.get(tree)?;
-        release.deployed = handle.revisions.stored().ledgers.get(tree).and_then(deployed).unwrap_or(0);
+        release.deployed =
+            handle.revisions.stored().ledgers.get(tree).and_then(deployed).unwrap_or(0);
 
-        let saved: BTreeMap<String, String> = handle.saved.with_variables(tree, &[]).into_iter().collect();
+        let saved: BTreeMap<String, String> =
+            handle.saved.with_variables(tree, &[]).into_iter().collect();
         for (name, value) in &applied.sources().iter().find(|source| source.id == tree)?.vars {
             let value = match saved.get(name) {
                 None => Some(fingerprint(value)),
@@ -69,8 +71,8 @@ impl Deployment {
             !matches!(revision.configuration.cause, Cause::Run | Cause::Found)
                 && revision.origin.by != BY_THE_CLUSTER
         };
-        let has_fault =
-            current.crash_loop.is_some() || current.fault.as_ref().is_some_and(|it| it.is_revertible());
+        let has_fault = current.crash_loop.is_some()
+            || current.fault.as_ref().is_some_and(|it| it.is_revertible());
         Some(Deployment {
             identity: current.configuration.identity.clone(),
             is_under_way: ledger
@@ -82,7 +84,8 @@ impl Deployment {
     }
 }
 
-/// Returns a digest of the files and variables of `tree` that all nodes of a failover group should share.
+/// Returns a digest of the files and variables of `tree` that all nodes of a failover group should
+/// share.
 pub(super) fn shared_digest(applied: &Applied, tree: &str) -> Option<String> {
     let snapshot = applied.snapshot(tree)?;
     let files = snapshot.shared_files_digest(&applied.options().host);
@@ -93,16 +96,18 @@ fn fingerprint(text: &str) -> u32 {
     fnv1a(text.bytes()) as u32
 }
 
-/// Returns when an operator last asked for the configuration in effect. A boot or an automatic change does
-/// not make a release newer.
+/// Returns when an operator last asked for the configuration in effect. A boot or an automatic
+/// change does not make a release newer.
 fn deployed(ledger: &RevisionLedger) -> Option<u64> {
-    let revisions = || ledger.before(u64::MAX).filter(|revision| revision.origin.by != BY_THE_CLUSTER);
+    let revisions =
+        || ledger.before(u64::MAX).filter(|revision| revision.origin.by != BY_THE_CLUSTER);
     let is_requested = |revision: &Revision| {
         !matches!(revision.configuration.cause, Cause::Run | Cause::Found)
             && ledger.revisions.iter().all(|failed| failed.rolled_back_by != Some(revision.number))
     };
 
     let current = revisions().next()?;
-    let request = revisions().find(|revision| revision.is_same(current) && is_requested(revision))?;
+    let request =
+        revisions().find(|revision| revision.is_same(current) && is_requested(revision))?;
     Some(request.origin.at)
 }

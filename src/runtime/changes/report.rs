@@ -26,7 +26,8 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// Returns the refusal of an invalid configuration. The released form has no field for the hint.
+    /// Returns the refusal of an invalid configuration. The released form has no field for the
+    /// hint.
     pub(in crate::runtime) fn invalid(failure: Failure) -> Refusal {
         Refusal { refused: Some(Box::new(Refused::Broken(failure.to_string()))), failure }
     }
@@ -79,7 +80,9 @@ pub(super) fn code_of(fault: &ChangeFault) -> Code {
             known.into_iter().find(|known| known.number() == *code).unwrap_or(Code::Failed)
         }
         ChangeFault::NotUp { .. } | ChangeFault::TreeDown(_) => Code::Failed,
-        ChangeFault::TimedOut(_) | ChangeFault::Superseded | ChangeFault::Interrupted(_) => Code::TryAgain,
+        ChangeFault::TimedOut(_) | ChangeFault::Superseded | ChangeFault::Interrupted(_) => {
+            Code::TryAgain
+        }
     }
 }
 
@@ -113,9 +116,14 @@ fn failure(tree: &str, fault: &ChangeFault) -> Failure {
         ChangeFault::NotUp { why, path, .. } => {
             not_up(why).hint(format!("find the cause with woodward why {path}"))
         }
-        ChangeFault::TreeDown(why) => not_up(why).hint(format!("start it with woodward start {tree}")),
-        _ => Failure::new(code_of(fault), format!("cannot finish applying {tree}: {}", describe(fault)))
-            .hint(format!("check the result with woodward revisions {tree}")),
+        ChangeFault::TreeDown(why) => {
+            not_up(why).hint(format!("start it with woodward start {tree}"))
+        }
+        _ => Failure::new(
+            code_of(fault),
+            format!("cannot finish applying {tree}: {}", describe(fault)),
+        )
+        .hint(format!("check the result with woodward revisions {tree}")),
     }
 }
 
@@ -143,20 +151,27 @@ pub(super) fn followed(machine: &Machine, part: &Part) -> Option<FactLine> {
     Some(event(&part.tree, revision, text).with_part(Marks { followed: true, ..Marks::default() }))
 }
 
-/// Returns an event for each requested revision that has got its outcome in one step of the machine.
+/// Returns an event for each requested revision that has got its outcome in one step of the
+/// machine.
 pub(super) fn events(before: &Machine, after: &Machine) -> Vec<FactLine> {
     let mut events = Vec::new();
     for (tree, ledger) in &after.ledgers {
         for revision in ledger.revisions.iter().filter(|revision| !revision.is_under_way()) {
             let is_requested = !matches!(revision.configuration.cause, Cause::Run | Cause::Found);
-            if is_requested && before.revision(tree, revision.number).is_some_and(Revision::is_under_way) {
+            if is_requested
+                && before.revision(tree, revision.number).is_some_and(Revision::is_under_way)
+            {
                 let outcome = match (&revision.fault, revision.stage) {
                     (None, _) => "is live".to_owned(),
                     (_, Stage::Superseded) => "was superseded".to_owned(),
                     (Some(fault), Stage::Refused) => format!("was refused: {}", describe(fault)),
                     (Some(fault), _) => format!("has failed: {}", describe(fault)),
                 };
-                events.push(event(tree, revision, format!("revision {} {outcome}", revision.number)));
+                events.push(event(
+                    tree,
+                    revision,
+                    format!("revision {} {outcome}", revision.number),
+                ));
             }
         }
     }
@@ -168,9 +183,10 @@ impl Changes {
     pub(super) fn outcome(&self, change: &Change, part: &Part, machine: &Machine) -> Outcome {
         let tree = &part.tree;
         let revision = part.revision().and_then(|number| machine.revision(tree, number));
-        let is_going_back =
-            revision.is_some_and(|it| matches!(it.configuration.cause, Cause::Undo | Cause::Rollback));
-        let can_go_back = machine.ledgers.get(tree).is_some_and(|ledger| ledger.rollback_target().is_some());
+        let is_going_back = revision
+            .is_some_and(|it| matches!(it.configuration.cause, Cause::Undo | Cause::Rollback));
+        let can_go_back =
+            machine.ledgers.get(tree).is_some_and(|ledger| ledger.rollback_target().is_some());
 
         let explain = |fault: ChangeFault| {
             let mut failure = failure(tree, &fault);
@@ -185,11 +201,15 @@ impl Changes {
                 Some(Err(ChangeFault::Superseded)) => {
                     failure.message.push_str("; a later change has replaced it")
                 }
-                Some(Err(also)) => {
-                    failure.message.push_str(&format!("\nthe rollback failed too: {}", describe(also)))
-                }
+                Some(Err(also)) => failure
+                    .message
+                    .push_str(&format!("\nthe rollback failed too: {}", describe(also))),
                 None if change.order.rollback => failure.message.push_str("; no rollback was done"),
-                None if fault.is_revertible() && revision.is_some() && !is_going_back && can_go_back => {
+                None if fault.is_revertible()
+                    && revision.is_some()
+                    && !is_going_back
+                    && can_go_back =>
+                {
                     let undo = format!(
                         "restore any code that was replaced and run woodward rollback {tree}, or fix the cause and apply again"
                     );
@@ -204,11 +224,13 @@ impl Changes {
         Outcome { tree: tree.clone(), revision: part.revision(), failure }
     }
 
-    /// Returns a hint for examining the failure of `path`. After a rollback, `why` would only describe the
-    /// restored configuration.
+    /// Returns a hint for examining the failure of `path`. After a rollback, `why` would only
+    /// describe the restored configuration.
     fn hint_after_rollback(&self, path: &str) -> String {
         match self.runtime.view().row(path) {
-            Some(_) => format!("fix the cause and apply again; for more output, run woodward logs {path}"),
+            Some(_) => {
+                format!("fix the cause and apply again; for more output, run woodward logs {path}")
+            }
             None => format!(
                 "the rollback removed {path}; to examine it, apply again without --rollback and run woodward why {path}"
             ),

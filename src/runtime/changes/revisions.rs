@@ -1,5 +1,5 @@
-//! Keeps the revisions of all trees. Queries read the machine as it was last stored, so they need neither its
-//! lock nor the dispatcher.
+//! Keeps the revisions of all trees. Queries read the machine as it was last stored, so they need
+//! neither its lock nor the dispatcher.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub(crate) struct Revisions {
 }
 
 impl Revisions {
-    /// Reads the revisions of the trees that this daemon starts with. `snapshots` has their configurations,
-    /// and `run` is the directory of the run state.
+    /// Reads the revisions of the trees that this daemon starts with. `snapshots` has their
+    /// configurations, and `run` is the directory of the run state.
     pub(in crate::runtime) fn open(
         applied: Arc<ArcSwap<Applied>>,
         saved: Arc<Saved>,
@@ -107,7 +107,9 @@ impl Revisions {
         trees.iter().any(|tree| {
             let current = stored.ledgers.get(tree).and_then(|ledger| ledger.current());
             stored.undo.as_ref().is_some_and(|undo| undo.of_tree(tree).is_some())
-                && current.is_none_or(|it| !matches!(it.configuration.cause, Cause::Undo | Cause::Rollback))
+                && current.is_none_or(|it| {
+                    !matches!(it.configuration.cause, Cause::Undo | Cause::Rollback)
+                })
         })
     }
 }
@@ -116,7 +118,9 @@ impl Revisions {
 fn read_machine(store: &Store, snapshots: &[Snapshot], is_continued: bool) -> Machine {
     let mut machine = store.read_machine();
     if !is_continued {
-        machine.ledgers.retain(|tree, _| snapshots.iter().any(|snapshot| snapshot.source.id == *tree));
+        machine
+            .ledgers
+            .retain(|tree, _| snapshots.iter().any(|snapshot| snapshot.source.id == *tree));
     }
 
     for tree in snapshots.iter().map(|snapshot| &snapshot.source.id) {

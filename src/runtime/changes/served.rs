@@ -1,5 +1,5 @@
-//! Records what a rollback needs to know about a revision besides its first outcome: whether it has served
-//! after all, whether it has only seemed to, and which of its variables were saved.
+//! Records what a rollback needs to know about a revision besides its first outcome: whether it has
+//! served after all, whether it has only seemed to, and which of its variables were saved.
 
 use std::time::Duration;
 
@@ -35,20 +35,27 @@ fn is_unproven(child: &ChildState, revision: &Revision, now: Moment) -> bool {
     let first_failure = child.failing_since.map(|since| Duration::from_millis(now.to_wall(since)));
     let began = Duration::from_millis(revision.origin.at);
 
-    // The services that `woodward run` starts are not on trial, so only an early failure shows a short run.
+    // The services that `woodward run` starts are not on trial, so only an early failure shows a
+    // short run.
     let is_on_trial = match revision.configuration.cause {
         Cause::Run => first_failure.is_some_and(|at| at < began + STEADY_AFTER),
         _ => child.is_on_trial && first_failure.is_none_or(|at| at >= began),
     };
     let is_steady = child.state == State::Up && child.age(now) >= STEADY_AFTER;
 
-    is_on_trial && !is_steady && child.kind != Kind::Supervisor && child.job.is_none() && !child.is_temporary
+    is_on_trial
+        && !is_steady
+        && child.kind != Kind::Supervisor
+        && child.job.is_none()
+        && !child.is_temporary
 }
 
-/// Returns whether a service has failed more than once in a row, or is not restarted at once any more.
+/// Returns whether a service has failed more than once in a row, or is not restarted at once any
+/// more.
 fn is_looping(child: &ChildState) -> bool {
     // A service that is up has `failing_since` only after a second failure.
-    child.failing_since.is_some() && matches!(child.state, State::Up | State::Backoff | State::Parked)
+    child.failing_since.is_some()
+        && matches!(child.state, State::Up | State::Backoff | State::Parked)
 }
 
 impl Changes {
@@ -58,7 +65,10 @@ impl Changes {
             let Some(current) = ledger.current() else { continue };
 
             let is_in_doubt = failed(ledger).is_some() || current.configuration.cause == Cause::Run;
-            if is_in_doubt && !current.has_served() && self.serving_processes(tree, current).await.is_some() {
+            if is_in_doubt
+                && !current.has_served()
+                && self.serving_processes(tree, current).await.is_some()
+            {
                 self.feed(Event::Recovered { tree: tree.clone(), number: current.number }).await;
             }
 
@@ -71,8 +81,8 @@ impl Changes {
         }
     }
 
-    /// Records it if a revision that counts as having served is in a crash loop. Returns whether that may
-    /// still happen.
+    /// Records it if a revision that counts as having served is in a crash loop. Returns whether
+    /// that may still happen.
     async fn review_trials(&self, tree: &str, number: u64) -> bool {
         let stored = self.revisions.stored();
         let revision = stored.ledgers.get(tree).and_then(serving).filter(|it| it.number == number);
@@ -101,18 +111,24 @@ impl Changes {
         }
     }
 
-    /// Watches each revision that has failed in the step from `before` to `after`, until it recovers or is
-    /// replaced. A revision that has begun to serve is watched until its services have run steadily.
+    /// Watches each revision that has failed in the step from `before` to `after`, until it
+    /// recovers or is replaced. A revision that has begun to serve is watched until its
+    /// services have run steadily.
     pub(super) fn watch_for_recovery(&self, before: &Machine, after: &Machine) {
         for (tree, ledger) in &after.ledgers {
             let watched = before.ledgers.get(tree).and_then(failed).map(|revision| revision.number);
-            if let Some(revision) = failed(ledger).filter(|revision| Some(revision.number) != watched) {
+            if let Some(revision) =
+                failed(ledger).filter(|revision| Some(revision.number) != watched)
+            {
                 spawn(self.clone().await_recovery(tree.clone(), revision.clone()));
             }
 
-            // The revision of `run` is only reviewed before a change, so that an idle daemon has no timer.
-            let watched = before.ledgers.get(tree).and_then(serving).map(|revision| revision.number);
-            let is_new = |it: &&Revision| Some(it.number) != watched && it.configuration.cause != Cause::Run;
+            // The revision of `run` is only reviewed before a change, so that an idle daemon has no
+            // timer.
+            let watched =
+                before.ledgers.get(tree).and_then(serving).map(|revision| revision.number);
+            let is_new =
+                |it: &&Revision| Some(it.number) != watched && it.configuration.cause != Cause::Run;
             if let Some(revision) = serving(ledger).filter(is_new) {
                 spawn(self.clone().await_steady_run(tree.clone(), revision.number));
             }
@@ -122,7 +138,12 @@ impl Changes {
     async fn await_recovery(self, tree: String, revision: Revision) {
         let number = revision.number;
         let is_open = || {
-            self.revisions.stored().ledgers.get(&tree).and_then(failed).is_some_and(|it| it.number == number)
+            self.revisions
+                .stored()
+                .ledgers
+                .get(&tree)
+                .and_then(failed)
+                .is_some_and(|it| it.number == number)
         };
 
         while is_open() {
@@ -143,8 +164,9 @@ impl Changes {
         }
     }
 
-    /// Returns the generations of the services that have kept a revision from going live, if they all run
-    /// now, and no service of the tree was started from other files than those of the revision.
+    /// Returns the generations of the services that have kept a revision from going live, if they
+    /// all run now, and no service of the tree was started from other files than those of the
+    /// revision.
     async fn serving_processes(&self, tree: &str, revision: &Revision) -> Option<Vec<u64>> {
         let mut scopes = self.runtime.unfinished_paths(tree).await?;
         scopes.push(match (&revision.crash_loop, &revision.fault) {
@@ -163,7 +185,9 @@ impl Changes {
         let now = Moment::now();
 
         let mut generations = Vec::new();
-        for child in scopes.iter().flat_map(|top| view.within(top)).filter(|child| child.job.is_none()) {
+        for child in
+            scopes.iter().flat_map(|top| view.within(top)).filter(|child| child.job.is_none())
+        {
             let is_between_crashes = revision.crash_loop.as_ref() == Some(&child.path)
                 && child.state == State::Up
                 && child.age(now) < STEADY_AFTER;

@@ -7,9 +7,10 @@
 //! | `STATE/.revisions/TREE/index.json` | The revisions of a tree, for the next boot |
 //! | `STATE/.revisions/TREE/IDENTITY.json` | As in the run state, but without secrets |
 //!
-//! No tree's ID begins with a dot, so the directory cannot collide with a history. When the machine drops the
-//! revisions of a removed tree, their files are deleted. A file that no known revision names is never deleted
-//! from the state directory, so the files of revisions outlast a damaged index.
+//! No tree's ID begins with a dot, so the directory cannot collide with a history. When the machine
+//! drops the revisions of a removed tree, their files are deleted. A file that no known revision
+//! names is never deleted from the state directory, so the files of revisions outlast a damaged
+//! index.
 
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
@@ -48,11 +49,13 @@ const IN_RUN: &str = "revisions";
 pub(in crate::runtime) struct Store {
     run: Option<PathBuf>,
     state: Option<PathBuf>,
-    /// The path of the subtree that runs on its own, which must not share the revisions of its siblings.
+    /// The path of the subtree that runs on its own, which must not share the revisions of its
+    /// siblings.
     at: Option<String>,
     /// The writer, which only a daemon has.
     durable: Option<Durable>,
-    /// For each tree, the identities whose files are known to be in the state directory or on their way there.
+    /// For each tree, the identities whose files are known to be in the state directory or on
+    /// their way there.
     on_disk: Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>,
     /// The files of the revisions by identity, if they could not be written to a run state.
     in_memory: Arc<Mutex<BTreeMap<String, Snapshot>>>,
@@ -75,8 +78,8 @@ pub(crate) struct StoredFiles {
     pub named: crate::tree::named_files::Recorded,
 }
 
-/// Reads the revisions of a tree from outside its daemon, whose run state is in `run`. Unreadable ones are
-/// left out.
+/// Reads the revisions of a tree from outside its daemon, whose run state is in `run`. Unreadable
+/// ones are left out.
 #[cfg(feature = "full")]
 pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles> {
     let Ok(RunFile { machine, state }) = read_json::<RunFile<Machine>>(&run.join(MACHINE)) else {
@@ -85,16 +88,21 @@ pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles>
     let store = Store::for_reading(Some(run.to_owned()), state.as_deref().map(to_path));
     let mut all = BTreeMap::new();
     for revision in machine.ledgers.get(tree).into_iter().flat_map(|ledger| &ledger.revisions) {
-        let Ok(snapshot) = store.read_snapshot(tree, &revision.configuration.identity) else { continue };
-        let files = snapshot.files().into_iter().map(|(path, content)| (to_path(path), content.to_vec()));
-        let files = files.filter(|(path, _)| is_toml(path) || *path == snapshot.source.file).collect_map();
+        let Ok(snapshot) = store.read_snapshot(tree, &revision.configuration.identity) else {
+            continue;
+        };
+        let files =
+            snapshot.files().into_iter().map(|(path, content)| (to_path(path), content.to_vec()));
+        let files =
+            files.filter(|(path, _)| is_toml(path) || *path == snapshot.source.file).collect_map();
         let named = snapshot.seen.named(&snapshot.source.file);
         all.insert(revision.number, StoredFiles { source: snapshot.source.clone(), files, named });
     }
     all
 }
 
-/// Returns the number of the last rollback of a tree that has taken effect, from outside its daemon.
+/// Returns the number of the last rollback of a tree that has taken effect, from outside its
+/// daemon.
 #[cfg(feature = "full")]
 pub(crate) fn last_rollback(run: &Path, tree: &str) -> Option<u64> {
     let machine = read_json::<RunFile<Machine>>(&run.join(MACHINE)).ok()?.machine;
@@ -114,7 +122,11 @@ pub(in crate::runtime) fn erase_secrets(run: &Path) -> io::Result<()> {
 
     for file in files.iter().map(std::fs::DirEntry::path) {
         let rewritten = read_json::<Snapshot>(&file).and_then(|snapshot| {
-            atomic_file::replace_unsynced(&file, serde_json::to_vec(&snapshot.without_secrets())?, PRIVATE)
+            atomic_file::replace_unsynced(
+                &file,
+                serde_json::to_vec(&snapshot.without_secrets())?,
+                PRIVATE,
+            )
         });
         rewritten.or_else(|_| std::fs::remove_file(&file))?;
     }
@@ -141,10 +153,11 @@ fn encode(value: &impl Serialize) -> Option<Arc<[u8]>> {
     serde_json::to_vec(value).ok().map(Arc::from)
 }
 
-/// Deletes the entries of a directory in the run state that are not `needed`. A failure puts no revision at
-/// risk, and the next step tries again.
+/// Deletes the entries of a directory in the run state that are not `needed`. A failure puts no
+/// revision at risk, and the next step tries again.
 fn prune(directory: &Path, needed: &[PathBuf]) {
-    let present = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let present =
+        std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     for path in present.filter(|path| !needed.contains(path)) {
         let _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
     }
@@ -179,7 +192,9 @@ impl Store {
     /// Returns why the revisions of a tree may be lost, if they may.
     pub(super) fn error(&self, tree: &str) -> Option<String> {
         let durable = self.durable.as_ref()?;
-        durable.failure(&Data::Revisions(tree.to_owned())).or_else(|| durable.failure(&Data::Changes))
+        durable
+            .failure(&Data::Revisions(tree.to_owned()))
+            .or_else(|| durable.failure(&Data::Changes))
     }
 
     pub(super) fn has_state_directory(&self) -> bool {
@@ -187,8 +202,9 @@ impl Store {
     }
 
     pub(super) fn read_machine(&self) -> Machine {
-        let read =
-            |(durable, run): (&Durable, &PathBuf)| durable.read_copy(&Data::Changes, &run.join(MACHINE));
+        let read = |(durable, run): (&Durable, &PathBuf)| {
+            durable.read_copy(&Data::Changes, &run.join(MACHINE))
+        };
         self.durable.as_ref().zip(self.run.as_ref()).and_then(read).unwrap_or_default()
     }
 
@@ -199,7 +215,9 @@ impl Store {
             Some(durable) => durable.read(&Data::Revisions(tree.to_owned()), &file)?,
             None => durable::read_json(&file, READ_TIMEOUT).unwrap_or_else(|error| {
                 let file = file.display();
-                print_stderr(format_args!("warning: cannot read the revisions of {tree}: {file}: {error}"));
+                print_stderr(format_args!(
+                    "warning: cannot read the revisions of {tree}: {file}: {error}"
+                ));
                 None
             })?,
         };
@@ -216,7 +234,11 @@ impl Store {
     }
 
     /// Reads the files of a revision. It blocks on the file system.
-    pub(in crate::runtime) fn read_snapshot(&self, tree: &str, identity: &str) -> io::Result<Snapshot> {
+    pub(in crate::runtime) fn read_snapshot(
+        &self,
+        tree: &str,
+        identity: &str,
+    ) -> io::Result<Snapshot> {
         if let Some(snapshot) = self.in_memory.locked().get(identity) {
             return Ok(snapshot.clone());
         }
@@ -226,8 +248,8 @@ impl Store {
         read(self.in_run(tree)).or_else(|_| read(self.in_state(tree)))
     }
 
-    /// Stores a step of the machine. Returns a message for each tree whose revisions have begun to be at risk,
-    /// or that has a new revision which is at risk.
+    /// Stores a step of the machine. Returns a message for each tree whose revisions have begun to
+    /// be at risk, or that has a new revision which is at risk.
     pub(super) async fn write(
         &self,
         before: &Machine,
@@ -237,13 +259,18 @@ impl Store {
         let Some(durable) = &self.durable else { return Vec::new() };
         let is_news = |tree: &str, ledger: &RevisionLedger| {
             self.error(tree).is_none()
-                || before.ledgers.get(tree).map(RevisionLedger::last_number) != Some(ledger.last_number())
+                || before.ledgers.get(tree).map(RevisionLedger::last_number)
+                    != Some(ledger.last_number())
         };
-        let changed = machine.ledgers.iter().filter(|(tree, new)| before.ledgers.get(*tree) != Some(*new));
-        let changed: Vec<_> = changed.map(|(tree, ledger)| (tree, ledger, is_news(tree, ledger))).collect();
+        let changed =
+            machine.ledgers.iter().filter(|(tree, new)| before.ledgers.get(*tree) != Some(*new));
+        let changed: Vec<_> =
+            changed.map(|(tree, ledger)| (tree, ledger, is_news(tree, ledger))).collect();
 
         self.write_run_state(durable, machine, &snapshots);
-        changed.iter().for_each(|(tree, ledger, _)| self.put_tree(durable, tree, ledger, &snapshots));
+        changed
+            .iter()
+            .for_each(|(tree, ledger, _)| self.put_tree(durable, tree, ledger, &snapshots));
         drop(snapshots);
 
         let mut news = Vec::new();
@@ -253,22 +280,27 @@ impl Store {
             news.extend(error.map(|text| (tree.clone(), text)));
         }
 
-        for (tree, ledger) in before.ledgers.iter().filter(|(tree, _)| !machine.ledgers.contains_key(*tree)) {
+        for (tree, ledger) in
+            before.ledgers.iter().filter(|(tree, _)| !machine.ledgers.contains_key(*tree))
+        {
             self.delete_tree(durable, tree, ledger).await;
         }
         news
     }
 
-    /// Hands the revisions of the running trees to the writer, because the previous daemon may not have
-    /// reached the disk.
+    /// Hands the revisions of the running trees to the writer, because the previous daemon may not
+    /// have reached the disk.
     pub(super) fn take_over(&self, machine: &Machine) {
         let Some(durable) = &self.durable else { return };
-        for (tree, ledger) in machine.ledgers.iter().filter(|(_, ledger)| ledger.in_effect.is_some()) {
+        for (tree, ledger) in
+            machine.ledgers.iter().filter(|(_, ledger)| ledger.in_effect.is_some())
+        {
             self.put_tree(durable, tree, ledger, &[]);
         }
     }
 
-    /// Has the revisions of a tree written to the state directory. `new` has the files of new revisions.
+    /// Has the revisions of a tree written to the state directory. `new` has the files of new
+    /// revisions.
     fn put_tree(&self, durable: &Durable, tree: &str, ledger: &RevisionLedger, new: &[Snapshot]) {
         let Some(directory) = self.in_state(tree) else { return };
         let data = Data::Revisions(tree.to_owned());
@@ -277,7 +309,8 @@ impl Store {
         let new: BTreeMap<String, &Snapshot> =
             own.map(|snapshot| (snapshot.identity(), snapshot)).collect_map();
 
-        let earlier = self.on_disk.locked().insert(tree.to_owned(), named.clone()).unwrap_or_default();
+        let earlier =
+            self.on_disk.locked().insert(tree.to_owned(), named.clone()).unwrap_or_default();
         for identity in earlier.difference(&named) {
             durable.put(data.clone(), snapshot_file(&directory, identity), Content::Absent);
         }
@@ -289,7 +322,8 @@ impl Store {
             submit(durable, data.clone(), file, self.recoverable(tree, identity, bytes));
         }
 
-        // The index comes last, so that a power cut never leaves it naming files that are not there yet.
+        // The index comes last, so that a power cut never leaves it naming files that are not there
+        // yet.
         durable.put(data.clone(), directory.join(INDEX), encode(ledger).into());
         if ledger.in_effect.is_none() {
             durable.release(&data);
@@ -301,14 +335,15 @@ impl Store {
         let source = Store { durable: None, state: None, ..self.clone() };
         let tree = tree.to_owned();
         let identity = identity.to_owned();
-        let recover =
-            move || Ok(serde_json::to_vec(&source.read_snapshot(&tree, &identity)?.without_secrets())?);
+        let recover = move || {
+            Ok(serde_json::to_vec(&source.read_snapshot(&tree, &identity)?.without_secrets())?)
+        };
 
         Content::Recoverable { bytes, recover: Arc::new(recover) }
     }
 
-    /// Deletes the revisions of a removed tree from the state directory, unless another daemon has run the
-    /// tree since.
+    /// Deletes the revisions of a removed tree from the state directory, unless another daemon has
+    /// run the tree since.
     async fn delete_tree(&self, durable: &Durable, tree: &str, ledger: &RevisionLedger) {
         self.on_disk.locked().remove(tree);
         let Some(directory) = self.in_state(tree) else { return };
@@ -317,13 +352,15 @@ impl Store {
             let index = index.clone();
             move || read_json::<RevisionLedger>(&index).ok()
         };
-        let stored = tokio::time::timeout(READ_TIMEOUT, hang::in_background("recall", &[], read)).await;
+        let stored =
+            tokio::time::timeout(READ_TIMEOUT, hang::in_background("recall", &[], read)).await;
         if stored.ok().flatten().as_ref() != Some(ledger) {
             return;
         }
 
         let data = Data::Revisions(tree.to_owned());
-        let snapshots = identities(ledger).into_iter().map(|identity| snapshot_file(&directory, &identity));
+        let snapshots =
+            identities(ledger).into_iter().map(|identity| snapshot_file(&directory, &identity));
         for file in [index].into_iter().chain(snapshots) {
             durable.put(data.clone(), file, Content::Absent);
         }
@@ -338,7 +375,8 @@ impl Store {
             let state = self.state.as_deref().map(from_path);
             durable.copy(Data::Changes, run.join(MACHINE), encode(&RunFile { machine, state }));
 
-            let needed: Vec<PathBuf> = machine.ledgers.keys().filter_map(|tree| self.in_run(tree)).collect();
+            let needed: Vec<PathBuf> =
+                machine.ledgers.keys().filter_map(|tree| self.in_run(tree)).collect();
             prune(&run.join(IN_RUN), &needed);
         }
 
@@ -351,7 +389,10 @@ impl Store {
             }
 
             let is_copied = self.in_run(tree).is_some_and(|directory| {
-                prune(&directory, &Vec::from_iter(named.iter().map(|it| snapshot_file(&directory, it))));
+                prune(
+                    &directory,
+                    &Vec::from_iter(named.iter().map(|it| snapshot_file(&directory, it))),
+                );
                 durable.copy(
                     Data::Revisions(tree.clone()),
                     snapshot_file(&directory, &identity),

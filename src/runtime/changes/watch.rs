@@ -26,7 +26,8 @@ const LAST_LINES: usize = 10;
 /// What to watch.
 pub(super) struct Watch {
     pub subject: Subject,
-    /// The forecast, and the engine's reply. A revision that an earlier daemon has switched has neither.
+    /// The forecast, and the engine's reply. A revision that an earlier daemon has switched has
+    /// neither.
     pub reload: Reload,
     /// The highest generation before the change. Higher ones were started by it.
     pub last_generation: u64,
@@ -38,7 +39,8 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn resumed(tree: String, number: u64) -> Watch {
-        let reload = Reload { forecast: Forecast { tree, paths: Vec::new(), digest: None }, done: None };
+        let reload =
+            Reload { forecast: Forecast { tree, paths: Vec::new(), digest: None }, done: None };
         Watch {
             subject: Subject::Revision(number),
             reload,
@@ -105,24 +107,30 @@ impl Changes {
         });
     }
 
-    /// Returns a failure for each unfinished deploy of a failover group that a new daemon has not adopted. A
-    /// standby node finishes a deploy at once, so these services were killed with the lease before they had
-    /// proved themselves.
+    /// Returns a failure for each unfinished deploy of a failover group that a new daemon has not
+    /// adopted. A standby node finishes a deploy at once, so these services were killed with
+    /// the lease before they had proved themselves.
     pub(super) fn fail_lost_deploys(&self, machine: &Machine) -> Vec<Event> {
         let mut events = Vec::new();
         for plan in self.runtime.plan_headers().iter().filter(|plan| plan.failover.is_some()) {
             let tree = plan.tree.id.to_string();
-            let Some(ledger) = machine.ledgers.get(&tree).filter(|_| self.runtime.groups.epoch(&tree) == 0)
+            let Some(ledger) =
+                machine.ledgers.get(&tree).filter(|_| self.runtime.groups.epoch(&tree) == 0)
             else {
                 continue;
             };
-            let why =
-                format!("the daemon was replaced during the deploy, and {tree} did not run here afterwards");
+            let why = format!(
+                "the daemon was replaced during the deploy, and {tree} did not run here afterwards"
+            );
             let fault = ChangeFault::NotUp { why: why.clone(), history: why, path: tree.clone() };
             for revision in ledger.revisions.iter().filter(|revision| revision.is_under_way()) {
                 if !matches!(revision.configuration.cause, Cause::Run | Cause::Found) {
                     let subject = Subject::Revision(revision.number);
-                    events.push(Event::Observed { tree: tree.clone(), subject, verdict: Err(fault.clone()) });
+                    events.push(Event::Observed {
+                        tree: tree.clone(),
+                        subject,
+                        verdict: Err(fault.clone()),
+                    });
                 }
             }
         }
@@ -132,8 +140,8 @@ impl Changes {
     /// Returns the judge of the children that a change starts or restarts.
     fn judge_of(&self, watch: &Watch) -> Judge {
         let Reload { forecast, done } = &watch.reload;
-        // A new daemon does not know whether there are trials. If there are, a failed start parks the
-        // service.
+        // A new daemon does not know whether there are trials. If there are, a failed start parks
+        // the service.
         let has_retries = watch.skips_trials || done.is_none();
         let proof = if watch.skips_trials { Proof::Uptime } else { Proof::Trial };
         let mut goal = Goal {
@@ -144,32 +152,39 @@ impl Changes {
             ..Goal::default()
         };
 
-        for path in forecast.paths.iter().filter(|path| matches!(path.what, What::Restart | What::Start)) {
+        for path in
+            forecast.paths.iter().filter(|path| matches!(path.what, What::Restart | What::Start))
+        {
             let replaced = (!path.supervisor && path.generation != 0).then_some(path.generation);
             goal.affected.children.insert(path.path.clone(), replaced);
         }
 
-        let mut judge = Judge::new(goal, if done.is_some() { Phase::Switching } else { Phase::Unanswered });
+        let mut judge =
+            Judge::new(goal, if done.is_some() { Phase::Switching } else { Phase::Unanswered });
         if let (Subject::Revision(number), None) = (watch.subject, done) {
             include(&mut judge, self.started_by_revision(&forecast.tree, number));
         }
         judge
     }
 
-    /// Returns the children that a revision has started under an earlier daemon, whose forecast is lost. The
-    /// engine knows only those that are on trial.
+    /// Returns the children that a revision has started under an earlier daemon, whose forecast is
+    /// lost. The engine knows only those that are on trial.
     fn started_by_revision(&self, tree: &str, number: u64) -> Vec<String> {
         let facts = self.runtime.record.facts(tree);
-        let switched = facts
-            .iter()
-            .rposition(|fact| fact.has_kind(EventKind::Applied) && fact.marks().revision == Some(number));
+        let switched = facts.iter().rposition(|fact| {
+            fact.has_kind(EventKind::Applied) && fact.marks().revision == Some(number)
+        });
 
         let mut tops = HashSet::new();
         let mut started = Vec::new();
         for fact in &facts[switched.unwrap_or(facts.len())..] {
             match fact.event_kind() {
-                EventKind::StartedByApply | EventKind::RestartedByApply => _ = tops.insert(fact.path.clone()),
-                EventKind::Starting if is_below_any(&fact.path, &tops) => started.push(fact.path.clone()),
+                EventKind::StartedByApply | EventKind::RestartedByApply => {
+                    _ = tops.insert(fact.path.clone())
+                }
+                EventKind::Starting if is_below_any(&fact.path, &tops) => {
+                    started.push(fact.path.clone())
+                }
                 _ => {}
             }
         }
@@ -181,10 +196,14 @@ impl Changes {
     /// Waits for the verdict on a change. Returns `None` if no verdict is needed any more.
     async fn watch_change(&self, watch: Watch) -> Option<ChangeResult> {
         let mut judge = self.judge_of(&watch);
-        let Watch { subject, reload: Reload { forecast, mut done }, includes_unfinished, .. } = watch;
+        let Watch { subject, reload: Reload { forecast, mut done }, includes_unfinished, .. } =
+            watch;
         let tree = &forecast.tree;
-        let ports =
-            if judge.goal.affected.children.is_empty() { None } else { self.runtime.begin_port_check(tree) };
+        let ports = if judge.goal.affected.children.is_empty() {
+            None
+        } else {
+            self.runtime.begin_port_check(tree)
+        };
 
         if self.runtime.applied.load().sources().iter().all(|source| source.id != *tree) {
             let is_removed = done.is_some() && next_phase(&mut done).await == Phase::CarriedOut;
@@ -214,12 +233,15 @@ impl Changes {
                 return None;
             }
 
-            if let Some((_, why)) = self.cancelled_roll(tree).filter(|it| Some(it) != earlier_roll.as_ref()) {
+            if let Some((_, why)) =
+                self.cancelled_roll(tree).filter(|it| Some(it) != earlier_roll.as_ref())
+            {
                 return interrupted(&why);
             }
 
             let root = self.root(tree);
-            let runs = root.as_ref().is_some_and(|root| matches!(root.state, State::Starting | State::Up));
+            let runs =
+                root.as_ref().is_some_and(|root| matches!(root.state, State::Starting | State::Up));
             if has_run && !runs {
                 return interrupted("the tree was stopped");
             }
@@ -230,14 +252,19 @@ impl Changes {
                 verdict::Verdict::Failed(unmet) => {
                     // A rollback may remove the service together with its output.
                     let lines = self.last_lines(&unmet.cause.path, unmet.generation()).await;
-                    self.notify_followers(tree, subject, || Update::Output(tree.clone(), lines.clone()));
+                    self.notify_followers(tree, subject, || {
+                        Update::Output(tree.clone(), lines.clone())
+                    });
                     return Some(Err(ChangeFault::from(&*unmet)));
                 }
                 verdict::Verdict::Met => {
-                    // The children of a supervisor that an earlier change added are known once it has
-                    // started.
+                    // The children of a supervisor that an earlier change added are known once it
+                    // has started.
                     if includes_unfinished
-                        && include(&mut judge, self.runtime.unfinished_paths(tree).await.unwrap_or_default())
+                        && include(
+                            &mut judge,
+                            self.runtime.unfinished_paths(tree).await.unwrap_or_default(),
+                        )
                     {
                         continue;
                     }
@@ -247,10 +274,16 @@ impl Changes {
                             self.notify_followers(tree, subject, || Update::Event(port.notice()))
                         }),
                         Err((path, why)) => {
-                            return Some(Err(ChangeFault::NotUp { history: why.clone(), why, path }));
+                            return Some(Err(ChangeFault::NotUp {
+                                history: why.clone(),
+                                why,
+                                path,
+                            }));
                         }
                     }
-                    return Some(root.filter(|_| !is_group).as_ref().and_then(tree_down).map_or(Ok(()), Err));
+                    return Some(
+                        root.filter(|_| !is_group).as_ref().and_then(tree_down).map_or(Ok(()), Err),
+                    );
                 }
             };
 
@@ -274,11 +307,18 @@ impl Changes {
 
     /// Returns whether the cluster decides where a tree runs.
     pub(super) fn is_failover_group(&self, tree: &str) -> bool {
-        self.runtime.plan_headers().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
+        self.runtime
+            .plan_headers()
+            .iter()
+            .any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
     }
 
     pub(super) fn root(&self, tree: &str) -> Option<ChildState> {
-        self.runtime.states().rows().find(|child| child.path == tree).map(std::borrow::Cow::into_owned)
+        self.runtime
+            .states()
+            .rows()
+            .find(|child| child.path == tree)
+            .map(std::borrow::Cow::into_owned)
     }
 
     /// Returns the last lines of one generation only, because the next one may already be writing.
@@ -287,12 +327,17 @@ impl Changes {
         self.runtime.record.read_out(&path).await;
         let mut lines = self.runtime.record.lines(&path, usize::MAX);
         lines.retain(|line| line.generation == generation);
-        crate::record::masked_excerpt(&lines, LAST_LINES, self.runtime.plan_excerpt(&path[0]).as_deref())
+        crate::record::masked_excerpt(
+            &lines,
+            LAST_LINES,
+            self.runtime.plan_excerpt(&path[0]).as_deref(),
+        )
     }
 }
 
 /// Returns the fault of a tree that is down although no operator has stopped it.
 pub(super) fn tree_down(root: &ChildState) -> Option<ChangeFault> {
-    let is_down = matches!(root.state, State::Parked | State::Stopped) && !root.is_stopped_by_operator();
+    let is_down =
+        matches!(root.state, State::Parked | State::Stopped) && !root.is_stopped_by_operator();
     is_down.then(|| ChangeFault::TreeDown(describe(root)))
 }

@@ -1,5 +1,5 @@
-//! The dispatcher's part of an apply: it assigns keys to the new plan, previews the changes, saves the
-//! configuration and hands the plan to the engine.
+//! The dispatcher's part of an apply: it assigns keys to the new plan, previews the changes, saves
+//! the configuration and hands the plan to the engine.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, 
 
 use super::super::Who;
 use super::super::apply::{
-    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, Reload, Waits, What,
-    applied_event, digest,
+    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, Reload, Waits,
+    What, applied_event, digest,
 };
 use super::super::changes::machine::Revision;
 use super::{Dispatcher, ReplyChannel, ShutdownState, started_files};
@@ -76,14 +76,15 @@ impl Dispatcher {
         }
 
         // A restart helps these services only if the files on disk are those of the new plan.
-        let with_other_files = if has_checked_files { self.running_other_files() } else { Vec::new() };
+        let with_other_files =
+            if has_checked_files { self.running_other_files() } else { Vec::new() };
         let to_reload: HashSet<&str> =
             with_other_files.iter().map(|it| ChildPath::new(it).planned()).collect();
 
         let instances = self.replan_instances(&plan, purpose, &with_other_files)?;
         let running = Arc::new(RunningPlan::new((*plan).clone()));
-        // A new key makes the engine retry what the last apply has parked, since the fix may be outside the
-        // tree file.
+        // A new key makes the engine retry what the last apply has parked, since the fix may be
+        // outside the tree file.
         let corrected = self.corrected_services(&plan);
         let is_retried = |worker: &WorkerRef| {
             !skips_trials
@@ -91,16 +92,23 @@ impl Dispatcher {
                 && (self.has_failed_trial(&worker.path) || corrected.contains(&*worker.path))
         };
         let renewal = self.table.assign_keys(running, |worker| {
-            self.waits_for_old_probe(worker) || is_retried(worker) || to_reload.contains(&*worker.path)
+            self.waits_for_old_probe(worker)
+                || is_retried(worker)
+                || to_reload.contains(&*worker.path)
         });
 
         // A placeholder is enough for the preview, which only checks whether the keys differ.
         let placeholder = Key(u32::MAX);
         let changed = || instances.iter().filter(|instance| !instance.is_same);
-        let apply =
-            Apply { tree: renewal.tree(), instances: changed().map(|i| (i.key, placeholder)).collect() };
-        let waits =
-            if explains_waits { self.engine.foresee_waits(&id, &apply, &already_run) } else { Vec::new() };
+        let apply = Apply {
+            tree: renewal.tree(),
+            instances: changed().map(|i| (i.key, placeholder)).collect(),
+        };
+        let waits = if explains_waits {
+            self.engine.foresee_waits(&id, &apply, &already_run)
+        } else {
+            Vec::new()
+        };
         let waits: Vec<Waits> = waits.into_iter().map(Waits::from).collect();
         let prospects = match self.engine.foresee(&id, &apply) {
             Ok(prospects) => prospects,
@@ -119,9 +127,11 @@ impl Dispatcher {
 
         let mut forecast = self.forecast(&id, &plan, &instances, prospects);
         started_files::add_reason(&mut forecast, &with_other_files);
-        // The digest is checked in the same turn as the change is made, so nothing can come between them.
-        forecast.digest =
-            digest::check_tree(expected.as_deref(), dry, || self.digest(&forecast, Some((&*plan, &source))))?;
+        // The digest is checked in the same turn as the change is made, so nothing can come between
+        // them.
+        forecast.digest = digest::check_tree(expected.as_deref(), dry, || {
+            self.digest(&forecast, Some((&*plan, &source)))
+        })?;
         if dry {
             return Ok((Reload { forecast, done: None }, waits));
         }
@@ -133,9 +143,9 @@ impl Dispatcher {
         applied.store_tree(source, &options);
         applied.retain_outdated(|generation| self.live.contains_key(&Gen(generation)));
         if has_checked_files {
-            applied
-                .other_files
-                .retain(|path, it| !is_within(path, &id) || self.live.contains_key(&Gen(it.generation)));
+            applied.other_files.retain(|path, it| {
+                !is_within(path, &id) || self.live.contains_key(&Gen(it.generation))
+            });
         }
 
         for path in forecast.paths.iter().filter(|path| path.generation != 0 && !path.supervisor) {
@@ -160,7 +170,9 @@ impl Dispatcher {
         let already_run = already_run.into_iter().map(|path| (path, Trial::AlreadyRun));
 
         self.step_engine(EngineInput::UseTrials { tree: (*id).into(), enabled: !skips_trials });
-        self.step_engine(EngineInput::ExpectTrials(started.chain(not_run).chain(already_run).collect()));
+        self.step_engine(EngineInput::ExpectTrials(
+            started.chain(not_run).chain(already_run).collect(),
+        ));
         let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
         self.step_engine(EngineInput::ExpectTrials(Vec::new()));
         Ok((Reload { forecast, done: Some(done) }, waits))
@@ -170,12 +182,14 @@ impl Dispatcher {
     pub(super) fn digest(&self, forecast: &Forecast, new: Option<(&Plan, &Source)>) -> String {
         let plans = self.configuration.plans.load();
         let applied = self.configuration.applied.load();
-        let version = plans.iter().find(|plan| plan.id() == forecast.tree).map(|plan| plan.header().version);
+        let version =
+            plans.iter().find(|plan| plan.id() == forecast.tree).map(|plan| plan.header().version);
         let source = applied.sources().iter().find(|source| source.id == forecast.tree);
         digest::of_tree(forecast, version.zip(source), new)
     }
 
-    /// Switches to the new plan and hands it to the engine. Returns a receiver for the engine's reply.
+    /// Switches to the new plan and hands it to the engine. Returns a receiver for the engine's
+    /// reply.
     fn switch_to_plan(
         &mut self,
         renewal: KeyedPlan,
@@ -195,16 +209,19 @@ impl Dispatcher {
                 continue;
             }
 
-            let args = self.table.worker(key).map(|entry| entry.arguments.to_vec()).unwrap_or_default();
+            let args =
+                self.table.worker(key).map(|entry| entry.arguments.to_vec()).unwrap_or_default();
             let above = path.rsplit_once('/').map_or("", |(above, _)| above);
             let template = self.table.template(above).map(|(key, _)| key);
-            if let Some(new) = template.and_then(|t| self.table.add_instance(t, plan, args.clone())) {
+            if let Some(new) = template.and_then(|t| self.table.add_instance(t, plan, args.clone()))
+            {
                 keys.push((key, new));
             }
         }
 
         let plans = self.configuration.plans.load_full();
-        let now = |old: &Arc<RunningPlan>| if *old.id() == *id { plan.clone() } else { old.clone() };
+        let now =
+            |old: &Arc<RunningPlan>| if *old.id() == *id { plan.clone() } else { old.clone() };
         let is_new = !plans.iter().any(|old| *old.id() == *id);
         self.configuration
             .plans
@@ -213,7 +230,8 @@ impl Dispatcher {
             .paths
             .iter()
             .map(|path| {
-                let changed = path.changed.iter().filter(|changed| changed.change.effect == Effect::Restart);
+                let changed =
+                    path.changed.iter().filter(|changed| changed.change.effect == Effect::Restart);
                 (path.path.clone(), changed.map(|changed| changed.change.key.clone()).collect())
             })
             .filter(|(_, keys): &(String, Vec<String>)| !keys.is_empty())
@@ -246,8 +264,8 @@ impl Dispatcher {
         done
     }
 
-    /// Passes the changes that need no restart to the running generations. The health monitor picks up its
-    /// own changes from the changed rows.
+    /// Passes the changes that need no restart to the running generations. The health monitor picks
+    /// up its own changes from the changed rows.
     fn replan_live(&mut self, id: &str) {
         let table = &self.table;
         for live in self.live.values().filter(|live| is_within(&live.worker.child.path, id)) {
@@ -261,15 +279,18 @@ impl Dispatcher {
                 }
             }
         }
-        let with_busy =
-            self.live.iter().filter(|(_, live)| live.worker.plan().busy.is_some()).map(|(it, _)| *it);
+        let with_busy = self
+            .live
+            .iter()
+            .filter(|(_, live)| live.worker.plan().busy.is_some())
+            .map(|(it, _)| *it);
         for generation in with_busy.chain(self.busy.generations()).collect::<Vec<_>>() {
             self.watch_busy(generation);
         }
     }
 
-    /// Marks a generation as outdated if it starts with an earlier plan, because the apply has not reached
-    /// its supervisor yet.
+    /// Marks a generation as outdated if it starts with an earlier plan, because the apply has not
+    /// reached its supervisor yet.
     pub(super) fn note_if_outdated(&mut self, generation: Gen, path: PathId, key: Key) {
         if self.configuration.restart_reasons.is_empty() {
             return;
@@ -277,23 +298,25 @@ impl Dispatcher {
         let path = self.engine.path(path);
         let planned = self.table.find(&path).filter(|planned| *planned != key);
         // An earlier key that no process was using resolves to the current plan.
-        let plans = planned.and_then(|planned| self.table.worker(key).zip(self.table.worker(planned)));
-        if plans
-            .is_some_and(|(its, now)| !crate::plan::diff::is_same(&its.plan.to_plan(), &now.plan.to_plan()))
-        {
+        let plans =
+            planned.and_then(|planned| self.table.worker(key).zip(self.table.worker(planned)));
+        if plans.is_some_and(|(its, now)| {
+            !crate::plan::diff::is_same(&its.plan.to_plan(), &now.plan.to_plan())
+        }) {
             let mut applied = (*self.configuration.applied.load_full()).clone();
             applied.mark_outdated(&path, generation.0);
             if let Err(error) = applied.keep() {
-                let text =
-                    format!("cannot record that it still runs with its previous configuration: {error}");
+                let text = format!(
+                    "cannot record that it still runs with its previous configuration: {error}"
+                );
                 self.report_unsaved(&path, generation, text);
             }
             self.configuration.applied.store(Arc::new(applied));
         }
     }
 
-    /// Returns whether this daemon knows which plan a running service was started with. For an outdated
-    /// service that it has adopted, it knows only that the service is outdated.
+    /// Returns whether this daemon knows which plan a running service was started with. For an
+    /// outdated service that it has adopted, it knows only that the service is outdated.
     fn is_plan_known(&self, path: &PathForecast) -> bool {
         self.live
             .get(&Gen(path.generation))
@@ -302,21 +325,28 @@ impl Dispatcher {
 
     /// Returns whether a child or one of its supervisors is parked.
     pub(super) fn is_parked(&self, path: &str) -> bool {
-        let mut rows =
-            ChildPath::new(path).with_ancestors().filter_map(|it| self.engine.row(self.engine.find(it)?));
+        let mut rows = ChildPath::new(path)
+            .with_ancestors()
+            .filter_map(|it| self.engine.row(self.engine.find(it)?));
         rows.any(|row| row.state == State::Parked)
     }
 
-    /// Returns the parked services that `plan` changes in any way. No process has to stop for them, so even
-    /// a key that needs no restart counts.
+    /// Returns the parked services that `plan` changes in any way. No process has to stop for them,
+    /// so even a key that needs no restart counts.
     fn corrected_services<'p>(&self, plan: &'p Plan) -> HashSet<&'p str> {
-        let parked: Vec<&WorkerPlan> = plan.workers.iter().filter(|it| self.is_parked(&it.path)).collect();
+        let parked: Vec<&WorkerPlan> =
+            plan.workers.iter().filter(|it| self.is_parked(&it.path)).collect();
         if parked.is_empty() {
             return HashSet::new();
         }
 
-        let old =
-            self.configuration.plans.load().iter().find(|old| *old.id() == *plan.tree.id).map(|it| it.tree());
+        let old = self
+            .configuration
+            .plans
+            .load()
+            .iter()
+            .find(|old| *old.id() == *plan.tree.id)
+            .map(|it| it.tree());
         let (before, after) = (old.as_ref().map(specs).unwrap_or_default(), specs(&plan.tree));
         let is_changed = |new: &&WorkerPlan| {
             let entry = self.table.find(&new.path).and_then(|key| self.table.worker(key));
@@ -331,8 +361,8 @@ impl Dispatcher {
         self.engine.find(path).is_some_and(|id| self.engine.has_failed_trial(id))
     }
 
-    /// Returns whether a service must restart because it is still waiting for a readiness condition that has
-    /// changed.
+    /// Returns whether a service must restart because it is still waiting for a readiness condition
+    /// that has changed.
     fn waits_for_old_probe(&self, worker: &WorkerRef) -> bool {
         let row = self.engine.find(&worker.path).and_then(|id| self.engine.row(id));
         row.is_some_and(|row| {
@@ -355,26 +385,30 @@ impl Dispatcher {
         let mut instances = Vec::new();
         for row in self.engine.rows() {
             let path = self.engine.path(row.path);
-            let Some((template, _)) = path.split_once('#').filter(|(path, _)| is_within(path, &plan.tree.id))
+            let Some((template, _)) =
+                path.split_once('#').filter(|(path, _)| is_within(path, &plan.tree.id))
             else {
                 continue;
             };
-            let Some((key, entry)) = row.key.and_then(|key| Some((key, self.table.worker(key)?))) else {
+            let Some((key, entry)) = row.key.and_then(|key| Some((key, self.table.worker(key)?)))
+            else {
                 continue;
             };
             // An instance without its own arguments runs the template's plan.
-            let Some(new) = templates.get(template).filter(|_| !self.table.is_key_of_path(template, key))
+            let Some(new) =
+                templates.get(template).filter(|_| !self.table.is_key_of_path(template, key))
             else {
                 continue;
             };
             let plan = instantiate(new, &entry.arguments)
                 .map_err(|why| Refused::Instance { path: path.clone(), why })?;
-            let is_corrected =
-                row.state == State::Parked && !diff::worker(&entry.plan.to_plan(), &plan).is_empty();
+            let is_corrected = row.state == State::Parked
+                && !diff::worker(&entry.plan.to_plan(), &plan).is_empty();
             let is_retried =
                 purpose != Purpose::Set && (is_corrected || self.engine.has_failed_trial(row.path));
-            let is_same =
-                !is_retried && !to_reload.contains(&path) && diff::is_same(&entry.plan.to_plan(), &plan);
+            let is_same = !is_retried
+                && !to_reload.contains(&path)
+                && diff::is_same(&entry.plan.to_plan(), &plan);
             instances.push(ReplannedInstance { path, key, plan, is_same });
         }
         Ok(instances)
@@ -427,7 +461,8 @@ impl Dispatcher {
                 changes.clear();
             }
 
-            let changed = changes.into_iter().map(|change| Changed { place: None, change }).collect();
+            let changed =
+                changes.into_iter().map(|change| Changed { place: None, change }).collect();
             let is_worker = workers.contains_key(planned) || prospect.key.is_some();
             PathForecast {
                 supervisor: !is_worker,
@@ -453,7 +488,9 @@ enum Spec<'p> {
 
 fn specs(tree: &spec::Tree) -> BTreeMap<String, Spec<'_>> {
     let mut all = BTreeMap::from([(tree.id.to_string(), Spec::Root(tree))]);
-    all.extend(outline::children_by_path(tree).into_iter().map(|(path, child)| (path, Spec::Child(child))));
+    all.extend(
+        outline::children_by_path(tree).into_iter().map(|(path, child)| (path, Spec::Child(child))),
+    );
     all
 }
 

@@ -1,5 +1,5 @@
-//! The parts of an apply that the engine does not carry out: one-shots that run first, and the removal of a
-//! tree.
+//! The parts of an apply that the engine does not carry out: one-shots that run first, and the
+//! removal of a tree.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,22 +51,29 @@ impl Dispatcher {
             }
             ApplyStep::AlreadyRun { mut paths, answer } => {
                 paths.retain(|path| {
-                    self.engine.find(path).is_some_and(|id| self.engine.trial(id) == Trial::AlreadyRun)
+                    self.engine
+                        .find(path)
+                        .is_some_and(|id| self.engine.trial(id) == Trial::AlreadyRun)
                 });
                 let _ = answer.send(paths);
             }
             ApplyStep::Unfinished { tree, answer } => {
-                let rows = self.engine.rows().into_iter().filter(|row| self.engine.is_unfinished(row.path));
+                let rows = self
+                    .engine
+                    .rows()
+                    .into_iter()
+                    .filter(|row| self.engine.is_unfinished(row.path));
                 let paths = rows.map(|row| self.engine.path(row.path));
-                let _ =
-                    answer.send(paths.filter(|path| crate::record::format::is_within(path, &tree)).collect());
+                let _ = answer.send(
+                    paths.filter(|path| crate::record::format::is_within(path, &tree)).collect(),
+                );
             }
         }
     }
 
-    /// Starts a one-shot that the engine does not know about. Its process has its own path, so that it cannot
-    /// collide with a restart of the old version and a later daemon stops it. Its output goes to the log of
-    /// the real path.
+    /// Starts a one-shot that the engine does not know about. Its process has its own path, so that
+    /// it cannot collide with a restart of the old version and a later daemon stops it. Its
+    /// output goes to the log of the real path.
     fn run_first(&mut self, plan: &WorkerPlan, generation: Gen) {
         self.engine.reserve_generations(generation);
         // If the generation cannot be reserved, the next regular start reports it.
@@ -75,9 +82,11 @@ impl Dispatcher {
         let Some(entry) = self.table.worker(key) else { return };
         let stream = self.record.stream(plan, &plan.path).ok();
         let path = format!("{}#apply", plan.path).into();
-        let child = Arc::new(Child::new(path, entry.plan.clone(), Some(AFTER_STOP_TIMEOUT), stream));
+        let child =
+            Arc::new(Child::new(path, entry.plan.clone(), Some(AFTER_STOP_TIMEOUT), stream));
         self.children.insert(child.path.clone(), child.clone());
-        let worker = WorkerState::new(self.context.clone(), child, generation, true, Incident::default());
+        let worker =
+            WorkerState::new(self.context.clone(), child, generation, true, Incident::default());
         self.register_worker(worker, key, Incident::default());
         self.queue_first(generation);
     }
@@ -111,8 +120,8 @@ impl Dispatcher {
         }
     }
 
-    /// Removes a tree from the saved configuration. If the daemon dies now, the next one stops what is left
-    /// of the tree.
+    /// Removes a tree from the saved configuration. If the daemon dies now, the next one stops what
+    /// is left of the tree.
     fn remove_tree(
         &mut self,
         id: &str,
@@ -121,13 +130,17 @@ impl Dispatcher {
         who: &Who,
     ) -> Result<Forecast, Refused> {
         if self.is_group(id) {
-            let why =
-                "it has [failover]\nhint: to remove a failover group, restart woodward without its tree file";
+            let why = "it has [failover]\nhint: to remove a failover group, restart woodward without its tree file";
             return Err(Refused::Broken(format!("cannot remove {id}: {why}")));
         }
 
-        let plan =
-            self.configuration.plans.load().iter().find(|plan| plan.id() == id).map(|plan| plan.header());
+        let plan = self
+            .configuration
+            .plans
+            .load()
+            .iter()
+            .find(|plan| plan.id() == id)
+            .map(|plan| plan.header());
         let plan = plan.ok_or(Refused::Closed)?;
         let mut forecast = self.forecast(id, &plan, &[], self.engine.foresee_removal(id));
         forecast.digest = digest::check_tree(expected, dry, || self.digest(&forecast, None))?;
@@ -138,7 +151,8 @@ impl Dispatcher {
             applied.keep()?;
             self.configuration.applied.store(Arc::new(applied));
             let text = format!("removed: {}; by {who}", forecast.count());
-            self.record.fact(FactLine::note(clock::wall(), 0, id, 0, "applied", text).wanted_by(who));
+            self.record
+                .fact(FactLine::note(clock::wall(), 0, id, 0, "applied", text).wanted_by(who));
         }
         Ok(forecast)
     }

@@ -8,7 +8,8 @@ use woodward_engine::Time;
 use crate::os::{Os, clock};
 use crate::util::sync::Locked;
 
-/// The keeper is never given an earlier deadline than this, so that frequent deadlines rarely wake it.
+/// The keeper is never given an earlier deadline than this, so that frequent deadlines rarely wake
+/// it.
 const LEAST_NOTICE: Duration = Duration::from_secs(5);
 
 /// The deadlines of the daemon's tasks. The keeper knows only the earliest one.
@@ -51,9 +52,10 @@ impl Pending {
 
         let now = clock::now();
         let wanted = next.map(|next| next.max(now + LEAST_NOTICE));
-        let is_covered = self.announced.zip(next.zip(wanted)).is_some_and(|(announced, (next, wanted))| {
-            now < announced && next <= announced && announced <= wanted + LEAST_NOTICE
-        });
+        let is_covered =
+            self.announced.zip(next.zip(wanted)).is_some_and(|(announced, (next, wanted))| {
+                now < announced && next <= announced && announced <= wanted + LEAST_NOTICE
+            });
 
         if !is_covered {
             self.announced = wanted;

@@ -1,8 +1,8 @@
 //! External children that stand for a device node.
 //!
-//! A generation stands for one appearance of the device. It becomes ready when the device exists, and exits
-//! when the device is removed or replaced. The identity of the device is in the state log, so a new daemon
-//! notices a replug that it missed.
+//! A generation stands for one appearance of the device. It becomes ready when the device exists,
+//! and exits when the device is removed or replaced. The identity of the device is in the state
+//! log, so a new daemon notices a replug that it missed.
 
 use woodward_engine::Gen;
 
@@ -19,14 +19,16 @@ impl Dispatcher {
     pub(super) fn watch_device(&mut self, generation: Gen) {
         let Some(live) = self.live.get_mut(&generation) else { return };
         let external = live.worker.child.plan.external();
-        let Some(path) = external.and_then(|external| external.device.as_deref()).map(encoding::to_path)
+        let Some(path) =
+            external.and_then(|external| external.device.as_deref()).map(encoding::to_path)
         else {
             return;
         };
         let details = live.details_mut();
         let inbox = self.inbox.clone();
-        let report =
-            move |event| inbox.post(Input::WorkerEvent { generation, event: WorkerEvent::Device(event) });
+        let report = move |event| {
+            inbox.post(Input::WorkerEvent { generation, event: WorkerEvent::Device(event) })
+        };
         details.device_watch =
             Some(OwnedTask::spawn(device::watch(path, details.notified.device.clone(), report)));
     }
@@ -47,7 +49,8 @@ impl Dispatcher {
                 return self.notification_changed(generation);
             }
             DeviceEvent::Present(identity) => {
-                // The state log gets the identity in this turn, before the engine can start a dependent.
+                // The state log gets the identity in this turn, before the engine can start a
+                // dependent.
                 (details.notified.device, details.notified.status) = (Some(identity), None);
                 details.notified.unobserved = None;
                 if is_waiting {
@@ -60,8 +63,12 @@ impl Dispatcher {
             DeviceEvent::Gone(how) => how,
         };
 
-        let path =
-            worker.child.plan.external().and_then(|external| external.device.as_deref()).unwrap_or_default();
+        let path = worker
+            .child
+            .plan
+            .external()
+            .and_then(|external| external.device.as_deref())
+            .unwrap_or_default();
         details.error = Some(format!("the device {path} {how}").into());
         worker.end_external();
     }

@@ -1,8 +1,9 @@
-//! Keeps the definitions of the children that are added at run time, reports their results, and releases
-//! what they have used.
+//! Keeps the definitions of the children that are added at run time, reports their results, and
+//! releases what they have used.
 //!
-//! A request can wait in its supervisor's mailbox behind the removal of a child with the same id. Therefore a
-//! definition takes effect only at the engine's `Output::Added`, and lasts until its `Output::Removed`.
+//! A request can wait in its supervisor's mailbox behind the removal of a child with the same id.
+//! Therefore a definition takes effect only at the engine's `Output::Added`, and lasts until its
+//! `Output::Removed`.
 
 use std::collections::HashMap;
 
@@ -48,7 +49,13 @@ struct Followed {
 }
 
 impl DynamicChildren {
-    pub(super) fn observe(&mut self, event: &FactLine, fact: &Fact, annotations: &Annotations, now: Time) {
+    pub(super) fn observe(
+        &mut self,
+        event: &FactLine,
+        fact: &Fact,
+        annotations: &Annotations,
+        now: Time,
+    ) {
         if let Some(followed) = self.followed.get_mut(&*event.path) {
             followed.run.observe(fact, event, annotations.cause(&event.path), now);
         }
@@ -96,18 +103,28 @@ impl Dispatcher {
         self.feed_engine(Event::Request { id, path: supervisor, verb });
     }
 
-    fn prepare_child(&mut self, supervisor: &str, child: NewChild) -> Result<(Verb, Prepared), String> {
+    fn prepare_child(
+        &mut self,
+        supervisor: &str,
+        child: NewChild,
+    ) -> Result<(Verb, Prepared), String> {
         match child {
             NewChild::Branch(branch) => {
-                let definition =
-                    Definition::new(supervisor, *branch, &mut self.table).ok_or("it has no specification")?;
+                let definition = Definition::new(supervisor, *branch, &mut self.table)
+                    .ok_or("it has no specification")?;
                 let verb = Verb::StartChild(Box::new(definition.child.clone()));
                 Ok((verb, Prepared::Branch(Box::new(definition))))
             }
             NewChild::Instance(arguments) => {
-                let (template, plan) =
-                    self.table.template(supervisor).ok_or("it has no `template` to create instances from")?;
-                let key = self.table.add_instance(template, tree::instantiate(&plan, &arguments)?, arguments);
+                let (template, plan) = self
+                    .table
+                    .template(supervisor)
+                    .ok_or("it has no `template` to create instances from")?;
+                let key = self.table.add_instance(
+                    template,
+                    tree::instantiate(&plan, &arguments)?,
+                    arguments,
+                );
                 Ok((Verb::StartInstance { key }, Prepared::Instance(key)))
             }
         }
@@ -154,8 +171,8 @@ impl Dispatcher {
         }
     }
 
-    /// Drops the data of a child if it no longer exists. A child from a tree file may come back with its
-    /// supervisor, and is left to [`Dispatcher::release_removed`].
+    /// Drops the data of a child if it no longer exists. A child from a tree file may come back
+    /// with its supervisor, and is left to [`Dispatcher::release_removed`].
     pub(super) fn forget(&mut self, path: &str) {
         if self.children.get(path).is_some_and(|child| !child.is_planned()) && !self.has_row(path) {
             self.retire(path);
@@ -172,8 +189,8 @@ impl Dispatcher {
         self.engine.find(path).and_then(|id| self.engine.row(id)).is_some()
     }
 
-    /// Finds the followed children that stay in their supervisor but will not be restarted. Call this only
-    /// when no effects are queued.
+    /// Finds the followed children that stay in their supervisor but will not be restarted. Call
+    /// this only when no effects are queued.
     pub(super) fn conclude_resting_children(&mut self) {
         for id in std::mem::take(&mut self.dynamic.changed) {
             if self.engine.row(id).is_some_and(|row| self.stays_down(&row)) {
@@ -193,12 +210,14 @@ impl Dispatcher {
                     && worker.is_some_and(|it| it.restart != Restart::Permanent)
             }
             State::Stopped => true,
-            State::Waiting | State::Starting | State::Up | State::Backoff | State::Stopping => false,
+            State::Waiting | State::Starting | State::Up | State::Backoff | State::Stopping => {
+                false
+            }
         }
     }
 
-    /// Releases the removed paths that have not been reused, and sends the results. Call this after their
-    /// exits are in the state log and in the view.
+    /// Releases the removed paths that have not been reused, and sends the results. Call this after
+    /// their exits are in the state log and in the view.
     pub(super) fn release_dynamic_children(&mut self) {
         for path in std::mem::take(&mut self.dynamic.removed) {
             if !self.children.contains_key(&*path) && !self.has_row(&path) {

@@ -16,7 +16,8 @@ impl Dispatcher {
         self.collect_effects();
     }
 
-    /// Hands an input to the engine, and leaves the results to the next [`Dispatcher::collect_effects`].
+    /// Hands an input to the engine, and leaves the results to the next
+    /// [`Dispatcher::collect_effects`].
     pub(super) fn step_engine(&mut self, input: EngineInput) {
         self.engine.step(clock::now(), input, &mut self.queues.new_effects);
     }
@@ -67,7 +68,9 @@ impl Dispatcher {
                 self.feed_engine(Event::Started { generation });
             }
             Effect::Close { .. } => {}
-            Effect::Ask { generation, within } => self.end_generation(generation, Ending::Stop(within)),
+            Effect::Ask { generation, within } => {
+                self.end_generation(generation, Ending::Stop(within))
+            }
             Effect::Kill { generation } => self.end_generation(generation, Ending::Kill),
             Effect::Reply { id, reply } => {
                 self.discard_refused_child(id);
@@ -78,8 +81,8 @@ impl Dispatcher {
             Effect::Fact(fact) => self.queue_fact(fact),
             Effect::TreeEnded { path: id, how } => {
                 self.trees.running.retain(|tree| *tree != id);
-                // Even in a shutdown of the daemon, the exit status of an essential child becomes the tree's
-                // result.
+                // Even in a shutdown of the daemon, the exit status of an essential child becomes
+                // the tree's result.
                 let essential = (how == TreeEnd::Stopped
                     && self.trees.shutdown != ShutdownState::NotRequested)
                     .then(|| self.engine.essential_exit(id))
@@ -92,8 +95,11 @@ impl Dispatcher {
 
                 let how = self.resolve_exit_status(id, &path, how);
                 self.persistence.uncommitted.add_tree_end(path.clone(), how.into());
-                // A tree may be stopped and started any number of times, and only its failures add up.
-                self.trees.ends.retain(|(tree, earlier)| *tree != path || *earlier != TreeEnd::Stopped);
+                // A tree may be stopped and started any number of times, and only its failures add
+                // up.
+                self.trees
+                    .ends
+                    .retain(|(tree, earlier)| *tree != path || *earlier != TreeEnd::Stopped);
                 self.trees.ends.push((path.clone(), how));
                 if self.trees.starts_after_stop.take_if(|root| *root == id).is_some() {
                     self.start_after_stop(&path);

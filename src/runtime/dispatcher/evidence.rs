@@ -29,8 +29,13 @@ pub(super) struct Evidence {
 }
 
 impl Dispatcher {
-    /// Starts the `before_kill` hook if the service is hung. Returns until when `ending` has to wait for it.
-    pub(super) fn collect_evidence_before(&mut self, generation: Gen, ending: Ending) -> Option<Time> {
+    /// Starts the `before_kill` hook if the service is hung. Returns until when `ending` has to
+    /// wait for it.
+    pub(super) fn collect_evidence_before(
+        &mut self,
+        generation: Gen,
+        ending: Ending,
+    ) -> Option<Time> {
         let live = self.live.get_mut(&generation)?;
         let worker = live.worker.clone();
         let hook = worker.plan().before_kill.as_deref().cloned()?;
@@ -49,7 +54,14 @@ impl Dispatcher {
         let path = worker.child.path.clone();
         let secrets = secrets(&self.configuration.plans.load(), &path).to_vec();
         let note = move |output: Option<&str>, text: String| {
-            FactLine::new(clock::wall(), incident, &path, generation.0, Event::Evidence { output }, text)
+            FactLine::new(
+                clock::wall(),
+                incident,
+                &path,
+                generation.0,
+                Event::Evidence { output },
+                text,
+            )
         };
         self.record.fact(note(
             None,
@@ -90,9 +102,12 @@ impl Dispatcher {
                 let generation = fact.generation.0;
                 let directory = child.plan.working_directory.clone();
                 spawn(async move {
-                    let Some(found) = core_dump::locate(pid, signal, directory).await else { return };
-                    let event =
-                        Event::CoreDump { file: found.file.as_ref().map(|file| file.to_string_lossy()) };
+                    let Some(found) = core_dump::locate(pid, signal, directory).await else {
+                        return;
+                    };
+                    let event = Event::CoreDump {
+                        file: found.file.as_ref().map(|file| file.to_string_lossy()),
+                    };
                     record.fact(FactLine::new(
                         clock::wall(),
                         incident,

@@ -1,9 +1,10 @@
-//! The dependent side of the service directory: external children that follow a provider on another host.
+//! The dependent side of the service directory: external children that follow a provider on another
+//! host.
 //!
-//! A generation of such a child stands for one life of the provider. It becomes ready with that life, and
-//! exits when the life is known to be over. The engine decides what follows from the exit. Silence is not an
-//! exit: if etcd or the provider's offer is missing, the generation stays up, unless the child has a
-//! `lost_timeout`.
+//! A generation of such a child stands for one life of the provider. It becomes ready with that
+//! life, and exits when the life is known to be over. The engine decides what follows from the
+//! exit. Silence is not an exit: if etcd or the provider's offer is missing, the generation stays
+//! up, unless the child has a `lost_timeout`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,10 +32,11 @@ use crate::runtime::recovery::state_log::ProviderLife;
 use crate::runtime::worker::WorkerState;
 use crate::util::sort::CollectMap;
 
-/// The longest text from another host that is shown, in characters. Causes grow with each host that they
-/// cross.
+/// The longest text from another host that is shown, in characters. Causes grow with each host that
+/// they cross.
 const MAX_TEXT: usize = 600;
-const WITHOUT_ETCD: &str = "this daemon does not use etcd; fix the `etcd` setting and run woodward upgrade";
+const WITHOUT_ETCD: &str =
+    "this daemon does not use etcd; fix the `etcd` setting and run woodward upgrade";
 
 /// This host's view of the service directory.
 pub(super) struct Directory {
@@ -49,7 +51,8 @@ pub(super) struct Directory {
     followers: BTreeMap<Arc<str>, Follower>,
     /// What is known about each provider, by path.
     providers: BTreeMap<String, Offers>,
-    /// For each provider, the nodes whose offer was listed and has been neither written nor renewed since.
+    /// For each provider, the nodes whose offer was listed and has been neither written nor
+    /// renewed since.
     unconfirmed: BTreeMap<String, BTreeSet<String>>,
     pub(super) providing: Providing,
     /// When something has to be done even without an input.
@@ -73,16 +76,18 @@ impl Directory {
 
     /// Returns why an offer that says "ready" cannot be believed yet.
     fn doubt(&self, provider: &str, node: &str, offer: &Offer) -> Option<String> {
-        let is_unconfirmed = self.unconfirmed.get(provider).is_some_and(|nodes| nodes.contains(node));
+        let is_unconfirmed =
+            self.unconfirmed.get(provider).is_some_and(|nodes| nodes.contains(node));
         (is_unconfirmed && offer.state == OfferState::Ready)
             .then(|| format!("{node} has not shown yet that it is alive"))
     }
 
-    /// Returns each external child whose dependents are stopping because its provider has ended, with the
-    /// path of that provider.
+    /// Returns each external child whose dependents are stopping because its provider has ended,
+    /// with the path of that provider.
     pub(super) fn ended_providers(&self) -> impl Iterator<Item = (&str, &str)> {
         let ended = self.followers.iter().filter(|(_, follower)| {
-            follower.claim.stopping && follower.link.as_ref().is_some_and(|(_, link)| link.change.is_some())
+            follower.claim.stopping
+                && follower.link.as_ref().is_some_and(|(_, link)| link.change.is_some())
         });
         ended.map(|(path, follower)| (&**path, follower.provider.as_str()))
     }
@@ -138,9 +143,12 @@ enum Assessment<'a> {
     Unknown(String),
 }
 
-/// Returns the offer that counts, with its node. A stop on one node does not excuse a failure on another.
+/// Returns the offer that counts, with its node. A stop on one node does not excuse a failure on
+/// another.
 fn newest(offers: &BTreeMap<String, Offer>) -> Option<(&String, &Offer)> {
-    offers.iter().max_by_key(|(_, offer)| (offer.epoch, offer.state == OfferState::Ready, !offer.planned))
+    offers
+        .iter()
+        .max_by_key(|(_, offer)| (offer.epoch, offer.state == OfferState::Ready, !offer.planned))
 }
 
 /// Returns a ready offer with its node, or the reason why there is none.
@@ -152,7 +160,9 @@ fn find_ready(offers: &Offers) -> Result<(&str, &Offer), String> {
     };
     match newest(offers) {
         Some((node, offer)) if offer.state == OfferState::Ready => Ok((node, offer)),
-        Some((node, offer)) if offer.state == OfferState::Stopping => Err(format!("stopping on {node}")),
+        Some((node, offer)) if offer.state == OfferState::Stopping => {
+            Err(format!("stopping on {node}"))
+        }
         Some((node, offer)) if offer.planned => Err(format!("stopped on {node}")),
         Some((node, _)) => Err(format!("not ready on {node}")),
         None => Err("no host provides it".to_owned()),
@@ -164,7 +174,8 @@ fn assess<'a>(offers: &'a BTreeMap<String, Offer>, used: &ProviderLife) -> Asses
     let own = offers.get_key_value(&used.node);
     let epoch = own.map_or(used.epoch, |(_, offer)| offer.epoch.max(used.epoch));
     // A node that has lost power cannot withdraw its offer, but its successor has a higher epoch.
-    let successor = others().filter(|(_, offer)| offer.epoch > epoch).max_by_key(|(_, offer)| offer.epoch);
+    let successor =
+        others().filter(|(_, offer)| offer.epoch > epoch).max_by_key(|(_, offer)| offer.epoch);
     if let Some((node, offer)) = successor {
         return Assessment::Over(Change::Moved, node, offer);
     }
@@ -175,7 +186,9 @@ fn assess<'a>(offers: &'a BTreeMap<String, Offer>, used: &ProviderLife) -> Asses
             OfferState::Stopping => Assessment::Over(Change::Stopped, node, offer),
             OfferState::Down => Assessment::Over(Change::Down, node, offer),
         },
-        None => match others().find(|(_, offer)| offer.state == OfferState::Ready && offer.epoch == epoch) {
+        None => match others()
+            .find(|(_, offer)| offer.state == OfferState::Ready && offer.epoch == epoch)
+        {
             Some((node, offer)) => Assessment::Over(Change::Moved, node, offer),
             None if !used.is_identified() => Assessment::Unknown("no host provides it".to_owned()),
             None => Assessment::Unknown(format!("{} no longer reports it", used.node)),
@@ -195,8 +208,9 @@ fn read_offer(value: &[u8]) -> Option<Offer> {
 
 impl Dispatcher {
     pub(super) fn update_directory(&mut self, update: Update) {
-        let Directory { node, is_unavailable, followers, providers, unconfirmed, providing, .. } =
-            &mut self.directory;
+        let Directory {
+            node, is_unavailable, followers, providers, unconfirmed, providing, ..
+        } = &mut self.directory;
         match update {
             Update::Joined(name) => {
                 let plans = self.configuration.plans.load();
@@ -206,13 +220,17 @@ impl Dispatcher {
             }
             Update::Unavailable => *is_unavailable = true,
             Update::Listed(Topic::Providers(path), entries) => {
-                for follower in followers.values_mut().filter(|follower| follower.provider == path) {
+                for follower in followers.values_mut().filter(|follower| follower.provider == path)
+                {
                     follower.is_vouched_for = false;
                 }
 
-                let read = |(node, value): (String, Vec<u8>)| Some((printable(&node), read_offer(&value)?));
+                let read = |(node, value): (String, Vec<u8>)| {
+                    Some((printable(&node), read_offer(&value)?))
+                };
                 if let Some(offers) = providers.get_mut(&path) {
-                    unconfirmed.insert(path, entries.iter().map(|(node, _)| printable(node)).collect());
+                    unconfirmed
+                        .insert(path, entries.iter().map(|(node, _)| printable(node)).collect());
                     *offers = Offers::Known(entries.into_iter().filter_map(read).collect_map());
                 }
             }
@@ -237,7 +255,9 @@ impl Dispatcher {
                 // The waiting operations are examined next, and need to know which life is claimed.
                 self.refresh_offers();
             }
-            Update::Changed(Topic::Dependents(tree), key, value) => providing.set_claim(&tree, &key, value),
+            Update::Changed(Topic::Dependents(tree), key, value) => {
+                providing.set_claim(&tree, &key, value)
+            }
             Update::Lost(Topic::Dependents(tree), _) => providing.lose_claims(tree),
             Update::GroupLeaves(group, done) => self.announce_group_stop(group, done),
             Update::GroupsStopped(groups) => providing.stopped_groups = groups,
@@ -245,8 +265,8 @@ impl Dispatcher {
         }
     }
 
-    /// Brings the external children up to date with the directory, and the directory with this host's
-    /// services.
+    /// Brings the external children up to date with the directory, and the directory with this
+    /// host's services.
     pub(super) fn sync_directory(&mut self) {
         let plans = self.configuration.plans.load_full();
         if !self.directory.plans.as_ref().is_some_and(|known| Arc::ptr_eq(known, &plans)) {
@@ -285,7 +305,8 @@ impl Dispatcher {
         let directory = &mut self.directory;
         let mut followers = std::mem::take(&mut directory.followers);
         let mut providers = std::mem::take(&mut directory.providers);
-        let with_busy = plans.iter().filter(|plan| plan.workers.iter().any(|worker| worker.busy.is_some()));
+        let with_busy =
+            plans.iter().filter(|plan| plan.workers.iter().any(|worker| worker.busy.is_some()));
         let with_busy: Vec<&str> = with_busy.map(|plan| plan.id()).collect();
 
         for worker in plans.iter().flat_map(|plan| &plan.workers) {
@@ -311,11 +332,16 @@ impl Dispatcher {
         self.leave_waits(|_, path| paths.iter().any(|known| **known == *path));
     }
 
-    /// Takes part in the planned operations on the provider of an external child, and completes its claim.
+    /// Takes part in the planned operations on the provider of an external child, and completes its
+    /// claim.
     fn protect_dependents(&mut self, path: &str, follower: &mut Follower) {
         let claim = &mut follower.claim;
         claim.can_be_busy = follower.has_busy_services
-            || self.directory.providing.protected_trees().any(|tree| tree == ChildPath::new(path).tree());
+            || self
+                .directory
+                .providing
+                .protected_trees()
+                .any(|tree| tree == ChildPath::new(path).tree());
 
         match self.directory.providers.get(&follower.provider) {
             Some(Offers::Known(offers)) => {
@@ -355,7 +381,9 @@ impl Dispatcher {
         let followers = self.engine.impact(id, &Verb::Stop { with_dependents: false }).stops;
 
         let siblings = self.engine.restarted_with(id).into_iter().chain(followers);
-        let rows = siblings.filter(|&sibling| sibling != id).filter_map(|sibling| self.engine.row(sibling));
+        let rows = siblings
+            .filter(|&sibling| sibling != id)
+            .filter_map(|sibling| self.engine.row(sibling));
         rows.map(|row| (row.path, row.generation)).collect()
     }
 
@@ -363,7 +391,8 @@ impl Dispatcher {
     /// external child at `path` is stopping.
     fn are_dependents_stopping(&self, path: &str, dependents: &[(PathId, Gen)]) -> bool {
         let is_supervisor_stopping = || {
-            let supervisor = parent(path).and_then(|above| self.engine.row(self.engine.find(above)?));
+            let supervisor =
+                parent(path).and_then(|above| self.engine.row(self.engine.find(above)?));
             supervisor.is_some_and(|row| row.state == State::Stopping)
         };
 
@@ -371,7 +400,9 @@ impl Dispatcher {
             Some(row) if row.generation == generation => match row.state {
                 State::Stopping => true,
                 State::Starting | State::Up => is_supervisor_stopping(),
-                State::Waiting | State::Backoff | State::Stopped | State::Done | State::Parked => false,
+                State::Waiting | State::Backoff | State::Stopped | State::Done | State::Parked => {
+                    false
+                }
             },
             _ => false,
         })
@@ -388,10 +419,13 @@ impl Dispatcher {
                 .is_some_and(|it| it.provider.as_ref() == Some(&follower.provider))
         });
         let Some(live) = live else {
-            // The engine starts the next generation only when the siblings that restart with it have stopped.
-            let restarts =
-                row.is_some_and(|row| matches!(row.state, State::Waiting | State::Stopping | State::Backoff));
-            let uses = follower.claim.uses.take().or_else(|| self.joined_life(path)).filter(|_| restarts);
+            // The engine starts the next generation only when the siblings that restart with it
+            // have stopped.
+            let restarts = row.is_some_and(|row| {
+                matches!(row.state, State::Waiting | State::Stopping | State::Backoff)
+            });
+            let uses =
+                follower.claim.uses.take().or_else(|| self.joined_life(path)).filter(|_| restarts);
             (follower.claim, follower.lost_since) =
                 (Claim { stopping: uses.is_some(), uses, ..Claim::default() }, None);
             return;
@@ -400,7 +434,10 @@ impl Dispatcher {
         let worker = live.worker.clone();
         let generation = live.worker.generation;
         let is_over = |follower: &Follower| {
-            follower.link.as_ref().is_some_and(|(of, link)| *of == generation && link.change.is_some())
+            follower
+                .link
+                .as_ref()
+                .is_some_and(|(of, link)| *of == generation && link.change.is_some())
         };
         match live.notified().and_then(|notified| notified.provider.clone()) {
             _ if is_over(follower) => {}
@@ -412,7 +449,8 @@ impl Dispatcher {
         let used = self.live.get(&generation).and_then(|live| live.notified()?.provider.clone());
         let restarts_siblings = strategy != Some(Strategy::OneForOne) || self.is_followed(path);
         let uses = used.filter(|_| restarts_siblings).map(|used| (used.node, used.life));
-        follower.claim = Claim { stopping: uses.is_some() && is_over(follower), uses, ..Claim::default() };
+        follower.claim =
+            Claim { stopping: uses.is_some() && is_over(follower), uses, ..Claim::default() };
     }
 
     /// Returns whether a sibling names the external child at `path` in `restart_with`.
@@ -420,7 +458,8 @@ impl Dispatcher {
         self.engine.find(path).is_some_and(|id| self.engine.has_followers(id))
     }
 
-    /// Tells the engine, once for each generation, that the provider is being stopped or stays down.
+    /// Tells the engine, once for each generation, that the provider is being stopped or stays
+    /// down.
     fn report_lasting_stop(&mut self, worker: &WorkerState, follower: &mut Follower) {
         if follower.reported_stop != worker.generation && self.is_followed(&worker.child.path) {
             follower.reported_stop = worker.generation;
@@ -430,9 +469,12 @@ impl Dispatcher {
         }
     }
 
-    /// Lets the external children that an operator's start or restart of `path` needs go ahead without etcd.
+    /// Lets the external children that an operator's start or restart of `path` needs go ahead
+    /// without etcd.
     pub(super) fn vouch_for_providers(&mut self, path: &str, verb: &Verb) {
-        if !matches!(verb, Verb::Start | Verb::Restart { .. }) || self.directory.followers.is_empty() {
+        if !matches!(verb, Verb::Start | Verb::Restart { .. })
+            || self.directory.followers.is_empty()
+        {
             return;
         }
 
@@ -441,9 +483,10 @@ impl Dispatcher {
         for (child, follower) in &mut self.directory.followers {
             // A child that is up needs this if it restarts together with a sibling.
             let is_beside = parent(child).is_some_and(|above| is_within(path, above));
-            let is_needed =
-                is_within(child, path) || is_beside && (is_waiting || follower.lost_since.is_some());
-            let is_known = matches!(self.directory.providers.get(&follower.provider), Some(Offers::Known(_)));
+            let is_needed = is_within(child, path)
+                || is_beside && (is_waiting || follower.lost_since.is_some());
+            let is_known =
+                matches!(self.directory.providers.get(&follower.provider), Some(Offers::Known(_)));
 
             follower.is_vouched_for |= is_needed && !is_known;
         }
@@ -468,17 +511,24 @@ impl Dispatcher {
                 "{why}; if {} is running, go ahead with woodward start {}",
                 follower.provider, worker.child.path
             )),
-            Some(offers) if !self.directory.is_unavailable => find_ready(offers).and_then(|(node, offer)| {
-                self.directory.doubt(&follower.provider, node, offer).map_or(Ok((node, offer)), Err)
-            }),
+            Some(offers) if !self.directory.is_unavailable => {
+                find_ready(offers).and_then(|(node, offer)| {
+                    self.directory
+                        .doubt(&follower.provider, node, offer)
+                        .map_or(Ok((node, offer)), Err)
+                })
+            }
             _ => Err(WITHOUT_ETCD.to_owned()),
         };
         match found {
             Ok((node, offer)) => {
                 follower.reported_stop = Gen(0);
                 follower.link = Some((worker.generation, link(follower, node, offer, None)));
-                let used =
-                    ProviderLife { node: node.to_owned(), life: offer.life.clone(), epoch: offer.epoch };
+                let used = ProviderLife {
+                    node: node.to_owned(),
+                    life: offer.life.clone(),
+                    epoch: offer.epoch,
+                };
                 self.use_provider(worker, follower, used, None);
             }
             Err(why) if worker.readiness_failure().as_ref() == Some(&why) => {}
@@ -486,11 +536,14 @@ impl Dispatcher {
         }
     }
 
-    /// Notes whether an offer currently reports that an operator has stopped the provider of a waiting child.
+    /// Notes whether an offer currently reports that an operator has stopped the provider of a
+    /// waiting child.
     fn follow_planned_stop(&mut self, worker: &WorkerState, follower: &mut Follower) {
         let stop = match self.directory.providers.get(&follower.provider) {
             _ if self.directory.is_unavailable => None,
-            Some(Offers::Known(offers)) if offers.is_empty() && follower.is_provider_shut_down => return,
+            Some(Offers::Known(offers)) if offers.is_empty() && follower.is_provider_shut_down => {
+                return;
+            }
             Some(Offers::Known(offers)) => newest(offers).filter(|(_, offer)| offer.planned),
             // A new daemon keeps what its predecessor knew until etcd answers or fails.
             Some(Offers::Pending) => return,
@@ -500,14 +553,23 @@ impl Dispatcher {
         follower.is_provider_shut_down = stop.is_some_and(|(_, offer)| offer.is_last);
 
         let Some(live) = self.live.get_mut(&worker.generation) else { return };
-        if std::mem::replace(&mut live.details_mut().notified.provider_stopped, is_stopped) == is_stopped {
+        if std::mem::replace(&mut live.details_mut().notified.provider_stopped, is_stopped)
+            == is_stopped
+        {
             return;
         }
 
         let path = &worker.child.path;
         if let Some((node, _)) = stop {
             let text = format!("an operator has stopped {} on {node}", follower.provider);
-            let event = FactLine::note(clock::wall(), 0, path, worker.generation.0, "provider_stopped", text);
+            let event = FactLine::note(
+                clock::wall(),
+                0,
+                path,
+                worker.generation.0,
+                "provider_stopped",
+                text,
+            );
             self.record.fact(event.with_part(typed::External {
                 provider: Some(&follower.provider),
                 provider_node: Some(node.as_str()),
@@ -515,21 +577,29 @@ impl Dispatcher {
             }));
         }
 
-        // The outage counts from the end of the stop, or else the provider's start would raise an alert.
+        // The outage counts from the end of the stop, or else the provider's start would raise an
+        // alert.
         self.annotations.reset_outage(path, (!is_stopped).then(clock::now));
         self.notification_changed(worker.generation);
     }
 
-    fn watch_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower, mut used: ProviderLife) {
+    fn watch_provider(
+        &mut self,
+        worker: &Arc<WorkerState>,
+        follower: &mut Follower,
+        mut used: ProviderLife,
+    ) {
         let was_identified = used.is_identified();
         let assessment = match self.directory.providers.get(&follower.provider) {
             Some(Offers::Known(offers)) => {
-                // Dependents that an operator has started without etcd take the first life that they learn
-                // of.
+                // Dependents that an operator has started without etcd take the first life that
+                // they learn of.
                 let current = match newest(offers) {
-                    Some((node, offer)) if !used.is_identified() => {
-                        ProviderLife { node: node.clone(), life: offer.life.clone(), epoch: offer.epoch }
-                    }
+                    Some((node, offer)) if !used.is_identified() => ProviderLife {
+                        node: node.clone(),
+                        life: offer.life.clone(),
+                        epoch: offer.epoch,
+                    },
                     _ => used.clone(),
                 };
                 let assessment = assess(offers, &current);
@@ -537,7 +607,9 @@ impl Dispatcher {
                     Assessment::Alive(offer) => {
                         self.directory.doubt(&follower.provider, &current.node, offer)
                     }
-                    Assessment::Over(_, node, offer) => self.directory.doubt(&follower.provider, node, offer),
+                    Assessment::Over(_, node, offer) => {
+                        self.directory.doubt(&follower.provider, node, offer)
+                    }
                     Assessment::Unknown(_) => None,
                 };
 
@@ -560,8 +632,9 @@ impl Dispatcher {
         let generation = worker.generation;
         let now = clock::now();
         let note = |kind, text| {
-            FactLine::note(clock::wall(), 0, path, generation.0, kind, text)
-                .with_part(typed::External { provider: Some(&follower.provider), ..Default::default() })
+            FactLine::note(clock::wall(), 0, path, generation.0, kind, text).with_part(
+                typed::External { provider: Some(&follower.provider), ..Default::default() },
+            )
         };
 
         // An unknown state ends the generation only after its `lost_timeout`.
@@ -573,7 +646,8 @@ impl Dispatcher {
         let link = match assessment {
             Assessment::Alive(offer) => {
                 if follower.lost_since.is_some() {
-                    let mut text = format!("{} is visible again on {}", follower.provider, used.node);
+                    let mut text =
+                        format!("{} is visible again on {}", follower.provider, used.node);
                     if was_identified {
                         text += ", and did not restart in the meantime";
                     }
@@ -583,7 +657,9 @@ impl Dispatcher {
                 let used = ProviderLife { epoch: offer.epoch, ..used };
                 return self.use_provider(worker, follower, used, None);
             }
-            Assessment::Over(change, node, offer) => link(follower, node, offer, Some((change, used.node))),
+            Assessment::Over(change, node, offer) => {
+                link(follower, node, offer, Some((change, used.node)))
+            }
             Assessment::Unknown(why) => {
                 if follower.lost_since.is_none() {
                     let text = format!("the state of {} is unknown: {why}", follower.provider);
@@ -591,12 +667,18 @@ impl Dispatcher {
                 }
 
                 let since = *follower.lost_since.get_or_insert(now);
-                let Some(timeout) = follower.lost_timeout.filter(|timeout| since + *timeout <= now) else {
-                    follower.lost_timeout.iter().for_each(|timeout| self.directory.wake_at(since + *timeout));
+                let Some(timeout) = follower.lost_timeout.filter(|timeout| since + *timeout <= now)
+                else {
+                    follower
+                        .lost_timeout
+                        .iter()
+                        .for_each(|timeout| self.directory.wake_at(since + *timeout));
                     return self.use_provider(worker, follower, used, Some(why));
                 };
-                let offer =
-                    Offer { cause: Some(format!("for {}: {why}", span(timeout))), ..Offer::default() };
+                let offer = Offer {
+                    cause: Some(format!("for {}: {why}", span(timeout))),
+                    ..Offer::default()
+                };
                 link(follower, &used.node, &offer, Some((Change::Lost, used.node.clone())))
             }
         };
@@ -612,11 +694,12 @@ impl Dispatcher {
         worker.end_external();
     }
 
-    /// Stores the life that a generation stands for, and makes the generation ready. `lost` is why its state
-    /// is unknown.
+    /// Stores the life that a generation stands for, and makes the generation ready. `lost` is why
+    /// its state is unknown.
     ///
-    /// The state log gets the life in this turn, and the engine learns of the readiness only in the next one.
-    /// A later daemon therefore always knows which life the running dependents were started for.
+    /// The state log gets the life in this turn, and the engine learns of the readiness only in the
+    /// next one. A later daemon therefore always knows which life the running dependents were
+    /// started for.
     fn use_provider(
         &mut self,
         worker: &Arc<WorkerState>,
@@ -644,9 +727,11 @@ impl Dispatcher {
         }
     }
 
-    /// Rewords the event of an external child, which has no process, and links it to the provider's incident.
+    /// Rewords the event of an external child, which has no process, and links it to the provider's
+    /// incident.
     pub(super) fn describe_external(&self, fact: &Fact, line: &mut FactLine) {
-        let link = self.directory.followers.get(&*line.path).and_then(|follower| follower.link.as_ref());
+        let link =
+            self.directory.followers.get(&*line.path).and_then(|follower| follower.link.as_ref());
         let link = link.filter(|(of, _)| *of == fact.generation).map(|(_, link)| link);
         external::reword(line, fact.what, link);
         if let Some(live) = self.live.get(&fact.generation)
@@ -654,7 +739,12 @@ impl Dispatcher {
                 live.worker.child.plan.external().and_then(|external| external.device.as_ref())
         {
             let change = live.details.as_ref().and_then(|details| details.error.as_ref());
-            external::reword_for_device(line, fact.what, device, change.map(|error| error.text.as_str()));
+            external::reword_for_device(
+                line,
+                fact.what,
+                device,
+                change.map(|error| error.text.as_str()),
+            );
         }
     }
 
@@ -668,7 +758,8 @@ impl Dispatcher {
             .external()
             .filter(|_| !self.is_inactive_group(ChildPath::new(&saved.path).tree()))?;
         let child = self.make_child(&saved.path, key)?;
-        let worker = WorkerState::adopted_external(self.context.clone(), child, saved.generation, ready);
+        let worker =
+            WorkerState::adopted_external(self.context.clone(), child, saved.generation, ready);
         self.register_worker(worker, key, Incident::default());
         self.resume_worker(saved.generation);
         let fate = if ready { Fate::Ready } else { Fate::Started };

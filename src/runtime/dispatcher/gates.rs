@@ -1,8 +1,9 @@
-//! Decides whether a stop signal may be sent now. The engine has decided on the stop, so only the signal and
-//! the timeouts wait.
+//! Decides whether a stop signal may be sent now. The engine has decided on the stop, so only the
+//! signal and the timeouts wait.
 //!
-//! A signal passes the [`GATES`] in order. Each gate's module says whether it is closed and for how long, and
-//! opens it later. Only this module sends the signal, and moves the engine's timeouts meanwhile.
+//! A signal passes the [`GATES`] in order. Each gate's module says whether it is closed and for how
+//! long, and opens it later. Only this module sends the signal, and moves the engine's timeouts
+//! meanwhile.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +33,8 @@ pub(super) enum Gate {
     Evidence,
     /// The service's dependents on other hosts are stopping.
     Dependents,
-    /// The service, or one that depends on it, is busy. Only this gate also delays the supervisors' deadlines.
+    /// The service, or one that depends on it, is busy. Only this gate also delays the supervisors'
+    /// deadlines.
     Busy,
     /// A shutdown probes whether the service is still busy.
     Probe,
@@ -42,7 +44,8 @@ pub(super) enum Gate {
 #[derive(Default)]
 pub(super) struct HeldStops {
     by_generation: BTreeMap<Gen, HeldStop>,
-    /// Whether the deadline of a supervisor has been moved for one service, without regard to the others.
+    /// Whether the deadline of a supervisor has been moved for one service, without regard to the
+    /// others.
     has_moved_supervisors: bool,
 }
 
@@ -90,7 +93,8 @@ impl Dispatcher {
 
     /// Makes the timeouts of a signal that waits at `gate` count from `until`.
     pub(super) fn postpone_stop(&mut self, gate: Gate, generation: Gen, until: Time) {
-        let held = self.held_stops.by_generation.get_mut(&generation).filter(|held| held.gate == gate);
+        let held =
+            self.held_stops.by_generation.get_mut(&generation).filter(|held| held.gate == gate);
         let Some(held) = held else { return };
         held.until = until;
 
@@ -99,7 +103,11 @@ impl Dispatcher {
             Ending::Kill => Some((KILL_TIME, true)),
         };
         if let Some((time, killed)) = timeout {
-            self.step_engine(EngineInput::MoveStopDeadline { generation, to: until + time, killed });
+            self.step_engine(EngineInput::MoveStopDeadline {
+                generation,
+                to: until + time,
+                killed,
+            });
         }
         if gate == Gate::Busy {
             self.step_engine(EngineInput::RenewStopDeadlines { generation, from: until });
@@ -107,8 +115,8 @@ impl Dispatcher {
         }
     }
 
-    /// Postpones the supervisors above busy services to the end of the longest wait, since those services may
-    /// share a supervisor with one whose wait is over or shorter.
+    /// Postpones the supervisors above busy services to the end of the longest wait, since those
+    /// services may share a supervisor with one whose wait is over or shorter.
     pub(super) fn align_supervisor_deadlines(&mut self) {
         if !std::mem::take(&mut self.held_stops.has_moved_supervisors) {
             return;
@@ -135,8 +143,11 @@ impl Dispatcher {
                 Gate::Probe => self.await_probe(generation, ending),
             };
             if let Some(until) = closed_until {
-                let ending =
-                    if gate == Gate::Busy { self.within_own_timeout(generation, ending) } else { ending };
+                let ending = if gate == Gate::Busy {
+                    self.within_own_timeout(generation, ending)
+                } else {
+                    ending
+                };
                 self.held_stops.by_generation.insert(generation, HeldStop { gate, ending, until });
                 self.postpone_stop(gate, generation, until);
                 return true;
@@ -145,7 +156,8 @@ impl Dispatcher {
         false
     }
 
-    /// A restored engine asks again, with the time that is left of a timeout that was postponed by far.
+    /// A restored engine asks again, with the time that is left of a timeout that was postponed by
+    /// far.
     fn within_own_timeout(&self, generation: Gen, ending: Ending) -> Ending {
         match (ending, self.live.get(&generation).and_then(|live| live.worker.shutdown())) {
             (Ending::Stop(Some(within)), Some(own)) => Ending::Stop(Some(within.min(own))),

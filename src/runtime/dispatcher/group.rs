@@ -48,7 +48,9 @@ impl ActiveGroup {
 impl ActiveGroups {
     /// Marks the groups that an earlier daemon left running as active.
     pub(super) fn adopted(groups: Vec<(Arc<str>, u64)>) -> ActiveGroups {
-        ActiveGroups(groups.into_iter().map(|(group, epoch)| (group, ActiveGroup::new(epoch))).collect())
+        ActiveGroups(
+            groups.into_iter().map(|(group, epoch)| (group, ActiveGroup::new(epoch))).collect(),
+        )
     }
 
     pub(super) fn contains(&self, group: &str) -> bool {
@@ -59,7 +61,11 @@ impl ActiveGroups {
 impl Dispatcher {
     /// Returns whether a tree is a failover group.
     pub(super) fn is_group(&self, tree: &str) -> bool {
-        self.configuration.plans.load().iter().any(|plan| plan.id() == tree && plan.failover().is_some())
+        self.configuration
+            .plans
+            .load()
+            .iter()
+            .any(|plan| plan.id() == tree && plan.failover().is_some())
     }
 
     /// Returns whether a tree is a failover group that is not active on this node.
@@ -77,7 +83,8 @@ impl Dispatcher {
             let live = self.live.get(&generation)?;
             self.active.0.get(ChildPath::new(&live.worker.child.path).tree())
         };
-        self.trees.shutdown == ShutdownState::Killing || of_group().is_some_and(|group_run| group_run.killing)
+        self.trees.shutdown == ShutdownState::Killing
+            || of_group().is_some_and(|group_run| group_run.killing)
     }
 
     /// Returns whether the failover group that contains `path` is leaving this node.
@@ -87,9 +94,9 @@ impl Dispatcher {
 
     pub(super) fn activate_group(&mut self, group: &Arc<str>, epoch: u64) {
         let tree = self.table.trees().into_iter().find(|tree| *tree.id == **group);
-        let Some(tree) = tree
-            .filter(|_| self.trees.shutdown == ShutdownState::NotRequested && !self.active.contains(group))
-        else {
+        let Some(tree) = tree.filter(|_| {
+            self.trees.shutdown == ShutdownState::NotRequested && !self.active.contains(group)
+        }) else {
             let words = "the daemon is stopping".to_owned();
             return self.groups.report(
                 group,
@@ -104,8 +111,8 @@ impl Dispatcher {
         self.request(group, Verb::AddTree(Box::new(tree)));
     }
 
-    /// Forgets the tree of a group that has been away, with everything that was set on its paths. Until now it
-    /// was kept to explain why the group had left.
+    /// Forgets the tree of a group that has been away, with everything that was set on its paths.
+    /// Until now it was kept to explain why the group had left.
     fn forget_last_stay(&mut self, group: &str) {
         let Some(root) = self.engine.find(group) else { return };
         self.record_pending_facts();
@@ -121,7 +128,8 @@ impl Dispatcher {
     }
 
     pub(super) fn deactivate(&mut self, group: &str, epoch: u64, kill: bool) {
-        let Some(group_run) = self.active.0.get_mut(group).filter(|group_run| group_run.epoch == epoch)
+        let Some(group_run) =
+            self.active.0.get_mut(group).filter(|group_run| group_run.epoch == epoch)
         else {
             let how = TreeEnd::Stopped;
             let words = String::new();
@@ -130,22 +138,29 @@ impl Dispatcher {
         group_run.killing |= kill;
         group_run.is_leaving = true;
         if kill {
-            let of_group =
-                |live: &&super::LiveGeneration| ChildPath::new(&live.worker.child.path).tree() == group;
+            let of_group = |live: &&super::LiveGeneration| {
+                ChildPath::new(&live.worker.child.path).tree() == group
+            };
             self.live.values().filter(of_group).for_each(|live| live.worker.kill());
         }
         self.request(group, Verb::StopTree);
     }
 
-    /// Stops all active groups at once, because the lease has expired and their processes have been killed.
+    /// Stops all active groups at once, because the lease has expired and their processes have been
+    /// killed.
     pub(super) fn handle_lease_expiry(&mut self) {
-        let active: Vec<(Arc<str>, u64)> =
-            self.active.0.iter().map(|(group, group_run)| (group.clone(), group_run.epoch)).collect();
+        let active: Vec<(Arc<str>, u64)> = self
+            .active
+            .0
+            .iter()
+            .map(|(group, group_run)| (group.clone(), group_run.epoch))
+            .collect();
         active.iter().for_each(|(group, epoch)| self.deactivate(group, *epoch, true));
     }
 
-    /// Intercepts an operator's start or stop of a group's root, because the cluster must learn of a stop and
-    /// decides on a start. Returns the request for the engine, or `None` if it has been answered here.
+    /// Intercepts an operator's start or stop of a group's root, because the cluster must learn of
+    /// a stop and decides on a start. Returns the request for the engine, or `None` if it has
+    /// been answered here.
     pub(super) fn intercept_group_request(
         &mut self,
         path: &str,
@@ -188,10 +203,18 @@ impl Dispatcher {
                 self.groups.report(path, group_run.epoch, Happening::Ready)
             }
             What::Restart { .. } => {
-                self.groups.report(ChildPath::new(path).tree(), group_run.epoch, Happening::Restarted);
+                self.groups.report(
+                    ChildPath::new(path).tree(),
+                    group_run.epoch,
+                    Happening::Restarted,
+                );
             }
-            What::Stuck => self.groups.report(ChildPath::new(path).tree(), group_run.epoch, Happening::Stuck),
-            What::LimitExceeded { .. } | What::StartFailed { .. } | What::Ended { asked: false, .. } => {
+            What::Stuck => {
+                self.groups.report(ChildPath::new(path).tree(), group_run.epoch, Happening::Stuck)
+            }
+            What::LimitExceeded { .. }
+            | What::StartFailed { .. }
+            | What::Ended { asked: false, .. } => {
                 if let Some(reason) =
                     self.annotations.cause(path).filter(|_| ChildPath::new(path).tree() != path)
                 {
@@ -202,7 +225,8 @@ impl Dispatcher {
         }
     }
 
-    /// Reports that a group's tree has terminated. Returns `false` if the tree is not an active group.
+    /// Reports that a group's tree has terminated. Returns `false` if the tree is not an active
+    /// group.
     pub(super) fn group_ended(&mut self, tree: &str, how: TreeEnd) -> bool {
         let Some(ActiveGroup { epoch, stopped_by: by, last_failure: words, is_leaving, .. }) =
             self.active.0.remove(tree)
@@ -217,7 +241,8 @@ impl Dispatcher {
         true
     }
 
-    /// Reports the adopted groups that are already up, since no new `Ready` fact will come for them.
+    /// Reports the adopted groups that are already up, since no new `Ready` fact will come for
+    /// them.
     pub(super) fn report_adopted_groups(&mut self) {
         for (group, group_run) in &self.active.0 {
             let root = self.engine.find(group).and_then(|id: PathId| self.engine.row(id));

@@ -10,7 +10,8 @@ use super::inbox::Input;
 use crate::os::clock;
 use crate::runtime::Handle;
 
-/// A query does without its forecast after this time, so that it is answered even if the dispatcher hangs.
+/// A query does without its forecast after this time, so that it is answered even if the dispatcher
+/// hangs.
 const FORECAST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A [`woodward_engine::Impact`] that stays valid outside the dispatcher's turn.
@@ -28,8 +29,11 @@ impl Impact {
     pub(in crate::runtime) fn of(engine: &Engine, path: &str, verb: &Verb) -> Impact {
         let Some(id) = engine.find(path) else { return Impact::default() };
         let impact = engine.impact(id, verb);
-        let refusal =
-            if let Verb::Restart { only } = verb { engine.refusal_of_restart(id, *only) } else { None };
+        let refusal = if let Verb::Restart { only } = verb {
+            engine.refusal_of_restart(id, *only)
+        } else {
+            None
+        };
         let spell = |ids: Vec<PathId>| ids.into_iter().map(|id| engine.path(id)).collect();
 
         Impact {
@@ -43,8 +47,8 @@ impl Impact {
 }
 
 impl Handle {
-    /// Calls `play` with a copy of the engine, the time and the ID of `path`. The dispatcher only makes the copy,
-    /// so a long forecast delays no restart.
+    /// Calls `play` with a copy of the engine, the time and the ID of `path`. The dispatcher only
+    /// makes the copy, so a long forecast delays no restart.
     pub(crate) async fn forecast<T: Send + 'static>(
         &self,
         path: &str,
@@ -56,7 +60,8 @@ impl Handle {
             let engine = copied.await.ok()?;
             let id = engine.find(path)?;
 
-            // Tokio's pool would panic on a host that has run out of threads, where `why` is needed most.
+            // Tokio's pool would panic on a host that has run out of threads, where `why` is needed
+            // most.
             let (answer, played) = oneshot::channel();
             let work: Box<dyn FnOnce() + Send> =
                 Box::new(move || drop(answer.send(play(&engine, clock::now(), id))));

@@ -1,11 +1,11 @@
 //! The dispatcher's input queue, which is drained in each turn.
 //!
-//! The engine must see all pending input events before it handles deadlines, and the view should be published
-//! once for all of them. A ractor mailbox cannot report that it is empty, so it carries only the [`Turn`]
-//! message and the inputs wait here.
+//! The engine must see all pending input events before it handles deadlines, and the view should be
+//! published once for all of them. A ractor mailbox cannot report that it is empty, so it carries
+//! only the [`Turn`] message and the inputs wait here.
 //!
-//! The queue is unbounded because its producers are bounded: one event per step of a worker, and one request
-//! per connection.
+//! The queue is unbounded because its producers are bounded: one event per step of a worker, and
+//! one request per connection.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,8 +24,8 @@ use crate::runtime::{ServiceAction, ServiceActionError, Who};
 use crate::util::input::hang::Task;
 use crate::util::sync::Locked;
 
-/// The message that makes the dispatcher run a turn. The unit type is a ractor message with and without
-/// ractor's `cluster` feature, which an embedding program may turn on.
+/// The message that makes the dispatcher run a turn. The unit type is a ractor message with and
+/// without ractor's `cluster` feature, which an embedding program may turn on.
 pub(in crate::runtime) type Turn = ();
 
 /// An input to the dispatcher.
@@ -60,11 +60,15 @@ pub(in crate::runtime) enum Input {
         answer: oneshot::Sender<Option<crate::runtime::access::operator::FoundService>>,
     },
     /// A signal to forward, which woodward received as an init process.
-    ForwardSignal { path: Box<str>, signal: i32, answer: oneshot::Sender<Result<(), ServiceActionError>> },
+    ForwardSignal {
+        path: Box<str>,
+        signal: i32,
+        answer: oneshot::Sender<Result<(), ServiceActionError>>,
+    },
     /// An event from a worker.
     WorkerEvent { generation: Gen, event: WorkerEvent },
-    /// A worker's actor has failed. The dispatcher posts this to itself, so that the worker's earlier events
-    /// are handled first.
+    /// A worker's actor has failed. The dispatcher posts this to itself, so that the worker's
+    /// earlier events are handled first.
     WorkerFailed { actor: ractor::ActorId, why: String },
     /// A new plan for a tree.
     Apply { proposal: Box<Proposal>, dry: bool, who: Who, answer: oneshot::Sender<ApplyResponse> },
@@ -101,10 +105,15 @@ pub(in crate::runtime) enum Input {
 /// A part of an apply that the engine does not carry out.
 pub(in crate::runtime) enum ApplyStep {
     /// Runs a one-shot of the new plan beside the running tree.
-    Run { plan: Arc<WorkerPlan>, started: oneshot::Sender<Gen>, ended: oneshot::Sender<Result<Exit, String>> },
+    Run {
+        plan: Arc<WorkerPlan>,
+        started: oneshot::Sender<Gen>,
+        ended: oneshot::Sender<Result<Exit, String>>,
+    },
     /// Kills such a one-shot.
     Kill(Gen),
-    /// Drops the sender when the named files of all services that have started so far have been compared.
+    /// Drops the sender when the named files of all services that have started so far have been
+    /// compared.
     AwaitComparisons(oneshot::Sender<()>),
     /// The result of such a comparison for each service, and the senders that have waited for it.
     Compared { results: Vec<(String, Option<OtherFiles>)>, waiting: Vec<oneshot::Sender<()>> },
@@ -120,8 +129,8 @@ pub(in crate::runtime) enum ApplyStep {
     Forget { tree: String, answer: oneshot::Sender<bool> },
     /// Lists the paths of a tree that an apply has started and that have not come up.
     Unfinished { tree: String, answer: oneshot::Sender<Vec<String>> },
-    /// Lists those of these one-shots whose next start will be skipped, because they have run for an earlier
-    /// change.
+    /// Lists those of these one-shots whose next start will be skipped, because they have run for
+    /// an earlier change.
     AlreadyRun { paths: Vec<String>, answer: oneshot::Sender<Vec<String>> },
 }
 
@@ -176,7 +185,9 @@ impl Inbox {
 
     /// Stops the dispatcher's actor, which fails the requests that are waiting for a reply.
     pub(in crate::runtime) fn stop_dispatcher(&self) {
-        if let State::Idle(actor) | State::TurnRequested(actor) | State::InTurn(actor) = &self.lock().state {
+        if let State::Idle(actor) | State::TurnRequested(actor) | State::InTurn(actor) =
+            &self.lock().state
+        {
             actor.stop(None);
         }
     }
@@ -189,7 +200,8 @@ impl Inbox {
         }
     }
 
-    /// Queues an input. If the dispatcher is gone, the input is dropped, which closes its reply channel.
+    /// Queues an input. If the dispatcher is gone, the input is dropped, which closes its reply
+    /// channel.
     pub(in crate::runtime) fn post(&self, input: Input) {
         let mut queue = self.lock();
         if !matches!(queue.state, State::Closed) {
@@ -198,8 +210,8 @@ impl Inbox {
         }
     }
 
-    /// Requests a turn for a change that has no input. A turn that is running on another thread may be past
-    /// the point where it would notice the change, so another one follows it.
+    /// Requests a turn for a change that has no input. A turn that is running on another thread may
+    /// be past the point where it would notice the change, so another one follows it.
     pub(in crate::runtime) fn request_turn(&self) {
         let mut queue = self.lock();
         queue.needs_another_turn |= matches!(queue.state, State::InTurn(_));
@@ -210,22 +222,23 @@ impl Inbox {
     pub(in crate::runtime) fn take_all(&self, inputs: &mut VecDeque<Input>) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {
-            State::TurnRequested(dispatcher) | State::Idle(dispatcher) | State::InTurn(dispatcher) => {
-                State::InTurn(dispatcher)
-            }
+            State::TurnRequested(dispatcher)
+            | State::Idle(dispatcher)
+            | State::InTurn(dispatcher) => State::InTurn(dispatcher),
             State::Closed => State::Closed,
         };
         // Swapping reuses the allocations of both queues.
         std::mem::swap(&mut queue.inputs, inputs);
     }
 
-    /// Ends a turn. It requests another one if `again` is set, inputs are waiting or one was requested.
+    /// Ends a turn. It requests another one if `again` is set, inputs are waiting or one was
+    /// requested.
     pub(in crate::runtime) fn end_turn(&self, again: bool) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {
-            State::InTurn(dispatcher) | State::TurnRequested(dispatcher) | State::Idle(dispatcher) => {
-                State::Idle(dispatcher)
-            }
+            State::InTurn(dispatcher)
+            | State::TurnRequested(dispatcher)
+            | State::Idle(dispatcher) => State::Idle(dispatcher),
             State::Closed => State::Closed,
         };
         if std::mem::take(&mut queue.needs_another_turn) || again || !queue.inputs.is_empty() {

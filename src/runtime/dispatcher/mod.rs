@@ -2,22 +2,24 @@
 //!
 //! It works in *turns*. A turn does the following:
 //!
-//! 1. It hands each queued input to the engine, and carries out the resulting effects before it takes the
-//!    next input.
-//! 2. When the queue is empty, it handles the deadlines that are due (`Tick`) and runs the health checks.
-//! 3. It writes the changes to the state log ([`persist`]). Changes that lead to a start are written earlier,
-//!    before that start.
-//! 4. It publishes the view: at once if a client is waiting for a reply, otherwise within [`MAX_VIEW_AGE`].
+//! 1. It hands each queued input to the engine, and carries out the resulting effects before it
+//!    takes the next input.
+//! 2. When the queue is empty, it handles the deadlines that are due (`Tick`) and runs the health
+//!    checks.
+//! 3. It writes the changes to the state log ([`persist`]). Changes that lead to a start are
+//!    written earlier, before that start.
+//! 4. It publishes the view: at once if a client is waiting for a reply, otherwise within
+//!    [`MAX_VIEW_AGE`].
 //! 5. It sends the replies and sets the timer.
 //!
-//! A turn never waits for a child; results come back as inputs. Its requests to the keeper are sent as one
-//! batch. After [`EFFECTS_PER_TURN`] effects it ends early and requests another turn, so that other tasks can
-//! run while a large pool stops.
+//! A turn never waits for a child; results come back as inputs. Its requests to the keeper are sent
+//! as one batch. After [`EFFECTS_PER_TURN`] effects it ends early and requests another turn, so
+//! that other tasks can run while a large pool stops.
 //!
 //! A new daemon, or a dispatcher that has panicked, continues from the state log ([`take_over`]).
 //!
-//! Details that the engine does not need, such as PIDs, error texts and who stopped a service, are stored
-//! here. They are added when an event is recorded or a status row is built.
+//! Details that the engine does not need, such as PIDs, error texts and who stopped a service, are
+//! stored here. They are added when an event is recorded or a status row is built.
 
 mod apply;
 mod apply_steps;
@@ -103,7 +105,8 @@ const EFFECTS_PER_TURN: usize = 256;
 const RETAINED_CAPACITY: usize = 64;
 /// How far the published view may lag behind while changes keep arriving.
 const MAX_VIEW_AGE: Duration = Duration::from_millis(5);
-/// The same while effects are queued, so that building rows does not delay the signals of a large stop.
+/// The same while effects are queued, so that building rows does not delay the signals of a large
+/// stop.
 const MAX_VIEW_AGE_WITH_BACKLOG: Duration = Duration::from_millis(100);
 
 /// Starts a dispatcher. See [`super::start`].
@@ -116,7 +119,8 @@ pub(super) async fn start(
     let plans: Vec<_> = plans.into_iter().map(|plan| Arc::new(RunningPlan::new(plan))).collect();
     let applied = Arc::new(ArcSwap::from_pointee(config.applied.clone()));
     let durable = Durable::start(config.record.clone());
-    let revisions = Revisions::open(applied.clone(), saved.clone(), &durable, config.run.clone(), snapshots);
+    let revisions =
+        Revisions::open(applied.clone(), saved.clone(), &durable, config.run.clone(), snapshots);
 
     let handle = Handle {
         os: config.os.clone(),
@@ -160,7 +164,11 @@ struct Setup {
 
 #[ractor::actor(message = Turn, state = Dispatcher, arguments = Setup)]
 impl DispatcherActor {
-    async fn pre_start(&self, me: ActorRef<Turn>, setup: Setup) -> Result<Dispatcher, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        me: ActorRef<Turn>,
+        setup: Setup,
+    ) -> Result<Dispatcher, ActorProcessingErr> {
         Ok(Dispatcher::new(me, setup))
     }
 
@@ -173,7 +181,8 @@ impl DispatcherActor {
         match catch_unwind(AssertUnwindSafe(|| dispatcher.turn())) {
             Ok(()) => {
                 if !dispatcher.queues.effects.is_empty() {
-                    // The keeper's pings and the clients must be answered while thousands of effects remain.
+                    // The keeper's pings and the clients must be answered while thousands of
+                    // effects remain.
                     tokio::task::yield_now().await;
                 }
                 Ok(())
@@ -182,8 +191,9 @@ impl DispatcherActor {
         }
     }
 
-    /// Handles a panic in a worker's actor; a normal exit is reported by the worker itself. Supervision
-    /// events overtake messages, so the failure is queued behind the worker's earlier events.
+    /// Handles a panic in a worker's actor; a normal exit is reported by the worker itself.
+    /// Supervision events overtake messages, so the failure is queued behind the worker's
+    /// earlier events.
     async fn handle_supervisor_evt(
         &self,
         _: ActorRef<Turn>,
@@ -191,7 +201,9 @@ impl DispatcherActor {
         dispatcher: &mut Dispatcher,
     ) -> Result<(), ActorProcessingErr> {
         if let SupervisionEvent::ActorFailed(worker, why) = event {
-            dispatcher.inbox.post(Input::WorkerFailed { actor: worker.get_id(), why: why.to_string() });
+            dispatcher
+                .inbox
+                .post(Input::WorkerFailed { actor: worker.get_id(), why: why.to_string() });
         }
         Ok(())
     }
@@ -251,14 +263,14 @@ struct TurnQueues {
     new_effects: Vec<Output>,
     /// A reusable buffer for the paths that the engine has just changed.
     changed: Vec<PathId>,
-    /// Facts that have not been recorded yet. Formatting them is deferred so that a start behind them is sent
-    /// first.
+    /// Facts that have not been recorded yet. Formatting them is deferred so that a start behind
+    /// them is sent first.
     pending_facts: Vec<PendingFact>,
-    /// The generation and incident of the latest `Starting` fact. The `Start` effect that follows takes its
-    /// incident from here.
+    /// The generation and incident of the latest `Starting` fact. The `Start` effect that follows
+    /// takes its incident from here.
     starting: Option<(Gen, Incident)>,
-    /// The generations whose final event has arrived. They stay in `live` until its effects have been carried
-    /// out.
+    /// The generations whose final event has arrived. They stay in `live` until its effects have
+    /// been carried out.
     finished: Vec<Gen>,
 }
 
@@ -289,28 +301,47 @@ impl Dispatcher {
     fn new(me: ActorRef<Turn>, setup: Setup) -> Dispatcher {
         let Setup { handle, config, plans, end } = setup;
         let inbox = handle.inbox;
-        let KernelConfig { os, notify, record, run, evict_within, faults, groups, tasks, applied: _ } =
-            config;
+        let KernelConfig {
+            os,
+            notify,
+            record,
+            run,
+            evict_within,
+            faults,
+            groups,
+            tasks,
+            applied: _,
+        } = config;
         inbox.open(me.clone());
 
         let mut engine = Engine::new();
         engine.reserve_incidents(Incident(record.last_incident()));
         let left = inbox.clone();
         os.on_leftovers(move |generation, who| {
-            left.post(Input::WorkerEvent { generation: Gen(generation), event: WorkerEvent::Leftovers(who) });
+            left.post(Input::WorkerEvent {
+                generation: Gen(generation),
+                event: WorkerEvent::Leftovers(who),
+            });
         });
 
-        let (state_log, remembered) = StateLog::open(run.as_deref(), os.keeper(), os.has_earlier_run());
+        let (state_log, remembered) =
+            StateLog::open(run.as_deref(), os.keeper(), os.has_earlier_run());
         state_log.report_damage(&record);
-        let mut jobs =
-            Jobs::new(handle.durable.clone(), run.clone(), record.history_directory(), os.has_earlier_run());
+        let mut jobs = Jobs::new(
+            handle.durable.clone(),
+            run.clone(),
+            record.history_directory(),
+            os.has_earlier_run(),
+        );
         jobs.follow(&handle.plans.load(), clock::wall);
 
         let credentials = crate::os::process::credentials::CredentialStore::new(run.as_deref());
         credentials.remember_installed();
-        // Services that disappeared together with an earlier daemon have left their credentials behind.
-        credentials
-            .retain(|| os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect());
+        // Services that disappeared together with an earlier daemon have left their credentials
+        // behind.
+        credentials.retain(|| {
+            os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect()
+        });
 
         let supervisord = Supervisord::start(os.clone(), record.clone(), handle.plans.clone());
         *handle.supervisord.locked() = Arc::downgrade(&supervisord);
@@ -430,8 +461,8 @@ impl Dispatcher {
             || self.has_groups()
             || self.saved.is_used() && !self.configuration.plans.load().is_empty();
         let settled = self.queues.effects.is_empty() && any;
-        // Readiness is derived from the state, because a new keeper must be notified even if no tree has just
-        // become ready.
+        // Readiness is derived from the state, because a new keeper must be notified even if no
+        // tree has just become ready.
         let all_ready = settled && self.trees.not_ready.is_empty() && !self.trees.ready_sent;
         if self.queues.effects.is_empty() {
             // While effects remain, the next turn continues the same user's request.
@@ -458,7 +489,8 @@ impl Dispatcher {
         self.record.keep();
 
         let now = clock::now();
-        let max_age = if self.queues.effects.is_empty() { MAX_VIEW_AGE } else { MAX_VIEW_AGE_WITH_BACKLOG };
+        let max_age =
+            if self.queues.effects.is_empty() { MAX_VIEW_AGE } else { MAX_VIEW_AGE_WITH_BACKLOG };
         let next = self.last_published + max_age;
         let defer_publishing = now < next
             && self.requests.answered.is_empty()
@@ -475,7 +507,8 @@ impl Dispatcher {
         }
 
         if all_ready {
-            // Notify after publishing, so that a client that reacts to the notification sees the same state.
+            // Notify after publishing, so that a client that reacts to the notification sees the
+            // same state.
             self.trees.ready_sent = true;
             self.context.os.notify(&[NotifyState::Ready]);
         }
@@ -511,7 +544,8 @@ impl Dispatcher {
         match input {
             Input::Request { path, verb, who, answer } => {
                 take_over::panic_if_requested(&path);
-                let Some((verb, answer)) = self.intercept_group_request(&path, verb, &who, answer) else {
+                let Some((verb, answer)) = self.intercept_group_request(&path, verb, &who, answer)
+                else {
                     return;
                 };
                 self.vouch_for_providers(&path, &verb);
@@ -534,10 +568,14 @@ impl Dispatcher {
                 self.feed_engine(woodward_engine::Input::RemoveChild { id, supervisor, child });
             }
             Input::WakeWorker { generation } => self.advance_worker(generation),
-            Input::ServiceAction { path, action, who, answer } => self.act(&path, action, &who, answer),
+            Input::ServiceAction { path, action, who, answer } => {
+                self.act(&path, action, &who, answer)
+            }
             // The client may have disconnected.
             Input::FindService { path, answer } => drop(answer.send(self.find_service(&path))),
-            Input::ForwardSignal { path, signal, answer } => self.forward_signal(&path, signal, answer),
+            Input::ForwardSignal { path, signal, answer } => {
+                self.forward_signal(&path, signal, answer)
+            }
             Input::WorkerEvent { generation, event } => self.handle_worker_event(generation, event),
             Input::WorkerFailed { actor, why } => self.worker_failed(actor, &why),
             Input::Apply { proposal, dry, who, answer } => self.apply(*proposal, dry, who, answer),

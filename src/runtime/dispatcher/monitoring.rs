@@ -1,5 +1,6 @@
-//! Connects the dispatcher to the [`HealthMonitor`]. At the end of each turn, it updates which paths are up,
-//! runs the checks that are due, records the results and reports unhealthy services to the engine.
+//! Connects the dispatcher to the [`HealthMonitor`]. At the end of each turn, it updates which
+//! paths are up, runs the checks that are due, records the results and reports unhealthy services
+//! to the engine.
 //!
 //! [`HealthMonitor`]: crate::runtime::probes::health::HealthMonitor
 
@@ -23,8 +24,8 @@ use crate::runtime::recovery::state_log::NotifiedState;
 use crate::runtime::status::annotations::Annotation;
 use crate::runtime::status::outage::Work;
 
-/// Returns whether a child counts as down for the health checks of its dependents. A manual service that has
-/// never been started does not, because they came up without it.
+/// Returns whether a child counts as down for the health checks of its dependents. A manual service
+/// that has never been started does not, because they came up without it.
 fn counts_as_down(row: &Row) -> bool {
     let was_never_there = row.manual && row.generation == Gen(0);
     !matches!(row.state, State::Up | State::Done) && !was_never_there
@@ -44,7 +45,8 @@ fn previous_run(annotation: Option<&Annotation>) -> PreviousRun {
 
 /// Starts, replaces or stops the watch of a generation's memory mark.
 fn update_memory_watch(live: &mut LiveGeneration, wanted: Option<MemoryMark>) {
-    if live.details.as_ref().and_then(|details| Some(details.memory_watch.as_ref()?.mark)) == wanted {
+    if live.details.as_ref().and_then(|details| Some(details.memory_watch.as_ref()?.mark)) == wanted
+    {
         return;
     }
     let watch = wanted.map(|mark| MemoryWatch::start(&live.worker, mark));
@@ -83,8 +85,8 @@ impl Dispatcher {
         }
     }
 
-    /// Checks at once the dependencies of the children that have just failed. Otherwise a client would be
-    /// parked for the fault of a server whose next check is still seconds away.
+    /// Checks at once the dependencies of the children that have just failed. Otherwise a client
+    /// would be parked for the fault of a server whose next check is still seconds away.
     fn check_suspects(&mut self) {
         let Dispatcher { engine, monitor, live, .. } = self;
         let suspects = monitor.take_suspects(engine);
@@ -102,7 +104,8 @@ impl Dispatcher {
     fn recheck_awaited(&mut self) {
         for path in self.monitor.take_awaited(&self.engine, self.jobs.awaited_dependencies()) {
             if let Some(Row { generation, .. }) = self.engine.row(path)
-                && let Some(watched) = self.live.get_mut(&generation).and_then(|live| live.watched.as_mut())
+                && let Some(watched) =
+                    self.live.get_mut(&generation).and_then(|live| live.watched.as_mut())
             {
                 self.monitor.recheck_soon(generation, watched);
             }
@@ -116,12 +119,14 @@ impl Dispatcher {
         }
     }
 
-    /// Gives a generation that is drained, or has just been resumed, time to do some work before its next check.
+    /// Gives a generation that is drained, or has just been resumed, time to do some work before
+    /// its next check.
     pub(super) fn postpone_health_checks(&mut self, generation: Gen) {
         if let Some(run) = self.live.get_mut(&generation).and_then(|live| live.run.as_mut()) {
             run.work = Work::Unknown;
         }
-        if let Some(watched) = self.live.get_mut(&generation).and_then(|live| live.watched.as_mut()) {
+        if let Some(watched) = self.live.get_mut(&generation).and_then(|live| live.watched.as_mut())
+        {
             self.monitor.postpone(generation, watched);
             self.save_unhealthy_since(generation);
             self.report_checks();
@@ -130,7 +135,9 @@ impl Dispatcher {
 
     /// Starts and stops watches for the paths that have changed.
     fn update_watches(&mut self) {
-        let Dispatcher { engine, publisher, table, monitor, live, configuration, annotations, .. } = self;
+        let Dispatcher {
+            engine, publisher, table, monitor, live, configuration, annotations, ..
+        } = self;
         let mut unchecked = Vec::new();
         let mut resumed = Vec::new();
 
@@ -140,13 +147,20 @@ impl Dispatcher {
                 continue;
             };
 
-            // A temporary child that is gone must not suspend the health checks of other services for ever.
-            monitor.set_down(id, Some(&row).filter(|row| counts_as_down(row) && !engine.is_dropped(id)));
+            // A temporary child that is gone must not suspend the health checks of other services
+            // for ever.
+            monitor.set_down(
+                id,
+                Some(&row).filter(|row| counts_as_down(row) && !engine.is_dropped(id)),
+            );
             let worker = row.key.and_then(|key| table.worker(key));
-            let (Some(live), Some(worker)) = (live.get_mut(&row.generation), worker) else { continue };
+            let (Some(live), Some(worker)) = (live.get_mut(&row.generation), worker) else {
+                continue;
+            };
 
             let up = row.state == State::Up;
-            if let Some(watched) = live.watched.take_if(|watched| !up || !watched.matches_plan(&worker.plan))
+            if let Some(watched) =
+                live.watched.take_if(|watched| !up || !watched.matches_plan(&worker.plan))
             {
                 monitor.stop_watch(row.generation, &watched);
                 if up && watched.health_record.now().waits_for.is_some() {
@@ -161,10 +175,12 @@ impl Dispatcher {
                 let said = live.notified().and_then(NotifiedState::watchdog);
                 let secrets = secrets(&plans, &live.worker.child.path);
                 let run = (id, row.since, previous_run(annotations.get(&live.worker.child.path)));
-                live.watched = monitor.start_watch(row.generation, run, &worker.plan, said, secrets);
-                // A service that an earlier daemon reported as unhealthy stays degraded until a check
-                // succeeds.
-                let reported = live.notified().and_then(|notified| notified.reported_failure.clone());
+                live.watched =
+                    monitor.start_watch(row.generation, run, &worker.plan, said, secrets);
+                // A service that an earlier daemon reported as unhealthy stays degraded until a
+                // check succeeds.
+                let reported =
+                    live.notified().and_then(|notified| notified.reported_failure.clone());
                 // Earlier releases saved no time.
                 let since = live.notified().and_then(|notified| notified.unhealthy_since).map(Time);
                 let since = since.or_else(|| reported.as_ref().map(|_| clock::now()));
@@ -172,7 +188,9 @@ impl Dispatcher {
                     monitor.conclude(row.generation, id, live.watched.is_none());
                 }
                 match (&mut live.watched, since) {
-                    (Some(watched), Some(since)) => watched.continue_failing(since, reported.as_deref()),
+                    (Some(watched), Some(since)) => {
+                        watched.continue_failing(since, reported.as_deref())
+                    }
                     (None, Some(_)) => unchecked.push(row.generation),
                     (_, None) => {}
                 }
@@ -193,7 +211,9 @@ impl Dispatcher {
 
     /// Handles a watchdog message from a service.
     pub(super) fn handle_watchdog_message(&mut self, generation: Gen, life: WatchdogMessage) {
-        let Dispatcher { engine, monitor, live, table, persistence, configuration, publisher, .. } = self;
+        let Dispatcher {
+            engine, monitor, live, table, persistence, configuration, publisher, ..
+        } = self;
         let Some(live) = live.get_mut(&generation) else { return };
         if let WatchdogMessage::Interval(time) = life {
             live.details_mut().notified.set_watchdog(time);
@@ -221,8 +241,13 @@ impl Dispatcher {
                     let plans = configuration.plans.load();
                     let said = live.notified().and_then(NotifiedState::watchdog);
                     let secrets = secrets(&plans, &live.worker.child.path);
-                    let run = (id, row.since, previous_run(self.annotations.get(&live.worker.child.path)));
-                    live.watched = monitor.start_watch(generation, run, &worker.plan, said, secrets);
+                    let run = (
+                        id,
+                        row.since,
+                        previous_run(self.annotations.get(&live.worker.child.path)),
+                    );
+                    live.watched =
+                        monitor.start_watch(generation, run, &worker.plan, said, secrets);
                 }
                 Vec::new()
             }
@@ -233,7 +258,12 @@ impl Dispatcher {
     }
 
     /// Handles the result of health check number `n`.
-    pub(super) fn handle_check_result(&mut self, generation: Gen, n: u32, answer: Result<(), NotReady>) {
+    pub(super) fn handle_check_result(
+        &mut self,
+        generation: Gen,
+        n: u32,
+        answer: Result<(), NotReady>,
+    ) {
         if self.busy.is_resting(generation) {
             return self.postpone_health_checks(generation);
         }
@@ -245,7 +275,8 @@ impl Dispatcher {
         self.apply_health_outcomes(generation, outcomes);
     }
 
-    /// Handles a reading of the memory mark. It reports or restarts a service that has stayed above the mark.
+    /// Handles a reading of the memory mark. It reports or restarts a service that has stayed above
+    /// the mark.
     pub(super) fn handle_memory_reading(&mut self, generation: Gen, bytes: Option<u64>) {
         let is_held = self.engine.path_of(generation).is_some_and(|id| is_held(&self.engine, id));
 
@@ -263,8 +294,10 @@ impl Dispatcher {
 
         let Some(reading) = reading else {
             if details.notified.reported_memory.take().is_some() {
-                self.record
-                    .fact(note("health_restored", "its memory use is below the mark again".to_owned()));
+                self.record.fact(note(
+                    "health_restored",
+                    "its memory use is below the mark again".to_owned(),
+                ));
                 self.notification_changed(generation);
             }
             return;
@@ -288,8 +321,8 @@ impl Dispatcher {
         }
     }
 
-    /// Records that a service that keeps running has become unhealthy or healthy, and saves that for the next
-    /// daemon.
+    /// Records that a service that keeps running has become unhealthy or healthy, and saves that
+    /// for the next daemon.
     fn record_health_change(&mut self, generation: Gen, event: typed::Event<'_>, text: String) {
         let Some(live) = self.live.get(&generation) else { return };
         let now = clock::now();
@@ -309,7 +342,8 @@ impl Dispatcher {
             _ => {}
         }
 
-        let line = FactLine::new(clock::wall(), 0, &live.worker.child.path, generation.0, event, text);
+        let line =
+            FactLine::new(clock::wall(), 0, &live.worker.child.path, generation.0, event, text);
         self.record.fact(line.with_part(marks));
         self.notification_changed(generation);
     }
@@ -319,7 +353,11 @@ impl Dispatcher {
         let text = format!("its health check failed: {why}; it keeps running");
 
         if live.details_mut().notified.reported_failure.replace(why).is_none() {
-            self.record_health_change(generation, typed::Event::HealthFailing { check: true }, text);
+            self.record_health_change(
+                generation,
+                typed::Event::HealthFailing { check: true },
+                text,
+            );
         }
     }
 
@@ -327,7 +365,8 @@ impl Dispatcher {
     fn pass_check(&mut self, generation: Gen) {
         const TEXT: &str = "its health check succeeds again";
         let Some(live) = self.live.get_mut(&generation) else { return };
-        let is_reported = live.notified().is_some_and(|notified| notified.reported_failure.is_some());
+        let is_reported =
+            live.notified().is_some_and(|notified| notified.reported_failure.is_some());
 
         let mut uptime = std::time::Duration::ZERO;
         if let (Some(run), Some(watched)) = (&mut live.run, &live.watched) {
@@ -361,10 +400,15 @@ impl Dispatcher {
         }
     }
 
-    /// Saves since when a generation has been unhealthy, so that a new daemon does not delay its problem.
+    /// Saves since when a generation has been unhealthy, so that a new daemon does not delay its
+    /// problem.
     fn save_unhealthy_since(&mut self, generation: Gen) {
         let Some(live) = self.live.get_mut(&generation) else { return };
-        let since = live.watched.as_ref().and_then(|watched| watched.unhealthy_since()).map(|since| since.0);
+        let since = live
+            .watched
+            .as_ref()
+            .and_then(|watched| watched.unhealthy_since())
+            .map(|since| since.0);
 
         if live.notified().and_then(|notified| notified.unhealthy_since) != since {
             live.details_mut().notified.unhealthy_since = since;
@@ -391,7 +435,8 @@ impl Dispatcher {
                     let path = &live.worker.child.path;
                     let line = FactLine::note(clock::wall(), 0, path, generation.0, kind, text);
                     let awaited = live.health_record().and_then(|record| record.now().waits_for);
-                    let marks = typed::Marks { down_dependency: awaited.as_deref(), ..Default::default() };
+                    let marks =
+                        typed::Marks { down_dependency: awaited.as_deref(), ..Default::default() };
                     self.record.fact(line.with_part(marks));
                 }
                 Outcome::Unhealthy(why) if live.worker.plan().probing().reports_only => {

@@ -1,5 +1,5 @@
-//! Marks the services whose process is older than their configuration, such as a held service after an apply,
-//! and the one-shots whose result is.
+//! Marks the services whose process is older than their configuration, such as a held service after
+//! an apply, and the one-shots whose result is.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::runtime::status::compact_view::CompactRow;
 use crate::util::secrets::hide_arguments;
 
 impl Dispatcher {
-    /// Records that a generation is about to become outdated. Call this while the old plan is still in
-    /// effect, because the new plan does not know the secrets of the old command.
+    /// Records that a generation is about to become outdated. Call this while the old plan is still
+    /// in effect, because the new plan does not know the secrets of the old command.
     pub(super) fn mark_outdated(&self, applied: &mut Applied, path: &str, generation: u64) {
         let was_current = !applied.outdated().contains(&(path.to_owned(), generation));
         if let Some(live) = self.live.get(&Gen(generation)).filter(|_| was_current) {
@@ -27,25 +27,35 @@ impl Dispatcher {
         applied.mark_outdated(path, generation);
     }
 
-    /// Records the finished one-shots that an apply runs again. They stay `done` until the changed services
-    /// have stopped, so a daemon that takes over meanwhile could not tell otherwise.
-    pub(super) fn mark_reruns(&self, applied: &mut Applied, forecast: &Forecast, already_run: &[String]) {
+    /// Records the finished one-shots that an apply runs again. They stay `done` until the changed
+    /// services have stopped, so a daemon that takes over meanwhile could not tell otherwise.
+    pub(super) fn mark_reruns(
+        &self,
+        applied: &mut Applied,
+        forecast: &Forecast,
+        already_run: &[String],
+    ) {
         let finished_run = |path: &str| {
             let saved = self.engine.saved(self.engine.find(path)?)?;
             (saved.child?.state == SavedState::Done).then_some(saved.generation.0)
         };
-        let restarted = forecast.paths.iter().filter(|path| path.what == What::Restart && !path.supervisor);
+        let restarted =
+            forecast.paths.iter().filter(|path| path.what == What::Restart && !path.supervisor);
+        applied.reruns.extend(
+            restarted.filter_map(|path| Some((path.path.clone(), finished_run(&path.path)?))),
+        );
         applied
             .reruns
-            .extend(restarted.filter_map(|path| Some((path.path.clone(), finished_run(&path.path)?))));
-        applied.reruns.retain(|path, run| finished_run(path) == Some(*run) && !already_run.contains(path));
+            .retain(|path, run| finished_run(path) == Some(*run) && !already_run.contains(path));
     }
 
-    /// Makes a restored one-shot wait for its start if an apply has yet to run it again. Returns whether it
-    /// did.
+    /// Makes a restored one-shot wait for its start if an apply has yet to run it again. Returns
+    /// whether it did.
     pub(super) fn resume_rerun(&self, saved: &mut SavedPath) -> bool {
-        let is_due = self.configuration.applied.load().reruns.get(&saved.path) == Some(&saved.generation.0);
-        let Some(child) = saved.child.as_mut().filter(|child| is_due && child.state == SavedState::Done)
+        let is_due =
+            self.configuration.applied.load().reruns.get(&saved.path) == Some(&saved.generation.0);
+        let Some(child) =
+            saved.child.as_mut().filter(|child| is_due && child.state == SavedState::Done)
         else {
             return false;
         };
@@ -53,12 +63,14 @@ impl Dispatcher {
         true
     }
 
-    /// Marks the rows that a change of the applied configuration affects, and returns that configuration.
+    /// Marks the rows that a change of the applied configuration affects, and returns that
+    /// configuration.
     pub(super) fn follow_applied(&mut self) -> Arc<Applied> {
         let applied = self.configuration.applied.load_full();
         let before = std::mem::replace(&mut self.configuration.published, applied.clone());
         if !Arc::ptr_eq(&before, &applied) {
-            let services = before.outdated().symmetric_difference(applied.outdated()).map(|(path, _)| path);
+            let services =
+                before.outdated().symmetric_difference(applied.outdated()).map(|(path, _)| path);
             for path in services.chain(applied.sources().iter().map(|source| &source.id)) {
                 self.publisher.touch(self.engine.find(path));
             }

@@ -1,8 +1,8 @@
 //! Writes the dispatcher's state to the state log. See [`crate::runtime::recovery::state_log`].
 //!
-//! The changes from each decision are collected in one record. It is written before any start is sent to the
-//! keeper, so that no unrecorded generation runs, and again at the end of the turn. Only then are exits
-//! acknowledged to the keeper, which stores them until that point.
+//! The changes from each decision are collected in one record. It is written before any start is
+//! sent to the keeper, so that no unrecorded generation runs, and again at the end of the turn.
+//! Only then are exits acknowledged to the keeper, which stores them until that point.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -31,13 +31,16 @@ pub(super) struct Persistence {
     pub(super) generation_bound: GenerationBound,
     /// The unsaved changes from the inputs of this turn that have been fully handled.
     committed: Unsaved,
-    /// The unsaved changes from the input that is being handled. They are discarded if it causes a panic.
+    /// The unsaved changes from the input that is being handled. They are discarded if it causes a
+    /// panic.
     pub(super) uncommitted: Unsaved,
-    /// The sd_notify states that were restored from the state log, until their services are adopted.
+    /// The sd_notify states that were restored from the state log, until their services are
+    /// adopted.
     pub(super) restored_notifications: BTreeMap<String, NotifiedState>,
     /// The generations whose sd_notify state has changed since it was written to the state log.
     pub(super) unsaved_notifications: BTreeSet<Gen>,
-    /// The generations that have passed a step in this turn, each with what it was sent to make it stop.
+    /// The generations that have passed a step in this turn, each with what it was sent to make it
+    /// stop.
     pub(super) passed_steps: Vec<(Gen, Option<StopSent>)>,
     /// When to try the run state again after a file other than the state log could not be written.
     retry_at: Option<Time>,
@@ -64,7 +67,8 @@ impl Persistence {
 pub(super) struct Unsaved {
     /// The changes, except for removed paths.
     record: LogRecord,
-    /// The removed paths, each with the number of entries that `record.paths` had at the time of the removal.
+    /// The removed paths, each with the number of entries that `record.paths` had at the time of
+    /// the removal.
     removed: Vec<(String, usize)>,
     /// The exits to acknowledge to the keeper once they are in the state log.
     unacknowledged: Vec<(Arc<str>, Gen)>,
@@ -99,13 +103,14 @@ impl Unsaved {
         self.removed.push((path, self.record.paths.len()));
     }
 
-    /// Returns the record to write. A reader applies removals first, so entries from before a removal are
-    /// dropped here. Otherwise an instance that was added and removed in one turn would be restored and
-    /// started.
+    /// Returns the record to write. A reader applies removals first, so entries from before a
+    /// removal are dropped here. Otherwise an instance that was added and removed in one turn
+    /// would be restored and started.
     fn finish_record(&mut self) -> &mut LogRecord {
         let gone = std::mem::take(&mut self.removed);
         if !gone.is_empty() {
-            let last: HashMap<&str, usize> = gone.iter().map(|(path, at)| (path.as_str(), *at)).collect();
+            let last: HashMap<&str, usize> =
+                gone.iter().map(|(path, at)| (path.as_str(), *at)).collect();
             let mut noted = 0;
             self.record.paths.retain(|path| {
                 noted += 1;
@@ -123,8 +128,8 @@ impl Unsaved {
 }
 
 impl Dispatcher {
-    /// Queues the engine's new effects and stages the paths that it has changed. If the effects include a
-    /// start, it writes the state log at once.
+    /// Queues the engine's new effects and stages the paths that it has changed. If the effects
+    /// include a start, it writes the state log at once.
     pub(super) fn collect_effects(&mut self) {
         let starts = self
             .queues
@@ -156,11 +161,16 @@ impl Dispatcher {
         }
     }
 
-    fn to_saved_path(&self, saved: woodward_engine::adopt::SavedPath, id: Option<PathId>) -> SavedPath {
+    fn to_saved_path(
+        &self,
+        saved: woodward_engine::adopt::SavedPath,
+        id: Option<PathId>,
+    ) -> SavedPath {
         let id = id.or_else(|| self.engine.find(&saved.path));
         let trial = id.map(|id| self.engine.trial(id)).unwrap_or_default();
         let key = saved.child.as_ref().and_then(|child| child.key);
-        let arguments = key.and_then(|key| self.table.worker(key)).map(|entry| entry.arguments.to_vec());
+        let arguments =
+            key.and_then(|key| self.table.worker(key)).map(|entry| entry.arguments.to_vec());
         SavedPath::from_engine(saved, arguments.unwrap_or_default()).with_trial(trial)
     }
 
@@ -181,8 +191,8 @@ impl Dispatcher {
         self.acknowledge();
     }
 
-    /// Discards the staged changes when all trees have terminated, because there is nothing left for another
-    /// daemon to take over.
+    /// Discards the staged changes when all trees have terminated, because there is nothing left
+    /// for another daemon to take over.
     pub(super) fn discard_unsaved(&mut self) {
         self.commit();
         self.persistence.committed.clear();
@@ -195,8 +205,8 @@ impl Dispatcher {
         }
     }
 
-    /// Marks the changes from the previous input as safe to write, now that it has been handled without a
-    /// panic.
+    /// Marks the changes from the previous input as safe to write, now that it has been handled
+    /// without a panic.
     pub(super) fn commit(&mut self) {
         self.persistence.committed.append(&mut self.persistence.uncommitted);
     }
@@ -210,9 +220,14 @@ impl Dispatcher {
     /// Writes all changes at the end of a turn, and rewrites the log if necessary.
     pub(super) fn save_changes(&mut self) {
         if self.persistence.state_log.is_enabled() {
-            self.persistence.uncommitted.record.annotations.extend(self.annotations.take_changed(false));
+            self.persistence
+                .uncommitted
+                .record
+                .annotations
+                .extend(self.annotations.take_changed(false));
             let spoken = std::mem::take(&mut self.persistence.unsaved_notifications);
-            let words = spoken.iter().filter_map(|spoken| self.live.get(spoken)?.notified().cloned());
+            let words =
+                spoken.iter().filter_map(|spoken| self.live.get(spoken)?.notified().cloned());
             self.persistence.uncommitted.record.notified.extend(words);
         } else {
             self.annotations.discard_changes();
@@ -220,8 +235,8 @@ impl Dispatcher {
         }
         self.write_state_log();
         if self.persistence.state_log.is_removed() {
-            // The applied configuration may be gone too, and the next daemon would then read the current tree
-            // files.
+            // The applied configuration may be gone too, and the next daemon would then read the
+            // current tree files.
             let _ = self.configuration.applied.load().keep();
             self.persistence.durable.restore_copies();
             self.save_everything();
@@ -231,8 +246,8 @@ impl Dispatcher {
         self.retry_other_files();
     }
 
-    /// Reports that a file of the run state other than the state log could not be written. The problem ends
-    /// when a retry succeeds.
+    /// Reports that a file of the run state other than the state log could not be written. The
+    /// problem ends when a retry succeeds.
     pub(super) fn report_unsaved(&mut self, path: &str, generation: Gen, text: String) {
         self.record.note(path, generation.0, "not_kept", text);
         if self.persistence.retry_at.is_none() {
@@ -246,7 +261,9 @@ impl Dispatcher {
         }
 
         // Both failures are one problem, so the state log must work too.
-        if !self.persistence.state_log.has_failed() && self.configuration.applied.load().keep().is_ok() {
+        if !self.persistence.state_log.has_failed()
+            && self.configuration.applied.load().keep().is_ok()
+        {
             self.record.note("", 0, "kept_again", SAVED_AGAIN.to_owned());
         } else {
             self.plan_retry_of_other_files();
@@ -258,8 +275,9 @@ impl Dispatcher {
         self.schedule_retry();
     }
 
-    /// Records the stop signals of this turn, and releases the hooks that the state log now shows to be over.
-    /// Call this after the signals have left the daemon, so that a crash cannot lose one.
+    /// Records the stop signals of this turn, and releases the hooks that the state log now shows
+    /// to be over. Call this after the signals have left the daemon, so that a crash cannot
+    /// lose one.
     pub(super) fn save_passed_steps(&mut self) {
         if self.persistence.passed_steps.is_empty() {
             return;
@@ -268,7 +286,12 @@ impl Dispatcher {
         for &(generation, sent) in &passed {
             if let (Some(live), Some(sent)) = (self.live.get_mut(&generation), sent) {
                 live.stop_sent = Some(sent);
-                self.persistence.uncommitted.record.stops.get_or_insert_default().push((generation.0, sent));
+                self.persistence
+                    .uncommitted
+                    .record
+                    .stops
+                    .get_or_insert_default()
+                    .push((generation.0, sent));
             }
         }
         self.write_state_log();
@@ -298,7 +321,8 @@ impl Dispatcher {
                 .filter(|said| said.has_content())
                 .cloned()
                 .collect(),
-            operations: Some(self.busy.saved.1.clone()).filter(|it| *it != SavedOperations::default()),
+            operations: Some(self.busy.saved.1.clone())
+                .filter(|it| *it != SavedOperations::default()),
             deferred: Some(self.busy.saved.0.clone()).filter(|waits| !waits.is_empty()),
             stops: Some(
                 self.live

@@ -1,7 +1,7 @@
 //! The provider side of the service directory: offers for the paths that other hosts have claimed.
 //!
-//! [`Provider`] decides the order of stops across hosts. This file feeds it, publishes its intents, and
-//! keeps a [gate](super::gates) closed for the stop signals that it holds back.
+//! [`Provider`] decides the order of stops across hosts. This file feeds it, publishes its intents,
+//! and keeps a [gate](super::gates) closed for the stop signals that it holds back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -60,7 +60,8 @@ pub(super) struct Provided {
 impl Providing {
     pub(super) fn replace_claims(&mut self, tree: &str, entries: Vec<(String, Vec<u8>)>) {
         let known = self.paths.keys().filter(|path| ChildPath::new(path).tree() == tree);
-        let mut claims: BTreeMap<_, _> = known.map(|path| (path.clone(), BTreeMap::new())).collect_map();
+        let mut claims: BTreeMap<_, _> =
+            known.map(|path| (path.clone(), BTreeMap::new())).collect_map();
         for (key, value) in entries {
             if let Some((path, dependent)) = split_claim_key(tree, &key) {
                 claims.entry(path).or_default().insert(dependent, read_claim(&value));
@@ -82,15 +83,20 @@ impl Providing {
 
     pub(super) fn lose_claims(&mut self, tree: String) {
         self.unread.remove(&tree);
-        for (_, provided) in self.paths.iter_mut().filter(|(path, _)| ChildPath::new(path).tree() == tree) {
+        for (_, provided) in
+            self.paths.iter_mut().filter(|(path, _)| ChildPath::new(path).tree() == tree)
+        {
             provided.order.lose_claims();
         }
     }
 
-    /// Returns the trees that may have busy dependents on other hosts. A tree can appear several times.
+    /// Returns the trees that may have busy dependents on other hosts. A tree can appear several
+    /// times.
     pub(super) fn protected_trees(&self) -> impl Iterator<Item = &str> {
         let protected = self.paths.iter().filter(|(_, provided)| provided.order.can_be_delayed());
-        protected.map(|(path, _)| ChildPath::new(path).tree()).chain(self.unread.iter().map(String::as_str))
+        protected
+            .map(|(path, _)| ChildPath::new(path).tree())
+            .chain(self.unread.iter().map(String::as_str))
     }
 
     /// Returns whether `path` is a failover group that waits for its dependents to stop.
@@ -99,7 +105,10 @@ impl Providing {
     }
 
     pub(super) fn offers(&self) -> BTreeMap<String, Offer> {
-        self.paths.iter().filter_map(|(path, it)| Some((path.clone(), it.offer.clone()?))).collect_map()
+        self.paths
+            .iter()
+            .filter_map(|(path, it)| Some((path.clone(), it.offer.clone()?)))
+            .collect_map()
     }
 
     /// Returns whether a provider for which `concerns` is true is waiting for its dependents.
@@ -158,15 +167,22 @@ impl Dispatcher {
             (State::Up | State::Done, Some(before)) => Offer { epoch, ..before },
             (State::Up | State::Done, None) if self.has_its_addresses(path) => {
                 // All three parts survive the daemon, so its successor reports the same life.
-                let boot =
-                    self.directory.providing.boot.get_or_insert_with(|| clock::boot().unwrap_or_default());
+                let boot = self
+                    .directory
+                    .providing
+                    .boot
+                    .get_or_insert_with(|| clock::boot().unwrap_or_default());
                 let life = format!("{boot}-{}-{}", row.generation.0, row.since.0);
                 Offer { state: OfferState::Ready, life, ..down }
             }
             (State::Stopping, Some(before)) => {
                 let child = id.and_then(|id| self.engine.saved(id)?.child);
                 if before.state == OfferState::Ready {
-                    self.begin_wait(path, provided, child.as_ref().map_or(0, |child| child.incident.0));
+                    self.begin_wait(
+                        path,
+                        provided,
+                        child.as_ref().map_or(0, |child| child.incident.0),
+                    );
                 }
                 Offer {
                     state: OfferState::Stopping,
@@ -180,18 +196,24 @@ impl Dispatcher {
         });
     }
 
-    /// Returns whether an operator has stopped `path`, a supervisor above it, its failover group or woodward.
+    /// Returns whether an operator has stopped `path`, a supervisor above it, its failover group or
+    /// woodward.
     fn is_stop_planned(&self, path: &str) -> bool {
         let providing = &self.directory.providing;
-        if providing.is_shutdown_requested || providing.stopped_groups.contains(ChildPath::new(path).tree()) {
+        if providing.is_shutdown_requested
+            || providing.stopped_groups.contains(ChildPath::new(path).tree())
+        {
             return true;
         }
 
         let is_stopped = ChildPath::new(path).with_ancestors().any(|path| {
-            let Some(row) = self.engine.find(path).and_then(|id| self.engine.row(id)) else { return false };
+            let Some(row) = self.engine.find(path).and_then(|id| self.engine.row(id)) else {
+                return false;
+            };
             let is_down = matches!(row.state, State::Stopping | State::Stopped | State::Parked);
 
-            // The engine also marks a child with `autostart = false` as stopped before its first start.
+            // The engine also marks a child with `autostart = false` as stopped before its first
+            // start.
             let is_requested = || {
                 self.saved.has_stop(path)
                     || matches!(self.annotations.cause(path), Some(Cause::Stopped { .. }))
@@ -202,8 +224,9 @@ impl Dispatcher {
         is_stopped && !self.is_inactive_group(ChildPath::new(path).tree())
     }
 
-    /// Returns `false` if `path` is in a failover group whose virtual IP addresses are still missing. They
-    /// are added when the whole group is ready, and dependents could not connect before that.
+    /// Returns `false` if `path` is in a failover group whose virtual IP addresses are still
+    /// missing. They are added when the whole group is ready, and dependents could not connect
+    /// before that.
     fn has_its_addresses(&self, path: &str) -> bool {
         let plans = self.configuration.plans.load();
         let group = plans
@@ -216,12 +239,14 @@ impl Dispatcher {
     }
 
     fn begin_wait(&mut self, path: &str, provided: &mut Provided, incident: u64) {
-        // A supervisor's deadline cannot be postponed, so half of it is left for the provider itself.
+        // A supervisor's deadline cannot be postponed, so half of it is left for the provider
+        // itself.
         let now = clock::now();
         let above = ChildPath::new(path).with_ancestors();
         let rows = above.filter_map(|path| self.engine.row(self.engine.find(path)?));
-        let deadlines =
-            rows.filter(|row| row.key.is_none() && row.state == State::Stopping).filter_map(|row| row.next);
+        let deadlines = rows
+            .filter(|row| row.key.is_none() && row.state == State::Stopping)
+            .filter_map(|row| row.next);
         let limit = deadlines.map(|end| end.since(now) / 2).min();
         let Some((hosts, time)) = provided.order.begin_stop(now, limit) else { return };
 
@@ -231,7 +256,14 @@ impl Dispatcher {
             list_hosts(&hosts)
         );
         let event = typed::Event::DependentsStopping { hosts: names(&hosts) };
-        self.record.fact(FactLine::new(clock::wall(), incident, path, provided.generation.0, event, text));
+        self.record.fact(FactLine::new(
+            clock::wall(),
+            incident,
+            path,
+            provided.generation.0,
+            event,
+            text,
+        ));
         provided.incident = incident;
     }
 
@@ -241,14 +273,16 @@ impl Dispatcher {
         let in_state = |state| provided.offer.as_ref().filter(|offer| offer.state == state);
         let is_gone = in_state(OfferState::Stopping).is_none();
         let life = in_state(OfferState::Ready).map(|offer| offer.life.clone());
-        let intents = if provided.order.can_be_delayed() { self.intents_for(path) } else { Vec::new() };
+        let intents =
+            if provided.order.can_be_delayed() { self.intents_for(path) } else { Vec::new() };
 
         provided.order.set_ready(self.directory.node.clone().zip(life));
         provided.order.set_operations(now, intents);
 
         let silent = provided.order.skip_silent_hosts(now);
         if !silent.is_empty() {
-            let text = format!("does not wait for busy services on {}: no answer", list_hosts(&silent));
+            let text =
+                format!("does not wait for busy services on {}: no answer", list_hosts(&silent));
             let event = typed::Event::DependentsSkipped { silent: names(&silent), late: None };
             let event = FactLine::new(clock::wall(), 0, path, provided.generation.0, event, text);
             self.report_silent_hosts(&provided.order.intents(), event);
@@ -289,11 +323,13 @@ impl Dispatcher {
         ));
     }
 
-    /// Notifies the dependents of a failover group while the group still has its virtual IP addresses.
+    /// Notifies the dependents of a failover group while the group still has its virtual IP
+    /// addresses.
     pub(super) fn announce_group_stop(&mut self, group: String, done: oneshot::Sender<()>) {
         let mut paths = std::mem::take(&mut self.directory.providing.paths);
         for (path, provided) in paths.iter_mut().filter(|(path, _)| is_within(path, &group)) {
-            let Some(offer) = provided.offer.take_if(|offer| offer.state == OfferState::Ready) else {
+            let Some(offer) = provided.offer.take_if(|offer| offer.state == OfferState::Ready)
+            else {
                 continue;
             };
             self.begin_wait(path, provided, 0);
@@ -304,8 +340,8 @@ impl Dispatcher {
         self.directory.providing.leaving.push((group, done));
     }
 
-    /// Returns until when the orderly stop of a generation waits for now, if it is a provider with running
-    /// dependents or belongs to one.
+    /// Returns until when the orderly stop of a generation waits for now, if it is a provider with
+    /// running dependents or belongs to one.
     pub(super) fn await_dependents(&mut self, generation: Gen, ending: Ending) -> Option<Time> {
         if self.directory.providing.paths.is_empty() || matches!(ending, Ending::Kill) {
             return None;

@@ -1,5 +1,5 @@
-//! The dispatcher's output: it turns the engine's facts into recorded events, and its rows into the published
-//! view.
+//! The dispatcher's output: it turns the engine's facts into recorded events, and its rows into the
+//! published view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,9 @@ pub(super) struct PendingFact {
     now: Time,
 }
 
-/// Returns the event for processes that were killed after the main process exited. After a successful exit
-/// that was not requested, the service most likely daemonized, so the event explains that.
+/// Returns the event for processes that were killed after the main process exited. After a
+/// successful exit that was not requested, the service most likely daemonized, so the event
+/// explains that.
 fn leftovers_event(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
     let at = line.at;
     let incident = line.incident;
@@ -45,7 +46,9 @@ fn leftovers_event(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
             | What::StartFailed { why: FailedStart::Ended(Exit::Code(0)) }
     );
     if normal {
-        let text = format!("killed its background processes: {who}; a service must stay in the foreground");
+        let text = format!(
+            "killed its background processes: {who}; a service must stay in the foreground"
+        );
         return FactLine::note(at, incident, path, generation, "background_killed", text);
     }
     let text = format!("killed its remaining processes: {who}");
@@ -58,7 +61,14 @@ fn cut_off_event(exit: &FactLine, wait: Duration) -> FactLine {
         "its stop was cut short: it had not exited when its `stop.wait` of {} ran out, so it got the stop signal",
         span(wait)
     );
-    FactLine::note(exit.at, exit.incident, &exit.path, exit.generation, EventKind::WorkCut.name(), text)
+    FactLine::note(
+        exit.at,
+        exit.incident,
+        &exit.path,
+        exit.generation,
+        EventKind::WorkCut.name(),
+        text,
+    )
 }
 
 /// Returns whether the event reports a failed start or an exit other than an orderly stop.
@@ -71,11 +81,13 @@ fn is_unexpected_exit(what: What) -> bool {
     )
 }
 
-/// Returns whether a fact is the exit of a generation that has failed, before its stop or during it.
+/// Returns whether a fact is the exit of a generation that has failed, before its stop or during
+/// it.
 fn is_failed_exit(live: &LiveGeneration, what: What) -> bool {
     let What::Ended { reason, .. } = what else { return is_unexpected_exit(what) };
     // An unhealthy service is asked to stop, so its exit may look clean.
-    let is_unhealthy = live.details.as_ref().is_some_and(|details| details.health_failure.is_some());
+    let is_unhealthy =
+        live.details.as_ref().is_some_and(|details| details.health_failure.is_some());
     // A service that gets no time to stop is meant to be killed.
     let has_time = live.worker.child.shutdown.is_none_or(|time| !time.is_zero());
     let is_overdue = reason == Reason::Killed && has_time;
@@ -87,11 +99,16 @@ fn is_failed_exit(live: &LiveGeneration, what: What) -> bool {
 fn failure_details(live: &LiveGeneration, what: What) -> Option<StartError> {
     let details = live.details.as_ref();
     match what {
-        What::StartFailed { why: FailedStart::TooLate } | What::Ended { reason: Reason::NotReady, .. } => {
+        What::StartFailed { why: FailedStart::TooLate }
+        | What::Ended { reason: Reason::NotReady, .. } => {
             live.worker.readiness_failure().map(StartError::from)
         }
-        What::StartFailed { .. } | What::Ended { .. } => details.and_then(|details| details.error.clone()),
-        What::Sick => details.and_then(|details| details.health_failure.clone()).map(StartError::from),
+        What::StartFailed { .. } | What::Ended { .. } => {
+            details.and_then(|details| details.error.clone())
+        }
+        What::Sick => {
+            details.and_then(|details| details.health_failure.clone()).map(StartError::from)
+        }
         _ => None,
     }
 }
@@ -102,8 +119,8 @@ pub(super) fn secrets<'a>(plans: &'a [Arc<RunningPlan>], path: &str) -> &'a [Str
 }
 
 impl Dispatcher {
-    /// Queues a fact for recording. Formatting is slower than deciding, so a start that follows it is sent
-    /// first.
+    /// Queues a fact for recording. Formatting is slower than deciding, so a start that follows it
+    /// is sent first.
     pub(super) fn queue_fact(&mut self, fact: Fact) {
         if fact.what == What::Starting {
             self.queues.starting = Some((fact.generation, fact.incident));
@@ -125,26 +142,31 @@ impl Dispatcher {
         let path = self.engine.path(blame.path);
         let dependency = self.engine.path(blame.dependency);
         let missing = self.engine.row(blame.dependency).filter(|row| row.state != State::Up);
-        let is_unhealthy = missing.is_none() && self.engine.failing_since(blame.dependency).is_some();
+        let is_unhealthy =
+            missing.is_none() && self.engine.failing_since(blame.dependency).is_some();
         let marks = Marks {
             down_dependency: is_unhealthy.then_some(dependency.as_str()),
             ..self.annotations.blame(blame, &self.engine, clock::now())
         };
 
-        let mut line = FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency).with_part(marks);
+        let mut line =
+            FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency).with_part(marks);
         if line.keeps_own_cause() {
-            "the failure is not counted, because a dependency is or has been down".clone_into(&mut line.text);
+            "the failure is not counted, because a dependency is or has been down"
+                .clone_into(&mut line.text);
         }
         self.record.fact(line);
     }
 
-    /// Notes the start of a run. Nothing is known about the earlier checks of a run that was adopted.
+    /// Notes the start of a run. Nothing is known about the earlier checks of a run that was
+    /// adopted.
     fn begin_run(&mut self, fact: &Fact, now: Time) {
         let Some(live) = self.live.get_mut(&fact.generation) else { return };
 
         live.run = if fact.what == What::Ready {
             let plan = live.worker.plan();
-            let work = if plan.health.is_some() && !plan.lazy { Work::Unchecked } else { Work::Unknown };
+            let work =
+                if plan.health.is_some() && !plan.lazy { Work::Unchecked } else { Work::Unknown };
             Some(Run { ready: now, work })
         } else {
             let up = self.engine.row(fact.path).filter(|row| row.state == State::Up);
@@ -162,9 +184,10 @@ impl Dispatcher {
         }
 
         let left_behind = match fact.what {
-            What::Ended { .. } | What::StartFailed { .. } => {
-                self.live.get_mut(&fact.generation).and_then(|live| live.details.as_mut()?.leftovers.take())
-            }
+            What::Ended { .. } | What::StartFailed { .. } => self
+                .live
+                .get_mut(&fact.generation)
+                .and_then(|live| live.details.as_mut()?.leftovers.take()),
             _ => None,
         };
 
@@ -172,7 +195,8 @@ impl Dispatcher {
         let details = live.and_then(|live| live.details.as_ref());
         let stream = live.and_then(|live| live.worker.child.stream.as_ref());
         let path = self.engine.path(fact.path);
-        // The engine repeats this fact with each kill, and only the cluster needs to know that it still applies.
+        // The engine repeats this fact with each kill, and only the cluster needs to know that it
+        // still applies.
         if fact.what == What::Stuck && self.annotations.cause(&path) == Some(&Cause::Unkillable) {
             return self.report_group_fact(fact, &path);
         }
@@ -194,7 +218,8 @@ impl Dispatcher {
             error: error.as_ref().map(|error| self.annotations.error_text_to_record(&path, error)),
             who: self.requests.requester.as_ref(),
             by_hand: details.and_then(|details| details.manual_signal),
-            is_out_of_memory: is_unexpected_exit(fact.what) && details.is_some_and(|it| it.is_out_of_memory),
+            is_out_of_memory: is_unexpected_exit(fact.what)
+                && details.is_some_and(|it| it.is_out_of_memory),
             program: error.as_ref().and_then(StartError::program_error),
             ..Extras::default()
         };
@@ -210,7 +235,8 @@ impl Dispatcher {
             extras.log = stream.and_then(Stream::file).map(|(file, stamp)| (file, stamp.name()));
         }
         if let What::ByApply { .. } = fact.what {
-            extras.changed = self.configuration.restart_reasons.get(&path).map_or(&[], Vec::as_slice);
+            extras.changed =
+                self.configuration.restart_reasons.get(&path).map_or(&[], Vec::as_slice);
         }
 
         let engine = &self.engine;
@@ -251,17 +277,21 @@ impl Dispatcher {
         }
 
         // A start that has timed out is killed too, but has no work to lose.
-        let had_work = live.is_some_and(|live| live.run.is_some() || live.worker.is_asked_to_stop());
+        let had_work =
+            live.is_some_and(|live| live.run.is_some() || live.worker.is_asked_to_stop());
         if fact.what == What::Killed && had_work && !extras.is_brutal_kill {
             line.add_part(Marks { cut_off: true, ..Marks::default() });
         }
-        if let Some(wait) = details.and_then(|it| it.expired_stop_wait).filter(|_| line.ends_run()) {
+        if let Some(wait) = details.and_then(|it| it.expired_stop_wait).filter(|_| line.ends_run())
+        {
             self.record.fact(cut_off_event(&line, wait));
         }
 
         let has_failed = live.is_some_and(|live| is_failed_exit(live, fact.what));
         if let Some(stream) = stream.filter(|_| has_failed) {
-            if let Some(entry) = entry.filter(|it| it.plan.path.is_empty() || !it.arguments.is_empty()) {
+            if let Some(entry) =
+                entry.filter(|it| it.plan.path.is_empty() || !it.arguments.is_empty())
+            {
                 crate::runtime::plans::secrets::remember_dynamic(&entry.plan.to_plan());
             }
             line.keep_last_lines(stream, |text| hide(secrets, text));
@@ -291,7 +321,8 @@ impl Dispatcher {
             _ => error.as_ref().map(|error| &*error.short),
         };
         let run = live.and_then(|live| live.run);
-        let circumstances = Circumstances { extras: &extras, engine, now: *now, budget, detail, run };
+        let circumstances =
+            Circumstances { extras: &extras, engine, now: *now, budget, detail, run };
         self.annotations.update(&line.path, fact, &circumstances);
         if line.is_planned_exit() {
             self.annotations.excuse_exit(&line.path, *now);
@@ -322,18 +353,26 @@ impl Dispatcher {
         self.note_for_evidence(fact);
     }
 
-    /// Returns the standing that the view gives a child after a fact, if the fact may have changed it.
-    fn new_standing(&mut self, what: What, path: &str, row: Option<&Row>) -> Option<CauseAndIntent> {
+    /// Returns the standing that the view gives a child after a fact, if the fact may have changed
+    /// it.
+    fn new_standing(
+        &mut self,
+        what: What,
+        path: &str,
+        row: Option<&Row>,
+    ) -> Option<CauseAndIntent> {
         let has_new_cause = self.annotations.take_unrecorded(path);
 
-        let is_end_of_run = matches!(what, What::Done | What::Ended { .. } | What::StartFailed { .. })
-            && row.is_some_and(|row| row.state == State::Done);
+        let is_end_of_run =
+            matches!(what, What::Done | What::Ended { .. } | What::StartFailed { .. })
+                && row.is_some_and(|row| row.state == State::Done);
         if is_end_of_run && let Some(standing) = self.jobs.standing(path) {
             return Some(standing);
         }
-        // Readers without a daemon begin at the last start of the root, after the events that asked for it.
-        let is_planned_start =
-            what == What::Starting && self.annotations.cause(path).is_some_and(|cause| !cause.is_failure());
+        // Readers without a daemon begin at the last start of the root, after the events that asked
+        // for it.
+        let is_planned_start = what == What::Starting
+            && self.annotations.cause(path).is_some_and(|cause| !cause.is_failure());
         // Being parked changes the cause of a temporary service.
         if !has_new_cause && !is_planned_start && !matches!(what, What::Parked { .. }) {
             return None;
@@ -342,7 +381,8 @@ impl Dispatcher {
         Some(self.current_standing(path, row))
     }
 
-    /// Records that a stop was saved or is no longer saved, with the new cause if the child is stopped.
+    /// Records that a stop was saved or is no longer saved, with the new cause if the child is
+    /// stopped.
     pub(super) fn record_saved_stop(&mut self, mut line: FactLine) {
         self.record_pending_facts();
 

@@ -8,7 +8,8 @@ use woodward_engine::{Event, Reply, ReqId, Verb};
 use super::Dispatcher;
 use crate::runtime::{InstanceError, Who};
 
-/// The requests that wait for the engine's reply, and the replies that wait for the view to be published.
+/// The requests that wait for the engine's reply, and the replies that wait for the view to be
+/// published.
 #[derive(Default)]
 pub(super) struct Requests {
     last_id: u64,

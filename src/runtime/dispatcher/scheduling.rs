@@ -26,8 +26,12 @@ impl Dispatcher {
         };
         for (id, action) in self.jobs.poll(clock::wall(), &context) {
             match action {
-                JobAction::Run => self.step_engine(EngineInput::RunJob(self.engine.path(id).into())),
-                JobAction::Cancel => self.step_engine(EngineInput::CancelJobRun(self.engine.path(id).into())),
+                JobAction::Run => {
+                    self.step_engine(EngineInput::RunJob(self.engine.path(id).into()))
+                }
+                JobAction::Cancel => {
+                    self.step_engine(EngineInput::CancelJobRun(self.engine.path(id).into()))
+                }
                 JobAction::Show => self.publisher.touch(Some(id)),
             }
             self.collect_effects();
@@ -35,7 +39,12 @@ impl Dispatcher {
     }
 
     /// Shows an event to the jobs, and returns the event about a job that follows from it.
-    pub(super) fn observe_job(&mut self, what: What, line: &FactLine, row: Option<&Row>) -> Option<FactLine> {
+    pub(super) fn observe_job(
+        &mut self,
+        what: What,
+        line: &FactLine,
+        row: Option<&Row>,
+    ) -> Option<FactLine> {
         if self.jobs.is_empty() {
             return None;
         }

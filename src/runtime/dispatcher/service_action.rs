@@ -1,6 +1,6 @@
-//! Signals and reloads, which act on a running service without involving the engine. Each one is recorded as
-//! an event. A reload command runs as a helper process of the generation, and only the requesting client
-//! waits for it.
+//! Signals and reloads, which act on a running service without involving the engine. Each one is
+//! recorded as an event. A reload command runs as a helper process of the generation, and only the
+//! requesting client waits for it.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::record::format;
 use crate::runtime::access::operator::FoundService;
 use crate::util::task::spawn;
 
-/// If a service exits successfully or dies of a forwarded signal within this time, the signal counts as the
-/// cause. Container runtimes kill a container that has not stopped by then.
+/// If a service exits successfully or dies of a forwarded signal within this time, the signal
+/// counts as the cause. Container runtimes kill a container that has not stopped by then.
 const FORWARDED_SIGNAL_WINDOW: Duration = Duration::from_secs(60);
 
 /// The reason for which a service that is still starting is not reloaded.
@@ -34,7 +34,8 @@ impl ServiceActionError {
 }
 
 impl Dispatcher {
-    /// Returns the plan and the current generation of a service, or `None` if `path` is not a service.
+    /// Returns the plan and the current generation of a service, or `None` if `path` is not a
+    /// service.
     pub(super) fn find_service(&self, path: &str) -> Option<FoundService> {
         let row = self.engine.row(self.engine.find(path)?)?;
         let plan = self.table.worker(row.key?)?.plan.clone();
@@ -62,11 +63,12 @@ impl Dispatcher {
         self.act(path, ServiceAction::Signal(signal), &who, answer);
     }
 
-    /// Returns whether this exit was caused by a forwarded signal and should shut everything down. Images of
-    /// nginx, httpd or haproxy use a signal of that service as their `STOPSIGNAL`, and a restart would keep
-    /// the container from stopping.
+    /// Returns whether this exit was caused by a forwarded signal and should shut everything down.
+    /// Images of nginx, httpd or haproxy use a signal of that service as their `STOPSIGNAL`,
+    /// and a restart would keep the container from stopping.
     pub(super) fn exit_triggers_shutdown(&self, generation: Gen, exit: Exit) -> bool {
-        let passed_on = self.live.get(&generation).and_then(|live| live.details.as_ref()?.forwarded_signal);
+        let passed_on =
+            self.live.get(&generation).and_then(|live| live.details.as_ref()?.forwarded_signal);
         passed_on.is_some_and(|(signal, at)| {
             [Exit::Code(0), Exit::Signal(signal)].contains(&exit)
                 && clock::now().since(at) < FORWARDED_SIGNAL_WINDOW
@@ -112,12 +114,17 @@ impl Dispatcher {
         }
         if action == ServiceAction::Reload && row.state == State::Starting {
             // It may not have installed its signal handler yet, and the signal would kill it.
-            return Err((ServiceActionError::Failed { path: owned(), why: NOT_READY.to_owned() }, answer));
+            return Err((
+                ServiceActionError::Failed { path: owned(), why: NOT_READY.to_owned() },
+                answer,
+            ));
         }
 
         let runs = match action {
             ServiceAction::Reload => row.state == State::Up,
-            ServiceAction::Signal(_) => matches!(row.state, State::Up | State::Starting | State::Stopping),
+            ServiceAction::Signal(_) => {
+                matches!(row.state, State::Up | State::Starting | State::Stopping)
+            }
         };
         let live = self.live.get(&row.generation).filter(|live| runs && live.worker.is_launched());
         let Some(live) = live else {
@@ -139,13 +146,13 @@ impl Dispatcher {
         };
 
         let number = match (action, reload) {
-            (ServiceAction::Signal(number), _) | (ServiceAction::Reload, Some(Reload::Signal(number))) => {
-                number
-            }
+            (ServiceAction::Signal(number), _)
+            | (ServiceAction::Reload, Some(Reload::Signal(number))) => number,
             (ServiceAction::Reload, Some(Reload::Command(command))) => {
                 let path = owned();
                 spawn(async move {
-                    let done = run_reload_command(&worker, &command, worker.main_pid_variable()).await;
+                    let done =
+                        run_reload_command(&worker, &command, worker.main_pid_variable()).await;
                     let result = match done {
                         Ok(()) => {
                             fact(format!("reloaded{by}"));
@@ -161,7 +168,9 @@ impl Dispatcher {
                 });
                 return Ok(());
             }
-            (ServiceAction::Reload, None) => return Err((ServiceActionError::NoReload(owned()), answer)),
+            (ServiceAction::Reload, None) => {
+                return Err((ServiceActionError::NoReload(owned()), answer));
+            }
         };
 
         if let Some(live) = self.live.get_mut(&row.generation) {

@@ -1,9 +1,9 @@
 //! Decides which listening sockets stay open: those of services that are running or will run again.
 //!
-//! Connections are queued while a service restarts or backs off, and while a supervisor above it restarts.
-//! The sockets are closed, so that connections are refused, when the service is parked, done, removed from
-//! the plan, or manually stopped along with or without its supervisor. The exception is a service that was
-//! parked by a failed apply: its clients wait for the rollback.
+//! Connections are queued while a service restarts or backs off, and while a supervisor above it
+//! restarts. The sockets are closed, so that connections are refused, when the service is parked,
+//! done, removed from the plan, or manually stopped along with or without its supervisor. The
+//! exception is a service that was parked by a failed apply: its clients wait for the rollback.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -31,7 +31,9 @@ pub(in crate::runtime) fn close_unused<'k>(
     let planned = table.plans().map(|plan| (&*plan.path, plan));
     // Instances of a template have paths of their own, and may share a socket.
     for (path, plan) in planned.chain(children.map(|child| (&*child.path, &child.plan))) {
-        if !plan.listen.is_empty() && engine.find(path).is_some_and(|id| will_run(engine, table, id)) {
+        if !plan.listen.is_empty()
+            && engine.find(path).is_some_and(|id| will_run(engine, table, id))
+        {
             wanted.extend(plan.listen.iter().map(Listen::key));
         }
     }
@@ -44,7 +46,8 @@ pub(in crate::runtime) fn close_unused<'k>(
 fn will_run(engine: &Engine, table: &WorkerTable, id: PathId) -> bool {
     let Some(row) = engine.row(id) else { return false };
     let is_parked = row.state == State::Parked && !engine.has_failed_trial(id);
-    let down = is_parked || row.state == State::Done || row.stopped_by_hand || table.has_completed(&row);
+    let down =
+        is_parked || row.state == State::Done || row.stopped_by_hand || table.has_completed(&row);
     match row.parent {
         _ if down => false,
         Some(parent) => will_run(engine, table, parent),

@@ -1,8 +1,8 @@
 //! Finds out whether a service that names its `files` was started from those of its revision.
 //!
-//! A crash or a `restart` between a `git pull` and an apply starts other code. Once that code has been
-//! withdrawn, nothing on disk shows it any more. The files are therefore compared on another thread while the
-//! service starts, and a difference is stored with the applied configuration.
+//! A crash or a `restart` between a `git pull` and an apply starts other code. Once that code has
+//! been withdrawn, nothing on disk shows it any more. The files are therefore compared on another
+//! thread while the service starts, and a difference is stored with the applied configuration.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,7 +21,8 @@ use crate::runtime::recovery::applied::{Applied, OtherFiles};
 use crate::tree::named_files::ChangedPath;
 use crate::util::task::{spawn, spawn_blocking};
 
-/// The starts that wait for the next comparison. One comparison runs at a time, and covers many starts.
+/// The starts that wait for the next comparison. One comparison runs at a time, and covers many
+/// starts.
 #[derive(Default)]
 pub(super) struct Comparisons {
     starts: Vec<Start>,
@@ -43,7 +44,8 @@ struct Difference {
     has_moved: bool,
 }
 
-/// Returns the path of each start, and what differs from its revision. It blocks on the file system.
+/// Returns the path of each start, and what differs from its revision. It blocks on the file
+/// system.
 fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFiles>)> {
     let mut by_tree: BTreeMap<String, Vec<Difference>> = BTreeMap::new();
     let mut results = Vec::new();
@@ -60,8 +62,10 @@ fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFi
             recorded.changed(&file, &[]).into_iter().map(describe).collect()
         });
 
-        let own: Vec<&Difference> =
-            changed.iter().filter(|it| worker.files.iter().any(|named| named.path == it.root)).collect();
+        let own: Vec<&Difference> = changed
+            .iter()
+            .filter(|it| worker.files.iter().any(|named| named.path == it.root))
+            .collect();
         let other = own.first().map(|first| OtherFiles {
             generation: generation.0,
             at: first.root.display().to_string(),
@@ -74,7 +78,8 @@ fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFi
 }
 
 impl Dispatcher {
-    /// Has the files of a service that is starting compared, if it names any. A job loads them at each run.
+    /// Has the files of a service that is starting compared, if it names any. A job loads them at
+    /// each run.
     pub(super) fn compare_files_of(&mut self, generation: Gen, path: &str, worker: &WorkerRef) {
         if !worker.files.is_empty() && worker.schedule.is_none() {
             let start = Start { path: path.to_owned(), generation, worker: worker.clone() };
@@ -103,7 +108,8 @@ impl Dispatcher {
         let applied = self.configuration.applied.load_full();
         let inbox = self.inbox.clone();
         spawn(async move {
-            let results = spawn_blocking(move || compare(&applied, starts)).await.unwrap_or_default();
+            let results =
+                spawn_blocking(move || compare(&applied, starts)).await.unwrap_or_default();
             inbox.post(Input::ApplyStep(Box::new(ApplyStep::Compared { results, waiting })));
         });
     }
@@ -136,12 +142,14 @@ impl Dispatcher {
         self.begin_comparison();
     }
 
-    /// Returns the services that are running from other files than those of their revision, or that have failed
-    /// with another release. A one-shot is left to finish.
+    /// Returns the services that are running from other files than those of their revision, or that
+    /// have failed with another release. A one-shot is left to finish.
     pub(super) fn running_other_files(&self) -> Vec<String> {
         let applied = self.configuration.applied.load();
         let is_running = |other: &OtherFiles| {
-            self.live.get(&Gen(other.generation)).is_some_and(|live| !live.worker.child.plan.oneshot)
+            self.live
+                .get(&Gen(other.generation))
+                .is_some_and(|live| !live.worker.child.plan.oneshot)
         };
         applied
             .other_files

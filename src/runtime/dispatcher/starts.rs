@@ -1,10 +1,11 @@
 //! The queue of starts that wait for the keeper.
 //!
-//! The keeper starts only a few processes at a time. Each pending request holds descriptors and a copy of an
-//! environment, so ten thousand of them would exceed the limits of a process. A generation therefore gets its
-//! worker at once, but that worker waits here until the keeper has capacity. If it is stopped meanwhile, it
-//! finishes without a process. A worker that later finds no capacity for a hook or a stop command joins the
-//! same queue. The engine is told who enters and leaves the queue, because it pauses their timeouts.
+//! The keeper starts only a few processes at a time. Each pending request holds descriptors and a
+//! copy of an environment, so ten thousand of them would exceed the limits of a process. A
+//! generation therefore gets its worker at once, but that worker waits here until the keeper has
+//! capacity. If it is stopped meanwhile, it finishes without a process. A worker that later finds
+//! no capacity for a hook or a stop command joins the same queue. The engine is told who enters and
+//! leaves the queue, because it pauses their timeouts.
 //!
 //! The engine's side is `engine/ordering/queued.rs`.
 
@@ -20,8 +21,8 @@ use super::{Dispatcher, RETAINED_CAPACITY};
 use crate::os::clock;
 use crate::runtime::worker::WorkerState;
 
-/// The polling interval while starts are queued. Polling is needed because the start of a hook frees capacity
-/// without producing an input.
+/// The polling interval while starts are queued. Polling is needed because the start of a hook
+/// frees capacity without producing an input.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// If the queue has not been served for longer than this, the daemon was busy or had no CPU.
@@ -31,9 +32,11 @@ const LATE_POLL: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(super) struct StartQueue {
     waiting: VecDeque<Gen>,
-    /// Workers that have left the queue. Capacity is reserved for them until their actors have run.
+    /// Workers that have left the queue. Capacity is reserved for them until their actors have
+    /// run.
     admitted: Vec<Arc<WorkerState>>,
-    /// Whether a queued generation may have a paused timeout. A start that is admitted at once never has one.
+    /// Whether a queued generation may have a paused timeout. A start that is admitted at once
+    /// never has one.
     is_backed_up: bool,
     /// When the queue was last served while it was backed up.
     last_poll: Time,
@@ -56,15 +59,16 @@ impl Dispatcher {
         }
     }
 
-    /// Queues a generation that has needed to launch a hook or a stop command `since` the given time.
+    /// Queues a generation that has needed to launch a hook or a stop command `since` the given
+    /// time.
     pub(super) fn queue_helper(&mut self, generation: Gen, since: Time) {
         self.pause_timeout(generation, since);
         self.starts.waiting.push_back(generation);
         self.admit_waiting();
     }
 
-    /// Puts a generation at the head of the queue, because its timeout is not the engine's and cannot be
-    /// paused.
+    /// Puts a generation at the head of the queue, because its timeout is not the engine's and
+    /// cannot be paused.
     pub(super) fn queue_first(&mut self, generation: Gen) {
         self.starts.waiting.push_front(generation);
         self.admit_waiting();
@@ -89,8 +93,8 @@ impl Dispatcher {
         }
     }
 
-    /// Lets the timeouts of all queued generations run, so that a forced shutdown does not wait for the
-    /// queue.
+    /// Lets the timeouts of all queued generations run, so that a forced shutdown does not wait for
+    /// the queue.
     pub(super) fn end_all_pauses(&mut self) {
         for generation in self.starts.waiting.clone() {
             self.step_engine(EngineInput::LeaveQueue(generation));
@@ -113,7 +117,9 @@ impl Dispatcher {
             }
             self.resume_worker(generation);
             let worker = self.live.get(&generation).map(|live| &live.worker);
-            self.starts.admitted.extend(worker.filter(|worker| worker.is_about_to_resume()).cloned());
+            self.starts
+                .admitted
+                .extend(worker.filter(|worker| worker.is_about_to_resume()).cloned());
         }
         if self.starts.waiting.is_empty() {
             self.starts.is_backed_up = false;

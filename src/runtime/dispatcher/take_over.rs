@@ -1,12 +1,13 @@
-//! Takes over from the state log and the running processes, when a daemon starts and after a panic in a turn.
+//! Takes over from the state log and the running processes, when a daemon starts and after a panic
+//! in a turn.
 //!
-//! After a panic, the engine's state cannot be trusted. The input that caused it is recorded and skipped. A
-//! new engine is built from the state log, which has the state before that input, and from the workers, whose
-//! processes are not disturbed. Queued inputs are still handled, but requests that were waiting for the old
-//! engine fail.
+//! After a panic, the engine's state cannot be trusted. The input that caused it is recorded and
+//! skipped. A new engine is built from the state log, which has the state before that input, and
+//! from the workers, whose processes are not disturbed. Queued inputs are still handled, but
+//! requests that were waiting for the old engine fail.
 //!
-//! After three panics within [`PANIC_PERIOD`], the actor fails, the daemon exits and the keeper starts a new
-//! one.
+//! After three panics within [`PANIC_PERIOD`], the actor fails, the daemon exits and the keeper
+//! starts a new one.
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -42,8 +43,10 @@ impl Dispatcher {
     /// Prepares the first turn: adopts the running services and starts the rest of each tree.
     pub(super) fn start_or_take_over(&mut self, mut remembered: RestoredState) {
         let stops = remembered.stops.take();
-        self.busy
-            .restore(std::mem::take(&mut remembered.deferred), std::mem::take(&mut remembered.operations));
+        self.busy.restore(
+            std::mem::take(&mut remembered.deferred),
+            std::mem::take(&mut remembered.operations),
+        );
         self.engine.reserve_generations(self.persistence.generation_bound.bound());
         let mut saved = self.restore_state(remembered);
         saved.paths.retain_mut(|path| self.renew_task(path));
@@ -56,13 +59,15 @@ impl Dispatcher {
         self.watch_run_state();
     }
 
-    /// Changes the saved state of a task so that it starts again. It has ended with the previous program,
-    /// which must not count as a crash. Returns whether to keep the state, because a planned child without
-    /// saved state starts like a new one.
+    /// Changes the saved state of a task so that it starts again. It has ended with the previous
+    /// program, which must not count as a crash. Returns whether to keep the state, because a
+    /// planned child without saved state starts like a new one.
     fn renew_task(&self, saved: &mut adopt::SavedPath) -> bool {
         let planned = self.table.find(&saved.path);
         let key = planned.or(saved.child.as_ref().and_then(|child| child.key));
-        let Some(task) = key.and_then(|key| self.table.worker(key)).filter(|worker| worker.plan.task) else {
+        let Some(task) =
+            key.and_then(|key| self.table.worker(key)).filter(|worker| worker.plan.task)
+        else {
             return true;
         };
 
@@ -72,9 +77,10 @@ impl Dispatcher {
             return false;
         }
 
-        // An instance exists only in the saved state. The usual rules apply to it unless they count a crash.
-        let would_crash =
-            matches!(child.state, SavedState::Up { .. }) && task.restart != spec::Restart::Temporary;
+        // An instance exists only in the saved state. The usual rules apply to it unless they count
+        // a crash.
+        let would_crash = matches!(child.state, SavedState::Up { .. })
+            && task.restart != spec::Restart::Temporary;
         if planned.is_some() || would_crash {
             child.state = if is_kept_down { SavedState::Down } else { SavedState::Waiting };
             (child.stops, child.starts) = (false, !is_kept_down);
@@ -145,15 +151,16 @@ impl Dispatcher {
         Ok(self.table.add_instance(template, plan, arguments.to_vec()))
     }
 
-    /// Hands all trees except inactive groups to the engine, and stops the found processes that belong to
-    /// none of them.
+    /// Hands all trees except inactive groups to the engine, and stops the found processes that
+    /// belong to none of them.
     fn add_all_trees(&mut self, saved: &adopt::Saved, mut found: Vec<adopt::Found>) {
         self.step_engine(EngineInput::SetSavedStops(self.saved.stops()));
         for tree in self.table.trees() {
             if self.is_inactive_group(&tree.id) {
                 continue;
             }
-            let (of_it, rest) = found.into_iter().partition(|f| ChildPath::new(&f.path).tree() == &*tree.id);
+            let (of_it, rest) =
+                found.into_iter().partition(|f| ChildPath::new(&f.path).tree() == &*tree.id);
             found = rest;
             self.add_or_adopt_tree(tree, saved, of_it);
         }
@@ -168,11 +175,17 @@ impl Dispatcher {
         }
     }
 
-    fn add_or_adopt_tree(&mut self, tree: spec::Tree, saved: &adopt::Saved, found: Vec<adopt::Found>) {
+    fn add_or_adopt_tree(
+        &mut self,
+        tree: spec::Tree,
+        saved: &adopt::Saved,
+        found: Vec<adopt::Found>,
+    ) {
         if found.is_empty() && !saved.paths.iter().any(|path| *path.path == *tree.id) {
             return self.request(&tree.id.clone(), Verb::AddTree(Box::new(tree)));
         }
-        let left = self.engine.adopt_tree(clock::now(), tree, saved, found, &mut self.queues.new_effects);
+        let left =
+            self.engine.adopt_tree(clock::now(), tree, saved, found, &mut self.queues.new_effects);
         self.collect_effects();
         for found in left.into_iter().flatten() {
             self.live.remove(&found.generation);
@@ -180,7 +193,8 @@ impl Dispatcher {
         }
     }
 
-    /// Gives the full stop timeout to the services that the earlier daemon had not begun to stop yet.
+    /// Gives the full stop timeout to the services that the earlier daemon had not begun to stop
+    /// yet.
     fn renew_unbegun_stops(&mut self, saved: &adopt::Saved) {
         for path in &saved.paths {
             if let Some(SavedState::Stopping { .. }) = path.child.as_ref().map(|child| child.state)
@@ -194,9 +208,9 @@ impl Dispatcher {
         }
     }
 
-    /// Adopts the processes that an earlier daemon started. Each generation with a main process or a hook
-    /// gets a worker, which also reports an exit that happened in between. `stops` comes from
-    /// [`RestoredState::stops`].
+    /// Adopts the processes that an earlier daemon started. Each generation with a main process or
+    /// a hook gets a worker, which also reports an exit that happened in between. `stops` comes
+    /// from [`RestoredState::stops`].
     fn adopt_processes(
         &mut self,
         saved: &mut adopt::Saved,
@@ -204,7 +218,8 @@ impl Dispatcher {
     ) -> Vec<adopt::Found> {
         let os = self.context.os.clone();
         let found = os.found();
-        let last = found.iter().chain(os.found_hooks()).map(|found| found.generation).max().unwrap_or(0);
+        let last =
+            found.iter().chain(os.found_hooks()).map(|found| found.generation).max().unwrap_or(0);
         self.engine.reserve_generations(Gen(last));
         keep_unlogged_starts(saved, found.iter().map(|found| (&*found.path, found.generation)));
 
@@ -217,8 +232,11 @@ impl Dispatcher {
         for main in &found {
             let hook = hooks.remove(&*main.path);
             let saved = memory.get(&*main.path).copied();
-            if main.ended.is_some() && saved.is_some_and(|saved| is_exit_logged(saved, main.generation)) {
-                // The exit is in the state log, but the earlier daemon died before acknowledging it.
+            if main.ended.is_some()
+                && saved.is_some_and(|saved| is_exit_logged(saved, main.generation))
+            {
+                // The exit is in the state log, but the earlier daemon died before acknowledging
+                // it.
                 os.discard_hook(&main.path);
                 os.dismiss(&main.path, main.generation);
             } else {
@@ -238,21 +256,25 @@ impl Dispatcher {
                 .filter(is_due)
                 .filter(|_| needs_no_main && !self.is_inactive_group(ChildPath::new(path).tree()))
             {
-                Some(saved) => mains.push(self.adopt_generation(hook, Some(hook), Some(saved), stops)),
+                Some(saved) => {
+                    mains.push(self.adopt_generation(hook, Some(hook), Some(saved), stops))
+                }
                 None => os.discard_hook(path),
             }
         }
 
-        // A lazy service that is only listening has no process to find, so it is restored from the saved
-        // state.
+        // A lazy service that is only listening has no process to find, so it is restored from the
+        // saved state.
         let running: HashSet<String> = mains.iter().map(|found| found.path.clone()).collect();
         for (path, saved) in memory {
             if !running.contains(path) {
                 mains.extend(self.adopt_external(saved));
             }
 
-            let is_up =
-                saved.child.as_ref().is_some_and(|child| child.state == (SavedState::Up { ready: true }));
+            let is_up = saved
+                .child
+                .as_ref()
+                .is_some_and(|child| child.state == (SavedState::Up { ready: true }));
             if !is_up || running.contains(path) {
                 continue;
             }
@@ -262,7 +284,8 @@ impl Dispatcher {
             }
 
             if let Some(child) = self.make_child(path, key) {
-                let worker = WorkerState::adopted_listening(self.context.clone(), child, saved.generation);
+                let worker =
+                    WorkerState::adopted_listening(self.context.clone(), child, saved.generation);
                 self.register_worker(worker, key, Incident::default());
                 self.resume_worker(saved.generation);
                 let path = path.to_owned();
@@ -273,7 +296,8 @@ impl Dispatcher {
         mains
     }
 
-    /// Reopens the output of services that are down, so that an operator can still read their last lines.
+    /// Reopens the output of services that are down, so that an operator can still read their last
+    /// lines.
     fn reopen_logs(&mut self, saved: &adopt::Saved) {
         for path in saved.paths.iter().map(|saved| &*saved.path) {
             if !self.children.contains_key(path)
@@ -285,7 +309,8 @@ impl Dispatcher {
         }
     }
 
-    /// Adopts the generation of `process`, which is its main process or, if it has none, its `hook`.
+    /// Adopts the generation of `process`, which is its main process or, if it has none, its
+    /// `hook`.
     fn adopt_generation(
         &mut self,
         process: &os::Found,
@@ -313,8 +338,8 @@ impl Dispatcher {
             is_first: saved.is_some_and(|saved| saved.restarts == 0 && saved.exit.is_none()),
         };
 
-        // Older releases do not record the stop signal. They send it at once, unless something has to run
-        // before it.
+        // Older releases do not record the stop signal. They send it at once, unless something has
+        // to run before it.
         let signals_at_once = plan.as_ref().is_some_and(|plan| {
             plan.stop.command.is_none() && plan.stop_input().is_none() && plan.before_kill.is_none()
         });
@@ -325,14 +350,16 @@ impl Dispatcher {
             };
         }
 
-        adoption.hook =
-            hook.filter(|hook| Hook::of(hook.role).is_some_and(|hook| adoption.is_at(hook))).cloned();
+        adoption.hook = hook
+            .filter(|hook| Hook::of(hook.role).is_some_and(|hook| adoption.is_at(hook)))
+            .cloned();
         if adoption.hook.is_none() {
             self.context.os.discard_hook(&path);
         }
 
         // The engine restarts a service whose key differs from the planned one.
-        let former = self.configuration.applied.load().former_plan(&path, generation.0, plan.as_ref());
+        let former =
+            self.configuration.applied.load().former_plan(&path, generation.0, plan.as_ref());
         let former = former.map(|plan| self.table.add_former_plan(plan));
 
         let mut fate = Fate::Ready;
@@ -342,11 +369,17 @@ impl Dispatcher {
             let is_ready = match adoption.state {
                 Some(SavedState::Starting | SavedState::Up { ready: false }) => false,
                 Some(SavedState::Up { ready: true } | SavedState::Stopping { .. }) => true,
-                _ => !child.can_repeat_readiness() && !matches!(adoption.hook(), Some(Hook::AfterReady(_))),
+                _ => {
+                    !child.can_repeat_readiness()
+                        && !matches!(adoption.hook(), Some(Hook::AfterReady(_)))
+                }
             };
             if !is_ready {
-                fate =
-                    if adoption.main.is_none() && !child.plan.lazy { Fate::Starting } else { Fate::Started };
+                fate = if adoption.main.is_none() && !child.plan.lazy {
+                    Fate::Starting
+                } else {
+                    Fate::Started
+                };
             }
 
             let worker = WorkerState::adopted(self.context.clone(), child, &adoption, is_ready);
@@ -402,7 +435,8 @@ impl Dispatcher {
         });
     }
 
-    /// Recovers from a panic in a turn. After too many panics, it returns an error, which stops the actor.
+    /// Recovers from a panic in a turn. After too many panics, it returns an error, which stops the
+    /// actor.
     pub(super) fn recover_from_panic(
         &mut self,
         mut panic: Box<dyn Any + Send>,
@@ -413,7 +447,10 @@ impl Dispatcher {
             self.recovery.panics.push_back(now);
             self.recovery.panics.retain(|&at| now.since(at) < PANIC_PERIOD);
             if self.recovery.panics.len() >= MAX_PANICS {
-                self.record_panic(&why, "repeated failures: the daemon exits and a new daemon takes over");
+                self.record_panic(
+                    &why,
+                    "repeated failures: the daemon exits and a new daemon takes over",
+                );
                 self.record.keep();
                 self.inbox.close();
                 return Err(why.into());
@@ -497,9 +534,9 @@ impl Dispatcher {
     }
 }
 
-/// Keeps running the generations that are missing from the state log because they started while the disk was
-/// full. The saved state of their predecessors is dropped. So is a saved stop or parking at or above them,
-/// which their start must have lifted.
+/// Keeps running the generations that are missing from the state log because they started while the
+/// disk was full. The saved state of their predecessors is dropped. So is a saved stop or parking
+/// at or above them, which their start must have lifted.
 fn keep_unlogged_starts<'a>(saved: &mut adopt::Saved, found: impl Iterator<Item = (&'a str, u64)>) {
     let last = saved.last_generation.0;
     let later: HashSet<&str> =
@@ -518,13 +555,15 @@ fn keep_unlogged_starts<'a>(saved: &mut adopt::Saved, found: impl Iterator<Item 
 /// Returns whether the saved state already accounts for the exit of this generation.
 fn is_exit_logged(saved: &adopt::SavedPath, generation: u64) -> bool {
     let state = saved.child.as_ref().map(|child| child.state);
-    let runs =
-        matches!(state, Some(SavedState::Starting | SavedState::Up { .. } | SavedState::Stopping { .. }));
+    let runs = matches!(
+        state,
+        Some(SavedState::Starting | SavedState::Up { .. } | SavedState::Stopping { .. })
+    );
     saved.generation.0 > generation || (saved.generation.0 == generation && !runs)
 }
 
-/// Panics on a request for the path in `WOODWARD_DEBUG_PANIC`, for integration tests. It does nothing in a
-/// release build.
+/// Panics on a request for the path in `WOODWARD_DEBUG_PANIC`, for integration tests. It does
+/// nothing in a release build.
 pub(super) fn panic_if_requested(path: &str) {
     #[cfg(debug_assertions)]
     if std::env::var("WOODWARD_DEBUG_PANIC").is_ok_and(|at| at == path) {
@@ -580,7 +619,9 @@ impl CurrentInput {
                 CurrentInput::Other("a cluster message")
             }
             #[cfg(test)]
-            Input::PanicDispatcher { .. } | Input::PanicWorker { .. } => CurrentInput::Other("a fault"),
+            Input::PanicDispatcher { .. } | Input::PanicWorker { .. } => {
+                CurrentInput::Other("a fault")
+            }
         }
     }
 }

@@ -12,8 +12,8 @@ use crate::util::task::spawn;
 /// The timer is not reset for a deadline that moves later by at most this much.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// Requests a turn when the next deadline is due. It may fire up to [`SLACK`] early, which only costs one
-/// idle turn.
+/// Requests a turn when the next deadline is due. It may fire up to [`SLACK`] early, which only
+/// costs one idle turn.
 pub(super) struct Timer {
     at: watch::Sender<Option<Time>>,
 }

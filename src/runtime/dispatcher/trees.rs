@@ -50,8 +50,8 @@ impl Dispatcher {
         }
 
         if self.queues.effects.len() > EFFECTS_PER_TURN {
-            // The view begins to lag only now. If it counted as old, all its rows would be rebuilt between the
-            // first signals and the rest.
+            // The view begins to lag only now. If it counted as old, all its rows would be rebuilt
+            // between the first signals and the rest.
             self.last_published = clock::now();
         }
     }
@@ -71,7 +71,8 @@ impl Dispatcher {
         }
     }
 
-    /// Passes the saved stops to the engine, and shows the saved variables in the rows of the roots.
+    /// Passes the saved stops to the engine, and shows the saved variables in the rows of the
+    /// roots.
     pub(super) fn saved_changed(&mut self) {
         self.feed_engine(EngineInput::SetSavedStops(self.saved.stops()));
         for &tree in &self.trees.running {
@@ -79,8 +80,8 @@ impl Dispatcher {
         }
     }
 
-    /// Gives a tree that gave up because of its essential child that child's exit status. If the child could
-    /// not be executed, the status is the one that a shell would return.
+    /// Gives a tree that gave up because of its essential child that child's exit status. If the
+    /// child could not be executed, the status is the one that a shell would return.
     pub(super) fn resolve_exit_status(&mut self, id: PathId, path: &str, how: TreeEnd) -> TreeEnd {
         let refused = self.trees.failed_start_status.remove(path).unwrap_or(1);
         let how = match how {
@@ -88,14 +89,16 @@ impl Dispatcher {
             how => how,
         };
         match how {
-            TreeEnd::Essential(Exit::Reason(Reason::FailedStart)) => TreeEnd::Essential(Exit::Code(refused)),
+            TreeEnd::Essential(Exit::Reason(Reason::FailedStart)) => {
+                TreeEnd::Essential(Exit::Code(refused))
+            }
             how => how,
         }
     }
 
-    /// Returns whether the daemon should exit, which it does when all its trees have terminated. It keeps
-    /// running after a manual stop, or if it has failover groups, because those trees can be started again. A
-    /// shutdown overrides that.
+    /// Returns whether the daemon should exit, which it does when all its trees have terminated. It
+    /// keeps running after a manual stop, or if it has failover groups, because those trees can
+    /// be started again. A shutdown overrides that.
     pub(super) fn should_exit(&self) -> bool {
         let by_hand = |(_, how): &(String, TreeEnd)| *how == TreeEnd::Stopped;
         let over = self.trees.ends.last().is_some_and(|end| !by_hand(end)) && !self.has_groups();

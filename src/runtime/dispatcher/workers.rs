@@ -1,5 +1,5 @@
-//! The dispatcher's side of the workers: it creates one for each generation, and passes their events to the
-//! engine.
+//! The dispatcher's side of the workers: it creates one for each generation, and passes their
+//! events to the engine.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ use crate::runtime::worker::{Child, StartError, WorkerEvent, WorkerState};
 
 /// A generation is killed if its worker panics more often than this.
 const MAX_PANICS: u32 = 3;
-/// The least time that `after_stop` hooks get, and the time that they may take to exit when they are killed.
+/// The least time that `after_stop` hooks get, and the time that they may take to exit when they
+/// are killed.
 const HOOK_MARGIN: Duration = Duration::from_secs(1);
 /// Stands in for an unlimited time, because a timer of the engine can only be moved.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
@@ -94,9 +95,16 @@ impl LiveGeneration {
 }
 
 impl Dispatcher {
-    pub(super) fn start_generation(&mut self, generation: Gen, path: PathId, key: Key, first: bool) {
+    pub(super) fn start_generation(
+        &mut self,
+        generation: Gen,
+        path: PathId,
+        key: Key,
+        first: bool,
+    ) {
         if let Err(error) = self.persistence.generation_bound.reserve(generation) {
-            let text = format!("cannot save the generation number that identifies this run: {error}");
+            let text =
+                format!("cannot save the generation number that identifies this run: {error}");
             let path = self.engine.path(path);
             self.report_unsaved(&path, generation, text);
         }
@@ -118,7 +126,12 @@ impl Dispatcher {
         self.queue_start(generation);
     }
 
-    pub(super) fn register_worker(&mut self, worker: Arc<WorkerState>, key: Key, incident: Incident) {
+    pub(super) fn register_worker(
+        &mut self,
+        worker: Arc<WorkerState>,
+        key: Key,
+        incident: Incident,
+    ) {
         let generation = worker.generation;
         let restored = self.persistence.restored_notifications.remove(&*worker.child.path);
         let restored = restored.filter(|notified| notified.generation == generation.0);
@@ -140,8 +153,8 @@ impl Dispatcher {
         self.watch_busy(generation);
     }
 
-    /// Returns the data that all generations of a child share. It is created at the first start and when the
-    /// plan changes.
+    /// Returns the data that all generations of a child share. It is created at the first start and
+    /// when the plan changes.
     fn shared_child(&mut self, id: PathId, key: Key) -> Option<Arc<Child>> {
         let path = self.engine.path(id);
         let planned = self.table.worker(key).map(|entry| &entry.plan);
@@ -211,9 +224,13 @@ impl Dispatcher {
                 self.feed_engine(Event::Ended { generation, exit });
             }
             WorkerEvent::AfterStopBegan => self.allow_after_stop(generation),
-            WorkerEvent::EvidenceHookStarted(within) => self.evidence_hook_started(generation, within),
+            WorkerEvent::EvidenceHookStarted(within) => {
+                self.evidence_hook_started(generation, within)
+            }
             WorkerEvent::EvidenceCollected => self.open_gate(Gate::Evidence, generation),
-            WorkerEvent::Crashed { pid, signal } => live.details_mut().evidence.crash = Some((pid, signal)),
+            WorkerEvent::Crashed { pid, signal } => {
+                live.details_mut().evidence.crash = Some((pid, signal))
+            }
             WorkerEvent::KeeperBusy(since) => self.queue_helper(generation, since),
             WorkerEvent::LaunchedLate(waited) => {
                 self.feed_engine(EngineInput::RefundLaunchTime { generation, waited });
@@ -228,13 +245,26 @@ impl Dispatcher {
             WorkerEvent::Note(kind, text) => {
                 let incident = live.incident.0;
                 let path = &live.worker.child.path;
-                self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, kind, text));
+                self.record.fact(FactLine::note(
+                    clock::wall(),
+                    incident,
+                    path,
+                    generation.0,
+                    kind,
+                    text,
+                ));
             }
             WorkerEvent::UnmountFailed(text) => {
                 let path = &live.worker.child.path;
                 self.context.disks.note_failed_unmount(path.clone());
-                let fact =
-                    FactLine::note(clock::wall(), live.incident.0, path, generation.0, "hook_failed", text);
+                let fact = FactLine::note(
+                    clock::wall(),
+                    live.incident.0,
+                    path,
+                    generation.0,
+                    "hook_failed",
+                    text,
+                );
                 self.record.fact(fact.with_part(Marks { unmount: true, ..Marks::default() }));
             }
             WorkerEvent::MainProcess(text) => {
@@ -249,13 +279,17 @@ impl Dispatcher {
             }
             WorkerEvent::Leftovers(who) => live.details_mut().leftovers = Some(who),
             WorkerEvent::Watchdog(life) => self.handle_watchdog_message(generation, life),
-            WorkerEvent::HealthCheckResult(n, answer) => self.handle_check_result(generation, n, answer),
+            WorkerEvent::HealthCheckResult(n, answer) => {
+                self.handle_check_result(generation, n, answer)
+            }
             WorkerEvent::Memory(bytes) => self.handle_memory_reading(generation, bytes),
             WorkerEvent::Device(event) => self.handle_device_event(generation, event),
             WorkerEvent::BusyProbed { answer, probed_at } => {
                 self.handle_busy_answer(generation, answer, probed_at)
             }
-            WorkerEvent::BusyCommandFinished(result) => self.finish_busy_command(generation, result),
+            WorkerEvent::BusyCommandFinished(result) => {
+                self.finish_busy_command(generation, result)
+            }
             WorkerEvent::BusyNotified(is_busy) => {
                 live.details_mut().notified.busy = is_busy;
                 self.notification_changed(generation);
@@ -291,12 +325,16 @@ impl Dispatcher {
     /// Returns whether a child has exited, and its supervisor has yet to handle that.
     fn is_exit_queued(&self, path: &str) -> bool {
         let row = self.engine.find(path).and_then(|id| self.engine.row(id));
-        row.is_some_and(|row| row.state == State::Stopping && !self.live.contains_key(&row.generation))
+        row.is_some_and(|row| {
+            row.state == State::Stopping && !self.live.contains_key(&row.generation)
+        })
     }
 
-    /// Gives the `after_stop` hooks of a stopped service their own time, however much the service has used.
+    /// Gives the `after_stop` hooks of a stopped service their own time, however much the service
+    /// has used.
     fn allow_after_stop(&mut self, generation: Gen) {
-        let Some(live) = self.live.get(&generation).filter(|_| !self.stop_means_kill(generation)) else {
+        let Some(live) = self.live.get(&generation).filter(|_| !self.stop_means_kill(generation))
+        else {
             return;
         };
         let limit = self.engine.cleanup_limit(generation).map(|limit| limit.max(HOOK_MARGIN));
@@ -309,7 +347,8 @@ impl Dispatcher {
         }
     }
 
-    /// Sends a generation's stop signal if it is due, and has that recorded at the end of this turn.
+    /// Sends a generation's stop signal if it is due, and has that recorded at the end of this
+    /// turn.
     pub(super) fn deliver_due_stop_signal(&mut self, generation: Gen) {
         if let Some(live) = self.live.get(&generation)
             && live.worker.take_due_stop_signal()
@@ -327,13 +366,14 @@ impl Dispatcher {
 
     /// Takes the next steps of a generation that has no actor.
     ///
-    /// The events of these steps go through the inbox, like those of an actor, and are handled later in the
-    /// same turn. If a step returned its event instead, a final event would overtake the worker's earlier
-    /// ones, and the engine would get a new input while effects of the previous one are still queued.
+    /// The events of these steps go through the inbox, like those of an actor, and are handled
+    /// later in the same turn. If a step returned its event instead, a final event would
+    /// overtake the worker's earlier ones, and the engine would get a new input while effects
+    /// of the previous one are still queued.
     pub(super) fn advance_worker(&mut self, generation: Gen) {
         let Some(live) = self.live.get(&generation) else { return };
-        // Each change to a worker's state is atomic, so a worker can continue after a panic between two
-        // changes.
+        // Each change to a worker's state is atomic, so a worker can continue after a panic between
+        // two changes.
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| live.worker.advance_without_actor())) {
             self.handle_worker_panic(generation, &panic_message(&*panic));
         }
@@ -348,8 +388,8 @@ impl Dispatcher {
         }
     }
 
-    /// Handles a panic in a worker by giving it a new actor. After too many panics, it kills the generation
-    /// instead.
+    /// Handles a panic in a worker by giving it a new actor. After too many panics, it kills the
+    /// generation instead.
     fn handle_worker_panic(&mut self, generation: Gen, why: &str) {
         let Some(live) = self.live.get_mut(&generation) else { return };
         live.panics += 1;
@@ -363,11 +403,21 @@ impl Dispatcher {
         let incident = live.incident.0;
         let path = &worker.child.path;
         let text = format!("internal error in the task that manages it: {why}; {then}");
-        self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, "worker_failed", text));
+        self.record.fact(FactLine::note(
+            clock::wall(),
+            incident,
+            path,
+            generation.0,
+            "worker_failed",
+            text,
+        ));
         if given_up {
             let inbox = self.inbox.clone();
             worker.give_up(move || {
-                inbox.post(Input::WorkerEvent { generation, event: WorkerEvent::Ended(Exit::Unknown) })
+                inbox.post(Input::WorkerEvent {
+                    generation,
+                    event: WorkerEvent::Ended(Exit::Unknown),
+                })
             });
         } else {
             worker.spawn_actor();
@@ -381,8 +431,8 @@ impl Dispatcher {
         self.queues.finished.push(generation);
     }
 
-    /// Drops the finished generations. A child that was removed with its generation is forgotten here,
-    /// because it may never have had a published row whose removal would do that.
+    /// Drops the finished generations. A child that was removed with its generation is forgotten
+    /// here, because it may never have had a published row whose removal would do that.
     pub(super) fn drop_finished(&mut self) {
         for generation in std::mem::take(&mut self.queues.finished) {
             let Some(live) = self.live.remove(&generation) else { continue };

@@ -1,5 +1,6 @@
-//! The copies in the run state, from which the next daemon continues without waiting for a disk. The run
-//! state is in memory, so a copy is written at once by its caller. Only the retries are left to the task.
+//! The copies in the run state, from which the next daemon continues without waiting for a disk.
+//! The run state is in memory, so a copy is written at once by its caller. Only the retries are
+//! left to the task.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
@@ -23,8 +24,8 @@ pub(super) struct RunCopy {
 }
 
 impl RunCopy {
-    /// Returns whether the copy stays in memory after it was written, so that it can be restored. The files
-    /// of revisions are too large for that.
+    /// Returns whether the copy stays in memory after it was written, so that it can be restored.
+    /// The files of revisions are too large for that.
     fn is_restorable(&self) -> bool {
         self.bytes.is_some() && !matches!(self.data, Data::Revisions(_))
     }
@@ -37,11 +38,15 @@ impl RunCopy {
 
         match replace() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(file))?;
+                DirBuilder::new()
+                    .recursive(true)
+                    .mode(0o700)
+                    .create(file.parent().unwrap_or(file))?;
                 replace()
             }
-            // With an outdated file, the next daemon would run groups that other nodes own by now. Without a
-            // file, it rejoins. On a full disk, the removal also frees the space for the second attempt.
+            // With an outdated file, the next daemon would run groups that other nodes own by now.
+            // Without a file, it rejoins. On a full disk, the removal also frees the
+            // space for the second attempt.
             Err(_) if self.data == Data::ClusterState => {
                 let _ = fs::remove_file(file);
                 replace()
@@ -110,7 +115,11 @@ impl Shared {
 
     /// Returns why a copy of `data` is not written, if there is such a copy.
     pub(super) fn copy_failure(&self, data: &Data) -> Option<String> {
-        self.copies.locked().values().filter(|copy| copy.data == *data).find_map(|copy| copy.error.clone())
+        self.copies
+            .locked()
+            .values()
+            .filter(|copy| copy.data == *data)
+            .find_map(|copy| copy.error.clone())
     }
 
     fn rewrite_copies(&self, is_chosen: impl Fn(&Path, &RunCopy) -> bool) {
@@ -127,7 +136,8 @@ impl Shared {
     }
 
     fn report_copies(&self, data: &Data) {
-        self.record.set_storage_problem(&format!("{data} to the run state"), self.copy_failure(data));
+        self.record
+            .set_storage_problem(&format!("{data} to the run state"), self.copy_failure(data));
     }
 }
 

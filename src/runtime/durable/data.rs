@@ -4,10 +4,13 @@ use std::fmt;
 
 use crate::util::atomic_file::{ORDINARY, PRIVATE};
 
-/// What a file contains. The writer serves the kinds in this order, so that no request waits behind the files
-/// of a thousand jobs.
+/// What a file contains. The writer serves the kinds in this order, so that no request waits behind
+/// the files of a thousand jobs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no alerts and no cluster"))]
+#[cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, reason = "the small build has no alerts and no cluster")
+)]
 pub(crate) enum Data {
     /// The saved stops and variables of a tree. The copy of all trees has an empty name.
     Decisions(String),
@@ -31,7 +34,9 @@ pub(crate) enum Data {
 impl fmt::Display for Data {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Data::Decisions(tree) if tree.is_empty() => f.write_str("the saved stops and variables"),
+            Data::Decisions(tree) if tree.is_empty() => {
+                f.write_str("the saved stops and variables")
+            }
             Data::Decisions(tree) => write!(f, "the saved stops and variables of {tree}"),
             Data::Alerts => f.write_str("the silences and open problems"),
             Data::ClusterStops => f.write_str("the stopped failover groups"),
@@ -50,14 +55,22 @@ impl Data {
     /// Returns what happens if the data is lost.
     pub(super) fn risk(&self) -> &'static str {
         match self {
-            Data::Decisions(_) => "stopped services may start, and variables may lose their saved values",
+            Data::Decisions(_) => {
+                "stopped services may start, and variables may lose their saved values"
+            }
             Data::Alerts => "silences may end early, and alerts may be sent again",
-            Data::ClusterStops => "a group that was stopped while etcd was unreachable may start again",
+            Data::ClusterStops => {
+                "a group that was stopped while etcd was unreachable may start again"
+            }
             Data::ClusterMemory => "a restore of etcd may go unnoticed after a reboot",
             Data::EndedLease => "failover groups may start late after a reboot",
-            Data::ClusterState => "this node may have to stop its failover groups and rejoin the cluster",
+            Data::ClusterState => {
+                "this node may have to stop its failover groups and rejoin the cluster"
+            }
             Data::Changes => "an unfinished apply may lose its timeout and its automatic rollback",
-            Data::Revisions(_) => "revisions may be missing, so that a rollback to them is impossible",
+            Data::Revisions(_) => {
+                "revisions may be missing, so that a rollback to them is impossible"
+            }
             Data::JobProgress => "a run may be repeated, or missed without a report",
             Data::LastRows => "status may omit services while woodward is not running",
         }
@@ -71,7 +84,9 @@ impl Data {
             | Data::Changes
             | Data::Revisions(_)
             | Data::LastRows => PRIVATE,
-            Data::ClusterStops | Data::EndedLease | Data::ClusterState | Data::JobProgress => ORDINARY,
+            Data::ClusterStops | Data::EndedLease | Data::ClusterState | Data::JobProgress => {
+                ORDINARY
+            }
         }
     }
 }

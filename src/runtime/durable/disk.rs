@@ -1,5 +1,5 @@
-//! Brings one file on the disk up to date. These calls may block for ever, so only the writer's thread makes
-//! them.
+//! Brings one file on the disk up to date. These calls may block for ever, so only the writer's
+//! thread makes them.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -45,9 +45,12 @@ pub(super) fn is_missing(error: &io::Error) -> bool {
 impl Attempt {
     pub(super) fn run(&self) -> io::Result<Outcome> {
         match &self.content {
-            Content::Bytes(bytes) | Content::Recoverable { bytes: Some(bytes), .. } => self.write(bytes),
+            Content::Bytes(bytes) | Content::Recoverable { bytes: Some(bytes), .. } => {
+                self.write(bytes)
+            }
             Content::Recoverable { bytes: None, recover } => {
-                // The file may be large, so it is read only after another program has written to it.
+                // The file may be large, so it is read only after another program has written to
+                // it.
                 let is_present = fs::metadata(&self.file).is_ok_and(|file| file.len() > 0);
                 if is_present && self.need == Need::Presence {
                     return Ok(Outcome::Done);
@@ -55,7 +58,9 @@ impl Attempt {
 
                 match recover() {
                     Ok(bytes) => self.write(&bytes),
-                    Err(error) if !is_missing(&error) && error.kind() != ErrorKind::InvalidData => Err(error),
+                    Err(error) if !is_missing(&error) && error.kind() != ErrorKind::InvalidData => {
+                        Err(error)
+                    }
                     Err(_) if matches!(self.existing()?, Existing::Intact(_)) => Ok(Outcome::Done),
                     Err(_) => Ok(Outcome::Lost),
                 }
@@ -81,7 +86,8 @@ impl Attempt {
     fn existing(&self) -> io::Result<Existing> {
         // Every stored file is a JSON object.
         let is_intact = |json: &[u8]| {
-            json.trim_ascii_start().starts_with(b"{") && serde_json::from_slice::<IgnoredAny>(json).is_ok()
+            json.trim_ascii_start().starts_with(b"{")
+                && serde_json::from_slice::<IgnoredAny>(json).is_ok()
         };
 
         match fs::read(&self.file) {
@@ -97,7 +103,9 @@ impl Attempt {
 
     fn write(&self, bytes: &[u8]) -> io::Result<Outcome> {
         let must_set_aside = match self.existing()? {
-            Existing::Intact(json) if json == bytes && self.need != Need::Write => return Ok(Outcome::Done),
+            Existing::Intact(json) if json == bytes && self.need != Need::Write => {
+                return Ok(Outcome::Done);
+            }
             Existing::Intact(_) if self.need == Need::Presence && !self.is_unread => {
                 return Ok(Outcome::Done);
             }

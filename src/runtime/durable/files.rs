@@ -23,7 +23,8 @@ struct Entry {
     untried_since: Option<u64>,
     /// Why the last attempt has failed.
     error: Option<String>,
-    /// Whether the file is restored if it disappears. Otherwise it is forgotten once it is written.
+    /// Whether the file is restored if it disappears. Otherwise it is forgotten once it is
+    /// written.
     is_guarded: bool,
     was_stored: bool,
 }
@@ -77,7 +78,8 @@ impl Files {
     /// Guards a file that is known already. Returns whether it was known with contents.
     pub(super) fn guard(&mut self, file: &Path) -> bool {
         self.entries.get_mut(file).is_some_and(|entry| {
-            entry.is_guarded = matches!(entry.content, Content::Bytes(_) | Content::Recoverable { .. });
+            entry.is_guarded =
+                matches!(entry.content, Content::Bytes(_) | Content::Recoverable { .. });
             entry.is_guarded
         })
     }
@@ -98,16 +100,21 @@ impl Files {
     }
 
     pub(super) fn doubt_all(&mut self) {
-        self.entries.values_mut().for_each(|entry| entry.need = entry.need.max(Some(Need::Presence)));
+        self.entries
+            .values_mut()
+            .for_each(|entry| entry.need = entry.need.max(Some(Need::Presence)));
     }
 
-    /// Has all files compared with memory, because the disk may have missed writes. The files in `removed` may
-    /// be back.
+    /// Has all files compared with memory, because the disk may have missed writes. The files in
+    /// `removed` may be back.
     pub(super) fn doubt_contents(&mut self, removed: BTreeMap<PathBuf, Data>) {
         for entry in self.entries.values_mut() {
             // A recoverable file never changes.
-            let need =
-                if matches!(entry.content, Content::Bytes(_)) { Need::Contents } else { Need::Presence };
+            let need = if matches!(entry.content, Content::Bytes(_)) {
+                Need::Contents
+            } else {
+                Need::Presence
+            };
             entry.need = entry.need.max(Some(need));
         }
         for (file, data) in removed {
@@ -134,15 +141,20 @@ impl Files {
 
     /// Returns whether a request up to number `version` has not been attempted yet.
     pub(super) fn has_untried(&self, data: Option<&Data>, version: u64) -> bool {
-        let mut entries = self.entries.values().filter(|entry| data.is_none_or(|data| entry.data == *data));
+        let mut entries =
+            self.entries.values().filter(|entry| data.is_none_or(|data| entry.data == *data));
         entries.any(|entry| entry.untried_since.is_some_and(|since| since <= version))
     }
 
     pub(super) fn error(&self, data: &Data) -> Option<String> {
-        self.entries.values().filter(|entry| entry.data == *data).find_map(|entry| entry.error.clone())
+        self.entries
+            .values()
+            .filter(|entry| entry.data == *data)
+            .find_map(|entry| entry.error.clone())
     }
 
-    /// Returns why each kind of data is not on the disk. A write that is still pending fails with `timeout`.
+    /// Returns why each kind of data is not on the disk. A write that is still pending fails with
+    /// `timeout`.
     pub(super) fn unwritten(&mut self, timeout: &io::Error) -> BTreeMap<Data, String> {
         let mut errors = BTreeMap::new();
         for (file, entry) in &mut self.entries {
@@ -178,8 +190,13 @@ impl Files {
         due.into_iter().take(BATCH_SIZE).map(begin).collect()
     }
 
-    /// Notes the result of an attempt. Returns the description of a damage or a loss that it has found.
-    pub(super) fn complete(&mut self, attempt: &Attempt, result: io::Result<Outcome>) -> Option<String> {
+    /// Notes the result of an attempt. Returns the description of a damage or a loss that it has
+    /// found.
+    pub(super) fn complete(
+        &mut self,
+        attempt: &Attempt,
+        result: io::Result<Outcome>,
+    ) -> Option<String> {
         let Attempt { file, data, .. } = attempt;
         let entry = self.entries.get_mut(file)?;
         let is_current = entry.version == attempt.version;
@@ -217,9 +234,10 @@ impl Files {
                 "{file} was damaged, and is kept as {}; woodward has restored {data} from memory",
                 aside.display()
             )),
-            Outcome::Lost if was_stored => {
-                Some(format!("cannot restore {file}, which was deleted or damaged; {}", data.risk()))
-            }
+            Outcome::Lost if was_stored => Some(format!(
+                "cannot restore {file}, which was deleted or damaged; {}",
+                data.risk()
+            )),
             _ => None,
         }
     }

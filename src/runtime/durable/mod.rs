@@ -1,12 +1,15 @@
-//! The one writer of everything that the daemon keeps over a reboot, except the history: saved stops and
-//! variables, revisions, the progress of jobs, silences and problems, and the cluster's local files.
+//! The one writer of everything that the daemon keeps over a reboot, except the history: saved
+//! stops and variables, revisions, the progress of jobs, silences and problems, and the cluster's
+//! local files.
 //!
 //! A store says what a file should contain, and the writer makes the disk match:
 //!
-//! * It writes on another thread, so a disk that hangs delays only the callers that ask for the result.
+//! * It writes on another thread, so a disk that hangs delays only the callers that ask for the
+//!   result.
 //! * It retries a failed write every second, and writes a file again that was deleted or edited.
 //! * It sets a damaged file aside as `NAME.damaged`, and removes only the files that a store names.
-//! * It reports everything that is unwritten, unreadable or lost as a problem, with the risk from [`Data`].
+//! * It reports everything that is unwritten, unreadable or lost as a problem, with the risk from
+//!   [`Data`].
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -53,7 +56,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) enum Content {
     Bytes(Arc<[u8]>),
-    /// A file that is too large to stay in memory. `recover` supplies it if it must be written again.
+    /// A file that is too large to stay in memory. `recover` supplies it if it must be written
+    /// again.
     Recoverable {
         bytes: Option<Arc<[u8]>>,
         recover: Arc<dyn Fn() -> io::Result<Vec<u8>> + Send + Sync>,
@@ -100,7 +104,10 @@ struct Shared {
 }
 
 /// Reads a stored file, which need not exist. It blocks on the file system for at most `timeout`.
-pub(crate) fn read_json<T: DeserializeOwned>(file: &Path, timeout: Duration) -> io::Result<Option<T>> {
+pub(crate) fn read_json<T: DeserializeOwned>(
+    file: &Path,
+    timeout: Duration,
+) -> io::Result<Option<T>> {
     match input::read_with(file, limits::RECORDING_SIZE, timeout, Silence::Fail) {
         Err(error) if disk::is_missing(&error) => Ok(None),
         json => Ok(Some(serde_json::from_slice(&json?)?)),
@@ -125,7 +132,9 @@ impl Durable {
 
     /// Like [`read_json`], but handles an error with [`Durable::report_unreadable`].
     pub(crate) fn read<T: DeserializeOwned>(&self, data: &Data, file: &Path) -> Option<T> {
-        read_json(file, READ_TIMEOUT).inspect_err(|error| self.report_unreadable(data, file, error)).ok()?
+        read_json(file, READ_TIMEOUT)
+            .inspect_err(|error| self.report_unreadable(data, file, error))
+            .ok()?
     }
 
     /// Reports a file that cannot be read, and has it set aside before anything replaces it.
@@ -139,8 +148,8 @@ impl Durable {
         self.shared.files.locked().unread.insert(file.to_owned());
     }
 
-    /// Gives a file new contents, and keeps them on the disk from now on. The files of one kind of data are
-    /// written in the order of these calls.
+    /// Gives a file new contents, and keeps them on the disk from now on. The files of one kind of
+    /// data are written in the order of these calls.
     pub(crate) fn put(&self, data: Data, file: PathBuf, content: Content) {
         self.shared.files.locked().put(data, file, content, Need::Contents);
         self.shared.work.notify_one();
@@ -155,14 +164,14 @@ impl Durable {
         }
     }
 
-    /// Stops restoring the files of `data`, because another daemon or `woodward forget` may now change them.
-    /// Pending writes are still carried out.
+    /// Stops restoring the files of `data`, because another daemon or `woodward forget` may now
+    /// change them. Pending writes are still carried out.
     pub(in crate::runtime) fn release(&self, data: &Data) {
         self.shared.files.locked().release(data);
     }
 
-    /// Resolves when everything that was put so far survives a power cut, or with the reason why it does not.
-    /// The writer keeps trying in that case.
+    /// Resolves when everything that was put so far survives a power cut, or with the reason why it
+    /// does not. The writer keeps trying in that case.
     pub(crate) fn synced(&self, data: Data) -> impl Future<Output = Result<(), String>> + use<> {
         let shared = self.shared.clone();
         let version = shared.files.locked().version;
@@ -175,7 +184,8 @@ impl Durable {
         }
     }
 
-    /// Returns why `data` is not on the disk or not in the run state, if the last attempt has failed.
+    /// Returns why `data` is not on the disk or not in the run state, if the last attempt has
+    /// failed.
     pub(in crate::runtime) fn failure(&self, data: &Data) -> Option<String> {
         let error = self.shared.files.locked().error(data);
         error.or_else(|| self.shared.copy_failure(data))
@@ -195,11 +205,13 @@ impl Durable {
         let _ = timeout(EXIT_TIMEOUT, self.shared.attempted(None, version)).await;
     }
 
-    /// Checks and repairs all files a last time before woodward exits, and reports what stays unwritten.
+    /// Checks and repairs all files a last time before woodward exits, and reports what stays
+    /// unwritten.
     pub(crate) async fn close(&self) {
         self.shared.is_closing.store(true, Ordering::Relaxed);
         self.shared.files.locked().check_all();
-        // Stores may still put files meanwhile, such as the revision of a tree that has failed at once.
+        // Stores may still put files meanwhile, such as the revision of a tree that has failed at
+        // once.
         self.flush_up_to(u64::MAX).await;
         self.shared.drop_secret_copies();
 
@@ -233,8 +245,9 @@ impl Shared {
     fn report_unreadable(&self, data: &Data, file: &Path, error: &io::Error) {
         let file = file.display();
         let risk = data.risk();
-        let text =
-            format!("cannot read {data} from {file}: {error}; {risk}; the file is set aside as .damaged");
+        let text = format!(
+            "cannot read {data} from {file}: {error}; {risk}; the file is set aside as .damaged"
+        );
 
         self.report_loss(data, text);
     }

@@ -1,5 +1,5 @@
-//! Notices when a file system above the stored files is mounted or unmounted. A mount causes no inotify event,
-//! and neither does the lazy unmount of a file system that is in use.
+//! Notices when a file system above the stored files is mounted or unmounted. A mount causes no
+//! inotify event, and neither does the lazy unmount of a file system that is in use.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -54,7 +54,9 @@ impl MountWatcher {
     /// Waits until any mount has changed, which may be an unrelated one. It is safe to cancel.
     pub(super) async fn changed(&self) -> Mounted {
         loop {
-            let Ok(mut ready) = self.table.ready(Interest::PRIORITY).await else { return pending().await };
+            let Ok(mut ready) = self.table.ready(Interest::PRIORITY).await else {
+                return pending().await;
+            };
             ready.clear_ready();
             if let Ok(points) = mount_points() {
                 return self.compare(points);
@@ -64,7 +66,8 @@ impl MountWatcher {
 
     fn compare(&self, mut points: Vec<PathBuf>) -> Mounted {
         let directories = self.directories.locked();
-        let is_above = |point: &PathBuf| directories.iter().any(|directory| directory.starts_with(point));
+        let is_above =
+            |point: &PathBuf| directories.iter().any(|directory| directory.starts_with(point));
         points.retain(is_above);
 
         for first in self.first_points.iter().filter(|point| is_above(point)) {

@@ -1,5 +1,5 @@
-//! The task that hands the due files to a thread, and retries those that fail. It has no timer while the disk
-//! matches memory.
+//! The task that hands the due files to a thread, and retries those that fail. It has no timer
+//! while the disk matches memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -20,7 +20,8 @@ use crate::util::input::hang;
 use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;
 
-/// The pause before a retry. It also lets a recursive delete finish before its files are written again.
+/// The pause before a retry. It also lets a recursive delete finish before its files are written
+/// again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval at which the files are checked if inotify is unavailable.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -34,7 +35,8 @@ struct Task {
     retry_at: Option<Instant>,
     /// When all files are checked, because some of them could not be watched.
     poll_at: Option<Instant>,
-    /// Whether the history is checked at the next retry. It shares a directory with the stored files.
+    /// Whether the history is checked at the next retry. It shares a directory with the stored
+    /// files.
     doubts_history: bool,
     mounted: Mounted,
     /// The files that were removed while the usual file system was not in place.
@@ -82,7 +84,10 @@ impl Task {
     }
 
     async fn wait(&mut self) {
-        if self.doubts_history || self.shared.files.locked().has_needs() || self.shared.has_failed_copies() {
+        if self.doubts_history
+            || self.shared.files.locked().has_needs()
+            || self.shared.has_failed_copies()
+        {
             self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_DELAY);
         }
 
@@ -124,7 +129,10 @@ impl Task {
         let mut problem = None;
         match &mounted {
             Mounted::AsAtFirst => {
-                self.shared.files.locked().doubt_contents(std::mem::take(&mut self.removed_elsewhere));
+                self.shared
+                    .files
+                    .locked()
+                    .doubt_contents(std::mem::take(&mut self.removed_elsewhere));
             }
             // The intact files of an unknown file system may contain what memory lacks.
             Mounted::Covered(_) => self.shared.files.locked().doubt_all(),
@@ -138,11 +146,16 @@ impl Task {
 
         self.mounted = mounted;
         self.doubts_history = true;
-        self.shared.record.set_storage_problem("to the file system of the state directory", problem);
+        self.shared
+            .record
+            .set_storage_problem("to the file system of the state directory", problem);
     }
 
     async fn write(&mut self, data: &Data, batch: Vec<Attempt>) {
-        if self.watcher.is_none() && !self.is_closing() && batch.iter().any(|attempt| attempt.is_guarded) {
+        if self.watcher.is_none()
+            && !self.is_closing()
+            && batch.iter().any(|attempt| attempt.is_guarded)
+        {
             self.watcher = Watcher::new().ok().map(Arc::new);
         }
 
@@ -165,8 +178,9 @@ impl Task {
         self.shared.progress.notify_waiters();
     }
 
-    /// Runs a batch on the runtime's blocking pool, which has a thread even on a host that can start no more.
-    /// Returns `None` if the batch was abandoned, and its files are then retried.
+    /// Runs a batch on the runtime's blocking pool, which has a thread even on a host that can
+    /// start no more. Returns `None` if the batch was abandoned, and its files are then
+    /// retried.
     async fn run_batch(&self, batch: Vec<Attempt>) -> Option<Finished> {
         let file = batch.first()?.file.clone();
         let device = hang::cached_device(&file);
@@ -190,7 +204,8 @@ impl Task {
             self.shared.progress.notify_waiters();
             self.shared.retry_copies();
 
-            // After `umount -l`, the thread may never return, but the path leads to another file system.
+            // After `umount -l`, the thread may never return, but the path leads to another file
+            // system.
             if hang::cached_device(&file) != device {
                 is_abandoned.store(true, Ordering::Relaxed);
                 return None;
@@ -199,19 +214,27 @@ impl Task {
     }
 }
 
-fn attempt_all(batch: Vec<Attempt>, watcher: Option<&Watcher>, is_abandoned: &AtomicBool) -> Finished {
+fn attempt_all(
+    batch: Vec<Attempt>,
+    watcher: Option<&Watcher>,
+    is_abandoned: &AtomicBool,
+) -> Finished {
     let mut results = Vec::new();
     let mut directories = BTreeSet::new();
     let mut is_watched = true;
 
     for attempt in batch.into_iter().take_while(|_| !is_abandoned.load(Ordering::Relaxed)) {
         let result = attempt.run();
-        let is_stored = attempt.is_guarded && matches!(result, Ok(Outcome::Done | Outcome::SetAside(_)));
+        let is_stored =
+            attempt.is_guarded && matches!(result, Ok(Outcome::Done | Outcome::SetAside(_)));
         let directory = attempt.file.parent().filter(|_| is_stored);
 
-        if let Some(directory) = directory.filter(|directory| directories.insert(directory.to_path_buf())) {
+        if let Some(directory) =
+            directory.filter(|directory| directories.insert(directory.to_path_buf()))
+        {
             // The file may have been deleted before the watch began.
-            is_watched &= watcher.is_some_and(|it| it.add(directory).is_ok()) && attempt.file.exists();
+            is_watched &=
+                watcher.is_some_and(|it| it.add(directory).is_ok()) && attempt.file.exists();
         }
         results.push((attempt, result));
     }

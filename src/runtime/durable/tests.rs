@@ -1,4 +1,5 @@
-//! Tests of the writer on a real directory. `tests/privileged/disks.rs` has those with full and read-only disks.
+//! Tests of the writer on a real directory. `tests/privileged/disks.rs` has those with full and
+//! read-only disks.
 
 use std::fs;
 
@@ -16,9 +17,11 @@ impl Fixture {
     pub(crate) fn new() -> Fixture {
         let dir = tempfile::tempdir().unwrap();
         let places = Places::new(dir.path().join("run"), None);
-        let record =
-            Record::open(Places { console: false, journal: dir.path().join("none"), ..places }, None)
-                .unwrap();
+        let record = Record::open(
+            Places { console: false, journal: dir.path().join("none"), ..places },
+            None,
+        )
+        .unwrap();
 
         Fixture { dir, durable: Durable::start(record.clone()), record }
     }
@@ -38,7 +41,11 @@ impl Fixture {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        assert!(timeout(Duration::from_secs(60), poll).await.is_ok(), "{:?}", self.record.facts(""));
+        assert!(
+            timeout(Duration::from_secs(60), poll).await.is_ok(),
+            "{:?}",
+            self.record.facts("")
+        );
     }
 
     fn text(&self, name: &str) -> String {
@@ -69,8 +76,10 @@ async fn a_failed_write_is_a_problem_until_a_retry_has_stored_the_latest_content
 async fn a_file_comes_back_after_it_was_deleted_moved_or_damaged() {
     let bed = Fixture::new();
     bed.store("state/t/a.json", "{}").await.unwrap();
-    // The file appears before its directory is synced, and that sync would fail after the next fault.
-    let is_back = || bed.text("state/t/a.json") == "{}" && !bed.durable.shared.files.locked().has_needs();
+    // The file appears before its directory is synced, and that sync would fail after the next
+    // fault.
+    let is_back =
+        || bed.text("state/t/a.json") == "{}" && !bed.durable.shared.files.locked().has_needs();
 
     fs::remove_dir_all(bed.path("state")).unwrap();
     bed.wait_until(is_back).await;
@@ -87,7 +96,8 @@ async fn a_file_comes_back_after_it_was_deleted_moved_or_damaged() {
 #[tokio::test]
 async fn a_released_file_and_the_version_of_another_daemon_are_left_alone() {
     let bed = Fixture::new();
-    // A fork in another test can keep a written file open. Through a link, its late close is not seen as an edit.
+    // A fork in another test can keep a written file open. Through a link, its late close is not
+    // seen as an edit.
     let replace = |name: &str, json: &str| {
         fs::write(bed.path(name), json).unwrap();
         fs::hard_link(bed.path(name), bed.path("link")).unwrap();
@@ -110,9 +120,13 @@ async fn a_released_file_and_the_version_of_another_daemon_are_left_alone() {
 #[tokio::test]
 async fn a_file_that_could_not_be_read_is_never_overwritten() {
     let bed = Fixture::new();
-    for (json, aside) in [(r#"{"a":"x"}"#, "a.json.damaged"), (r#"{"a":"y"}"#, "a.json.damaged.2")] {
+    for (json, aside) in [(r#"{"a":"x"}"#, "a.json.damaged"), (r#"{"a":"y"}"#, "a.json.damaged.2")]
+    {
         fs::write(bed.path("a.json"), json).unwrap();
-        assert_eq!(bed.durable.read::<BTreeMap<String, u64>>(&Data::Alerts, &bed.path("a.json")), None);
+        assert_eq!(
+            bed.durable.read::<BTreeMap<String, u64>>(&Data::Alerts, &bed.path("a.json")),
+            None
+        );
         bed.store("a.json", "{}").await.unwrap();
         assert_eq!(bed.text(aside), json);
     }

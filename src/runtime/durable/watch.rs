@@ -38,8 +38,8 @@ impl Watcher {
 
     /// Watches the files in a directory. It blocks on the file system.
     ///
-    /// A file that is replaced by a rename causes no change, because woodward writes in that way. Two daemons
-    /// that share a file would otherwise overwrite it in turns for ever.
+    /// A file that is replaced by a rename causes no change, because woodward writes in that way.
+    /// Two daemons that share a file would otherwise overwrite it in turns for ever.
     pub(super) fn add(&self, directory: &Path) -> io::Result<()> {
         self.mounts.iter().for_each(|mounts| mounts.add(directory));
 
@@ -73,11 +73,15 @@ impl Watcher {
             if event.mask.contains(AddWatchFlags::IN_IGNORED) {
                 directories.remove(&event.wd);
             }
-            changes.push(match directories.get(&event.wd).zip(event.name).map(|(at, name)| at.join(name)) {
-                Some(file) if event.mask.contains(AddWatchFlags::IN_CLOSE_WRITE) => Change::Edited(file),
-                Some(file) => Change::Removed(file),
-                None => Change::Unknown,
-            });
+            changes.push(
+                match directories.get(&event.wd).zip(event.name).map(|(at, name)| at.join(name)) {
+                    Some(file) if event.mask.contains(AddWatchFlags::IN_CLOSE_WRITE) => {
+                        Change::Edited(file)
+                    }
+                    Some(file) => Change::Removed(file),
+                    None => Change::Unknown,
+                },
+            );
         }
         changes
     }

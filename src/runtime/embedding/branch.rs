@@ -36,8 +36,8 @@ impl Branch {
     }
 }
 
-/// A branch whose workers have keys. While it is installed, it stores what its paths meant before, because a
-/// declared child that it has replaced returns when their supervisor restarts.
+/// A branch whose workers have keys. While it is installed, it stores what its paths meant before,
+/// because a declared child that it has replaced returns when their supervisor restarts.
 pub(in crate::runtime) struct Definition {
     supervisor: String,
     /// The specification, with the keys of the [`WorkerTable`].
@@ -117,7 +117,9 @@ fn visit(above: &str, child: &spec::Child, each: &mut dyn FnMut(&str, &spec::Chi
 
     let spec::Kind::Supervisor(supervisor) = &child.kind else { return };
     match &supervisor.children {
-        spec::Children::List(children) => children.iter().for_each(|child| visit(&path, child, each)),
+        spec::Children::List(children) => {
+            children.iter().for_each(|child| visit(&path, child, each))
+        }
         spec::Children::Template(template) => visit(&path, template, each),
     }
 }
@@ -133,7 +135,9 @@ fn renumber(child: &mut spec::Child, keys: &[Key]) {
 /// Calls [`renumber`] on every child of a supervisor.
 pub(in crate::runtime) fn renumber_all(supervisor: &mut spec::Supervisor, keys: &[Key]) {
     match &mut supervisor.children {
-        spec::Children::List(children) => children.iter_mut().for_each(|child| renumber(child, keys)),
+        spec::Children::List(children) => {
+            children.iter_mut().for_each(|child| renumber(child, keys))
+        }
         spec::Children::Template(child) => renumber(child, keys),
     }
 }

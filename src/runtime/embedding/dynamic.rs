@@ -1,12 +1,12 @@
 //! Adds children at run time, and lets the requester follow each of them to its end.
 //!
-//! The view cannot report the result of a dynamic child, because its row disappears with it and its path may
-//! be reused at once. The dispatcher therefore sends the result through a channel that belongs to the
-//! request.
+//! The view cannot report the result of a dynamic child, because its row disappears with it and its
+//! path may be reused at once. The dispatcher therefore sends the result through a channel that
+//! belongs to the request.
 //!
 //! The engine reports when it adds and removes a child (`engine/requests/dynamic.rs`). In between,
-//! `dispatcher/dynamic.rs` keeps the child's functions installed. `record/output/finished.rs` keeps its last
-//! output afterwards.
+//! `dispatcher/dynamic.rs` keeps the child's functions installed. `record/output/finished.rs` keeps
+//! its last output afterwards.
 
 use std::future::Future;
 use std::time::Duration;
@@ -50,7 +50,8 @@ pub(in crate::runtime) struct Progress {
 pub(crate) struct FinalRun {
     pub(crate) generation: u64,
     pub(crate) result: RunResult,
-    /// The longest time for which a run of the child was ready, or `None` if none has become ready.
+    /// The longest time for which a run of the child was ready, or `None` if none has become
+    /// ready.
     pub(crate) uptime: Option<Duration>,
     /// The event of the run's exit or failed start.
     pub(crate) exit: Option<FactLine>,
@@ -74,7 +75,8 @@ impl FinalRun {
         self.exit.as_ref().map(FactLine::last_lines).unwrap_or_default()
     }
 
-    /// Takes note of a fact about the child, and of its event. `cause` is the child's cause after that fact.
+    /// Takes note of a fact about the child, and of its event. `cause` is the child's cause after
+    /// that fact.
     pub(in crate::runtime) fn observe(
         &mut self,
         fact: &Fact,
@@ -107,7 +109,9 @@ impl FinalRun {
             | What::Ended { reason: Reason::NotReady, .. }
             | What::StartFailed { .. }
             | What::LimitExceeded { .. }
-            | What::Sick => self.result = RunResult::Failed(cause.cloned().unwrap_or(Cause::Unknown)),
+            | What::Sick => {
+                self.result = RunResult::Failed(cause.cloned().unwrap_or(Cause::Unknown))
+            }
             _ => {}
         }
     }
@@ -124,7 +128,8 @@ impl AddedChild {
         progress.wait_for(|progress| progress.path.is_some()).await.ok()?.path.clone()
     }
 
-    /// Waits until the child is down and will not be restarted. Returns `None` if supervision is lost first.
+    /// Waits until the child is down and will not be restarted. Returns `None` if supervision is
+    /// lost first.
     pub(crate) async fn end(&self) -> Option<FinalRun> {
         let mut progress = self.0.clone();
         progress.wait_for(|progress| progress.end.is_some()).await.ok()?.end.clone()
@@ -158,7 +163,9 @@ impl Handle {
 
         let addition = Addition { supervisor: supervisor.into(), child, who, answer, progress };
         self.inbox.post(Input::AddChild(Box::new(addition)));
-        (AddedChild(followed), async move { answered.await.unwrap_or(Err(InstanceError::Closed(Closed))) })
+        (AddedChild(followed), async move {
+            answered.await.unwrap_or(Err(InstanceError::Closed(Closed)))
+        })
     }
 
     /// Stops a child and deletes it from `supervisor`, and waits for the engine's reply.

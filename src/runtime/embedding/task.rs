@@ -1,9 +1,9 @@
-//! Tasks and checks that an embedding program supplies. A task is a future that is supervised in place of a
-//! process.
+//! Tasks and checks that an embedding program supplies. A task is a future that is supervised in
+//! place of a process.
 //!
-//! Both run on the program's own runtime, so that one that blocks its thread does not delay supervision.
-//! The same goes for the `Display` of their errors. Their destructors run on threads of their own
-//! ([`disposal`]).
+//! Both run on the program's own runtime, so that one that blocks its thread does not delay
+//! supervision. The same goes for the `Display` of their errors. Their destructors run on threads
+//! of their own ([`disposal`]).
 
 mod blocking;
 mod disposal;
@@ -44,7 +44,8 @@ pub type Body = Arc<dyn Fn(Context) -> Pin<Box<dyn Future<Output = Outcome> + Se
 pub(crate) type CheckFn =
     Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
 
-/// The registry of a program's tasks, by path, and of its checks, by name. Clones share their contents.
+/// The registry of a program's tasks, by path, and of its checks, by name. Clones share their
+/// contents.
 #[derive(Clone, Default)]
 pub struct Tasks(Arc<Registry>);
 
@@ -54,7 +55,8 @@ struct Registry {
     runtime: OnceLock<tokio::runtime::Handle>,
     /// Starts the threads for destructors. The supervision thread owns it.
     spawner: OnceLock<Weak<ThreadSpawner>>,
-    /// The program's run state, where its services leave instructions for a stop without the program.
+    /// The program's run state, where its services leave instructions for a stop without the
+    /// program.
     directory: OnceLock<PathBuf>,
     /// The value that each task gets as [`Context::host`].
     host: Mutex<Option<Host>>,
@@ -68,8 +70,8 @@ struct Registry {
 /// A value of the module `embed`, whose types this module cannot name.
 type Host = Arc<dyn Any + Send + Sync>;
 
-/// The handle that a task receives at each start. The task uses it to learn when to stop, and to report its
-/// readiness, liveness and status.
+/// The handle that a task receives at each start. The task uses it to learn when to stop, and to
+/// report its readiness, liveness and status.
 ///
 /// A task runs in a `tracing` span named `task`, with the fields `path` and `generation`.
 #[derive(Clone)]
@@ -132,13 +134,14 @@ impl Tasks {
         self.0.directory.get().map(PathBuf::as_path)
     }
 
-    /// Registers a check. `name` starts with [`CHECK_PREFIX`]; a check that belongs to one child has that
-    /// child's path in front of it.
+    /// Registers a check. `name` starts with [`CHECK_PREFIX`]; a check that belongs to one child
+    /// has that child's path in front of it.
     pub(crate) fn add_check(&self, name: &str, ask: CheckFn) {
         self.0.checks.locked().insert(name.into(), ask);
     }
 
-    /// Returns whether a check is registered under `name`, which is given as for [`Tasks::add_check`].
+    /// Returns whether a check is registered under `name`, which is given as for
+    /// [`Tasks::add_check`].
     pub(crate) fn has_check(&self, name: &str) -> bool {
         self.0.checks.locked().contains_key(name)
     }
@@ -158,15 +161,18 @@ impl Tasks {
         self.0.bodies.locked().get(ChildPath::new(path).planned()).cloned()
     }
 
-    fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    fn spawn<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
         match self.0.runtime.get() {
             Some(runtime) => runtime.spawn(future),
             None => spawn(future),
         }
     }
 
-    /// Runs the check `name` for the child at `path`. The child's own check takes precedence over a global
-    /// one.
+    /// Runs the check `name` for the child at `path`. The child's own check takes precedence over a
+    /// global one.
     pub(in crate::runtime) async fn run_check(&self, path: &str, name: &str) -> Result<(), String> {
         self.try_check(path, name).await?
     }
@@ -231,7 +237,8 @@ impl Context {
         &self.identity.path
     }
 
-    /// Returns the generation number, which identifies this run of the task and increases with each start.
+    /// Returns the generation number, which identifies this run of the task and increases with each
+    /// start.
     ///
     /// # Examples
     /// ```
@@ -254,8 +261,8 @@ impl Context {
     }
 
     /// Returns the value of an argument that was passed to
-    /// [`Control::spawn_instance`](crate::embed::Control::spawn_instance), or `None` if there is no argument
-    /// with this name.
+    /// [`Control::spawn_instance`](crate::embed::Control::spawn_instance), or `None` if there is no
+    /// argument with this name.
     ///
     /// # Examples
     /// ```
@@ -275,11 +282,17 @@ impl Context {
     /// # Ok(()) }
     /// ```
     pub fn argument(&self, name: &str) -> Option<&str> {
-        self.identity.arguments.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+        self.identity
+            .arguments
+            .iter()
+            .rev()
+            .find(|(given, _)| given == name)
+            .map(|(_, value)| value.as_str())
     }
 
-    /// Waits until the task is requested to stop. The task must then return within its shutdown timeout, or
-    /// its future is dropped. Returning `Ok` after the request is recorded as an orderly `shutdown`.
+    /// Waits until the task is requested to stop. The task must then return within its shutdown
+    /// timeout, or its future is dropped. Returning `Ok` after the request is recorded as an
+    /// orderly `shutdown`.
     ///
     /// This method is cancel safe, and resolves at once if the request has already been made.
     ///
@@ -333,8 +346,8 @@ impl Context {
         self.run.until(|state| state.abort).await;
     }
 
-    /// Reports that the task is ready, like `READY=1` in sd_notify. It has an effect only if the task uses
-    /// [`notifies`](crate::embed::Child::notifies) or `ready.notify`.
+    /// Reports that the task is ready, like `READY=1` in sd_notify. It has an effect only if the
+    /// task uses [`notifies`](crate::embed::Child::notifies) or `ready.notify`.
     ///
     /// # Examples
     /// ```
@@ -359,8 +372,8 @@ impl Context {
         (self.notifier.0)(Notification::Ready);
     }
 
-    /// Feeds the task's [watchdog](crate::embed::Child::watchdog), like `WATCHDOG=1` in sd_notify. It can be
-    /// called at any rate.
+    /// Feeds the task's [watchdog](crate::embed::Child::watchdog), like `WATCHDOG=1` in sd_notify.
+    /// It can be called at any rate.
     ///
     /// # Examples
     /// ```
@@ -388,8 +401,8 @@ impl Context {
         (self.notifier.0)(Notification::Alive);
     }
 
-    /// Sets a line of text that `woodward status` shows, like `STATUS=` in sd_notify. An empty text clears
-    /// it.
+    /// Sets a line of text that `woodward status` shows, like `STATUS=` in sd_notify. An empty text
+    /// clears it.
     ///
     /// # Examples
     /// ```
@@ -413,7 +426,9 @@ impl Context {
 }
 
 impl Notifier {
-    pub(in crate::runtime) fn new(callback: impl Fn(Notification) + Send + Sync + 'static) -> Notifier {
+    pub(in crate::runtime) fn new(
+        callback: impl Fn(Notification) + Send + Sync + 'static,
+    ) -> Notifier {
         Notifier(Arc::new(callback))
     }
 }
@@ -428,8 +443,8 @@ pub(crate) fn causes<'a>(
     std::iter::successors(Some(error), |&error| error.source()).take(1 + MAX_CAUSES)
 }
 
-/// Formats an error with its [sources](Error::source), separated by colons, as woodward does for the error of
-/// a task or an actor. A source that the error before it already quotes is left out.
+/// Formats an error with its [sources](Error::source), separated by colons, as woodward does for
+/// the error of a task or an actor. A source that the error before it already quotes is left out.
 ///
 /// Use it in a [check](crate::embed::check()), whose error is known only by its `Display` text.
 ///
@@ -456,7 +471,10 @@ pub fn error_chain(error: &(dyn Error + 'static)) -> String {
 impl Debug for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let TaskIdentity { path, generation, .. } = &self.identity;
-        f.debug_struct("Context").field("path", path).field("generation", generation).finish_non_exhaustive()
+        f.debug_struct("Context")
+            .field("path", path)
+            .field("generation", generation)
+            .finish_non_exhaustive()
     }
 }
 

@@ -5,13 +5,13 @@
 //! | `dependents/PATH//NODE/CHILD` | the host of the external child `CHILD` | a [`Claim`] |
 //! | `providers/PATH//NODE` | each host that runs `PATH`, while it has a claim | an [`Offer`], which expires |
 //!
-//! The dispatcher states what this host wants to watch and to write ([`Wanted`]), and receives what the other
-//! hosts have written ([`Update`]). It never waits for etcd; `daemon/directory` does the reading and
-//! writing.
+//! The dispatcher states what this host wants to watch and to write ([`Wanted`]), and receives what
+//! the other hosts have written ([`Update`]). It never waits for etcd; `daemon/directory` does the
+//! reading and writing.
 //!
-//! `dispatcher/external.rs` and `dispatcher/providing.rs` turn the updates into inputs of the engine.
-//! `stop_order` decides the order of stops across hosts, and `dispatcher/busy/peers.rs` connects it with the
-//! waits for busy services. `plan/site.rs` checks the files of a site.
+//! `dispatcher/external.rs` and `dispatcher/providing.rs` turn the updates into inputs of the
+//! engine. `stop_order` decides the order of stops across hosts, and `dispatcher/busy/peers.rs`
+//! connects it with the waits for busy services. `plan/site.rs` checks the files of a site.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,25 +29,30 @@ use crate::runtime::dispatcher::inbox::Input;
 #[serde(default)]
 pub(crate) struct Offer {
     pub state: OfferState,
-    /// Identifies the run of the service among all runs on its node. It is empty while the service is down.
+    /// Identifies the run of the service among all runs on its node. It is empty while the service
+    /// is down.
     pub life: String,
-    /// The fencing token of the service's failover group, or 0. A higher one supersedes all lower ones.
+    /// The fencing token of the service's failover group, or 0. A higher one supersedes all lower
+    /// ones.
     pub epoch: u64,
     /// The incident on the provider's node that led to this state, or 0.
     pub incident: u64,
     /// A clause that explains the state, such as `because it was killed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// Whether the service is stopping or down because an operator has stopped it or a supervisor above it.
+    /// Whether the service is stopping or down because an operator has stopped it or a supervisor
+    /// above it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub planned: bool,
-    /// Whether the service is stopping because it is unhealthy, so that it cannot serve a dependent's cleanup.
+    /// Whether the service is stopping because it is unhealthy, so that it cannot serve a
+    /// dependent's cleanup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unhealthy: bool,
     /// Whether the service is down, and its host will not start it by itself.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stays_down: bool,
-    /// Whether an operator is shutting the host's woodward down, so that this offer is going to expire.
+    /// Whether an operator is shutting the host's woodward down, so that this offer is going to
+    /// expire.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_last: bool,
     /// The planned operations that stop the service.
@@ -111,7 +116,8 @@ pub(crate) struct Claim {
     /// The services that each intent has to wait for, by its ID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub answers: BTreeMap<String, Vec<AwaitedService>>,
-    /// The ID of an intent and `PATH on NODE`, for each service that is still busy after its `max`.
+    /// The ID of an intent and `PATH on NODE`, for each service that is still busy after its
+    /// `max`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expired: Vec<(String, String)>,
     /// The `ping` of the offer that was last seen.
@@ -151,7 +157,8 @@ pub(crate) fn claim_key(provider: &str, node: &str, child: &str) -> String {
     format!("dependents/{provider}//{node}/{child}")
 }
 
-/// Splits a key of [`Topic::Dependents`], without its prefix, into the provider's path and `NODE/CHILD`.
+/// Splits a key of [`Topic::Dependents`], without its prefix, into the provider's path and
+/// `NODE/CHILD`.
 pub(in crate::runtime) fn split_claim_key(tree: &str, key: &str) -> Option<(String, String)> {
     let whole = format!("{tree}/{key}");
     whole.split_once("//").map(|(path, dependent)| (path.to_owned(), dependent.to_owned()))
@@ -169,7 +176,8 @@ pub(crate) struct Wanted {
     pub protected: BTreeSet<String>,
 }
 
-/// An input to the dispatcher that concerns the directory. Keys do not include the prefix of their topic.
+/// An input to the dispatcher that concerns the directory. Keys do not include the prefix of their
+/// topic.
 pub(crate) enum Update {
     /// This daemon uses etcd under this node name.
     Joined(String),
@@ -181,7 +189,8 @@ pub(crate) enum Update {
     Changed(Topic, String, Option<Vec<u8>>),
     /// A topic cannot be watched, for this reason.
     Lost(Topic, String),
-    /// A failover group is about to be stopped. The sender is dropped when its dependents have stopped.
+    /// A failover group is about to be stopped. The sender is dropped when its dependents have
+    /// stopped.
     GroupLeaves(String, oneshot::Sender<()>),
     /// These failover groups are stopped on all nodes, or an operator has requested that.
     GroupsStopped(BTreeSet<String>),
@@ -206,9 +215,9 @@ impl Handle {
         self.inbox.post(Input::Directory(Box::new(update)));
     }
 
-    /// Notifies the dependents on other hosts that a failover group is about to stop here. The receiver
-    /// resolves when they have stopped or have run out of time. Returns `None` if no host depends on the
-    /// group.
+    /// Notifies the dependents on other hosts that a failover group is about to stop here. The
+    /// receiver resolves when they have stopped or have run out of time. Returns `None` if no
+    /// host depends on the group.
     pub(crate) fn stop_dependents_of(&self, group: &str) -> Option<oneshot::Receiver<()>> {
         let is_provider = self.directory.borrow().offers.keys().any(|path| is_within(path, group));
         is_provider.then(|| {

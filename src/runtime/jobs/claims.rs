@@ -1,8 +1,8 @@
 //! Makes the nodes of a failover group run each due time at most once.
 //!
-//! The cluster's store has the last settled due time of each job. A node reads it when the group becomes
-//! active, and must advance it before each run. A node that fails between the two steps loses that run and
-//! does not repeat it.
+//! The cluster's store has the last settled due time of each job. A node reads it when the group
+//! becomes active, and must advance it before each run. A node that fails between the two steps
+//! loses that run and does not repeat it.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -69,13 +69,14 @@ impl SharedProgress {
         self.stored.is_some()
     }
 
-    /// Returns whether the first answer of the store is awaited, which may outdate this node's result.
+    /// Returns whether the first answer of the store is awaited, which may outdate this node's
+    /// result.
     pub(super) fn is_loading(&self) -> bool {
         !self.is_loaded() && self.request.is_some() && self.failure.is_none()
     }
 
-    /// Returns what the ledger may assume about the job, which is `Ready` only for a due time that this node
-    /// has claimed. Returns `None` while the store's progress is being read.
+    /// Returns what the ledger may assume about the job, which is `Ready` only for a due time that
+    /// this node has claimed. Returns `None` while the store's progress is being read.
     pub(super) fn admit(
         &mut self,
         link: &Link<'_>,
@@ -86,11 +87,14 @@ impl SharedProgress {
     ) -> Option<Availability> {
         self.is_active = true;
         let Some(claims) = link.claims else {
-            return Some(Availability::Blocked("this cluster has no store for scheduled jobs".to_owned()));
+            return Some(Availability::Blocked(
+                "this cluster has no store for scheduled jobs".to_owned(),
+            ));
         };
 
         self.receive(saved, now);
-        let may_send = self.request.is_none() && self.failure.as_ref().is_none_or(|(_, at)| *at != now);
+        let may_send =
+            self.request.is_none() && self.failure.as_ref().is_none_or(|(_, at)| *at != now);
         let blocked = self.failure.as_ref().map(|(why, _)| Availability::Blocked(why.clone()));
         if !self.is_loaded() {
             if may_send {
@@ -104,12 +108,13 @@ impl SharedProgress {
             Some(due) if local == Availability::Ready && self.won != Some(due) => {
                 if may_send {
                     let claim = claims.claim(link.path, due);
-                    self.send(
-                        link.inbox,
-                        async move { claim.await.map(|is_won| Answer::Claim { due, is_won }) },
-                    );
+                    self.send(link.inbox, async move {
+                        claim.await.map(|is_won| Answer::Claim { due, is_won })
+                    });
                 }
-                blocked.or_else(|| Some(Availability::Blocked("etcd did not answer in time".to_owned())))
+                blocked.or_else(|| {
+                    Some(Availability::Blocked("etcd did not answer in time".to_owned()))
+                })
             }
             _ => Some(local),
         }
@@ -172,8 +177,8 @@ impl SharedProgress {
         }
     }
 
-    /// Stores progress that was made without a run, so that the next node does not report or repeat it. A
-    /// failure is harmless, because a run needs a claim of its own.
+    /// Stores progress that was made without a run, so that the next node does not report or repeat
+    /// it. A failure is harmless, because a run needs a claim of its own.
     pub(super) fn publish(&mut self, claims: &Arc<dyn Claims>, path: &str, settled: i64) {
         if self.stored.is_some_and(|stored| stored < settled) {
             self.stored = Some(settled);

@@ -1,11 +1,11 @@
 //! Keeps the state of scheduled jobs, and tells the dispatcher when to run them.
 //!
-//! The due times come from [`crate::plan::schedule`], and the engine decides whether a job can start. This
-//! module adds the clock, the saved progress ([`saved`]), the results of runs ([`result`]) and the claims of a
-//! failover group ([`claims`]).
+//! The due times come from [`crate::plan::schedule`], and the engine decides whether a job can
+//! start. This module adds the clock, the saved progress ([`saved`]), the results of runs
+//! ([`result`]) and the claims of a failover group ([`claims`]).
 //!
-//! `engine/requests/job.rs` keeps a job idle or running, and never restarts it. `cluster/job_claims.rs`
-//! claims each due time in etcd.
+//! `engine/requests/job.rs` keeps a job idle or running, and never restarts it.
+//! `cluster/job_claims.rs` claims each due time in etcd.
 
 pub(crate) mod claims;
 pub(super) mod result;
@@ -38,8 +38,8 @@ use claims::SharedProgress;
 use result::LostRun;
 use saved::{JobFiles, SavedJob};
 
-/// The longest sleep, in milliseconds. Timers follow the monotonic clock, so this is how soon a change of the
-/// wall clock or the host's time zone, or the end of a suspend, is noticed.
+/// The longest sleep, in milliseconds. Timers follow the monotonic clock, so this is how soon a
+/// change of the wall clock or the host's time zone, or the end of a suspend, is noticed.
 const MAX_SLEEP: u64 = 10_000;
 /// A job is frequent if its next run is due within this many seconds.
 const FREQUENT: i64 = 300;
@@ -77,7 +77,8 @@ pub(super) struct Jobs {
     is_successor: bool,
     /// The wall-clock times between which no job needs attention, in milliseconds.
     quiet: std::ops::Range<u64>,
-    /// Whether a job waits for something other than the clock, so that every turn has to look at it.
+    /// Whether a job waits for something other than the clock, so that every turn has to look at
+    /// it.
     is_waiting: bool,
     /// The jobs whose failure a dependency may yet turn out to have caused.
     unexplained: Vec<String>,
@@ -99,7 +100,8 @@ struct Job {
     awaits_check: bool,
     /// Whether the current run is being stopped for the next one.
     is_replaced: bool,
-    /// Whether the stop signal of the current run is being held back, so that the run can still finish.
+    /// Whether the stop signal of the current run is being held back, so that the run can still
+    /// finish.
     is_spared: bool,
     /// The run that vanished with an earlier woodward, until it has been recorded.
     lost_run: Option<LostRun>,
@@ -158,7 +160,8 @@ impl Jobs {
         let mut planned = HashSet::new();
         let trees: Vec<String> = plans.iter().map(|plan| plan.name().to_owned()).collect();
         let others = std::cell::OnceCell::new();
-        let others = |files: &JobFiles| others.get_or_init(|| files.other_directories(&trees)).clone();
+        let others =
+            |files: &JobFiles| others.get_or_init(|| files.other_directories(&trees)).clone();
 
         for plan in plans.iter() {
             let can_move = plan.failover().is_some() || plan.is_placed_by_pacemaker();
@@ -166,11 +169,14 @@ impl Jobs {
                 let Some(schedule) = &worker.schedule else { continue };
                 planned.insert(worker.path.clone());
                 let job = self.by_path.entry(worker.path.clone()).or_insert_with(|| {
-                    let is_current = |job: &SavedJob| job.ledger.next(schedule).is_none_or(|next| next > now);
-                    let saved = self.files.read(&worker.path, self.is_successor, is_current, others);
+                    let is_current =
+                        |job: &SavedJob| job.ledger.next(schedule).is_none_or(|next| next > now);
+                    let saved =
+                        self.files.read(&worker.path, self.is_successor, is_current, others);
                     let mut job = Job::new(schedule, saved, now);
                     if plan.is_placed_by_pacemaker() && !self.is_successor {
-                        // Another node may have run the earlier due times, and there is no store to ask.
+                        // Another node may have run the earlier due times, and there is no store to
+                        // ask.
                         job.skip_to(now);
                     }
                     // A successor learns the end of a run from the keeper.
@@ -195,8 +201,8 @@ impl Jobs {
         self.by_path.retain(|path, _| planned.contains(path));
     }
 
-    /// Settles the due times up to `now` (in milliseconds), records what is missed, and returns what to do.
-    /// The progress is saved first, so that the next daemon does not repeat a run.
+    /// Settles the due times up to `now` (in milliseconds), records what is missed, and returns
+    /// what to do. The progress is saved first, so that the next daemon does not repeat a run.
     pub(super) fn poll(&mut self, now: u64, context: &JobContext<'_>) -> Vec<(PathId, JobAction)> {
         let mut actions = Vec::new();
         let looks_at_all = !self.quiet.contains(&now);
@@ -311,8 +317,8 @@ impl Jobs {
         Some(typed::CauseAndIntent { cause, wanted: Some(Wanted::Idle) })
     }
 
-    /// Adds the schedule, the last result or miss, and the next due time to the row of a job that is idle or
-    /// running.
+    /// Adds the schedule, the last result or miss, and the next due time to the row of a job that
+    /// is idle or running.
     pub(super) fn annotate(&self, row: &mut CompactRow) {
         let Some(job) = self.by_path.get(row.path()) else { return };
         let saved = &job.saved;
@@ -344,9 +350,13 @@ impl Jobs {
                 last_success: saved.last_success.map(rfc3339),
                 skipped: saved.skip.clone().filter(|_| !has_failed && missed.is_none()),
                 miss_planned: saved.is_miss_planned && missed.is_some(),
-                blamed_dependency: saved.failed_for.clone().or(missed.as_ref().and(saved.missed_for.clone())),
+                blamed_dependency: saved
+                    .failed_for
+                    .clone()
+                    .or(missed.as_ref().and(saved.missed_for.clone())),
                 awaits_check: job.awaits_check || has_failed && job.is_loading(),
-                may_have_run_elsewhere: job.can_move && (saved.last_run.is_none() || saved.is_superseded),
+                may_have_run_elsewhere: job.can_move
+                    && (saved.last_run.is_none() || saved.is_superseded),
                 missed,
             });
 
@@ -363,16 +373,16 @@ fn has_run_under_way(engine: &Engine, id: PathId) -> bool {
     engine.row(id).is_some_and(|row| matches!(row.state, Starting | Up | Stopping))
 }
 
-/// Returns whether a child is down because an operator has stopped or held it, a supervisor above it, or a
-/// sibling that it waits for.
+/// Returns whether a child is down because an operator has stopped or held it, a supervisor above
+/// it, or a sibling that it waits for.
 fn is_down_on_purpose(engine: &Engine, id: PathId) -> bool {
     let mut chain = successors(engine.row(id), |row| engine.row(row.waits_for.or(row.parent)?));
 
     chain.any(|row| row.stopped_by_hand || row.hold.is_some())
 }
 
-/// Returns whether a child is down because of a start in which nothing has failed, and which is still within
-/// its time limit. A start that takes too long is a problem of its own.
+/// Returns whether a child is down because of a start in which nothing has failed, and which is
+/// still within its time limit. A start that takes too long is a problem of its own.
 fn is_coming_up(engine: &Engine, id: PathId) -> bool {
     use woodward_engine::view::State::{Starting, Waiting};
 
@@ -394,7 +404,8 @@ impl Job {
         Job {
             schedule: schedule.clone(),
             saved,
-            // The previous daemon may not have reached the disk. A file that is up to date is only read.
+            // The previous daemon may not have reached the disk. A file that is up to date is only
+            // read.
             is_unsaved: true,
             next: None,
             absence: DAEMON_WAS_DOWN,
@@ -409,9 +420,9 @@ impl Job {
         }
     }
 
-    /// Makes a changed schedule count from `now`, because its earlier due times were never promised. An
-    /// offset that has changed with the host's name leaves the due times the same, so their progress moves
-    /// with it.
+    /// Makes a changed schedule count from `now`, because its earlier due times were never
+    /// promised. An offset that has changed with the host's name leaves the due times the same,
+    /// so their progress moves with it.
     fn set_schedule(&mut self, schedule: &Arc<Schedule>, now: i64) {
         let previous = std::mem::replace(&mut self.schedule, schedule.clone());
         let is_applied = previous.offset != schedule.offset;
@@ -458,13 +469,16 @@ impl Job {
         context: &JobContext<'_>,
     ) -> Vec<Decision> {
         let is_due = self.saved.ledger.next(&self.schedule).is_some_and(|next| next <= now);
-        // Asking the engine can take as long as the list of siblings, so it is done only when it matters.
+        // Asking the engine can take as long as the list of siblings, so it is done only when it
+        // matters.
         let ask = |id| context.engine.job_status(id);
-        let status = if is_due || self.shared.is_some() { id.map(ask) } else { Some(JobStatus::Idle) };
+        let status =
+            if is_due || self.shared.is_some() { id.map(ask) } else { Some(JobStatus::Idle) };
         // A start excuses a miss only if another run follows soon.
         let is_excused = |id| {
             let is_frequent = || self.schedule.next(now).is_some_and(|next| next <= now + FREQUENT);
-            is_down_on_purpose(context.engine, id) || is_coming_up(context.engine, id) && is_frequent()
+            is_down_on_purpose(context.engine, id)
+                || is_coming_up(context.engine, id) && is_frequent()
         };
         self.is_blocked_on_purpose = match &status {
             _ if !is_due => false,
@@ -484,7 +498,9 @@ impl Job {
             JobStatus::Running => Availability::Running,
             JobStatus::Stopped => Availability::Suspended,
             JobStatus::Held => Availability::Blocked("it was held".to_owned()),
-            JobStatus::Unsupervised => Availability::Blocked("its supervisor was not ready".to_owned()),
+            JobStatus::Unsupervised => {
+                Availability::Blocked("its supervisor was not ready".to_owned())
+            }
             JobStatus::WaitsFor(other) => {
                 Availability::Blocked(format!("{} was not ready", context.engine.path(other)))
             }
@@ -535,9 +551,13 @@ impl Job {
 
         let (event, text) = match decision {
             Decision::Run(due) if seconds(now) > due + 1 => {
-                let late =
-                    crate::util::values::durations::show(Duration::from_secs(seconds(now).abs_diff(*due)));
-                (typed::Event::JobDue { due: at }, format!("starting {}, {late} late", runs(*due, *due)))
+                let late = crate::util::values::durations::show(Duration::from_secs(
+                    seconds(now).abs_diff(*due),
+                ));
+                (
+                    typed::Event::JobDue { due: at },
+                    format!("starting {}, {late} late", runs(*due, *due)),
+                )
             }
             Decision::Run(due) => {
                 (typed::Event::JobDue { due: at }, format!("starting {}", runs(*due, *due)))

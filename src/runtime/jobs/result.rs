@@ -1,5 +1,5 @@
-//! Decides how a run has ended. A run that woodward has stopped has failed, unless an operator has acted on
-//! that job itself.
+//! Decides how a run has ended. A run that woodward has stopped has failed, unless an operator has
+//! acted on that job itself.
 
 use woodward_engine::{Engine, Exit, PathId, Reason, What};
 
@@ -31,14 +31,16 @@ struct Cut {
 }
 
 impl Situation<'_> {
-    /// Returns why a run was stopped, or `None` if an operator has stopped, restarted or removed the job itself.
+    /// Returns why a run was stopped, or `None` if an operator has stopped, restarted or removed
+    /// the job itself.
     fn cut(&self, is_replaced: bool) -> Option<Cut> {
         let (why, stays_down) = match self.cause {
             _ if self.is_suspended => return None,
             // The monitor announces such a run when the group's tree has ended.
-            _ if self.is_leaving => {
-                ("its failover group left this node, and no other node repeats the run".into(), false)
-            }
+            _ if self.is_leaving => (
+                "its failover group left this node, and no other node repeats the run".into(),
+                false,
+            ),
             _ if self.is_shutting_down => ("woodward was shut down".into(), true),
             _ if is_replaced => ("the next run was due".into(), false),
             Some(Cause::Stopped { .. } | Cause::Restarted { .. } | Cause::Removed) => return None,
@@ -105,8 +107,8 @@ impl Jobs {
         }
     }
 
-    /// Notes the result of a run, given an event of the engine. Returns an additional event if the run has
-    /// failed, or the schedule is now suspended.
+    /// Notes the result of a run, given an event of the engine. Returns an additional event if the
+    /// run has failed, or the schedule is now suspended.
     pub(in crate::runtime) fn observe(
         &mut self,
         what: What,
@@ -118,8 +120,9 @@ impl Jobs {
             self.quiet = 0..0;
         }
         let job = self.by_path.get_mut(&*line.path)?;
-        let event =
-            |event, text| FactLine::new(line.at, line.incident, &line.path, line.generation, event, text);
+        let event = |event, text| {
+            FactLine::new(line.at, line.incident, &line.path, line.generation, event, text)
+        };
 
         let mut cut = None;
         let result = match what {
@@ -132,8 +135,12 @@ impl Jobs {
                 return None;
             }
             What::Done => LastRun::Succeeded,
-            What::Ended { reason: Reason::NotReady, .. } => LastRun::Failed { cause: Cause::RuntimeExceeded },
-            What::Ended { asked: true, exit: Exit::Code(0), .. } if job.is_spared => LastRun::Succeeded,
+            What::Ended { reason: Reason::NotReady, .. } => {
+                LastRun::Failed { cause: Cause::RuntimeExceeded }
+            }
+            What::Ended { asked: true, exit: Exit::Code(0), .. } if job.is_spared => {
+                LastRun::Succeeded
+            }
             What::Ended { asked: true, exit, .. } if job.is_spared => {
                 LastRun::Failed { cause: Cause::of_exit(exit) }
             }
@@ -172,8 +179,8 @@ impl Jobs {
         failure
     }
 
-    /// Charges each run that has just failed to a dependency that fails its health check, once the checks that
-    /// the failure has prompted are over. Returns the jobs whose rows have changed.
+    /// Charges each run that has just failed to a dependency that fails its health check, once the
+    /// checks that the failure has prompted are over. Returns the jobs whose rows have changed.
     pub(in crate::runtime) fn assign_blame(
         &mut self,
         engine: &Engine,
@@ -182,7 +189,9 @@ impl Jobs {
         let mut changed = Vec::new();
 
         for path in std::mem::take(&mut self.unexplained) {
-            let Some((job, id)) = self.by_path.get_mut(&*path).zip(engine.find(&path)) else { continue };
+            let Some((job, id)) = self.by_path.get_mut(&*path).zip(engine.find(&path)) else {
+                continue;
+            };
             let dependency = health.failing_dependency(engine, id);
             let awaits_check = dependency.is_none() && health.is_checking_dependency(engine, id);
 

@@ -1,7 +1,7 @@
 //! Saves the progress of each job in a small file.
 //!
-//! The copy in the run state is for the next daemon, and the copy in the history directory is for the next
-//! boot.
+//! The copy in the run state is for the next daemon, and the copy in the history directory is for
+//! the next boot.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,11 +43,13 @@ pub(super) struct SavedJob {
     /// The dependency that failed its health check when the last run failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) failed_for: Option<String>,
-    /// The latest skip, as `status` shows it. It stays until a run has finished without causing another one.
+    /// The latest skip, as `status` shows it. It stays until a run has finished without causing
+    /// another one.
     pub(super) skip: Option<String>,
     /// Whether the current run has caused a skip.
     pub(super) is_overrunning: bool,
-    /// Whether a run is under way. After a power cut, nothing else shows that the run has no result.
+    /// Whether a run is under way. After a power cut, nothing else shows that the run has no
+    /// result.
     pub(super) is_running: bool,
     /// Whether this node has no earlier knowledge of the job, so that `ledger` is only a guess.
     #[serde(skip)]
@@ -77,17 +79,22 @@ pub(super) struct JobFiles {
 }
 
 impl JobFiles {
-    pub(super) fn new(durable: Durable, run: Option<PathBuf>, history: Option<PathBuf>) -> JobFiles {
+    pub(super) fn new(
+        durable: Durable,
+        run: Option<PathBuf>,
+        history: Option<PathBuf>,
+    ) -> JobFiles {
         JobFiles { run, history, durable }
     }
 
-    /// Returns the history directories of other daemons, in which the jobs of `trees` may have run before.
+    /// Returns the history directories of other daemons, in which the jobs of `trees` may have run
+    /// before.
     pub(super) fn other_directories(&self, trees: &[String]) -> Vec<PathBuf> {
         self.history.iter().flat_map(|own| other_histories::directories(own, trees)).collect()
     }
 
-    /// Returns the most advanced progress of a job. A daemon that follows another trusts a copy in the run
-    /// state that `is_current`, so that it does not wait for a disk.
+    /// Returns the most advanced progress of a job. A daemon that follows another trusts a copy in
+    /// the run state that `is_current`, so that it does not wait for a disk.
     pub(super) fn read(
         &self,
         path: &str,
@@ -96,8 +103,10 @@ impl JobFiles {
         others: impl FnOnce(&JobFiles) -> Vec<PathBuf>,
     ) -> Option<SavedJob> {
         let on_disk = self.history.as_ref().map(|history| file(history, path));
-        let in_run =
-            self.run.as_ref().and_then(|run| self.durable.read_copy(&Data::JobProgress, &file(run, path)));
+        let in_run = self
+            .run
+            .as_ref()
+            .and_then(|run| self.durable.read_copy(&Data::JobProgress, &file(run, path)));
 
         let mut copies: Vec<SavedJob> = Vec::new();
         match &in_run {

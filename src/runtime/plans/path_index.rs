@@ -1,12 +1,13 @@
-//! Finds paths in a long list by binary search, so that a query about one child does not visit all the
-//! others.
+//! Finds paths in a long list by binary search, so that a query about one child does not visit all
+//! the others.
 
 use std::sync::OnceLock;
 
 use crate::util::sort::StableSort;
 
-/// The positions of a list of paths, sorted in two ways. Each order is computed when it is first needed, so a
-/// daemon that is never queried pays nothing. It must always be used with the same paths.
+/// The positions of a list of paths, sorted in two ways. Each order is computed when it is first
+/// needed, so a daemon that is never queried pays nothing. It must always be used with the same
+/// paths.
 #[derive(Default)]
 pub(in crate::runtime) struct PathIndex {
     by_start: OnceLock<Box<[u32]>>,
@@ -42,17 +43,27 @@ impl<'a, F: Fn(usize) -> &'a str> Paths<'a, F> {
         }
         let end = format!("/{end}");
         let backwards = |at: &u32| self.path(*at).bytes().rev();
-        let order = self.index.by_end.get_or_init(|| self.sorted(|a, b| backwards(a).cmp(backwards(b))));
+        let order =
+            self.index.by_end.get_or_init(|| self.sorted(|a, b| backwards(a).cmp(backwards(b))));
         let first = order.partition_point(|at| backwards(at).lt(end.bytes().rev()));
         ascending(
-            order[first..].iter().take_while(|at| self.path(**at).ends_with(&end)).map(|&at| at as usize),
+            order[first..]
+                .iter()
+                .take_while(|at| self.path(**at).ends_with(&end))
+                .map(|&at| at as usize),
         )
     }
 
     fn starting_with(&self, start: &str) -> impl Iterator<Item = usize> {
-        let order = self.index.by_start.get_or_init(|| self.sorted(|a, b| self.path(*a).cmp(self.path(*b))));
+        let order = self
+            .index
+            .by_start
+            .get_or_init(|| self.sorted(|a, b| self.path(*a).cmp(self.path(*b))));
         let first = order.partition_point(|at| self.path(*at) < start);
-        order[first..].iter().take_while(move |at| self.path(**at).starts_with(start)).map(|&at| at as usize)
+        order[first..]
+            .iter()
+            .take_while(move |at| self.path(**at).starts_with(start))
+            .map(|&at| at as usize)
     }
 
     fn sorted(&self, compare: impl FnMut(&u32, &u32) -> std::cmp::Ordering) -> Box<[u32]> {
@@ -81,10 +92,14 @@ mod tests {
     #[test]
     fn only_whole_components_are_found() {
         let list = ["t", "t/web", "t/web/t", "t/web-2", "t/db", "t/db/web", "t/cobweb", "t2"];
-        let paths = Paths { index: &PathIndex::default(), count: list.len(), path_at: |at| list[at] };
+        let paths =
+            Paths { index: &PathIndex::default(), count: list.len(), path_at: |at| list[at] };
         assert_eq!((paths.position("t/db"), paths.position("t/d")), (Some(4), None));
         assert_eq!(paths.within("t/web"), [1, 2]);
-        assert_eq!((paths.within("t").len(), paths.within("").len(), paths.within("t/w").len()), (7, 8, 0));
+        assert_eq!(
+            (paths.within("t").len(), paths.within("").len(), paths.within("t/w").len()),
+            (7, 8, 0)
+        );
         assert_eq!(paths.matching("web"), [1, 5]);
         assert_eq!(paths.matching("db/web"), [5]);
         assert_eq!(paths.matching("t"), [0]);

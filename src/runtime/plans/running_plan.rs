@@ -1,7 +1,7 @@
 //! The compact form in which running plans are stored.
 //!
-//! Plans stay in memory for weeks and are rarely read. A thousand services mostly differ only in their names
-//! and commands, so the parts that are equal are stored once.
+//! Plans stay in memory for weeks and are rarely read. A thousand services mostly differ only in
+//! their names and commands, so the parts that are equal are stored once.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use super::path_index::{PathIndex, Paths};
 use crate::plan::external::External;
 use crate::plan::{Failover, Output, Plan, WorkerPlan};
 
-/// A plan in compact form. `plan` has no workers and its root has no children, because both are stored
-/// separately.
+/// A plan in compact form. `plan` has no workers and its root has no children, because both are
+/// stored separately.
 pub(in crate::runtime) struct RunningPlan {
     plan: Arc<Plan>,
     pub(in crate::runtime) workers: Vec<WorkerRef>,
@@ -30,7 +30,9 @@ impl RunningPlan {
         let mut workers = Vec::with_capacity(whole.len());
         let mut neighbours = Vec::new();
         // `collect` would reuse the allocation of `whole`, which is ten times larger than needed.
-        workers.extend(whole.into_iter().map(|worker| WorkerRef::sharing_with(worker, &mut neighbours)));
+        workers.extend(
+            whole.into_iter().map(|worker| WorkerRef::sharing_with(worker, &mut neighbours)),
+        );
         let children = take_children(&mut plan.tree.root);
         RunningPlan { plan: Arc::new(plan), workers, worker_index: PathIndex::default(), children }
     }
@@ -73,8 +75,8 @@ impl RunningPlan {
         tree
     }
 
-    /// Rebuilds only the child at `path`, without its children, and the supervisors above it. For an
-    /// instance, that child is its template.
+    /// Rebuilds only the child at `path`, without its children, and the supervisors above it. For
+    /// an instance, that child is its template.
     pub(in crate::runtime) fn excerpt(&self, path: &str) -> Plan {
         let mut tree = self.plan.tree.clone();
         let mut workers = Vec::new();
@@ -106,7 +108,13 @@ impl RunningPlan {
         Plan {
             tree,
             workers,
-            supervisors: self.plan.supervisors.iter().filter(|it| it.path == path).cloned().collect(),
+            supervisors: self
+                .plan
+                .supervisors
+                .iter()
+                .filter(|it| it.path == path)
+                .cloned()
+                .collect(),
             left_out: Vec::new(),
             failover: self.plan.failover.clone(),
             pacemaker: self.plan.pacemaker.clone(),
@@ -118,11 +126,15 @@ impl RunningPlan {
     }
 
     /// Returns the workers at and below `top`.
-    pub(in crate::runtime) fn workers_within(&self, top: &str) -> impl Iterator<Item = &WorkerRef> + use<'_> {
+    pub(in crate::runtime) fn workers_within(
+        &self,
+        top: &str,
+    ) -> impl Iterator<Item = &WorkerRef> + use<'_> {
         self.worker_paths().within(top).into_iter().map(|at| &self.workers[at])
     }
 
-    /// Returns the worker whose path equals `end`, or else all workers whose last components are `end`.
+    /// Returns the worker whose path equals `end`, or else all workers whose last components are
+    /// `end`.
     pub(in crate::runtime) fn workers_matching(
         &self,
         end: &str,
@@ -139,8 +151,8 @@ impl RunningPlan {
     }
 }
 
-/// The engine's specification of a child, split into its own fields and the part that it shares with
-/// siblings.
+/// The engine's specification of a child, split into its own fields and the part that it shares
+/// with siblings.
 struct CompactChild {
     id: Box<str>,
     after: Vec<Box<str>>,
@@ -153,8 +165,11 @@ struct CompactChild {
 impl CompactChild {
     /// Rebuilds the specification, without the children of a supervisor.
     fn to_spec(&self) -> spec::Child {
-        let mut whole =
-            spec::Child { id: self.id.clone(), after: self.after.clone(), ..(*self.common).clone() };
+        let mut whole = spec::Child {
+            id: self.id.clone(),
+            after: self.after.clone(),
+            ..(*self.common).clone()
+        };
         if let Kind::Worker(worker) = &mut whole.kind {
             worker.key = self.key;
         }
@@ -213,15 +228,16 @@ fn restore_children(supervisor: &mut spec::Supervisor, compact: Option<&CompactL
 #[derive(Clone)]
 pub(in crate::runtime) struct WorkerRef {
     worker: Arc<CompactWorker>,
-    /// Counts the references to the plans of one key, including those from before an apply. It is `None` for
-    /// a plan without a key.
+    /// Counts the references to the plans of one key, including those from before an apply. It is
+    /// `None` for a plan without a key.
     users: Option<Arc<()>>,
 }
 
 /// A worker's plan, split into its own fields and the part that it shares with others.
 ///
-/// It dereferences to `common`, in which the fields that differ between services are empty. Each of those is
-/// hidden by a field of the same name here. Use [`WorkerRef::to_plan`] to get a complete [`WorkerPlan`].
+/// It dereferences to `common`, in which the fields that differ between services are empty. Each of
+/// those is hidden by a field of the same name here. Use [`WorkerRef::to_plan`] to get a complete
+/// [`WorkerPlan`].
 pub(in crate::runtime) struct CompactWorker {
     pub(in crate::runtime) path: Arc<str>,
     pub(in crate::runtime) command: Command,
@@ -255,7 +271,9 @@ pub(in crate::runtime) struct Command(Box<str>);
 
 impl Command {
     fn new(words: &[String]) -> Command {
-        Command(words.iter().map(|word| format!("{}:{word}", word.len())).collect::<String>().into())
+        Command(
+            words.iter().map(|word| format!("{}:{word}", word.len())).collect::<String>().into(),
+        )
     }
 
     /// Returns the program and its arguments.
@@ -277,7 +295,8 @@ impl WorkerRef {
         WorkerRef::sharing_with(plan, &mut Vec::new())
     }
 
-    /// Compacts a plan, sharing its common part with an equal one from `neighbours` if there is one.
+    /// Compacts a plan, sharing its common part with an equal one from `neighbours` if there is
+    /// one.
     fn sharing_with(mut plan: WorkerPlan, neighbours: &mut Vec<Arc<WorkerPlan>>) -> WorkerRef {
         let path = std::mem::take(&mut plan.path).into();
         let external = plan.external.take().map(|external| *external);
@@ -285,7 +304,8 @@ impl WorkerRef {
         let is_file = matches!(plan.output, Output::File { .. });
         let output = is_file.then(|| std::mem::take(&mut plan.output));
         let labels = Labels { description: plan.description.take(), output, external };
-        let is_any = labels.description.is_some() || labels.output.is_some() || labels.external.is_some();
+        let is_any =
+            labels.description.is_some() || labels.output.is_some() || labels.external.is_some();
         let labels = is_any.then(|| Box::new(labels));
         let common = share(plan, neighbours);
         WorkerRef {
@@ -328,15 +348,15 @@ impl WorkerRef {
         Arc::ptr_eq(&self.worker, &other.worker)
     }
 
-    /// Returns this plan as the plan of a key. It continues the reference count of `before`, the key's
-    /// previous plan.
+    /// Returns this plan as the plan of a key. It continues the reference count of `before`, the
+    /// key's previous plan.
     pub(in crate::runtime) fn for_key(&self, before: Option<&WorkerRef>) -> WorkerRef {
         let users = before.and_then(|before| before.users.clone()).unwrap_or_default();
         WorkerRef { worker: self.worker.clone(), users: Some(users) }
     }
 
-    /// Returns whether anything besides the worker table refers to this key's plan, such as a generation or a
-    /// stopped child.
+    /// Returns whether anything besides the worker table refers to this key's plan, such as a
+    /// generation or a stopped child.
     pub(in crate::runtime) fn is_used(&self) -> bool {
         self.users.as_ref().is_some_and(|users| Arc::strong_count(users) > 1)
     }

@@ -1,5 +1,5 @@
-//! Checks and reports what is really in effect: the limits of a running service, the variables of a tree, and
-//! the command of a process that is older than its configuration.
+//! Checks and reports what is really in effect: the limits of a running service, the variables of a
+//! tree, and the command of a process that is older than its configuration.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use crate::runtime::worker::WorkerState;
 use crate::tree::{self, Options};
 use crate::util::secrets::hide_value;
 
-/// Limits that have been written ahead of their plan. Dropping this writes the limits of the service's
-/// current plan, which restores the old ones if the change was refused.
+/// Limits that have been written ahead of their plan. Dropping this writes the limits of the
+/// service's current plan, which restores the old ones if the change was refused.
 pub(in crate::runtime) struct TrialLimits(Arc<WorkerState>);
 
 impl Drop for TrialLimits {
@@ -23,8 +23,9 @@ impl Drop for TrialLimits {
 }
 
 impl Applier<'_> {
-    /// Gives a running service its limits from `plan` and reads them back, so that a limit which Linux does
-    /// not enforce is neither applied nor saved. Returns `None` if the service is not running.
+    /// Gives a running service its limits from `plan` and reads them back, so that a limit which
+    /// Linux does not enforce is neither applied nor saved. Returns `None` if the service is
+    /// not running.
     pub(in crate::runtime) async fn try_limits(
         &self,
         set: &Set,
@@ -38,7 +39,8 @@ impl Applier<'_> {
         let limits = planned.cgroup_limits();
         let trial = TrialLimits(worker);
         let keys: Vec<&str> = set.values.iter().map(|(key, _)| key.as_str()).collect();
-        let unenforced = |why: &dyn Display| format!("Linux does not enforce the new limits ({why})");
+        let unenforced =
+            |why: &dyn Display| format!("Linux does not enforce the new limits ({why})");
 
         let why = match self.runtime.os.limit_anew(&set.path, generation, &limits) {
             Ok(()) => match self.runtime.os.check_limits(&set.path, &limits, &keys) {
@@ -55,14 +57,15 @@ impl Applier<'_> {
 }
 
 impl Handle {
-    /// Returns the command that an outdated generation was started with, if it is known. Its secrets are
-    /// masked.
+    /// Returns the command that an outdated generation was started with, if it is known. Its
+    /// secrets are masked.
     pub(crate) fn outdated_command(&self, generation: u64) -> Option<Vec<String>> {
         self.applied.load().command_of(generation).map(<[String]>::to_vec)
     }
 
-    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked, except those that the file
-    /// computes from others. This parses the tree again, which is slow for a large one.
+    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked, except those that
+    /// the file computes from others. This parses the tree again, which is slow for a large
+    /// one.
     pub(crate) fn running_variables(&self, tree: &str) -> Vec<String> {
         let applied = self.applied.load_full();
         let Some(source) = applied.sources().iter().find(|source| source.id == tree) else {
@@ -71,6 +74,8 @@ impl Handle {
         let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
         let variables = tree::read_without_keys(&source.file, &options).variables.into_iter();
         let variables = variables.filter(|known| known.literal || !known.in_file);
-        variables.map(|known| format!("{} = {}", known.name, hide_value(&known.name, &known.value))).collect()
+        variables
+            .map(|known| format!("{} = {}", known.name, hide_value(&known.name, &known.value)))
+            .collect()
     }
 }

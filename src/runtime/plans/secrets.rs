@@ -34,9 +34,9 @@ fn of_workers(workers: &[WorkerPlan]) -> Vec<String> {
     secrets
 }
 
-/// Remembers the secrets of a dynamic child, or of an instance with arguments. Such children come and go
-/// without end, so all of one supervisor count as versions of one source, and a child that fails is
-/// remembered again.
+/// Remembers the secrets of a dynamic child, or of an instance with arguments. Such children come
+/// and go without end, so all of one supervisor count as versions of one source, and a child that
+/// fails is remembered again.
 pub(in crate::runtime) fn remember_dynamic(worker: &WorkerPlan) {
     let supervisor = crate::plan::ChildPath::new(&worker.path).parent().unwrap_or_default();
     remember(&format!("children of {supervisor}"), &of_workers(std::slice::from_ref(worker)));

@@ -1,8 +1,8 @@
 //! Runtime overrides of resource limits (`woodward set`).
 //!
-//! The overrides form a layer on top of the tree file, which exists only in the daemon until it is saved as
-//! `NAME.d/99-set.toml`. The layer is part of the applied configuration, so it survives daemon restarts and
-//! later applies until it is reset.
+//! The overrides form a layer on top of the tree file, which exists only in the daemon until it is
+//! saved as `NAME.d/99-set.toml`. The layer is part of the applied configuration, so it survives
+//! daemon restarts and later applies until it is reset.
 
 use std::path::{Path, PathBuf};
 
@@ -31,7 +31,8 @@ pub fn layer_of(file: &Path) -> PathBuf {
     file.with_extension("d").join(crate::tree::OVERRIDE_LAYER)
 }
 
-/// Writes a layer. It is one of the user's tree files, so it follows the umask that woodward was started with.
+/// Writes a layer. It is one of the user's tree files, so it follows the umask that woodward was
+/// started with.
 pub(in crate::runtime) fn write_layer(file: &Path, text: &[u8]) -> std::io::Result<()> {
     let directory = file.parent().unwrap_or(Path::new("/"));
     if !directory.is_dir() {
@@ -41,12 +42,14 @@ pub(in crate::runtime) fn write_layer(file: &Path, text: &[u8]) -> std::io::Resu
         let _ = umask::apply_inherited(&new, 0o777);
     }
 
-    let new = atomic_file::replace_via(&file.with_extension("new"), file, text, atomic_file::ORDINARY)?;
+    let new =
+        atomic_file::replace_via(&file.with_extension("new"), file, text, atomic_file::ORDINARY)?;
     let _ = umask::apply_inherited(&new, atomic_file::ORDINARY);
     Ok(())
 }
 
-/// Fails if `text` could not be saved now as the override layer of a tree file. It blocks on the file system.
+/// Fails if `text` could not be saved now as the override layer of a tree file. It blocks on the
+/// file system.
 pub(in crate::runtime) fn probe_layer(file: &Path, text: String) -> Result<(), String> {
     let layer = layer_of(file);
     hang::within(&layer, READ_TIMEOUT, move |layer| atomic_file::probe(layer, text.as_bytes())).map_err(|error| {
@@ -59,11 +62,15 @@ pub(in crate::runtime) fn probe_layer(file: &Path, text: String) -> Result<(), S
 pub fn put(layer: &str, set: &Set) -> Result<String, String> {
     let known: Vec<&str> = LIMITS.iter().map(|limit| limit.key).collect();
     if let Some((key, _)) = set.values.iter().find(|(key, _)| !known.contains(&key.as_str())) {
-        return Err(format!("`{key}` cannot change while a service runs; these can: {}", known.join(", ")));
+        return Err(format!(
+            "`{key}` cannot change while a service runs; these can: {}",
+            known.join(", ")
+        ));
     }
 
-    let mut root: Table =
-        layer.parse().map_err(|error| format!("its layer (drop-in file) cannot be read: {error}"))?;
+    let mut root: Table = layer
+        .parse()
+        .map_err(|error| format!("its layer (drop-in file) cannot be read: {error}"))?;
     let mut ids = set.path.split('/').skip(1).peekable();
     if ids.peek().is_none() {
         return Err("a tree has no limits of its own; set them on one of its services".to_owned());
@@ -125,7 +132,8 @@ fn child_of(layer: &str, path: &str) -> Table {
     let Ok(mut at) = layer.parse::<Table>() else { return Table::new() };
     for id in path.split('/').skip(1) {
         let Some(Value::Array(children)) = at.remove("child") else { return Table::new() };
-        let child = children.into_iter().find(|child| child.get("id").and_then(Value::as_str) == Some(id));
+        let child =
+            children.into_iter().find(|child| child.get("id").and_then(Value::as_str) == Some(id));
         let Some(Value::Table(child)) = child else { return Table::new() };
         at = child;
     }
@@ -138,8 +146,8 @@ fn child_of(layer: &str, path: &str) -> Table {
 pub fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
     old.workers.len() == new.workers.len()
         && old.workers.iter().zip(&new.workers).all(|(old, new)| {
-            // Any key of the child may differ, because a limit becomes an rlimit where its controller is
-            // missing.
+            // Any key of the child may differ, because a limit becomes an rlimit where its
+            // controller is missing.
             old.path == new.path && (old.path == path || diff::worker(old, new).is_empty())
         })
 }
@@ -161,15 +169,19 @@ mod tests {
     fn a_layer_contains_only_the_current_overrides() {
         let set = |path: &str, values: &[(&str, &str)]| Set {
             path: path.to_owned(),
-            values: values.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+            values: values
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                .collect(),
             save: false,
         };
-        let layer =
-            put("", &set("t/g/a", &[("memory_max", "2G"), ("cpu_weight", "200")])).expect("it is one");
+        let layer = put("", &set("t/g/a", &[("memory_max", "2G"), ("cpu_weight", "200")]))
+            .expect("it is one");
         let layer = put(&layer, &set("t/b", &[("tasks_max", "9")])).expect("it is one");
         assert_eq!(differing(&layer, "", "t/g/a"), ["cpu_weight", "memory_max"]);
         assert_eq!(differing(&layer, "", "t/g"), [""; 0]);
-        let layer = put(&layer, &set("t/g/a", &[("memory_max", ""), ("cpu_weight", "")])).expect("it is one");
+        let layer = put(&layer, &set("t/g/a", &[("memory_max", ""), ("cpu_weight", "")]))
+            .expect("it is one");
         assert_eq!(layer.trim(), "[[child]]\nid = \"b\"\ntasks_max = 9");
         let wrong = put("", &set("t/a", &[("command", "x")])).expect_err("a restart");
         assert!(wrong.contains("memory_max"), "{wrong}");

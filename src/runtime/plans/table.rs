@@ -1,9 +1,10 @@
-//! Maps the engine's keys to the workers of all running plans, and stores the restart budgets of their
-//! supervisors.
+//! Maps the engine's keys to the workers of all running plans, and stores the restart budgets of
+//! their supervisors.
 //!
-//! Each plan numbers its workers from 0, but one engine runs several trees, and successive plans of each.
-//! This table therefore assigns the keys that the engine sees. A worker keeps its key across an apply if it
-//! needs no restart ([`diff::is_same`]). A changed key is how the engine knows what to restart.
+//! Each plan numbers its workers from 0, but one engine runs several trees, and successive plans of
+//! each. This table therefore assigns the keys that the engine sees. A worker keeps its key across
+//! an apply if it needs no restart ([`diff::is_same`]). A changed key is how the engine knows what
+//! to restart.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -69,8 +70,9 @@ pub(in crate::runtime) struct Unplanned {
 
 #[derive(Default)]
 struct PlannedPath {
-    /// The keys of this path, with the current one last. An earlier key may still be running, or may start
-    /// once more before an apply reaches it. Unused keys are recycled for later plans.
+    /// The keys of this path, with the current one last. An earlier key may still be running, or
+    /// may start once more before an apply reaches it. Unused keys are recycled for later
+    /// plans.
     keys: Vec<Key>,
     /// Whether the path is in a current plan.
     planned: bool,
@@ -92,8 +94,8 @@ pub(in crate::runtime) struct WorkerEntry {
     retention: Retention,
 }
 
-/// The parts of the engine's specification of a worker that the runtime also needs. Workers with equal values
-/// share one copy.
+/// The parts of the engine's specification of a worker that the runtime also needs. Workers with
+/// equal values share one copy.
 #[derive(PartialEq)]
 pub(in crate::runtime) struct WorkerPolicy {
     /// The worker's own restart budget, if it has one.
@@ -128,7 +130,8 @@ impl Deref for WorkerEntry {
 /// How long a key is kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retention {
-    /// The key belongs to a path of a plan or to an added subtree, and is freed only with that path.
+    /// The key belongs to a path of a plan or to an added subtree, and is freed only with that
+    /// path.
     Permanent,
     /// The key has not been seen in use yet, so it must not be freed.
     AwaitingUse,
@@ -158,8 +161,8 @@ impl WorkerTable {
         self.plans.iter().map(KeyedPlan::tree).collect()
     }
 
-    /// Chooses keys for the workers of a plan, without changing the table. A worker for which `fresh` returns
-    /// `true` gets a different key even if it is unchanged.
+    /// Chooses keys for the workers of a plan, without changing the table. A worker for which
+    /// `fresh` returns `true` gets a different key even if it is unchanged.
     pub(in crate::runtime) fn assign_keys(
         &self,
         plan: Arc<RunningPlan>,
@@ -198,7 +201,8 @@ impl WorkerTable {
         self.release_unused_plans();
         let tree = renewal.tree();
         self.index_supervisor(&tree.id, &tree.root, &mut Vec::new());
-        let gone: Vec<Unplanned> = before.into_iter().filter(|old| !self.is_planned(&old.path)).collect();
+        let gone: Vec<Unplanned> =
+            before.into_iter().filter(|old| !self.is_planned(&old.path)).collect();
         self.unplanned.extend(gone);
         match self.plans.iter_mut().find(|old| old.plan.id() == &*tree.id) {
             Some(old) => *old = renewal,
@@ -218,12 +222,17 @@ impl WorkerTable {
         let is_mine = |path: &str| ChildPath::new(path).tree() == tree;
         let mut before = Vec::new();
         for (path, _) in self.supervisors.extract_if(|path, _| is_mine(path)) {
-            before.push(Unplanned { path: path.into(), is_supervisor: true, spares_processes: false });
+            before.push(Unplanned {
+                path: path.into(),
+                is_supervisor: true,
+                spares_processes: false,
+            });
         }
         self.after.retain(|path, _| !is_mine(path));
         for (path, known) in self.paths.iter_mut().filter(|(path, _)| is_mine(path)) {
             known.planned = false;
-            let spares = |key: &Key| self.workers[key.0 as usize].plan.kill_mode() == KillMode::Process;
+            let spares =
+                |key: &Key| self.workers[key.0 as usize].plan.kill_mode() == KillMode::Process;
             let spares_processes = known.keys.iter().any(spares);
             before.push(Unplanned { path: path.clone(), is_supervisor: false, spares_processes });
         }
@@ -240,8 +249,8 @@ impl WorkerTable {
         self.find(path).is_some() || self.supervisors.contains_key(path)
     }
 
-    /// Frees the keys of a removed path. Returns `false` and keeps them if one is still in use, as by an
-    /// instance of a template.
+    /// Frees the keys of a removed path. Returns `false` and keeps them if one is still in use, as
+    /// by an instance of a template.
     pub(in crate::runtime) fn forget(&mut self, path: &str) -> bool {
         if self.paths.get(path).is_some_and(|path| path.keys.iter().any(|key| self.is_used(*key))) {
             return false;
@@ -252,9 +261,9 @@ impl WorkerTable {
         true
     }
 
-    /// Frees the earlier plans that are no longer in use. The old keys of a path stay valid and resolve to
-    /// its current plan, because the engine may still hold one for a child that never ran, or start one
-    /// before it sees the new plan.
+    /// Frees the earlier plans that are no longer in use. The old keys of a path stay valid and
+    /// resolve to its current plan, because the engine may still hold one for a child that
+    /// never ran, or start one before it sees the new plan.
     fn release_unused_plans(&mut self) {
         for path in self.paths.values() {
             let Some((last, earlier)) = path.keys.split_last() else { continue };
@@ -296,7 +305,8 @@ impl WorkerTable {
         key(at)
     }
 
-    /// Records the restart budgets, dependencies and policies of a supervisor and all its descendants.
+    /// Records the restart budgets, dependencies and policies of a supervisor and all its
+    /// descendants.
     fn index_supervisor(
         &mut self,
         path: &str,
@@ -341,14 +351,15 @@ impl WorkerTable {
             }
             spec::Kind::Worker(worker) => {
                 let Some(entry) = self.workers.get_mut(worker.key.0 as usize) else { return };
-                let limit =
-                    worker.limit.as_ref().filter(|_| !worker.is_external()).map(|limit| RestartBudget {
+                let limit = worker.limit.as_ref().filter(|_| !worker.is_external()).map(|limit| {
+                    RestartBudget {
                         strategy: None,
                         by_dependencies: false,
                         intensity: limit.intensity,
                         period: limit.period,
                         exhausted: limit.exhausted,
-                    });
+                    }
+                });
                 let shutdown = match child.shutdown {
                     spec::Shutdown::BrutalKill => Some(Duration::ZERO),
                     spec::Shutdown::Time(time) => Some(time),
@@ -357,7 +368,8 @@ impl WorkerTable {
 
                 let within = worker.ready.within;
                 let settle = worker.ready.settle;
-                let terms = WorkerPolicy { limit, shutdown, within, settle, restart: child.restart };
+                let terms =
+                    WorkerPolicy { limit, shutdown, within, settle, restart: child.restart };
                 entry.policy = share(terms, neighbours);
             }
         }
@@ -389,8 +401,8 @@ impl WorkerTable {
         }
     }
 
-    /// Frees the key of a removed instance. After a panic without a state log, an instance may have run under
-    /// the key of its template, which stays.
+    /// Frees the key of a removed instance. After a panic without a state log, an instance may have
+    /// run under the key of its template, which stays.
     pub(in crate::runtime) fn free_instance(&mut self, key: Key) {
         if self.worker(key).is_some_and(|entry| entry.retention != Retention::Permanent) {
             self.remove_instance(key);
@@ -399,7 +411,8 @@ impl WorkerTable {
 
     /// Adds the workers of a subtree that a program has defined, and returns their keys.
     pub(in crate::runtime) fn add_unplanned(&mut self, workers: Vec<WorkerPlan>) -> Vec<Key> {
-        // The empty path marks a worker as not planned, so that its data is dropped when it is removed.
+        // The empty path marks a worker as not planned, so that its data is dropped when it is
+        // removed.
         workers
             .into_iter()
             .map(|worker| WorkerRef::new(WorkerPlan { path: String::new(), ..worker }))
@@ -417,13 +430,15 @@ impl WorkerTable {
     /// Returns the key and plan of the template of the `simple_one_for_one` supervisor at `path`.
     pub(in crate::runtime) fn template(&self, path: &str) -> Option<(Key, WorkerPlan)> {
         if let Some((id, key)) = self.added_templates.get(path) {
-            let plan = WorkerPlan { path: format!("{path}/{id}"), ..self.worker(*key)?.plan.to_plan() };
+            let plan =
+                WorkerPlan { path: format!("{path}/{id}"), ..self.worker(*key)?.plan.to_plan() };
             return Some((*key, plan));
         }
 
         let is_pool = self.supervisors.get(path)?.strategy == Some(spec::Strategy::SimpleOneForOne);
         let of = |planned: &str| planned.rsplit_once('/').is_some_and(|(above, _)| above == path);
-        let (_, path) = self.paths.iter().find(|(path, known)| is_pool && known.planned && of(path))?;
+        let (_, path) =
+            self.paths.iter().find(|(path, known)| is_pool && known.planned && of(path))?;
         let key = *path.keys.last()?;
         Some((key, self.worker(key)?.plan.to_plan()))
     }
@@ -456,14 +471,18 @@ impl WorkerTable {
         self.workers.get(key.0 as usize)
     }
 
-    /// Returns whether a worker is down because it exited normally and its restart type does not restart it.
+    /// Returns whether a worker is down because it exited normally and its restart type does not
+    /// restart it.
     pub(in crate::runtime) fn has_completed(&self, row: &view::Row) -> bool {
         let stays = row
             .key
             .and_then(|key| self.worker(key))
             .is_some_and(|entry| entry.restart != spec::Restart::Permanent);
         let by_itself = row.hold.is_none() && !row.stopped_by_hand;
-        stays && by_itself && row.state == view::State::Stopped && row.reason == Some(Reason::Normal)
+        stays
+            && by_itself
+            && row.state == view::State::Stopped
+            && row.reason == Some(Reason::Normal)
     }
 
     /// Returns the restart budget of the supervisor at `path`.
@@ -531,7 +550,9 @@ mod tests {
         ));
         let (template, plan) = table.template("t/p").expect("it has one");
         for _ in 0..100 {
-            let key = table.add_instance(template, plan.clone(), Vec::new()).expect("there is a template");
+            let key = table
+                .add_instance(template, plan.clone(), Vec::new())
+                .expect("there is a template");
             table.remove_instance(key);
         }
         assert_eq!(table.workers.len(), 2);
@@ -539,7 +560,11 @@ mod tests {
 
     /// Applies a tree whose service or template has the command `sleep n`.
     fn apply(table: &mut WorkerTable, pool: bool, n: usize) {
-        let child = if pool { "strategy = \"simple_one_for_one\"\n[child.template]\nid = \"w\"" } else { "" };
+        let child = if pool {
+            "strategy = \"simple_one_for_one\"\n[child.template]\nid = \"w\""
+        } else {
+            ""
+        };
         let text = format!("id = \"t\"\n[[child]]\nid = \"a\"\n{child}\ncommand = \"sleep {n}\"\n");
         let renewal = table.assign_keys(plan(&text), |_| false);
         table.commit(renewal);
@@ -549,8 +574,10 @@ mod tests {
     fn repeated_applies_keep_only_the_plans_in_use() {
         let mut table = WorkerTable::default();
         apply(&mut table, false, 0);
-        let runs = |table: &WorkerTable| table.worker(table.find("t/a")?).map(|entry| entry.plan.clone());
-        // The first generation keeps running throughout. Each later one is replaced by the next apply.
+        let runs =
+            |table: &WorkerTable| table.worker(table.find("t/a")?).map(|entry| entry.plan.clone());
+        // The first generation keeps running throughout. Each later one is replaced by the next
+        // apply.
         let first = runs(&table);
         let key = table.find("t/a").expect("it is planned");
         let mut last = None;
@@ -570,10 +597,14 @@ mod tests {
     fn the_keys_of_forgotten_paths_are_reused() {
         let mut table = WorkerTable::default();
         for n in 0..100 {
-            table.add(plan(&format!("id = \"t\"\n[[child]]\nid = \"a{n}\"\ncommand = \"sleep {n}\"\n")));
+            table.add(plan(&format!(
+                "id = \"t\"\n[[child]]\nid = \"a{n}\"\ncommand = \"sleep {n}\"\n"
+            )));
             assert!(table.take_unplanned().iter().all(|old| table.forget(&old.path)));
-            let entry =
-                table.find(&format!("t/a{n}")).and_then(|key| table.worker(key)).expect("it is planned");
+            let entry = table
+                .find(&format!("t/a{n}"))
+                .and_then(|key| table.worker(key))
+                .expect("it is planned");
             assert_eq!(entry.plan.command.to_argv(), ["sleep".to_owned(), n.to_string()]);
         }
         assert_eq!((table.workers.len(), table.paths.len()), (2, 1));

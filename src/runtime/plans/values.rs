@@ -1,7 +1,7 @@
 //! Compares the old and new values of the keys of a tree, for the preview of an apply.
 //!
-//! Values are compared after variables and inheritance have been resolved. Environment variables are shown by
-//! name only, because their values may be secrets.
+//! Values are compared after variables and inheritance have been resolved. Environment variables
+//! are shown by name only, because their values may be secrets.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,8 @@ impl ChangedValue {
 /// The keys of one path, by name.
 type Keys<'w> = BTreeMap<&'w str, &'w WrittenKey>;
 
-/// Adds the old and new values to a preview, and with `has_locations` also the locations in the new files.
+/// Adds the old and new values to a preview, and with `has_locations` also the locations in the new
+/// files.
 pub(in crate::runtime) fn explain(
     forecast: &mut Forecast,
     old: &TreeKeys,
@@ -46,10 +47,14 @@ pub(in crate::runtime) fn explain(
     let old_children = old.by_path();
     let new_children = new.by_path();
     let masks_alike = old.masks_like(new);
-    for path in forecast.paths.iter_mut().filter(|path| !matches!(path.what, What::Start | What::Stop)) {
+    for path in
+        forecast.paths.iter_mut().filter(|path| !matches!(path.what, What::Start | What::Stop))
+    {
         let planned = ChildPath::new(&path.path).planned();
-        let (before, after) = (old_children.get(planned).copied(), new_children.get(planned).copied());
-        let is_same = masks_alike && before.zip(after).is_some_and(|(old, new)| old.has_same_values(new));
+        let (before, after) =
+            (old_children.get(planned).copied(), new_children.get(planned).copied());
+        let is_same =
+            masks_alike && before.zip(after).is_some_and(|(old, new)| old.has_same_values(new));
         if is_same && path.changed.is_empty() {
             continue;
         }
@@ -76,17 +81,23 @@ pub(in crate::runtime) fn name_changed_files(
         let file = new.changed_since(old, root)?.files.into_iter().next()?;
         let path: PathBuf = root.join(&file.name).components().collect();
         let [from, to] = [file.before, file.now].map(|checksum| checksum.map(|it| it.to_string()));
-        Some(ChangedValue { key: hide(&plan.secrets, &format!("files.{}", path.display())), from, to })
+        Some(ChangedValue {
+            key: hide(&plan.secrets, &format!("files.{}", path.display())),
+            from,
+            to,
+        })
     };
 
     let with_files = plan.workers.iter().filter(|worker| !worker.files.is_empty());
     let named = with_files.map(|worker| (worker.path.as_str(), &worker.files)).collect_map();
     let mut by_root = BTreeMap::new();
-    for path in forecast.paths.iter_mut().filter(|it| it.changed.iter().any(|it| it.change.key == "files")) {
+    for path in
+        forecast.paths.iter_mut().filter(|it| it.changed.iter().any(|it| it.change.key == "files"))
+    {
         let Some(files) = named.get(ChildPath::new(&path.path).planned()) else { continue };
-        let first = files
-            .iter()
-            .find_map(|it| by_root.entry(it.path.clone()).or_insert_with(|| first_change(&it.path)).clone());
+        let first = files.iter().find_map(|it| {
+            by_root.entry(it.path.clone()).or_insert_with(|| first_change(&it.path)).clone()
+        });
         path.values.extend(first);
     }
 }
@@ -95,8 +106,8 @@ fn by_name(written: &[WrittenKey]) -> Keys<'_> {
     written.iter().map(|written| (written.key.as_str(), written)).collect_map()
 }
 
-/// Returns each key that differs between two trees, with its path. A child that only one tree has is listed
-/// by its `id`.
+/// Returns each key that differs between two trees, with its path. A child that only one tree has
+/// is listed by its `id`.
 pub(in crate::runtime) fn between(old: &TreeKeys, new: &TreeKeys) -> Vec<(String, ChangedValue)> {
     let (old_children, new_children) = (old.by_path(), new.by_path());
     let paths = old_children.iter().chain(&new_children).collect_map();
@@ -105,11 +116,15 @@ pub(in crate::runtime) fn between(old: &TreeKeys, new: &TreeKeys) -> Vec<(String
     let of_path = |path: &&str| {
         let id = |keys: Option<&&ChildKeys>| keys.map(|_| ChildPath::new(path).id().to_owned());
         let values = match (old_children.get(path), new_children.get(path)) {
-            (Some(before), Some(after)) if masks_alike && before.has_same_values(after) => Vec::new(),
+            (Some(before), Some(after)) if masks_alike && before.has_same_values(after) => {
+                Vec::new()
+            }
             (Some(before), Some(after)) => {
                 differing(&by_name(&old.written(before)), &by_name(&new.written(after)))
             }
-            (before, after) => vec![ChangedValue { key: "id".to_owned(), from: id(before), to: id(after) }],
+            (before, after) => {
+                vec![ChangedValue { key: "id".to_owned(), from: id(before), to: id(after) }]
+            }
         };
         values.into_iter().map(|value| ((*path).to_owned(), value)).collect::<Vec<_>>()
     };
@@ -125,7 +140,11 @@ fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
         let (from, to) = (text(old, key), text(new, key));
         (from != to).then(|| {
             let shown = |text: String| {
-                if key.starts_with("environment.") { HIDDEN.to_owned() } else { hide_key(key, &text) }
+                if key.starts_with("environment.") {
+                    HIDDEN.to_owned()
+                } else {
+                    hide_key(key, &text)
+                }
             };
             ChangedValue { key: key.to_owned(), from: from.map(shown), to: to.map(shown) }
         })
@@ -139,8 +158,9 @@ fn add_locations(path: &mut PathForecast, new: &Keys<'_>) {
         let key = changed.change.key.as_str();
         let below = format!("{key}.");
         let exact = new.get(key).filter(|written| written.place.is_some());
-        let inner =
-            || new.values().find(|written| written.key.starts_with(&below) && written.place.is_some());
+        let inner = || {
+            new.values().find(|written| written.key.starts_with(&below) && written.place.is_some())
+        };
         let place = exact.or_else(inner).and_then(|written| written.place.as_ref());
         changed.place = place.map(|place| format!("{}:{}", place.file, place.line));
     }

@@ -1,4 +1,5 @@
-//! Captures the output of a probe command. Only the output of a failed probe is added to the service's log.
+//! Captures the output of a probe command. Only the output of a failed probe is added to the
+//! service's log.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -12,13 +13,14 @@ use tokio::net::unix::pipe;
 use crate::runtime::command::read_buffered;
 use crate::util::secrets::collection::hide_output;
 
-/// How many bytes from the end of the output are kept. With a final newline, they still fit into one atomic
-/// write to a pipe.
+/// How many bytes from the end of the output are kept. With a final newline, they still fit into
+/// one atomic write to a pipe.
 const MAX_OUTPUT: usize = libc::PIPE_BUF - 1;
 /// The number of characters of the last line that become part of the failure reason.
 const MAX_QUOTED_CHARS: usize = 200;
 
-/// The output of one run. Dropping it writes the output to the log, so a probe that timed out is logged too.
+/// The output of one run. Dropping it writes the output to the log, so a probe that timed out is
+/// logged too.
 pub(crate) struct ProbeOutput {
     reader: pipe::Receiver,
     bytes: Vec<u8>,
@@ -28,15 +30,18 @@ pub(crate) struct ProbeOutput {
 }
 
 impl ProbeOutput {
-    /// Returns the capture and the descriptor that the probe writes to. `log` is the service's own output
-    /// pipe.
+    /// Returns the capture and the descriptor that the probe writes to. `log` is the service's own
+    /// output pipe.
     pub(crate) fn new(log: Option<Arc<OwnedFd>>) -> io::Result<(ProbeOutput, Arc<OwnedFd>)> {
         let (reader, writer) = io::pipe()?;
         let writer = File::from(OwnedFd::from(writer));
         // A probe that runs as another user must be able to open /dev/stdout.
         let _ = writer.set_permissions(Permissions::from_mode(0o622));
         let reader = pipe::Receiver::from_owned_fd(reader.into())?;
-        Ok((ProbeOutput { reader, bytes: Vec::new(), log, logs_to_stderr: false }, Arc::new(writer.into())))
+        Ok((
+            ProbeOutput { reader, bytes: Vec::new(), log, logs_to_stderr: false },
+            Arc::new(writer.into()),
+        ))
     }
 
     /// Reads the output until `exit` resolves, so that a full pipe never blocks the probe.
@@ -65,10 +70,16 @@ impl ProbeOutput {
         self.read_rest();
         let text = String::from_utf8_lossy(&self.bytes);
         let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
-        Some(crate::record::format::printable(&hide_output(line)).chars().take(MAX_QUOTED_CHARS).collect())
+        Some(
+            crate::record::format::printable(&hide_output(line))
+                .chars()
+                .take(MAX_QUOTED_CHARS)
+                .collect(),
+        )
     }
 
-    /// Reads what is in the pipe now. The amount is limited, because a leftover process may keep writing.
+    /// Reads what is in the pipe now. The amount is limited, because a leftover process may keep
+    /// writing.
     fn read_rest(&mut self) {
         read_buffered(&self.reader, |piece| self.bytes.extend_from_slice(piece));
         self.trim();
@@ -95,8 +106,8 @@ impl Drop for ProbeOutput {
             let _ = io::stderr().write_all(&self.bytes);
             return;
         };
-        // The service's descriptor blocks and the daemon must not, so the pipe is opened again. If it is
-        // full, the output is lost.
+        // The service's descriptor blocks and the daemon must not, so the pipe is opened again. If
+        // it is full, the output is lost.
         let name = format!("/proc/self/fd/{}", log.as_raw_fd());
         let pipe = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(name);
         let _ = pipe.and_then(|mut pipe| pipe.write(&self.bytes));

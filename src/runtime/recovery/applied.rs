@@ -1,14 +1,14 @@
-//! The applied configuration: a copy of every file that was read for the running plans. It is stored as
-//! `applied.json` in the run state, so that a restarted daemon builds the same plans even if the files have
-//! changed.
+//! The applied configuration: a copy of every file that was read for the running plans. It is
+//! stored as `applied.json` in the run state, so that a restarted daemon builds the same plans even
+//! if the files have changed.
 //!
-//! The file is written atomically when a daemon starts and before each plan is applied. It also lists the
-//! generations that still run an earlier plan. If a daemon dies during an apply, the next one restarts those
-//! generations and so completes the apply.
+//! The file is written atomically when a daemon starts and before each plan is applied. It also
+//! lists the generations that still run an earlier plan. If a daemon dies during an apply, the next
+//! one restarts those generations and so completes the apply.
 //!
-//! A new `woodward run` that finds services of an earlier run continues with the copy if it has the same
-//! command line. Otherwise it reads the files on disk with that run's environment and host name, and restarts
-//! the services whose configuration differs.
+//! A new `woodward run` that finds services of an earlier run continues with the copy if it has the
+//! same command line. Otherwise it reads the files on disk with that run's environment and host
+//! name, and restarts the services whose configuration differs.
 
 mod compat;
 #[cfg(any(test, fuzzing))]
@@ -38,7 +38,8 @@ use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 
 const FILE: &str = "applied.json";
-/// The copy of the settings for the next daemon. It contains secrets, such as the key in a webhook's URL.
+/// The copy of the settings for the next daemon. It contains secrets, such as the key in a
+/// webhook's URL.
 pub(crate) const SETTINGS_FILE: &str = "settings.json";
 
 /// The file and variables from which a tree is read.
@@ -104,10 +105,12 @@ pub struct Applied {
     at: Option<String>,
     sources: Vec<Source>,
     seen: Seen,
-    /// For each tree, the paths in `seen` that it may need. A tree without an entry may need all of them.
+    /// For each tree, the paths in `seen` that it may need. A tree without an entry may need all
+    /// of them.
     #[serde(default)]
     needed: BTreeMap<String, BTreeSet<String>>,
-    /// The runtime overrides from `woodward set`: for each tree file, the text of its override layer.
+    /// The runtime overrides from `woodward set`: for each tree file, the text of its override
+    /// layer.
     #[serde(default)]
     set: BTreeMap<PathBuf, String>,
     /// For each override layer, the text of the file on disk that it replaces.
@@ -124,7 +127,8 @@ pub struct Applied {
     /// The command that each outdated generation was started with. Its secrets are masked.
     #[serde(default)]
     commands: BTreeMap<u64, Vec<String>>,
-    /// The finished one-shots that an apply runs again, each with the generation of its earlier run.
+    /// The finished one-shots that an apply runs again, each with the generation of its earlier
+    /// run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::runtime) reruns: BTreeMap<String, u64>,
     /// The services that were last started from other files, by path.
@@ -138,12 +142,15 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// Records these trees as they were read with `options`. `run` is the directory of the run state, or
-    /// `None` to save nothing.
+    /// Records these trees as they were read with `options`. `run` is the directory of the run
+    /// state, or `None` to save nothing.
     pub fn new(run: Option<PathBuf>, options: &Options, sources: Vec<Source>) -> Applied {
         Applied {
             keeper: keeper_identity(),
-            environment: RunEnvironment::new(options.environment.clone(), &options.files.variables()),
+            environment: RunEnvironment::new(
+                options.environment.clone(),
+                &options.files.variables(),
+            ),
             host: options.host.clone(),
             init: options.init,
             start: None,
@@ -165,14 +172,14 @@ impl Applied {
         }
     }
 
-    /// Creates a value for a tree that was not read from files. `former` holds the services that are running
-    /// with a different definition.
+    /// Creates a value for a tree that was not read from files. `former` holds the services that
+    /// are running with a different definition.
     pub(crate) fn with_former_plans(former: BTreeMap<String, WorkerPlan>) -> Applied {
         Applied { former, ..Applied::default() }
     }
 
-    /// Takes over from the configuration of an earlier keeper's run, and notes which services have changed
-    /// since.
+    /// Takes over from the configuration of an earlier keeper's run, and notes which services have
+    /// changed since.
     pub fn after(mut self, earlier: &Applied, plans: &[Plan]) -> Applied {
         let had = earlier.workers();
         let workers = plans.iter().flat_map(|plan| &plan.workers);
@@ -185,8 +192,8 @@ impl Applied {
         self.commands.clone_from(&earlier.commands);
         self.reruns.clone_from(&earlier.reruns);
         self.other_files.clone_from(&earlier.other_files);
-        // If services are still running, the files were read with the earlier overrides, which stay in
-        // effect.
+        // If services are still running, the files were read with the earlier overrides, which stay
+        // in effect.
         let set = earlier.set.iter().filter(|(file, layer)| self.override_layer(file) == **layer);
         self.set = set.map(|(file, layer)| (file.clone(), layer.clone())).collect_map();
         self.beneath.clone_from(&earlier.beneath);
@@ -199,7 +206,8 @@ impl Applied {
         Applied { keeper: keeper_identity(), ..self }
     }
 
-    /// Returns the plan that an adopted generation is running, or `None` if the generation is up to date.
+    /// Returns the plan that an adopted generation is running, or `None` if the generation is up to
+    /// date.
     pub(in crate::runtime) fn former_plan(
         &self,
         path: &str,
@@ -210,9 +218,11 @@ impl Applied {
         self.former.get(path).or_else(|| planned.filter(|_| outdated())).cloned()
     }
 
-    /// Loads the saved configuration from the run state. Returns `None` if it is missing or unreadable.
+    /// Loads the saved configuration from the run state. Returns `None` if it is missing or
+    /// unreadable.
     pub fn kept(run: &Path) -> Option<Applied> {
-        let mut kept: Applied = serde_json::from_slice(&std::fs::read(run.join(FILE)).ok()?).ok()?;
+        let mut kept: Applied =
+            serde_json::from_slice(&std::fs::read(run.join(FILE)).ok()?).ok()?;
         let (keeper, started) = kept.keeper;
         if clock::started(keeper) == started {
             kept.environment.inherit(environment_of(keeper));
@@ -220,8 +230,8 @@ impl Applied {
         Some(Applied { run: Some(run.to_path_buf()), is_continued: true, ..kept })
     }
 
-    /// Completes the environment of a run that this daemon continues, from its `own` and from the services that
-    /// it has `found` running.
+    /// Completes the environment of a run that this daemon continues, from its `own` and from the
+    /// services that it has `found` running.
     pub(crate) fn resume_environment(
         &mut self,
         own: &BTreeMap<String, String>,
@@ -232,7 +242,10 @@ impl Applied {
             return Unrecovered::default();
         }
         self.environment.inherit(own.clone());
-        if self.is_ours() && !self.environment.differs_from_keeper && self.environment.missing().is_empty() {
+        if self.is_ours()
+            && !self.environment.differs_from_keeper
+            && self.environment.missing().is_empty()
+        {
             return Unrecovered::default();
         }
 
@@ -256,8 +269,8 @@ impl Applied {
         }
     }
 
-    /// Returns whether a daemon of the current keeper wrote this configuration, in which case it is still in
-    /// effect.
+    /// Returns whether a daemon of the current keeper wrote this configuration, in which case it is
+    /// still in effect.
     pub fn is_ours(&self) -> bool {
         self.keeper == keeper_identity()
     }
@@ -279,11 +292,14 @@ impl Applied {
                     && (own.files == command.files
                         || own.directory.is_some() && own.directory == command.directory)
             }
-            // The command line of an earlier version is unknown, but one that asks for nothing new is no
-            // deploy.
+            // The command line of an earlier version is unknown, but one that asks for nothing new
+            // is no deploy.
             None => {
                 command.vars.is_empty()
-                    && command.files.iter().all(|file| self.sources.iter().any(|source| source.file == *file))
+                    && command
+                        .files
+                        .iter()
+                        .all(|file| self.sources.iter().any(|source| source.file == *file))
             }
         };
         is_same && self.at.as_deref() == at
@@ -293,14 +309,16 @@ impl Applied {
     pub(crate) fn differs_from_disk(&self) -> bool {
         let is_override = |path: &Path| self.set.keys().any(|file| set::layer_of(file) == path);
         // The snapshot of a converted file has the tree's text, which is never that of the file.
-        let files = self.seen.contents().filter(|(_, content)| Programs::from_text(content).is_none());
+        let files =
+            self.seen.contents().filter(|(_, content)| Programs::from_text(content).is_none());
         let mut files = files.map(|(path, content)| (to_path(path), content));
         files.any(|(path, content)| {
             !is_override(&path) && safe_path::read(&path).ok().as_deref() != Some(content)
         })
     }
 
-    /// Returns a plan that was just read, with marks on the environment files that its one-shots have written.
+    /// Returns a plan that was just read, with marks on the environment files that its one-shots
+    /// have written.
     pub(in crate::runtime) fn with_step_files(&self, mut plan: Plan) -> Plan {
         crate::runtime::worker::StepRuns::mark_written(self.run.as_deref(), &mut plan);
         plan
@@ -326,7 +344,9 @@ impl Applied {
 
     /// Returns whether a service of a tree was last started from a release that was never applied.
     pub(in crate::runtime) fn runs_other_release(&self, tree: &str) -> bool {
-        self.other_files.iter().any(|(path, it)| it.is_other_release && ChildPath::new(path).tree() == tree)
+        self.other_files
+            .iter()
+            .any(|(path, it)| it.is_other_release && ChildPath::new(path).tree() == tree)
     }
 
     /// Finds out which files belong to which tree, and returns the snapshot of each.
@@ -337,8 +357,8 @@ impl Applied {
         self.sources.iter().filter_map(|source| self.snapshot(&source.id)).collect()
     }
 
-    /// Returns each tree that the last apply of an earlier release has changed, with its files before that
-    /// apply. A tree that it has added has none.
+    /// Returns each tree that the last apply of an earlier release has changed, with its files
+    /// before that apply. A tree that it has added has none.
     pub(in crate::runtime) fn legacy_undo(&self) -> BTreeMap<String, Option<Snapshot>> {
         let Some(before) = &self.before else { return BTreeMap::new() };
         let mut trees: BTreeMap<_, _> =
@@ -346,8 +366,10 @@ impl Applied {
 
         for source in &before.sources {
             let files = Files::as_seen(before.seen.clone()).with(layers(&before.set));
-            let earlier =
-                Snapshot::new(source.clone(), files_of(source, Options { files, ..self.options() }));
+            let earlier = Snapshot::new(
+                source.clone(),
+                files_of(source, Options { files, ..self.options() }),
+            );
             if self.snapshot(&source.id).is_some_and(|now| now.identity() == earlier.identity()) {
                 trees.remove(&source.id);
             } else {
@@ -357,7 +379,8 @@ impl Applied {
         trees
     }
 
-    /// Returns the limits before the last change of an earlier release, if that was a `woodward set`.
+    /// Returns the limits before the last change of an earlier release, if that was a
+    /// `woodward set`.
     pub(in crate::runtime) fn legacy_undo_of_limits(&self) -> Option<Undo> {
         let earlier = Applied { seen: self.before.as_ref()?.seen.clone(), ..Applied::default() };
         self.sources.iter().find_map(|source| {
@@ -367,11 +390,17 @@ impl Applied {
         })
     }
 
-    /// Returns the options for reading a snapshot, with `overrides` in place of its own runtime overrides.
-    pub(in crate::runtime) fn options_for(&self, snapshot: &Snapshot, overrides: Option<String>) -> Options {
+    /// Returns the options for reading a snapshot, with `overrides` in place of its own runtime
+    /// overrides.
+    pub(in crate::runtime) fn options_for(
+        &self,
+        snapshot: &Snapshot,
+        overrides: Option<String>,
+    ) -> Options {
         let Snapshot { source, seen, .. } = snapshot;
         let had_overrides = seen.paths().contains(&from_path(&set::layer_of(&source.file)));
-        let overrides = Some(overrides.unwrap_or_default()).filter(|text| had_overrides || !text.is_empty());
+        let overrides =
+            Some(overrides.unwrap_or_default()).filter(|text| had_overrides || !text.is_empty());
         let set = overrides.map(|text| (source.file.clone(), text)).into_iter().collect();
         Options {
             vars: source.vars.clone(),
@@ -385,8 +414,8 @@ impl Applied {
         &self.sources
     }
 
-    /// Returns the options for reading tree files from disk, with this run's environment, host name and
-    /// runtime overrides.
+    /// Returns the options for reading tree files from disk, with this run's environment, host name
+    /// and runtime overrides.
     pub fn options(&self) -> Options {
         let environment = self.environment.variables();
         let host = self.host.clone();
@@ -395,20 +424,22 @@ impl Applied {
         Options { environment, host, init: self.init, at, files, ..Options::default() }
     }
 
-    /// Returns the options for reading the saved files, with `layer` as the runtime overrides of `file`.
+    /// Returns the options for reading the saved files, with `layer` as the runtime overrides of
+    /// `file`.
     pub(in crate::runtime) fn options_with_overrides(&self, file: &Path, layer: &str) -> Options {
         let mut set = self.set.clone();
         set.insert(file.to_path_buf(), layer.to_owned());
         Options { files: Files::as_seen(self.seen.clone()).with(layers(&set)), ..self.options() }
     }
 
-    /// Returns the override layer in effect for a tree file, whether it is in memory or on disk. It is empty
-    /// if there is none.
+    /// Returns the override layer in effect for a tree file, whether it is in memory or on disk. It
+    /// is empty if there is none.
     pub(in crate::runtime) fn override_layer(&self, file: &Path) -> String {
         let seen = Files::as_seen(self.seen.clone());
         let layer = set::layer_of(file);
         let is_it = |path: PathBuf| std::path::absolute(path).is_ok_and(|path| path == layer);
-        let text = seen.layers(file).into_iter().any(is_it).then(|| seen.read(&layer).ok()).flatten();
+        let text =
+            seen.layers(file).into_iter().any(is_it).then(|| seen.read(&layer).ok()).flatten();
         text.map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
     }
 
@@ -417,8 +448,8 @@ impl Applied {
         Some((self.set.get(file)?, self.beneath.get(file).map_or("", String::as_str)))
     }
 
-    /// Replaces the override layer of a tree file. `None` reverts to the file on disk. Call this before
-    /// [`Applied::store_tree`].
+    /// Replaces the override layer of a tree file. `None` reverts to the file on disk. Call this
+    /// before [`Applied::store_tree`].
     pub(in crate::runtime) fn set_overrides(&mut self, file: &Path, layer: Option<String>) {
         let beneath = match self.set.remove(file) {
             Some(_) => self.beneath.remove(file).unwrap_or_default(),
@@ -462,7 +493,10 @@ impl Applied {
             tree::load(&source.file, &options).ok()
         };
         let plans = self.sources.iter().filter_map(plan);
-        plans.flat_map(|(plan, _)| plan.workers).map(|worker| (worker.path.clone(), worker)).collect_map()
+        plans
+            .flat_map(|(plan, _)| plan.workers)
+            .map(|worker| (worker.path.clone(), worker))
+            .collect_map()
     }
 
     /// Stores a new tree, or a new plan of a known one, as it was read with `options`.
@@ -517,11 +551,15 @@ impl Applied {
     pub fn keep(&self) -> io::Result<()> {
         let Some(run) = &self.run else { return Ok(()) };
         // Only the owner may read the file, because it contains the values of environment files.
-        atomic_file::replace_unsynced(&run.join(FILE), serde_json::to_vec(self)?, atomic_file::PRIVATE)
+        atomic_file::replace_unsynced(
+            &run.join(FILE),
+            serde_json::to_vec(self)?,
+            atomic_file::PRIVATE,
+        )
     }
 
-    /// Like [`Applied::keep`], but removes the outdated copy if there is no space for a new one. The next daemon
-    /// then reads the files as they are.
+    /// Like [`Applied::keep`], but removes the outdated copy if there is no space for a new one.
+    /// The next daemon then reads the files as they are.
     pub(crate) fn keep_or_discard(&self) -> io::Result<()> {
         match (self.keep(), &self.run) {
             (Err(error), Some(run)) if error.kind() == io::ErrorKind::StorageFull => {
@@ -536,12 +574,15 @@ impl Applied {
     }
 }
 
-/// Removes the settings, and the values of environment files and variables, from the run state of trees that
-/// have stopped. Without root, the run state may be on a disk.
+/// Removes the settings, and the values of environment files and variables, from the run state of
+/// trees that have stopped. Without root, the run state may be on a disk.
 pub(crate) fn erase_secrets(run: &Path) {
     let erase_applied = || {
-        let Some(Applied { mut sources, at, run: directory, .. }) = Applied::kept(run) else { return Ok(()) };
-        // The web console shows the files and the names of the variables as the command to start again.
+        let Some(Applied { mut sources, at, run: directory, .. }) = Applied::kept(run) else {
+            return Ok(());
+        };
+        // The web console shows the files and the names of the variables as the command to start
+        // again.
         sources.iter_mut().flat_map(|source| &mut source.vars).for_each(|(_, value)| value.clear());
         let erased = Applied { sources, at, run: directory, ..Applied::default() };
         erased.keep().or_else(|_| std::fs::remove_file(run.join(FILE)))
@@ -550,7 +591,10 @@ pub(crate) fn erase_secrets(run: &Path) {
     let erased_settings = atomic_file::remove_unsynced(&run.join(SETTINGS_FILE));
 
     if let Err(error) = erase_applied().and(store::erase_secrets(run)).and(erased_settings) {
-        print_stderr(format_args!("warning: cannot erase the secrets in {}: {error}", run.display()));
+        print_stderr(format_args!(
+            "warning: cannot erase the secrets in {}: {error}",
+            run.display()
+        ));
     }
 }
 

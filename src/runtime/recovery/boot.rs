@@ -1,7 +1,8 @@
-//! Decides which trees a cold start can run. The daemon asks when it starts, and a change asks in advance.
+//! Decides which trees a cold start can run. The daemon asks when it starts, and a change asks in
+//! advance.
 //!
-//! `status` asks in advance too, so that the three answers agree. `tree/syntax/head.rs` follows pointer
-//! files.
+//! `status` asks in advance too, so that the three answers agree. `tree/syntax/head.rs` follows
+//! pointer files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -80,17 +81,20 @@ pub(crate) fn tree_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 impl StartCommand {
-    /// Returns the files that this command would be given if it ran again. It blocks on the file system.
+    /// Returns the files that this command would be given if it ran again. It blocks on the file
+    /// system.
     pub(in crate::runtime) fn files_now(&self) -> Vec<PathBuf> {
-        let installed = self.directory.as_deref().and_then(|directory| tree_files_in(directory).ok());
+        let installed =
+            self.directory.as_deref().and_then(|directory| tree_files_in(directory).ok());
         installed.unwrap_or_else(|| self.files.clone())
     }
 
-    /// Returns whether this command would start the tree in `file` if it ran again. It blocks on the file
-    /// system.
+    /// Returns whether this command would start the tree in `file` if it ran again. It blocks on
+    /// the file system.
     pub(in crate::runtime) fn reads(&self, file: &Path) -> bool {
         let given = self.files_now();
-        given.iter().any(|given| given == file) || given.iter().any(|it| head::follow_pointer(it) == file)
+        given.iter().any(|given| given == file)
+            || given.iter().any(|it| head::follow_pointer(it) == file)
     }
 }
 
@@ -135,11 +139,18 @@ impl<'a> NextStart<'a> {
     }
 
     /// Like [`NextStart::invalid_trees`], with a further `check` of each tree.
-    pub(crate) fn rejected_trees(&self, check: impl Fn(&Plan) -> Result<(), Failure>) -> Vec<InvalidTree> {
-        let layers =
-            self.limits.iter().map(|(file, text)| (file.clone(), (set::layer_of(file), text.clone())));
-        let options = Options { files: Files::default().with(layers.collect_map()), ..self.options.clone() };
-        let id_of = |file: &PathBuf| head::tree_id(file, &options).unwrap_or_else(|| head::name_of(file));
+    pub(crate) fn rejected_trees(
+        &self,
+        check: impl Fn(&Plan) -> Result<(), Failure>,
+    ) -> Vec<InvalidTree> {
+        let layers = self
+            .limits
+            .iter()
+            .map(|(file, text)| (file.clone(), (set::layer_of(file), text.clone())));
+        let options =
+            Options { files: Files::default().with(layers.collect_map()), ..self.options.clone() };
+        let id_of =
+            |file: &PathBuf| head::tree_id(file, &options).unwrap_or_else(|| head::name_of(file));
         let ids: Vec<String> = self.files.iter().map(id_of).collect();
 
         let mut valid = Vec::new();
@@ -151,8 +162,11 @@ impl<'a> NextStart<'a> {
             let is_copy = name != *id && ids.iter().filter(|other| *other == id).count() > 1;
 
             let result = if is_copy {
-                Err(Failure::new(Code::Config, format!("{}: two trees are called {id}", installed.display()))
-                    .hint("remove the file, or give each tree its own id"))
+                Err(Failure::new(
+                    Code::Config,
+                    format!("{}: two trees are called {id}", installed.display()),
+                )
+                .hint("remove the file, or give each tree its own id"))
             } else {
                 self.load(&file, id, &options)
                     .and_then(|plan| check(&plan).and_then(|()| add(&mut valid, plan)))
@@ -165,7 +179,9 @@ impl<'a> NextStart<'a> {
                 installed: installed.clone(),
                 file,
                 error: failure.message,
-                hint: failure.hint.unwrap_or(format!("fix the errors that woodward check {quoted} shows")),
+                hint: failure
+                    .hint
+                    .unwrap_or(format!("fix the errors that woodward check {quoted} shows")),
                 since: clock::wall(),
                 lacks_mount: options.files.lacks_mount(),
             });
@@ -182,7 +198,8 @@ impl<'a> NextStart<'a> {
 
         let loaded = tree::load(file, &Options { vars, ..options.clone() });
         loaded.map(|(plan, _)| plan).map_err(|diagnostics| {
-            let first = diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error);
+            let first =
+                diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error);
             let failure = Failure::new(Code::Config, first.map(one_line).unwrap_or_default());
             Failure { hint: self.saved.repair_hint(file, options), ..failure }
         })
@@ -192,35 +209,46 @@ impl<'a> NextStart<'a> {
 /// Adds a plan to the `valid` ones, unless it conflicts with them.
 fn add(valid: &mut Vec<Plan>, plan: Plan) -> Result<(), Failure> {
     let shared = valid.iter().find_map(|other| sockets::shared(other, &plan));
-    let shared =
-        shared.map(|(address, first, second)| format!("{second} and {first} both listen on {address}"));
+    let shared = shared
+        .map(|(address, first, second)| format!("{second} and {first} both listen on {address}"));
     valid.push(plan);
 
-    let Some(conflict) = shared.or_else(|| together::contradictions(valid).pop()) else { return Ok(()) };
+    let Some(conflict) = shared.or_else(|| together::contradictions(valid).pop()) else {
+        return Ok(());
+    };
     valid.pop();
     Err(Failure::new(Code::Config, conflict).hint("change one of the two trees"))
 }
 
 impl Handle {
-    /// Logs each tree that this daemon was meant to start and could not, and records it as a failed run.
+    /// Logs each tree that this daemon was meant to start and could not, and records it as a failed
+    /// run.
     pub(crate) async fn report_invalid_trees(&self) {
         let applied = self.applied.load_full();
         if applied.invalid.is_empty() {
             return;
         }
 
-        // A history counts a start as a new run of the daemon if all earlier trees have ended, so the ends
-        // come after all starts.
+        // A history counts a start as a new run of the daemon if all earlier trees have ended, so
+        // the ends come after all starts.
         self.inbox.request_turn();
         self.wait_for_new_view(0).await;
         let event = |tree: &InvalidTree, event: Event<'_>, text| {
             FactLine::new(clock::wall(), 0, &tree.id, 0, event, text)
         };
         for tree in &applied.invalid {
-            self.record.fact(event(tree, Event::Starting { supervisor: false }, "starting".to_owned()));
+            self.record.fact(event(
+                tree,
+                Event::Starting { supervisor: false },
+                "starting".to_owned(),
+            ));
         }
 
-        let then = if applied.sources().is_empty() { "start woodward again" } else { "run woodward apply" };
+        let then = if applied.sources().is_empty() {
+            "start woodward again"
+        } else {
+            "run woodward apply"
+        };
         for tree in &applied.invalid {
             let hint = format!("{}; then {then}", tree.hint);
             print_stderr(format_args!("cannot run {}: {}\nhint: {hint}", tree.id, tree.error));

@@ -1,9 +1,9 @@
 //! The environment that a run was started with.
 //!
-//! The run state may be on a disk or become a layer of an image, so it has only the values of the variables
-//! that the trees refer to. Of the other variables it has the names. A new daemon inherits their values from
-//! its keeper. A new keeper may have been started from another shell, so its variables are then compared with
-//! those of the running services.
+//! The run state may be on a disk or become a layer of an image, so it has only the values of the
+//! variables that the trees refer to. Of the other variables it has the names. A new daemon
+//! inherits their values from its keeper. A new keeper may have been started from another shell, so
+//! its variables are then compared with those of the running services.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,8 @@ pub(super) struct RunEnvironment {
 pub(crate) struct Unrecovered {
     /// The variables that have no value.
     pub(crate) lost: Vec<String>,
-    /// The variables that have the keeper's value, although the running services have other values.
+    /// The variables that have the keeper's value, although the running services have other
+    /// values.
     pub(crate) changed: Vec<String>,
     /// Whether the daemon has another `TZ` than the run, so that schedules without a zone move.
     pub(crate) has_other_zone: bool,
@@ -48,8 +49,8 @@ pub(crate) struct Unrecovered {
 #[derive(Default)]
 struct Observed {
     all: BTreeSet<String>,
-    /// The values of the services that run as woodward's own user. A process can rewrite its environment, and
-    /// must not choose that of a more privileged one.
+    /// The values of the services that run as woodward's own user. A process can rewrite its
+    /// environment, and must not choose that of a more privileged one.
     trusted: BTreeSet<String>,
     /// The trusted values that no wrapper script can have changed.
     original: BTreeSet<String>,
@@ -63,13 +64,15 @@ impl RunEnvironment {
         let mut names = BTreeSet::new();
         names.extend(all.keys().cloned());
 
-        let mut environment = RunEnvironment { inherited: Some(names), unstored: all, ..Self::default() };
+        let mut environment =
+            RunEnvironment { inherited: Some(names), unstored: all, ..Self::default() };
         environment.store(referenced);
         environment.compare_with(&own_environment().collect_map());
         environment
     }
 
-    /// Stores these variables from now on, and also `PATH`, to which every command without a directory refers.
+    /// Stores these variables from now on, and also `PATH`, to which every command without a
+    /// directory refers.
     pub(super) fn store(&mut self, referenced: &BTreeSet<String>) {
         let Some(inherited) = &mut self.inherited else { return };
         for name in referenced.iter().map(String::as_str).chain(["PATH"]) {
@@ -84,39 +87,54 @@ impl RunEnvironment {
         all
     }
 
-    /// Takes the values that are not stored from `available`. A variable that the run did not have stays unset.
+    /// Takes the values that are not stored from `available`. A variable that the run did not have
+    /// stays unset.
     pub(super) fn inherit(&mut self, mut available: Variables) {
-        available.retain(|name, _| self.inherited.as_ref().is_some_and(|names| names.contains(name)));
+        available
+            .retain(|name, _| self.inherited.as_ref().is_some_and(|names| names.contains(name)));
         self.unstored = available;
     }
 
-    /// Returns the names of the variables that services would inherit, but whose values are unknown.
+    /// Returns the names of the variables that services would inherit, but whose values are
+    /// unknown.
     pub(super) fn missing(&self) -> Vec<String> {
-        let is_missing = |name: &&String| !self.unstored.contains_key(*name) && !is_private_variable(name);
+        let is_missing =
+            |name: &&String| !self.unstored.contains_key(*name) && !is_private_variable(name);
         self.inherited.iter().flatten().filter(is_missing).cloned().collect()
     }
 
     fn compare_with(&mut self, keeper: &Variables) {
-        self.differs_from_keeper = self.unstored.iter().any(|(name, value)| keeper.get(name) != Some(value));
+        self.differs_from_keeper =
+            self.unstored.iter().any(|(name, value)| keeper.get(name) != Some(value));
     }
 
-    /// Takes the values that are not stored from the running `services` and from the `keeper`. The plans of the
-    /// services must have been made with only the stored variables.
-    pub(super) fn recover(&mut self, keeper: &Variables, services: &[(i32, &WorkerPlan)]) -> Unrecovered {
+    /// Takes the values that are not stored from the running `services` and from the `keeper`. The
+    /// plans of the services must have been made with only the stored variables.
+    pub(super) fn recover(
+        &mut self,
+        keeper: &Variables,
+        services: &[(i32, &WorkerPlan)],
+    ) -> Unrecovered {
         let mut candidates: Vec<_> =
             self.missing().into_iter().map(|name| (name, Observed::default())).collect();
         self.inherit(keeper.clone());
 
         for (pid, plan) in services.iter().filter(|(_, plan)| inherits_everything(plan)) {
             observe(*pid, plan, &mut candidates);
-            // Once an original value is the keeper's, no other service can change the result for that variable.
-            candidates.retain(|(name, it)| !keeper.get(name).is_some_and(|own| it.original.contains(own)));
+            // Once an original value is the keeper's, no other service can change the result for
+            // that variable.
+            candidates.retain(|(name, it)| {
+                !keeper.get(name).is_some_and(|own| it.original.contains(own))
+            });
         }
 
         let mut unrecovered = Unrecovered::default();
         for (name, Observed { all, trusted, original }) in candidates {
             if let Some(value) = agreed(&original).or(keeper.get(&name)).or(agreed(&trusted)) {
-                if !all.is_empty() && !all.contains(value) && !SET_BY_SHELLS.contains(&name.as_str()) {
+                if !all.is_empty()
+                    && !all.contains(value)
+                    && !SET_BY_SHELLS.contains(&name.as_str())
+                {
                     unrecovered.changed.push(name.clone());
                 }
                 self.unstored.insert(name, value.clone());
@@ -133,9 +151,11 @@ impl RunEnvironment {
     }
 }
 
-/// Adds the values that a service has inherited for the `candidates`. Its process is read only if it may have one.
+/// Adds the values that a service has inherited for the `candidates`. Its process is read only if
+/// it may have one.
 fn observe(pid: i32, plan: &WorkerPlan, candidates: &mut [(String, Observed)]) {
-    let is_inherited = |name: &str| plan.environment.iter().all(|(overridden, _)| overridden != name);
+    let is_inherited =
+        |name: &str| plan.environment.iter().all(|(overridden, _)| overridden != name);
     let open: Vec<_> = candidates.iter_mut().filter(|(name, _)| is_inherited(name)).collect();
     if open.is_empty() {
         return;
@@ -145,7 +165,9 @@ fn observe(pid: i32, plan: &WorkerPlan, candidates: &mut [(String, Observed)]) {
     let is_trusted = LazyCell::new(|| runs_as_this_user(pid));
     let is_original = LazyCell::new(|| has_original_environment(pid, plan) && *is_trusted);
     for (name, observed) in open {
-        let Some(value) = variables.get(name).filter(|it| !observed.original.contains(*it)) else { continue };
+        let Some(value) = variables.get(name).filter(|it| !observed.original.contains(*it)) else {
+            continue;
+        };
         if (is_login_variable(name) || is_session_variable(name)) && !*is_trusted {
             continue;
         }
@@ -164,8 +186,8 @@ fn agreed(values: &BTreeSet<String>) -> Option<&String> {
     values.first().filter(|_| values.len() == 1)
 }
 
-/// Returns whether a process has woodward's variables unchanged. It must still run the command of its plan,
-/// directly or in the interpreter of a script. A `user` brings its own `HOME`.
+/// Returns whether a process has woodward's variables unchanged. It must still run the command of
+/// its plan, directly or in the interpreter of a script. A `user` brings its own `HOME`.
 fn has_original_environment(pid: i32, plan: &WorkerPlan) -> bool {
     let running = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let planned = format!("{}\0", plan.command.join("\0"));
@@ -176,7 +198,8 @@ fn has_original_environment(pid: i32, plan: &WorkerPlan) -> bool {
             .is_some_and(|before| before.is_empty() || before.contains('\0'))
 }
 
-/// Returns whether a service gets woodward's environment and privileges, and no variables beyond its plan.
+/// Returns whether a service gets woodward's environment and privileges, and no variables beyond
+/// its plan.
 fn inherits_everything(plan: &WorkerPlan) -> bool {
     plan.passes == Passes::All
         && plan.sandbox == Sandbox::default()

@@ -1,5 +1,6 @@
-//! Ensures that generation numbers are never reused, even by the next daemon. The run state stores an upper
-//! bound of the numbers in use. The bound is raised a block at a time, so that most starts need no write.
+//! Ensures that generation numbers are never reused, even by the next daemon. The run state stores
+//! an upper bound of the numbers in use. The bound is raised a block at a time, so that most starts
+//! need no write.
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,7 +30,8 @@ impl GenerationBound {
         Gen(self.bound)
     }
 
-    /// Raises the bound if `generation` exceeds it. Call this before starting anything with that generation.
+    /// Raises the bound if `generation` exceeds it. Call this before starting anything with that
+    /// generation.
     pub(in crate::runtime) fn reserve(&mut self, generation: Gen) -> std::io::Result<()> {
         if generation.0 <= self.bound {
             return Ok(());

@@ -1,7 +1,8 @@
 //! The files `TREE.saved.json` in the state directory.
 //!
-//! They are not in the history directory, because that is named after the daemon's first tree, which changes
-//! when a tree is added. They are not beside the tree file, because a deployment replaces that directory.
+//! They are not in the history directory, because that is named after the daemon's first tree,
+//! which changes when a tree is added. They are not beside the tree file, because a deployment
+//! replaces that directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,9 +15,11 @@ use crate::util::atomic_file;
 use crate::util::input::{self, READ_TIMEOUT, hang};
 use crate::util::report::{Code, Failure};
 
-pub(super) const HINT: &str = "set state_directory to a writable directory on a disk, and restart woodward";
+pub(super) const HINT: &str =
+    "set state_directory to a writable directory on a disk, and restart woodward";
 
-/// Returns the state directory. The history is in `STATE/ID`, or with `--state` in `STATE/ID/history`.
+/// Returns the state directory. The history is in `STATE/ID`, or with `--state` in
+/// `STATE/ID/history`.
 pub(super) fn directory(history: &Path, run: &Path) -> Option<PathBuf> {
     let parent = history.parent()?;
     let is_beside_run = history.ends_with("history") && run.parent() == Some(parent);
@@ -40,7 +43,9 @@ pub(super) fn read(directory: &Path, tree: &str) -> io::Result<Decisions> {
 pub(super) fn trees(directory: &Path) -> io::Result<Vec<String>> {
     let tree = |file: PathBuf| Some(file.file_name()?.to_str()?.strip_suffix(SUFFIX)?.to_owned());
     match input::list(directory) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
             Ok(Vec::new())
         }
         files => Ok(files?.into_iter().filter_map(tree).collect()),
@@ -49,7 +54,8 @@ pub(super) fn trees(directory: &Path) -> io::Result<Vec<String>> {
 
 /// Returns what the file of a tree contains, or `None` if the tree needs no file.
 pub(super) fn encode(decisions: &Decisions) -> Option<Arc<[u8]>> {
-    (!decisions.is_empty()).then(|| format!("{:#}\n", serde_json::json!(decisions)).into_bytes().into())
+    (!decisions.is_empty())
+        .then(|| format!("{:#}\n", serde_json::json!(decisions)).into_bytes().into())
 }
 
 /// Fails if the directory would not keep a file over a reboot.
@@ -57,20 +63,27 @@ pub(super) async fn check(directory: &Path) -> Result<(), Failure> {
     let owned = directory.to_owned();
     let paths = [directory];
     let work = hang::in_background("save", &paths, move || require_disk(&owned));
-    let result = tokio::time::timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| Err(hang::timed_out()));
+    let result =
+        tokio::time::timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| Err(hang::timed_out()));
 
     result.map_err(|error| {
-        Failure::new(Code::Failed, format!("{} cannot be used: {error}", directory.display())).hint(HINT)
+        Failure::new(Code::Failed, format!("{} cannot be used: {error}", directory.display()))
+            .hint(HINT)
     })
 }
 
 /// Fails if the disk would refuse these decisions of a tree now.
-pub(super) async fn probe(directory: &Path, tree: &str, decisions: &Decisions) -> Result<(), Failure> {
+pub(super) async fn probe(
+    directory: &Path,
+    tree: &str,
+    decisions: &Decisions,
+) -> Result<(), Failure> {
     let file = file(directory, tree);
     let (owned, json) = (file.clone(), encode(decisions).unwrap_or_default());
     let paths = [directory];
     let work = hang::in_background("save", &paths, move || atomic_file::probe(&owned, &json));
-    let result = tokio::time::timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| Err(hang::timed_out()));
+    let result =
+        tokio::time::timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| Err(hang::timed_out()));
 
     result.map_err(|error| {
         Failure::new(Code::Failed, format!("{} cannot be written: {error}", file.display()))

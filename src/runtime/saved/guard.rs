@@ -14,12 +14,16 @@ impl Handle {
         self.applied.load().sources().iter().map(|source| source.id.clone()).collect()
     }
 
-    /// Updates the copy for the next daemon, has the files of the running trees restored if they disappear,
-    /// and reports those that cannot be read. The caller holds the turn.
+    /// Updates the copy for the next daemon, has the files of the running trees restored if they
+    /// disappear, and reports those that cannot be read. The caller holds the turn.
     pub(super) fn guard_saved(&self) {
         let known = self.saved.known.load_full();
         if let Some(copy) = &self.saved.copy {
-            self.durable.copy(Data::Decisions(String::new()), copy.clone(), self.saved.encode_copy());
+            self.durable.copy(
+                Data::Decisions(String::new()),
+                copy.clone(),
+                self.saved.encode_copy(),
+            );
         }
 
         let Some(directory) = &self.saved.directory else { return };
@@ -27,13 +31,21 @@ impl Handle {
         let subtree = self.applied.load().options().at;
         // The daemons of a tree's subtrees share its file, and each answers only for its own stops.
         let is_own = |key: &String| {
-            subtree.as_ref().is_none_or(|at| key.strip_prefix("stop/").is_some_and(|it| is_within(it, at)))
+            subtree
+                .as_ref()
+                .is_none_or(|at| key.strip_prefix("stop/").is_some_and(|it| is_within(it, at)))
         };
         for (tree, decisions) in &known.local {
             let data = Data::Decisions(tree.clone());
-            if running.contains(tree) && !known.unreadable.contains_key(tree) && decisions.keys().any(is_own)
+            if running.contains(tree)
+                && !known.unreadable.contains_key(tree)
+                && decisions.keys().any(is_own)
             {
-                self.durable.adopt(data, files::file(directory, tree), files::encode(decisions).into());
+                self.durable.adopt(
+                    data,
+                    files::file(directory, tree),
+                    files::encode(decisions).into(),
+                );
             } else {
                 self.durable.release(&data);
             }
@@ -41,11 +53,16 @@ impl Handle {
 
         for tree in running.iter().chain(known.unreadable.keys()).filter(|tree| !tree.is_empty()) {
             let failure = self.saved.check_readable(tree).err().filter(|_| running.contains(tree));
-            let problem = failure.map(|it| format!("{}; {}", it.message, it.hint.unwrap_or_default()));
-            self.record.set_storage_problem(&files::file(directory, tree).display().to_string(), problem);
+            let problem =
+                failure.map(|it| format!("{}; {}", it.message, it.hint.unwrap_or_default()));
+            self.record
+                .set_storage_problem(&files::file(directory, tree).display().to_string(), problem);
         }
         let whole = known.unreadable.get("").map(|why| {
-            format!("cannot read the stops and variables saved with --save: {}: {why}", directory.display())
+            format!(
+                "cannot read the stops and variables saved with --save: {}: {why}",
+                directory.display()
+            )
         });
         self.record.set_storage_problem(&directory.display().to_string(), whole);
     }
@@ -59,13 +76,16 @@ impl Handle {
         });
     }
 
-    /// Takes over the decisions in the files that the copy in the run state lacks. The services do not wait
-    /// for this, because the disk may hang.
+    /// Takes over the decisions in the files that the copy in the run state lacks. The services do
+    /// not wait for this, because the disk may hang.
     pub(super) async fn catch_up_with_files(self) {
-        let Some(directory) = self.saved.directory.clone().filter(|_| self.saved.is_resumed) else { return };
+        let Some(directory) = self.saved.directory.clone().filter(|_| self.saved.is_resumed) else {
+            return;
+        };
 
         for tree in self.running_trees() {
-            let in_memory = || self.saved.known.load().local.get(&tree).cloned().unwrap_or_default();
+            let in_memory =
+                || self.saved.known.load().local.get(&tree).cloned().unwrap_or_default();
             let before = in_memory();
             let read = spawn_blocking({
                 let directory = directory.clone();
@@ -82,7 +102,11 @@ impl Handle {
             let _turn = self.saved.turn.lock().await;
             if !stored.is_empty() && stored != before && in_memory() == before {
                 let content = files::encode(&stored).into();
-                self.durable.put(Data::Decisions(tree.clone()), files::file(&directory, &tree), content);
+                self.durable.put(
+                    Data::Decisions(tree.clone()),
+                    files::file(&directory, &tree),
+                    content,
+                );
                 self.saved.update(|known| known.store(&tree, Ok(stored)));
                 self.guard_saved();
                 self.inbox.post(Input::SavedChanged);

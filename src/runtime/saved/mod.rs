@@ -1,8 +1,9 @@
-//! Operators' decisions that survive a reboot and a failover: `stop --save` and `apply --var --save`.
+//! Operators' decisions that survive a reboot and a failover: `stop --save` and
+//! `apply --var --save`.
 //!
-//! The decisions of a failover group are in the cluster's store, and are read each time before the group
-//! starts. Those of any other tree are in a file in the state directory ([`files`]). The run state has a copy
-//! of both, so a new daemon takes over without waiting for a disk or for etcd.
+//! The decisions of a failover group are in the cluster's store, and are read each time before the
+//! group starts. Those of any other tree are in a file in the state directory ([`files`]). The run
+//! state has a copy of both, so a new daemon takes over without waiting for a disk or for etcd.
 
 mod files;
 mod guard;
@@ -88,7 +89,8 @@ pub(crate) trait SharedStore: Send + Sync {
 struct Known {
     local: BTreeMap<String, Decisions>,
     shared: BTreeMap<String, Decisions>,
-    /// For each tree whose file cannot be read, the reason. The empty name stands for the whole directory.
+    /// For each tree whose file cannot be read, the reason. The empty name stands for the whole
+    /// directory.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     unreadable: BTreeMap<String, String>,
 }
@@ -109,8 +111,8 @@ impl Known {
         [self.local.get(tree), self.shared.get(tree)].into_iter().flatten().flatten()
     }
 
-    /// Describes each variable that was set with `--var` or is saved: its running value, and a saved value
-    /// that differs.
+    /// Describes each variable that was set with `--var` or is saved: its running value, and a
+    /// saved value that differs.
     fn describe_variables(&self, source: &Source, hide: impl Fn(&str) -> String) -> Vec<String> {
         let running: BTreeMap<&str, &str> =
             source.vars.iter().map(|(name, value)| (&**name, &**value)).collect_map();
@@ -131,7 +133,9 @@ impl Known {
                 Some((value, who)) if running.get(name) == Some(value) => {
                     format!("{now} set by {who} (saved)")
                 }
-                Some((value, who)) => format!("{now} (saved value: {}, set by {who})", shown(value)),
+                Some((value, who)) => {
+                    format!("{now} (saved value: {}, set by {who})", shown(value))
+                }
             }
         };
         let names: BTreeSet<&str> = running.keys().chain(saved.keys()).copied().collect();
@@ -152,9 +156,11 @@ pub(crate) struct Saved {
     known: ArcSwap<Known>,
     /// Serializes the changes of `known`.
     updating: Mutex<()>,
-    /// The paths whose saved stop an older release has ended, and that are still in their file or in etcd.
+    /// The paths whose saved stop an older release has ended, and that are still in their file or
+    /// in etcd.
     ended: Vec<String>,
-    /// Whether `known` comes from the copy alone, which is outdated if the run state could not be written.
+    /// Whether `known` comes from the copy alone, which is outdated if the run state could not be
+    /// written.
     is_resumed: bool,
     /// Why the copy could not be decoded.
     copy_damage: Option<String>,
@@ -164,31 +170,38 @@ pub(crate) struct Saved {
 }
 
 impl Saved {
-    /// Reads the decisions at the beginning of a run. `taken_over` are the trees of an earlier run whose
-    /// services are still running.
+    /// Reads the decisions at the beginning of a run. `taken_over` are the trees of an earlier run
+    /// whose services are still running.
     pub(crate) fn open(history: Option<&Path>, run: &Path, taken_over: &[Source]) -> Saved {
         let mut saved = Saved::from_copy(history, run);
         let mut known = Known::default();
         if let Some(directory) = &saved.directory {
             match files::trees(directory) {
-                Ok(trees) => trees.iter().for_each(|tree| known.store(tree, files::read(directory, tree))),
+                Ok(trees) => {
+                    trees.iter().for_each(|tree| known.store(tree, files::read(directory, tree)))
+                }
                 Err(error) => known.store("", Err(error)),
             }
         }
         // Services that are taken over keep the decisions that their previous daemon knew.
         let earlier = saved.known.load_full();
-        let is_unreadable = |tree: &str| ["", tree].iter().any(|name| known.unreadable.contains_key(*name));
-        let was_deleted =
-            |tree: &str| !known.local.contains_key(tree) && taken_over.iter().any(|source| source.id == tree);
+        let is_unreadable =
+            |tree: &str| ["", tree].iter().any(|name| known.unreadable.contains_key(*name));
+        let was_deleted = |tree: &str| {
+            !known.local.contains_key(tree) && taken_over.iter().any(|source| source.id == tree)
+        };
         let mut kept = earlier.local.clone();
         kept.retain(|tree, _| is_unreadable(tree) || was_deleted(tree));
         known.local.extend(kept);
         saved.update(|all| *all = known);
         saved.drop_ended_stops(history, run);
 
-        // This daemon may die before its writer runs. The writer repeats the copy, and reports a failure.
+        // This daemon may die before its writer runs. The writer repeats the copy, and reports a
+        // failure.
         let _ = match saved.encode_copy() {
-            Some(json) => atomic_file::replace_unsynced(&run.join(COPY), json, atomic_file::PRIVATE),
+            Some(json) => {
+                atomic_file::replace_unsynced(&run.join(COPY), json, atomic_file::PRIVATE)
+            }
             None => std::fs::remove_file(run.join(COPY)),
         };
         saved
@@ -202,7 +215,8 @@ impl Saved {
     }
 
     fn from_copy(history: Option<&Path>, run: &Path) -> Saved {
-        let copy = std::fs::read(run.join(COPY)).ok().map(|json| serde_json::from_slice::<Known>(&json));
+        let copy =
+            std::fs::read(run.join(COPY)).ok().map(|json| serde_json::from_slice::<Known>(&json));
         let copy_damage = copy.as_ref().and_then(|copy| Some(copy.as_ref().err()?.to_string()));
         if copy_damage.is_some() {
             // If the rename fails, the file cannot be replaced either.
@@ -218,8 +232,8 @@ impl Saved {
         }
     }
 
-    /// Reads the file of a tree that is about to be added, because it may have been repaired since the run
-    /// began.
+    /// Reads the file of a tree that is about to be added, because it may have been repaired since
+    /// the run began.
     pub(crate) fn reread(&self, tree: &str) {
         if let Some(directory) = &self.directory {
             let read = files::read(directory, tree);
@@ -228,7 +242,11 @@ impl Saved {
     }
 
     /// Returns `given` with the saved variables of a tree in place of those with the same name.
-    pub(crate) fn with_variables(&self, tree: &str, given: &[(String, String)]) -> Vec<(String, String)> {
+    pub(crate) fn with_variables(
+        &self,
+        tree: &str,
+        given: &[(String, String)],
+    ) -> Vec<(String, String)> {
         overlay(given, variables(self.known.load().of(tree)))
     }
 
@@ -266,7 +284,8 @@ impl Saved {
 
         // A one-shot that is stopped after its run stays done.
         let is_stopped = full.state == State::Stopped
-            || full.state == State::Done && matches!(full.cause.as_deref(), Some(Cause::Stopped { .. }));
+            || full.state == State::Done
+                && matches!(full.cause.as_deref(), Some(Cause::Stopped { .. }));
         if let Some(stop) = known.stop(&full.path).filter(|_| is_stopped) {
             let child = Arc::make_mut(full);
             child.wanted = state::Wanted::Down;
@@ -287,7 +306,10 @@ impl Saved {
 
     /// Returns the cause of a child whose stop is saved.
     pub(super) fn stop_cause(&self, path: &str) -> Option<Cause> {
-        Some(Cause::Stopped { operator: Some(self.known.load().stop(path)?.who.clone()), saved: true })
+        Some(Cause::Stopped {
+            operator: Some(self.known.load().stop(path)?.who.clone()),
+            saved: true,
+        })
     }
 
     /// Returns the contents of the copy, which exists only if there is something to pass on.
@@ -298,7 +320,8 @@ impl Saved {
         is_needed.then(|| serde_json::to_vec(&**known).unwrap_or_default().into())
     }
 
-    /// Changes what this daemon knows. [`Handle::guard_saved`] updates the copy for the next daemon.
+    /// Changes what this daemon knows. [`Handle::guard_saved`] updates the copy for the next
+    /// daemon.
     fn update(&self, change: impl FnOnce(&mut Known)) {
         let _updating = self.updating.locked();
         let mut known = Known::clone(&self.known.load());
@@ -309,14 +332,21 @@ impl Saved {
     }
 }
 
-fn variables<'d>(decisions: impl Iterator<Item = (&'d String, &'d Decision)>) -> Vec<(String, String)> {
+fn variables<'d>(
+    decisions: impl Iterator<Item = (&'d String, &'d Decision)>,
+) -> Vec<(String, String)> {
     decisions
-        .filter_map(|(key, decision)| Some((key.strip_prefix("var/")?.to_owned(), decision.value.clone()?)))
+        .filter_map(|(key, decision)| {
+            Some((key.strip_prefix("var/")?.to_owned(), decision.value.clone()?))
+        })
         .collect()
 }
 
 /// Returns the variables of both lists. Those of `upper` take precedence.
-pub(crate) fn overlay(lower: &[(String, String)], upper: Vec<(String, String)>) -> Vec<(String, String)> {
+pub(crate) fn overlay(
+    lower: &[(String, String)],
+    upper: Vec<(String, String)>,
+) -> Vec<(String, String)> {
     let mut all = lower.to_vec();
     for (name, value) in upper {
         match all.iter_mut().rfind(|(known, _)| *known == name) {
@@ -341,7 +371,8 @@ fn stop_of(path: &str, who: &Who) -> Changes {
 }
 
 fn cannot_save_stop(path: &str, failure: Failure) -> Failure {
-    let message = format!("cannot save the stop of {path}: {}; nothing was stopped", failure.message);
+    let message =
+        format!("cannot save the stop of {path}: {}; nothing was stopped", failure.message);
     Failure { message, ..failure }
 }
 
@@ -370,9 +401,15 @@ impl Handle {
             let message = format!(
                 "cannot stop {path}: its failover group left this node while the stop was being saved"
             );
-            return Err(Failure::new(Code::TryAgain, message).hint("repeat the command on the active node"));
+            return Err(
+                Failure::new(Code::TryAgain, message).hint("repeat the command on the active node")
+            );
         }
-        self.inbox.post(Input::SavedStop(Box::new(saved_event(path, format!("stop saved by {who}"), &who))));
+        self.inbox.post(Input::SavedStop(Box::new(saved_event(
+            path,
+            format!("stop saved by {who}"),
+            &who,
+        ))));
         let answered = self.post_request(path, Verb::Stop { with_dependents: false }, who);
         drop(turn);
         answered.await.map_err(|_| Failure::new(Code::TryAgain, Closed.to_string()))
@@ -406,8 +443,9 @@ impl Handle {
     /// Removes the saved stop of a path, and then starts it.
     pub(crate) async fn start_and_unsave(&self, path: &str, who: Who) -> Result<Reply, Failure> {
         let turn = self.saved.turn.lock().await;
-        let removed =
-            self.store_decisions(ChildPath::new(path).tree(), vec![(format!("stop/{path}"), None)]).await;
+        let removed = self
+            .store_decisions(ChildPath::new(path).tree(), vec![(format!("stop/{path}"), None)])
+            .await;
         removed.map_err(|failure| Failure {
             message: format!(
                 "cannot start {path}: the stop saved with --save cannot be removed: {}",
@@ -419,8 +457,9 @@ impl Handle {
         self.inbox.post(Input::SavedStop(Box::new(event)));
         let answered = self.post_request(path, Verb::Start, who);
         drop(turn);
-        let stopping =
-            |_| Failure::new(Code::TryAgain, format!("cannot start {path}: the daemon is stopping"));
+        let stopping = |_| {
+            Failure::new(Code::TryAgain, format!("cannot start {path}: the daemon is stopping"))
+        };
         answered.await.map_err(stopping)
     }
 
@@ -437,7 +476,8 @@ impl Handle {
     /// Refuses the paths whose stop could not be enforced at the next start.
     fn check_stop(&self, path: &str) -> Result<(), Failure> {
         if path.contains('#') {
-            let failure = Failure::usage("it is an instance of a template, which does not survive a reboot");
+            let failure =
+                Failure::usage("it is an instance of a template, which does not survive a reboot");
             return Err(failure.hint("stop it without --save"));
         }
 
@@ -446,21 +486,23 @@ impl Handle {
         let mut workers = plans.iter().flat_map(|plan| plan.workers_within(path));
         if workers.any(|worker| *worker.path == *path && worker.schedule.is_some()) {
             let failure = Failure::usage("it is a scheduled job");
-            return Err(failure
-                .hint("put the job under a supervisor of its own, and stop that supervisor with --save"));
+            return Err(failure.hint(
+                "put the job under a supervisor of its own, and stop that supervisor with --save",
+            ));
         }
 
         if let Storage::Cluster(_) = self.storage(ChildPath::new(path).tree())? {
             if ChildPath::new(path).tree() == path {
-                let failure =
-                    Failure::usage("it is a whole failover group, which must be stopped through the cluster");
+                let failure = Failure::usage(
+                    "it is a whole failover group, which must be stopped through the cluster",
+                );
                 return Err(failure.hint(format!("woodward cluster stop {path}")));
             }
             if self.groups.epoch(path) == 0 || self.groups.is_expired(path) {
                 let failure = Failure::new(Code::Failed, "its group is not active on this node");
-                return Err(
-                    failure.hint("run the command on the active node, which woodward cluster status shows")
-                );
+                return Err(failure.hint(
+                    "run the command on the active node, which woodward cluster status shows",
+                ));
             }
         }
         Ok(())
@@ -472,13 +514,14 @@ impl Handle {
             let failure = Failure::usage(
                 "Pacemaker manages this tree, and a change saved here would not reach the other nodes",
             );
-            return Err(
-                failure.hint("change the tree file on every node, for example with autostart = false")
-            );
+            return Err(failure
+                .hint("change the tree file on every node, for example with autostart = false"));
         }
         if plan.is_some_and(|plan| plan.failover.is_some()) {
             let store = self.saved.store.get().map(|store| Storage::Cluster(&**store));
-            return store.ok_or_else(|| Failure::new(Code::TryAgain, "this node has not joined its cluster"));
+            return store.ok_or_else(|| {
+                Failure::new(Code::TryAgain, "this node has not joined its cluster")
+            });
         }
         self.saved.directory.as_deref().map(Storage::Directory).ok_or_else(|| {
             Failure::new(Code::Failed, "woodward has no writable state directory").hint(files::HINT)
@@ -490,20 +533,27 @@ impl Handle {
         let storage = self.storage(tree);
         let mut local = self.saved.known.load().local.get(tree).cloned().unwrap_or_default();
         // A tree that has gained `[failover]` may still have decisions in its file.
-        let removals: Changes =
-            changes.iter().filter(|(key, new)| new.is_none() && local.contains_key(key)).cloned().collect();
+        let removals: Changes = changes
+            .iter()
+            .filter(|(key, new)| new.is_none() && local.contains_key(key))
+            .cloned()
+            .collect();
 
         let (directory, local_changes) = match storage {
             Ok(Storage::Directory(directory)) => (Some(directory), changes),
             Ok(Storage::Cluster(store)) => {
                 let json = |decision: &Decision| serde_json::json!(decision).to_string();
-                let writes = changes.iter().map(|(key, new)| (key.clone(), new.as_ref().map(json))).collect();
+                let writes = changes
+                    .iter()
+                    .map(|(key, new)| (key.clone(), new.as_ref().map(json)))
+                    .collect();
                 store.write(tree, writes).await.map_err(|why| {
                     Failure::new(Code::TryAgain, format!("etcd did not confirm the change: {why}"))
                         .hint("repeat the command when woodward cluster status shows that etcd responds")
                 })?;
-                self.saved
-                    .update(|known| apply_changes(known.shared.entry(tree.into()).or_default(), changes));
+                self.saved.update(|known| {
+                    apply_changes(known.shared.entry(tree.into()).or_default(), changes)
+                });
                 self.guard_saved();
                 (self.saved.directory.as_deref(), removals)
             }
@@ -523,17 +573,25 @@ impl Handle {
         Ok(())
     }
 
-    /// Fails if the directory could not be read, because writing would discard whatever a file contains.
+    /// Fails if the directory could not be read, because writing would discard whatever a file
+    /// contains.
     fn check_listed(&self, directory: &Path) -> Result<(), Failure> {
         if self.saved.known.load().unreadable.contains_key("") {
-            let message = format!("{} could not be read when woodward started", directory.display());
+            let message =
+                format!("{} could not be read when woodward started", directory.display());
             return Err(Failure::new(Code::Failed, message).hint(files::HINT));
         }
         Ok(())
     }
 
-    /// Replaces the file of a tree. After a failure, the file keeps or gets back the decisions in effect.
-    async fn write_decisions(&self, directory: &Path, tree: &str, new: &Decisions) -> Result<(), Failure> {
+    /// Replaces the file of a tree. After a failure, the file keeps or gets back the decisions in
+    /// effect.
+    async fn write_decisions(
+        &self,
+        directory: &Path,
+        tree: &str,
+        new: &Decisions,
+    ) -> Result<(), Failure> {
         if !new.is_empty() {
             files::check(directory).await?;
         }

@@ -1,4 +1,5 @@
-//! Finds saved decisions that are damaged or outdated, and removes them or names the command that does.
+//! Finds saved decisions that are damaged or outdated, and removes them or names the command that
+//! does.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,8 +20,8 @@ use crate::util::sort::CollectMap;
 use crate::util::task::spawn;
 use crate::util::values::shell_quote;
 
-/// How long a daemon that is starting may search the history. It is short because services are waiting for
-/// it.
+/// How long a daemon that is starting may search the history. It is short because services are
+/// waiting for it.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two attempts to remove an ended stop from its file or from etcd.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,10 +35,12 @@ fn discard_hint(file: &Path) -> String {
 }
 
 impl Saved {
-    /// Fails if a tree's decisions cannot be read, because it might start a service that must stay stopped.
+    /// Fails if a tree's decisions cannot be read, because it might start a service that must stay
+    /// stopped.
     pub(crate) fn check_readable(&self, tree: &str) -> Result<(), Failure> {
         let known = self.known.load();
-        let Some((why, directory)) = known.unreadable.get(tree).zip(self.directory.as_deref()) else {
+        let Some((why, directory)) = known.unreadable.get(tree).zip(self.directory.as_deref())
+        else {
             return Ok(());
         };
         let file = files::file(directory, tree);
@@ -48,21 +51,28 @@ impl Saved {
         Err(Failure::new(Code::Config, message).hint(discard_hint(&file)))
     }
 
-    /// Returns the saved variables of a tree that its file no longer declares. A cold start ignores them,
-    /// because they cannot affect any service. `options` has the other variables.
-    pub(crate) fn obsolete_variables(&self, tree: &str, file: &Path, options: &Options) -> Vec<String> {
+    /// Returns the saved variables of a tree that its file no longer declares. A cold start ignores
+    /// them, because they cannot affect any service. `options` has the other variables.
+    pub(crate) fn obsolete_variables(
+        &self,
+        tree: &str,
+        file: &Path,
+        options: &Options,
+    ) -> Vec<String> {
         let mut names: Vec<String> =
             self.with_variables(tree, &[]).into_iter().map(|(name, _)| name).collect();
         if !names.is_empty() {
             let vars = self.with_variables(tree, &options.vars);
-            let declared = tree::read_without_keys(file, &Options { vars, ..options.clone() }).variables;
+            let declared =
+                tree::read_without_keys(file, &Options { vars, ..options.clone() }).variables;
             names.retain(|name| name != "host" && declared.iter().all(|known| known.name != *name));
         }
         names
     }
 
-    /// Returns the command that removes the saved variables with which a tree file cannot be loaded.
-    /// `options` has the other variables. Returns `None` if the saved variables are not at fault.
+    /// Returns the command that removes the saved variables with which a tree file cannot be
+    /// loaded. `options` has the other variables. Returns `None` if the saved variables are not
+    /// at fault.
     pub(crate) fn repair_hint(&self, file: &Path, options: &Options) -> Option<String> {
         let directory = self.directory.as_deref().filter(|_| self.is_used())?;
         let tree = tree::load(file, options).ok()?.0.tree.id;
@@ -71,16 +81,24 @@ impl Saved {
             tree::load(file, &Options { vars, ..options.clone() }).is_err()
         };
         let saved = Some(self.with_variables(&tree, &[])).filter(|saved| fails(saved))?;
-        // These values come from the copy in the run state, and `forget` cannot edit the damaged file.
+        // These values come from the copy in the run state, and `forget` cannot edit the damaged
+        // file.
         if let Err(failure) = self.check_readable(&tree) {
             return Some(format!("{}; {}", failure.message, failure.hint.unwrap_or_default()));
         }
-        let wrong: Vec<_> = saved.iter().filter(|one| fails(std::slice::from_ref(one))).cloned().collect();
+        let wrong: Vec<_> =
+            saved.iter().filter(|one| fails(std::slice::from_ref(one))).cloned().collect();
         // Values that are valid one by one can still be invalid together.
-        let names: Vec<String> =
-            if wrong.is_empty() { saved } else { wrong }.into_iter().map(|(name, _)| name).collect();
+        let names: Vec<String> = if wrong.is_empty() { saved } else { wrong }
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect();
         let command = if cfg!(feature = "full") {
-            format!("woodward forget {tree} --var {} --state {}", names.join(" --var "), quoted(directory))
+            format!(
+                "woodward forget {tree} --var {} --state {}",
+                names.join(" --var "),
+                quoted(directory)
+            )
         } else {
             format!("rm {}", quoted(&files::file(directory, &tree)))
         };
@@ -90,12 +108,13 @@ impl Saved {
         ))
     }
 
-    /// Drops the stops that an operator has ended with `start` under a release that does not know saved
-    /// stops.
+    /// Drops the stops that an operator has ended with `start` under a release that does not know
+    /// saved stops.
     pub(super) fn drop_ended_stops(&mut self, history: Option<&Path>, run: &Path) {
         let known = self.known.load_full();
         let saved_at = |path: String| Some((path.clone(), from_rfc3339(&known.stop(&path)?.at)?));
-        let stops: BTreeMap<String, u64> = self.stops().into_iter().filter_map(saved_at).collect_map();
+        let stops: BTreeMap<String, u64> =
+            self.stops().into_iter().filter_map(saved_at).collect_map();
         if stops.is_empty() {
             return;
         }
@@ -115,20 +134,24 @@ impl Saved {
                     known.local.get_mut(ChildPath::new(path).tree()),
                     known.shared.get_mut(ChildPath::new(path).tree()),
                 ];
-                of_tree.into_iter().flatten().for_each(|all| drop(all.remove(&format!("stop/{path}"))));
+                of_tree
+                    .into_iter()
+                    .flatten()
+                    .for_each(|all| drop(all.remove(&format!("stop/{path}"))));
             });
         }
     }
 }
 
 impl Handle {
-    /// Returns a message for everything that woodward was asked to keep and cannot read or write now.
+    /// Returns a message for everything that woodward was asked to keep and cannot read or write
+    /// now.
     pub(crate) fn storage_warnings(&self) -> Vec<String> {
         self.record.storage_problems()
     }
 
-    /// Hands the decisions that this daemon has started with to the writer, and removes the ended stops for
-    /// good.
+    /// Hands the decisions that this daemon has started with to the writer, and removes the ended
+    /// stops for good.
     pub(in crate::runtime) async fn tidy_saved(self) {
         if let Some((why, copy)) = self.saved.copy_damage.as_ref().zip(self.saved.copy.as_ref()) {
             let text = format!(
@@ -148,12 +171,12 @@ impl Handle {
                     // The stop has been saved again.
                     break;
                 } else {
-                    self.store_decisions(ChildPath::new(path).tree(), vec![(subject.clone(), None)]).await
+                    self.store_decisions(ChildPath::new(path).tree(), vec![(subject.clone(), None)])
+                        .await
                 };
                 let Err(failure) = removed else {
                     let who = Who { by: "woodward".to_owned(), text: None };
-                    let text =
-                        "saved stop removed, because an operator has started it under an older release";
+                    let text = "saved stop removed, because an operator has started it under an older release";
                     self.record_saved(path, text.to_owned(), &who);
                     break;
                 };
@@ -161,7 +184,8 @@ impl Handle {
                 drop(turn);
                 // A node that has only just started has not joined its cluster yet.
                 if failure.code != Code::TryAgain {
-                    let text = format!("cannot remove the saved stop of {path}: {}", failure.message);
+                    let text =
+                        format!("cannot remove the saved stop of {path}: {}", failure.message);
                     self.record.set_storage_problem(&subject, Some(text));
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -173,21 +197,29 @@ impl Handle {
 
 /// Removes saved variables from the file of a tree that is not running.
 #[cfg(feature = "full")]
-pub(crate) fn forget_variables(directory: &Path, tree: &str, names: &[String]) -> Result<(), Failure> {
+pub(crate) fn forget_variables(
+    directory: &Path,
+    tree: &str,
+    names: &[String],
+) -> Result<(), Failure> {
     let file = files::file(directory, tree);
     let cannot = |error: std::io::Error| {
-        let message = format!("cannot forget the saved variables of {tree}: {}: {error}", file.display());
+        let message =
+            format!("cannot forget the saved variables of {tree}: {}: {error}", file.display());
         Failure::new(Code::Failed, message)
     };
     let mut decisions =
         files::read(directory, tree).map_err(|error| cannot(error).hint(discard_hint(&file)))?;
     if let Some(name) = names.iter().find(|name| !decisions.contains_key(&format!("var/{name}"))) {
         let message = format!("cannot forget {name}: {} has no such variable", file.display());
-        return Err(Failure::usage(message).hint("if the tree was run with --state DIR, add that option"));
+        return Err(
+            Failure::usage(message).hint("if the tree was run with --state DIR, add that option")
+        );
     }
     decisions.retain(|key, _| names.iter().all(|name| key.strip_prefix("var/") != Some(name)));
 
     // The file stays even if it is empty, because a takeover would restore a missing one.
     let json = files::encode(&decisions);
-    atomic_file::replace(&file, json.as_deref().unwrap_or(b"{}\n"), atomic_file::PRIVATE).map_err(cannot)
+    atomic_file::replace(&file, json.as_deref().unwrap_or(b"{}\n"), atomic_file::PRIVATE)
+        .map_err(cannot)
 }

@@ -1,4 +1,5 @@
-//! Takes the saved variables back together with a rollback, so that the next start runs the restored release.
+//! Takes the saved variables back together with a rollback, so that the next start runs the
+//! restored release.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,11 +25,14 @@ impl Handle {
     pub(in crate::runtime) fn variables_as_saved(&self, tree: &str) -> BTreeSet<String> {
         let running = self.flags_in_effect(tree);
         let saved = self.saved.with_variables(tree, &[]).into_iter();
-        saved.filter(|(name, value)| running.get(name) == Some(value)).map(|(name, _)| name).collect()
+        saved
+            .filter(|(name, value)| running.get(name) == Some(value))
+            .map(|(name, _)| name)
+            .collect()
     }
 
-    /// Makes the next start use the running values of these variables. Returns a note for the operator,
-    /// unless there is nothing to change.
+    /// Makes the next start use the running values of these variables. Returns a note for the
+    /// operator, unless there is nothing to change.
     pub(in crate::runtime) async fn restore_saved(
         &self,
         tree: &str,
@@ -64,7 +68,11 @@ impl Handle {
         Ok(Some(format!("the next start will also use the restored value of {names}")))
     }
 
-    fn changes_to_restore(&self, tree: &str, names: BTreeSet<String>) -> Vec<(String, Option<String>)> {
+    fn changes_to_restore(
+        &self,
+        tree: &str,
+        names: BTreeSet<String>,
+    ) -> Vec<(String, Option<String>)> {
         let running = self.flags_in_effect(tree);
         let saved = BTreeMap::from_iter(self.saved.with_variables(tree, &[]));
         let given = self.applied.load().start_command().map(|command| command.vars.clone());
@@ -72,7 +80,8 @@ impl Handle {
 
         let mut changes = Vec::new();
         for name in names.into_iter().filter(|name| running.get(name) != saved.get(name)) {
-            // A saved copy of the command line's value would override later changes of the command line.
+            // A saved copy of the command line's value would override later changes of the command
+            // line.
             let value = running.get(&name).filter(|value| given.get(&name) != Some(*value));
             if value != saved.get(&name) {
                 changes.push((name, value.cloned()));
@@ -93,7 +102,9 @@ impl Handle {
             let mut next = NextStart::new(&handle.applied.load_full(), &handle.saved);
             let before = next.invalid_trees();
             next.variables.insert(tree, changes);
-            next.invalid_trees().into_iter().find(|it| before.iter().all(|other| other.file != it.file))
+            next.invalid_trees()
+                .into_iter()
+                .find(|it| before.iter().all(|other| other.file != it.file))
         };
         Some(spawn_blocking(compare).await.ok()??.error)
     }

@@ -52,10 +52,9 @@ pub(crate) fn store_variables(
 
         let who = Who { by: "woodward enable".to_owned(), text: None };
         let mut decisions = files::read(state, tree)?;
-        decisions.extend(
-            vars.iter()
-                .map(|(name, value)| (format!("var/{name}"), Decision::new(Some(value.clone()), &who))),
-        );
+        decisions.extend(vars.iter().map(|(name, value)| {
+            (format!("var/{name}"), Decision::new(Some(value.clone()), &who))
+        }));
         atomic_file::replace(
             &files::file(state, tree),
             files::encode(&decisions).unwrap_or_default(),
@@ -63,13 +62,21 @@ pub(crate) fn store_variables(
         )
     };
 
-    store().map_err(|error| cannot_save(Failure::new(Code::Failed, error.to_string()).hint(files::HINT)))
+    store().map_err(|error| {
+        cannot_save(Failure::new(Code::Failed, error.to_string()).hint(files::HINT))
+    })
 }
 
 impl Handle {
-    /// Saves the variables with which a tree runs, and returns the names of those that were not saved yet.
-    pub(crate) async fn save_running_variables(&self, tree: &str, who: &Who) -> Result<Vec<String>, Failure> {
-        let Some(mut source) = self.sources_of(None).into_iter().find(|source| source.id == tree) else {
+    /// Saves the variables with which a tree runs, and returns the names of those that were not
+    /// saved yet.
+    pub(crate) async fn save_running_variables(
+        &self,
+        tree: &str,
+        who: &Who,
+    ) -> Result<Vec<String>, Failure> {
+        let Some(mut source) = self.sources_of(None).into_iter().find(|source| source.id == tree)
+        else {
             return Ok(Vec::new());
         };
         let saved = self.variables_as_saved(tree);
@@ -81,8 +88,10 @@ impl Handle {
 
         // A value that is meant for this node must not reach the others.
         if let Ok(Storage::Cluster(_)) = self.storage(tree) {
-            let why =
-                format!("all nodes of the failover group {tree} would get this node's {}", names.join(", "));
+            let why = format!(
+                "all nodes of the failover group {tree} would get this node's {}",
+                names.join(", ")
+            );
             return Err(cannot_save(Failure::new(Code::Failed, why)).hint(
                 "save them with woodward apply --var --save, or set WOODWARD_VAR_NAME instead of --var",
             ));
@@ -102,8 +111,8 @@ impl Handle {
         self.saved.store.get_or_init(|| store);
     }
 
-    /// Reads the decisions of a group that is about to start here, and applies its variables. It retries
-    /// until the store responds, because the group must not start without them.
+    /// Reads the decisions of a group that is about to start here, and applies its variables. It
+    /// retries until the store responds, because the group must not start without them.
     pub(crate) async fn load_saved(&self, group: &str) -> Result<(), String> {
         let Some(store) = self.saved.store.get() else { return Ok(()) };
 
@@ -113,8 +122,9 @@ impl Handle {
             match store.list(group).await {
                 Ok(entries) => break (turn, entries),
                 Err(why) if !std::mem::replace(&mut is_reported, true) => {
-                    let text =
-                        format!("its start waits until the saved stops and variables can be read: {why}");
+                    let text = format!(
+                        "its start waits until the saved stops and variables can be read: {why}"
+                    );
                     self.record.note(group, 0, "saved", text);
                 }
                 Err(_) => {}
@@ -137,11 +147,17 @@ impl Handle {
             });
             let vars = overlay(&kept, variables(decisions.iter()));
             if vars != source.vars {
-                let who = Who { by: BY_THE_CLUSTER.to_owned(), text: Some("saved variables".to_owned()) };
+                let who =
+                    Who { by: BY_THE_CLUSTER.to_owned(), text: Some("saved variables".to_owned()) };
                 let operation = Operation::Variables(vec![Source { vars, ..source }], Purpose::Set);
-                let applied =
-                    self.changes().submit(operation, Terms { who, ..Terms::default() }).switched().await;
-                applied.map_err(|it| format!("cannot use its saved variables: {}", it.failure.message))?;
+                let applied = self
+                    .changes()
+                    .submit(operation, Terms { who, ..Terms::default() })
+                    .switched()
+                    .await;
+                applied.map_err(|it| {
+                    format!("cannot use its saved variables: {}", it.failure.message)
+                })?;
             }
         }
 
@@ -188,7 +204,8 @@ impl Handle {
     ) -> Result<Following, Refused> {
         let dry = terms.dry;
         let who = terms.who.clone();
-        let cannot = |why: String| Refused::Broken(format!("cannot unset {}: {why}", names.join(", ")));
+        let cannot =
+            |why: String| Refused::Broken(format!("cannot unset {}: {why}", names.join(", ")));
         let _turn = self.saved.turn.lock().await;
 
         let mut sources = Vec::new();
@@ -199,13 +216,19 @@ impl Handle {
                 self.saved.known.load_full().of(&source.id).map(|(key, _)| key.clone()).collect();
             if let Ok(Storage::Cluster(store)) = self.storage(&source.id) {
                 // A standby node does not know what was saved since the group last ran on it.
-                keys.extend(store.list(&source.id).await.map_err(cannot)?.into_iter().map(|(key, _)| key));
+                keys.extend(
+                    store.list(&source.id).await.map_err(cannot)?.into_iter().map(|(key, _)| key),
+                );
             }
 
-            let saved: Vec<String> =
-                names.iter().map(|name| format!("var/{name}")).filter(|key| keys.contains(key)).collect();
+            let saved: Vec<String> = names
+                .iter()
+                .map(|name| format!("var/{name}"))
+                .filter(|key| keys.contains(key))
+                .collect();
             unknown.retain(|name| {
-                !saved.contains(&format!("var/{name}")) && source.vars.iter().all(|(set, _)| set != *name)
+                !saved.contains(&format!("var/{name}"))
+                    && source.vars.iter().all(|(set, _)| set != *name)
             });
 
             let count = source.vars.len();
@@ -220,16 +243,21 @@ impl Handle {
             return Err(cannot(format!("{name} was not set with --var; nothing was changed")));
         }
 
-        for (tree, keys) in removals.iter().filter(|(_, keys)| !keys.is_empty()).collect::<Vec<_>>() {
+        for (tree, keys) in removals.iter().filter(|(_, keys)| !keys.is_empty()).collect::<Vec<_>>()
+        {
             if let Ok(Storage::Directory(_)) = self.storage(tree) {
                 let changes: Changes = keys.iter().map(|key| (key.clone(), None)).collect();
                 let probed = self.probe(tree, changes).await;
-                probed.map_err(|failure| cannot(format!("{}; nothing was changed", failure.message)))?;
+                probed.map_err(|failure| {
+                    cannot(format!("{}; nothing was changed", failure.message))
+                })?;
             }
         }
 
-        let terms = Terms { saving: names.iter().map(|name| (name.clone(), None)).collect(), ..terms };
-        let mut following = self.changes().submit(Operation::Variables(sources, Purpose::Files), terms);
+        let terms =
+            Terms { saving: names.iter().map(|name| (name.clone(), None)).collect(), ..terms };
+        let mut following =
+            self.changes().submit(Operation::Variables(sources, Purpose::Files), terms);
         following.switched().await?;
 
         for (tree, keys) in
@@ -243,7 +271,11 @@ impl Handle {
                     failure.message
                 ))
             })?;
-            self.record_saved(&tree, format!("saved variable {} removed by {who}", names.join(", ")), &who);
+            self.record_saved(
+                &tree,
+                format!("saved variable {} removed by {who}", names.join(", ")),
+                &who,
+            );
         }
         Ok(following)
     }

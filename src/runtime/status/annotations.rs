@@ -1,6 +1,6 @@
-//! Derives from the facts of each path the cause of its state, and how long it has been failing. The records
-//! of the view are built from both ([`super::rows`]). The cause is also recorded in the events, from which
-//! the views without a daemon read it.
+//! Derives from the facts of each path the cause of its state, and how long it has been failing.
+//! The records of the view are built from both ([`super::rows`]). The cause is also recorded in the
+//! events, from which the views without a daemon read it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use std::time::Duration;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
 use woodward_engine::{
-    Blame, ByApply, Engine, Exit, Fact, FailedStart, Incident, PathId, Reason, RestartReason, Time, What,
-    spec,
+    Blame, ByApply, Engine, Exit, Fact, FailedStart, Incident, PathId, Reason, RestartReason, Time,
+    What, spec,
 };
 
 use super::outage::{FailedRuns, Outage, Run, RunEnd, Work};
@@ -27,8 +27,8 @@ use crate::runtime::worker::StartError;
 use crate::util::hash::FastMap;
 use crate::util::sort::StableSort;
 
-/// The signals that point to a bug in the program, and not to a lost connection. SIGABRT is not among them,
-/// because a C++ client that does not catch the error of a lost connection aborts.
+/// The signals that point to a bug in the program, and not to a lost connection. SIGABRT is not
+/// among them, because a C++ client that does not catch the error of a lost connection aborts.
 const BUG_SIGNALS: [i32; 6] =
     [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGSYS, libc::SIGTRAP];
 
@@ -53,7 +53,8 @@ pub(in crate::runtime) struct Annotation {
     pub(in crate::runtime) cause: Option<Box<Cause>>,
     /// Whether the cause has been set since an event last recorded it.
     is_unrecorded: bool,
-    /// The cause that [`Cause::Unkillable`] has replaced, which applies again when the child has exited.
+    /// The cause that [`Cause::Unkillable`] has replaced, which applies again when the child has
+    /// exited.
     cause_before_stuck: Option<Box<Cause>>,
     /// The incident of that change, and the cause that descendants inherit from it.
     inheritance: Option<(Incident, Inheritance)>,
@@ -61,9 +62,11 @@ pub(in crate::runtime) struct Annotation {
     pub(in crate::runtime) failed_runs: Option<Box<FailedRuns>>,
     /// Whether the dependency that it waits for does not explain its exit.
     pub(in crate::runtime) has_failed_by_itself: bool,
-    /// The time of the last such exit. The tries that follow it in the same outage continue that failure.
+    /// The time of the last such exit. The tries that follow it in the same outage continue that
+    /// failure.
     failed_by_itself_at: Option<Time>,
-    /// Whether its last failure is charged to a dependency or to a planned stop, whatever its cause says.
+    /// Whether its last failure is charged to a dependency or to a planned stop, whatever its
+    /// cause says.
     pub(in crate::runtime) is_excused: bool,
     /// When it last exited, and when it was ready again. They are equal until then.
     absence: (Time, Time),
@@ -117,7 +120,11 @@ fn is_requested_restart(what: What) -> bool {
 
 /// Returns the cause of a supervisor that gave up for a reason that names no service.
 fn gave_up_because(detail: &str) -> Cause {
-    Cause::GaveUp { path: None, essential: false, last: Box::new(Cause::Ended { detail: detail.to_owned() }) }
+    Cause::GaveUp {
+        path: None,
+        essential: false,
+        last: Box::new(Cause::Ended { detail: detail.to_owned() }),
+    }
 }
 
 /// Returns how a run has failed, if the fact is about that.
@@ -142,7 +149,12 @@ fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
 
 impl Annotations {
     /// Updates the annotation of `path` for a fact.
-    pub(in crate::runtime) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+    pub(in crate::runtime) fn update(
+        &mut self,
+        path: &str,
+        fact: &Fact,
+        known: &Circumstances<'_>,
+    ) {
         self.follow_repairs(path, fact, known);
         self.follow_runs(path, fact, known);
         self.follow_outage(path, fact, known);
@@ -155,7 +167,9 @@ impl Annotations {
             What::StartedByHand => self.set_operator(path, None),
             What::Held { .. } => self.set_holder(path, known.extras.who),
             What::Released => self.set_holder(path, None),
-            What::Backoff { until, .. } => self.get_or_insert(path).delay = Some(until.since(known.now)),
+            What::Backoff { until, .. } => {
+                self.get_or_insert(path).delay = Some(until.since(known.now))
+            }
             What::Stuck if !is_stuck() => {
                 let annotation = self.get_or_insert(path);
                 annotation.cause_before_stuck = annotation.cause.take();
@@ -174,12 +188,21 @@ impl Annotations {
             _ => {}
         }
 
-        let has_exited = matches!(fact.what, What::Ended { .. } | What::Done | What::StartFailed { .. });
+        let has_exited =
+            matches!(fact.what, What::Ended { .. } | What::Done | What::StartFailed { .. });
         let has_daemonized = has_exited
-            && self.by_path.get_mut(path).is_some_and(|found| std::mem::take(&mut found.daemonized));
-        let cause = if has_daemonized { Some(Cause::Daemonized) } else { self.own_cause(path, fact, known) };
+            && self
+                .by_path
+                .get_mut(path)
+                .is_some_and(|found| std::mem::take(&mut found.daemonized));
+        let cause = if has_daemonized {
+            Some(Cause::Daemonized)
+        } else {
+            self.own_cause(path, fact, known)
+        };
         let Some(cause) = cause else {
-            // A stop request can reach a supervisor that is giving up, and its failure still explains the end.
+            // A stop request can reach a supervisor that is giving up, and its failure still
+            // explains the end.
             if let (What::Ended { .. }, Some(cause)) = (fact.what, self.gave_up(path).cloned()) {
                 self.pass_failure_up(path, fact, &cause);
             }
@@ -200,12 +223,18 @@ impl Annotations {
         self.set_cause(path, Some(cause));
     }
 
-    /// Makes a dependency the cause of the child's failure, so that the child has no outage of its own.
+    /// Makes a dependency the cause of the child's failure, so that the child has no outage of its
+    /// own.
     ///
-    /// The engine counts no failure while a dependency is down. But a dependency does not explain the exit of a
-    /// service that has worked without it, and never replaces a failed check as the cause. Returns the marks
-    /// that record this in the event.
-    pub(in crate::runtime) fn blame(&mut self, blame: &Blame, engine: &Engine, now: Time) -> Marks<'static> {
+    /// The engine counts no failure while a dependency is down. But a dependency does not explain
+    /// the exit of a service that has worked without it, and never replaces a failed check as
+    /// the cause. Returns the marks that record this in the event.
+    pub(in crate::runtime) fn blame(
+        &mut self,
+        blame: &Blame,
+        engine: &Engine,
+        now: Time,
+    ) -> Marks<'static> {
         let path = engine.path(blame.path);
         let dependency = engine.path(blame.dependency);
         let missing_for =
@@ -215,7 +244,8 @@ impl Annotations {
         let annotation = self.get_or_insert(&path);
         let worked = annotation.failed_runs.as_ref().map_or(Duration::ZERO, |runs| runs.last);
         let worked_alone = worked.min(missing_for);
-        // An idle service may notice the restart of a dependency late, so that still excuses its failure.
+        // An idle service may notice the restart of a dependency late, so that still excuses its
+        // failure.
         let worked_before_return =
             worked.saturating_sub(now.since(came_back)).min(came_back.since(went_down));
         let has_other_cause = matches!(annotation.cause.as_deref(), Some(Cause::Unhealthy { .. }))
@@ -223,7 +253,8 @@ impl Annotations {
         let is_bug = matches!(annotation.cause.as_deref(), Some(Cause::Killed { signal }) if BUG_SIGNALS.contains(signal));
         let is_own = worked_alone >= if is_bug { STEADY_AFTER } else { PROBLEM_AFTER }
             || annotation.failed_by_itself_at.is_some_and(|at| now.since(at) < missing_for);
-        // A lost connection can trigger a bug. That belongs to the dependency's problem, if there is one.
+        // A lost connection can trigger a bug. That belongs to the dependency's problem, if there
+        // is one.
         let has_failed_by_itself = is_own || is_bug && !self.has_failed(blame.dependency, engine);
         let keeps_cause = has_failed_by_itself || has_other_cause;
 
@@ -268,7 +299,9 @@ impl Annotations {
         match fact.what {
             // Nothing waits for the run of a job, and each run has its own result.
             _ if is_job => {}
-            What::StoppedByHand | What::StartedByHand | What::Released => self.note_plan(path, known.now),
+            What::StoppedByHand | What::StartedByHand | What::Released => {
+                self.note_plan(path, known.now)
+            }
             What::Starting => {
                 self.forget_failures_if_repaired(path, known.engine);
                 if let Some(annotation) = self.by_path.get_mut(path) {
@@ -313,7 +346,9 @@ impl Annotations {
     fn follow_absence(&mut self, path: &str, what: What, now: Time) {
         match (what, self.by_path.get_mut(path)) {
             (What::Ended { .. }, _) => self.get_or_insert(path).absence = (now, now),
-            (What::Ready, Some(annotation)) if annotation.absence.0 != Time(0) => annotation.absence.1 = now,
+            (What::Ready, Some(annotation)) if annotation.absence.0 != Time(0) => {
+                annotation.absence.1 = now
+            }
             _ => {}
         }
     }
@@ -321,7 +356,9 @@ impl Annotations {
     /// Marks a child that is stopped for the failure of another service, or removes that mark.
     fn follow_siblings(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
         let failed = match fact.what {
-            What::DraggedAlong { with } => self.unexcused_failure(&known.engine.path(with), fact.incident),
+            What::DraggedAlong { with } => {
+                self.unexcused_failure(&known.engine.path(with), fact.incident)
+            }
             What::Ended { asked: true, .. } => self.failure_above(path, fact.incident),
             // A parked child has a problem of its own.
             What::Ready | What::Done | What::Declined | What::Parked { .. } => {
@@ -330,7 +367,9 @@ impl Annotations {
                 }
                 None
             }
-            What::StoppedByHand | What::ByApply { what: ByApply::Stopped } | What::TreeEnded { .. } => {
+            What::StoppedByHand
+            | What::ByApply { what: ByApply::Stopped }
+            | What::TreeEnded { .. } => {
                 let unwanted = self.siblings.remove_within(path);
                 self.note_unmarked(unwanted);
                 None
@@ -340,7 +379,9 @@ impl Annotations {
 
         // A job reports its lost run itself, and the stop of an external child stops nothing.
         let is_job = known.extras.worker.is_some_and(|plan| plan.schedule.is_some());
-        if let Some(failed) = failed.filter(|failed| failed != path && !is_job && !known.extras.is_external) {
+        if let Some(failed) =
+            failed.filter(|failed| failed != path && !is_job && !known.extras.is_external)
+        {
             self.siblings.add(path, StoppedFor { failed, since: known.now });
             self.changed.push(path.into());
         }
@@ -352,18 +393,21 @@ impl Annotations {
         let cause = annotation.cause.as_deref()?;
         let is_current = annotation.inheritance.is_some_and(|(own, _)| own == incident)
             || annotation.outage.as_deref().is_some_and(Outage::is_down);
-        let has_failed = cause.is_failure() && (annotation.has_failed_by_itself || !annotation.is_excused);
+        let has_failed =
+            cause.is_failure() && (annotation.has_failed_by_itself || !annotation.is_excused);
 
         match cause {
             _ if !is_current => None,
-            _ if has_failed => Some(cause.culprit().map_or(path, |(culprit, _)| culprit).to_owned()),
+            _ if has_failed => {
+                Some(cause.culprit().map_or(path, |(culprit, _)| culprit).to_owned())
+            }
             Cause::RestartedWith { .. } => Some(self.siblings.get(path)?.failed.clone()),
             _ => None,
         }
     }
 
-    /// Returns the service for whose failure a supervisor of `path` is stopped, or gives up, in this incident.
-    /// A tree that gives up has a problem of its own until it is run again.
+    /// Returns the service for whose failure a supervisor of `path` is stopped, or gives up, in
+    /// this incident. A tree that gives up has a problem of its own until it is run again.
     fn failure_above(&self, path: &str, incident: Incident) -> Option<String> {
         ChildPath::new(path).ancestors().filter(|above| parent(above).is_some()).find_map(|above| {
             let annotation = self.get(above)?;
@@ -392,7 +436,8 @@ impl Annotations {
     pub(in crate::runtime) fn take_stale(&mut self, engine: &Engine) -> Vec<Box<str>> {
         // A repair must show before the next start, or the wait for it would count as a crash loop.
         if std::mem::take(&mut self.has_new_plan) {
-            let failed = self.by_path.iter().filter(|(_, annotation)| annotation.failed_at.is_some());
+            let failed =
+                self.by_path.iter().filter(|(_, annotation)| annotation.failed_at.is_some());
             for path in failed.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
                 self.forget_failures_if_repaired(&path, engine);
             }
@@ -413,8 +458,8 @@ impl Annotations {
         })
     }
 
-    /// Notes that a health check has shown work at `uptime`. Returns whether the service has counted as down
-    /// until then.
+    /// Notes that a health check has shown work at `uptime`. Returns whether the service has
+    /// counted as down until then.
     pub(in crate::runtime) fn pass_check(&mut self, path: &str, uptime: Duration) -> bool {
         let Some(annotation) = self.by_path.get_mut(path) else { return false };
         let Some(before) = annotation.failed_runs.as_deref().copied() else { return false };
@@ -439,7 +484,9 @@ impl Annotations {
         let runs = annotation.failed_runs.as_ref()?;
         let applies = match what {
             What::Ready => runs.awaits_work(),
-            What::Sick if !runs.were_useless() && !runs.hung_for.is_zero() => return Some(runs.hung_for),
+            What::Sick if !runs.were_useless() && !runs.hung_for.is_zero() => {
+                return Some(runs.hung_for);
+            }
             What::Sick | What::Ended { asked: false, .. } => runs.were_useless(),
             _ => false,
         };
@@ -447,7 +494,8 @@ impl Annotations {
         applies.then_some(now.since(annotation.outage.as_ref()?.since))
     }
 
-    /// Returns the cause that a fact gives its child. A start or a requested exit has none of its own.
+    /// Returns the cause that a fact gives its child. A start or a requested exit has none of its
+    /// own.
     fn own_cause(&self, path: &str, fact: &Fact, known: &Circumstances<'_>) -> Option<Cause> {
         let detail = || known.detail.map(str::to_owned);
         let detail_or = |default: &str| known.detail.unwrap_or(default).to_owned();
@@ -455,19 +503,25 @@ impl Annotations {
 
         Some(match fact.what {
             // The cause says more than the exit reason of a supervisor, which is always `shutdown`.
-            What::Ended { asked: false, .. } | What::StartFailed { .. } | What::LimitExceeded { .. }
+            What::Ended { asked: false, .. }
+            | What::StartFailed { .. }
+            | What::LimitExceeded { .. }
                 if self.gave_up(path).is_some() =>
             {
                 self.cause(path)?.clone()
             }
             What::Ended { reason: Reason::NotReady, .. }
-            | What::StartFailed { why: FailedStart::TooLate } => Cause::NotReady { detail: detail() },
+            | What::StartFailed { why: FailedStart::TooLate } => {
+                Cause::NotReady { detail: detail() }
+            }
             What::Ended { exit, asked: false, .. } => match detail() {
                 Some(detail) if known.extras.is_out_of_memory => Cause::OutOfMemory { detail },
                 Some(detail) => Cause::Ended { detail },
                 None => Cause::of_exit(exit),
             },
-            What::StartFailed { why: FailedStart::Ended(exit) } => Cause::of_early_exit(exit, known.detail),
+            What::StartFailed { why: FailedStart::Ended(exit) } => {
+                Cause::of_early_exit(exit, known.detail)
+            }
             What::StartFailed { why: FailedStart::Error } => {
                 Cause::StartFailed { detail: detail_or("could not be started") }
             }
@@ -477,9 +531,13 @@ impl Annotations {
             },
             What::Sick => Cause::Unhealthy { detail: detail() },
             What::LimitExceeded { .. } => {
-                let last =
-                    self.cause(path).cloned().unwrap_or_else(|| Cause::Ended { detail: "ended".to_owned() });
-                let Some(RestartBudget { intensity, period, .. }) = known.budget else { return Some(last) };
+                let last = self
+                    .cause(path)
+                    .cloned()
+                    .unwrap_or_else(|| Cause::Ended { detail: "ended".to_owned() });
+                let Some(RestartBudget { intensity, period, .. }) = known.budget else {
+                    return Some(last);
+                };
 
                 // Nothing but the failure is kept, so that causes cannot nest ever deeper.
                 Cause::LimitExceeded { intensity, period, last: Box::new(last.innermost().clone()) }
@@ -500,15 +558,21 @@ impl Annotations {
         let now = known.now;
         let of = |path: &str| self.by_path.get(path)?.outage.as_deref().copied();
 
-        let runs =
-            self.by_path.get(path).and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
+        let runs = self
+            .by_path
+            .get(path)
+            .and_then(|it| it.failed_runs.as_deref().copied())
+            .unwrap_or_default();
 
         let outage = match fact.what {
             What::Ended { reason: Reason::NotReady, .. }
             | What::StartFailed { why: FailedStart::TooLate } => {
                 // Only a longer timeout than the default indicates that a slow start is expected.
-                let waited =
-                    known.extras.within.filter(|within| *within <= PROBLEM_AFTER).unwrap_or_default();
+                let waited = known
+                    .extras
+                    .within
+                    .filter(|within| *within <= PROBLEM_AFTER)
+                    .unwrap_or_default();
                 let began = Time(now.0.saturating_sub(waited.as_secs() * 1000));
                 Some(Outage::after_failure(of(path), began, now).including(runs))
             }
@@ -528,7 +592,10 @@ impl Annotations {
             // A supervisor that gave up is retried together with its children.
             What::Starting => of(path).filter(|own| {
                 own.expects_start(now)
-                    || ChildPath::new(path).ancestors().filter_map(of).any(|above| above.expects_start(now))
+                    || ChildPath::new(path)
+                        .ancestors()
+                        .filter_map(of)
+                        .any(|above| above.expects_start(now))
             }),
 
             // A child that was up when it was asked to stop is no longer failing.
@@ -542,8 +609,11 @@ impl Annotations {
             _ => return,
         };
 
-        let annotation =
-            if outage.is_some() { Some(self.get_or_insert(path)) } else { self.by_path.get_mut(path) };
+        let annotation = if outage.is_some() {
+            Some(self.get_or_insert(path))
+        } else {
+            self.by_path.get_mut(path)
+        };
         match (annotation.map(|annotation| &mut annotation.outage), outage) {
             (Some(Some(stored)), Some(outage)) if stored.since == outage.since => **stored = outage,
             (None | Some(None), None) | (None, Some(_)) => {}
@@ -571,7 +641,9 @@ impl Annotations {
             {
                 before
             }
-            (Some(end), _) => Some(before.unwrap_or_default().add(fact.generation.0, known.now, length, end)),
+            (Some(end), _) => {
+                Some(before.unwrap_or_default().add(fact.generation.0, known.now, length, end))
+            }
             (None, What::Done | What::Declined) => None,
             (None, What::Ended { .. }) => {
                 before.filter(|runs| runs.needs_work() || length < runs.uptime_to_outlive())
@@ -583,7 +655,8 @@ impl Annotations {
             _ => before,
         };
 
-        let is_back = fact.what == What::Starting && std::mem::take(&mut annotation.has_failed_by_itself);
+        let is_back =
+            fact.what == What::Starting && std::mem::take(&mut annotation.has_failed_by_itself);
         if after != before || is_back {
             annotation.failed_runs = after.map(Box::new);
             self.changed.push(path.into());
@@ -596,18 +669,23 @@ impl Annotations {
         self.changed.push(path.into());
     }
 
-    /// Passes a failure of `path` up, so that a supervisor that gives up can name the service that caused it.
+    /// Passes a failure of `path` up, so that a supervisor that gives up can name the service that
+    /// caused it.
     fn pass_failure_up(&mut self, path: &str, fact: &Fact, cause: &Cause) {
         let gives_up = match fact.what {
-            What::LimitExceeded { then, own_limit } => !(own_limit && then == spec::Exhausted::Park),
+            What::LimitExceeded { then, own_limit } => {
+                !(own_limit && then == spec::Exhausted::Park)
+            }
             What::Ended { .. } | What::StartFailed { .. } | What::Sick => false,
             _ => return,
         };
         let cause = match cause {
             Cause::GaveUp { .. } => cause.clone(),
-            _ => {
-                Cause::GaveUp { path: Some(path.to_owned()), essential: false, last: Box::new(cause.clone()) }
-            }
+            _ => Cause::GaveUp {
+                path: Some(path.to_owned()),
+                essential: false,
+                last: Box::new(cause.clone()),
+            },
         };
 
         if let Some(supervisor) = parent(path).filter(|_| gives_up) {
@@ -630,16 +708,18 @@ impl Annotations {
             TreeEnd::Essential(Exit::Code(0) | Exit::Reason(Reason::Normal)) => return,
             _ if self.gave_up(path).is_some() => return,
             TreeEnd::Essential(exit) => {
-                let culprit = below.filter(|(of, _)| *of == incident).and_then(|(_, cause)| cause.culprit());
+                let culprit =
+                    below.filter(|(of, _)| *of == incident).and_then(|(_, cause)| cause.culprit());
                 Cause::GaveUp {
                     path: culprit.map(|(path, _)| path.to_owned()),
                     essential: true,
-                    last: Box::new(culprit.map_or_else(|| Cause::of_exit(exit), |(_, last)| last.clone())),
+                    last: Box::new(
+                        culprit.map_or_else(|| Cause::of_exit(exit), |(_, last)| last.clone()),
+                    ),
                 }
             }
-            TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot => {
-                below.map_or_else(|| gave_up_because("a service failed"), |(_, cause)| cause.clone())
-            }
+            TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot => below
+                .map_or_else(|| gave_up_because("a service failed"), |(_, cause)| cause.clone()),
         };
 
         self.set_cause(path, Some(cause));
@@ -654,8 +734,8 @@ impl Annotations {
         self.cause(path).filter(|cause| matches!(cause, Cause::GaveUp { .. }))
     }
 
-    /// Gives a child that is started or stopped the cause of its nearest ancestor in the same incident.
-    /// Without one, a stop clears the cause, which came from an earlier incident.
+    /// Gives a child that is started or stopped the cause of its nearest ancestor in the same
+    /// incident. Without one, a stop clears the cause, which came from an earlier incident.
     fn inherit_cause(&mut self, path: &str, fact: &Fact) {
         let in_incident = |path: &str| {
             let (incident, inheritance) = self.by_path.get(path)?.inheritance?;
@@ -665,7 +745,8 @@ impl Annotations {
             return;
         }
         if self.gave_up(path).is_some() {
-            // Readers of the history take a stop without a cause to clear that of an earlier incident.
+            // Readers of the history take a stop without a cause to clear that of an earlier
+            // incident.
             self.get_or_insert(path).is_unrecorded = true;
             return;
         }
@@ -688,7 +769,8 @@ impl Annotations {
         }
     }
 
-    /// Records that a service's background processes were killed. The fact of its exit follows next.
+    /// Records that a service's background processes were killed. The fact of its exit follows
+    /// next.
     pub(in crate::runtime) fn mark_daemonized(&mut self, path: &str) {
         self.get_or_insert(path).daemonized = true;
     }
@@ -726,7 +808,8 @@ impl Annotations {
         changed.dedup();
         let to_saved = |path: Box<str>| {
             let annotation = self.by_path.get(&path)?;
-            let stopped_for = self.siblings.get(&path).map(|stop| (stop.failed.clone(), stop.since.0));
+            let stopped_for =
+                self.siblings.get(&path).map(|stop| (stop.failed.clone(), stop.since.0));
             Some(SavedAnnotation {
                 stopped_for,
                 path: path.into(),
@@ -795,8 +878,8 @@ impl Annotations {
         self.by_path.get_mut(path)?.delay.take()
     }
 
-    /// Returns the error text to record: the full text, or the short one if the error is the same as last
-    /// time.
+    /// Returns the error text to record: the full text, or the short one if the error is the same
+    /// as last time.
     pub(in crate::runtime) fn error_text_to_record<'a>(
         &mut self,
         path: &str,

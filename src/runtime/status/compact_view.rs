@@ -1,7 +1,7 @@
 //! The compact form in which the published view is stored.
 //!
-//! Most services are simply up. Such a row takes about 50 bytes here, compared with 400 for a full [`Row`].
-//! The full [`View`] is built on demand and freed when its last user drops it.
+//! Most services are simply up. Such a row takes about 50 bytes here, compared with 400 for a full
+//! [`Row`]. The full [`View`] is built on demand and freed when its last user drops it.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -92,14 +92,17 @@ impl CompactView {
         if let Some(view) = made.upgrade() {
             return view;
         }
-        let whole = |chunk: &Arc<Vec<CompactRow>>| Arc::new(chunk.iter().map(CompactRow::to_row).collect());
+        let whole =
+            |chunk: &Arc<Vec<CompactRow>>| Arc::new(chunk.iter().map(CompactRow::to_row).collect());
         let chunks = self.chunks.iter().map(whole).collect();
-        let view = Arc::new(View { version: self.version, started: self.started.to_string(), chunks });
+        let view =
+            Arc::new(View { version: self.version, started: self.started.to_string(), chunks });
         *made = Arc::downgrade(&view);
         view
     }
 
-    /// Yields the full rows one at a time, which avoids allocating megabytes for ten thousand services.
+    /// Yields the full rows one at a time, which avoids allocating megabytes for ten thousand
+    /// services.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::expand)
     }
@@ -110,20 +113,25 @@ impl CompactView {
     }
 
     /// Yields the rows at and below `top`, in start order.
-    pub(crate) fn within<'a>(&'a self, top: &str) -> impl Iterator<Item = Cow<'a, ChildState>> + use<'a> {
+    pub(crate) fn within<'a>(
+        &'a self,
+        top: &str,
+    ) -> impl Iterator<Item = Cow<'a, ChildState>> + use<'a> {
         self.paths().within(top).into_iter().map(|at| self.at(at).expand())
     }
 
     /// Like [`CompactView::rows`], without the services that are simply up.
     #[cfg(feature = "full")]
     pub(in crate::runtime) fn notable_rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
-        let is_notable = |row: &&CompactRow| !matches!(row, CompactRow::Plain(row) if row.state == State::Up);
+        let is_notable =
+            |row: &&CompactRow| !matches!(row, CompactRow::Plain(row) if row.state == State::Up);
 
         self.chunks.iter().flat_map(|chunk| chunk.iter()).filter(is_notable).map(CompactRow::expand)
     }
 
-    /// Yields enough rows to find all faults and conditions, but not to count the services. Of adjacent
-    /// siblings that are simply up, only the youngest matters, because it shows that a start makes progress.
+    /// Yields enough rows to find all faults and conditions, but not to count the services. Of
+    /// adjacent siblings that are simply up, only the youngest matters, because it shows that a
+    /// start makes progress.
     #[cfg(feature = "full")]
     pub(in crate::runtime) fn rows_to_survey(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
         fn up_since(row: &CompactRow) -> Option<Time> {
@@ -162,8 +170,8 @@ impl CompactView {
         children
     }
 
-    /// Returns the positions of the rows at and below `top`, and of all rows that their conditions depend on,
-    /// in order.
+    /// Returns the positions of the rows at and below `top`, and of all rows that their conditions
+    /// depend on, in order.
     pub(in crate::runtime) fn around(&self, top: &str) -> Vec<usize> {
         let paths = self.paths();
         let mut found = paths.within(top);
@@ -190,7 +198,9 @@ impl CompactView {
             }
 
             found.extend(
-                needed.into_iter().filter(|&at| !is_within(self.at(at).path(), top) && outside.insert(at)),
+                needed
+                    .into_iter()
+                    .filter(|&at| !is_within(self.at(at).path(), top) && outside.insert(at)),
             );
         }
 
@@ -199,10 +209,14 @@ impl CompactView {
     }
 
     /// Returns a view that has only the rows at these positions.
-    pub(in crate::runtime) fn select(&self, positions: impl IntoIterator<Item = usize>) -> CompactView {
+    pub(in crate::runtime) fn select(
+        &self,
+        positions: impl IntoIterator<Item = usize>,
+    ) -> CompactView {
         let rows: Vec<&CompactRow> = positions.into_iter().map(|at| self.at(at)).collect();
-        let chunks =
-            rows.chunks(ROWS_PER_CHUNK).map(|chunk| Arc::new(chunk.iter().copied().cloned().collect()));
+        let chunks = rows
+            .chunks(ROWS_PER_CHUNK)
+            .map(|chunk| Arc::new(chunk.iter().copied().cloned().collect()));
         CompactView::new(self.version, self.started.clone(), chunks.collect(), Arc::default())
     }
 
@@ -211,13 +225,15 @@ impl CompactView {
     }
 
     fn paths<'a>(&'a self) -> Paths<'a, impl Fn(usize) -> &'a str> {
-        let count =
-            self.chunks.split_last().map_or(0, |(last, full)| full.len() * ROWS_PER_CHUNK + last.len());
+        let count = self
+            .chunks
+            .split_last()
+            .map_or(0, |(last, full)| full.len() * ROWS_PER_CHUNK + last.len());
         Paths { index: &self.index, count, path_at: |at| self.at(at).path() }
     }
 
-    /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or
-    /// stopping.
+    /// Returns how many services are up, how many are supposed to run, and whether nothing is
+    /// starting or stopping.
     pub(in crate::runtime) fn count(&self) -> (usize, usize, bool) {
         let mut count = Count::default();
         let mut settled = true;
@@ -227,7 +243,10 @@ impl CompactView {
                 CompactRow::Full(row) => (Count::for_row(row), row.state),
             };
             count += own;
-            settled &= !matches!(state, State::Waiting | State::Starting | State::Backoff | State::Stopping);
+            settled &= !matches!(
+                state,
+                State::Waiting | State::Starting | State::Backoff | State::Stopping
+            );
         }
         (count.up, count.total, settled)
     }
@@ -250,9 +269,10 @@ impl CompactRow {
 
     fn expand(&self) -> Cow<'_, ChildState> {
         match self {
-            CompactRow::Plain(row) => {
-                Cow::Owned(ChildState { entered: Some(row.entered.into()), ..ChildState::new(row.to_row()) })
-            }
+            CompactRow::Plain(row) => Cow::Owned(ChildState {
+                entered: Some(row.entered.into()),
+                ..ChildState::new(row.to_row())
+            }),
             CompactRow::Full(row) => Cow::Borrowed(row),
         }
     }
@@ -336,7 +356,10 @@ mod tests {
         let rows = [
             CompactRow::Full(Arc::new(compat::read(supervisor))),
             CompactRow::Plain(plain("t/a", State::Up)),
-            CompactRow::Plain(PlainRow { exit: Some(Exit::Signal(15)), ..plain("t/b", State::Stopped) }),
+            CompactRow::Plain(PlainRow {
+                exit: Some(Exit::Signal(15)),
+                ..plain("t/b", State::Stopped)
+            }),
             CompactRow::Full(Arc::new(compat::read(by_hand))),
         ];
         view_of(rows.into())
@@ -351,7 +374,8 @@ mod tests {
     fn a_service_needs_the_same_rows_in_a_small_and_a_large_tree() {
         for size in [10, 10_000] {
             let paths = ["t".to_owned()].into_iter().chain((0..size).map(|n| format!("t/s{n}")));
-            let view = view_of(paths.map(|path| CompactRow::Plain(plain(&path, State::Up))).collect());
+            let view =
+                view_of(paths.map(|path| CompactRow::Plain(plain(&path, State::Up))).collect());
             assert_eq!(view.around("t/s1"), [0, 2]);
             assert_eq!((view.around("t").len(), view.children("t").len()), (size + 1, size));
         }
@@ -421,7 +445,9 @@ mod tests {
     fn compact_rows_expand_to_full_rows() {
         let kept = kept();
         let view = kept.view();
-        assert!(view.rows().eq(kept.rows().map(|child| child.row.clone()).collect::<Vec<_>>().iter()));
+        assert!(
+            view.rows().eq(kept.rows().map(|child| child.row.clone()).collect::<Vec<_>>().iter())
+        );
         assert_eq!((view.version, view.started.as_str(), view.rows().count()), (5, "then", 4));
         let row = view.row("t/b").expect("it is there");
         assert_eq!((row.since.as_str(), row.pid), ("1970-01-01T00:00:01.000Z", Some(7)));

@@ -1,6 +1,6 @@
-//! Stores the state of every child whenever the history loses events, as it does at each rotation. A child
-//! that has been quiet for long may have no event left, so `availability`, and `status` without a daemon,
-//! would not know it.
+//! Stores the state of every child whenever the history loses events, as it does at each rotation.
+//! A child that has been quiet for long may have no event left, so `availability`, and `status`
+//! without a daemon, would not know it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -48,7 +48,11 @@ impl Handle {
         for child in self.states_around("") {
             let Row { path, kind, state, pid, generation, restarts, since, held, .. } = child.row;
             let row = Row { kind, state, pid, generation, restarts, since, held, ..blank(&path) };
-            children.push(LastRow { row, cause: child.cause.map(|cause| *cause), wanted: child.wanted });
+            children.push(LastRow {
+                row,
+                cause: child.cause.map(|cause| *cause),
+                wanted: child.wanted,
+            });
         }
         LastRows { at: clock::wall(), children }
     }

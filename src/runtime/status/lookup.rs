@@ -1,5 +1,5 @@
-//! Answers queries about one path from the parts of the view and the plans that concern it. The cost depends
-//! on the size of the answer, not on the size of the tree.
+//! Answers queries about one path from the parts of the view and the plans that concern it. The
+//! cost depends on the size of the answer, not on the size of the tree.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -20,14 +20,15 @@ impl Handle {
         self.corrected(self.view.load().select([]).view()).started.clone()
     }
 
-    /// Returns a view with the rows at and below `top`, and the rows that their conditions depend on.
+    /// Returns a view with the rows at and below `top`, and the rows that their conditions depend
+    /// on.
     pub(crate) fn view_around(&self, top: &str) -> Arc<View> {
         let view = self.view.load();
         self.corrected(view.select(view.around(top)).view())
     }
 
-    /// Returns the typed records of all children. Their wall-clock times can lag briefly when the clock is
-    /// set.
+    /// Returns the typed records of all children. Their wall-clock times can lag briefly when the
+    /// clock is set.
     pub(crate) fn states(&self) -> Arc<CompactView> {
         self.view.load_full()
     }
@@ -61,7 +62,12 @@ impl Handle {
         use crate::record::view::State;
 
         // No event says that a service has become busy.
-        if self.plans.load().iter().any(|plan| plan.workers.iter().any(|worker| worker.busy.is_some())) {
+        if self
+            .plans
+            .load()
+            .iter()
+            .any(|plan| plan.workers.iter().any(|worker| worker.busy.is_some()))
+        {
             return true;
         }
 
@@ -71,7 +77,8 @@ impl Handle {
         })
     }
 
-    /// Returns the rows, and then the planned workers, whose path equals `end` or ends with these components.
+    /// Returns the rows, and then the planned workers, whose path equals `end` or ends with these
+    /// components.
     pub(crate) fn paths_matching(&self, end: &str) -> (Vec<String>, Vec<Arc<str>>) {
         let plans = self.plans.load();
         let planned = plans.iter().flat_map(|plan| plan.workers_matching(end));
@@ -93,14 +100,17 @@ impl Handle {
     /// Returns the rows at and below `top` with their conditions, as a JSON array.
     pub(crate) fn status_json(&self, top: &str, encoding: Encoding) -> Vec<u8> {
         let whole = self.view.load_full();
-        let view = if top.is_empty() { whole.clone() } else { Arc::new(whole.select(whole.around(top))) };
+        let view =
+            if top.is_empty() { whole.clone() } else { Arc::new(whole.select(whole.around(top))) };
 
         // An instance is planned by its template, which is beside it.
         let pool = parent(top).filter(|above| whole.row(above).is_some_and(|row| is_pool(&row)));
         let plans = self.plans.load_full();
         let workers: Vec<(&RunningPlan, &WorkerRef)> = plans
             .iter()
-            .flat_map(|plan| plan.workers_within(pool.unwrap_or(top)).map(|worker| (&**plan, worker)))
+            .flat_map(|plan| {
+                plan.workers_within(pool.unwrap_or(top)).map(|worker| (&**plan, worker))
+            })
             .collect();
 
         let external = |(_, worker): &(&RunningPlan, &WorkerRef)| {
@@ -121,7 +131,13 @@ impl Handle {
         let dropped = |path: &str| dropped.get(path).copied().unwrap_or(0);
         if self.clock_jump().is_some() {
             let children = self.corrected_states(&view);
-            return json_array(|| children.iter().map(Cow::Borrowed), top, &externals, dropped, encoding);
+            return json_array(
+                || children.iter().map(Cow::Borrowed),
+                top,
+                &externals,
+                dropped,
+                encoding,
+            );
         }
         json_array(|| view.rows(), top, &externals, dropped, encoding)
     }

@@ -1,4 +1,5 @@
-//! Builds the view that `status` reads without contacting the dispatcher, and answers queries from it.
+//! Builds the view that `status` reads without contacting the dispatcher, and answers queries from
+//! it.
 
 pub(super) mod annotations;
 pub(super) mod compact_view;

@@ -1,5 +1,5 @@
-//! Measures how long a child has been failing, and what its next run must show. The time in its current state
-//! would not do, because every retry enters a new state.
+//! Measures how long a child has been failing, and what its next run must show. The time in its
+//! current state would not do, because every retry enters a new state.
 
 use std::time::Duration;
 
@@ -11,9 +11,11 @@ use crate::record::state::{Proof, STEADY_AFTER};
 
 /// The number of failed runs in a row that are no longer chance.
 const LOOP_RUNS: u32 = 3;
-/// Two hangs are related unless the service has worked between them for this many times their length.
+/// Two hangs are related unless the service has worked between them for this many times their
+/// length.
 const WORK_PER_HANG: u32 = 5;
-/// A retry that comes later than this after it was due has waited for something else, such as a hold.
+/// A retry that comes later than this after it was due has waited for something else, such as a
+/// hold.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The time since a generation became ready.
@@ -39,9 +41,13 @@ pub(in crate::runtime) enum Work {
 }
 
 impl Run {
-    /// Notes a check that has passed, and returns the uptime at which it shows work. `file_age` is set for the
-    /// check of a file.
-    pub(in crate::runtime) fn pass_check(&mut self, now: Time, file_age: Option<Duration>) -> Duration {
+    /// Notes a check that has passed, and returns the uptime at which it shows work. `file_age` is
+    /// set for the check of a file.
+    pub(in crate::runtime) fn pass_check(
+        &mut self,
+        now: Time,
+        file_age: Option<Duration>,
+    ) -> Duration {
         let uptime = now.since(self.ready).saturating_sub(file_age.unwrap_or_default());
         self.work = if file_age.is_some() { Work::Wrote(uptime) } else { Work::Answered(uptime) };
 
@@ -82,7 +88,8 @@ pub(in crate::runtime) struct FailedRuns {
     /// How many of those came before the latest failure that ended a run of a minute or more.
     #[serde(skip_serializing_if = "is_zero")]
     before_long_run: u32,
-    /// When the first of those failed, or began if it was short or never worked, on the monotonic clock.
+    /// When the first of those failed, or began if it was short or never worked, on the monotonic
+    /// clock.
     since: u64,
     /// The longest time for which one of them has worked.
     longest: Duration,
@@ -108,13 +115,14 @@ fn is_zero(count: &u32) -> bool {
 }
 
 impl FailedRuns {
-    /// Returns how long a run must last to have outlived these. No two runs fail after exactly the same time.
+    /// Returns how long a run must last to have outlived these. No two runs fail after exactly the
+    /// same time.
     pub(in crate::runtime) fn uptime_to_outlive(&self) -> Duration {
         (2 * self.longest).clamp(STEADY_AFTER, CRITICAL_AFTER)
     }
 
-    /// Returns how long a run must last so that its crash does not continue this series. The first crash may
-    /// have ended a long run, which says nothing about the length of the next ones.
+    /// Returns how long a run must last so that its crash does not continue this series. The first
+    /// crash may have ended a long run, which says nothing about the length of the next ones.
     pub(in crate::runtime) fn uptime_to_forget(&self) -> Duration {
         self.uptime_to_outlive().max(PROBLEM_AFTER)
     }
@@ -144,7 +152,11 @@ impl FailedRuns {
 
         FailedRuns {
             count: earlier.count.saturating_add(u32::from(is_failure)),
-            before_long_run: if is_failure && !is_short { earlier.count } else { earlier.before_long_run },
+            before_long_run: if is_failure && !is_short {
+                earlier.count
+            } else {
+                earlier.before_long_run
+            },
             since: if earlier.count == 0 {
                 now.0.saturating_sub(lost.as_millis() as u64)
             } else {
@@ -166,7 +178,9 @@ impl FailedRuns {
 
     /// Returns what is left to remember after a sign of work at `uptime`.
     pub(in crate::runtime) fn after_work(self, uptime: Duration) -> Option<FailedRuns> {
-        if self.has_never_worked || uptime >= self.uptime_to_forget().max(WORK_PER_HANG * self.hung_for) {
+        if self.has_never_worked
+            || uptime >= self.uptime_to_forget().max(WORK_PER_HANG * self.hung_for)
+        {
             None
         } else if uptime >= self.uptime_to_outlive() {
             Some(FailedRuns { has_hung_again: false, has_stalled: false, ..self })
@@ -175,7 +189,8 @@ impl FailedRuns {
         }
     }
 
-    /// Returns whether a passed check proves nothing by itself, because the hung runs have passed it too.
+    /// Returns whether a passed check proves nothing by itself, because the hung runs have passed
+    /// it too.
     pub(in crate::runtime) fn needs_work(&self) -> bool {
         self.has_hung_again || self.has_stalled
     }
@@ -202,14 +217,16 @@ impl FailedRuns {
 
     pub(in crate::runtime) fn proof(&self, needs_check: bool) -> Proof {
         // A check that has not foreseen repeated crashes cannot show that they are over.
-        let is_check_enough = needs_check && !self.needs_work() && (self.count < 2 || self.has_never_worked);
+        let is_check_enough =
+            needs_check && !self.needs_work() && (self.count < 2 || self.has_never_worked);
         let in_quick_succession = self.count.saturating_sub(self.before_long_run);
 
         Proof {
             needs_check,
             uptime: if is_check_enough { Duration::ZERO } else { self.uptime_to_outlive() },
             needs_work: self.needs_work(),
-            is_looping: in_quick_succession >= LOOP_RUNS && self.last < PROBLEM_AFTER || self.keeps_hanging(),
+            is_looping: in_quick_succession >= LOOP_RUNS && self.last < PROBLEM_AFTER
+                || self.keeps_hanging(),
         }
     }
 }
@@ -232,8 +249,13 @@ impl Outage {
     }
 
     /// Returns the outage after a failure at `now`. A new outage counts from `began`.
-    pub(in crate::runtime) fn after_failure(earlier: Option<Outage>, began: Time, now: Time) -> Outage {
-        let lasts = |outage: &Outage| outage.ready.is_none_or(|ready| now.since(ready) < STEADY_AFTER);
+    pub(in crate::runtime) fn after_failure(
+        earlier: Option<Outage>,
+        began: Time,
+        now: Time,
+    ) -> Outage {
+        let lasts =
+            |outage: &Outage| outage.ready.is_none_or(|ready| now.since(ready) < STEADY_AFTER);
         let outage = earlier.filter(lasts).unwrap_or(Outage::new(began));
         let has_relapsed = outage.has_relapsed || outage.ready.is_some();
 
@@ -288,13 +310,18 @@ mod tests {
 
     fn history(runs: &[(u64, u64)]) -> (Outage, FailedRuns) {
         let first = Outage::after_failure(None, Time(0), Time(0));
-        let start =
-            (first, FailedRuns::default().add(0, Time(0), Duration::from_secs(86_400), RunEnd::Crash));
+        let start = (
+            first,
+            FailedRuns::default().add(0, Time(0), Duration::from_secs(86_400), RunEnd::Crash),
+        );
 
         runs.iter().fold(start, |(outage, failed), (from, to)| {
             let (ready, end) = (Time(from * 1000), Time(to * 1000));
             let failed = failed.add(*to, end, end.since(ready), RunEnd::Crash);
-            (Outage::after_failure(Some(outage.ready_at(ready)), end, end).including(failed), failed)
+            (
+                Outage::after_failure(Some(outage.ready_at(ready)), end, end).including(failed),
+                failed,
+            )
         })
     }
 
@@ -319,7 +346,11 @@ mod tests {
         let twice = once.add(2, Time(0), Duration::from_secs(20), RunEnd::Crash);
 
         assert_eq!(
-            [seconds(history(&[]).1, false), seconds(once, false), seconds(once.after_repair(), false)],
+            [
+                seconds(history(&[]).1, false),
+                seconds(once, false),
+                seconds(once.after_repair(), false)
+            ],
             [10, 50, 50]
         );
         assert_eq!([seconds(once, true), seconds(twice, true)], [0, 50]);
@@ -337,7 +368,8 @@ mod tests {
             (1, RunEnd::Harmless, false),
         ] {
             let length = Duration::from_secs(length);
-            let runs = (1..=3).fold(FailedRuns::default(), |runs, n| runs.add(n, Time(0), length, end));
+            let runs =
+                (1..=3).fold(FailedRuns::default(), |runs, n| runs.add(n, Time(0), length, end));
             assert_eq!(runs.proof(false).is_looping, expected, "{length:?} {end:?}");
         }
     }

@@ -1,7 +1,8 @@
 //! Publishes the engine's rows as the view that clients read.
 //!
-//! Rows are stored in chunks of 64, which successive views share, so a change copies only its own chunk. The
-//! layout is rebuilt only when a child is added or removed, and unchanged rows are reused even then.
+//! Rows are stored in chunks of 64, which successive views share, so a change copies only its own
+//! chunk. The layout is rebuilt only when a child is added or removed, and unchanged rows are
+//! reused even then.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -59,14 +60,16 @@ pub(in crate::runtime) struct Publisher {
     index: Arc<PathIndex>,
     version: u64,
     started: Arc<str>,
-    /// The wall clock minus the monotonic clock when the rows' timestamps were computed, in milliseconds.
+    /// The wall clock minus the monotonic clock when the rows' timestamps were computed, in
+    /// milliseconds.
     clock_offset: Arc<AtomicI64>,
     /// The new offset after a clock jump, until the rows have been published again.
     pending_offset: Option<i64>,
     changed: Vec<PathId>,
     /// Whether the order of the rows may have changed although their paths have not.
     is_reordered: bool,
-    /// How many invalid trees the view has. They follow the rows of the engine, and only become fewer.
+    /// How many invalid trees the view has. They follow the rows of the engine, and only become
+    /// fewer.
     invalid_trees: usize,
     /// The engine's changes that [`Publisher::take_engine_changes`] has not returned yet.
     uncollected: Vec<PathId>,
@@ -106,20 +109,23 @@ impl Publisher {
         }
     }
 
-    /// Resets the publisher for a new engine. The current view stays published, and version numbers continue.
+    /// Resets the publisher for a new engine. The current view stays published, and version numbers
+    /// continue.
     pub(in crate::runtime) fn reset(&mut self) {
         let view = self.view.clone();
         let published = self.publication.clone();
         let started = self.started.clone();
         let ahead = self.clock_offset.clone();
-        *self = Publisher { version: self.version, ..Publisher::new(view, published, started, ahead) };
+        *self =
+            Publisher { version: self.version, ..Publisher::new(view, published, started, ahead) };
     }
 
-    /// Returns by how many milliseconds the wall clock has jumped forward since the last call, if it has
-    /// jumped. All rows are then marked as changed.
+    /// Returns by how many milliseconds the wall clock has jumped forward since the last call, if
+    /// it has jumped. All rows are then marked as changed.
     pub(in crate::runtime) fn detect_clock_jump(&mut self) -> Option<i64> {
         let now = clock::ahead();
-        let by = now - self.pending_offset.unwrap_or_else(|| self.clock_offset.load(Ordering::Relaxed));
+        let by =
+            now - self.pending_offset.unwrap_or_else(|| self.clock_offset.load(Ordering::Relaxed));
         if by.unsigned_abs() < MIN_CLOCK_JUMP {
             return None;
         }
@@ -138,7 +144,8 @@ impl Publisher {
         self.changed.extend(path);
     }
 
-    /// Makes the next view follow the engine's order, because a path may now belong to another child.
+    /// Makes the next view follow the engine's order, because a path may now belong to another
+    /// child.
     pub(in crate::runtime) fn reorder(&mut self) {
         self.is_reordered = true;
     }
@@ -174,8 +181,8 @@ impl Publisher {
         self.publication.behind.store(true, Ordering::Relaxed);
     }
 
-    /// Publishes a new view if anything has changed. `print` builds a row, and `gone` is called for each path
-    /// that no longer exists.
+    /// Publishes a new view if anything has changed. `print` builds a row, and `gone` is called for
+    /// each path that no longer exists.
     pub(in crate::runtime) fn publish(
         &mut self,
         engine: &mut Engine,
@@ -201,7 +208,9 @@ impl Publisher {
         changed.dedup();
         for id in changed.drain(..) {
             let row = engine.row(id).map(|row| print(engine, &row));
-            if let Some(limit) = row.as_ref().and_then(CompactRow::limit).filter(|limit| limit.used > 0) {
+            if let Some(limit) =
+                row.as_ref().and_then(CompactRow::limit).filter(|limit| limit.used > 0)
+            {
                 self.decaying.insert(id);
                 let again = now
                     + Duration::from_secs(limit.period.into()) / REFRESHES_PER_PERIOD
@@ -213,7 +222,8 @@ impl Publisher {
                 moved |= row.is_some();
                 continue;
             };
-            let old = &mut Arc::make_mut(&mut self.chunks[at / ROWS_PER_CHUNK])[at % ROWS_PER_CHUNK];
+            let old =
+                &mut Arc::make_mut(&mut self.chunks[at / ROWS_PER_CHUNK])[at % ROWS_PER_CHUNK];
             let same = row.as_ref().is_some_and(|row| row.path() == old.path());
             if !same {
                 // The child was removed, or its ID has been reused for another child.
@@ -237,7 +247,9 @@ impl Publisher {
         self.view.store(Arc::new(CompactView::new(version, started, chunks, self.index.clone())));
         self.publication.behind.store(false, Ordering::Relaxed);
         self.publication.next.notify_waiters();
-        self.pending_offset.take().inspect(|ahead| self.clock_offset.store(*ahead, Ordering::Relaxed));
+        self.pending_offset
+            .take()
+            .inspect(|ahead| self.clock_offset.store(*ahead, Ordering::Relaxed));
     }
 
     /// Rebuilds the chunks in the engine's order, reusing the existing rows.

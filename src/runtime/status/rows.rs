@@ -45,21 +45,25 @@ impl RuntimeDetails {
 }
 
 impl Annotations {
-    /// Returns the cause and what is wanted, as the record of a child shows them. A dynamic child has no row
-    /// when its last events are recorded.
+    /// Returns the cause and what is wanted, as the record of a child shows them. A dynamic child
+    /// has no row when its last events are recorded.
     pub(in crate::runtime) fn standing(
         &self,
         path: &str,
         row: Option<&view::Row>,
         table: &WorkerTable,
     ) -> CauseAndIntent {
-        let Some(row) = row else { return CauseAndIntent { cause: self.cause(path).cloned(), wanted: None } };
-        let is_task = row.key.and_then(|key| table.worker(key)).is_some_and(|worker| worker.plan.task);
+        let Some(row) = row else {
+            return CauseAndIntent { cause: self.cause(path).cloned(), wanted: None };
+        };
+        let is_task =
+            row.key.and_then(|key| table.worker(key)).is_some_and(|worker| worker.plan.task);
 
         standing(row, shown_state(row, path, is_task), self.get(path), table)
     }
 
-    /// Builds the published form of a row. `hide` takes a path and a text, and masks the secrets in the text.
+    /// Builds the published form of a row. `hide` takes a path and a text, and masks the secrets in
+    /// the text.
     pub(in crate::runtime) fn build_row(
         &self,
         engine: &Engine,
@@ -84,10 +88,15 @@ impl Annotations {
             Some(worker) if worker.plan.oneshot => Kind::Oneshot,
             Some(_) => Kind::Service,
         };
-        // The proxy of a unit keeps running while the unit is stopped, and has a status text only then.
-        let is_unit_stopped = kind == Kind::Unit && row.state == view::State::Up && running.status.is_some();
-        let state =
-            if is_unit_stopped { State::Stopped } else { shown_state(row, &path, kind == Kind::Task) };
+        // The proxy of a unit keeps running while the unit is stopped, and has a status text only
+        // then.
+        let is_unit_stopped =
+            kind == Kind::Unit && row.state == view::State::Up && running.status.is_some();
+        let state = if is_unit_stopped {
+            State::Stopped
+        } else {
+            shown_state(row, &path, kind == Kind::Task)
+        };
 
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
         let external = worker.and_then(|worker| worker.plan.external());
@@ -95,18 +104,21 @@ impl Annotations {
         if external.is_some() && running.status.is_none() {
             let watched = condition().filter(|_| state != State::Starting);
             running.status =
-                Some(watched.map_or("external".to_owned(), |what| hide(&path, &format!("external: {what}"))));
+                Some(watched.map_or("external".to_owned(), |what| {
+                    hide(&path, &format!("external: {what}"))
+                }));
         }
         let mount = running
             .awaited_mount
             .take()
             .map(|point| (hide(&path, &point.path.to_string_lossy()), point.place()));
         let waits_for = match row.state {
-            view::State::Starting if mount.is_some() => {
-                mount.as_ref().map(|(point, place)| format!("mount point {point} (not mounted) from {place}"))
-            }
-            view::State::Starting => condition()
-                .map(|condition| hide(&path, &with_last_result(condition, running.probe_failure.as_deref()))),
+            view::State::Starting if mount.is_some() => mount
+                .as_ref()
+                .map(|(point, place)| format!("mount point {point} (not mounted) from {place}")),
+            view::State::Starting => condition().map(|condition| {
+                hide(&path, &with_last_result(condition, running.probe_failure.as_deref()))
+            }),
             view::State::Waiting | view::State::Done => row.waits_for.map(|id| engine.path(id)),
             // The unmount reports what keeps its disk busy.
             view::State::Stopping if worker.is_some_and(|it| it.plan.mount.is_some()) => {
@@ -147,9 +159,9 @@ impl Annotations {
             });
         }
 
-        let held = row
-            .hold
-            .map(|hold| held(hold, annotation.and_then(|annotation| annotation.holder.as_deref()), moment));
+        let held = row.hold.map(|hold| {
+            held(hold, annotation.and_then(|annotation| annotation.holder.as_deref()), moment)
+        });
         let CauseAndIntent { cause: change, wanted } = if is_unit_stopped {
             let detail = "its unit was stopped; use systemctl start or woodward restart".to_owned();
             CauseAndIntent { cause: Some(Cause::Ended { detail }), wanted: Some(Wanted::Down) }
@@ -157,14 +169,16 @@ impl Annotations {
             standing(row, state, annotation, table)
         };
         let is_success = wanted == Some(Wanted::Completed);
-        let wanted = wanted.unwrap_or(if is_listening { Wanted::Idle } else { Wanted::usual(kind, state) });
+        let wanted =
+            wanted.unwrap_or(if is_listening { Wanted::Idle } else { Wanted::usual(kind, state) });
 
         let reason = match &change {
-            // While an external child is up, where its provider runs matters more than why it last went down.
+            // While an external child is up, where its provider runs matters more than why it last
+            // went down.
             _ if external.is_some() && state == State::Up => None,
-            change => {
-                change.as_ref().map(|cause| cause.describe(is_success && row.exit != Some(Exit::Code(0))))
-            }
+            change => change
+                .as_ref()
+                .map(|cause| cause.describe(is_success && row.exit != Some(Exit::Code(0)))),
         };
 
         let obstacle = match (state, external.map(|external| &external.device)) {
@@ -175,17 +189,21 @@ impl Annotations {
             (State::Starting, Some(Some(device))) => running
                 .probe_failure
                 .map(|_| Cause::DeviceMissing { device: hide(&path, device), is_mount: false }),
-            (State::Starting, Some(None)) if running.provider_stopped => Some(Cause::ExternalStopped),
+            (State::Starting, Some(None)) if running.provider_stopped => {
+                Some(Cause::ExternalStopped)
+            }
             (State::Starting, Some(None)) => Some(Cause::ExternalDown),
             (State::Up, Some(_)) => {
                 running.unobserved.map(|why| Cause::ExternalUnknown { detail: why.into() })
             }
             _ => None,
         };
-        let earlier_cause = if state == State::Waiting { change.clone().map(Box::new) } else { None };
+        let earlier_cause =
+            if state == State::Waiting { change.clone().map(Box::new) } else { None };
         let cause = obstacle.or(change).or(row.manual.then_some(Cause::Manual));
 
-        let failed_runs = annotation.and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
+        let failed_runs =
+            annotation.and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
         let proof = worker.map(|worker| failed_runs.proof(running.is_checked && !worker.plan.lazy));
 
         let whole = Row {
@@ -205,7 +223,9 @@ impl Annotations {
                 .map(|at| rfc3339(moment.to_wall(at))),
             exit: row.exit.map(exit),
             strategy: budget.and_then(|budget| budget.strategy).map(|s| strategy(s).to_owned()),
-            order: budget.filter(|budget| budget.by_dependencies).map(|_| "dependencies".to_owned()),
+            order: budget
+                .filter(|budget| budget.by_dependencies)
+                .map(|_| "dependencies".to_owned()),
             limit: budget.map(|a| Limit {
                 used: row.used,
                 intensity: a.intensity,
@@ -229,14 +249,17 @@ impl Annotations {
                 && external.is_none()
                 && !engine.has_failed_trial(row.path),
             is_on_trial: engine.is_on_apply_trial(row.path),
-            failing_since: annotation.and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
+            failing_since: annotation
+                .and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
             proof,
             earlier_cause,
             stopped_for,
-            has_failed_by_itself: annotation.is_some_and(|annotation| annotation.has_failed_by_itself),
+            has_failed_by_itself: annotation
+                .is_some_and(|annotation| annotation.has_failed_by_itself),
             is_repaired: annotation.is_some_and(|annotation| annotation.is_repaired),
             // The loss of a provider is what a request for an external child has to report.
-            is_excused: external.is_none() && annotation.is_some_and(|annotation| annotation.is_excused),
+            is_excused: external.is_none()
+                && annotation.is_some_and(|annotation| annotation.is_excused),
             ..ChildState::new(whole)
         }))
     }
@@ -245,7 +268,8 @@ impl Annotations {
 fn shown_state(row: &view::Row, path: &str, is_task: bool) -> State {
     match state(row.state) {
         State::Stopped if is_task && has_completed(row) => State::Done,
-        // The engine keeps the child parked, but an operator has decided that it is no longer wanted.
+        // The engine keeps the child parked, but an operator has decided that it is no longer
+        // wanted.
         State::Parked if row.stopped_by_hand && path.contains('/') => State::Stopped,
         state => state,
     }
@@ -259,7 +283,8 @@ fn standing(
 ) -> CauseAndIntent {
     let cause = last_change(row, state, annotation);
 
-    let is_down = row.manual || is_stopped_by_operator(row, state) || matches!(cause, Some(Cause::Removed));
+    let is_down =
+        row.manual || is_stopped_by_operator(row, state) || matches!(cause, Some(Cause::Removed));
     let is_success = state == State::Stopped
         && table.has_completed(row)
         && matches!(cause, Some(Cause::Exited { .. } | Cause::Killed { .. } | Cause::Ended { .. }));

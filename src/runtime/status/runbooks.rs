@@ -13,7 +13,8 @@ impl crate::runtime::Handle {
     /// Returns the links by path. An instance has the link of its template.
     pub(crate) fn runbooks(&self) -> HashMap<String, String> {
         let plans = self.plans.load();
-        let workers = plans.iter().flat_map(|plan| plan.workers.iter().map(|worker| (&**plan, worker)));
+        let workers =
+            plans.iter().flat_map(|plan| plan.workers.iter().map(|worker| (&**plan, worker)));
         find(workers, &self.view.load())
     }
 }

@@ -1,6 +1,6 @@
-//! Remembers the children that woodward has stopped because another service failed, until they are back. The
-//! cause of such a child does not say whether that failure had an excuse, and the service that failed forgets it
-//! at its next start.
+//! Remembers the children that woodward has stopped because another service failed, until they are
+//! back. The cause of such a child does not say whether that failure had an excuse, and the service
+//! that failed forgets it at its next start.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,12 +31,14 @@ impl StoppedSiblings {
 
     /// Removes the marks at and below `top`, and returns their paths.
     pub(super) fn remove_within(&mut self, top: &str) -> Vec<Box<str>> {
-        let below = range_within(&self.0, top).map(|(path, _)| path).filter(|path| is_within(path, top));
+        let below =
+            range_within(&self.0, top).map(|(path, _)| path).filter(|path| is_within(path, top));
         self.remove_all(below.cloned().collect())
     }
 
-    /// Removes the marks for the latest failure of a child, because a dependency has turned out to excuse it.
-    /// A supervisor is excused only when it has stopped all its children. Returns the paths of the marks.
+    /// Removes the marks for the latest failure of a child, because a dependency has turned out to
+    /// excuse it. A supervisor is excused only when it has stopped all its children. Returns
+    /// the paths of the marks.
     pub(super) fn excuse(&mut self, child: &str, now: Time) -> Vec<Box<str>> {
         let is_excused = |stop: &StoppedFor| {
             let is_recent = now.since(stop.since) <= Duration::from_millis(BLAME_DELAY);

@@ -1,5 +1,5 @@
-//! Talks to one event listener through its standard input and output. Each listener has a task of its own, so
-//! that one that hangs or floods its pipe delays nothing else.
+//! Talks to one event listener through its standard input and output. Each listener has a task of
+//! its own, so that one that hangs or floods its pipe delays nothing else.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
@@ -18,7 +18,8 @@ use crate::plan::supervisord::{Level, Program, ResultHandler};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
-/// The pause after a rejected event or invalid output, which keeps a faulty listener from using up the CPU.
+/// The pause after a rejected event or invalid output, which keeps a faulty listener from using up
+/// the CPU.
 const PENALTY: Duration = Duration::from_millis(50);
 const READ_SIZE: usize = 64 << 10;
 
@@ -45,7 +46,10 @@ pub(super) fn share(end: impl Into<OwnedFd>) -> io::Result<Arc<OwnedFd>> {
 
 impl Supervisord {
     /// Creates the pipes of a listener, and returns its standard input and output.
-    pub(in crate::runtime) fn open_listener(self: &Arc<Self>, run: Run) -> io::Result<[Arc<OwnedFd>; 2]> {
+    pub(in crate::runtime) fn open_listener(
+        self: &Arc<Self>,
+        run: Run,
+    ) -> io::Result<[Arc<OwnedFd>; 2]> {
         let (stdin, input) = io::pipe()?;
         let (output, stdout) = io::pipe()?;
         let theirs = [share(stdin)?, share(stdout)?];
@@ -73,7 +77,12 @@ impl Supervisord {
         }
     }
 
-    fn connect(self: &Arc<Self>, run: Run, ends: &[Arc<OwnedFd>; 2], is_adopted: bool) -> io::Result<()> {
+    fn connect(
+        self: &Arc<Self>,
+        run: Run,
+        ends: &[Arc<OwnedFd>; 2],
+        is_adopted: bool,
+    ) -> io::Result<()> {
         let input = Sender::from_owned_fd(ends[0].try_clone()?)?;
         let output = Receiver::from_owned_fd(ends[1].try_clone()?)?;
         // The service's own descriptor of its log blocks, so the daemon needs another one.
@@ -85,7 +94,8 @@ impl Supervisord {
         let listener = Listener::new(&run.path, &run.program, is_adopted);
         self.state.locked().listeners.insert(run.generation, listener);
 
-        let connection = Connection { hub: self.clone(), run, log, protocol: Protocol::new(is_adopted) };
+        let connection =
+            Connection { hub: self.clone(), run, log, protocol: Protocol::new(is_adopted) };
         spawn(connection.serve(input, output));
         Ok(())
     }
@@ -121,7 +131,8 @@ impl Connection {
                     Ok(length) => self.receive(&buffer[..length]).await,
                 },
                 written = input.write(&unsent), if !unsent.is_empty() => {
-                    // A listener that has closed its input stays busy, and its exit returns the event.
+                    // A listener that has closed its input stays busy, and its exit returns the
+                    // event.
                     let length = written.unwrap_or(unsent.len());
                     unsent.drain(..length);
                 }
@@ -167,22 +178,30 @@ impl Connection {
 
     /// Does what the pool's `result_handler` would, and returns whether the event is accepted.
     fn handle_result(&self, result: &[u8]) -> bool {
-        let handler = self.run.program.listener.as_ref().map(|pool| pool.result_handler).unwrap_or_default();
+        let handler =
+            self.run.program.listener.as_ref().map(|pool| pool.result_handler).unwrap_or_default();
         if handler == ResultHandler::Acknowledge {
             return result == b"OK";
         }
 
         let text = String::from_utf8_lossy(result);
         let (tokens, output) = text.split_once('\n').unwrap_or_default();
-        let token =
-            |name: &str| tokens.split(' ').find_map(|token| token.strip_prefix(name)).unwrap_or_default();
+        let token = |name: &str| {
+            tokens.split(' ').find_map(|token| token.strip_prefix(name)).unwrap_or_default()
+        };
         let name = token("processname:");
         let channel = token("channel:");
 
-        let prefix =
-            if handler == ResultHandler::Stdout { format!("{name} {channel}") } else { name.to_owned() };
-        let lines: String = output.lines().flat_map(|line| [prefix.as_str(), " | ", line, "\n"]).collect();
-        self.hub.record.print(lines.into_bytes(), handler == ResultHandler::Stdlog && channel == "stderr");
+        let prefix = if handler == ResultHandler::Stdout {
+            format!("{name} {channel}")
+        } else {
+            name.to_owned()
+        };
+        let lines: String =
+            output.lines().flat_map(|line| [prefix.as_str(), " | ", line, "\n"]).collect();
+        self.hub
+            .record
+            .print(lines.into_bytes(), handler == ResultHandler::Stdlog && channel == "stderr");
         true
     }
 }

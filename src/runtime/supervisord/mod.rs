@@ -1,8 +1,8 @@
-//! Reports what happens to the programs of a `supervisord.conf` as supervisord does: in its activity log, and
-//! to event listeners. Nothing here affects supervision.
+//! Reports what happens to the programs of a `supervisord.conf` as supervisord does: in its
+//! activity log, and to event listeners. Nothing here affects supervision.
 //!
-//! `process`, `pool` and `protocol` are pure. This file routes between them, and `listener` has the pipes.
-//! `remote` has what only the XML-RPC interface needs.
+//! `process`, `pool` and `protocol` are pure. This file routes between them, and `listener` has the
+//! pipes. `remote` has what only the XML-RPC interface needs.
 
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(super) mod fuzz;
@@ -86,8 +86,8 @@ struct Tracked {
 
 struct Listener {
     pool: GroupId,
-    /// The listener gets the events below this serial number: none until it is `RUNNING`, and no new ones
-    /// once it is `STOPPING`.
+    /// The listener gets the events below this serial number: none until it is `RUNNING`, and no
+    /// new ones once it is `STOPPING`.
     limit: Option<u64>,
     /// The event that it is processing.
     event: Option<Notification>,
@@ -186,7 +186,12 @@ impl Supervisord {
             state.pools.entry(group.clone()).or_default().subscription = subscription.clone();
         }
         if announces && !state.groups.contains_key(&group) {
-            self.emit(state, &group.0, "PROCESS_GROUP_ADDED", format!("groupname:{}\n", group.1).as_bytes());
+            self.emit(
+                state,
+                &group.0,
+                "PROCESS_GROUP_ADDED",
+                format!("groupname:{}\n", group.1).as_bytes(),
+            );
         }
         state.groups.entry(group).or_default().insert(path.clone());
     }
@@ -247,7 +252,9 @@ impl Supervisord {
             }
             What::Adopted => Input::Adopted,
             What::StartFailed { why: FailedStart::Ended(exit) } => Input::ExitedEarly(exit),
-            What::StartFailed { .. } => Input::SpawnFailed(extras.error.unwrap_or("it did not become ready")),
+            What::StartFailed { .. } => {
+                Input::SpawnFailed(extras.error.unwrap_or("it did not become ready"))
+            }
             What::Ended { exit, .. } => Input::Exited(exit),
             What::Asked { .. } => Input::StopRequested,
             What::Killed => Input::Killed,
@@ -258,7 +265,8 @@ impl Supervisord {
         self.advance(state, path, generation, input);
     }
 
-    /// Notes the PID of a program. A short run may be over by the time that the engine reports its start.
+    /// Notes the PID of a program. A short run may be over by the time that the engine reports its
+    /// start.
     pub(super) fn set_pid(&self, path: &str, generation: u64, pid: i32) {
         let state = &mut *self.state.locked();
         let Some(tracked) = state.processes.get_mut(path) else { return };
@@ -308,7 +316,8 @@ impl Supervisord {
         for output in std::mem::take(&mut tracked.early_output).into_iter().chain([output]) {
             let name = format!("PROCESS_LOG_{}", output.channel.to_uppercase());
             let payload =
-                [format!("{tokens} channel:{}\n", output.channel).as_bytes(), &output.bytes].concat();
+                [format!("{tokens} channel:{}\n", output.channel).as_bytes(), &output.bytes]
+                    .concat();
             self.emit(state, ChildPath::new(&output.path).tree(), &name, &payload);
         }
     }
@@ -323,7 +332,8 @@ impl Supervisord {
 
             state.next_serial = serial + 1;
             for discarded in pool.push(name, serial, event, payload) {
-                let line = format!("pool {name} event buffer overflowed, discarding event {discarded}");
+                let line =
+                    format!("pool {name} event buffer overflowed, discarding event {discarded}");
                 self.record.log_activity(Level::Error, &line);
             }
             self.changes.send_replace(());
@@ -359,7 +369,10 @@ impl Supervisord {
         let has_work = || {
             let state = self.state.locked();
             let listener = state.listeners.get(&generation)?;
-            Some(listener.event.is_some() || state.pools.get(&listener.pool)?.find(listener.limit?).is_some())
+            Some(
+                listener.event.is_some()
+                    || state.pools.get(&listener.pool)?.find(listener.limit?).is_some(),
+            )
         };
 
         self.record.settled().await;

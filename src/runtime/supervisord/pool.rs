@@ -26,8 +26,8 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    /// Buffers an event for the pool called `name`. Returns the serial numbers of the events that it
-    /// displaces.
+    /// Buffers an event for the pool called `name`. Returns the serial numbers of the events that
+    /// it displaces.
     pub fn push(&mut self, name: &str, serial: u64, event: &str, payload: &[u8]) -> Vec<u64> {
         let header = format!(
             "ver:3.0 server:{} serial:{serial} pool:{name} poolserial:{} eventname:{event} len:{}\n",
@@ -39,7 +39,11 @@ impl Pool {
 
         let bytes: Arc<[u8]> = [header.as_bytes(), payload].concat().into();
         self.bytes += bytes.len();
-        self.buffer.push_back(Notification { serial, is_output: event.starts_with("PROCESS_LOG"), bytes });
+        self.buffer.push_back(Notification {
+            serial,
+            is_output: event.starts_with("PROCESS_LOG"),
+            bytes,
+        });
 
         let mut discarded = Vec::new();
         while self.buffer.len() > self.subscription.buffer_size || self.bytes > MAX_BYTES {
@@ -54,8 +58,8 @@ impl Pool {
         self.buffer.push_front(notification);
     }
 
-    /// Finds the oldest event whose serial number is below `limit`. Output can be read after its program has
-    /// exited, so the limit does not apply to it.
+    /// Finds the oldest event whose serial number is below `limit`. Output can be read after its
+    /// program has exited, so the limit does not apply to it.
     pub fn find(&self, limit: u64) -> Option<usize> {
         self.buffer.iter().position(|event| event.serial < limit || event.is_output)
     }
@@ -76,7 +80,8 @@ mod tests {
     fn the_oldest_events_give_way_at_either_limit() {
         let mut pool = Pool::default();
         pool.subscription.buffer_size = 2;
-        let discarded: Vec<u64> = (0..4).flat_map(|serial| pool.push("p", serial, "TICK_5", b"")).collect();
+        let discarded: Vec<u64> =
+            (0..4).flat_map(|serial| pool.push("p", serial, "TICK_5", b"")).collect();
         assert_eq!(discarded, [0, 1]);
 
         pool.subscription.buffer_size = 1000;

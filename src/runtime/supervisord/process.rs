@@ -67,8 +67,8 @@ pub(super) struct Process {
     pub pid: i32,
     /// The number of failed starts in a row.
     tries: u32,
-    /// An exit in the state `STARTING`. The engine reports next if that was a failed start. Otherwise the run
-    /// was long enough, and [`Input::StayedUp`] is about to arrive.
+    /// An exit in the state `STARTING`. The engine reports next if that was a failed start.
+    /// Otherwise the run was long enough, and [`Input::StayedUp`] is about to arrive.
     unjudged_exit: Option<Exit>,
 }
 
@@ -118,41 +118,59 @@ impl Process {
                 vec![Report::Log(Level::Info, format!("spawned: '{name}' with pid {pid}"))]
             }
             (Input::StayedUp, State::Starting) => {
-                let uptime =
-                    format!("process has stayed up for > than {} seconds (startsecs)", program.startsecs);
+                let uptime = format!(
+                    "process has stayed up for > than {} seconds (startsecs)",
+                    program.startsecs
+                );
                 let line = format!("success: {name} entered RUNNING state, {uptime}");
-                vec![Report::Log(Level::Info, line), self.enter(State::Running, &format!(" pid:{pid}"))]
+                vec![
+                    Report::Log(Level::Info, line),
+                    self.enter(State::Running, &format!(" pid:{pid}")),
+                ]
             }
             (Input::StopRequested, State::Starting | State::Running) => {
                 vec![self.enter(State::Stopping, &format!(" pid:{pid}"))]
             }
             (Input::Killed, _) => {
                 let mut reports = self.handle(Input::StopRequested);
-                reports.push(Report::Log(Level::Warn, format!("killing '{name}' ({pid}) with SIGKILL")));
+                reports.push(Report::Log(
+                    Level::Warn,
+                    format!("killing '{name}' ({pid}) with SIGKILL"),
+                ));
                 reports
             }
             (Input::Cancelled, State::Backoff) | (Input::SpawnFailed(_), State::Stopping) => {
                 vec![self.enter(State::Stopped, " pid:0")]
             }
-            (Input::SpawnFailed(error), _) => self.back_off(Level::Info, format!("spawnerr: {error}")),
+            (Input::SpawnFailed(error), _) => {
+                self.back_off(Level::Info, format!("spawnerr: {error}"))
+            }
             (Input::Exited(exit) | Input::ExitedEarly(exit), State::Stopping) => {
-                let line = Report::Log(self.level_of(exit), format!("stopped: {name} ({})", describe(exit)));
+                let line = Report::Log(
+                    self.level_of(exit),
+                    format!("stopped: {name} ({})", describe(exit)),
+                );
                 vec![line, self.enter(State::Stopped, &format!(" pid:{pid}"))]
             }
             (Input::ExitedEarly(_), State::Stopped) => Vec::new(),
-            (Input::ExitedEarly(exit), _) => {
-                self.back_off(Level::Warn, format!("exited: {name} ({}; not expected)", describe(exit)))
-            }
+            (Input::ExitedEarly(exit), _) => self.back_off(
+                Level::Warn,
+                format!("exited: {name} ({}; not expected)", describe(exit)),
+            ),
             (Input::Exited(exit), State::Starting) => {
                 self.unjudged_exit = Some(exit);
                 Vec::new()
             }
             (Input::Exited(exit), _) => self.exit(exit),
             (Input::GaveUp, State::Backoff) => {
-                let line = format!("gave up: {name} entered FATAL state, too many start retries too quickly");
+                let line = format!(
+                    "gave up: {name} entered FATAL state, too many start retries too quickly"
+                );
                 vec![Report::Log(Level::Info, line), self.enter(State::Fatal, "")]
             }
-            (Input::StayedUp | Input::StopRequested | Input::Cancelled | Input::GaveUp, _) => Vec::new(),
+            (Input::StayedUp | Input::StopRequested | Input::Cancelled | Input::GaveUp, _) => {
+                Vec::new()
+            }
         }
     }
 
@@ -166,7 +184,10 @@ impl Process {
 
     fn back_off(&mut self, level: Level, line: String) -> Vec<Report> {
         self.tries += 1;
-        vec![Report::Log(level, line), self.enter(State::Backoff, &format!(" tries:{}", self.tries))]
+        vec![
+            Report::Log(level, line),
+            self.enter(State::Backoff, &format!(" tries:{}", self.tries)),
+        ]
     }
 
     fn enter(&mut self, state: State, tokens: &str) -> Report {
@@ -218,7 +239,10 @@ mod tests {
                 let mut announced = process.state.name().to_owned();
                 for report in next.handle(input) {
                     let Report::Event { name, payload } = report else { continue };
-                    assert!(payload.contains(&format!("from_state:{announced}")), "{input:?}: {payload}");
+                    assert!(
+                        payload.contains(&format!("from_state:{announced}")),
+                        "{input:?}: {payload}"
+                    );
                     announced = name.replace("PROCESS_STATE_", "");
                 }
 

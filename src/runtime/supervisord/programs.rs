@@ -1,5 +1,5 @@
-//! Lists, adds and removes the groups of a `supervisord.conf` that runs without an import. Each change is an
-//! ordinary apply.
+//! Lists, adds and removes the groups of a `supervisord.conf` that runs without an import. Each
+//! change is an ordinary apply.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,8 +32,8 @@ pub(crate) struct Listing {
     pub details: BTreeMap<String, Details>,
 }
 
-/// A change to the groups of a tree. It leaves the other groups as they are, even if the file has changed
-/// them.
+/// A change to the groups of a tree. It leaves the other groups as they are, even if the file has
+/// changed them.
 #[derive(Clone)]
 pub(crate) enum GroupChange {
     Add(String),
@@ -43,13 +43,19 @@ pub(crate) enum GroupChange {
 
 impl GroupChange {
     /// Returns the text of the tree after this change. It blocks on the file system.
-    pub(in crate::runtime) fn new_text(&self, applied: &Applied, source: &Source) -> Result<String, Refused> {
+    pub(in crate::runtime) fn new_text(
+        &self,
+        applied: &Applied,
+        source: &Source,
+    ) -> Result<String, Refused> {
         let mut programs = running(applied, source).ok_or_else(|| not_supervisord(&source.id))?;
         match self {
             GroupChange::Remove(name) => programs.remove(name.as_deref()),
             GroupChange::Add(name) => {
                 if !programs.add(name, in_file(applied, source)?) {
-                    return Err(Refused::Broken(format!("cannot add {name}: the file has no such group")));
+                    return Err(Refused::Broken(format!(
+                        "cannot add {name}: the file has no such group"
+                    )));
                 }
             }
         }
@@ -58,7 +64,9 @@ impl GroupChange {
 }
 
 pub(in crate::runtime) fn not_supervisord(tree: &str) -> Refused {
-    Refused::Broken(format!("cannot change the programs of {tree}: no supervisord.conf runs under this name"))
+    Refused::Broken(format!(
+        "cannot change the programs of {tree}: no supervisord.conf runs under this name"
+    ))
 }
 
 fn running(applied: &Applied, source: &Source) -> Option<Programs> {
@@ -71,13 +79,17 @@ fn in_file(applied: &Applied, source: &Source) -> Result<Programs, Refused> {
     if let Err(diagnostics) = tree::load(&source.file, &options) {
         let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
         let errors: String = errors.map(|error| format!("{error}\n")).collect();
-        return Err(Refused::Broken(format!("{errors}cannot use {}: it is invalid", source.file.display())));
+        return Err(Refused::Broken(format!(
+            "{errors}cannot use {}: it is invalid",
+            source.file.display()
+        )));
     }
     let text = Files::as_seen(options.files.seen()).read(&source.file).unwrap_or_default();
     Programs::from_text(&text).ok_or_else(|| not_supervisord(&source.id))
 }
 
-/// supervisord gives a new program its `startretries`, and does not start the other `FATAL` programs again.
+/// supervisord gives a new program its `startretries`, and does not start the other `FATAL`
+/// programs again.
 fn terms(who: Who) -> Terms {
     Terms { who, skips_trials: true, ..Terms::default() }
 }
@@ -102,12 +114,18 @@ impl Handle {
 }
 
 impl ProgramGroups {
-    /// Returns the groups that are in use or, with `from_file`, those that the files have now. It blocks on
-    /// the file system.
-    pub(crate) fn list(&self, only: Option<&str>, from_file: bool) -> Result<Vec<Listing>, Refused> {
+    /// Returns the groups that are in use or, with `from_file`, those that the files have now. It
+    /// blocks on the file system.
+    pub(crate) fn list(
+        &self,
+        only: Option<&str>,
+        from_file: bool,
+    ) -> Result<Vec<Listing>, Refused> {
         let applied = self.applied.load_full();
         let mut listings = Vec::new();
-        for source in applied.sources().iter().filter(|source| only.is_none_or(|tree| source.id == tree)) {
+        for source in
+            applied.sources().iter().filter(|source| only.is_none_or(|tree| source.id == tree))
+        {
             let Some(programs) = running(&applied, source) else { continue };
             let (groups, details) =
                 if from_file { in_file(&applied, source)? } else { programs }.into_groups();
@@ -124,7 +142,8 @@ impl ProgramGroups {
     /// Returns the ID of the tree that was started by calling woodward as `supervisord`.
     pub(crate) fn drop_in_tree(&self) -> Option<String> {
         let applied = self.applied.load();
-        let is_drop_in = |source: &&Source| source.vars.iter().any(|(name, _)| name == TREE_VARIABLE);
+        let is_drop_in =
+            |source: &&Source| source.vars.iter().any(|(name, _)| name == TREE_VARIABLE);
         applied.sources().iter().find(is_drop_in).map(|source| source.id.clone())
     }
 
@@ -132,11 +151,12 @@ impl ProgramGroups {
         self.applied.load().sources().iter().any(|source| source.id != tree)
     }
 
-    /// Creates the `AUTO` log files in the background. Scripts expect them even before a program has started.
+    /// Creates the `AUTO` log files in the background. Scripts expect them even before a program
+    /// has started.
     pub(crate) fn create_automatic_logs(&self) {
         let groups = self.clone();
-        // A thread of the runtime would stay, and a container may have few PIDs. Without a thread, each file
-        // appears when its program starts.
+        // A thread of the runtime would stay, and a container may have few PIDs. Without a thread,
+        // each file appears when its program starts.
         let _ = std::thread::Builder::new().spawn(move || {
             let listings = groups.list(None, false).unwrap_or_default();
             let details = listings.iter().flat_map(|listing| listing.details.values());
@@ -147,10 +167,17 @@ impl ProgramGroups {
         });
     }
 
-    /// Applies a change. It waits until removed processes have exited, but not until added ones are up.
-    pub(crate) async fn change(&self, tree: &str, change: GroupChange, who: Who) -> Result<(), Refusal> {
+    /// Applies a change. It waits until removed processes have exited, but not until added ones are
+    /// up.
+    pub(crate) async fn change(
+        &self,
+        tree: &str,
+        change: GroupChange,
+        who: Who,
+    ) -> Result<(), Refusal> {
         let is_removal = matches!(change, GroupChange::Remove(_));
-        let mut following = self.changes.submit(Operation::Groups(tree.to_owned(), change), terms(who));
+        let mut following =
+            self.changes.submit(Operation::Groups(tree.to_owned(), change), terms(who));
         following.switched().await?;
         if is_removal {
             following.finished().await?;
@@ -160,8 +187,8 @@ impl ProgramGroups {
         Ok(())
     }
 
-    /// Checks the file of a tree, and applies its server sections. The returned future stops all programs, and
-    /// then starts those of the file.
+    /// Checks the file of a tree, and applies its server sections. The returned future stops all
+    /// programs, and then starts those of the file.
     pub(crate) async fn reload(
         &self,
         tree: String,
@@ -174,7 +201,9 @@ impl ProgramGroups {
         let check = spawn_blocking(move || in_file(&applied, &source).map(drop));
         check.await.map_err(|_| Refused::Closed)??;
 
-        if let Some(servers) = self.servers.as_ref().filter(|_| self.drop_in_tree().as_ref() == Some(&tree)) {
+        if let Some(servers) =
+            self.servers.as_ref().filter(|_| self.drop_in_tree().as_ref() == Some(&tree))
+        {
             let (answer, result) = oneshot::channel();
             servers.send((file.clone(), answer)).map_err(|_| Refused::Closed)?;
             let broken = |why| Refused::Broken(format!("cannot reload {}: {why}", file.display()));

@@ -1,4 +1,5 @@
-//! Parses what an event listener writes to its standard output, and tracks whether it may be sent an event.
+//! Parses what an event listener writes to its standard output, and tracks whether it may be sent
+//! an event.
 
 const READY: &[u8] = b"READY\n";
 const RESULT: &[u8] = b"RESULT ";
@@ -19,8 +20,8 @@ pub(super) enum State {
 
 pub(super) struct Protocol {
     pub state: State,
-    /// Whether an earlier daemon has talked to the listener. Its real state is then not known, so it is
-    /// assumed to be ready, and messages that are out of turn are skipped.
+    /// Whether an earlier daemon has talked to the listener. Its real state is then not known, so
+    /// it is assumed to be ready, and messages that are out of turn are skipped.
     is_adopted: bool,
     unparsed: Vec<u8>,
 }
@@ -62,10 +63,12 @@ impl Protocol {
 
     /// Removes the first message from the input, unless it is incomplete.
     fn next_message(&mut self) -> Option<Message> {
-        let Some(newline) = self.unparsed.iter().take(MAX_LINE).position(|byte| *byte == b'\n') else {
+        let Some(newline) = self.unparsed.iter().take(MAX_LINE).position(|byte| *byte == b'\n')
+        else {
             let may_become =
                 |word: &[u8]| word.iter().zip(&self.unparsed).all(|(wanted, byte)| wanted == byte);
-            let is_incomplete = self.unparsed.len() < MAX_LINE && (may_become(READY) || may_become(RESULT));
+            let is_incomplete =
+                self.unparsed.len() < MAX_LINE && (may_become(READY) || may_become(RESULT));
             return (!is_incomplete).then_some(Message::Invalid);
         };
 

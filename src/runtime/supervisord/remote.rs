@@ -1,5 +1,5 @@
-//! Gives the XML-RPC interface the latest run of each process, its standard input, and the event listeners.
-//! Also connects a reload to the servers of that interface.
+//! Gives the XML-RPC interface the latest run of each process, its standard input, and the event
+//! listeners. Also connects a reload to the servers of that interface.
 
 use std::fs::File;
 use std::io;
@@ -49,7 +49,9 @@ impl LastRun {
         let is_stopping = process.state == State::Stopping;
 
         match input {
-            Input::Starting => *self = LastRun { start: now, stop: self.stop, ..LastRun::default() },
+            Input::Starting => {
+                *self = LastRun { start: now, stop: self.stop, ..LastRun::default() }
+            }
             Input::SpawnFailed(error) => (self.stop, self.error) = (now, error.to_owned()),
             Input::ExitedEarly(_) if !is_stopping => {
                 self.stop = now;
@@ -78,16 +80,19 @@ impl Supervisord {
         IGNORED_SIGNALS | self.record.drop_in().map_or(0, |options| options.ignored_signals)
     }
 
-    /// Creates the standard input of a program, if a client could write to it. The pipe is open for both
-    /// reading and writing, so that one descriptor is enough and the program never reads an end of file.
+    /// Creates the standard input of a program, if a client could write to it. The pipe is open for
+    /// both reading and writing, so that one descriptor is enough and the program never reads
+    /// an end of file.
     pub(in crate::runtime) fn open_input(&self, path: &str) -> io::Result<Option<Arc<OwnedFd>>> {
         if self.record.drop_in().is_none() {
             return Ok(None);
         }
 
         let (reader, _writer) = io::pipe()?;
-        let both =
-            File::options().read(true).write(true).open(format!("/proc/self/fd/{}", reader.as_raw_fd()));
+        let both = File::options()
+            .read(true)
+            .write(true)
+            .open(format!("/proc/self/fd/{}", reader.as_raw_fd()));
         // Without /proc, the program gets the keeper's pipe, to which no client can write.
         let Ok(both) = both else { return Ok(None) };
 
@@ -143,7 +148,8 @@ impl Handle {
     pub(crate) async fn send_input(&self, path: &str, bytes: &[u8]) -> io::Result<()> {
         let kept = self.os.kept(&input_name(path)).ok_or(io::ErrorKind::BrokenPipe)?;
         // The program's own descriptor blocks, so the daemon needs another one.
-        let mut pipe = pipe::OpenOptions::new().open_sender(format!("/proc/self/fd/{}", kept.as_raw_fd()))?;
+        let mut pipe =
+            pipe::OpenOptions::new().open_sender(format!("/proc/self/fd/{}", kept.as_raw_fd()))?;
 
         timeout(INPUT_TIMEOUT, pipe.write_all(bytes)).await?
     }

@@ -1,20 +1,23 @@
-//! Records which systemd unit runs a tree, in a form that a daemon can read without calling systemd.
+//! Records which systemd unit runs a tree, in a form that a daemon can read without calling
+//! systemd.
 //!
-//! `tools/systemd/claim.rs` has the rules by which a tree runs only once on a host. The unit of a tree writes
-//! its name to `woodward-units/TREE.claim` when it starts. The claim lasts as long as that unit runs, so it is
-//! never released.
+//! `tools/systemd/claim.rs` has the rules by which a tree runs only once on a host. The unit of a
+//! tree writes its name to `woodward-units/TREE.claim` when it starts. The claim lasts as long as
+//! that unit runs, so it is never released.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::util::report::{Code, Failure};
 
-/// Returns the file that names the unit of `tree`. `runtime` is the runtime directory of the unit's manager.
+/// Returns the file that names the unit of `tree`. `runtime` is the runtime directory of the unit's
+/// manager.
 pub(crate) fn file(runtime: &Path, tree: &str) -> PathBuf {
     runtime.join("woodward-units").join(format!("{tree}.claim"))
 }
 
-/// Returns whether a service unit is starting, running or stopping. systemd keeps a link for that long.
+/// Returns whether a service unit is starting, running or stopping. systemd keeps a link for that
+/// long.
 pub(crate) fn is_unit_running(runtime: &Path, unit: &str) -> bool {
     runtime.join(format!("systemd/units/invocation:{unit}")).is_symlink()
 }
@@ -41,5 +44,6 @@ pub(in crate::runtime) fn check_unclaimed(tree: &str) -> Result<(), Failure> {
     let uid = nix::unistd::geteuid();
     let runtime = if uid.is_root() { "/run".to_owned() } else { format!("/run/user/{uid}") };
 
-    holder(Path::new(&runtime), tree).map_or(Ok(()), |unit| Err(refusal(tree, &unit, !uid.is_root())))
+    holder(Path::new(&runtime), tree)
+        .map_or(Ok(()), |unit| Err(refusal(tree, &unit, !uid.is_root())))
 }

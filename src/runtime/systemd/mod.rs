@@ -12,5 +12,6 @@ pub(crate) mod stop_order;
 #[cfg(feature = "full")]
 pub(crate) mod user_timeout;
 
-/// The path of the processes that call systemd in the background. No child can have a path that starts with `+`.
+/// The path of the processes that call systemd in the background. No child can have a path that
+/// starts with `+`.
 pub(super) const HELPER: &str = "+systemd";

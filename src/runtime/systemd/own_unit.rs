@@ -1,8 +1,8 @@
 //! Detects and stops the systemd unit that woodward itself runs as.
 //!
-//! With `Restart=`, systemd restarts woodward after any exit that systemd did not request, so a shutdown must
-//! stop the unit. The daemon does that last, after all services have stopped in order. The unit's `KillMode=`
-//! and `TimeoutStopSec=` then have nothing left to act on.
+//! With `Restart=`, systemd restarts woodward after any exit that systemd did not request, so a
+//! shutdown must stop the unit. The daemon does that last, after all services have stopped in
+//! order. The unit's `KillMode=` and `TimeoutStopSec=` then have nothing left to act on.
 
 use std::fmt::{Display, Formatter};
 use std::sync::{Arc, OnceLock};
@@ -15,11 +15,12 @@ use crate::os::{ExitStatus, Os};
 use crate::runtime::command;
 use crate::util::report::print_stderr;
 
-/// The timeout of a `systemctl` call. A hung systemd must not block a shutdown, and would not restart
-/// woodward anyway. The timeout is long because a busy systemd takes seconds to respond, and would restart a
-/// woodward that gave up early.
+/// The timeout of a `systemctl` call. A hung systemd must not block a shutdown, and would not
+/// restart woodward anyway. The timeout is long because a busy systemd takes seconds to respond,
+/// and would restart a woodward that gave up early.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-/// The path of the `systemctl` processes in the keeper. No child can have a path that starts with `+`.
+/// The path of the `systemctl` processes in the keeper. No child can have a path that starts with
+/// `+`.
 const NAME: &str = "+own-unit";
 /// The `systemctl show` option that selects the properties in [`UnitState`].
 const PROPERTIES: &str = "--property=MainPID,ActiveState,SubState,Restart,Job,NRestarts";
@@ -33,8 +34,8 @@ pub(crate) struct Unit {
 }
 
 impl Unit {
-    /// Returns the innermost service unit that contains a process, according to its cgroup. The process need
-    /// not be the unit's main process.
+    /// Returns the innermost service unit that contains a process, according to its cgroup. The
+    /// process need not be the unit's main process.
     pub fn containing(pid: i32) -> Option<Unit> {
         Unit::from_cgroups(&std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
     }
@@ -107,8 +108,8 @@ impl UnitState {
         }
     }
 
-    /// Returns whether `main` is the unit's main process, and systemd might restart the unit if it exited
-    /// now.
+    /// Returns whether `main` is the unit's main process, and systemd might restart the unit if it
+    /// exited now.
     pub fn could_restart(&self, main: i32) -> bool {
         self.main == main && !["", "no"].contains(&&*self.restart) && !self.has_stop_job()
     }
@@ -132,8 +133,8 @@ impl UnitState {
         self.active.is_down()
     }
 
-    /// Returns whether systemd is about to restart the unit, or has done so since its restart count was
-    /// `restarts`.
+    /// Returns whether systemd is about to restart the unit, or has done so since its restart count
+    /// was `restarts`.
     pub fn is_restarted(&self, restarts: u64) -> bool {
         self.sub == "auto-restart" || self.restarts > restarts
     }
@@ -153,8 +154,9 @@ impl OwnUnit {
         OwnUnit { os, to_stop: Arc::default(), lock: Arc::default() }
     }
 
-    /// Arranges for the unit to be stopped at the end of a requested shutdown. Fails with the unit and a
-    /// reason if systemd would restart woodward and this daemon is not permitted to stop the unit.
+    /// Arranges for the unit to be stopped at the end of a requested shutdown. Fails with the unit
+    /// and a reason if systemd would restart woodward and this daemon is not permitted to stop
+    /// the unit.
     pub(crate) async fn prepare_shutdown(&self) -> Result<(), (Unit, String)> {
         let Some(unit) = Unit::containing(self.os.keeper()) else { return Ok(()) };
         // If systemd does not respond, it will not restart anything either.
@@ -171,8 +173,9 @@ impl OwnUnit {
             // permission.
             let asked = self.run_systemctl(&unit.systemctl_args(&["reset-failed"])).await;
             // The reason is the last part of systemctl's error message.
-            let reason =
-                |why: String| why.rsplit(": ").next().unwrap_or_default().trim_end_matches('.').to_owned();
+            let reason = |why: String| {
+                why.rsplit(": ").next().unwrap_or_default().trim_end_matches('.').to_owned()
+            };
             match asked {
                 Ok(_) => {}
                 Err(why) if state.always_restarts() => return Err((unit, reason(why))),
@@ -183,25 +186,33 @@ impl OwnUnit {
         Ok(())
     }
 
-    /// Stops the unit if [`OwnUnit::prepare_shutdown`] arranged for that. Call it just before the daemon
-    /// exits.
+    /// Stops the unit if [`OwnUnit::prepare_shutdown`] arranged for that. Call it just before the
+    /// daemon exits.
     pub(crate) async fn stop(&self) {
         let Some(unit) = self.to_stop.get() else { return };
-        let state = self.run_systemctl(&unit.show_command()).await.map(|answer| UnitState::parse(&answer));
-        // Do not override a stop or restart that an operator has requested from systemd in the meantime.
+        let state =
+            self.run_systemctl(&unit.show_command()).await.map(|answer| UnitState::parse(&answer));
+        // Do not override a stop or restart that an operator has requested from systemd in the
+        // meantime.
         if state.is_ok_and(|state| state.has_stop_job()) {
             return;
         }
         if let Err(why) = self.run_systemctl(&unit.systemctl_args(&["stop", "--no-block"])).await {
-            print_stderr(format_args!("cannot stop {unit}, so systemd will restart woodward: {why}"));
+            print_stderr(format_args!(
+                "cannot stop {unit}, so systemd will restart woodward: {why}"
+            ));
         }
     }
 
     async fn run_systemctl(&self, command: &[String]) -> Result<String, String> {
         let _turn = self.lock.lock().await;
         match command::run(&self.os, NAME, command, b"", TIMEOUT).await? {
-            // SIGTERM means that systemd is already stopping the unit and has signalled all its processes.
-            ended if [ExitStatus::Code(0), ExitStatus::Signal(libc::SIGTERM)].contains(&ended.status) => {
+            // SIGTERM means that systemd is already stopping the unit and has signalled all its
+            // processes.
+            ended
+                if [ExitStatus::Code(0), ExitStatus::Signal(libc::SIGTERM)]
+                    .contains(&ended.status) =>
+            {
                 Ok(ended.output)
             }
             ended => Err(ended.describe()),
@@ -216,18 +227,25 @@ mod tests {
     #[test]
     fn a_unit_is_found_by_its_cgroup() {
         let check = |groups: &str, unit: Option<(&str, bool)>| {
-            let unit = unit.map(|(name, is_user_unit)| Unit { name: name.to_owned(), is_user_unit });
+            let unit =
+                unit.map(|(name, is_user_unit)| Unit { name: name.to_owned(), is_user_unit });
             assert_eq!(Unit::from_cgroups(groups), unit, "{groups}");
         };
         check("0::/system.slice/woodward.service\n", Some(("woodward.service", false)));
-        check("0::/system.slice/woodward.service/woodward.main\n", Some(("woodward.service", false)));
+        check(
+            "0::/system.slice/woodward.service/woodward.main\n",
+            Some(("woodward.service", false)),
+        );
         check(
             "4:memory:/x.service\n1:name=systemd:/system.slice/a.service\n0::/\n",
             Some(("a.service", false)),
         );
         let users = "/user.slice/user-1000.slice/user@1000.service";
         check(&format!("0::{users}/app.slice/site.service\n"), Some(("site.service", true)));
-        check(&format!("0::{users}/app.slice/terminal.scope\n"), Some(("user@1000.service", false)));
+        check(
+            &format!("0::{users}/app.slice/terminal.scope\n"),
+            Some(("user@1000.service", false)),
+        );
         check("0::/system.slice/_memory.service\n", Some(("memory.service", false)));
         check("0::/user.slice/user-1000.slice/session-3.scope\n", None);
         check("0::/\n", None);
@@ -242,8 +260,8 @@ mod tests {
         check("MainPID=7\nActiveState=activating\nRestart=on-failure\nJob=12", true);
         check("MainPID=8\nActiveState=active\nRestart=always", false);
         check("MainPID=7\nActiveState=active\nRestart=no", false);
-        // `systemctl stop` runs `ExecStop=woodward shutdown` with a job. After the keeper is killed, the unit
-        // deactivates without one.
+        // `systemctl stop` runs `ExecStop=woodward shutdown` with a job. After the keeper is
+        // killed, the unit deactivates without one.
         check("MainPID=7\nActiveState=deactivating\nRestart=always\nJob=12", false);
         check("MainPID=7\nActiveState=deactivating\nRestart=always", true);
     }

@@ -9,7 +9,8 @@ pub(crate) const RUN_PROPERTIES: &str = "ActiveState,Result,RemainAfterExit,Exec
 pub(crate) struct UnitProperties(Vec<(String, String)>);
 
 impl UnitProperties {
-    /// Parses the output for one unit. For several units, [`UnitProperties::all`] returns the values of each.
+    /// Parses the output for one unit. For several units, [`UnitProperties::all`] returns the
+    /// values of each.
     pub(crate) fn parse(text: &str) -> UnitProperties {
         let pairs = text.lines().filter_map(|line| line.split_once('='));
         UnitProperties(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
@@ -44,12 +45,14 @@ impl UnitProperties {
         self.all(name).next().unwrap_or_default()
     }
 
-    /// Returns the units in a property such as `After`. systemctl quotes a name that has a backslash.
+    /// Returns the units in a property such as `After`. systemctl quotes a name that has a
+    /// backslash.
     pub(crate) fn units(&self, name: &str) -> Vec<String> {
-        let unquote = |word: &str| match word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-            Some(quoted) => quoted.replace("\\\\", "\\"),
-            None => word.to_owned(),
-        };
+        let unquote =
+            |word: &str| match word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+                Some(quoted) => quoted.replace("\\\\", "\\"),
+                None => word.to_owned(),
+            };
         self.get(name).split_whitespace().map(unquote).collect()
     }
 
@@ -64,15 +67,20 @@ impl UnitProperties {
     }
 
     pub(crate) fn is_active(&self) -> bool {
-        matches!(self.active_state(), ActiveState::Active | ActiveState::Reloading | ActiveState::Refreshing)
+        matches!(
+            self.active_state(),
+            ActiveState::Active | ActiveState::Reloading | ActiveState::Refreshing
+        )
     }
 
-    /// Returns whether a unit that is down was stopped while it was up. It needs [`RUN_PROPERTIES`].
+    /// Returns whether a unit that is down was stopped while it was up. It needs
+    /// [`RUN_PROPERTIES`].
     pub(crate) fn was_stopped(&self) -> bool {
         self.was_up() && !self.has_exited() && self.get("Result") != "watchdog"
     }
 
-    /// Returns whether a unit that is down has exited normally by itself. It needs [`RUN_PROPERTIES`].
+    /// Returns whether a unit that is down has exited normally by itself. It needs
+    /// [`RUN_PROPERTIES`].
     pub(crate) fn has_finished(&self) -> bool {
         self.was_up() && self.has_exited() && self.get("Result") == "success"
     }
@@ -82,11 +90,12 @@ impl UnitProperties {
         began > 0 && self.number("ActiveEnterTimestampMonotonic") >= began
     }
 
-    /// A stopped unit leaves the active state before its process exits. A process that exits by itself is
-    /// first.
+    /// A stopped unit leaves the active state before its process exits. A process that exits by
+    /// itself is first.
     fn has_exited(&self) -> bool {
         self.get("RemainAfterExit") != "yes"
-            && self.number("ExecMainExitTimestampMonotonic") <= self.number("ActiveExitTimestampMonotonic")
+            && self.number("ExecMainExitTimestampMonotonic")
+                <= self.number("ActiveExitTimestampMonotonic")
     }
 
     /// Returns the values of a property that has one line for each.
@@ -125,7 +134,8 @@ impl ActiveState {
 /// A command of a unit, with the result of its last run.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ExecCommand<'p> {
-    /// The command line. systemctl does not quote it, so an argument with spaces becomes several words.
+    /// The command line. systemctl does not quote it, so an argument with spaces becomes several
+    /// words.
     pub(crate) words: Vec<&'p str>,
     pub(crate) ignores_errors: bool,
     /// The process ID, unless systemd has not created a process.
@@ -137,14 +147,17 @@ pub(crate) struct ExecCommand<'p> {
 impl<'p> ExecCommand<'p> {
     fn parse(value: &'p str) -> Option<ExecCommand<'p>> {
         let (_, rest) = value.split_once(" ; argv[]=")?;
-        // The command line may contain any text, so its end is searched from the right. A line break in it
-        // cuts off the other fields.
+        // The command line may contain any text, so its end is searched from the right. A line
+        // break in it cuts off the other fields.
         let (line, fields) = rest.split_at(rest.rfind(" ; ignore_errors=").unwrap_or(rest.len()));
-        let field =
-            |name: &str| fields.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
+        let field = |name: &str| {
+            fields.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+        };
 
         let exit_code = match (field("code"), field("status")) {
-            (Some("exited"), Some(status)) => status.split('/').next().and_then(|code| code.parse().ok()),
+            (Some("exited"), Some(status)) => {
+                status.split('/').next().and_then(|code| code.parse().ok())
+            }
             _ => None,
         };
         Some(ExecCommand {
@@ -170,8 +183,10 @@ mod tests {
     fn each_unit_has_its_own_properties() {
         let units = UnitProperties::parse_each("ActiveState=failed\nStatusText=a=b\n\nJob=7\n");
 
-        let read: Vec<_> =
-            units.iter().map(|it| (it.active_state(), it.get("StatusText"), it.has_job())).collect();
+        let read: Vec<_> = units
+            .iter()
+            .map(|it| (it.active_state(), it.get("StatusText"), it.has_job()))
+            .collect();
         assert_eq!(read, [(ActiveState::Failed, "a=b", false), (ActiveState::Unknown, "", true)]);
     }
 
@@ -185,7 +200,8 @@ mod tests {
         );
 
         let commands: Vec<_> = unit.commands("ExecStartPre").collect();
-        let results: Vec<_> = commands.iter().map(|it| (it.ignores_errors, it.pid, it.exit_code)).collect();
+        let results: Vec<_> =
+            commands.iter().map(|it| (it.ignores_errors, it.pid, it.exit_code)).collect();
         assert_eq!(results, [(false, Some(41), Some(217)), (true, None, None)]);
         assert_eq!(commands[0].helper_arguments("admit"), Some(&["pid=0"][..]));
         assert_eq!(commands[1].helper_arguments("admit"), None);

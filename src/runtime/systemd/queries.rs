@@ -1,4 +1,5 @@
-//! Calls the system's service manager for the tasks that prepare the trees for a shutdown of the host.
+//! Calls the system's service manager for the tasks that prepare the trees for a shutdown of the
+//! host.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -13,18 +14,24 @@ use crate::runtime::{Handle, command};
 
 /// The most output of one call.
 const MAX_OUTPUT: usize = 16 << 20;
-/// The shortest time between two comparisons of the plans. The view can change thousands of times a second.
+/// The shortest time between two comparisons of the plans. The view can change thousands of times a
+/// second.
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a command and returns its output. Only one task of a daemon may do this.
 pub(super) async fn run(os: &Os, command: &[String]) -> Result<String, String> {
     let program = Program::plain(HELPER, command.to_vec());
-    let ended = command::run_keeping(os, program, Vec::new(), Vec::new(), TIMEOUT, MAX_OUTPUT).await?;
+    let ended =
+        command::run_keeping(os, program, Vec::new(), Vec::new(), TIMEOUT, MAX_OUTPUT).await?;
     if ended.status == ExitStatus::Code(0) { Ok(ended.output) } else { Err(ended.describe()) }
 }
 
 /// Returns the comma-separated `properties` of each of the system's `units`.
-pub(super) async fn show(os: &Os, properties: &str, units: &[&str]) -> Result<Vec<UnitProperties>, String> {
+pub(super) async fn show(
+    os: &Os,
+    properties: &str,
+    units: &[&str],
+) -> Result<Vec<UnitProperties>, String> {
     let shown = show_matching(os, properties, units).await?;
     if shown.len() != units.len() {
         return Err(format!("systemctl has shown {} of {} units", shown.len(), units.len()));
@@ -46,7 +53,8 @@ pub(super) async fn show_matching(
 
 /// Returns the system's units whose stop systemd has queued or begun.
 pub(super) async fn units_with_stop_job(os: &Os) -> Result<BTreeSet<String>, String> {
-    let command = ["systemctl", "--system", "list-jobs", "--no-legend", "--full"].map(str::to_owned);
+    let command =
+        ["systemctl", "--system", "list-jobs", "--no-legend", "--full"].map(str::to_owned);
     let stopped_unit = |line: &str| {
         // The columns are the job's number, unit, type and state.
         let mut columns = line.split_whitespace().skip(1);
@@ -64,7 +72,8 @@ impl PlanVersion {
         PlanVersion(Arc::downgrade(&handle.plans.load_full()))
     }
 
-    /// Waits until an apply has replaced the plans, and becomes their version. It is safe to cancel.
+    /// Waits until an apply has replaced the plans, and becomes their version. It is safe to
+    /// cancel.
     pub(super) async fn wait_for_change(&mut self, handle: &Handle) {
         loop {
             let view = handle.view.load().version;

@@ -1,5 +1,5 @@
-//! Warns if a user's tree may take longer to stop than the system waits for that user's service manager. Only root
-//! can change that timeout.
+//! Warns if a user's tree may take longer to stop than the system waits for that user's service
+//! manager. Only root can change that timeout.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ pub(crate) fn manager_unit() -> String {
 /// Returns the warning for a tree that runs under `manager`, if it needs one.
 pub(crate) fn warning(plan: &Plan, manager: &UnitProperties) -> Option<String> {
     let text = manager.get(PROPERTY);
-    let allowed = values::span(text).filter(|time| text != "infinity" && *time != Duration::ZERO)?;
+    let allowed =
+        values::span(text).filter(|time| text != "infinity" && *time != Duration::ZERO)?;
     let needed = match longest_stop(plan) {
         Some(time) if time <= allowed => return None,
         Some(time) => format!("may take {} to stop", durations::show(time)),
@@ -48,9 +49,11 @@ pub(crate) async fn follow(handle: Handle) {
     let mut version = PlanVersion::current(&handle);
     let mut printed = Vec::new();
     loop {
-        let shown = queries::show(&handle.os, PROPERTY, &[&manager_unit()]).await.unwrap_or_default();
+        let shown =
+            queries::show(&handle.os, PROPERTY, &[&manager_unit()]).await.unwrap_or_default();
         if let Some(manager) = shown.first() {
-            let warnings: Vec<String> = handle.plans().iter().filter_map(|it| warning(it, manager)).collect();
+            let warnings: Vec<String> =
+                handle.plans().iter().filter_map(|it| warning(it, manager)).collect();
             warnings.iter().filter(|text| !printed.contains(*text)).for_each(print_stderr);
             printed = warnings;
         }

@@ -98,8 +98,9 @@ async fn a_group_that_gives_up_reports_why_and_the_daemon_stays() {
     assert_eq!(cluster.next_report().await, (7, Happening::Ready));
     kill(cluster.pid().await);
     assert_eq!(cluster.next_report().await, (7, Happening::Restarted));
-    let again =
-        |handle: &Handle| handle.view().row("g/a").is_some_and(|row| row.restarts == 1) && is_up(handle);
+    let again = |handle: &Handle| {
+        handle.view().row("g/a").is_some_and(|row| row.restarts == 1) && is_up(handle)
+    };
     cluster.bed.wait("the restart", again).await;
     kill(cluster.pid().await);
     let words = "a: killed by SIGKILL, 2 times in 1m";

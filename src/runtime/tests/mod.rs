@@ -50,7 +50,8 @@ impl TestRuntime {
         // A keeper thread does not enforce leases.
         plan.workers.iter_mut().for_each(|worker| worker.bound = Default::default());
         let os = Os::connect(os::library().unwrap(), dir.path()).await.unwrap();
-        let record = Record::open(Places::new(dir.path().to_owned(), None), Some(os.clone())).unwrap();
+        let record =
+            Record::open(Places::new(dir.path().to_owned(), None), Some(os.clone())).unwrap();
         let kernel_config = KernelConfig {
             faults: Faults::new(false, os.clone(), record.clone(), None),
             os,
@@ -101,7 +102,8 @@ pub(crate) fn is_up(handle: &Handle) -> bool {
 }
 
 pub(crate) fn kill(pid: i32) {
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL)
+        .unwrap();
 }
 
 #[tokio::test]
@@ -112,14 +114,21 @@ async fn a_worker_panic_is_recorded_and_the_service_keeps_running() {
     for n in 1..=2 {
         bed.handle.inbox.post(Input::PanicWorker { path: "t/a".into() });
         let is_recorded = |handle: &Handle| {
-            handle.record().facts("t/a").iter().filter(|fact| fact.is(FactKind::WorkerFailed)).count() == n
+            handle
+                .record()
+                .facts("t/a")
+                .iter()
+                .filter(|fact| fact.is(FactKind::WorkerFailed))
+                .count()
+                == n
         };
         bed.wait("the fact", is_recorded).await;
     }
     let after = bed.row("t/a");
     assert_eq!((after.pid, after.generation, after.restarts), (before.pid, before.generation, 0));
     kill(before.pid.unwrap());
-    bed.wait("the restart", |handle| handle.view().row("t/a").is_some_and(|row| row.restarts == 1)).await;
+    bed.wait("the restart", |handle| handle.view().row("t/a").is_some_and(|row| row.restarts == 1))
+        .await;
     bed.wait("both again", is_up).await;
     assert!(bed.row("t/a").generation > before.generation);
     assert_eq!(bed.stop().await, [("t".to_owned(), TreeEnd::Stopped)]);
@@ -133,11 +142,18 @@ async fn repeated_worker_panics_kill_and_restart_the_service() {
     for n in 1..=4 {
         bed.handle.inbox.post(Input::PanicWorker { path: "t/a".into() });
         let is_recorded = |handle: &Handle| {
-            handle.record().facts("t/a").iter().filter(|fact| fact.is(FactKind::WorkerFailed)).count() == n
+            handle
+                .record()
+                .facts("t/a")
+                .iter()
+                .filter(|fact| fact.is(FactKind::WorkerFailed))
+                .count()
+                == n
         };
         bed.wait("the fact", is_recorded).await;
     }
-    bed.wait("the restart", |handle| handle.view().row("t/a").is_some_and(|row| row.restarts == 1)).await;
+    bed.wait("the restart", |handle| handle.view().row("t/a").is_some_and(|row| row.restarts == 1))
+        .await;
     bed.wait("both again", is_up).await;
     assert_ne!(bed.row("t/a").pid, before.pid);
     bed.stop().await;
@@ -180,7 +196,8 @@ async fn no_event_of_today_needs_the_decoder_of_earlier_releases() {
         events.iter().for_each(|event| assert!(!event.needs_fallback(), "{event:?}"));
     };
 
-    let group = SLEEPERS.replace("id = \"t\"", "id = \"t\"\nstrategy = \"one_for_all\"\nintensity = 1");
+    let group =
+        SLEEPERS.replace("id = \"t\"", "id = \"t\"\nstrategy = \"one_for_all\"\nintensity = 1");
     let bed = TestRuntime::start(&group).await;
     bed.wait("both", is_up).await;
     for verb in [Verb::Restart { only: true }, Verb::Stop { with_dependents: false }, Verb::Start] {
@@ -196,11 +213,15 @@ async fn no_event_of_today_needs_the_decoder_of_earlier_releases() {
         ("command = 'no-such-program'", "start_failed"),
         ("command = 'true'\nbefore_start = [['no-such-program']]", "start_failed"),
         ("command = 'sleep 1000'\nready = { notify = true, within = '100ms' }", "tree_ended"),
-        ("command = 'sleep 1000'\nhealth = { exec = 'false', every = '100ms', misses = 1 }", "sick"),
+        (
+            "command = 'sleep 1000'\nhealth = { exec = 'false', every = '100ms', misses = 1 }",
+            "sick",
+        ),
     ] {
         let bed = TestRuntime::start(&format!("{group}[[child]]\nid = 'c'\n{keys}")).await;
-        let has_ended =
-            |handle: &Handle| handle.record().facts("t").iter().any(|it| it.is(FactKind::TreeEnded));
+        let has_ended = |handle: &Handle| {
+            handle.record().facts("t").iter().any(|it| it.is(FactKind::TreeEnded))
+        };
         bed.wait(keys, has_ended).await;
         check(&bed.handle, kind);
         bed.ended.await.unwrap();
@@ -212,7 +233,8 @@ async fn the_view_is_published_before_a_reply_is_sent() {
     let bed = TestRuntime::start(SLEEPERS).await;
     bed.wait("both", is_up).await;
     for _ in 0..20 {
-        let reply = bed.handle.request("t/a", Verb::Stop { with_dependents: false }, Who::default()).await;
+        let reply =
+            bed.handle.request("t/a", Verb::Stop { with_dependents: false }, Who::default()).await;
         assert_eq!((reply.unwrap(), bed.row("t/a").state), (Reply::Ok, State::Stopped));
         let reply = bed.handle.request("t/a", Verb::Start, Who::default()).await;
         assert_eq!((reply.unwrap(), bed.row("t/a").state), (Reply::Ok, State::Up));
@@ -235,7 +257,10 @@ async fn the_view_catches_up_with_a_received_event() {
             }
         };
         bed.handle.wait_until_view_is_current().await;
-        assert_eq!((bed.row("t/a").generation, bed.row("t/a").state), (ready.generation, State::Up));
+        assert_eq!(
+            (bed.row("t/a").generation, bed.row("t/a").state),
+            (ready.generation, State::Up)
+        );
     }
     bed.stop().await;
 }
@@ -260,14 +285,17 @@ ready.exec = ["false", "${env.REDIS_PASSWORD}"]
 
     let is_recorded =
         |handle: &Handle, kind| handle.record().facts("t/a").iter().any(|fact| fact.kind == kind);
-    bed.wait("the verdict", |handle| is_recorded(handle, "ready") && is_recorded(handle, "sick")).await;
-    let is_asked = |handle: &Handle| handle.view().row("t/b").is_some_and(|row| row.state == State::Starting);
+    bed.wait("the verdict", |handle| is_recorded(handle, "ready") && is_recorded(handle, "sick"))
+        .await;
+    let is_asked =
+        |handle: &Handle| handle.view().row("t/b").is_some_and(|row| row.state == State::Starting);
     bed.wait("the one that is not ready", is_asked).await;
     let waits_for = bed.row("t/b").waits_for.unwrap_or_default();
     assert_eq!(waits_for.trim_end_matches(" (exit 1)"), "exec false (not shown)");
 
     let facts = bed.handle.record().facts("t/a");
-    let facts = serde_json::to_string(&facts.iter().map(|fact| &**fact).collect::<Vec<_>>()).unwrap();
+    let facts =
+        serde_json::to_string(&facts.iter().map(|fact| &**fact).collect::<Vec<_>>()).unwrap();
     assert!(facts.contains("true (not shown)") && facts.contains("false (not shown)"), "{facts}");
     let rows: Vec<Row> = bed.handle.view().rows().cloned().collect();
     let all = facts + &serde_json::to_string(&rows).unwrap();
@@ -280,7 +308,8 @@ ready.exec = ["false", "${env.REDIS_PASSWORD}"]
 async fn a_manually_stopped_tree_can_be_started_again() {
     let bed = TestRuntime::start(SLEEPERS).await;
     bed.wait("both", is_up).await;
-    let reply = bed.handle.request("t", Verb::Stop { with_dependents: false }, Who::default()).await;
+    let reply =
+        bed.handle.request("t", Verb::Stop { with_dependents: false }, Who::default()).await;
     assert_eq!(reply.unwrap(), Reply::Ok);
     assert_eq!(bed.row("t/a").pid, None);
     let reply = bed.handle.request("t", Verb::Start, Who::default()).await;
@@ -329,7 +358,8 @@ impl TestRuntime {
 }
 
 fn tree_of_sleepers(n: usize, keys: &str) -> String {
-    let child = |n: usize| format!("[[child]]\nid = \"w{n}\"\ncommand = [\"sleep\", \"1000\"]\n{keys}\n");
+    let child =
+        |n: usize| format!("[[child]]\nid = \"w{n}\"\ncommand = [\"sleep\", \"1000\"]\n{keys}\n");
     let children: String = (0..n).map(child).collect();
     format!("id = \"t\"\nintensity = 5\nperiod = \"1h\"\n{children}")
 }
@@ -353,7 +383,10 @@ async fn a_thousand_services_survive_a_dispatcher_panic() {
     // The input that caused the panic was skipped, so the path is not held.
     assert!(bed.row("t/w7").held.is_none());
     kill(bed.row("t/w7").pid.unwrap());
-    bed.wait("the restart", |handle| handle.view().row("t/w7").is_some_and(|row| row.restarts == 1)).await;
+    bed.wait("the restart", |handle| {
+        handle.view().row("t/w7").is_some_and(|row| row.restarts == 1)
+    })
+    .await;
     bed.wait("all again", is_up).await;
     assert_eq!(bed.stop().await, [("t".to_owned(), TreeEnd::Stopped)]);
 }
@@ -371,7 +404,10 @@ async fn inputs_before_a_panic_in_the_same_turn_take_effect() {
     handle.inbox.post(Input::Request { path, verb, who, answer });
     bed.inject_panic("t/w2");
     bed.wait_for_failures(1).await;
-    bed.wait("the view", |handle| is_up(handle) && handle.view().row("t/w1").unwrap().held.is_some()).await;
+    bed.wait("the view", |handle| {
+        is_up(handle) && handle.view().row("t/w1").unwrap().held.is_some()
+    })
+    .await;
     assert_eq!(answered.await.unwrap(), Reply::Ok);
     assert!(bed.row("t/w2").held.is_none());
     assert_eq!(bed.stop().await, [("t".to_owned(), TreeEnd::Stopped)]);
@@ -416,7 +452,8 @@ async fn holds_restart_counts_and_backoffs_survive_a_dispatcher_panic() {
 async fn services_survive_a_dispatcher_panic_without_a_state_log() {
     let bed = TestRuntime::start(&tree_of_sleepers(10, "")).await;
     bed.wait("all", is_up).await;
-    let pids = |bed: &TestRuntime| -> Vec<_> { bed.handle.view().rows().map(|row| row.pid).collect() };
+    let pids =
+        |bed: &TestRuntime| -> Vec<_> { bed.handle.view().rows().map(|row| row.pid).collect() };
     let before = pids(&bed);
     bed.inject_panic("t");
     bed.wait_for_failures(1).await;
@@ -429,23 +466,27 @@ async fn services_survive_a_dispatcher_panic_without_a_state_log() {
 fn ignores_sigterm(handle: &Handle, path: &str) -> bool {
     let pid = handle.view().row(path).and_then(|row| row.pid);
     let status = pid.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok());
-    let ignored =
-        status.as_deref().and_then(|text| text.lines().find_map(|line| line.strip_prefix("SigIgn:")));
+    let ignored = status
+        .as_deref()
+        .and_then(|text| text.lines().find_map(|line| line.strip_prefix("SigIgn:")));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     ignored.is_some_and(|mask| mask >> (libc::SIGTERM - 1) & 1 == 1)
 }
 
 #[tokio::test]
 async fn a_pending_request_fails_when_the_dispatcher_panics() {
-    let tree = tree_of_sleepers(1, "")
-        .replace("\"sleep\", \"1000\"", "\"sh\", \"-c\", \"trap '' TERM; while :; do sleep 1; done\"");
+    let tree = tree_of_sleepers(1, "").replace(
+        "\"sleep\", \"1000\"",
+        "\"sh\", \"-c\", \"trap '' TERM; while :; do sleep 1; done\"",
+    );
     let bed = TestRuntime::with_state_log(&tree).await;
     bed.wait("it", |handle| is_up(handle) && ignores_sigterm(handle, "t/w0")).await;
     let handle = bed.handle.clone();
     let asked = tokio::spawn(async move {
         handle.request("t/w0", Verb::Stop { with_dependents: false }, Who::default()).await
     });
-    bed.wait("the stop", |handle| handle.view().row("t/w0").unwrap().state == State::Stopping).await;
+    bed.wait("the stop", |handle| handle.view().row("t/w0").unwrap().state == State::Stopping)
+        .await;
     bed.inject_panic("t");
     asked.await.unwrap().unwrap_err();
     // The stop is still in progress after the panic.

@@ -1,4 +1,5 @@
-//! The verdict on the start of a dynamic child that has ended, and may have left no record to judge.
+//! The verdict on the start of a dynamic child that has ended, and may have left no record to
+//! judge.
 
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
@@ -39,8 +40,8 @@ impl Display for EndedEarly {
 }
 
 impl Handle {
-    /// Returns the final run of the dynamic child at `path` if it has ended. That run overrides a verdict on
-    /// the records.
+    /// Returns the final run of the dynamic child at `path` if it has ended. That run overrides a
+    /// verdict on the records.
     pub(crate) async fn final_run(&self, child: &AddedChild, path: &str) -> Option<FinalRun> {
         // The row of a removed child disappears just before its result is sent.
         let has_ended = child.has_ended() || self.states().row(path).is_none();

@@ -1,4 +1,5 @@
-//! What a request has to achieve. Every intended difference between the commands is a field of [`Goal`].
+//! What a request has to achieve. Every intended difference between the commands is a field of
+//! [`Goal`].
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -28,9 +29,11 @@ pub(crate) struct Goal {
     pub last_generation: Option<u64>,
     /// A service that was ready before this time has nothing to prove.
     pub began: Time,
-    /// Whether a child may be down because an operator has stopped or held it, or one of its dependencies.
+    /// Whether a child may be down because an operator has stopped or held it, or one of its
+    /// dependencies.
     pub excuses_decisions: bool,
-    /// How long a failure must last before it counts, because another request may be about to repair it.
+    /// How long a failure must last before it counts, because another request may be about to
+    /// repair it.
     pub grace: Duration,
 }
 
@@ -55,7 +58,8 @@ impl Goal {
         Goal { target: Target::Down, ..Goal::start(path, before) }
     }
 
-    /// Adds the siblings that the engine starts or stops too, and exempts the children that it leaves down.
+    /// Adds the siblings that the engine starts or stops too, and exempts the children that it
+    /// leaves down.
     pub(crate) fn with(mut self, impact: &Impact) -> Goal {
         let siblings = if self.target == Target::Up { &impact.starts } else { &impact.stops };
 
@@ -83,11 +87,13 @@ pub(crate) enum Retries {
     None,
     /// The restarts that the restart limits allow.
     WithinLimits,
-    /// Also the retries of parked services and the ends of holds, up to this time in milliseconds since 1970.
+    /// Also the retries of parked services and the ends of holds, up to this time in milliseconds
+    /// since 1970.
     Until(u64),
 }
 
-/// A set of children. Those outside it neither delay nor fail a request, unless a member depends on them.
+/// A set of children. Those outside it neither delay nor fail a request, unless a member depends on
+/// them.
 #[derive(Default)]
 pub(crate) struct Affected {
     /// These paths and everything below them. The empty path stands for all trees.
@@ -169,7 +175,11 @@ impl Uptimes {
 
     pub(super) fn required(&self, service: &ChildState) -> Duration {
         let has_failed = service.limit.is_some_and(|limit| limit.used > 0);
-        if service.job.is_some() { Duration::ZERO } else { self.required_at(&service.path, has_failed) }
+        if service.job.is_some() {
+            Duration::ZERO
+        } else {
+            self.required_at(&service.path, has_failed)
+        }
     }
 
     pub(super) fn required_at(&self, path: &str, has_failed: bool) -> Duration {

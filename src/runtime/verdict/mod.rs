@@ -1,9 +1,11 @@
-//! Decides whether a request has succeeded. `docs/reference/exit-codes.md` lists what that guarantees.
+//! Decides whether a request has succeeded. `docs/reference/exit-codes.md` lists what that
+//! guarantees.
 //!
-//! A [`Judge`] is a pure state machine. It gets the records of the children and the time, and remembers only
-//! which runs it has seen. It knows nothing of where the records come from: the daemon passes its published
-//! view (`source`), and the command line passes the status of an older daemon. A source must list each
-//! supervisor before its children, and give each run of a service a higher generation.
+//! A [`Judge`] is a pure state machine. It gets the records of the children and the time, and
+//! remembers only which runs it has seen. It knows nothing of where the records come from: the
+//! daemon passes its published view (`source`), and the command line passes the status of an older
+//! daemon. A source must list each supervisor before its children, and give each run of a service a
+//! higher generation.
 
 mod ended;
 mod goal;
@@ -26,14 +28,17 @@ use crate::record::format::from_rfc3339;
 use crate::record::state::{ChildState, Moment, Wanted};
 use crate::record::view::{Kind, State};
 pub(crate) use ended::EndedEarly;
-pub(crate) use goal::{GRACE, GRACE_BEFORE_REPLY, Goal, Proof, Retries, Target, Uptimes, is_below_any};
+pub(crate) use goal::{
+    GRACE, GRACE_BEFORE_REPLY, Goal, Proof, Retries, Target, Uptimes, is_below_any,
+};
 pub(crate) use ports::TakenPort;
 #[cfg(feature = "full")]
 pub(crate) use ports::{BIND_TIME, PortCheck, Probed};
 use runs::Runs;
 pub(crate) use source::{Announcer, Wake};
 
-/// A backoff can keep a crash loop within its restart limit for ever, so retries are awaited only this often.
+/// A backoff can keep a crash loop within its restart limit for ever, so retries are awaited only
+/// this often.
 const MAX_SHORT_RUNS: u32 = 10;
 
 #[derive(Debug, PartialEq)]
@@ -75,7 +80,8 @@ pub(crate) struct Unmet {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Shortfall {
     Down,
-    /// This generation exited before it had been ready for long enough, and the service was restarted.
+    /// This generation exited before it had been ready for long enough, and the service was
+    /// restarted.
     ShortRun {
         generation: u64,
         required: Duration,
@@ -91,7 +97,8 @@ pub(crate) enum Shortfall {
 /// How far the engine has got with the request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Phase {
-    /// A command awaits its reply, which reports a failed start but not a dependency that stays down.
+    /// A command awaits its reply, which reports a failed start but not a dependency that stays
+    /// down.
     Requested,
     /// An apply awaits its reply. Only the failure of a process that it has started is certain.
     Switching,
@@ -159,7 +166,11 @@ impl Judge {
                 && !self.is_new(&child)
                 && self.goal.affected.contains(&child.path)
         });
-        if is_left || self.phase == Phase::Requested { pending(Awaited::Request) } else { Verdict::Met }
+        if is_left || self.phase == Phase::Requested {
+            pending(Awaited::Request)
+        } else {
+            Verdict::Met
+        }
     }
 
     fn assess_start<'a>(
@@ -209,7 +220,8 @@ impl Judge {
 
     /// Returns whether an affected child is in the requested state, apart from its uptime.
     fn is_as_requested(&self, child: &ChildState) -> bool {
-        // Where readiness is enough, a crash that follows the engine's reply does not undo the start.
+        // Where readiness is enough, a crash that follows the engine's reply does not undo the
+        // start.
         let has_crashed_since = matches!(&self.phase, Phase::Started(path) if *path == child.path)
             && child.kind != Kind::Supervisor
             && child.unexcused_failure().is_some()
@@ -217,7 +229,9 @@ impl Judge {
 
         match child.state {
             _ if has_crashed_since => true,
-            State::Up => !self.goal.affected.is_unreplaced(child) && self.short_run(child).is_none(),
+            State::Up => {
+                !self.goal.affected.is_unreplaced(child) && self.short_run(child).is_none()
+            }
             _ if child.is_stopped_by_operator() && self.is_new(child) => false,
             _ => is_at_rest(child),
         }
@@ -236,13 +250,18 @@ impl Judge {
         Some(Shortfall::ShortRun { generation, required: self.goal.uptimes.required(child) })
     }
 
-    /// Returns what the engine is doing for the request, or `None` if it has carried the request out.
+    /// Returns what the engine is doing for the request, or `None` if it has carried the request
+    /// out.
     fn step_in_progress(&self, notable: &[&ChildState], affected_count: usize) -> Option<Awaited> {
         let visible_step = || {
             let services = || {
-                notable.iter().copied().filter(|child| child.kind != Kind::Supervisor && child.job.is_none())
+                notable
+                    .iter()
+                    .copied()
+                    .filter(|child| child.kind != Kind::Supervisor && child.job.is_none())
             };
-            // The start of another child matters only if a part of the apply may be queued behind it.
+            // The start of another child matters only if a part of the apply may be queued behind
+            // it.
             let has_backlog = affected_count < self.goal.affected.children.len()
                 || services().any(|child| child.is_outdated);
             let is_step = |child: &&ChildState| match child.state {
@@ -252,15 +271,20 @@ impl Judge {
 
             let busy = services().find(|child| child.delayed.is_some());
             let busy = busy.map(|child| Awaited::Idle(Box::new(child.clone())));
-            busy.or_else(|| services().find(is_step).map(|child| Awaited::Change(Box::new(child.clone()))))
+            busy.or_else(|| {
+                services().find(is_step).map(|child| Awaited::Change(Box::new(child.clone())))
+            })
         };
 
         match self.phase {
             Phase::Requested => Some(Awaited::Request),
             Phase::Switching => visible_step().or(Some(Awaited::Request)),
             Phase::Unanswered => visible_step(),
-            // A query may come before its children exist. After a request, they may have finished and gone.
-            _ if affected_count == 0 && self.goal.last_generation.is_none() => Some(Awaited::Request),
+            // A query may come before its children exist. After a request, they may have finished
+            // and gone.
+            _ if affected_count == 0 && self.goal.last_generation.is_none() => {
+                Some(Awaited::Request)
+            }
             Phase::CarriedOut | Phase::Started(_) => None,
         }
     }
@@ -290,8 +314,10 @@ impl Judge {
             }
         }
 
-        // A rolling restart halts at a child that is starting or has failed, which explains the rest.
-        failures.retain(|(.., shortfall)| *shortfall != Shortfall::NotReplaced || awaited.is_none());
+        // A rolling restart halts at a child that is starting or has failed, which explains the
+        // rest.
+        failures
+            .retain(|(.., shortfall)| *shortfall != Shortfall::NotReplaced || awaited.is_none());
         let clearest = failures.into_iter().min_by_key(|(child, cause, shortfall)| {
             (*shortfall == Shortfall::NotReplaced, child.path != cause.path)
         });
@@ -304,14 +330,20 @@ impl Judge {
         };
 
         let held = roots.nearest_held(cause).map(|row| row.path.clone());
-        Some(Verdict::Failed(Box::new(Unmet { child: child.clone(), cause: cause.clone(), shortfall, held })))
+        Some(Verdict::Failed(Box::new(Unmet {
+            child: child.clone(),
+            cause: cause.clone(),
+            shortfall,
+            held,
+        })))
     }
 
     /// Returns whether a shortfall counts although the engine has not carried the request out.
     fn is_certain_early(&self, child: &ChildState, shortfall: Shortfall) -> bool {
         match (&self.phase, shortfall) {
             (Phase::Requested, _) => child.state == State::Waiting && child.waits_for.is_some(),
-            // A new process that fails its trial is parked. Any other may still have the old release.
+            // A new process that fails its trial is parked. Any other may still have the old
+            // release.
             (Phase::Switching, _) if self.goal.retries == Retries::None => {
                 child.state == State::Parked && self.is_new(child) && !child.is_parked_without_trial
             }
@@ -339,7 +371,9 @@ impl Judge {
         let cause = roots.root_of(child);
         let hold = roots.nearest_held(cause).and_then(|row| row.held.as_ref());
         let is_awaited = |time: &Option<String>| match retries {
-            Retries::Until(end) => time.as_deref().and_then(from_rfc3339).is_some_and(|time| time <= end),
+            Retries::Until(end) => {
+                time.as_deref().and_then(from_rfc3339).is_some_and(|time| time <= end)
+            }
             Retries::None | Retries::WithinLimits => false,
         };
 
@@ -371,7 +405,8 @@ fn is_wanted_down(child: &ChildState, roots: &Roots<'_>) -> bool {
         .any(|row| row.wanted == Wanted::Down)
 }
 
-/// Returns whether a child is up at this moment, without regard to earlier runs or to what will become of it.
+/// Returns whether a child is up at this moment, without regard to earlier runs or to what will
+/// become of it.
 pub(crate) fn is_up(child: &ChildState, uptimes: &Uptimes, now: Moment) -> bool {
     match child.state {
         State::Up => child.kind == Kind::Supervisor || child.age(now) >= uptimes.required(child),

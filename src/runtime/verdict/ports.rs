@@ -1,7 +1,8 @@
 //! Finds the services that count as ready because their probe has reached another process.
 //!
-//! A probe may rightly reach a proxy, so supervision is not affected. A command fails only if the service also
-//! reports that its address is in use. Otherwise it warns, and does not say that the service is up.
+//! A probe may rightly reach a proxy, so supervision is not affected. A command fails only if the
+//! service also reports that its address is in use. Otherwise it warns, and does not say that the
+//! service is up.
 
 use std::collections::HashMap;
 use std::fmt::{self, Display, Formatter};
@@ -22,8 +23,8 @@ use crate::runtime::Handle;
 use crate::runtime::probes::readiness::probed_address;
 use crate::util::task::spawn_blocking;
 
-/// How long a service whose probe reaches another process is given to listen itself, or to report that it
-/// cannot.
+/// How long a service whose probe reaches another process is given to listen itself, or to report
+/// that it cannot.
 pub(crate) const BIND_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of services that are reported.
@@ -54,9 +55,11 @@ pub(crate) struct Probed {
 }
 
 impl Probed {
-    /// Returns the address that a service's readiness probe connects to, if the service should listen on it.
+    /// Returns the address that a service's readiness probe connects to, if the service should
+    /// listen on it.
     pub(crate) fn address_of(worker: &WorkerPlan) -> Option<SocketAddr> {
-        let is_plain = worker.listen.is_empty() && worker.container.is_none() && worker.unit.is_none();
+        let is_plain =
+            worker.listen.is_empty() && worker.container.is_none() && worker.unit.is_none();
         Address::parse(&probed_address(worker.ready.as_ref().filter(|_| is_plain)?)?).ok()
     }
 
@@ -72,32 +75,41 @@ fn reports_port_in_use(line: &str, port: u16) -> bool {
 
     let is_about_port =
         words.iter().any(|word| matches!(*word, "address" | "port") || word.parse() == Ok(port));
-    line.contains("eaddrinuse") || is_about_port && words.windows(2).any(|pair| pair == ["in", "use"])
+    line.contains("eaddrinuse")
+        || is_about_port && words.windows(2).any(|pair| pair == ["in", "use"])
 }
 
 /// The socket that a service's probe reaches, and that is not the service's own.
 pub(crate) struct TakenPort {
     pub service: Probed,
     holder: String,
-    /// Whether the service may be the intended target of that socket, or listens on another port itself.
+    /// Whether the service may be the intended target of that socket, or listens on another port
+    /// itself.
     pub may_be_forwarded: bool,
 }
 
 impl TakenPort {
-    pub(crate) const HINT: &str = "stop that process, or give the service and its probe another port";
+    pub(crate) const HINT: &str =
+        "stop that process, or give the service and its probe another port";
 
     /// Returns the error of the start, if the service has printed that its address is in use.
-    pub(crate) fn failure<'l>(&self, output: impl DoubleEndedIterator<Item = &'l Line>) -> Option<String> {
+    pub(crate) fn failure<'l>(
+        &self,
+        output: impl DoubleEndedIterator<Item = &'l Line>,
+    ) -> Option<String> {
         let is_complaint = |text: &str| reports_port_in_use(text, self.service.address.port());
-        let line =
-            output.rev().find(|it| it.generation == self.service.generation && is_complaint(&it.text))?;
+        let line = output
+            .rev()
+            .find(|it| it.generation == self.service.generation && is_complaint(&it.text))?;
         Some(format!("{self}; the service printed: {}", printable(&line.text)))
     }
 
     /// Returns the warning for the client of a command.
     pub(crate) fn notice(&self) -> FactLine {
-        let text =
-            format!("{self}, so the service may not be ready; unless that is intended, {}", Self::HINT);
+        let text = format!(
+            "{self}, so the service may not be ready; unless that is intended, {}",
+            Self::HINT
+        );
         let notice = Notice { notice: true, port_taken: true, ..Notice::default() };
         let event = Event::Revision { revision: None, state: None, digest: None, notice };
         FactLine::new(clock::wall(), 0, &self.service.path, self.service.generation, event, text)
@@ -125,26 +137,38 @@ impl PortCheck {
     }
 
     /// Returns those of the `selected` services whose probe reaches another process.
-    pub(crate) fn taken_ports(&self, all: &[Probed], selected: impl Fn(&Probed) -> bool) -> Vec<TakenPort> {
+    pub(crate) fn taken_ports(
+        &self,
+        all: &[Probed],
+        selected: impl Fn(&Probed) -> bool,
+    ) -> Vec<TakenPort> {
         let mut probes: HashMap<SocketAddr, usize> = HashMap::new();
         all.iter().for_each(|service| *probes.entry(service.address).or_default() += 1);
 
         // A large tree has thousands of ports, and a closer look at each would take seconds.
-        let is_suspect = |it: &&Probed| probes[&it.address] > 1 || !self.0.at(it.address).is_empty();
-        let mut suspects = all.iter().filter(|service| selected(service)).filter(is_suspect).peekable();
+        let is_suspect =
+            |it: &&Probed| probes[&it.address] > 1 || !self.0.at(it.address).is_empty();
+        let mut suspects =
+            all.iter().filter(|service| selected(service)).filter(is_suspect).peekable();
         let now = if suspects.peek().is_some() { Listeners::now() } else { Listeners::default() };
-        suspects.filter_map(|service| self.taken_port(service, all, &now)).take(MAX_REPORTED).collect()
+        suspects
+            .filter_map(|service| self.taken_port(service, all, &now))
+            .take(MAX_REPORTED)
+            .collect()
     }
 
-    /// Returns the port of a service if it was taken before the start, or belongs to another service.
+    /// Returns the port of a service if it was taken before the start, or belongs to another
+    /// service.
     fn taken_port(&self, service: &Probed, all: &[Probed], now: &Listeners) -> Option<TakenPort> {
         let sockets = Some(now.at(service.address)).filter(|sockets| !sockets.is_empty())?;
         let holds = |pids: &[i32], sockets: &Listeners| {
             pids.iter().any(|pid| sockets.are_held_by(*pid) == Some(true))
         };
         let is_old = sockets.are_all_in(&self.0);
-        let mut rivals =
-            all.iter().filter(|it| it.path != service.path && it.address == service.address).peekable();
+        let mut rivals = all
+            .iter()
+            .filter(|it| it.path != service.path && it.address == service.address)
+            .peekable();
         if !is_old && rivals.peek().is_none() || holds(service.pid.as_slice(), &sockets) {
             return None;
         }
@@ -158,23 +182,27 @@ impl PortCheck {
         let (holder, forwards) = match rivals.find(|rival| holds(&rival.processes(), &sockets)) {
             Some(rival) => (format!("the service {}", rival.path), false),
             None if !is_old => return None,
-            None => {
-                sockets.holder().map_or(("a process of another user".to_owned(), false), |(pid, name)| {
-                    let forwards = FORWARDERS.iter().any(|known| name.split('.').next() == Some(known));
+            None => sockets.holder().map_or(
+                ("a process of another user".to_owned(), false),
+                |(pid, name)| {
+                    let forwards =
+                        FORWARDERS.iter().any(|known| name.split('.').next() == Some(known));
                     (format!("{}, pid {pid}", printable(&name)), forwards)
-                })
-            }
+                },
+            ),
         };
         Some(TakenPort { service: service.clone(), holder, may_be_forwarded: listens || forwards })
     }
 }
 
 impl Handle {
-    /// Returns the addresses that the services in the tree of `path` should listen on, by planned path.
+    /// Returns the addresses that the services in the tree of `path` should listen on, by planned
+    /// path.
     fn probed_addresses(&self, path: &str) -> HashMap<String, SocketAddr> {
         let plans = self.plans.load();
         let tree = plans.iter().filter(|plan| plan.id() == ChildPath::new(path).tree());
-        let workers = tree.flat_map(|plan| &plan.workers).filter(|worker| worker.external().is_none());
+        let workers =
+            tree.flat_map(|plan| &plan.workers).filter(|worker| worker.external().is_none());
         workers
             .filter_map(|it| Probed::address_of(it).map(|address| (it.path.to_string(), address)))
             .collect()
@@ -185,8 +213,8 @@ impl Handle {
         (!self.probed_addresses(path).is_empty()).then(PortCheck::before_start)
     }
 
-    /// Examines the ports of the services that have met `goal`. Returns those that are in doubt, or the path of
-    /// a service that has failed to get its port, with the error.
+    /// Examines the ports of the services that have met `goal`. Returns those that are in doubt, or
+    /// the path of a service that has failed to get its port, with the error.
     pub(crate) async fn finish_port_check(
         &self,
         check: Option<PortCheck>,
@@ -196,7 +224,9 @@ impl Handle {
         let Some(check) = check else { return Ok(Vec::new()) };
         let addresses = self.probed_addresses(path);
         let mut all = Vec::new();
-        for child in self.states().rows().filter(|child| child.state == State::Up && child.pid.is_some()) {
+        for child in
+            self.states().rows().filter(|child| child.state == State::Up && child.pid.is_some())
+        {
             if let Some(&address) = addresses.get(ChildPath::new(&child.path).planned()) {
                 all.push(Probed {
                     path: child.path.clone(),
@@ -207,20 +237,23 @@ impl Handle {
             }
         }
 
-        let is_started =
-            |it: &&Probed| goal.affected.contains(&it.path) && Some(it.generation) > goal.last_generation;
+        let is_started = |it: &&Probed| {
+            goal.affected.contains(&it.path) && Some(it.generation) > goal.last_generation
+        };
         let affected = all.iter().filter(is_started).map(|it| it.path.clone());
         let services = Arc::new((affected.collect::<std::collections::HashSet<_>>(), all));
         let end = clock::now() + BIND_TIME;
         loop {
             let (check, services) = (check.clone(), services.clone());
-            let examine = move || check.taken_ports(&services.1, |it| services.0.contains(&it.path));
+            let examine =
+                move || check.taken_ports(&services.1, |it| services.0.contains(&it.path));
             let mut taken = spawn_blocking(examine).await.unwrap_or_default();
 
             for port in &taken {
                 let path = [port.service.path.clone()];
                 self.record.read_out(&path).await;
-                if let Some(error) = port.failure(self.record.lines(&path, usize::MAX).iter().map(|it| &**it))
+                if let Some(error) =
+                    port.failure(self.record.lines(&path, usize::MAX).iter().map(|it| &**it))
                 {
                     return Err((port.service.path.clone(), error));
                 }

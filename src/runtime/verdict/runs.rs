@@ -1,5 +1,5 @@
-//! Remembers which runs of a service were long enough. The records alone do not show this, because a service
-//! can exit and be up again between two of them.
+//! Remembers which runs of a service were long enough. The records alone do not show this, because
+//! a service can exit and be up again between two of them.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ pub(super) struct Runs(FastMap<Box<str>, History>);
 struct History {
     /// The generation that is up, and when it has been up for long enough.
     current: Option<(u64, Time)>,
-    /// One long run is enough, because workers that exit regularly might never all be old at the same time.
+    /// One long run is enough, because workers that exit regularly might never all be old at the
+    /// same time.
     has_long_run: bool,
     short_runs: u32,
     last_short_generation: u64,
@@ -27,7 +28,8 @@ struct History {
 }
 
 impl Runs {
-    /// Takes note of a record. If the service is up and has not proved itself, returns when it will have.
+    /// Takes note of a record. If the service is up and has not proved itself, returns when it will
+    /// have.
     pub(super) fn observe(&mut self, child: &ChildState, goal: &Goal, now: Moment) -> Option<Time> {
         let age = u64::try_from(child.age(now).as_millis()).unwrap_or(u64::MAX);
         let entered = Time(now.monotonic.0.saturating_sub(age));
@@ -57,7 +59,8 @@ impl Runs {
         (!history.has_long_run).then_some(due)
     }
 
-    /// Returns the generation of a service's last short run, if it has had at least `count` of them.
+    /// Returns the generation of a service's last short run, if it has had at least `count` of
+    /// them.
     pub(super) fn last_short_run(&self, path: &str, count: u32) -> Option<u64> {
         let history = self.0.get(path)?;
         (history.short_runs >= count).then_some(history.last_short_generation)
@@ -70,10 +73,12 @@ impl Runs {
 }
 
 impl History {
-    /// Concludes the current run if `child`, which has been in its state since `entered`, shows its end.
+    /// Concludes the current run if `child`, which has been in its state since `entered`, shows its
+    /// end.
     fn note_exit(&mut self, child: &ChildState, entered: Time) {
-        let has_ended =
-            |(generation, _): &mut (u64, Time)| child.state != State::Up || child.generation != *generation;
+        let has_ended = |(generation, _): &mut (u64, Time)| {
+            child.state != State::Up || child.generation != *generation
+        };
         let Some((generation, due)) = self.current.take_if(has_ended) else { return };
 
         let is_short = match child.cause().map(Cause::innermost) {

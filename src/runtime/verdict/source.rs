@@ -13,7 +13,8 @@ use crate::record::format::is_within;
 use crate::record::state::Moment;
 use crate::runtime::Handle;
 
-/// A judge rests for this many times as long as its last look took, so that it cannot slow a large tree down.
+/// A judge rests for this many times as long as its last look took, so that it cannot slow a large
+/// tree down.
 const REST_FACTOR: u32 = 10;
 const MAX_REST: Duration = Duration::from_millis(250);
 /// A request that is over within this time does not report to its client what it waits for.
@@ -85,7 +86,11 @@ impl Handle {
     }
 
     /// Waits for the final verdict on the children at and below `top`.
-    pub(crate) async fn await_verdict(&self, judge: &mut Judge, top: &str) -> Result<(), Box<Unmet>> {
+    pub(crate) async fn await_verdict(
+        &self,
+        judge: &mut Judge,
+        top: &str,
+    ) -> Result<(), Box<Unmet>> {
         loop {
             match self.assess(judge, top).await {
                 (Verdict::Met, _) => return Ok(()),
@@ -108,14 +113,20 @@ impl Announcer {
     }
 
     /// Returns the event to send for a request about `path`, if there is news.
-    pub(crate) fn event(&mut self, path: &str, awaited: &Awaited, wake: &mut Wake) -> Option<FactLine> {
+    pub(crate) fn event(
+        &mut self,
+        path: &str,
+        awaited: &Awaited,
+        wake: &mut Wake,
+    ) -> Option<FactLine> {
         if Instant::now() < self.quiet_until {
             wake.no_later_than(self.quiet_until);
             return None;
         }
 
         // Every start ends with this short wait, so it is no news.
-        let is_routine = matches!(awaited, Awaited::Uptime { required, .. } if *required <= MIN_UPTIME);
+        let is_routine =
+            matches!(awaited, Awaited::Uptime { required, .. } if *required <= MIN_UPTIME);
         let known = (*awaited != Awaited::Request && !is_routine).then(|| awaited.to_string());
         if known == self.announced {
             return None;

@@ -8,7 +8,10 @@ use crate::record::view::{Row, blank};
 const CRASH: Cause = Cause::Exited { code: 1 };
 
 fn child(path: &str, state: State, generation: u64, entered: u64) -> ChildState {
-    ChildState { entered: Some(Time(entered)), ..ChildState::new(Row { state, generation, ..blank(path) }) }
+    ChildState {
+        entered: Some(Time(entered)),
+        ..ChildState::new(Row { state, generation, ..blank(path) })
+    }
 }
 
 fn after(cause: Cause, mut child: ChildState) -> ChildState {
@@ -39,8 +42,14 @@ fn look(judge: &mut Judge, now: u64, children: &[&ChildState]) -> String {
 fn a_second_restart_makes_the_first_wait_for_the_new_process() {
     let mut judge = judge("t/a", Retries::None, Phase::Started("t/a".to_owned()));
     let restarted = |child| after(Cause::Restarted { operator: None }, child);
-    assert_eq!(look(&mut judge, 0, &[&child("t/a", State::Up, 2, 0)]), "t/a to stay up for 1s, until 1000");
-    assert_eq!(look(&mut judge, 1000, &[&restarted(child("t/a", State::Stopping, 2, 5))]), "t/a to stop");
+    assert_eq!(
+        look(&mut judge, 0, &[&child("t/a", State::Up, 2, 0)]),
+        "t/a to stay up for 1s, until 1000"
+    );
+    assert_eq!(
+        look(&mut judge, 1000, &[&restarted(child("t/a", State::Stopping, 2, 5))]),
+        "t/a to stop"
+    );
 
     let again = restarted(child("t/a", State::Up, 3, 2000));
     assert_eq!(look(&mut judge, 2999, &[&again]), "t/a to stay up for 1s, until 3000");
@@ -53,8 +62,13 @@ fn a_short_run_fails_whichever_later_records_are_skipped() {
     for seen in 0..1 << between.len() {
         let mut judge = judge("t", Retries::None, Phase::CarriedOut);
         look(&mut judge, 0, &[&child("t/a", State::Up, 2, 0)]);
-        for (_, &(state, generation)) in between.iter().enumerate().filter(|(at, _)| (seen >> at) & 1 == 1) {
-            assert_ne!(look(&mut judge, 500, &[&after(CRASH, child("t/a", state, generation, 500))]), "met");
+        for (_, &(state, generation)) in
+            between.iter().enumerate().filter(|(at, _)| (seen >> at) & 1 == 1)
+        {
+            assert_ne!(
+                look(&mut judge, 500, &[&after(CRASH, child("t/a", state, generation, 500))]),
+                "met"
+            );
         }
 
         let verdict = look(&mut judge, 5000, &[&after(CRASH, child("t/a", State::Up, 3, 600))]);
@@ -87,10 +101,17 @@ fn workers_that_exit_regularly_need_not_be_old_at_the_same_time() {
 
 #[test]
 fn a_child_that_is_not_affected_neither_delays_nor_fails_a_request() {
-    for state in [State::Waiting, State::Starting, State::Up, State::Backoff, State::Stopped, State::Parked] {
+    for state in
+        [State::Waiting, State::Starting, State::Up, State::Backoff, State::Stopped, State::Parked]
+    {
         for phase in [Phase::Unanswered, Phase::CarriedOut] {
-            let children = [&after(CRASH, child("t/other", state, 9, 999)), &child("t/a", State::Up, 2, 0)];
-            assert_eq!(look(&mut judge("t/a", Retries::None, phase), 1000, &children), "met", "{state:?}");
+            let children =
+                [&after(CRASH, child("t/other", state, 9, 999)), &child("t/a", State::Up, 2, 0)];
+            assert_eq!(
+                look(&mut judge("t/a", Retries::None, phase), 1000, &children),
+                "met",
+                "{state:?}"
+            );
         }
     }
 }
@@ -102,7 +123,8 @@ fn a_parked_dependency_is_awaited_only_if_its_retry_comes_in_time() {
     let mut web = child("t/web", State::Waiting, 0, 0);
     web.waits_for = Some("t/db".to_owned());
 
-    let until = |end| look(&mut judge("t/web", Retries::Until(end), Phase::Requested), 0, &[&db, &web]);
+    let until =
+        |end| look(&mut judge("t/web", Retries::Until(end), Phase::Requested), 0, &[&db, &web]);
     assert_eq!(until(4999), "failed: t/web cannot start because t/db is parked");
     assert_eq!(until(5000), "t/db to become ready");
 }
@@ -111,7 +133,8 @@ fn a_parked_dependency_is_awaited_only_if_its_retry_comes_in_time() {
 fn a_child_that_waits_for_a_busy_instance_names_that_as_the_reason() {
     let mut worker = child("t/worker", State::Up, 1, 0);
     worker.is_busy = true;
-    worker.delayed = Some(Box::new(Delayed { operation: "an apply".to_owned(), until: "04:00".to_owned() }));
+    worker.delayed =
+        Some(Box::new(Delayed { operation: "an apply".to_owned(), until: "04:00".to_owned() }));
     let mut web = child("t/web", State::Waiting, 0, 0);
     web.waits_for = Some("t/worker".to_owned());
 
@@ -127,26 +150,38 @@ fn a_process_of_the_previous_configuration_is_no_success() {
     assert_eq!(look(&mut judge, 9000, &[&old]), "the operation to finish");
 
     judge.phase = Phase::CarriedOut;
-    assert_eq!(look(&mut judge, 9000, &[&old]), "failed: t/a still runs the previous configuration");
+    assert_eq!(
+        look(&mut judge, 9000, &[&old]),
+        "failed: t/a still runs the previous configuration"
+    );
 }
 
 #[test]
 fn a_stop_waits_only_for_the_generation_that_it_found() {
-    let mut judge = Judge::new(Goal::stop("t/a", &[child("t/a", State::Up, 2, 0)]), Phase::CarriedOut);
+    let mut judge =
+        Judge::new(Goal::stop("t/a", &[child("t/a", State::Up, 2, 0)]), Phase::CarriedOut);
     assert_ne!(look(&mut judge, 1, &[&child("t/a", State::Stopping, 2, 1)]), "met");
     assert_eq!(look(&mut judge, 2, &[&child("t/a", State::Starting, 3, 2)]), "met");
 }
 
 #[test]
 fn a_crash_after_a_long_run_fails_a_request_that_is_still_waiting() {
-    for (retries, expected) in
-        [(Retries::None, "failed: t/a crashed after its start (exit 1)"), (Retries::WithinLimits, "met")]
-    {
+    for (retries, expected) in [
+        (Retries::None, "failed: t/a crashed after its start (exit 1)"),
+        (Retries::WithinLimits, "met"),
+    ] {
         let mut judge = judge("t", retries, Phase::CarriedOut);
-        look(&mut judge, 0, &[&child("t/a", State::Up, 2, 0), &child("t/b", State::Starting, 3, 0)]);
+        look(
+            &mut judge,
+            0,
+            &[&child("t/a", State::Up, 2, 0), &child("t/b", State::Starting, 3, 0)],
+        );
 
         let restarted = after(CRASH, child("t/a", State::Up, 4, 6000));
-        assert_eq!(look(&mut judge, 9000, &[&restarted, &child("t/b", State::Up, 3, 7000)]), expected);
+        assert_eq!(
+            look(&mut judge, 9000, &[&restarted, &child("t/b", State::Up, 3, 7000)]),
+            expected
+        );
     }
 }
 
@@ -154,7 +189,11 @@ fn a_crash_after_a_long_run_fails_a_request_that_is_still_waiting() {
 fn a_failure_that_a_dependency_excuses_fails_no_request() {
     for restarted_at in [500, 6000] {
         let mut judge = judge("t", Retries::None, Phase::CarriedOut);
-        look(&mut judge, 0, &[&child("t/a", State::Up, 2, 0), &child("t/b", State::Starting, 3, 0)]);
+        look(
+            &mut judge,
+            0,
+            &[&child("t/a", State::Up, 2, 0), &child("t/b", State::Starting, 3, 0)],
+        );
 
         let mut restarted =
             after(Cause::Unhealthy { detail: None }, child("t/a", State::Up, 4, restarted_at));

@@ -14,7 +14,9 @@ impl Display for Awaited {
             Awaited::Idle(child) => {
                 write!(f, "{}, which is {}", child.path, child.delay().unwrap_or_default())
             }
-            Awaited::Uptime { path, required } => write!(f, "{path} to stay up for {}", span(*required)),
+            Awaited::Uptime { path, required } => {
+                write!(f, "{path} to stay up for {}", span(*required))
+            }
             Awaited::Request => f.write_str("the operation to finish"),
         }
     }
@@ -24,7 +26,9 @@ impl Unmet {
     /// Returns the generation of `cause` whose output explains the failure.
     pub(crate) fn generation(&self) -> u64 {
         match self.shortfall {
-            Shortfall::ShortRun { generation, .. } | Shortfall::Crashed { generation } => generation,
+            Shortfall::ShortRun { generation, .. } | Shortfall::Crashed { generation } => {
+                generation
+            }
             Shortfall::Down | Shortfall::NotReplaced => self.cause.generation,
         }
     }
@@ -60,7 +64,9 @@ impl Unmet {
         match (self.shortfall, cause.state, &cause.reason) {
             (Shortfall::NotReplaced, ..) => format!("{} was not restarted", child.path),
             (Shortfall::ShortRun { .. } | Shortfall::Crashed { .. }, ..) => self.describe(""),
-            (_, State::Parked | State::Backoff, Some(reason)) => format!("{} failed ({reason})", cause.path),
+            (_, State::Parked | State::Backoff, Some(reason)) => {
+                format!("{} failed ({reason})", cause.path)
+            }
             _ => format!("{} did not start because {}", child.path, describe(cause)),
         }
     }

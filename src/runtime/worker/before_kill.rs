@@ -18,7 +18,8 @@ use crate::record::format;
 use crate::runtime::command::to_engine_exit;
 use crate::util::task::spawn;
 
-/// How many bytes from the beginning of the output are kept. A stack dump begins with what matters most.
+/// How many bytes from the beginning of the output are kept. A stack dump begins with what matters
+/// most.
 const MAX_OUTPUT: usize = 16 << 10;
 
 impl WorkerState {
@@ -27,7 +28,8 @@ impl WorkerState {
         self.lock().goal == Goal::Stop
     }
 
-    /// Starts the hook. When it is over, `record` gets its result and output, and the dispatcher is notified.
+    /// Starts the hook. When it is over, `record` gets its result and output, and the dispatcher is
+    /// notified.
     pub(in crate::runtime) fn start_before_kill(
         self: &Arc<WorkerState>,
         hook: BeforeKill,
@@ -38,7 +40,8 @@ impl WorkerState {
         spawn(async move {
             let mut output = Vec::new();
             let result = worker.run_before_kill(&hook, reason, &mut output).await;
-            let mut result = result.unwrap_or_else(|error| format!("cannot read its output: {error}"));
+            let mut result =
+                result.unwrap_or_else(|error| format!("cannot read its output: {error}"));
             if output.len() > MAX_OUTPUT {
                 output.truncate(MAX_OUTPUT);
                 result.push_str("; only the first 16 KiB of its output are kept");
@@ -102,7 +105,8 @@ impl WorkerState {
         };
 
         // The read ends with an error if a process still holds the pipe open.
-        let _ = File::from(output.into_nonblocking_fd()?).take(MAX_OUTPUT as u64 + 1).read_to_end(kept);
+        let _ =
+            File::from(output.into_nonblocking_fd()?).take(MAX_OUTPUT as u64 + 1).read_to_end(kept);
         Ok(result)
     }
 }

@@ -9,7 +9,11 @@ use crate::plan::{Bound, Stdin, WorkerPlan};
 use crate::record::format;
 
 /// Returns a program that runs `command` with the child's environment, user, limits and sandbox.
-pub(in crate::runtime) fn program(path: &Arc<str>, plan: &WorkerPlan, command: Vec<String>) -> Arc<Program> {
+pub(in crate::runtime) fn program(
+    path: &Arc<str>,
+    plan: &WorkerPlan,
+    command: Vec<String>,
+) -> Arc<Program> {
     Arc::new(Program {
         path: path.clone(),
         command,
@@ -24,14 +28,15 @@ pub(in crate::runtime) fn program(path: &Arc<str>, plan: &WorkerPlan, command: V
     })
 }
 
-/// Returns the program for a hook, a stop command or a probe. It runs like the child, but without standard
-/// input.
+/// Returns the program for a hook, a stop command or a probe. It runs like the child, but without
+/// standard input.
 pub(super) fn helper(path: &Arc<str>, plan: &WorkerPlan, command: &[String]) -> Arc<Program> {
     let mut program = program(path, plan, command.to_vec());
     let own = Arc::make_mut(&mut program);
     own.stdin = Stdin::Null;
     if own.bound == Bound::Namespace {
-        // In its own PID namespace, the helper could not see the process that it must stop or probe.
+        // In its own PID namespace, the helper could not see the process that it must stop or
+        // probe.
         own.bound = Bound::Keeper;
     }
     program
@@ -63,7 +68,11 @@ pub(super) fn exit_variables(
         }
         Outcome::Ended(Exit::Reason(_) | Exit::Unknown) => ("exit-code", "exited", String::new()),
     };
-    vec![("SERVICE_RESULT", result.to_owned()), ("EXIT_CODE", code.to_owned()), ("EXIT_STATUS", status)]
+    vec![
+        ("SERVICE_RESULT", result.to_owned()),
+        ("EXIT_CODE", code.to_owned()),
+        ("EXIT_STATUS", status),
+    ]
 }
 
 /// Variables that are added to a process's environment.

@@ -1,7 +1,7 @@
 //! Runs an operator's command (`woodward exec`) as a helper process of a generation.
 //!
-//! Like a hook, the command gets the service's user, environment, limits and sandbox. It is in the service's
-//! cgroup, so it is killed when the service stops.
+//! Like a hook, the command gets the service's user, environment, limits and sandbox. It is in the
+//! service's cgroup, so it is killed when the service stops.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -79,10 +79,12 @@ impl Execution {
             }
         };
 
-        // The arguments are left out, because no list of the forms that a password can take is complete.
+        // The arguments are left out, because no list of the forms that a password can take is
+        // complete.
         let program = operator.describe_command(&command[..1]);
         let plural = if command.len() == 2 { "" } else { "s" };
-        let text = format!("{} runs: {program} ({} argument{plural})", operator.name(), command.len() - 1);
+        let text =
+            format!("{} runs: {program} ({} argument{plural})", operator.name(), command.len() - 1);
         operator.record(worker.generation.0, "exec_started", &text);
 
         let command = match &worker.child.plan.container {
@@ -96,7 +98,9 @@ impl Execution {
         let mut launch =
             worker.helper_launch(number, &command, worker.main_pid_variable(), Some(output), sink);
         launch.descriptors.extend(descriptors);
-        if let Some(term) = terminal.and_then(|terminal| terminal.term).filter(|term| !term.contains('\0')) {
+        if let Some(term) =
+            terminal.and_then(|terminal| terminal.term).filter(|term| !term.contains('\0'))
+        {
             let environment = Arc::make_mut(&mut Arc::make_mut(&mut launch.program).environment);
             environment.retain(|(name, _)| name != "TERM");
             environment.push(("TERM".to_owned(), term));
@@ -126,8 +130,10 @@ impl RunningCommand {
                 Some(ProcessEvent::Started { pid }) => self.pid = Some(pid),
                 Some(ProcessEvent::Failed(error)) => {
                     let StartError { text, status, .. } = StartError::from(&error);
-                    let code = status.and_then(|code| u8::try_from(code).ok()).unwrap_or(NOT_STARTED);
-                    let error = Some(format!("cannot run a command in {}: {text}", self.worker.child.path));
+                    let code =
+                        status.and_then(|code| u8::try_from(code).ok()).unwrap_or(NOT_STARTED);
+                    let error =
+                        Some(format!("cannot run a command in {}: {text}", self.worker.child.path));
                     break (Finished { code, error }, text);
                 }
                 Some(ProcessEvent::Exited(status)) => {
@@ -147,12 +153,14 @@ impl RunningCommand {
             }
         };
 
-        let text = format!("{}, run by {}, has finished: {how}", self.program, self.operator.name());
+        let text =
+            format!("{}, run by {}, has finished: {how}", self.program, self.operator.name());
         self.operator.record(self.worker.generation.0, "exec_finished", &text);
         finished
     }
 
-    /// Terminates a command whose client has disconnected. Its process group gets SIGHUP, and then SIGKILL.
+    /// Terminates a command whose client has disconnected. Its process group gets SIGHUP, and then
+    /// SIGKILL.
     pub async fn hang_up(mut self) {
         for signal in [Signal::SIGHUP, Signal::SIGKILL] {
             match self.pid {

@@ -1,4 +1,5 @@
-//! Socket activation: opens a service's sockets, and starts a *lazy* service at its first connection.
+//! Socket activation: opens a service's sockets, and starts a *lazy* service at its first
+//! connection.
 //!
 //! ```text
 //! Opening ─► Listening ─a client connects─► BeforeStartHook ─► Launching ─► ... ─► Serving
@@ -6,10 +7,10 @@
 //!                └─────────────── no process is left ◄── normal exit ────────────────┘
 //! ```
 //!
-//! To its supervisor, a lazy service is ready as soon as it listens, because its socket queues connections.
-//! After a normal exit it just listens again, without involving the supervisor. Any other exit is reported as
-//! usual. So is an immediate normal exit that leaves a client waiting, which would otherwise cause a start
-//! loop.
+//! To its supervisor, a lazy service is ready as soon as it listens, because its socket queues
+//! connections. After a normal exit it just listens again, without involving the supervisor. Any
+//! other exit is reported as usual. So is an immediate normal exit that leaves a client waiting,
+//! which would otherwise cause a start loop.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use crate::plan::sockets::FIRST;
 use crate::util::input::hang::{self, Task};
 use crate::util::task::spawn;
 
-/// A normal exit within this time of the start is reported to the supervisor if a client is still waiting.
+/// A normal exit within this time of the start is reported to the supervisor if a client is still
+/// waiting.
 const MIN_RUN_TIME: Duration = Duration::from_secs(1);
 /// A placeholder that is wide enough for any PID. The new process overwrites it with its own.
 const PID_PLACEHOLDER: &str = "##########";
@@ -46,8 +48,8 @@ pub(super) struct Lazy {
     pub(super) since: Time,
 }
 
-/// Waits for the first connection. It holds copies of the sockets, which keep their addresses in use until it
-/// is dropped.
+/// Waits for the first connection. It holds copies of the sockets, which keep their addresses in
+/// use until it is dropped.
 struct ConnectionWaiter(AbortHandle);
 
 impl ConnectionWaiter {
@@ -70,15 +72,16 @@ impl Drop for ConnectionWaiter {
 /// The descriptors to pass to a process, each with its number in that process.
 pub(super) type Descriptors = Vec<(i32, Arc<OwnedFd>)>;
 
-/// Sockets whose files, or whose service's `directories`, are on a file system that did not respond at once.
+/// Sockets whose files, or whose service's `directories`, are on a file system that did not respond
+/// at once.
 pub(super) enum SlowSockets {
     Opening { _task: Task },
     Opened(Result<Vec<Arc<OwnedFd>>, SpawnError>),
 }
 
 impl WorkerState {
-    /// Opens the service's sockets. Returns `None` if a file system has not responded yet; the step is then
-    /// repeated when it has.
+    /// Opens the service's sockets. Returns `None` if a file system has not responded yet; the step
+    /// is then repeated when it has.
     fn open_sockets(self: &Arc<WorkerState>) -> Option<Result<Vec<Arc<OwnedFd>>, SpawnError>> {
         let mut progress = self.lock();
         match progress.slow_sockets.take().map(|slow| *slow) {
@@ -102,12 +105,13 @@ impl WorkerState {
                 worker.update(|progress| progress.slow_sockets = Some(opened));
             }
         });
-        self.lock().slow_sockets = Some(Box::new(SlowSockets::Opening { _task: Task(task.abort_handle()) }));
+        self.lock().slow_sockets =
+            Some(Box::new(SlowSockets::Opening { _task: Task(task.abort_handle()) }));
         None
     }
 
-    /// Returns the descriptors and variables that pass the sockets to the process, or `None` if they are not
-    /// open yet.
+    /// Returns the descriptors and variables that pass the sockets to the process, or `None` if
+    /// they are not open yet.
     pub(super) fn sockets(
         self: &Arc<WorkerState>,
     ) -> Result<Option<(Descriptors, ExtraVariables)>, SpawnError> {
@@ -160,15 +164,16 @@ impl WorkerState {
         let worker = Arc::downgrade(self);
         let waits = ConnectionWaiter::spawn(sockets, move || {
             if let Some(worker) = worker.upgrade() {
-                worker.update(|progress| progress.lazy.has_client = progress.step == Step::Listening);
+                worker
+                    .update(|progress| progress.lazy.has_client = progress.step == Step::Listening);
             }
         });
         self.lock().lazy.waiter = Some(waits);
         None
     }
 
-    /// Resets a lazy service after a normal exit, so that it listens again. Returns `false` if the exit must
-    /// be reported instead. Call it only when no process is left.
+    /// Resets a lazy service after a normal exit, so that it listens again. Returns `false` if the
+    /// exit must be reported instead. Call it only when no process is left.
     pub(super) fn try_listen_again(&self) -> bool {
         let plan = &self.child.plan;
         let mut progress = self.lock();
@@ -176,7 +181,9 @@ impl WorkerState {
             Some(Outcome::Ended(Exit::Code(code))) => {
                 code == 0 || plan.calm_ends.contains(&Status::Code(code))
             }
-            Some(Outcome::Ended(Exit::Signal(signal))) => plan.calm_ends.contains(&Status::Signal(signal)),
+            Some(Outcome::Ended(Exit::Signal(signal))) => {
+                plan.calm_ends.contains(&Status::Signal(signal))
+            }
             _ => false,
         };
         if !plan.lazy || !normal || progress.goal > Goal::Run {

@@ -1,4 +1,5 @@
-//! Workers. A worker manages one generation of one child, from its start until none of its processes is left.
+//! Workers. A worker manages one generation of one child, from its start until none of its
+//! processes is left.
 //!
 //! A generation goes through these steps:
 //!
@@ -19,16 +20,18 @@
 //! | `Closing` | nothing; it sends the final event to the dispatcher, exactly once |
 //! | `Finished` | nothing |
 //!
-//! A stop request skips from `AwaitingReady`, `AfterReadyHook` or `Serving` to `StopCommand`. An exit, a
-//! failed start, or a stop request before the launch skips to `AwaitingCleanup`.
+//! A stop request skips from `AwaitingReady`, `AfterReadyHook` or `Serving` to `StopCommand`. An
+//! exit, a failed start, or a stop request before the launch skips to `AwaitingCleanup`.
 //!
 //! A worker has an actor only while it has work to do, because an idle actor costs more memory than
-//! everything else about a service. It gets a new actor at the next event. A *plain* child, which has no
-//! hooks, readiness probe or stop command, never needs one: its steps run in the dispatcher's turn.
+//! everything else about a service. It gets a new actor at the next event. A *plain* child, which
+//! has no hooks, readiness probe or stop command, never needs one: its steps run in the
+//! dispatcher's turn.
 //!
-//! A worker makes no supervision decisions. The dispatcher tells it to stop or kill, and it reports the
-//! outcome. Its state lives in [`WorkerState`], outside the actor, and the only message is [`Wake`]. After a
-//! panic, a new actor therefore continues with the same state, and the service is not affected.
+//! A worker makes no supervision decisions. The dispatcher tells it to stop or kill, and it reports
+//! the outcome. Its state lives in [`WorkerState`], outside the actor, and the only message is
+//! [`Wake`]. After a panic, a new actor therefore continues with the same state, and the service is
+//! not affected.
 
 mod before_kill;
 mod commands;
@@ -54,8 +57,8 @@ pub(super) use probing::{
 };
 pub(super) use state::{Adoption, Child, ProbeStart, StepRuns, WorkerContext, WorkerState};
 
-/// The message that tells a worker's actor that its state has changed. It is the unit type for the same
-/// reason as [`Turn`](super::dispatcher::inbox::Turn).
+/// The message that tells a worker's actor that its state has changed. It is the unit type for the
+/// same reason as [`Turn`](super::dispatcher::inbox::Turn).
 pub(super) type Wake = ();
 
 /// An event that a worker sends to the dispatcher.
@@ -73,8 +76,8 @@ pub(super) enum WorkerEvent {
     KeeperBusy(Time),
     /// The keeper has executed a hook or a stop command, this long after the request.
     LaunchedLate(Duration),
-    /// The service is to get its stop signal. The dispatcher sends it, in the same turn in which it records
-    /// that.
+    /// The service is to get its stop signal. The dispatcher sends it, in the same turn in which it
+    /// records that.
     StopSignalDue,
     /// The service's `stop.input` has been typed.
     StopInputTyped,
@@ -100,20 +103,23 @@ pub(super) enum WorkerEvent {
     UnmountFailed(String),
     /// A description of how a `MAINPID=` message was handled.
     MainProcess(String),
-    /// A description of the processes that remained after an unrequested exit. They are being killed.
+    /// A description of the processes that remained after an unrequested exit. They are being
+    /// killed.
     Leftovers(String),
     /// The processes that the main process left in an orderly stop have been sent the stop signal.
     LeftoversSignalled,
-    /// The start waits for something else than before, such as a probe that failed for another reason.
+    /// The start waits for something else than before, such as a probe that failed for another
+    /// reason.
     ProbeFailed,
     /// The text of sd_notify's `STATUS=`. An empty text clears it.
     Status(String),
-    /// `reloading` or `stopping`, as reported with sd_notify. `None` means that the service is ready again.
+    /// `reloading` or `stopping`, as reported with sd_notify. `None` means that the service is
+    /// ready again.
     Phase(Option<&'static str>),
     /// The service asked for more time with `EXTEND_TIMEOUT_USEC=`.
     Extended(Duration),
-    /// The start still waits for the image of a container, or has just got its mount, so its timeout starts
-    /// again.
+    /// The start still waits for the image of a container, or has just got its mount, so its
+    /// timeout starts again.
     StartDelayed,
     /// The start still waits for a mount.
     AwaitsMount,
@@ -167,8 +173,12 @@ impl From<&SpawnError> for StartError {
             SpawnError::NotFound { program, .. } => {
                 StartError { short: format!("{program}: not found"), text, status: Some(127) }
             }
-            SpawnError::NoInterpreter { .. } => StartError { status: Some(127), ..StartError::from(text) },
-            SpawnError::NotExecutable { .. } => StartError { status: Some(126), ..StartError::from(text) },
+            SpawnError::NoInterpreter { .. } => {
+                StartError { status: Some(127), ..StartError::from(text) }
+            }
+            SpawnError::NotExecutable { .. } => {
+                StartError { status: Some(126), ..StartError::from(text) }
+            }
             _ => StartError::from(text),
         }
     }

@@ -23,8 +23,8 @@ use crate::runtime::command;
 use crate::runtime::embedding::task::CHECK_PREFIX;
 use crate::runtime::probes::output::ProbeOutput;
 use crate::runtime::probes::readiness::{
-    self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, LastObservation, NotReady, is_resource_shortage,
-    poll_until_ready,
+    self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, LastObservation, NotReady,
+    is_resource_shortage, poll_until_ready,
 };
 use crate::util::task::spawn;
 use crate::util::values::durations;
@@ -32,11 +32,11 @@ use crate::util::values::durations;
 /// How long the program's runtime must be blocked before a readiness closure gets more time.
 const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 
-/// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for
-/// `notify`, which needs no task.
+/// Starts a task that waits for the readiness condition and reports to the worker. Returns `None`
+/// for `notify`, which needs no task.
 ///
-/// `before` is the stamp of the probed file from before the start, if one was taken. `newline` is the pipe of
-/// an `fd` probe.
+/// `before` is the stamp of the probed file from before the start, if one was taken. `newline` is
+/// the pipe of an `fd` probe.
 pub(super) fn start_readiness_probe(
     worker: &Arc<WorkerState>,
     probe: &Probe,
@@ -68,8 +68,8 @@ pub(super) fn start_readiness_probe(
                 let last = &LastObservation::default();
                 let attempt = || async move {
                     readiness::file(path, FileStamp::MISSING, contains.as_deref()).await?;
-                    // A stale file must not make the child ready again right after it has failed its health
-                    // check.
+                    // A stale file must not make the child ready again right after it has failed
+                    // its health check.
                     match check {
                         Some(Check::Fresh { path, max_age }) => {
                             readiness::still_fresh(path, *max_age, last).await
@@ -112,8 +112,8 @@ async fn extend_while_blocked(worker: &WorkerState) {
     }
 }
 
-/// Runs one health check that may take `timeout`. If a closure does not pass while the program's runtime is
-/// blocked, the result is inconclusive.
+/// Runs one health check that may take `timeout`. If a closure does not pass while the program's
+/// runtime is blocked, the result is inconclusive.
 pub(in crate::runtime) async fn probe_health(
     worker: &Arc<WorkerState>,
     probe: ConfiguredProbe<'_>,
@@ -149,30 +149,42 @@ async fn probe_once(worker: &Arc<WorkerState>, probe: ConfiguredProbe<'_>) -> Re
         return readiness::published_port(address, wrapper, port).await;
     }
     match probe.kind {
-        Probe::Exec(command) if probe.kind.closure().is_some() => {
-            worker.context.tasks.run_check(&worker.child.path, &command[0]).await.map_err(NotReady::new)
-        }
+        Probe::Exec(command) if probe.kind.closure().is_some() => worker
+            .context
+            .tasks
+            .run_check(&worker.child.path, &command[0])
+            .await
+            .map_err(NotReady::new),
         Probe::Exec(command) => run_probe(worker, command).await,
         _ => match readiness::try_network_probe(probe).await {
             // Linux accepts connections for a stopped process until its backlog is full.
-            Some(Ok(())) if matches!(probe.kind, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
+            Some(Ok(()))
+                if matches!(probe.kind, Probe::Tcp(_) | Probe::Unix(_))
+                    && worker.is_suspended() =>
+            {
                 Err(NotReady::new(
-                    "the process is suspended; the kernel still accepts connections on its socket".to_owned(),
+                    "the process is suspended; the kernel still accepts connections on its socket"
+                        .to_owned(),
                 ))
             }
             Some(answer) => answer,
-            None => Err(NotReady::new("this kind of probe cannot be repeated as a health check".to_owned())),
+            None => Err(NotReady::new(
+                "this kind of probe cannot be repeated as a health check".to_owned(),
+            )),
         },
     }
 }
 
-/// Runs the `busy` probe once, and returns whether the service is busy. The error says why there is no
-/// answer.
-pub(in crate::runtime) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Probe) -> Result<bool, String> {
+/// Runs the `busy` probe once, and returns whether the service is busy. The error says why there is
+/// no answer.
+pub(in crate::runtime) async fn probe_busy(
+    worker: &Arc<WorkerState>,
+    probe: &Probe,
+) -> Result<bool, String> {
     match probe {
-        Probe::File { path, .. } => {
-            readiness::file_exists(path).await.map_err(|error| format!("{}: {error}", path.display()))
-        }
+        Probe::File { path, .. } => readiness::file_exists(path)
+            .await
+            .map_err(|error| format!("{}: {error}", path.display())),
         Probe::Http { url, status } => {
             readiness::has_status(url, *status).await.map_err(|failure| failure.why)
         }
@@ -198,26 +210,36 @@ pub(in crate::runtime) async fn is_docker_answering(worker: &Arc<WorkerState>) -
     answer_of(worker, &query).await == Ok(Ok(()))
 }
 
-/// Runs a command or closure of `busy`, and returns its own result. The outer error says why it has none.
+/// Runs a command or closure of `busy`, and returns its own result. The outer error says why it has
+/// none.
 ///
-/// Unlike [`run_probe`], this does not restart the timeout of a health check that is running meanwhile.
-async fn answer_of(worker: &Arc<WorkerState>, command: &[String]) -> Result<Result<(), String>, String> {
+/// Unlike [`run_probe`], this does not restart the timeout of a health check that is running
+/// meanwhile.
+async fn answer_of(
+    worker: &Arc<WorkerState>,
+    command: &[String],
+) -> Result<Result<(), String>, String> {
     if let Some(name) = command.first().filter(|name| name.starts_with(CHECK_PREFIX)) {
         return worker.context.tasks.try_check(&worker.child.path, name).await;
     }
 
     let (mut output, writer) =
         ProbeOutput::new(None).map_err(|error| format!("cannot create a pipe: {error}"))?;
-    let running =
-        run_to_exit(worker, worker.next_helper(), command, worker.main_pid_variable(), Some(writer));
+    let running = run_to_exit(
+        worker,
+        worker.next_helper(),
+        command,
+        worker.main_pid_variable(),
+        Some(writer),
+    );
     let exit = output.read_until(running).await.map_err(|failure| failure.why)?;
 
     let line = output.last_line().map(|line| format!(": {line}")).unwrap_or_default();
     let why = format!("{}: {}{line}", program_name(command), format::exit(exit));
     match exit {
         Exit::Code(0) => Ok(Ok(())),
-        // With the higher codes, shells and container runtimes report that a command did not run or was
-        // killed.
+        // With the higher codes, shells and container runtimes report that a command did not run or
+        // was killed.
         Exit::Code(1..125) => Ok(Err(why)),
         _ => Err(why),
     }
@@ -229,12 +251,14 @@ fn program_name(command: &[String]) -> &str {
 
 /// Runs a probe command once. If it fails, the last line of its output becomes part of the reason.
 async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), NotReady> {
-    let (mut output, writer) = ProbeOutput::new(worker.diagnostics_pipe())
-        .map_err(|error| NotReady { why: format!("cannot create a pipe: {error}"), is_inconclusive: true })?;
+    let (mut output, writer) = ProbeOutput::new(worker.diagnostics_pipe()).map_err(|error| {
+        NotReady { why: format!("cannot create a pipe: {error}"), is_inconclusive: true }
+    })?;
     let number = worker.next_helper();
     worker.probe_requested(number);
-    let Err(mut failure) =
-        output.read_until(run(worker, number, command, worker.main_pid_variable(), Some(writer))).await
+    let Err(mut failure) = output
+        .read_until(run(worker, number, command, worker.main_pid_variable(), Some(writer)))
+        .await
     else {
         output.discard();
         return Ok(());
@@ -245,8 +269,8 @@ async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), 
     Err(failure)
 }
 
-/// Runs a reload command. A reload that is requested during another one runs afterwards, because the
-/// configuration may have changed again.
+/// Runs a reload command. A reload that is requested during another one runs afterwards, because
+/// the configuration may have changed again.
 pub(in crate::runtime) async fn run_reload_command(
     worker: &Arc<WorkerState>,
     command: &[String],
@@ -257,7 +281,11 @@ pub(in crate::runtime) async fn run_reload_command(
         return Err(NotReady::new("the process has exited".to_owned()));
     }
     let name = program_name(command);
-    with_hook_timeout(name, run(worker, worker.next_helper(), command, additions, worker.log_pipe())).await
+    with_hook_timeout(
+        name,
+        run(worker, worker.next_helper(), command, additions, worker.log_pipe()),
+    )
+    .await
 }
 
 /// Fails a reload command that takes longer than [`HOOK_TIMEOUT`].

@@ -1,13 +1,14 @@
 //! Checks invariants during a chaos test, using the daemon's status and events and the list of live
 //! processes.
 //!
-//! * Two generations of one path never run at the same time, and none starts before the exit of the previous
-//!   one is recorded.
+//! * Two generations of one path never run at the same time, and none starts before the exit of the
+//!   previous one is recorded.
 //! * A finished generation leaves no processes behind.
-//! * A child that was down at the start comes up only if an operator starts it, or a forecast says so.
+//! * A child that was down at the start comes up only if an operator starts it, or a forecast says
+//!   so.
 //!
-//! The status and the process list are not read at the same instant. So a mismatch counts as a violation only
-//! if it persists for [`CONFIRMATION_TIME`].
+//! The status and the process list are not read at the same instant. So a mismatch counts as a
+//! violation only if it persists for [`CONFIRMATION_TIME`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -25,8 +26,8 @@ const CONFIRMATION_TIME: u64 = 1500;
 #[derive(Default)]
 pub(crate) struct InvariantChecker {
     tree: String,
-    /// The sequence number of the last event checked. Timestamps cannot be used, because the clock may be set
-    /// during the run.
+    /// The sequence number of the last event checked. Timestamps cannot be used, because the clock
+    /// may be set during the run.
     last_seq: u64,
     /// The paths that were down at the start.
     down: BTreeSet<String>,
@@ -39,9 +40,11 @@ pub(crate) struct InvariantChecker {
 }
 
 impl InvariantChecker {
-    /// Creates a checker for the tree's current state. It ignores events up to sequence number `seen`.
+    /// Creates a checker for the tree's current state. It ignores events up to sequence number
+    /// `seen`.
     pub(crate) fn new(tree: &str, rows: &[Row], last_seq: u64) -> InvariantChecker {
-        let down = |row: &&Row| matches!(row.state, State::Stopped | State::Parked) || row.held.is_some();
+        let down =
+            |row: &&Row| matches!(row.state, State::Stopped | State::Parked) || row.held.is_some();
         let down = rows.iter().filter(down).filter(|row| row.state != State::Up);
         let running = rows.iter().filter(|row| row.pid.is_some());
         InvariantChecker {
@@ -60,7 +63,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Accepts that a service comes up, with the supervisors above it, because a restart includes it.
+    /// Accepts that a service comes up, with the supervisors above it, because a restart includes
+    /// it.
     pub(crate) fn allow_start(&mut self, service: &str) {
         self.down.retain(|down| !is_within(service, down));
     }
@@ -110,7 +114,12 @@ impl InvariantChecker {
         let up_again: Vec<String> = rows
             .iter()
             .filter(|row| row.state == State::Up && self.down.contains(&row.path))
-            .map(|row| format!("{}: it was down before, and is now up without having been started", row.path))
+            .map(|row| {
+                format!(
+                    "{}: it was down before, and is now up without having been started",
+                    row.path
+                )
+            })
             .collect();
         up_again.into_iter().for_each(|what| self.record_violation(what));
         let wrong = self.find_mismatches(rows, processes.unwrap_or_default());
@@ -142,7 +151,9 @@ impl InvariantChecker {
             match rows.iter().find(|row| row.path == *path) {
                 None => wrong.push(format!("{path}: orphaned processes: {who}")),
                 Some(row) if row.generation != *generation => {
-                    wrong.push(format!("{path}: processes remain from generation {generation}: {who}"));
+                    wrong.push(format!(
+                        "{path}: processes remain from generation {generation}: {who}"
+                    ));
                 }
                 Some(row) if !may_have_processes(row.state) => {
                     wrong.push(format!(
@@ -156,7 +167,8 @@ impl InvariantChecker {
         if !processes.is_empty() {
             for row in rows.iter().filter(|row| row.state == State::Up) {
                 let Some(pid) = row.pid else { continue };
-                let there = mine().any(|members| members.path == row.path && members.pids.contains(&pid));
+                let there =
+                    mine().any(|members| members.path == row.path && members.pids.contains(&pid));
                 if !there {
                     wrong.push(format!(
                         "{}: reported as up with pid {pid}, which is not one of its processes",
@@ -217,8 +229,12 @@ mod tests {
     #[test]
     fn leftover_processes_are_a_violation() {
         let left = [members("t/a", 2, &[7])];
-        let check = |row: Row, expected: &str| assert_eq!(violations_after(&[row], &left, 9), [expected]);
-        check(row("t/a", State::Backoff, 2, None), "t/a: processes remain from finished generation 2: 7");
+        let check =
+            |row: Row, expected: &str| assert_eq!(violations_after(&[row], &left, 9), [expected]);
+        check(
+            row("t/a", State::Backoff, 2, None),
+            "t/a: processes remain from finished generation 2: 7",
+        );
         check(row("t/a", State::Starting, 3, None), "t/a: processes remain from generation 2: 7");
         check(row("t/b", State::Stopped, 3, None), "t/a: orphaned processes: 7");
         check(
@@ -229,11 +245,15 @@ mod tests {
 
     #[test]
     fn a_stopped_service_may_only_be_started_by_an_operator() {
-        let fact = |kind: &str| FactLine { seq: 1, ..FactLine::note(1, 1, "t/a", 2, kind, String::new()) };
+        let fact =
+            |kind: &str| FactLine { seq: 1, ..FactLine::note(1, 1, "t/a", 2, kind, String::new()) };
         let up = [row("t/a", State::Up, 3, None)];
         let mut watch = InvariantChecker::new("t", &[row("t/a", State::Stopped, 2, None)], 0);
         watch.check_state(&up, None, 0);
-        assert_eq!(watch.violations, ["t/a: it was down before, and is now up without having been started"]);
+        assert_eq!(
+            watch.violations,
+            ["t/a: it was down before, and is now up without having been started"]
+        );
         let mut watch = InvariantChecker::new("t", &[row("t/a", State::Stopped, 2, None)], 0);
         watch.check_event(&fact("started_by_hand"));
         watch.check_state(&up, None, 0);
@@ -242,17 +262,26 @@ mod tests {
 
     #[test]
     fn a_start_before_the_previous_exit_is_a_violation() {
-        // The clock is set back during the test, and each poll repeats the events of the previous one.
+        // The clock is set back during the test, and each poll repeats the events of the previous
+        // one.
         let fact = |seq: u64, kind: &str, generation| {
-            let fact = FactLine::note(100 - seq, 1, "t/a", generation, kind, String::new()).with("pid", 1);
+            let fact =
+                FactLine::note(100 - seq, 1, "t/a", generation, kind, String::new()).with("pid", 1);
             FactLine { seq, ..fact }
         };
         let mut watch = InvariantChecker::new("t", &[row("t/a", State::Up, 2, Some(7))], 4);
-        let facts =
-            [fact(4, "started", 1), fact(5, "ended", 2), fact(6, "started", 3), fact(7, "adopted", 3)];
+        let facts = [
+            fact(4, "started", 1),
+            fact(5, "ended", 2),
+            fact(6, "started", 3),
+            fact(7, "adopted", 3),
+        ];
         facts.iter().chain(&facts).for_each(|fact| watch.check_event(fact));
         assert_eq!(watch.violations, [""; 0]);
         watch.check_event(&fact(8, "started", 4));
-        assert_eq!(watch.violations, ["t/a: generation 4 started, but no exit of generation 3 is recorded"]);
+        assert_eq!(
+            watch.violations,
+            ["t/a: generation 4 started, but no exit of generation 3 is recorded"]
+        );
     }
 }

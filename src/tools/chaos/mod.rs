@@ -5,9 +5,10 @@
 //!    └────── otherwise ───────► skipped        └─ timeout ──► violation
 //! ```
 //!
-//! The daemon injects the faults ([`crate::runtime::faults`]), and they expire on their own if this program
-//! is killed. A fault's *branch* is the subtree that it may cause to restart. The fault is tracked as an
-//! [`ActiveFault`] until its branch is up again, and a branch has at most one active fault.
+//! The daemon injects the faults ([`crate::runtime::faults`]), and they expire on their own if this
+//! program is killed. A fault's *branch* is the subtree that it may cause to restart. The fault is
+//! tracked as an [`ActiveFault`] until its branch is up again, and a branch has at most one active
+//! fault.
 
 mod invariants;
 mod printer;
@@ -39,7 +40,8 @@ const EVENTS_PER_POLL: usize = 100;
 /// How long to wait for the daemon to come back before giving up, in milliseconds.
 const MAX_DAEMON_ABSENCE: u64 = 30_000;
 
-/// The faults to inject, and how to report them. The fields correspond to the options of `woodward chaos`.
+/// The faults to inject, and how to report them. The fields correspond to the options of
+/// `woodward chaos`.
 pub(crate) struct Options {
     pub tree: String,
     pub seed: u64,
@@ -62,7 +64,9 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
     for path in &args.on {
         let (_, path) = client.locate(path)?;
         if !is_within(&path, &tree) {
-            return Err(Failure::usage(format!("cannot inject faults into {path}: it is not in {tree}")));
+            return Err(Failure::usage(format!(
+                "cannot inject faults into {path}: it is not in {tree}"
+            )));
         }
         on.push(path);
     }
@@ -94,7 +98,8 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
     }
 
     if planned.is_empty() {
-        let why = "a restart of any running service would exceed a restart limit, or --for is too short";
+        let why =
+            "a restart of any running service would exceed a restart limit, or --for is too short";
         return Err(Failure::new(Code::Failed, format!("cannot inject faults into {tree}: {why}")));
     }
 
@@ -108,7 +113,11 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
         endpoint,
         checker: InvariantChecker::new(&tree, &rows, last.first().map_or(0, |fact| fact.seq)),
         started_at: clock::now().0,
-        expected_up: rows.iter().filter(|row| row.is_as_planned()).map(|row| row.path.clone()).collect(),
+        expected_up: rows
+            .iter()
+            .filter(|row| row.is_as_planned())
+            .map(|row| row.path.clone())
+            .collect(),
         rows,
         active_faults: Vec::new(),
         affected: BTreeMap::new(),
@@ -120,8 +129,8 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
     run.run_schedule(&planned, args.time)
 }
 
-/// Returns the services that are up and eligible for faults, each with the restart budget that its restarts
-/// count against.
+/// Returns the services that are up and eligible for faults, each with the restart budget that its
+/// restarts count against.
 fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
     let wanted = |row: &&Row| {
         row.kind == view::Kind::Service
@@ -136,7 +145,12 @@ fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
         let limit = account.limit?;
         let path = row.path.clone();
         let budget_owner = account.path.clone();
-        Some(schedule::Target { path, budget_owner, intensity: limit.intensity, period: limit.period })
+        Some(schedule::Target {
+            path,
+            budget_owner,
+            intensity: limit.intensity,
+            period: limit.period,
+        })
     };
     let mut targets: Vec<_> = rows.iter().filter(wanted).filter_map(target).collect();
     targets.stable_sort_by(|one, other| one.path.cmp(&other.path));
@@ -156,7 +170,8 @@ struct ChaosRun<'a> {
     /// The paths that were up at the start, and must be up again after each fault.
     expected_up: Vec<String>,
     active_faults: Vec<ActiveFault>,
-    /// Maps the number and branch of each fault in a service to the time it recovered, or `None` until then.
+    /// Maps the number and branch of each fault in a service to the time it recovered, or `None`
+    /// until then.
     affected: BTreeMap<(u64, String), Option<u64>>,
     /// The time since when the daemon has been unreachable.
     unreachable_since: Option<u64>,
@@ -189,7 +204,10 @@ impl ChaosRun<'_> {
                 && self.active_faults.is_empty()
                 && passed >= end
                 && self.unreachable_since.is_none();
-            if over || self.unreachable_since.is_some_and(|since| clock::now().0 - since > MAX_DAEMON_ABSENCE)
+            if over
+                || self
+                    .unreachable_since
+                    .is_some_and(|since| clock::now().0 - since > MAX_DAEMON_ABSENCE)
             {
                 break;
             }
@@ -197,16 +215,17 @@ impl ChaosRun<'_> {
         }
         self.final_check()?;
 
-        // Derive the start time from the current wall clock, as the daemon does, because the clock may have
-        // been set during the run.
+        // Derive the start time from the current wall clock, as the daemon does, because the clock
+        // may have been set during the run.
         let begin = clock::wall().saturating_sub(clock::now().0 - self.started_at);
-        let found = self.client.call(self.endpoint, routes::availability(&self.tree, Some(begin))).ok();
+        let found =
+            self.client.call(self.endpoint, routes::availability(&self.tree, Some(begin))).ok();
         self.printer.print_summary(&self.checker.violations, found)?;
         Ok(if self.checker.violations.is_empty() { Code::Done } else { Code::Failed })
     }
 
-    /// Fetches the current state, checks the invariants and resolves faults that are over. Returns whether
-    /// the daemon responded.
+    /// Fetches the current state, checks the invariants and resolves faults that are over. Returns
+    /// whether the daemon responded.
     fn poll(&mut self) -> Result<bool, Failure> {
         match self.fetch_state() {
             Ok((rows, processes)) => {
@@ -220,7 +239,8 @@ impl ChaosRun<'_> {
             Err(problem) if matches!(problem.code, 69 | 75) => {
                 let since = *self.unreachable_since.get_or_insert(clock::now().0);
                 if clock::now().0 - since > MAX_DAEMON_ABSENCE {
-                    self.checker.record_violation(format!("the daemon did not restart: {}", problem.error));
+                    self.checker
+                        .record_violation(format!("the daemon did not restart: {}", problem.error));
                 }
                 Ok(false)
             }
@@ -231,8 +251,9 @@ impl ChaosRun<'_> {
     fn fetch_state(&mut self) -> Result<(Vec<Row>, Option<Vec<Members>>), Problem> {
         let processes = self.client.call(self.endpoint, routes::chaos_processes())?;
         let rows = self.client.call(self.endpoint, routes::rows(&self.tree))?;
-        let mut facts =
-            self.client.call(self.endpoint, routes::events(&self.tree).with("n", EVENTS_PER_POLL))?;
+        let mut facts = self
+            .client
+            .call(self.endpoint, routes::events(&self.tree).with("n", EVENTS_PER_POLL))?;
         if facts.len() == EVENTS_PER_POLL && self.checker.is_new(&facts[0]) {
             facts = self.client.call(self.endpoint, routes::events(&self.tree))?;
         }
@@ -244,8 +265,8 @@ impl ChaosRun<'_> {
         self.rows.iter().find(|row| row.path == path)
     }
 
-    /// Asks the daemon what a crash of the fault's service would do. An earlier daemon only knows what a
-    /// restart does.
+    /// Asks the daemon what a crash of the fault's service would do. An earlier daemon only knows
+    /// what a restart does.
     fn forecast(&self, planned: &PlannedFault) -> Option<CrashImpact> {
         if planned.kind == Kind::Daemon {
             return None;
@@ -256,11 +277,13 @@ impl ChaosRun<'_> {
         crash.or(Some(CrashImpact { restarts: restart.restarts, stops: restart.stops }))
     }
 
-    /// Accepts what the tree's own rules do after a crash of `path`, such as leaving a temporary sibling down.
+    /// Accepts what the tree's own rules do after a crash of `path`, such as leaving a temporary
+    /// sibling down.
     fn expect(&mut self, path: &str, forecast: &CrashImpact) {
         for service in &forecast.stops {
-            self.expected_up
-                .retain(|other| !is_within(service, other) || other != service && is_within(path, other));
+            self.expected_up.retain(|other| {
+                !is_within(service, other) || other != service && is_within(path, other)
+            });
         }
         for service in &forecast.restarts {
             self.checker.allow_start(service);
@@ -284,7 +307,8 @@ impl ChaosRun<'_> {
             Ok(done) => {
                 self.printer.fault_injected(at - self.started_at, planned, &done);
                 let services = self.rows.iter().filter(|row| row.kind == view::Kind::Service);
-                let generations_before = services.map(|row| (row.path.clone(), row.generation)).collect_map();
+                let generations_before =
+                    services.map(|row| (row.path.clone(), row.generation)).collect_map();
                 if let Some(forecast) = &forecast {
                     self.expect(&planned.path, forecast);
                 }
@@ -330,7 +354,9 @@ impl ChaosRun<'_> {
             });
         }
         let down = self.expected_up.iter().filter(|path| is_within(path, branch));
-        if let Some(path) = down.into_iter().find(|path| !self.row(path).is_some_and(Row::is_as_planned)) {
+        if let Some(path) =
+            down.into_iter().find(|path| !self.row(path).is_some_and(Row::is_as_planned))
+        {
             return Some(format!("{path} is not up"));
         }
         let Some(own) = self.row(&planned.path).filter(|row| row.state == State::Up) else {
@@ -379,18 +405,23 @@ impl ChaosRun<'_> {
 
     fn not_up_in(&self, branch: &str) -> Vec<&str> {
         let wanted = self.expected_up.iter().filter(|path| is_within(path, branch));
-        wanted.filter(|path| !self.row(path).is_some_and(Row::is_as_planned)).map(String::as_str).collect()
+        wanted
+            .filter(|path| !self.row(path).is_some_and(Row::is_as_planned))
+            .map(String::as_str)
+            .collect()
     }
 
     fn has_recovered(&self, case: &ActiveFault, age: u64) -> bool {
-        let restarted =
-            || self.row(&case.planned.path).is_some_and(|row| row.generation > case.done.generation);
+        let restarted = || {
+            self.row(&case.planned.path).is_some_and(|row| row.generation > case.done.generation)
+        };
         let had_its_time = match case.planned.kind {
             Kind::Kill | Kind::KillAll | Kind::SlowStart | Kind::ExecFailure => restarted(),
             // A service need not exit when one of its processes is killed.
             Kind::KillOne => restarted() || age > 1000,
             Kind::Hang | Kind::Flood => age > case.planned.time + 500,
-            // The daemon dies within 50 ms of its response, so by now the daemon that responds is a new one.
+            // The daemon dies within 50 ms of its response, so by now the daemon that responds is a
+            // new one.
             Kind::Daemon => age > 400,
         };
         had_its_time && self.not_up_in(&case.branch).is_empty()
@@ -403,7 +434,9 @@ impl ChaosRun<'_> {
             .iter()
             .filter(|row| is_within(&row.path, &case.branch))
             .filter(|row| {
-                case.generations_before.get(&row.path).is_some_and(|before| row.generation > *before)
+                case.generations_before
+                    .get(&row.path)
+                    .is_some_and(|before| row.generation > *before)
             })
             .map(|row| (row.path.clone(), case.generations_before[&row.path]))
             .collect();
@@ -413,14 +446,20 @@ impl ChaosRun<'_> {
         if kind == Kind::Daemon {
             let affected = |path: &str| {
                 let meanwhile = |until: &Option<u64>| until.is_none_or(|until| until >= case.at);
-                self.affected.iter().any(|((_, branch), until)| meanwhile(until) && is_within(path, branch))
+                self.affected
+                    .iter()
+                    .any(|((_, branch), until)| meanwhile(until) && is_within(path, branch))
             };
-            let lost: Vec<String> =
-                changed.iter().filter(|(path, _)| !affected(path)).map(|(path, _)| path.clone()).collect();
+            let lost: Vec<String> = changed
+                .iter()
+                .filter(|(path, _)| !affected(path))
+                .map(|(path, _)| path.clone())
+                .collect();
             for path in lost {
                 if self.why(&path)?.is_some_and(|why| !began_with_an_exit(&why)) {
-                    self.checker
-                        .record_violation(format!("{path} did not survive the daemon restart (fault {n})"));
+                    self.checker.record_violation(format!(
+                        "{path} did not survive the daemon restart (fault {n})"
+                    ));
                 }
             }
         } else {
@@ -440,12 +479,17 @@ impl ChaosRun<'_> {
             }
         }
 
-        self.printer.fault_recovered(clock::now().0 - self.started_at, &case.planned, age, changed.len());
+        self.printer.fault_recovered(
+            clock::now().0 - self.started_at,
+            &case.planned,
+            age,
+            changed.len(),
+        );
         Ok(())
     }
 
-    /// Asks the daemon why `path` last changed. Returns `None` if the daemon has just died; the final check
-    /// then queries the next one.
+    /// Asks the daemon why `path` last changed. Returns `None` if the daemon has just died; the
+    /// final check then queries the next one.
     fn why(&self, path: &str) -> Result<Option<Why>, Failure> {
         match self.client.call(self.endpoint, routes::why(path)) {
             Ok(why) => Ok(Some(why)),
@@ -454,8 +498,8 @@ impl ChaosRun<'_> {
         }
     }
 
-    /// Polls a few more times after the last fault, to check that no processes are left over and everything
-    /// is up.
+    /// Polls a few more times after the last fault, to check that no processes are left over and
+    /// everything is up.
     fn final_check(&mut self) -> Result<(), Failure> {
         for _ in 0..8 {
             Client::pause(POLL_INTERVAL);
@@ -463,16 +507,19 @@ impl ChaosRun<'_> {
         }
         let missing = self.not_up_in(&self.tree).join(", ");
         if !missing.is_empty() {
-            self.checker.record_violation(format!("still not up at the end of the test: {missing}"));
+            self.checker
+                .record_violation(format!("still not up at the end of the test: {missing}"));
         }
         Ok(())
     }
 }
 
-/// Returns the root's child that contains `path`, if a crash affects nothing outside it, and otherwise the root.
+/// Returns the root's child that contains `path`, if a crash affects nothing outside it, and
+/// otherwise the root.
 fn branch<'p>(path: &'p str, forecast: Option<&CrashImpact>) -> &'p str {
     let root = ChildPath::new(path).tree();
-    let top = ChildPath::new(path).with_ancestors().find(|it| parent(it) == Some(root)).unwrap_or(root);
+    let top =
+        ChildPath::new(path).with_ancestors().find(|it| parent(it) == Some(root)).unwrap_or(root);
 
     match forecast {
         Some(it) if it.restarts.iter().chain(&it.stops).all(|other| is_within(other, top)) => top,
@@ -480,15 +527,15 @@ fn branch<'p>(path: &'p str, forecast: Option<&CrashImpact>) -> &'p str {
     }
 }
 
-/// Returns whether a service in the incident exited on its own with an exit code. The death of a daemon never
-/// causes that.
+/// Returns whether a service in the incident exited on its own with an exit code. The death of a
+/// daemon never causes that.
 fn began_with_an_exit(why: &Why) -> bool {
     let mut exits = why.facts.iter().filter_map(|step| step.fact.exit());
     exits.any(|end| !end.asked && matches!(end.exit, Some(woodward_engine::Exit::Code(_))))
 }
 
-/// Returns whether `why` accounts for the end of generation `before` of `path`, either by its own exit or by
-/// that of another child.
+/// Returns whether `why` accounts for the end of generation `before` of `path`, either by its own
+/// exit or by that of another child.
 fn explains(why: &Why, path: &str, before: u64) -> bool {
     use EventKind::{Asked, Ended, Killed, Sick, StartFailed};
 
@@ -513,13 +560,16 @@ mod tests {
             Why { facts: vec![step], ..Why::default() }
         };
         assert!(began_with_an_exit(&ended(serde_json::json!({ "asked": false, "exit_code": 1 }))));
-        assert!(!began_with_an_exit(&ended(serde_json::json!({ "asked": false, "exit": "SIGKILL" }))));
+        assert!(!began_with_an_exit(&ended(
+            serde_json::json!({ "asked": false, "exit": "SIGKILL" })
+        )));
         assert!(!began_with_an_exit(&ended(serde_json::json!({ "asked": true, "exit_code": 0 }))));
     }
 
     #[test]
     fn targets_are_running_services_with_their_restart_budgets() {
-        let limit = |intensity| Some(view::Limit { used: 0, intensity, period: 60, exhausted: None });
+        let limit =
+            |intensity| Some(view::Limit { used: 0, intensity, period: 60, exhausted: None });
         let row = |path: &str, intensity: Option<u32>, state| Row {
             state,
             pid: Some(7),
@@ -533,10 +583,15 @@ mod tests {
             row("t/down", None, State::Parked),
         ];
         rows.push(Row { kind: view::Kind::Oneshot, ..row("t/o", None, State::Done) });
-        let found: Vec<_> =
-            eligible_targets(&rows, &[]).into_iter().map(|t| (t.path, t.budget_owner, t.intensity)).collect();
+        let found: Vec<_> = eligible_targets(&rows, &[])
+            .into_iter()
+            .map(|t| (t.path, t.budget_owner, t.intensity))
+            .collect();
         let expected = [("t/a", "t/a", 2), ("t/b", "t", 5)];
-        assert_eq!(found, expected.map(|(path, account, n)| (path.to_owned(), account.to_owned(), n)));
+        assert_eq!(
+            found,
+            expected.map(|(path, account, n)| (path.to_owned(), account.to_owned(), n))
+        );
         assert_eq!(eligible_targets(&rows, &["t/b".to_owned()]).len(), 1);
     }
 }

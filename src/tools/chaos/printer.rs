@@ -1,4 +1,5 @@
-//! The output of `woodward chaos`: a line for each fault and each recovery as they happen, then a summary.
+//! The output of `woodward chaos`: a line for each fault and each recovery as they happen, then a
+//! summary.
 
 use std::time::Duration;
 
@@ -65,7 +66,12 @@ impl ChaosPrinter {
         self.tally.seed
     }
 
-    pub(crate) fn print_header(&mut self, plan: &ChaosPlan, planned: &[PlannedFault], left_out: u64) {
+    pub(crate) fn print_header(
+        &mut self,
+        plan: &ChaosPlan,
+        planned: &[PlannedFault],
+        left_out: u64,
+    ) {
         self.tally.seed = plan.seed;
         self.tally.tree.clone_from(&plan.tree);
         self.tally.planned = planned.to_vec();
@@ -77,14 +83,19 @@ impl ChaosPrinter {
         let seed = plan.seed;
         let faults = planned.len();
         let time = span(plan.duration);
-        self.line(&format!("chaos on {}: seed {seed}, {faults} faults in {time}{limits}", plan.tree));
+        self.line(&format!(
+            "chaos on {}: seed {seed}, {faults} faults in {time}{limits}",
+            plan.tree
+        ));
     }
 
     /// Prints the schedule, for `--dry-run`.
     pub(crate) fn print_schedule(&self, planned: &[PlannedFault]) {
         if self.json {
             // The tally has only numbers and strings, so serialization cannot fail.
-            return report::print(&(serde_json::to_string_pretty(&self.tally).unwrap_or_default() + "\n"));
+            return report::print(
+                &(serde_json::to_string_pretty(&self.tally).unwrap_or_default() + "\n"),
+            );
         }
         for PlannedFault { n, at, path, kind, time, .. } in planned {
             let time = if *time > 0 {
@@ -110,11 +121,22 @@ impl ChaosPrinter {
     }
 
     pub(crate) fn fault_skipped(&mut self, at: u64, planned: &PlannedFault, why: &str) {
-        self.print_progress(at, planned.n, &planned.path, &format!("{} skipped: {why}", planned.kind.name()));
+        self.print_progress(
+            at,
+            planned.n,
+            &planned.path,
+            &format!("{} skipped: {why}", planned.kind.name()),
+        );
         self.tally.skipped.push(Skipped { n: planned.n, why: why.to_owned() });
     }
 
-    pub(crate) fn fault_recovered(&mut self, at: u64, planned: &PlannedFault, age: u64, restarted: usize) {
+    pub(crate) fn fault_recovered(
+        &mut self,
+        at: u64,
+        planned: &PlannedFault,
+        age: u64,
+        restarted: usize,
+    ) {
         if let Some(outcome) = self.tally.faults.iter_mut().find(|outcome| outcome.n == planned.n) {
             outcome.over_after = Some(age);
             outcome.restarted = restarted;
@@ -137,7 +159,8 @@ impl ChaosPrinter {
         self.tally.broken = broken.to_vec();
         if self.json {
             self.tally.availability = found;
-            let text = serde_json::to_string_pretty(&self.tally).map_err(|error| invalid_response(&error))?;
+            let text = serde_json::to_string_pretty(&self.tally)
+                .map_err(|error| invalid_response(&error))?;
             report::print(&(text + "\n"));
             return Ok(());
         }
@@ -159,7 +182,9 @@ impl ChaosPrinter {
         ));
 
         if broken.is_empty() {
-            self.line("all checks passed: no orphaned or duplicate processes, every recovery complete");
+            self.line(
+                "all checks passed: no orphaned or duplicate processes, every recovery complete",
+            );
         }
         for what in broken {
             let mut lines = wrap(&self.style.for_locale(what), WIDTH - 8).into_iter();
@@ -173,7 +198,8 @@ impl ChaosPrinter {
     fn print_progress(&self, at: u64, n: u64, path: &str, text: &str) {
         let head = format!("{:>3}:{:02}.{} {n:>4}  ", at / 60_000, at / 1000 % 60, at % 1000 / 100);
         let mut lines =
-            wrap(&self.style.for_locale(&format!("{path}  {text}")), WIDTH - head.len()).into_iter();
+            wrap(&self.style.for_locale(&format!("{path}  {text}")), WIDTH - head.len())
+                .into_iter();
         self.line(&format!("{head}{}", lines.next().unwrap_or_default()));
         lines.for_each(|line| self.line(&format!("{:width$}{line}", "", width = head.len())));
     }

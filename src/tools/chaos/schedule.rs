@@ -1,8 +1,8 @@
-//! Builds the fault schedule. It depends only on the seed, the tree and the options, so a run can be
-//! reproduced.
+//! Builds the fault schedule. It depends only on the seed, the tree and the options, so a run can
+//! be reproduced.
 //!
-//! The schedule stays within every restart budget, and leaves one restart spare if the limit allows more than
-//! one. So the schedule alone never makes a supervisor give up.
+//! The schedule stays within every restart budget, and leaves one restart spare if the limit allows
+//! more than one. So the schedule alone never makes a supervisor give up.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,7 +23,8 @@ pub(crate) struct ChaosPlan {
     pub(crate) tree: String,
 }
 
-/// A service that faults may be injected into, and the restart budget that its restarts count against.
+/// A service that faults may be injected into, and the restart budget that its restarts count
+/// against.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) path: String,
@@ -50,7 +51,8 @@ pub(crate) struct PlannedFault {
     pub(crate) pick: u64,
 }
 
-/// Returns the faults, and the number of faults omitted because no restart budget had room for them.
+/// Returns the faults, and the number of faults omitted because no restart budget had room for
+/// them.
 pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFault>, u64) {
     let mut random = Random(plan.seed);
     let mut accounts: HashMap<&str, Vec<u64>> = HashMap::new();
@@ -77,7 +79,8 @@ pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFaul
             let used = accounts.entry(&target.budget_owner).or_default();
             let period = u64::from(target.period) * 1000;
             used.retain(|then| then + period > at);
-            used.len() + restart_cost(kind) <= usable_restarts(target.intensity) || restart_cost(kind) == 0
+            used.len() + restart_cost(kind) <= usable_restarts(target.intensity)
+                || restart_cost(kind) == 0
         });
         let path = match (kind, target) {
             (Kind::Daemon, _) => plan.tree.clone(),
@@ -108,26 +111,29 @@ pub(crate) fn restart_cost(kind: Kind) -> usize {
     }
 }
 
-/// Returns how many restarts of a limit the schedule may use. One is kept spare if the limit allows more than
-/// one.
+/// Returns how many restarts of a limit the schedule may use. One is kept spare if the limit allows
+/// more than one.
 fn usable_restarts(intensity: u32) -> usize {
     intensity.saturating_sub(1).max(intensity.min(1)) as usize
 }
 
-/// Returns the minimum and maximum duration of a fault in milliseconds. No fault lasts longer than an eighth
-/// of the run.
+/// Returns the minimum and maximum duration of a fault in milliseconds. No fault lasts longer than
+/// an eighth of the run.
 fn duration_range(kind: Kind, end: u64) -> (u64, u64) {
     let (least, most) = match kind {
         Kind::Hang => (500, 5000),
         Kind::SlowStart => (200, 3000),
         Kind::Flood => (200, 2000),
-        Kind::Kill | Kind::KillOne | Kind::KillAll | Kind::ExecFailure | Kind::Daemon => return (0, 0),
+        Kind::Kill | Kind::KillOne | Kind::KillAll | Kind::ExecFailure | Kind::Daemon => {
+            return (0, 0);
+        }
     };
     let most = most.min(end / 8).max(1);
     (least.min(most), most)
 }
 
-/// A SplitMix64 generator, so that a seed gives the same faults in every version and on every machine.
+/// A SplitMix64 generator, so that a seed gives the same faults in every version and on every
+/// machine.
 struct Random(u64);
 
 impl Random {
@@ -177,8 +183,12 @@ mod tests {
 
     #[test]
     fn the_schedule_stays_within_restart_limits() {
-        let targets =
-            [target("t/a", "t", 5), target("t/b", "t", 5), target("t/c", "t/c", 1), target("t/d", "t/d", 0)];
+        let targets = [
+            target("t/a", "t", 5),
+            target("t/b", "t", 5),
+            target("t/c", "t/c", 1),
+            target("t/d", "t/d", 0),
+        ];
         for seed in 0..50 {
             let (planned, left_out) = schedule(&plan(seed), &targets);
             assert!(left_out > 0);
@@ -188,7 +198,9 @@ mod tests {
                 };
                 let its: Vec<&PlannedFault> = planned.iter().filter(of).collect();
                 for first in &its {
-                    let window = its.iter().filter(|other| (first.at..first.at + 60_000).contains(&other.at));
+                    let window = its
+                        .iter()
+                        .filter(|other| (first.at..first.at + 60_000).contains(&other.at));
                     let used: usize = window.map(|planned| restart_cost(planned.kind)).sum();
                     assert!(used <= most, "seed {seed}: {used} restarts of {account} in a minute");
                 }

@@ -1,5 +1,5 @@
-//! Builds the bundle that an OCI runtime starts: a directory with a `config.json`. The file is the runtime's
-//! default spec, adjusted according to options in the syntax of `podman run`.
+//! Builds the bundle that an OCI runtime starts: a directory with a `config.json`. The file is the
+//! runtime's default spec, adjusted according to options in the syntax of `podman run`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -56,7 +56,8 @@ pub fn create(
     }
 
     let bundle = format!("--bundle={}", directory.display());
-    let example = Command::new(engine.name()).args(["spec", &bundle]).output().map_err(|e| e.to_string())?;
+    let example =
+        Command::new(engine.name()).args(["spec", &bundle]).output().map_err(|e| e.to_string())?;
     if !example.status.success() {
         return Err(String::from_utf8_lossy(&example.stderr).trim().to_owned());
     }
@@ -80,10 +81,13 @@ pub fn create(
     Ok(command)
 }
 
-/// Returns whether the root file system is the kernel's initial `rootfs`, on which `pivot_root` does not
-/// work.
+/// Returns whether the root file system is the kernel's initial `rootfs`, on which `pivot_root`
+/// does not work.
 fn is_ramdisk() -> bool {
-    let root = mounts::read().unwrap_or_default().into_iter().rfind(|mount| mount.point.as_os_str() == "/");
+    let root = mounts::read()
+        .unwrap_or_default()
+        .into_iter()
+        .rfind(|mount| mount.point.as_os_str() == "/");
     root.is_some_and(|mount| mount.file_system == "rootfs")
 }
 
@@ -93,7 +97,8 @@ fn configure(
     mut words: impl Iterator<Item = String>,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<(), String> {
-    let mut capabilities: Vec<String> = DEFAULT_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
+    let mut capabilities: Vec<String> =
+        DEFAULT_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
     spec["process"]["terminal"] = json!(false);
     spec["process"]["noNewPrivileges"] = json!(false);
     spec["root"]["readonly"] = json!(false);
@@ -102,11 +107,14 @@ fn configure(
 
     while let Some(word) = words.next() {
         let (flag, value) = word.split_once('=').unwrap_or((&word, ""));
-        let number = || value.parse::<i64>().map_err(|_| format!("{word}: the value is not a number"));
+        let number =
+            || value.parse::<i64>().map_err(|_| format!("{word}: the value is not a number"));
         match flag {
             "--network" if value == "host" => {
                 let namespaces = spec["linux"]["namespaces"].as_array_mut();
-                namespaces.into_iter().for_each(|all| all.retain(|namespace| namespace["type"] != "network"));
+                namespaces
+                    .into_iter()
+                    .for_each(|all| all.retain(|namespace| namespace["type"] != "network"));
             }
             "--network" | "--interactive" => {}
             "--label" => {
@@ -116,16 +124,16 @@ fn configure(
             "--volume" => {
                 let mut parts = value.splitn(3, ':');
                 let (source, destination) = (parts.next(), parts.next());
-                let options =
-                    ["rbind"].into_iter().chain(parts.next().into_iter().flat_map(|all| all.split(',')));
+                let options = ["rbind"]
+                    .into_iter()
+                    .chain(parts.next().into_iter().flat_map(|all| all.split(',')));
                 let options: Vec<&str> = options.collect();
                 let mount = json!({ "source": source, "destination": destination, "type": "bind", "options": options });
                 push(&mut spec["mounts"], mount);
             }
             "--tmpfs" => {
                 let options = ["nosuid", "nodev", "mode=1777"];
-                let mount =
-                    json!({ "source": "tmpfs", "destination": value, "type": "tmpfs", "options": options });
+                let mount = json!({ "source": "tmpfs", "destination": value, "type": "tmpfs", "options": options });
                 push(&mut spec["mounts"], mount);
             }
             "--env" => {
@@ -139,7 +147,8 @@ fn configure(
             "--user" => {
                 let (user, group) = value.split_once(':').unwrap_or((value, "0"));
                 let number = |text: &str| {
-                    text.parse::<u32>().map_err(|_| format!("{text} is not a numeric user or group ID"))
+                    text.parse::<u32>()
+                        .map_err(|_| format!("{text} is not a numeric user or group ID"))
                 };
                 spec["process"]["user"]["uid"] = json!(number(user)?);
                 spec["process"]["user"]["gid"] = json!(number(group)?);
@@ -158,7 +167,9 @@ fn configure(
             "--cap-add" => capabilities.push(capability(value)),
             "--read-only" => spec["root"]["readonly"] = json!(true),
             "--memory" => spec["linux"]["resources"]["memory"]["limit"] = json!(number()?),
-            "--memory-reservation" => spec["linux"]["resources"]["memory"]["reservation"] = json!(number()?),
+            "--memory-reservation" => {
+                spec["linux"]["resources"]["memory"]["reservation"] = json!(number()?)
+            }
             "--cpu-shares" => spec["linux"]["resources"]["cpu"]["shares"] = json!(number()?),
             "--cpu-quota" => {
                 spec["linux"]["resources"]["cpu"]["quota"] = json!(number()?);
@@ -167,7 +178,8 @@ fn configure(
             "--pids-limit" => spec["linux"]["resources"]["pids"]["limit"] = json!(number()?),
             "--rootfs" => {
                 let root = words.next().unwrap_or_default();
-                let root = fs::canonicalize(&root).map_err(|error| format!("rootfs {root}: {error}"))?;
+                let root =
+                    fs::canonicalize(&root).map_err(|error| format!("rootfs {root}: {error}"))?;
                 spec["root"]["path"] = json!(root);
                 break;
             }
@@ -212,8 +224,10 @@ mod tests {
                 "linux": { "namespaces": [{ "type": "pid" }, { "type": "network" }] },
             });
             let words = format!("{words} --rootfs /proc/.. /bin/a b");
-            configure(&mut spec, words.split_whitespace().map(str::to_owned), |_| Some("2".to_owned()))
-                .expect(&words);
+            configure(&mut spec, words.split_whitespace().map(str::to_owned), |_| {
+                Some("2".to_owned())
+            })
+            .expect(&words);
             assert_eq!(spec.pointer(at), Some(&value), "{words}: {spec}");
         };
 
@@ -228,12 +242,28 @@ mod tests {
             json!({ "uid": 7, "gid": 8, "additionalGids": [9] }),
         );
         check("--volume=/a:/b:ro", "/mounts/0/options", json!(["rbind", "ro"]));
-        check("--cap-drop=all --cap-add=CAP_KILL", "/process/capabilities/bounding", json!(["CAP_KILL"]));
-        check("--cap-drop=chown", "/process/capabilities/bounding", json!(DEFAULT_CAPABILITIES[1..]));
+        check(
+            "--cap-drop=all --cap-add=CAP_KILL",
+            "/process/capabilities/bounding",
+            json!(["CAP_KILL"]),
+        );
+        check(
+            "--cap-drop=chown",
+            "/process/capabilities/bounding",
+            json!(DEFAULT_CAPABILITIES[1..]),
+        );
         check("--umask=0022", "/process/user/umask", json!(18));
-        check("--cpu-quota=5000", "/linux/resources/cpu", json!({ "quota": 5000, "period": 100_000 }));
+        check(
+            "--cpu-quota=5000",
+            "/linux/resources/cpu",
+            json!({ "quota": 5000, "period": 100_000 }),
+        );
 
-        let refused = configure(&mut json!({}), ["--device=/dev/fuse".to_owned()].into_iter(), |_| None);
-        assert_eq!(refused, Err("--device=/dev/fuse is not supported with an OCI runtime".to_owned()));
+        let refused =
+            configure(&mut json!({}), ["--device=/dev/fuse".to_owned()].into_iter(), |_| None);
+        assert_eq!(
+            refused,
+            Err("--device=/dev/fuse is not supported with an OCI runtime".to_owned())
+        );
     }
 }

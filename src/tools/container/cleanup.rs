@@ -8,12 +8,13 @@ use crate::plan::container::Engine;
 use crate::util::report::{Failure, print_stderr};
 
 impl Container {
-    /// Returns whether the existing container with this name may be removed, because it is dead or its owner
-    /// is one of `names`. Returns `None` if there is no such container. Not used with docker.
+    /// Returns whether the existing container with this name may be removed, because it is dead or
+    /// its owner is one of `names`. Returns `None` if there is no such container. Not used with
+    /// docker.
     pub(super) async fn is_removable(&self, names: &[String]) -> Result<Option<bool>, String> {
         if self.engine.is_runtime() {
-            // Any error counts as an unknown container, because the message for that differs between
-            // releases.
+            // Any error counts as an unknown container, because the message for that differs
+            // between releases.
             let Ok(state) = sidecar::asked(&self.runtime_command(&["state"])).await else {
                 return Ok(None);
             };
@@ -21,9 +22,11 @@ impl Container {
             return Ok(Some(!state.contains("\"running\"") || is_ours));
         }
 
-        let format =
-            format!("--format={{{{.State.ConmonPid}}}} {{{{index .Config.Labels \"{OWNER_LABEL}\"}}}}");
-        let Some(output) = query_if_exists(&self.runtime_command(&["container", "inspect", &format])).await?
+        let format = format!(
+            "--format={{{{.State.ConmonPid}}}} {{{{index .Config.Labels \"{OWNER_LABEL}\"}}}}"
+        );
+        let Some(output) =
+            query_if_exists(&self.runtime_command(&["container", "inspect", &format])).await?
         else {
             return Ok(None);
         };
@@ -31,13 +34,18 @@ impl Container {
         Ok(Some(!is_monitor(monitor) || names.iter().any(|name| name == label)))
     }
 
-    /// Removes what is left of the container, including the runtime's record of it. This implements `--end`.
+    /// Removes what is left of the container, including the runtime's record of it. This implements
+    /// `--end`.
     pub(super) async fn clean_up(&self) -> Result<(), Failure> {
         let group = sidecar::lent();
         let names = owner_ids(group.as_deref());
         if self.engine == Engine::Docker {
             group.as_deref().into_iter().for_each(sidecar::clear_v1);
-            return if self.is_runtime_installed() { self.clean_up_docker(&names).await } else { Ok(()) };
+            return if self.is_runtime_installed() {
+                self.clean_up_docker(&names).await
+            } else {
+                Ok(())
+            };
         }
 
         let found = match self.is_removable(&names).await {
@@ -62,15 +70,19 @@ impl Container {
         found.map(drop).map_err(|why| self.failure("remove", &why))
     }
 
-    /// Removes what a podman leaves that is killed while it creates the container: an entry in its storage that
-    /// reserves the name, but that `inspect` does not find. Returns whether there was one.
+    /// Removes what a podman leaves that is killed while it creates the container: an entry in its
+    /// storage that reserves the name, but that `inspect` does not find. Returns whether there
+    /// was one.
     pub(super) async fn remove_half_created(&self) -> Result<bool, Failure> {
         let exists = self.runtime_command(&["container", "exists", "--external"]);
         if self.engine != Engine::Podman || sidecar::asked(&exists).await.is_err() {
             return Ok(false);
         }
 
-        print_stderr(format_args!("removing the container {}, whose creation was interrupted", self.name));
+        print_stderr(format_args!(
+            "removing the container {}, whose creation was interrupted",
+            self.name
+        ));
         self.remove().await?;
         Ok(true)
     }
@@ -94,7 +106,9 @@ impl Container {
             }
             _ => None,
         };
-        with_retries(|| query_if_exists(&command)).await.map_err(|why| self.failure("remove", &why))?;
+        with_retries(|| query_if_exists(&command))
+            .await
+            .map_err(|why| self.failure("remove", &why))?;
         if let Some(command) = runtimes {
             let command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
             // The OCI runtime may not know the container, so errors are ignored.
@@ -109,7 +123,8 @@ pub(super) fn is_unknown_container(why: &str) -> bool {
     why.to_lowercase().contains("no such container") || why.contains("does not exist")
 }
 
-/// Runs a runtime command for a container and returns its output, or `None` if the container does not exist.
+/// Runs a runtime command for a container and returns its output, or `None` if the container does
+/// not exist.
 pub(super) async fn query_if_exists(command: &[String]) -> Result<Option<String>, String> {
     match sidecar::asked(command).await {
         Err(why) if is_unknown_container(&why) => Ok(None),

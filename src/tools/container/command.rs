@@ -12,10 +12,15 @@ use crate::plan::resources::{Controller, Home};
 
 impl Container {
     /// Returns the command that starts the container.
-    pub(super) fn start_command(&self, words: &[String], group: Option<&str>) -> Result<Vec<String>, String> {
+    pub(super) fn start_command(
+        &self,
+        words: &[String],
+        group: Option<&str>,
+    ) -> Result<Vec<String>, String> {
         let notifies = notifies_readiness(words);
         let (own, words) = words.split_at(own_words(words));
-        // The runtime would refuse to start the container. The daemon reports a limit that is not enforced.
+        // The runtime would refuse to start the container. The daemon reports a limit that is not
+        // enforced.
         let is_blocked = |controller| {
             self.engine != Engine::Docker
                 && group.is_some_and(|group| sidecar::is_controller_blocked(group, controller))
@@ -30,7 +35,10 @@ impl Container {
         if notifies || std::env::var_os("WATCHDOG_USEC").is_some() {
             own.extend(notify_socket_options());
         }
-        own.push(format!("--label={OWNER_LABEL}={}", owner_id(group.filter(|_| !self.is_reused()))));
+        own.push(format!(
+            "--label={OWNER_LABEL}={}",
+            owner_id(group.filter(|_| !self.is_reused()))
+        ));
 
         let given = RunArguments::parse(words);
         let words = words.iter().cloned();
@@ -45,7 +53,9 @@ impl Container {
         }
         own.push(format!("--name={}", self.name));
         let is_given = |option: &String| {
-            given.values("--ulimit").any(|limit| limit.split('=').next() == option.split('=').nth(1))
+            given
+                .values("--ulimit")
+                .any(|limit| limit.split('=').next() == option.split('=').nth(1))
         };
         own.extend(ulimit_options(self.engine).into_iter().filter(|option| !is_given(option)));
 
@@ -56,12 +66,15 @@ impl Container {
                 ["--detach", "--log-driver=passthrough"]
             };
             own.extend(
-                output.into_iter().chain(["--sdnotify=ignore", "--cgroups=no-conmon"]).map(str::to_owned),
+                output
+                    .into_iter()
+                    .chain(["--sdnotify=ignore", "--cgroups=no-conmon"])
+                    .map(str::to_owned),
             );
             own.extend(group.map(|group| format!("--cgroup-parent={group}")));
             if !own.iter().any(|word| word.starts_with("--pids-limit=")) {
-                // podman's default is 2048. Where it cannot use the pids controller, asking for any limit
-                // would fail.
+                // podman's default is 2048. Where it cannot use the pids controller, asking for any
+                // limit would fail.
                 let can_limit = !is_blocked(Controller::Pids)
                     && (nix::unistd::geteuid().is_root()
                         || !matches!(Controller::Pids.home(), Home::Nowhere));
@@ -79,8 +92,8 @@ impl Container {
     }
 }
 
-/// Wraps `command` so that it inherits this process's listening sockets. `LISTEN_PID` must be the PID of the
-/// process that uses them.
+/// Wraps `command` so that it inherits this process's listening sockets. `LISTEN_PID` must be the
+/// PID of the process that uses them.
 pub(super) fn with_sockets(command: Vec<String>) -> Vec<String> {
     if std::env::var_os("LISTEN_FDS").is_none() {
         return command;
@@ -103,11 +116,12 @@ fn controller_of(limit: &str) -> Controller {
     }
 }
 
-/// Returns the runtime options that make the notify socket and the watchdog interval available inside the
-/// container.
+/// Returns the runtime options that make the notify socket and the watchdog interval available
+/// inside the container.
 fn notify_socket_options() -> Vec<String> {
     let variable = |name: &str| std::env::var(name).ok().map(|value| (name.to_owned(), value));
-    let Some((_, socket)) = variable("NOTIFY_SOCKET").filter(|(_, socket)| socket.starts_with('/')) else {
+    let Some((_, socket)) = variable("NOTIFY_SOCKET").filter(|(_, socket)| socket.starts_with('/'))
+    else {
         return Vec::new();
     };
     let variables = ["NOTIFY_SOCKET", "WATCHDOG_USEC"].into_iter().filter_map(variable);
@@ -115,8 +129,8 @@ fn notify_socket_options() -> Vec<String> {
     [format!("--volume={socket}:{socket}")].into_iter().chain(variables).collect()
 }
 
-/// Returns the `--ulimit` options that give the container the service's resource limits. podman passes on all
-/// except `nofile` and `nproc` by itself.
+/// Returns the `--ulimit` options that give the container the service's resource limits. podman
+/// passes on all except `nofile` and `nproc` by itself.
 fn ulimit_options(engine: Engine) -> Vec<String> {
     const PASSED: &[(&str, Resource)] = &[
         ("core", Resource::RLIMIT_CORE),
@@ -128,10 +142,12 @@ fn ulimit_options(engine: Engine) -> Vec<String> {
     ];
     let given = [("nofile", Resource::RLIMIT_NOFILE), ("nproc", Resource::RLIMIT_NPROC)];
     let passed = PASSED.iter().copied().filter(|_| engine == Engine::Docker);
-    let written = |limit: u64| if limit == RLIM_INFINITY { "-1".to_owned() } else { limit.to_string() };
+    let written =
+        |limit: u64| if limit == RLIM_INFINITY { "-1".to_owned() } else { limit.to_string() };
     // podman lowers its own `nproc` limit to `pid_max`, and a container cannot exceed that.
-    let numbers =
-        fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|text| text.trim().parse().ok());
+    let numbers = fs::read_to_string("/proc/sys/kernel/pid_max")
+        .ok()
+        .and_then(|text| text.trim().parse().ok());
     let both = given.into_iter().chain(passed).filter_map(|(name, resource)| {
         let (soft, hard) = getrlimit(resource).ok()?;
         let most = numbers.filter(|_| name == "nproc").unwrap_or(RLIM_INFINITY);

@@ -1,12 +1,14 @@
-//! Checks the paths of the host that a container uses. The runtime follows all links with woodward's rights,
-//! so a link in a service's directory could otherwise put any part of the host into the container.
+//! Checks the paths of the host that a container uses. The runtime follows all links with
+//! woodward's rights, so a link in a service's directory could otherwise put any part of the host
+//! into the container.
 
 use std::path::Path;
 
 use super::volumes::RunArguments;
 use crate::safe_path;
 
-/// Fails if a mount, an environment file or the root directory leads through a link that `safe_path` refuses.
+/// Fails if a mount, an environment file or the root directory leads through a link that
+/// `safe_path` refuses.
 pub(super) fn check(run: &RunArguments) -> Result<(), String> {
     let volumes = run.values("--volume").filter_map(volume_source);
     let mounts = run.values("--mount").filter_map(mount_source);
@@ -14,8 +16,9 @@ pub(super) fn check(run: &RunArguments) -> Result<(), String> {
     let mounts = volumes.chain(mounts).filter(|(source, _)| source.starts_with(['/', '.']));
     let files = run.values("--env-file").map(|file| (file, true));
     // podman accepts options after the directory, such as `:O`.
-    let root =
-        run.values("--rootfs").flat_map(|_| [run.image()].into_iter().chain(run.image().split(':').next()));
+    let root = run
+        .values("--rootfs")
+        .flat_map(|_| [run.image()].into_iter().chain(run.image().split(':').next()));
 
     for (path, is_read_only) in mounts.chain(files).chain(root.map(|root| (root, false))) {
         safe_path::check_for_other_program(Path::new(path), is_read_only)
@@ -33,8 +36,8 @@ fn volume_source(value: &str) -> Option<(&str, bool)> {
 /// Returns the source in a value of `--mount`, and whether the mount is read-only.
 fn mount_source(value: &str) -> Option<(&str, bool)> {
     let mut fields = value.split(',');
-    let source =
-        fields.find_map(|field| field.strip_prefix("source=").or_else(|| field.strip_prefix("src=")))?;
+    let source = fields
+        .find_map(|field| field.strip_prefix("source=").or_else(|| field.strip_prefix("src=")))?;
     let is_read_only = |field: &str| matches!(field.trim_end_matches("=true"), "ro" | "readonly");
     Some((source, value.split(',').any(is_read_only)))
 }

@@ -26,15 +26,16 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
             continue;
         }
 
-        // A missing runtime is reported elsewhere, and a runtime error does not mean that the image is
-        // missing.
+        // A missing runtime is reported elsewhere, and a runtime error does not mean that the image
+        // is missing.
         let is_missing = |output: Output| match container.engine {
             Engine::Docker => {
                 String::from_utf8_lossy(&output.stderr).to_lowercase().contains("no such image")
             }
             _ => output.status.code() == Some(1),
         };
-        let Some(output) = run_with_timeout(Command::new(name).args(words).arg(image), RUNTIME_TIMEOUT)
+        let Some(output) =
+            run_with_timeout(Command::new(name).args(words).arg(image), RUNTIME_TIMEOUT)
         else {
             unresponsive.push(name);
             continue;
@@ -48,8 +49,8 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
     warnings
 }
 
-/// Returns a function that reads the `HEALTHCHECK` of a local image. It returns `None` if the image is not on this
-/// host or `runtime` does not answer, and an empty check if the image has none.
+/// Returns a function that reads the `HEALTHCHECK` of a local image. It returns `None` if the image
+/// is not on this host or `runtime` does not answer, and an empty check if the image has none.
 pub(crate) fn image_health_checks(runtime: &str) -> impl Fn(&str) -> Option<ImageCheck> {
     let is_available = Cell::new(true);
     move |image| {
@@ -59,7 +60,11 @@ pub(crate) fn image_health_checks(runtime: &str) -> impl Fn(&str) -> Option<Imag
 
         let command = [runtime, "image", "inspect", "--", image].map(str::to_owned);
         let query = async { tokio::time::timeout(RUNTIME_TIMEOUT, sidecar::asked(&command)).await };
-        let answer = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?.block_on(query);
+        let answer = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .ok()?
+            .block_on(query);
         let Ok(Ok(output)) = answer else {
             is_available.set(matches!(&answer, Ok(Err(why)) if is_unknown_image(why)));
             return None;
@@ -74,8 +79,8 @@ pub(crate) fn image_health_checks(runtime: &str) -> impl Fn(&str) -> Option<Imag
     }
 }
 
-/// Runs a runtime command and returns its exit status and standard error. Returns `None` if it is not
-/// installed or does not finish within `time`.
+/// Runs a runtime command and returns its exit status and standard error. Returns `None` if it is
+/// not installed or does not finish within `time`.
 fn run_with_timeout(command: &mut Command, time: Duration) -> Option<Output> {
     let mut engine =
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().ok()?;
@@ -99,12 +104,17 @@ mod tests {
     #[test]
     fn a_hanging_runtime_command_times_out() {
         let ends = |words: &[&str], time| {
-            let output =
-                run_with_timeout(Command::new(words[0]).args(&words[1..]), Duration::from_millis(time));
+            let output = run_with_timeout(
+                Command::new(words[0]).args(&words[1..]),
+                Duration::from_millis(time),
+            );
             output.map(|output| (output.status.code(), output.stderr))
         };
         assert_eq!(ends(&["sleep", "1000"], 50), None);
         assert_eq!(ends(&["no-such-engine"], 50), None);
-        assert_eq!(ends(&["sh", "-c", "echo no >&2; exit 1"], 60_000), Some((Some(1), b"no\n".to_vec())));
+        assert_eq!(
+            ends(&["sh", "-c", "echo no >&2; exit 1"], 60_000),
+            Some((Some(1), b"no\n".to_vec()))
+        );
     }
 }

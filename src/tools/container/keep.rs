@@ -1,12 +1,12 @@
 //! Keeps the files of a container from one start to the next (`container.keep`).
 //!
 //! * docker starts the same container again.
-//! * podman fixes the cgroup of a container when it creates it, and the service's cgroup changes. It also
-//!   cannot always restart a container whose monitor was killed. So the files are committed to a local image,
-//!   from which the next container is created.
+//! * podman fixes the cgroup of a container when it creates it, and the service's cgroup changes.
+//!   It also cannot always restart a container whose monitor was killed. So the files are committed
+//!   to a local image, from which the next container is created.
 //!
-//! A label stores a checksum of the configuration. If that changes, the service starts from its image again,
-//! as under Compose. With docker, a change of only the stop signal does not count.
+//! A label stores a checksum of the configuration. If that changes, the service starts from its
+//! image again, as under Compose. With docker, a change of only the stop signal does not count.
 
 use std::time::Duration;
 
@@ -24,8 +24,7 @@ const MAX_LAYERS: usize = 50;
 /// The pause after a failed query about the container whose network is shared.
 const WATCH_RETRY: Duration = Duration::from_secs(1);
 /// The advice for a network that is gone, as it is after `docker system prune`.
-const CREATE_NETWORK: &str =
-    "if the network is gone, create it again; in a tree imported from Compose, run `woodward start networks`";
+const CREATE_NETWORK: &str = "if the network is gone, create it again; in a tree imported from Compose, run `woodward start networks`";
 
 /// What a container is created from, apart from its arguments.
 struct Sources {
@@ -35,15 +34,25 @@ struct Sources {
 }
 
 impl Sources {
-    /// Returns a checksum of everything that a container is created from. Its inputs must never change
-    /// between releases, because an upgrade would then discard users' files.
+    /// Returns a checksum of everything that a container is created from. Its inputs must never
+    /// change between releases, because an upgrade would then discard users' files.
     fn checksum(&self, own: &[String], arguments: &[String]) -> String {
-        format!("{:08x}", crc32fast::hash([own, arguments, &self.parts].concat().join("\0").as_bytes()))
+        format!(
+            "{:08x}",
+            crc32fast::hash([own, arguments, &self.parts].concat().join("\0").as_bytes())
+        )
     }
 
-    /// Returns whether a container with this `checksum` and `stop_signal` differs at most in `stop.signal`. That key
-    /// is among the arguments, as a number, so the checksum is also tried without it and with the container's own.
-    fn is_unchanged(&self, own: &[String], run: &RunArguments, checksum: &str, stop_signal: &str) -> bool {
+    /// Returns whether a container with this `checksum` and `stop_signal` differs at most in
+    /// `stop.signal`. That key is among the arguments, as a number, so the checksum is also
+    /// tried without it and with the container's own.
+    fn is_unchanged(
+        &self,
+        own: &[String],
+        run: &RunArguments,
+        checksum: &str,
+        stop_signal: &str,
+    ) -> bool {
         let matches = |arguments: &[String]| self.checksum(own, arguments) == checksum;
         let is_number = |text: &str| text.parse::<u8>().is_ok();
         let mut arguments = run.arguments();
@@ -60,7 +69,8 @@ impl Sources {
         let former = [format!("{STOP_SIGNAL_OPTION}{stop_signal}")];
         let matches_with_former =
             |at: usize| matches(&[&arguments[..at], &former, &arguments[at..]].concat());
-        matches(&arguments) || (is_number(stop_signal) && (0..arguments.len()).any(matches_with_former))
+        matches(&arguments)
+            || (is_number(stop_signal) && (0..arguments.len()).any(matches_with_former))
     }
 }
 
@@ -70,8 +80,8 @@ impl Container {
         self.keep.is_some() && self.engine == Engine::Docker
     }
 
-    /// Prepares a start under podman with the files of the previous one, and returns the arguments of `run`. A
-    /// failed query is an error, so that it never discards the files.
+    /// Prepares a start under podman with the files of the previous one, and returns the arguments
+    /// of `run`. A failed query is an error, so that it never discards the files.
     pub(super) async fn resume(
         &self,
         own: &[String],
@@ -84,8 +94,8 @@ impl Container {
         let checksum = sources.checksum(own, &run.arguments());
 
         if self.is_removable(&owner_ids(group)).await? == Some(true) {
-            // The last cleanup did not finish. Like a pull, a large commit must not count toward the
-            // start timeout.
+            // The last cleanup did not finish. Like a pull, a large commit must not count toward
+            // the start timeout.
             announcing_pull(&self.saved_image(), self.put_away()).await?;
         }
         match self.inspect_saved_image(&label(KEEP_LABEL)).await? {
@@ -97,13 +107,16 @@ impl Container {
             None => {}
         }
 
-        let labels =
-            [format!("--label={KEEP_LABEL}={checksum}"), format!("--label={IMAGE_LABEL}={}", sources.image)];
+        let labels = [
+            format!("--label={KEEP_LABEL}={checksum}"),
+            format!("--label={IMAGE_LABEL}={}", sources.image),
+        ];
         Ok(labels.into_iter().chain(run.arguments()).collect())
     }
 
-    /// Like [`Container::resume`] under docker, and also returns whether the existing container is to be started
-    /// instead. `old` is the checksum and the stop signal of that container, which is stopped.
+    /// Like [`Container::resume`] under docker, and also returns whether the existing container is
+    /// to be started instead. `old` is the checksum and the stop signal of that container,
+    /// which is stopped.
     pub(super) async fn reuse(
         &self,
         own: &[String],
@@ -121,8 +134,10 @@ impl Container {
             self.remove().await.map_err(|failure| failure.to_string())?;
         }
 
-        let mut added = vec![format!("--label={KEEP_LABEL}={}", sources.checksum(own, &run.arguments()))];
-        // woodward collects the output, and docker's copy would grow for as long as the container exists.
+        let mut added =
+            vec![format!("--label={KEEP_LABEL}={}", sources.checksum(own, &run.arguments()))];
+        // woodward collects the output, and docker's copy would grow for as long as the container
+        // exists.
         if run.values("--log-driver").chain(run.values("--log-opt")).next().is_none() {
             added.push("--log-driver=none".to_owned());
         }
@@ -130,11 +145,15 @@ impl Container {
         Ok((added, is_resumed))
     }
 
-    /// Fails if the container whose network this one shares is not running. podman would start it as part of
-    /// this service.
+    /// Fails if the container whose network this one shares is not running. podman would start it
+    /// as part of this service.
     async fn require_network_owner(&self, run: &RunArguments) -> Result<(), String> {
         let Some(other) = network_owner(run) else { return Ok(()) };
-        match self.query(&["container", "inspect", "--format={{.State.Running}}", other]).await?.trim() {
+        match self
+            .query(&["container", "inspect", "--format={{.State.Running}}", other])
+            .await?
+            .trim()
+        {
             "true" => Ok(()),
             _ => Err(format!("it shares the network of {other}, which is not running")),
         }
@@ -154,15 +173,16 @@ impl Container {
         Ok(Some(output.trim().to_owned()).filter(|checksum| !checksum.is_empty()))
     }
 
-    /// Removes podman's container and keeps its files. Returns `false`, and does nothing, if it was not
-    /// created with `keep`.
+    /// Removes podman's container and keeps its files. Returns `false`, and does nothing, if it was
+    /// not created with `keep`.
     pub(super) async fn put_away(&self) -> Result<bool, String> {
         if with_retries(|| self.kept_checksum()).await?.is_none() {
             return Ok(false);
         }
         let previous = self.inspect_saved_image("print (len .RootFS.Layers) \" \" .ID").await?;
         let too_deep = previous.as_deref().and_then(|text| text.split_once(' '));
-        let too_deep = too_deep.filter(|(layers, _)| layers.parse::<usize>().is_ok_and(|n| n >= MAX_LAYERS));
+        let too_deep =
+            too_deep.filter(|(layers, _)| layers.parse::<usize>().is_ok_and(|n| n >= MAX_LAYERS));
         let squash = format!("--squash={}", too_deep.is_some());
         self.query(&["commit", "--quiet", &squash, &self.name, &self.saved_image()]).await?;
         self.remove().await.map_err(|failure| failure.to_string())?;
@@ -173,14 +193,15 @@ impl Container {
         Ok(true)
     }
 
-    /// Returns the name of the image that holds the files under podman. A tag has at most 128 characters.
+    /// Returns the name of the image that holds the files under podman. A tag has at most 128
+    /// characters.
     fn saved_image(&self) -> String {
         let readable: String = self.name.chars().take(100).collect();
         format!("localhost/woodward-kept:{readable}-{:08x}", crc32fast::hash(self.name.as_bytes()))
     }
 
-    /// Returns the value of a Go template expression for the saved image, or `None` if there is no such
-    /// image.
+    /// Returns the value of a Go template expression for the saved image, or `None` if there is no
+    /// such image.
     async fn inspect_saved_image(&self, expression: &str) -> Result<Option<String>, String> {
         let format = format!("--format={{{{{expression}}}}}");
         match self.query(&["image", "inspect", &format, &self.saved_image()]).await {
@@ -191,7 +212,9 @@ impl Container {
 
     async fn sources(&self, run: &RunArguments) -> Result<Sources, String> {
         let id_of = async |kind: &str, name: &str| {
-            self.query(&[kind, "inspect", "--format={{.Id}}", name]).await.map(|id| id.trim().to_owned())
+            self.query(&[kind, "inspect", "--format={{.Id}}", name])
+                .await
+                .map(|id| id.trim().to_owned())
         };
         let image = id_of("image", run.image()).await?;
 
@@ -200,9 +223,10 @@ impl Container {
         parts.extend(run.values("--env").filter_map(|name| std::env::var(name).ok()));
         parts.push(image.clone());
         if self.is_reused() {
-            // docker refers to these objects by ID, so the container cannot start once one of them has been
-            // replaced.
-            let shared = run.values("--network").chain(run.values("--pid")).chain(run.values("--ipc"));
+            // docker refers to these objects by ID, so the container cannot start once one of them
+            // has been replaced.
+            let shared =
+                run.values("--network").chain(run.values("--pid")).chain(run.values("--ipc"));
             for name in shared.filter_map(|mode| mode.strip_prefix("container:")) {
                 parts.push(id_of("container", name).await?);
             }
@@ -211,9 +235,14 @@ impl Container {
                 let named = network.split(',').find_map(|field| field.strip_prefix("name="));
                 named.or(Some(network).filter(|name| !name.contains([':', '='])))
             });
-            let created = networks.filter(|name| !["bridge", "default", "host", "none"].contains(name));
+            let created =
+                networks.filter(|name| !["bridge", "default", "host", "none"].contains(name));
             for name in created {
-                parts.push(id_of("network", name).await.map_err(|why| format!("{why}; {CREATE_NETWORK}"))?);
+                parts.push(
+                    id_of("network", name)
+                        .await
+                        .map_err(|why| format!("{why}; {CREATE_NETWORK}"))?,
+                );
             }
         }
         Ok(Sources { image, parts })
@@ -226,14 +255,14 @@ impl Container {
         ));
     }
 
-    /// Resolves when the container whose network this one shares has exited, and returns its name. Its next
-    /// run has a new network.
+    /// Resolves when the container whose network this one shares has exited, and returns its name.
+    /// Its next run has a new network.
     pub(super) async fn network_lost(&self, run: &RunArguments) -> String {
         let Some(other) = network_owner(run).filter(|_| self.keep.is_some()) else {
             return std::future::pending().await;
         };
-        // podman cannot restart the other container until this one has stopped, so a failed query must not
-        // end the watch.
+        // podman cannot restart the other container until this one has stopped, so a failed query
+        // must not end the watch.
         while self.wait_for_exit_of(other).await.is_err_and(|why| !is_unknown_container(&why)) {
             tokio::time::sleep(WATCH_RETRY).await;
         }

@@ -1,5 +1,5 @@
-//! Detects that the kernel has killed a process of the container for exceeding its memory limit. The
-//! service's own cgroup does not show this if the container runtime has set the limit.
+//! Detects that the kernel has killed a process of the container for exceeding its memory limit.
+//! The service's own cgroup does not show this if the container runtime has set the limit.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -15,10 +15,11 @@ pub(super) fn report() {
     let _ = Manager::find().map(|manager| manager.tell(&format!("BUSERROR={OUT_OF_MEMORY}")));
 }
 
-/// Returns a future that resolves when the first process has exited, to whether there was a kill. The cgroup
-/// has to be read at that moment, because the runtime then removes it.
+/// Returns a future that resolves when the first process has exited, to whether there was a kill.
+/// The cgroup has to be read at that moment, because the runtime then removes it.
 pub(super) fn watch(first: i32, process: Option<ContainerProcess>) -> impl Future<Output = bool> {
-    let watched = process.and_then(|process| process.cgroup("memory")).zip(Process::open(first).ok());
+    let watched =
+        process.and_then(|process| process.cgroup("memory")).zip(Process::open(first).ok());
     async move {
         let Some((cgroup, first)) = watched else { return false };
         first.ended().await;
@@ -27,7 +28,8 @@ pub(super) fn watch(first: i32, process: Option<ContainerProcess>) -> impl Futur
 }
 
 impl Container {
-    /// Returns whether docker has recorded a kill in the container. Its events outlast the container.
+    /// Returns whether docker has recorded a kill in the container. Its events outlast the
+    /// container.
     pub(super) async fn has_oom_event(&self, since: SystemTime) -> bool {
         let [since, until] = [since, SystemTime::now()]
             .map(|time| timestamps::format(time.duration_since(UNIX_EPOCH).unwrap_or_default(), 9));
@@ -40,6 +42,7 @@ impl Container {
             "--format={{.Actor.Attributes.name}}".to_owned(),
         ];
         let names = tokio::time::timeout(RUNTIME_TIMEOUT, sidecar::asked(&command)).await;
-        names.is_ok_and(|names| names.is_ok_and(|names| names.lines().any(|name| name == self.name)))
+        names
+            .is_ok_and(|names| names.is_ok_and(|names| names.lines().any(|name| name == self.name)))
     }
 }

@@ -6,20 +6,25 @@
 //!     └── signals go to the runtime                  └── signals go to the container's first process
 //! ```
 //!
-//! podman, crun and runc exit once they have started a container. This process is a subreaper, so it inherits
-//! the process that they leave behind. The process that it waits for depends on the runtime:
+//! podman, crun and runc exit once they have started a container. This process is a subreaper, so
+//! it inherits the process that they leave behind. The process that it waits for depends on the
+//! runtime:
 //!
 //! * podman: its monitor, `conmon`, which exits with the container's status after cleaning up.
 //! * crun and runc: the container's first process.
 //! * podman with `--tty`: the client, which keeps running and represents the first process.
 //!
-//! All of these run in a cgroup below the service's, so they die when this process is killed. The runtime's
-//! state on disk is removed by `contain --end`, which is the last command run for the child.
-//! A Docker container belongs to its engine instead; see [`docker`].
+//! All of these run in a cgroup below the service's, so they die when this process is killed. The
+//! runtime's state on disk is removed by `contain --end`, which is the last command run for the
+//! child. A Docker container belongs to its engine instead; see [`docker`].
 //!
-//! The wrapper reports pulls and out-of-memory kills through sd_notify. It keeps the cgroup file of the
-//! container's first process open, so that any daemon can find the container (`os/process/container.rs`).
-#![allow(clippy::disallowed_methods, reason = "the container runtime is a child of this wrapper process")]
+//! The wrapper reports pulls and out-of-memory kills through sd_notify. It keeps the cgroup file of
+//! the container's first process open, so that any daemon can find the container
+//! (`os/process/container.rs`).
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the container runtime is a child of this wrapper process"
+)]
 
 mod bundle;
 mod cleanup;
@@ -56,18 +61,18 @@ use volumes::RunArguments;
 
 /// The time between two queries of the container runtime.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for the container runtime. If it has not reported the image's stop signal by then,
-/// SIGTERM is used.
+/// How long to wait for the container runtime. If it has not reported the image's stop signal by
+/// then, SIGTERM is used.
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a runtime command is tried. podman may need several attempts for a container whose monitor was
-/// killed.
+/// How often a runtime command is tried. podman may need several attempts for a container whose
+/// monitor was killed.
 const MAX_ATTEMPTS: u32 = 20;
 /// The exit code of podman and docker when they could not start the container.
 const EXIT_NOT_STARTED: u8 = 125;
 /// The container label that identifies the service that owns the container.
 const OWNER_LABEL: &str = "woodward";
-/// The container label that holds [`START_ID`]. The name is not enough to recognize the container that this
-/// process starts, because another container may be running under that name.
+/// The container label that holds [`START_ID`]. The name is not enough to recognize the container
+/// that this process starts, because another container may be running under that name.
 const START_LABEL: &str = "woodward.start";
 
 /// An ID that is different for each wrapper process.
@@ -127,11 +132,13 @@ fn parse_runtime(name: &str) -> Result<Engine, String> {
 pub fn run(args: Args) -> ExitCode {
     let path = std::env::var("WOODWARD_PATH").unwrap_or_default();
     let Some(name) = args.name.or_else(|| (!path.is_empty()).then(|| name_of(&path))) else {
-        return Failure::usage("cannot identify the container: neither --name nor WOODWARD_PATH is set")
-            .report();
+        return Failure::usage(
+            "cannot identify the container: neither --name nor WOODWARD_PATH is set",
+        )
+        .report();
     };
-    let has_tty =
-        !args.exec && RunArguments::parse(&args.words[own_words(&args.words)..]).is_on("--tty", "-t");
+    let has_tty = !args.exec
+        && RunArguments::parse(&args.words[own_words(&args.words)..]).is_on("--tty", "-t");
     let container = Container { engine: args.engine, name, has_tty, keep: args.keep };
 
     if let Some(mode) = args.image {
@@ -155,14 +162,18 @@ pub fn run(args: Args) -> ExitCode {
         // crun and runc always pass on standard input.
         words.extend((is_for_operator && !args.engine.is_runtime()).then_some("--interactive"));
         words.extend(args.tty.then_some("--tty"));
-        let command: Vec<OsString> =
-            container.runtime_command(&words).into_iter().chain(args.words).map(OsString::from).collect();
+        let command: Vec<OsString> = container
+            .runtime_command(&words)
+            .into_iter()
+            .chain(args.words)
+            .map(OsString::from)
+            .collect();
         let error = sidecar::execute(&command, sidecar::OURS);
         return container.failure("run a command in", &error.to_string()).report();
     }
 
-    // In a failover group, the kernel kills this process when the keeper dies. A sidecar process then has to
-    // kill the container too.
+    // In a failover group, the kernel kills this process when the keeper dies. A sidecar process
+    // then has to kill the container too.
     if !args.end && nix::sys::prctl::get_pdeathsig().is_ok_and(|signal| signal.is_some()) {
         let own = std::process::id().cast_signed();
         match sidecar::sidecar(&[]) {
@@ -183,7 +194,9 @@ pub fn run(args: Args) -> ExitCode {
         if args.end {
             container.clean_up().await.map(|()| UnitExit::Success)
         } else {
-            container.supervise(&args.words, args.shutdown.map(|time| (args.stop_signal as i32, time))).await
+            container
+                .supervise(&args.words, args.shutdown.map(|time| (args.stop_signal as i32, time)))
+                .await
         }
     });
     // Do not wait for the thread that is blocked waiting for signals.
@@ -202,15 +215,16 @@ struct Container {
     name: String,
     /// Whether the container has a terminal (`--tty`).
     has_tty: bool,
-    /// Set if the container's files are kept. The text stands for the configuration that is not among the
-    /// arguments.
+    /// Set if the container's files are kept. The text stands for the configuration that is not
+    /// among the arguments.
     keep: Option<String>,
 }
 
 impl Container {
     /// Returns the runtime command that consists of `words` and the container's name.
     fn runtime_command(&self, words: &[&str]) -> Vec<String> {
-        let own = self.runtime_program().into_iter().chain(words.iter().copied().map(str::to_owned));
+        let own =
+            self.runtime_program().into_iter().chain(words.iter().copied().map(str::to_owned));
         own.chain([self.name.clone()]).collect()
     }
 
@@ -223,24 +237,29 @@ impl Container {
         program
     }
 
-    /// Returns a command that prints `true` if the container is running and `condition`, a Go template
-    /// expression, is true of it.
+    /// Returns a command that prints `true` if the container is running and `condition`, a Go
+    /// template expression, is true of it.
     fn running_query(&self, condition: &str) -> Vec<String> {
         let format = format!("--format={{{{and .State.Running ({condition})}}}}");
         self.runtime_command(&["container", "inspect", &format])
     }
 
-    /// Returns whether a container that woodward created is running under this name. Only used with docker.
+    /// Returns whether a container that woodward created is running under this name. Only used with
+    /// docker.
     fn is_running(&self) -> bool {
         // The owner may be empty, and a container that an older woodward created has no start ID.
-        let query =
-            self.running_query(&format!("ne (print {} {}) \"\"", label(OWNER_LABEL), label(START_LABEL)));
+        let query = self.running_query(&format!(
+            "ne (print {} {}) \"\"",
+            label(OWNER_LABEL),
+            label(START_LABEL)
+        ));
         let output = Command::new(&query[0]).args(&query[1..]).output();
         output.is_ok_and(|output| output.stdout.trim_ascii() == b"true")
     }
 
     fn failure(&self, what: &str, why: &str) -> Failure {
-        let message = format!("cannot {what} the container {}: {}: {why}", self.name, self.engine.name());
+        let message =
+            format!("cannot {what} the container {}: {}: {why}", self.name, self.engine.name());
         let failure = Failure::new(Code::Failed, message);
         if self.is_runtime_installed() {
             failure
@@ -251,25 +270,28 @@ impl Container {
 
     /// Returns the error for a name that another owner's running container has.
     fn name_is_taken(&self) -> Failure {
-        let why = "a running container with that name has another owner (another service or program)";
+        let why =
+            "a running container with that name has another owner (another service or program)";
         self.failure("start", why).hint("stop that container, or set another `name` in `container`")
     }
 
     fn is_runtime_installed(&self) -> bool {
         let path = std::env::var("PATH").unwrap_or_default();
-        path.split(':').any(|directory| std::path::Path::new(directory).join(self.engine.name()).is_file())
+        path.split(':')
+            .any(|directory| std::path::Path::new(directory).join(self.engine.name()).is_file())
     }
 }
 
-/// Returns whether the wrapper that this command probes has yet to start its container. Until then, a running
-/// container with that name is another one, such as one that outlived a killed keeper.
+/// Returns whether the wrapper that this command probes has yet to start its container. Until then,
+/// a running container with that name is another one, such as one that outlived a killed keeper.
 fn is_wrapper_starting() -> bool {
     let wrapper = std::env::var("MAINPID").ok().and_then(|pid| pid.parse().ok());
 
     wrapper.is_some_and(|wrapper| matches!(wrapped_by(wrapper), Wrapped::Starting))
 }
 
-/// Returns the Go template expression for the value of a container's label, which is empty if it is not set.
+/// Returns the Go template expression for the value of a container's label, which is empty if it is
+/// not set.
 fn label(name: &str) -> String {
     format!("(index .Config.Labels \"{name}\")")
 }
@@ -291,8 +313,9 @@ fn is_monitor(pid: &str) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "conmon")
 }
 
-/// Returns an ID for the service that owns the container, which is the same at every start. It is derived
-/// from the cgroup of the service or unit, or from the service's path if there is no cgroup.
+/// Returns an ID for the service that owns the container, which is the same at every start. It is
+/// derived from the cgroup of the service or unit, or from the service's path if there is no
+/// cgroup.
 fn owner_id(group: Option<&str>) -> String {
     match group {
         Some(group) if group.contains("/woodward-") => sidecar::child_of(group).to_owned(),
@@ -301,13 +324,14 @@ fn owner_id(group: Option<&str>) -> String {
     }
 }
 
-/// Returns the IDs that this service may have given its container. The second one is used if no cgroup could
-/// be delegated, and for a container that outlasts the cgroup.
+/// Returns the IDs that this service may have given its container. The second one is used if no
+/// cgroup could be delegated, and for a container that outlasts the cgroup.
 fn owner_ids(group: Option<&str>) -> Vec<String> {
     [owner_id(group), owner_id(None)].into_iter().filter(|id| !id.is_empty()).collect()
 }
 
-/// Decodes a runtime's exit code. Like shells, runtimes report death by a signal as 128 plus its number.
+/// Decodes a runtime's exit code. Like shells, runtimes report death by a signal as 128 plus its
+/// number.
 fn decode_exit_code(code: i32) -> UnitExit {
     match code {
         0 => UnitExit::Success,

@@ -1,5 +1,6 @@
-//! Finds out whether a container's start would get its image, so that an apply can do that before it stops the
-//! running container (`runtime/apply/missing_images.rs`). The result is the exit code of `contain --image`.
+//! Finds out whether a container's start would get its image, so that an apply can do that before
+//! it stops the running container (`runtime/apply/missing_images.rs`). The result is the exit code
+//! of `contain --image`.
 
 use std::process::ExitCode;
 
@@ -23,7 +24,9 @@ impl Container {
         let run = RunArguments::parse(&words[own_words(words)..]);
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
-            Err(error) => return Failure::new(Code::Failed, format!("cannot run: {error}")).report(),
+            Err(error) => {
+                return Failure::new(Code::Failed, format!("cannot run: {error}")).report();
+            }
         };
 
         match runtime.block_on(self.has_usable_image(&run, mode)) {
@@ -39,7 +42,8 @@ impl Container {
     /// Returns `false` if that depends on a pull which `mode` does not allow.
     async fn has_usable_image(&self, run: &RunArguments, mode: Mode) -> Result<bool, String> {
         let image = run.image();
-        let find = async || match self.query(&["image", "inspect", "--format={{.Id}}", image]).await {
+        let find = async || match self.query(&["image", "inspect", "--format={{.Id}}", image]).await
+        {
             Err(why) if is_unknown_image(&why) => Ok(Err(why)),
             answer => answer.map(Ok),
         };
@@ -53,7 +57,8 @@ impl Container {
             return Ok(false);
         }
 
-        // `newer` falls back on the local image, and a container that is kept may start without `run`.
+        // `newer` falls back on the local image, and a container that is kept may start without
+        // `run`.
         let has_fallback = local.is_ok() && (policy == "newer" || self.keep.is_some());
         match self.pull(image, run).await {
             Err(why) if !has_fallback => Err(why),

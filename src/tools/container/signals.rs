@@ -16,7 +16,8 @@ use crate::util::report::print_stderr;
 use crate::util::task::{boxed, spawn_blocking};
 use crate::util::values::quantities;
 
-/// The numbers of the signals that the wrapper receives. [`Signal`] cannot represent real-time signals.
+/// The numbers of the signals that the wrapper receives. [`Signal`] cannot represent real-time
+/// signals.
 pub(super) type Signals = mpsc::UnboundedReceiver<i32>;
 
 /// Blocks all signals that can be forwarded, and returns a channel that receives them. See
@@ -24,9 +25,14 @@ pub(super) type Signals = mpsc::UnboundedReceiver<i32>;
 pub(super) fn receive_signals(deadline: Option<(i32, Duration)>) -> nix::Result<Signals> {
     let mut signals = SigSet::all();
     // The kernel sends these signals about this process itself, so they are not forwarded.
-    for own in
-        [Signal::SIGCHLD, Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGILL, Signal::SIGFPE, Signal::SIGPIPE]
-    {
+    for own in [
+        Signal::SIGCHLD,
+        Signal::SIGSEGV,
+        Signal::SIGBUS,
+        Signal::SIGILL,
+        Signal::SIGFPE,
+        Signal::SIGPIPE,
+    ] {
         signals.remove(own);
     }
     signals.thread_block()?;
@@ -74,8 +80,9 @@ pub(super) fn send(pid: i32, signal: i32) {
 }
 
 impl Container {
-    /// Returns the PID that receives signals for the running container, and its stop signal, which the image
-    /// may override. `process` is the process whose exit means that the container has exited.
+    /// Returns the PID that receives signals for the running container, and its stop signal, which
+    /// the image may override. `process` is the process whose exit means that the container has
+    /// exited.
     pub(super) async fn signal_target(&self, process: i32) -> (i32, i32) {
         if self.engine.is_runtime() {
             return (process, libc::SIGTERM);
@@ -91,7 +98,8 @@ impl Container {
         )
     }
 
-    /// Forwards a signal to the container's `first` process. SIGTERM is replaced by `stop`, its stop signal.
+    /// Forwards a signal to the container's `first` process. SIGTERM is replaced by `stop`, its
+    /// stop signal.
     pub(super) async fn forward_signal(&self, signal: i32, first: i32, stop: i32) {
         // A PID of 0 means that the process exited before it was found.
         if first <= 0 {
@@ -104,8 +112,8 @@ impl Container {
         }
     }
 
-    /// Resumes a paused container. A paused container does not handle signals, and with cgroup v1 even
-    /// SIGKILL does not terminate it.
+    /// Resumes a paused container. A paused container does not handle signals, and with cgroup v1
+    /// even SIGKILL does not terminate it.
     async fn unpause(&self) {
         let verb = if self.engine.is_runtime() { "resume" } else { "unpause" };
         if let Err(why) = sidecar::asked(&self.runtime_command(&[verb])).await {
@@ -114,19 +122,21 @@ impl Container {
     }
 }
 
-/// Returns whether the process's cgroup is frozen. Returns `false` if cgroups are not mounted at their usual
-/// paths.
+/// Returns whether the process's cgroup is frozen. Returns `false` if cgroups are not mounted at
+/// their usual paths.
 fn is_frozen(pid: i32) -> bool {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     let has_line = |place: &str, group: &str, file: &str, word: &str| {
         let text = fs::read_to_string(format!("/sys/fs/cgroup{place}{group}/{file}"));
         text.is_ok_and(|text| text.lines().any(|line| line == word))
     };
-    groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')).any(|(controllers, group)| {
-        match controllers {
+    groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')).any(
+        |(controllers, group)| match controllers {
             "freezer" => has_line("/freezer", group, "freezer.state", "FROZEN"),
-            "" => ["", "/unified"].iter().any(|place| has_line(place, group, "cgroup.events", "frozen 1")),
+            "" => ["", "/unified"]
+                .iter()
+                .any(|place| has_line(place, group, "cgroup.events", "frozen 1")),
             _ => false,
-        }
-    })
+        },
+    )
 }

@@ -19,8 +19,8 @@ use crate::tools::systemd::attend::UnitExit;
 use crate::util::report::{Failure, print_stderr};
 use crate::util::values::quantities::SIGRTMIN;
 
-/// The polling interval while waiting for the container to be reparented, which takes only as long as a
-/// process exit.
+/// The polling interval while waiting for the container to be reparented, which takes only as long
+/// as a process exit.
 const REPARENT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The result of the runtime's start command.
@@ -32,12 +32,13 @@ enum StartOutcome {
     Attached,
     /// The runtime failed with this exit code, and has printed the reason.
     Failed(u8),
-    /// This signal requested a stop during the start. Any processes of the container die with this process.
+    /// This signal requested a stop during the start. Any processes of the container die with this
+    /// process.
     Stopped(i32),
 }
 
-/// Returns the result of `work`, or how this process exits if a request to stop comes first. Other signals are
-/// kept in `early`.
+/// Returns the result of `work`, or how this process exits if a request to stop comes first. Other
+/// signals are kept in `early`.
 pub(super) async fn unless_stopped<T>(
     work: impl Future<Output = T>,
     is_stop: impl Fn(i32) -> bool,
@@ -59,8 +60,9 @@ pub(super) async fn unless_stopped<T>(
 }
 
 impl Container {
-    /// Returns `words` with named volumes, or how this process exits if the container is not to be started.
-    /// Pulling an image can take long, so a request to stop interrupts it. Other signals are kept in `early`.
+    /// Returns `words` with named volumes, or how this process exits if the container is not to be
+    /// started. Pulling an image can take long, so a request to stop interrupts it. Other
+    /// signals are kept in `early`.
     pub(super) async fn prepare(
         &self,
         words: &[String],
@@ -91,9 +93,9 @@ impl Container {
         }
     }
 
-    /// Runs `command` to start the container. Returns the process to wait for, or how this process exits if
-    /// the container is not running. If an old container is in the way, it is removed and the start is
-    /// repeated once.
+    /// Runs `command` to start the container. Returns the process to wait for, or how this process
+    /// exits if the container is not running. If an old container is in the way, it is removed
+    /// and the start is repeated once.
     pub(super) async fn start(
         &self,
         command: &[String],
@@ -103,18 +105,24 @@ impl Container {
     ) -> Result<ControlFlow<UnitExit, i32>, Failure> {
         let mut may_retry = true;
         loop {
-            let mut engine = Running::like_this_one(command).map_err(|why| self.failure("start", &why))?;
+            let mut engine =
+                Running::like_this_one(command).map_err(|why| self.failure("start", &why))?;
             let outcome = self.wait_for_start(&mut engine, signals, early).await?;
             networks::release_name_server();
 
             return Ok(match outcome {
-                // An attached client exits only when the container has, so the container has already
-                // finished.
-                StartOutcome::RuntimeExited if self.has_tty => ControlFlow::Break(UnitExit::Success),
-                StartOutcome::RuntimeExited => ControlFlow::Continue(self.inherited_process().await),
+                // An attached client exits only when the container has, so the container has
+                // already finished.
+                StartOutcome::RuntimeExited if self.has_tty => {
+                    ControlFlow::Break(UnitExit::Success)
+                }
+                StartOutcome::RuntimeExited => {
+                    ControlFlow::Continue(self.inherited_process().await)
+                }
                 StartOutcome::Attached => {
                     let pid = engine.pid();
-                    // The caller reaps the client by its PID, like the processes of the other runtimes.
+                    // The caller reaps the client by its PID, like the processes of the other
+                    // runtimes.
                     std::mem::forget(engine);
                     ControlFlow::Continue(pid)
                 }
@@ -134,8 +142,9 @@ impl Container {
         }
     }
 
-    /// Removes an old container that has this name, such as one that the runtime still lists after a power
-    /// loss. Returns whether there was one. Fails if it is running and has another owner.
+    /// Removes an old container that has this name, such as one that the runtime still lists after
+    /// a power loss. Returns whether there was one. Fails if it is running and has another
+    /// owner.
     async fn remove_old_container(&self, group: Option<&str>) -> Result<bool, Failure> {
         let is_removable = match self.is_removable(&[owner_id(group)]).await {
             Ok(Some(is_removable)) => is_removable,
@@ -145,7 +154,8 @@ impl Container {
         if !is_removable {
             return Err(self.name_is_taken());
         }
-        // The start has failed for another reason, because `resume` has removed any outdated container.
+        // The start has failed for another reason, because `resume` has removed any outdated
+        // container.
         if self.keep.is_some() && self.kept_checksum().await != Ok(None) {
             return Ok(false);
         }
@@ -165,8 +175,8 @@ impl Container {
         }
     }
 
-    /// Waits until the runtime has started the container or has failed to. Signals that arrive when the
-    /// container may already be running are queued in `early`, to be forwarded to it later.
+    /// Waits until the runtime has started the container or has failed to. Signals that arrive when
+    /// the container may already be running are queued in `early`, to be forwarded to it later.
     async fn wait_for_start(
         &self,
         engine: &mut Running,
@@ -177,7 +187,9 @@ impl Container {
         let running = async {
             let query = self.running_query(&format!("eq {} {:?}", label(START_LABEL), *START_ID));
             // podman passes on the output of a terminal only while its client stays attached.
-            while !self.has_tty || !sidecar::asked(&query).await.is_ok_and(|output| output.trim() == "true") {
+            while !self.has_tty
+                || !sidecar::asked(&query).await.is_ok_and(|output| output.trim() == "true")
+            {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -196,8 +208,8 @@ impl Container {
                 () = &mut running => return Ok(StartOutcome::Attached),
                 Some(signal) = signals.recv() => match signal {
                     _ if signal >= SIGRTMIN || has_exited(pid) || self.monitor_pid().is_some() => early.push_back(signal),
-                    // Do not forward the signal. crun would exit as if another container had the same name,
-                    // and runc would swallow it.
+                    // Do not forward the signal. crun would exit as if another container had the
+                    // same name, and runc would swallow it.
                     _ if is_stop_request(signal) && self.engine.is_runtime() => {
                         return Ok(StartOutcome::Stopped(signal));
                     }
@@ -207,14 +219,15 @@ impl Container {
         }
     }
 
-    /// Returns the process that the runtime left behind and whose exit means that the container has exited,
-    /// or 0 if there is none.
+    /// Returns the process that the runtime left behind and whose exit means that the container has
+    /// exited, or 0 if there is none.
     async fn inherited_process(&self) -> i32 {
         if !self.engine.is_runtime() {
             return self.monitor_pid().unwrap_or(0);
         }
         let Some(first) = bundle::first_process(&self.name) else { return 0 };
-        // crun exits before one of its helper processes, which is the container's parent until it exits too.
+        // crun exits before one of its helper processes, which is the container's parent until it
+        // exits too.
         let own = std::process::id().cast_signed();
         let handed_over = async {
             while !sidecar::children(own).contains(&first) {
@@ -239,8 +252,8 @@ impl Container {
         }
     }
 
-    /// Returns the PID of podman's monitor. The monitor appears shortly before the container runs and before
-    /// podman exits.
+    /// Returns the PID of podman's monitor. The monitor appears shortly before the container runs
+    /// and before podman exits.
     fn monitor_pid(&self) -> Option<i32> {
         let mut children = sidecar::children(std::process::id().cast_signed()).into_iter();
         children.find(|pid| self.engine == Engine::Podman && is_monitor(&pid.to_string()))
@@ -260,13 +273,16 @@ mod tests {
     #[tokio::test]
     async fn a_stop_during_an_oci_start_is_not_treated_as_a_failure() {
         for engine in [Engine::Crun, Engine::Runc] {
-            let container = Container { engine, name: "t.web".to_owned(), has_tty: false, keep: None };
+            let container =
+                Container { engine, name: "t.web".to_owned(), has_tty: false, keep: None };
             // This process ignores SIGTERM.
-            let command = ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"].map(str::to_owned);
+            let command =
+                ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"].map(str::to_owned);
             let mut running = Running::like_this_one(&command).unwrap();
             let (sender, mut signals) = tokio::sync::mpsc::unbounded_channel();
             sender.send(libc::SIGTERM).unwrap();
-            let started = container.wait_for_start(&mut running, &mut signals, &mut VecDeque::new()).await;
+            let started =
+                container.wait_for_start(&mut running, &mut signals, &mut VecDeque::new()).await;
             assert!(matches!(started, Ok(StartOutcome::Stopped(libc::SIGTERM))), "{engine:?}");
         }
     }

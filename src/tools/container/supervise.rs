@@ -23,8 +23,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 impl Container {
     /// Starts the container, forwards signals to it, and returns how it exited.
     ///
-    /// `deadline` is a signal and a duration. This process kills itself that long after receiving the signal,
-    /// and `contain --end` cleans up.
+    /// `deadline` is a signal and a duration. This process kills itself that long after receiving
+    /// the signal, and `contain --end` cleans up.
     pub(super) async fn supervise(
         &self,
         words: &[String],
@@ -34,7 +34,8 @@ impl Container {
         let failed = |what: &str, error: std::io::Error| {
             Failure::new(Code::TryAgain, format!("cannot {what}: {error}"))
         };
-        let mut signals = receive_signals(deadline).map_err(|e| failed("wait for signals", e.into()))?;
+        let mut signals =
+            receive_signals(deadline).map_err(|e| failed("wait for signals", e.into()))?;
         nix::sys::prctl::set_child_subreaper(true)
             .map_err(|e| failed("wait for the container runtime's processes", e.into()))?;
 
@@ -54,14 +55,16 @@ impl Container {
 
         let run = RunArguments::parse(&words[own_words(&words)..]);
         let has_input = run.is_on("--interactive", "-i");
-        let command =
-            self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?;
+        let command = self
+            .start_command(&words, group.as_deref())
+            .map_err(|why| self.failure("start", &why))?;
         let command = with_sockets(command);
 
         if self.has_tty && has_input {
             terminal::relay_input().map_err(|e| failed("create a terminal", e))?;
         }
-        let process = match self.start(&command, group.as_deref(), &mut signals, &mut early).await? {
+        let process = match self.start(&command, group.as_deref(), &mut signals, &mut early).await?
+        {
             ControlFlow::Continue(process) => process,
             ControlFlow::Break(end) => return Ok(end),
         };

@@ -1,9 +1,9 @@
 //! Keeps the data of a container across restarts.
 //!
-//! Each start creates a new container, and the runtime would give it new, empty anonymous volumes: one for
-//! each `VOLUME` of the image and for each `--volume=/path`. This module replaces them with named volumes.
-//! The name depends only on the name of the container and the mount point, so the next container finds the
-//! data. Runtimes never remove a named volume with its container.
+//! Each start creates a new container, and the runtime would give it new, empty anonymous volumes:
+//! one for each `VOLUME` of the image and for each `--volume=/path`. This module replaces them with
+//! named volumes. The name depends only on the name of the container and the mount point, so the
+//! next container finds the data. Runtimes never remove a named volume with its container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -63,9 +63,12 @@ const PULL_OPTIONS: &[&str] = &[
 const READABLE_LENGTH: usize = 64;
 
 impl Container {
-    /// Returns the arguments of `run` with a named volume in place of each anonymous one. Pulls the image if
-    /// it is missing.
-    pub(crate) async fn with_named_volumes(&self, arguments: &[String]) -> Result<Vec<String>, String> {
+    /// Returns the arguments of `run` with a named volume in place of each anonymous one. Pulls the
+    /// image if it is missing.
+    pub(crate) async fn with_named_volumes(
+        &self,
+        arguments: &[String],
+    ) -> Result<Vec<String>, String> {
         let mut run = RunArguments::parse(arguments);
         let mut mounted = run.name_anonymous_volumes(&self.name);
         let mut declared = match run.rest.first().filter(|_| run.last("--rootfs").is_none()) {
@@ -78,8 +81,9 @@ impl Container {
         for other in run.values("--volumes-from").filter(|_| !declared.is_empty()) {
             let other = other.split(':').next().unwrap_or(other);
             let format = "--format={{range .Mounts}}{{println .Destination}}{{end}}";
-            mounted
-                .extend(self.query(&["container", "inspect", format, other]).await?.lines().map(normalize));
+            mounted.extend(
+                self.query(&["container", "inspect", format, other]).await?.lines().map(normalize),
+            );
         }
         let added = declared.difference(&mounted).map(|path| named_mount(&self.name, path));
         run.options.extend(added);
@@ -87,7 +91,11 @@ impl Container {
     }
 
     /// Returns the mount points that an image declares with `VOLUME`.
-    async fn image_volumes(&self, image: &str, run: &RunArguments) -> Result<BTreeSet<String>, String> {
+    async fn image_volumes(
+        &self,
+        image: &str,
+        run: &RunArguments,
+    ) -> Result<BTreeSet<String>, String> {
         let policy = run.last("--pull").unwrap_or("missing");
         let inspect = async |image: &str| {
             self.query(&["image", "inspect", "--format={{json .Config.Volumes}}", image]).await
@@ -103,8 +111,8 @@ impl Container {
             local => {
                 print_stderr(format_args!("{PULLING}{image}"));
                 match announcing_pull(image, self.pull(image, run)).await {
-                    // podman prints the ID, which is the only way to refer to an image that came from an
-                    // archive.
+                    // podman prints the ID, which is the only way to refer to an image that came
+                    // from an archive.
                     Ok(id) if self.engine == Engine::Podman => {
                         inspect(id.lines().last().unwrap_or(image)).await?
                     }
@@ -123,7 +131,8 @@ impl Container {
         Ok(volumes.unwrap_or_default().keys().map(|path| normalize(path)).collect())
     }
 
-    /// Pulls an image with the options of `run` that concern a pull, and returns the runtime's output.
+    /// Pulls an image with the options of `run` that concern a pull, and returns the runtime's
+    /// output.
     pub(super) async fn pull(&self, image: &str, run: &RunArguments) -> Result<String, String> {
         let options = run.options.iter().filter(|option| PULL_OPTIONS.contains(&&*option.name));
         let options: Vec<String> = options.map(RunOption::argument).collect();
@@ -131,11 +140,12 @@ impl Container {
         self.query(&pull.chain([image]).collect::<Vec<_>>()).await
     }
 
-    /// Reports the anonymous volumes of a leftover container, which another tool or an older release has
-    /// created.
+    /// Reports the anonymous volumes of a leftover container, which another tool or an older
+    /// release has created.
     pub(crate) async fn report_anonymous_volumes(&self) {
         let format = "--format={{range .Mounts}}{{println .Name .Destination}}{{end}}";
-        let mounts = self.query(&["container", "inspect", format, &self.name]).await.unwrap_or_default();
+        let mounts =
+            self.query(&["container", "inspect", format, &self.name]).await.unwrap_or_default();
         for (volume, path) in mounts.lines().filter_map(|line| line.split_once(' ')) {
             if volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                 print_stderr(format_args!(
@@ -147,7 +157,8 @@ impl Container {
 
     pub(super) async fn query(&self, arguments: &[&str]) -> Result<String, String> {
         let arguments = arguments.iter().map(|argument| (*argument).to_owned());
-        sidecar::asked(&self.runtime_program().into_iter().chain(arguments).collect::<Vec<_>>()).await
+        sidecar::asked(&self.runtime_program().into_iter().chain(arguments).collect::<Vec<_>>())
+            .await
     }
 }
 
@@ -158,8 +169,8 @@ pub(super) async fn announcing_pull<T>(image: &str, pull: impl Future<Output = T
 
 /// Like [`announcing_pull`], for any `work` that precedes a start and that `status` describes.
 pub(super) async fn announcing<T>(status: &str, work: impl Future<Output = T>) -> T {
-    /// The time that systemd is to allow after each message. woodward allows the service's `ready.within`
-    /// instead.
+    /// The time that systemd is to allow after each message. woodward allows the service's
+    /// `ready.within` instead.
     const EXTENSION: Duration = Duration::from_secs(60);
     let Some(manager) = Manager::find() else { return work.await };
     let notice = format!("STATUS={status}\nEXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros());
@@ -206,7 +217,9 @@ impl RunOption {
     }
 
     fn argument(&self) -> String {
-        self.value.as_ref().map_or_else(|| self.name.clone(), |value| format!("{}={value}", self.name))
+        self.value
+            .as_ref()
+            .map_or_else(|| self.name.clone(), |value| format!("{}={value}", self.name))
     }
 }
 
@@ -237,7 +250,9 @@ impl RunArguments {
                 }
                 options.push(match attached {
                     "" => RunOption::separate(&name, arguments.next()),
-                    _ => RunOption::new(&name, Some(attached.strip_prefix('=').unwrap_or(attached))),
+                    _ => {
+                        RunOption::new(&name, Some(attached.strip_prefix('=').unwrap_or(attached)))
+                    }
                 });
                 break;
             }
@@ -284,9 +299,9 @@ impl RunArguments {
     /// Removes the options with one of these names except the first, and returns their values.
     pub(super) fn remove_all_but_first(&mut self, names: &[&str]) -> Vec<String> {
         let mut is_first = true;
-        let later = self
-            .options
-            .extract_if(.., |option| names.contains(&&*option.name) && !std::mem::take(&mut is_first));
+        let later = self.options.extract_if(.., |option| {
+            names.contains(&&*option.name) && !std::mem::take(&mut is_first)
+        });
         later.filter_map(|option| option.value).collect()
     }
 
@@ -296,7 +311,9 @@ impl RunArguments {
         for RunOption { name, value, .. } in &mut self.options {
             let Some(value) = value else { continue };
             match name.as_str() {
-                "--tmpfs" => drop(mounted.insert(normalize(value.split(':').next().unwrap_or_default()))),
+                "--tmpfs" => {
+                    drop(mounted.insert(normalize(value.split(':').next().unwrap_or_default())))
+                }
                 "--volume" => {
                     let mut parts = value.split(':');
                     let first = parts.next().unwrap_or_default();
@@ -313,7 +330,9 @@ impl RunArguments {
                         let mut fields = value.split(',').filter_map(|field| field.split_once('='));
                         fields.find(|(key, _)| keys.contains(key)).map(|(_, value)| value)
                     };
-                    let Some(path) = field(&["target", "destination", "dest", "dst"]).map(normalize) else {
+                    let Some(path) =
+                        field(&["target", "destination", "dest", "dst"]).map(normalize)
+                    else {
                         continue;
                     };
 
@@ -346,11 +365,12 @@ fn normalize(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// Returns the name of the volume at a mount point. It must never change, because it is how users' data is
-/// found.
+/// Returns the name of the volume at a mount point. It must never change, because it is how users'
+/// data is found.
 fn volume_name(container: &str, path: &str) -> String {
     let readable = path.chars().skip(1).take(READABLE_LENGTH);
-    let readable: String = readable.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let readable: String =
+        readable.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     // The checksum distinguishes `/a/b` from `/a-b`.
     let checksum = crc32fast::hash(format!("{container}:{path}").as_bytes());
     format!("woodward_{container}_{readable}_{checksum:08x}")
@@ -362,7 +382,10 @@ mod tests {
 
     #[test]
     fn the_name_of_a_volume_is_stable_and_unambiguous() {
-        assert_eq!(volume_name("shop.db", "/var/lib/data"), "woodward_shop.db_var-lib-data_227a8f4b");
+        assert_eq!(
+            volume_name("shop.db", "/var/lib/data"),
+            "woodward_shop.db_var-lib-data_227a8f4b"
+        );
         assert_ne!(volume_name("db", "/a/b"), volume_name("db", "/a-b"));
     }
 
@@ -370,8 +393,12 @@ mod tests {
     fn only_anonymous_volumes_before_the_image_argument_are_named() {
         let arguments = "--init -e A=1 -itv /a/ --volume=/host:/b:ro --tmpfs /c:size=1m --mount type=volume,dst=/d \
                          --mount=type=bind,src=/host,dst=/e image tool -v /f";
-        let mut run = RunArguments::parse(&arguments.split(' ').map(str::to_owned).collect::<Vec<_>>());
-        assert_eq!(Vec::from_iter(run.name_anonymous_volumes("db")), ["/a", "/b", "/c", "/d", "/e"]);
+        let mut run =
+            RunArguments::parse(&arguments.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        assert_eq!(
+            Vec::from_iter(run.name_anonymous_volumes("db")),
+            ["/a", "/b", "/c", "/d", "/e"]
+        );
         let [a, d] = ["/a", "/d"].map(|path| volume_name("db", path));
         let expected = format!(
             "--init -e A=1 -i -t --volume {a}:/a/ --volume=/host:/b:ro --tmpfs /c:size=1m \

@@ -47,15 +47,19 @@ struct Log<'a> {
     shown: &'a [String],
 }
 
-/// Forks. Returns `None` in the background process, which goes on to run woodward. In the foreground process,
-/// waits for the start and returns the exit code. `check` returns the plans of the trees and their warnings.
+/// Forks. Returns `None` in the background process, which goes on to run woodward. In the
+/// foreground process, waits for the start and returns the exit code. `check` returns the plans of
+/// the trees and their warnings.
 pub(crate) fn fork_and_wait(
     places: &Places,
     timeout: &Timeout,
     check: impl FnOnce() -> (Vec<Plan>, Vec<String>),
 ) -> Result<Option<ExitCode>, Failure> {
     let cannot = |path: &Path, error: std::io::Error| {
-        Failure::new(Code::NotPermitted, format!("cannot run in the background: {}: {error}", path.display()))
+        Failure::new(
+            Code::NotPermitted,
+            format!("cannot run in the background: {}: {error}", path.display()),
+        )
     };
     let (path, log) = open_log(places).map_err(|(path, error)| cannot(&path, error))?;
     let before = log.metadata().map_or(0, |meta| meta.len());
@@ -74,8 +78,8 @@ pub(crate) fn fork_and_wait(
     Ok(Some(report::end(outcome)))
 }
 
-/// Opens the log file of a background woodward. It is in the history directory or, if that fails, in the run
-/// state directory.
+/// Opens the log file of a background woodward. It is in the history directory or, if that fails,
+/// in the run state directory.
 pub(crate) fn open_log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std::io::Error)> {
     let open = |directory: &PathBuf| {
         let path = directory.join(LOG);
@@ -83,8 +87,10 @@ pub(crate) fn open_log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std
         match File::options().create(true).append(true).mode(0o640).open(&path) {
             Ok(log) => {
                 if is_new {
-                    // The mode must not depend on the umask, but a file system without modes will do.
-                    let _ = log.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o640));
+                    // The mode must not depend on the umask, but a file system without modes will
+                    // do.
+                    let _ =
+                        log.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o640));
                 }
                 Ok((path, log))
             }
@@ -97,7 +103,8 @@ pub(crate) fn open_log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std
 
 /// Waits until everything at and below `paths` is up, or will not come up.
 ///
-/// `end` returns woodward's exit code once it has exited. That code is then returned as the outer `Err`.
+/// `end` returns woodward's exit code once it has exited. That code is then returned as the outer
+/// `Err`.
 pub(crate) fn wait_until_up(
     paths: &[&str],
     target: &Target,
@@ -117,7 +124,8 @@ pub(crate) fn wait_until_up(
     ended.or_else(end).map_or(Ok(found), Err)
 }
 
-/// Waits until everything is up, something will not come up, or woodward has exited, and reports the result.
+/// Waits until everything is up, something will not come up, or woodward has exited, and reports
+/// the result.
 fn wait_and_report(
     pid: Pid,
     places: &Places,
@@ -133,8 +141,8 @@ fn wait_and_report(
     );
 
     let found = loop {
-        // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do
-        // this.
+        // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must
+        // not do this.
         let mut standby = None;
         let waited = wait_until_up(&[], &target, Proof::Uptime, Some(monitor), || {
             try_exit_code(pid).or_else(|| {
@@ -150,8 +158,8 @@ fn wait_and_report(
         }
 
         match waited {
-            // The daemon is gone but the keeper is not. Either a new daemon starts, or woodward is about to
-            // exit, which gives a better error.
+            // The daemon is gone but the keeper is not. Either a new daemon starts, or woodward is
+            // about to exit, which gives a better error.
             Ok(Err(failure)) if failure.code == Code::NoDaemon => {}
             Ok(found) => break found?,
             Err(code) => return report_early_exit(code, log, diagnosis),
@@ -194,11 +202,15 @@ fn report_crashes(target: &Target, since: u64) -> bool {
             // A service that was taken over may have crashed long ago.
             && from_rfc3339(&child.since).is_some_and(|up| up >= since)
     };
-    let crashed: Vec<ChildState> = reports.flat_map(|report| report.rows).filter(has_crashed).collect();
+    let crashed: Vec<ChildState> =
+        reports.flat_map(|report| report.rows).filter(has_crashed).collect();
 
     for child in crashed.iter().take(MAX_CRASHES) {
         let why = printable(child.reason.as_deref().unwrap_or_default());
-        report::print_stderr(format_args!("warning: {} has already been restarted: {why}", child.path));
+        report::print_stderr(format_args!(
+            "warning: {} has already been restarted: {why}",
+            child.path
+        ));
     }
     if let Some(first) = crashed.first() {
         report::print_stderr(format_args!("hint: woodward why {}", first.path));
@@ -206,8 +218,8 @@ fn report_crashes(target: &Target, since: u64) -> bool {
     !crashed.is_empty()
 }
 
-/// Repeats the daemon's notes about trees that differ from their last live revision, and its warnings about the
-/// environment of a run that it has taken over.
+/// Repeats the daemon's notes about trees that differ from their last live revision, and its
+/// warnings about the environment of a run that it has taken over.
 fn print_notices(events: &[FactLine]) {
     for event in events {
         let notice = event.part::<Notice<'_>>();
@@ -219,8 +231,8 @@ fn print_notices(events: &[FactLine]) {
     }
 }
 
-/// Prints what the daemon cannot read or keep. It has also logged this, but the operator does not see its
-/// log.
+/// Prints what the daemon cannot read or keep. It has also logged this, but the operator does not
+/// see its log.
 fn print_storage_warnings(target: &Target) {
     let Ok(client) = target.client() else { return };
     for text in client.endpoints().iter().flat_map(|endpoint| client.storage_warnings(endpoint)) {
@@ -228,8 +240,8 @@ fn print_storage_warnings(target: &Target) {
     }
 }
 
-/// Returns where the failover groups run if this node has joined its cluster, and everything that is not up
-/// here is in a group that is up on another node.
+/// Returns where the failover groups run if this node has joined its cluster, and everything that
+/// is not up here is in a group that is up on another node.
 fn describe_standby(target: &Target) -> Option<String> {
     let client = target.client().ok()?;
     let endpoint = client.endpoints().first()?;
@@ -239,7 +251,8 @@ fn describe_standby(target: &Target) -> Option<String> {
     let Up { missing, .. } = client.call(endpoint, routes::up("")).ok()?;
     let mut places = std::collections::BTreeSet::new();
     for path in &missing {
-        let part = sheet.groups.iter().find(|part| is_within(path, &part.group) && sheet.is_up(part))?;
+        let part =
+            sheet.groups.iter().find(|part| is_within(path, &part.group) && sheet.is_up(part))?;
         let node = part.node.as_ref().filter(|node| **node != sheet.node)?;
         places.insert(format!("{} runs on {node}", part.group));
     }
@@ -247,8 +260,8 @@ fn describe_standby(target: &Target) -> Option<String> {
     (!places.is_empty()).then(|| format!("this node is a standby: {}", places.join(", ")))
 }
 
-/// Handles an early exit of woodward, and passes on its exit code. Explains the services that failed or, if
-/// there are none, prints the last lines of the log.
+/// Handles an early exit of woodward, and passes on its exit code. Explains the services that
+/// failed or, if there are none, prints the last lines of the log.
 fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Result<Code, Failure> {
     let Log { path: log, before, shown } = *log;
     if code != 0
@@ -259,10 +272,12 @@ fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Res
     }
 
     let output = std::fs::read(log).unwrap_or_default();
-    let output =
-        String::from_utf8_lossy(output.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default());
-    let news =
-        shown.iter().fold(output.to_string(), |text, warning| text.replacen(&format!("{warning}\n"), "", 1));
+    let output = String::from_utf8_lossy(
+        output.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default(),
+    );
+    let news = shown
+        .iter()
+        .fold(output.to_string(), |text, warning| text.replacen(&format!("{warning}\n"), "", 1));
     let lines: Vec<&str> = news.lines().collect();
 
     if lines.len() > MAX_LOG_LINES {
@@ -273,14 +288,16 @@ fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Res
         .for_each(|line| report::print_stderr(without_timestamp(line)));
 
     if code != 0 {
-        // All of woodward's output ends with a newline, so a missing one suggests lost output, as on a full
-        // disk. Block SIGXFSZ so that reaching `ulimit -f` gives an error instead of killing this process.
+        // All of woodward's output ends with a newline, so a missing one suggests lost output, as
+        // on a full disk. Block SIGXFSZ so that reaching `ulimit -f` gives an error instead
+        // of killing this process.
         let _ = SigSet::from(Signal::SIGXFSZ).thread_block();
         if !output.ends_with('\n')
             && let Err(error) =
                 File::options().append(true).open(log).and_then(|mut log| log.write_all(b"\n"))
         {
-            let message = format!("cannot write {}: {error}; woodward's output was lost", log.display());
+            let message =
+                format!("cannot write {}: {error}; woodward's output was lost", log.display());
             Failure::new(Code::Failed, message)
                 .hint("free some disk space, or use woodward run without -d")
                 .report();
@@ -292,9 +309,12 @@ fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Res
     Ok(Code::Done)
 }
 
-/// Removes the timestamp from a line of the log. It adds nothing to a line that was written a moment ago.
+/// Removes the timestamp from a line of the log. It adds nothing to a line that was written a
+/// moment ago.
 fn without_timestamp(line: &str) -> &str {
-    line.split_once(' ').filter(|(first, _)| from_rfc3339(first).is_some()).map_or(line, |(_, rest)| rest)
+    line.split_once(' ')
+        .filter(|(first, _)| from_rfc3339(first).is_some())
+        .map_or(line, |(_, rest)| rest)
 }
 
 /// Returns the exit code of the child process, or `None` if it is still running.

@@ -1,7 +1,8 @@
-//! Explains to the user of `run -d` why a start fails or takes long: which service, why, and its last lines.
+//! Explains to the user of `run -d` why a start fails or takes long: which service, why, and its
+//! last lines.
 //!
-//! Two common causes are recognized: a probed port that belongs to another process, and a service that
-//! buffers the line that `ready.log` waits for. Both are only reported.
+//! Two common causes are recognized: a probed port that belongs to another process, and a service
+//! that buffers the line that `ready.log` waits for. Both are only reported.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -75,7 +76,8 @@ impl Diagnosis {
         self.plans = plans;
     }
 
-    /// Reports what holds up a slow start. A start can take minutes to fail, or be retried for ever.
+    /// Reports what holds up a slow start. A start can take minutes to fail, or be retried for
+    /// ever.
     pub(super) fn while_waiting(&mut self, target: &Target) {
         if clock::now() < self.last_look + SLOW {
             return;
@@ -96,8 +98,11 @@ impl Diagnosis {
         };
 
         let mut advice = Vec::new();
-        for row in
-            rows.iter().filter(is_slow).filter(|row| !self.advised.contains(&row.path)).take(MAX_EXPLAINED)
+        for row in rows
+            .iter()
+            .filter(is_slow)
+            .filter(|row| !self.advised.contains(&row.path))
+            .take(MAX_EXPLAINED)
         {
             let path = &row.path;
             if let Some(port) = self.taken_port(path, &rows) {
@@ -127,58 +132,72 @@ impl Diagnosis {
             }
             self.explained.push(path.clone());
 
-            let of_run =
-                events.iter().filter(|fact| fact.path == *path && fact.generation == failure.generation);
+            let of_run = events
+                .iter()
+                .filter(|fact| fact.path == *path && fact.generation == failure.generation);
             let stop = of_run
                 .clone()
                 .find(|fact| fact.has_kind(EventKind::Asked) || fact.has_kind(EventKind::Killed));
-            let lines = of_run.map(FactLine::last_lines).find(|lines| !lines.is_empty()).unwrap_or_default();
+            let lines = of_run
+                .map(FactLine::last_lines)
+                .find(|lines| !lines.is_empty())
+                .unwrap_or_default();
             let mut text = format!("{path} failed: {}", printable(failure.outcome()));
             if !lines.is_empty() {
                 text.push_str("\nits last lines:");
             }
             text.extend(lines.iter().map(|line| format!("\n  {}", printable(&line.text))));
 
-            let is_late =
-                matches!(failure.event(), Event::StartFailed { why: Some(StartFailure::TooLate), .. })
-                    || failure.meaning() == Meaning::Failure(meaning::Failure::TimedOut);
+            let is_late = matches!(
+                failure.event(),
+                Event::StartFailed { why: Some(StartFailure::TooLate), .. }
+            ) || failure.meaning() == Meaning::Failure(meaning::Failure::TimedOut);
             let advice = match self.taken_port(path, &[]) {
                 Some(port) => Some(format!("{port}\nhint: {PORT_HINT}")),
                 None => (self.awaited_line(path).filter(|_| is_late))
-                    .and_then(|awaited| sign_of_buffering(awaited, &lines, stop.map(|fact| fact.at)))
+                    .and_then(|awaited| {
+                        sign_of_buffering(awaited, &lines, stop.map(|fact| fact.at))
+                    })
                     .map(|sign| format!("{sign}\nhint: {BUFFER_HINT}")),
             };
             text.extend(
-                advice.filter(|_| self.advised.insert(path.clone())).map(|advice| format!("\n{advice}")),
+                advice
+                    .filter(|_| self.advised.insert(path.clone()))
+                    .map(|advice| format!("\n{advice}")),
             );
             print_stderr(text);
         }
     }
 
-    /// Explains the failures of a woodward that has exited. Returns the final error, or `None` if no service
-    /// has failed.
+    /// Explains the failures of a woodward that has exited. Returns the final error, or `None` if
+    /// no service has failed.
     pub(super) fn explain_exit(&mut self, log: &Path) -> Option<Failure> {
         self.explain_failures();
         let events = self.events();
         let path = &failures(&events).first()?.path;
         let tree = ChildPath::new(path).tree();
-        let end = events.iter().rfind(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == tree)?;
+        let end =
+            events.iter().rfind(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == tree)?;
         // With `--state DIR`, the history is in DIR/ID/history and the run state in DIR/ID/run.
-        let own = self
-            .places
-            .history
-            .as_deref()
-            .and_then(Path::parent)
-            .filter(|dir| self.places.run.parent() == Some(dir) && self.places.run.ends_with("run"));
-        let state =
-            own.and_then(|dir| Some(format!(" --state {}", shlex::try_quote(dir.parent()?.to_str()?).ok()?)));
-        let message = format!("cannot start {tree}: {}; woodward has exited", printable(end.outcome()));
-        let hint = format!("run woodward why {path}{}, or read {}", state.unwrap_or_default(), log.display());
+        let own = self.places.history.as_deref().and_then(Path::parent).filter(|dir| {
+            self.places.run.parent() == Some(dir) && self.places.run.ends_with("run")
+        });
+        let state = own.and_then(|dir| {
+            Some(format!(" --state {}", shlex::try_quote(dir.parent()?.to_str()?).ok()?))
+        });
+        let message =
+            format!("cannot start {tree}: {}; woodward has exited", printable(end.outcome()));
+        let hint = format!(
+            "run woodward why {path}{}, or read {}",
+            state.unwrap_or_default(),
+            log.display()
+        );
         Some(Failure::new(Code::Failed, message).hint(hint))
     }
 
-    /// Checks that the probes of the services that are up have reached those services. Returns false, after a
-    /// warning, if that is in doubt. Fails if a service also reports that its address is in use.
+    /// Checks that the probes of the services that are up have reached those services. Returns
+    /// false, after a warning, if that is in doubt. Fails if a service also reports that its
+    /// address is in use.
     pub(super) fn check_ports(&mut self, target: &Target) -> Result<bool, Failure> {
         let end = clock::now() + BIND_TIME;
         loop {
@@ -191,9 +210,8 @@ impl Diagnosis {
                 if let Some(why) =
                     port.failure(row.and_then(|row| output(target, row)).unwrap_or_default().iter())
                 {
-                    return Err(
-                        Failure::new(Code::Failed, format!("not everything is up: {why}")).hint(PORT_HINT)
-                    );
+                    return Err(Failure::new(Code::Failed, format!("not everything is up: {why}"))
+                        .hint(PORT_HINT));
                 }
                 doubts.extend((!port.may_be_forwarded).then_some(port));
             }
@@ -219,17 +237,26 @@ impl Diagnosis {
 
         let probed = |row: &Row| {
             let address = *addresses.get(ChildPath::new(&row.path).planned())?;
-            Some(Probed { path: row.path.clone(), address, pid: row.pid, generation: row.generation })
+            Some(Probed {
+                path: row.path.clone(),
+                address,
+                pid: row.pid,
+                generation: row.generation,
+            })
         };
         rows.filter_map(probed).collect()
     }
 
-    /// Returns the port that the service's probe reaches if it certainly belongs to another process. The service
-    /// need not be among the `rows`.
+    /// Returns the port that the service's probe reaches if it certainly belongs to another
+    /// process. The service need not be among the `rows`.
     fn taken_port(&self, path: &str, rows: &[Row]) -> Option<TakenPort> {
-        let exited = rows.iter().all(|row| row.path != path).then(|| crate::record::view::blank(path));
+        let exited =
+            rows.iter().all(|row| row.path != path).then(|| crate::record::view::blank(path));
         let services = self.probed(rows.iter().chain(&exited));
-        self.ports.taken_ports(&services, |it| it.path == path).pop().filter(|port| !port.may_be_forwarded)
+        self.ports
+            .taken_ports(&services, |it| it.path == path)
+            .pop()
+            .filter(|port| !port.may_be_forwarded)
     }
 
     fn worker(&self, path: &str) -> Option<&WorkerPlan> {
@@ -237,33 +264,39 @@ impl Diagnosis {
         self.plans.iter().flat_map(|plan| &plan.workers).find(|worker| worker.path == template)
     }
 
-    /// Returns the text of a service's `ready.log`, if the service may hold that line back in a buffer.
+    /// Returns the text of a service's `ready.log`, if the service may hold that line back in a
+    /// buffer.
     fn awaited_line(&self, path: &str) -> Option<&str> {
         let worker = self.worker(path)?;
         let Some(Probe::Log(text)) = &worker.ready else { return None };
 
         let mut words = worker.command.iter().flat_map(|argument| argument.split_whitespace());
         let is_unbuffered = worker.console.is_some()
-            || worker.environment.iter().any(|(name, value)| name == "PYTHONUNBUFFERED" && !value.is_empty())
-            || words.clone().any(|word| word.ends_with("stdbuf") || word.starts_with("PYTHONUNBUFFERED="))
+            || worker
+                .environment
+                .iter()
+                .any(|(name, value)| name == "PYTHONUNBUFFERED" && !value.is_empty())
+            || words
+                .clone()
+                .any(|word| word.ends_with("stdbuf") || word.starts_with("PYTHONUNBUFFERED="))
             || words.any(|word| word.contains("python")) && words.next() == Some("-u");
         (!is_unbuffered).then_some(text)
     }
 
-    /// Returns the events since the start began. They are read from files, because the daemon may have
-    /// exited.
+    /// Returns the events since the start began. They are read from files, because the daemon may
+    /// have exited.
     pub(super) fn events(&self) -> Vec<FactLine> {
         let Places { history, run, .. } = &self.places;
         let mut is_older = |fact: &FactLine| fact.at < self.began;
-        let mut events =
-            history_tail::read_back_to(history.as_deref(), Some(run), &mut is_older).unwrap_or_default();
+        let mut events = history_tail::read_back_to(history.as_deref(), Some(run), &mut is_older)
+            .unwrap_or_default();
         events.retain(|fact| fact.at >= self.began);
         events
     }
 }
 
-/// Returns what suggests buffering in the last `lines` of a service that has not printed `awaited` in time. Its
-/// stop, which began at `stopped`, can flush the buffer.
+/// Returns what suggests buffering in the last `lines` of a service that has not printed `awaited`
+/// in time. Its stop, which began at `stopped`, can flush the buffer.
 fn sign_of_buffering(awaited: &str, lines: &[Line], stopped: Option<u64>) -> Option<&'static str> {
     let is_whole_output = lines.len() < LAST_LINES;
 
@@ -278,8 +311,8 @@ fn sign_of_buffering(awaited: &str, lines: &[Line], stopped: Option<u64>) -> Opt
     }
 }
 
-/// Returns the last failure of each service that has not become ready since, in the order of their first
-/// failures.
+/// Returns the last failure of each service that has not become ready since, in the order of their
+/// first failures.
 fn failures(events: &[FactLine]) -> Vec<&FactLine> {
     let supervisors: HashSet<&str> = events.iter().filter_map(|fact| parent(&fact.path)).collect();
     let mut last: HashMap<&str, (usize, Option<&FactLine>)> = HashMap::new();
@@ -292,7 +325,9 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
         let has_failed = match fact.event_kind() {
             EventKind::StartFailed => true,
             // The event of a failed start says more than that of the exit that follows it.
-            EventKind::Ended if known.is_some_and(|known| known.generation == fact.generation) => false,
+            EventKind::Ended if known.is_some_and(|known| known.generation == fact.generation) => {
+                false
+            }
             // A normal exit is a failure only if the supervisor treats it as one.
             EventKind::Ended if fact.meaning() == Meaning::NormalExit => {
                 normal_exits.insert(&fact.path, fact);

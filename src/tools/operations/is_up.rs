@@ -47,7 +47,8 @@ pub(crate) struct Wait<'a> {
     /// No path means all trees.
     pub paths: &'a [&'a str],
     pub target: &'a Target,
-    /// With a limit, retries of parked services and ends of holds are awaited if they come within it.
+    /// With a limit, retries of parked services and ends of holds are awaited if they come within
+    /// it.
     pub limit: Option<Duration>,
     pub proof: Proof,
     /// The directory of `run --state`.
@@ -56,8 +57,8 @@ pub(crate) struct Wait<'a> {
 }
 
 impl Wait<'_> {
-    /// Waits for the verdict, also across restarts of a daemon. If the time is over or `is_interrupted`
-    /// returns true, returns what is up at that moment.
+    /// Waits for the verdict, also across restarts of a daemon. If the time is over or
+    /// `is_interrupted` returns true, returns what is up at that moment.
     pub(crate) fn run(&self, mut is_interrupted: impl FnMut() -> bool) -> Result<UpCheck, Failure> {
         if self.limit == Some(Duration::ZERO) {
             return query_daemons(self.paths, self.target);
@@ -66,7 +67,8 @@ impl Wait<'_> {
         let begin = clock::now();
         let end = self.limit.map(|limit| begin + limit);
         let mut is_over = || end.is_some_and(|end| clock::now() >= end) || is_interrupted();
-        let mut progress = Progress { daemon_responded: false, last_response: begin, last_check: begin };
+        let mut progress =
+            Progress { daemon_responded: false, last_response: begin, last_check: begin };
 
         loop {
             let answer = match self.await_verdict(end, &mut progress, &mut is_over) {
@@ -135,8 +137,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Returns an error if waiting for an unreachable daemon is pointless, because woodward has exited or a
-    /// tree gave up and was not started again.
+    /// Returns an error if waiting for an unreachable daemon is pointless, because woodward has
+    /// exited or a tree gave up and was not started again.
     fn exit_failure(
         &mut self,
         paths: &[&str],
@@ -144,7 +146,8 @@ impl Progress {
         state: Option<&Path>,
         now: Time,
     ) -> Option<Failure> {
-        if now < self.last_response + PROGRESS_INTERVAL || now < self.last_check + PROGRESS_INTERVAL {
+        if now < self.last_response + PROGRESS_INTERVAL || now < self.last_check + PROGRESS_INTERVAL
+        {
             return None;
         }
         self.last_check = now;
@@ -160,19 +163,27 @@ impl Progress {
     }
 }
 
-/// Returns the trees that gave up or lost their woodward since this host booted, and are not among `running`.
+/// Returns the trees that gave up or lost their woodward since this host booted, and are not among
+/// `running`.
 fn failed_since_boot(target: &Target, state: Option<&Path>, running: &[String]) -> Vec<LastKnown> {
     let booted = clock::wall().saturating_sub(clock::lasting().0);
-    let mut trees = offline::not_running(&target::host(), state, target.has_explicit_socket(), running);
+    let mut trees =
+        offline::not_running(&target::host(), state, target.has_explicit_socket(), running);
     let has_observed_end = |last: &LastKnown| last.end_event().is_some() || last.has_run_state;
     trees.retain(|last| last.last_seen >= booted && last.is_lost() && has_observed_end(last));
     trees
 }
 
-/// Returns the error to report if one of `paths` belongs to a tree that gave up and whose daemon has exited.
-pub(crate) fn gave_up_failure(paths: &[&str], target: &Target, state: Option<&Path>) -> Option<Failure> {
+/// Returns the error to report if one of `paths` belongs to a tree that gave up and whose daemon
+/// has exited.
+pub(crate) fn gave_up_failure(
+    paths: &[&str],
+    target: &Target,
+    state: Option<&Path>,
+) -> Option<Failure> {
     let is_meant = |last: &&LastKnown| {
-        paths.is_empty() || paths.iter().any(|path| offline::locate(std::slice::from_ref(last), path).is_ok())
+        paths.is_empty()
+            || paths.iter().any(|path| offline::locate(std::slice::from_ref(last), path).is_ok())
     };
     let trees = failed_since_boot(target, state, &[]);
     let last = trees.iter().filter(|last| last.end_event().is_some()).find(is_meant)?;
@@ -182,8 +193,9 @@ pub(crate) fn gave_up_failure(paths: &[&str], target: &Target, state: Option<&Pa
     let ago = compact(clock::wall().saturating_sub(last.end_event()?.at));
     let message = format!("cannot reach {tree}: {}, {ago} ago", page::clause(&root.verdict.reason));
     let dir = state.map(Path::to_string_lossy);
-    let option =
-        dir.and_then(|dir| Some(format!(" --state {}", shlex::try_quote(&dir).ok()?))).unwrap_or_default();
+    let option = dir
+        .and_then(|dir| Some(format!(" --state {}", shlex::try_quote(&dir).ok()?)))
+        .unwrap_or_default();
     Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}{option}")))
 }
 
@@ -202,7 +214,8 @@ fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
 
     let mut reported = HashSet::new();
     let mut listed = HashSet::new();
-    let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
+    let trees =
+        client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
     let mut found = UpCheck { trees, ..UpCheck::of_nothing() };
     for (endpoint, path) in &asked {
         let mut up = client.call(endpoint, routes::up(path))?;
@@ -227,8 +240,8 @@ fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
     fail_if_unknown(found, client.silent().filter(|_| paths.is_empty()))
 }
 
-/// Returns the error of a `silent` daemon if everything else is up, because the result is then unknown. If
-/// something is already known to be down, that is the result.
+/// Returns the error of a `silent` daemon if everything else is up, because the result is then
+/// unknown. If something is already known to be down, that is the result.
 fn fail_if_unknown(found: UpCheck, silent: Option<&Problem>) -> Result<UpCheck, Failure> {
     match silent {
         Some(silent) if found.up.up => Err(silent.clone().into()),
@@ -283,12 +296,14 @@ impl UpCheck {
         self.report.iter().filter(move |status| missing.contains(status.row.path.as_str()))
     }
 
-    /// Returns whether nothing that is missing is starting, failing or otherwise active on this host.
+    /// Returns whether nothing that is missing is starting, failing or otherwise active on this
+    /// host.
     pub(crate) fn is_only_absent(&self) -> bool {
         self.missing().all(|status| status.row.state == State::Stopped)
     }
 
-    /// Counts trees as missing that gave up or whose woodward has died, although other daemons answer.
+    /// Counts trees as missing that gave up or whose woodward has died, although other daemons
+    /// answer.
     pub(crate) fn add_failed_trees(&mut self, target: &Target, state: Option<&Path>) {
         let failed = offline::failed(&failed_since_boot(target, state, &self.trees));
         self.up.missing.extend(failed.roots().map(|root| root.row.path.clone()));
@@ -307,20 +322,24 @@ impl UpCheck {
         let rows: HashMap<&str, Status<'_>> =
             self.missing().map(|status| (status.row.path.as_str(), status)).collect();
         let describe = |path: &String| {
-            let why =
-                rows.get(path.as_str()).map(|status| page::describe_state(*status, now, clock::zone(now)));
+            let why = rows
+                .get(path.as_str())
+                .map(|status| page::describe_state(*status, now, clock::zone(now)));
             style.for_locale(format!("{path}  {}", why.unwrap_or_default()).trim_end())
         };
 
-        // Leave out a supervisor if one of its children is listed, because the child is more specific.
+        // Leave out a supervisor if one of its children is listed, because the child is more
+        // specific.
         let above: HashSet<&str> = self.up.missing.iter().filter_map(|path| parent(path)).collect();
         let mut missing: Vec<&String> =
             self.up.missing.iter().filter(|path| !above.contains(path.as_str())).collect();
         // The hint names the first path, so causes go before the services that are on their way up.
-        missing.stable_sort_by_key(|path| match rows.get(path.as_str()).map(|status| status.row.state) {
-            Some(State::Waiting) => 2,
-            Some(State::Starting | State::Stopping) => 1,
-            _ => 0,
+        missing.stable_sort_by_key(|path| {
+            match rows.get(path.as_str()).map(|status| status.row.state) {
+                Some(State::Waiting) => 2,
+                Some(State::Starting | State::Stopping) => 1,
+                _ => 0,
+            }
         });
 
         let first = missing.first()?;

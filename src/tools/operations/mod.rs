@@ -1,4 +1,5 @@
-//! Client-side operations that both the command line and the Pacemaker agent perform on a whole woodward.
+//! Client-side operations that both the command line and the Pacemaker agent perform on a whole
+//! woodward.
 
 #[cfg(feature = "full")]
 pub mod detach;

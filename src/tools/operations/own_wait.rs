@@ -1,8 +1,8 @@
 //! Keeps a command attached to its own operation while that waits for a busy service.
 //!
-//! The wait does not depend on the connection. So the command reconnects when its daemon is replaced, and
-//! cancels the wait explicitly on Ctrl-C, SIGTERM and `--timeout`. The daemon reports a wait only when a
-//! service has turned out to be busy, so the command chooses the ID itself.
+//! The wait does not depend on the connection. So the command reconnects when its daemon is
+//! replaced, and cancels the wait explicitly on Ctrl-C, SIGTERM and `--timeout`. The daemon reports
+//! a wait only when a service has turned out to be busy, so the command chooses the ID itself.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, Once};
@@ -26,7 +26,8 @@ use crate::util::sync::Locked;
 /// How long a command waits for the next daemon.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
-/// How long an interrupt waits for the next daemon, to cancel a wait that survives the previous one.
+/// How long an interrupt waits for the next daemon, to cancel a wait that survives the previous
+/// one.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many requests in a row may end without a line before the command gives up.
 const MAX_EMPTY_RESPONSES: u32 = 3;
@@ -51,7 +52,8 @@ pub(crate) struct OwnWait {
     pub id: String,
 }
 
-/// Sends the request for an operation, and passes each line of the response to `on_step`, as text and parsed.
+/// Sends the request for an operation, and passes each line of the response to `on_step`, as text
+/// and parsed.
 pub(crate) fn stream(
     client: &Client,
     endpoint: &Endpoint,
@@ -65,7 +67,8 @@ pub(crate) fn stream(
     let result = loop {
         empty_responses += 1;
         let result = send(client, endpoint, route, |text| {
-            let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+            let step: Step =
+                serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
             empty_responses = 0;
             first_refusal = None;
 
@@ -90,11 +93,14 @@ pub(crate) fn stream(
 
         let Some(id) = &own else { break result };
         if empty_responses == 0 {
-            print_stderr("lost the connection to the daemon; reconnecting to the waiting operation");
+            print_stderr(
+                "lost the connection to the daemon; reconnecting to the waiting operation",
+            );
         } else {
             first_refusal = first_refusal.or_else(|| result.clone().err());
         }
-        if empty_responses >= MAX_EMPTY_RESPONSES || !is_known_to_next_daemon(client, endpoint, id) {
+        if empty_responses >= MAX_EMPTY_RESPONSES || !is_known_to_next_daemon(client, endpoint, id)
+        {
             break first_refusal.map_or(result, Err);
         }
         route = routes::follow_wait(id);
@@ -104,7 +110,8 @@ pub(crate) fn stream(
     result
 }
 
-/// Like [`Client::follow`], but an interrupt cancels the request from now on if it waits for a busy service.
+/// Like [`Client::follow`], but an interrupt cancels the request from now on if it waits for a busy
+/// service.
 pub(super) fn send(
     client: &Client,
     endpoint: &Endpoint,
@@ -137,7 +144,8 @@ fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bo
 /// Makes Ctrl-C, SIGTERM and `--timeout` cancel this wait before they terminate the process.
 pub(crate) fn cancel_on_interrupt(socket: &Path, wait: Cancellable) {
     if std::env::var_os(client::REQUESTER_VARIABLE).is_some() {
-        let lines = wait.ids().iter().map(|id| OwnWait { socket: socket.to_owned(), id: id.clone() });
+        let lines =
+            wait.ids().iter().map(|id| OwnWait { socket: socket.to_owned(), id: id.clone() });
         lines.filter_map(|line| serde_json::to_string(&line).ok()).for_each(print_stderr);
     }
 
@@ -145,8 +153,8 @@ pub(crate) fn cancel_on_interrupt(socket: &Path, wait: Cancellable) {
     catch_interrupts();
 }
 
-/// Makes Ctrl-C and SIGTERM print `text` if they find no wait to cancel, so that an operation that goes on
-/// does not look cancelled.
+/// Makes Ctrl-C and SIGTERM print `text` if they find no wait to cancel, so that an operation that
+/// goes on does not look cancelled.
 pub(crate) fn report_at_interrupt(text: String) {
     // Under `-H`, the bridge reports an interrupt.
     if std::env::var_os(client::REQUESTER_VARIABLE).is_none() {
@@ -159,16 +167,17 @@ fn catch_interrupts() {
     static CATCHING: Once = Once::new();
 
     CATCHING.call_once(|| {
-        let caught = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM])
-            .and_then(|signals| std::thread::Builder::new().spawn(move || cancel_at_signal(signals)));
+        let caught = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM]).and_then(|signals| {
+            std::thread::Builder::new().spawn(move || cancel_at_signal(signals))
+        });
         if let Err(error) = caught {
             print_stderr(format_args!("warning: Ctrl-C will not cancel this operation: {error}"));
         }
     });
 }
 
-/// Undoes [`cancel_on_interrupt`]. It blocks while an interrupt is being handled, which decides the exit
-/// status.
+/// Undoes [`cancel_on_interrupt`]. It blocks while an interrupt is being handled, which decides the
+/// exit status.
 pub(crate) fn forget() {
     *OWN_WAIT.locked() = None;
 }
@@ -189,7 +198,8 @@ fn cancel_at_signal(signals: SignalPipe) {
     });
 }
 
-/// Cancels the wait of this process, and passes the result to `then`, or `None` if there is no such wait.
+/// Cancels the wait of this process, and passes the result to `then`, or `None` if there is no such
+/// wait.
 pub(super) fn cancel(then: impl FnOnce(Option<Result<(), Failure>>)) {
     let own = OWN_WAIT.locked();
     then(own.as_ref().and_then(|(socket, wait)| wait.cancel(socket)));
@@ -215,8 +225,13 @@ impl Cancellable {
             Cancellable::Reported(id) => {
                 let mut result = None;
                 for () in attempts(RECONNECT_INTERVAL, CANCEL_TIMEOUT) {
-                    result = Some(cancel(id)?.map(drop).map_err(|problem| Failure::from(problem).hint(hint)));
-                    if !matches!(result, Some(Err(Failure { code: Code::NoDaemon | Code::TryAgain, .. }))) {
+                    result = Some(
+                        cancel(id)?.map(drop).map_err(|problem| Failure::from(problem).hint(hint)),
+                    );
+                    if !matches!(
+                        result,
+                        Some(Err(Failure { code: Code::NoDaemon | Code::TryAgain, .. }))
+                    ) {
                         break;
                     }
                 }

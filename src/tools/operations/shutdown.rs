@@ -1,6 +1,9 @@
 //! Stops all services, then woodward itself and its systemd unit.
 
-#![allow(clippy::disallowed_methods, reason = "a foreground command runs systemctl; it is not a service")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a foreground command runs systemctl; it is not a service"
+)]
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -29,8 +32,8 @@ use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// The time between two checks of whether woodward has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long to wait for the keeper to exit after the daemon. If the daemon exited on purpose, the keeper
-/// follows immediately.
+/// How long to wait for the keeper to exit after the daemon. If the daemon exited on purpose, the
+/// keeper follows immediately.
 const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How one shutdown is requested and reported.
@@ -40,8 +43,8 @@ pub(crate) struct Request<'a> {
     pub(crate) no_wait: bool,
     pub(crate) when_idle: bool,
     pub(crate) json: bool,
-    /// Whether a failed unmount, or a Docker container that may still be running, is an error. Other
-    /// commands only need woodward to exit.
+    /// Whether a failed unmount, or a Docker container that may still be running, is an error.
+    /// Other commands only need woodward to exit.
     pub(crate) requires_cleanup: bool,
     /// Collects the work that the shutdown cuts short.
     pub(crate) cut: CutWork,
@@ -57,7 +60,11 @@ impl Request<'_> {
 }
 
 /// Shuts down one daemon, and waits for woodward to exit unless `no_wait` is set.
-pub(crate) fn shut_down_daemon(client: &Client, endpoint: &Endpoint, no_wait: bool) -> Result<(), Failure> {
+pub(crate) fn shut_down_daemon(
+    client: &Client,
+    endpoint: &Endpoint,
+    no_wait: bool,
+) -> Result<(), Failure> {
     shut_down_with_progress(client, endpoint, &Request { no_wait, ..Request::default() }, None)
 }
 
@@ -77,7 +84,8 @@ pub(crate) fn shut_down_with_progress(
     let unit = restarting_unit(daemon);
     let started = clock::started(keeper);
     // A daemon that has crashed leaves its socket to its successor.
-    let has_exited = || !(is_running(keeper, started) || is_in_container && endpoint.socket.exists());
+    let has_exited =
+        || !(is_running(keeper, started) || is_in_container && endpoint.socket.exists());
 
     // If the daemon does not answer, the shutdown request reports that.
     let rows = client.status(endpoint, "").unwrap_or_default().rows;
@@ -87,7 +95,8 @@ pub(crate) fn shut_down_with_progress(
     }
 
     let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::for_stdout());
-    let route = routes::shutdown().optional("text", request.message).flag("when_idle", request.when_idle);
+    let route =
+        routes::shutdown().optional("text", request.message).flag("when_idle", request.when_idle);
     let mut begun = false;
     let mut unwritten = Vec::new();
     let mut failed_unmount = None;
@@ -129,12 +138,17 @@ pub(crate) fn shut_down_with_progress(
         {
             unwritten.push(printable(&fact.text).into_owned());
         }
-        report::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
+        report::print(&if request.json {
+            format!("{text}\n")
+        } else {
+            printer.step(&step, clock::wall())
+        });
         Ok(())
     });
     own_wait::forget();
 
-    // A daemon that is replaced while the shutdown waits closes the stream, and the services keep running.
+    // A daemon that is replaced while the shutdown waits closes the stream, and the services keep
+    // running.
     let streamed = match streamed {
         Ok(()) if request.when_idle && !begun => {
             let lost = "cannot shut down: the daemon was replaced while the shutdown was waiting";
@@ -151,20 +165,22 @@ pub(crate) fn shut_down_with_progress(
     unwritten.iter().for_each(|text| print_stderr(format_args!("warning: {text}")));
     wait.inspect(|wait| wait.waiting_for(format!("woodward to exit (pid {keeper})")));
 
-    // The stream may break off when the daemon exits. An error before the first message is a refusal, unless
-    // woodward has exited because there was nothing to stop.
+    // The stream may break off when the daemon exits. An error before the first message is a
+    // refusal, unless woodward has exited because there was nothing to stop.
     if let (Err(problem), false) = (streamed, begun)
         && !(problem.code == Code::TryAgain.number()
             && attempts(POLL_INTERVAL, KEEPER_EXIT_TIMEOUT).any(|()| has_exited()))
     {
         let failure = Failure::from(problem);
-        let Some((unit, _)) = unit.filter(|_| failure.code == Code::NotPermitted && geteuid().is_root())
+        let Some((unit, _)) =
+            unit.filter(|_| failure.code == Code::NotPermitted && geteuid().is_root())
         else {
             return Err(failure);
         };
         // The daemon is not permitted to stop its unit, but this process runs as root and is.
         systemctl(unit.systemctl_args(&["stop"])).map_err(|why| {
-            Failure::new(Code::Failed, format!("cannot stop {unit}: {why}")).hint(unit.command("stop"))
+            Failure::new(Code::Failed, format!("cannot stop {unit}: {why}"))
+                .hint(unit.command("stop"))
         })?;
         request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
         return Ok(());
@@ -184,10 +200,10 @@ pub(crate) fn shut_down_with_progress(
     }
     if !containers.is_empty() {
         let clauses: Vec<&str> = containers.values().map(String::as_str).collect();
-        let message = format!("cannot shut down {trees}: woodward has exited, but {}", clauses.join("; "));
-        return Err(
-            Failure::new(Code::Failed, message).hint(stop_hint(containers.keys().map(String::as_str)))
-        );
+        let message =
+            format!("cannot shut down {trees}: woodward has exited, but {}", clauses.join("; "));
+        return Err(Failure::new(Code::Failed, message)
+            .hint(stop_hint(containers.keys().map(String::as_str))));
     }
     request.print(&format!("{trees}: stopped; woodward has exited\n"));
     if let Some(unit) = stopped_unit {
@@ -222,12 +238,16 @@ fn is_before_shutdown(fact: &FactLine) -> bool {
 /// Makes Ctrl-C and `--timeout` cancel the wait that an event announces.
 fn follow_wait(fact: &FactLine, endpoint: &Endpoint, wait: Option<&WaitMonitor>) {
     if let Some(id) = fact.marks().wait.filter(|_| fact.has_kind(EventKind::Deferred)) {
-        own_wait::cancel_on_interrupt(&endpoint.socket, own_wait::Cancellable::Reported(id.to_owned()));
+        own_wait::cancel_on_interrupt(
+            &endpoint.socket,
+            own_wait::Cancellable::Reported(id.to_owned()),
+        );
         wait.inspect(|wait| wait.waiting_for(format!("{}, which is busy", fact.path)));
     }
 }
 
-/// The known processes of the services, by PID. Each has the path of its service and its start time.
+/// The known processes of the services, by PID. Each has the path of its service and its start
+/// time.
 #[derive(Default)]
 struct Processes(BTreeMap<i32, (String, u64)>);
 
@@ -273,17 +293,19 @@ fn require_exited(trees: &str, services: &Processes) -> Result<(), Failure> {
         .hint("stop them with woodward sweep FILE, where FILE is the tree file"))
 }
 
-/// Returns the unit that systemd would restart when this daemon's keeper exits, and its restart count so far.
+/// Returns the unit that systemd would restart when this daemon's keeper exits, and its restart
+/// count so far.
 fn restarting_unit(daemon: i32) -> Option<(Unit, u64)> {
-    // Use the parent PID directly, because not every user may check that the parent runs the same program.
+    // Use the parent PID directly, because not every user may check that the parent runs the same
+    // program.
     let keeper = os::Stat::of(daemon).parent()?;
     let unit = Unit::containing(keeper)?;
     let state = UnitState::parse(&systemctl(unit.show_command()).ok()?);
     state.could_restart(keeper).then_some((unit, state.restarts))
 }
 
-/// Waits until systemd has finished stopping the unit, and stops it if systemd has restarted it. Returns
-/// whether the unit is down.
+/// Waits until systemd has finished stopping the unit, and stops it if systemd has restarted it.
+/// Returns whether the unit is down.
 fn wait_for_unit_stop(unit: &Unit, restarts: u64) -> Result<bool, Failure> {
     let mut state = UnitState::default();
     while let Ok(answer) = systemctl(unit.show_command()) {
@@ -317,8 +339,8 @@ fn systemctl(command: Vec<String>) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-/// Returns whether the process is still running. A zombie does not count, and neither does a process that
-/// reused the PID, which has a different start time than `started`.
+/// Returns whether the process is still running. A zombie does not count, and neither does a
+/// process that reused the PID, which has a different start time than `started`.
 fn is_running(pid: i32, started: u64) -> bool {
     !os::Stat::of(pid).has_ended() && clock::started(pid) == started
 }

@@ -6,15 +6,20 @@ use crate::util::report::{Code, Failure};
 use std::path::Path;
 use std::time::Duration;
 
-/// Terminates the processes that a killed woodward left in this run state directory, and returns their
-/// number.
+/// Terminates the processes that a killed woodward left in this run state directory, and returns
+/// their number.
 pub(crate) fn terminate_leftovers(state: &Path, within: Duration) -> Result<usize, Failure> {
-    let cannot = |why: String| Failure::new(Code::Failed, format!("cannot sweep {}: {why}", state.display()));
+    let cannot = |why: String| {
+        Failure::new(Code::Failed, format!("cannot sweep {}: {why}", state.display()))
+    };
     reject_copied_state(state, "sweep")?;
     let swept = woodward_keeper::sweep(state, within, || os::sweep(state));
     let count = swept.map_err(|e| cannot(e.to_string()))?.map_err(|pid| {
-        Failure::new(Code::TryAgain, cannot(format!("woodward is still running, pid {pid}")).message)
-            .hint("run woodward shutdown, or send SIGTERM to that process")
+        Failure::new(
+            Code::TryAgain,
+            cannot(format!("woodward is still running, pid {pid}")).message,
+        )
+        .hint("run woodward shutdown, or send SIGTERM to that process")
     })?;
 
     crate::runtime::recovery::applied::erase_secrets(state);

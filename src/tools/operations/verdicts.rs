@@ -1,5 +1,5 @@
-//! Gets the verdict on a start from the daemons. For a daemon that is too old to give one, the same judge
-//! runs in this process.
+//! Gets the verdict on a start from the daemons. For a daemon that is too old to give one, the same
+//! judge runs in this process.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -58,9 +58,12 @@ pub(crate) fn wait(
     let mut unanswered = asked.len();
     while unanswered > 0 {
         if let Ok(line) = client.wait(async { timeout(CHECK_INTERVAL, lines.recv()).await }) {
-            let lost =
-                || Problem::with_code(Code::TryAgain, "cannot wait: lost the connection to the daemon");
-            match serde_json::from_str(&line.ok_or_else(lost)??).map_err(|error| invalid_response(&error))? {
+            let lost = || {
+                Problem::with_code(Code::TryAgain, "cannot wait: lost the connection to the daemon")
+            };
+            match serde_json::from_str(&line.ok_or_else(lost)??)
+                .map_err(|error| invalid_response(&error))?
+            {
                 Step::Outcome { path, problem: Some(problem), .. } => {
                     return Ok(Waited::Failed(path, problem));
                 }
@@ -77,11 +80,17 @@ pub(crate) fn wait(
 }
 
 /// Sends the lines of `/v1/wait` for one path, which may be empty.
-async fn follow(socket: PathBuf, path: String, terms: Terms, lines: Sender<Result<String, Problem>>) {
-    let route = routes::wait(&path, terms.retries_within).flag("ready_only", terms.proof == Proof::Readiness);
+async fn follow(
+    socket: PathBuf,
+    path: String,
+    terms: Terms,
+    lines: Sender<Result<String, Problem>>,
+) {
+    let route = routes::wait(&path, terms.retries_within)
+        .flag("ready_only", terms.proof == Proof::Readiness);
 
-    // The full build of an older release refuses the request with the first code, and the small build with
-    // the second.
+    // The full build of an older release refuses the request with the first code, and the small
+    // build with the second.
     let refusals = [Code::Usage.number(), Code::Failed.number()];
     let last = match route.forward(&socket, &lines).await {
         Ok(()) => return,
@@ -101,7 +110,9 @@ async fn judge_here(socket: &Path, path: String, terms: Terms) -> Result<Step, P
         let report = routes::status("").call(socket).await?;
         match judge.assess(older_records(report).into_iter().map(Cow::Owned), now) {
             Verdict::Met => break (path, None),
-            Verdict::Failed(unmet) => break (unmet.child.path.clone(), Some(wait::problem(&unmet))),
+            Verdict::Failed(unmet) => {
+                break (unmet.child.path.clone(), Some(wait::problem(&unmet)));
+            }
             Verdict::Pending { .. } => {}
         }
         sleep(CHECK_INTERVAL).await;
@@ -109,8 +120,8 @@ async fn judge_here(socket: &Path, path: String, terms: Terms) -> Result<Step, P
     Ok(Step::Outcome { path, row: None, problem, lines: Vec::new() })
 }
 
-/// Returns the records of an older daemon. It does not show restart types, so a normal exit counts as a
-/// completion only if a running supervisor without a hold has left the service down.
+/// Returns the records of an older daemon. It does not show restart types, so a normal exit counts
+/// as a completion only if a running supervisor without a hold has left the service down.
 pub(super) fn older_records(report: Report) -> Vec<ChildState> {
     let mut records = report.rows;
     let mut without_restarts = HashSet::new();

@@ -1,7 +1,7 @@
 //! How a command waits: polling, `--timeout`, and the messages that say what it is waiting for.
 //!
-//! The timeout and the messages run on threads of their own, so that they also work while the command is
-//! blocked on a daemon or on `systemctl`.
+//! The timeout and the messages run on threads of their own, so that they also work while the
+//! command is blocked on a daemon or on `systemctl`.
 
 use std::iter;
 use std::path::{Path, PathBuf};
@@ -33,8 +33,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 const NO_ANSWER: &str = "the daemon to answer";
 
-/// Yields at once and then after every `interval`, until `within` has passed. It is for conditions that no
-/// response announces, such as the state of a cluster or the arrival of the next daemon.
+/// Yields at once and then after every `interval`, until `within` has passed. It is for conditions
+/// that no response announces, such as the state of a cluster or the arrival of the next daemon.
 pub(crate) fn attempts(interval: Duration, within: Duration) -> impl Iterator<Item = ()> {
     let end = clock::now() + within;
     let later = iter::from_fn(move || (clock::now() < end).then(|| Client::pause(interval)));
@@ -54,14 +54,16 @@ pub(crate) struct Timeout {
 #[derive(Clone)]
 enum Subject {
     Text(String),
-    /// A text that applies unless a busy service of the daemon at this socket delays an operation. The last
-    /// field is the service that is known to delay this command, or is empty.
+    /// A text that applies unless a busy service of the daemon at this socket delays an operation.
+    /// The last field is the service that is known to delay this command, or is empty.
     TextOrBusy(String, PathBuf, String),
-    /// The last field is what the daemon has reported. Without it, the cause is looked up in its status.
+    /// The last field is what the daemon has reported. Without it, the cause is looked up in its
+    /// status.
     Paths(PathBuf, Vec<String>, Option<String>),
 }
 
-/// Enforces the timeout of a command and reports what it is waiting for, until this value is dropped.
+/// Enforces the timeout of a command and reports what it is waiting for, until this value is
+/// dropped.
 pub(crate) struct WaitMonitor {
     subject: Arc<Mutex<Option<Subject>>>,
 }
@@ -82,7 +84,11 @@ impl WaitMonitor {
     }
 
     /// Like [`WaitMonitor::start`], with another hint for the timeout.
-    pub(crate) fn start_with_hint(action: &str, timeout: &Timeout, hint: &'static str) -> WaitMonitor {
+    pub(crate) fn start_with_hint(
+        action: &str,
+        timeout: &Timeout,
+        hint: &'static str,
+    ) -> WaitMonitor {
         let subject = Arc::new(Mutex::new(Some(Subject::Text(NO_ANSWER.to_owned()))));
         let watcher = Watcher { action: action.to_owned(), hint, subject: subject.clone() };
         if let Some(timeout) = timeout.timeout {
@@ -93,7 +99,8 @@ impl WaitMonitor {
         WaitMonitor { subject }
     }
 
-    /// The command now waits for the children at and below `paths`, or for all children if `paths` is empty.
+    /// The command now waits for the children at and below `paths`, or for all children if `paths`
+    /// is empty.
     pub(crate) fn waiting_for_paths(&self, socket: &Path, paths: Vec<String>) {
         *self.subject.locked() = Some(Subject::Paths(socket.to_owned(), paths, None));
     }
@@ -112,14 +119,16 @@ impl WaitMonitor {
     pub(crate) fn waiting_for(&self, text: impl Into<String>) {
         let mut subject = self.subject.locked();
         *subject = Some(match subject.take() {
-            Some(Subject::TextOrBusy(_, socket, known)) => Subject::TextOrBusy(text.into(), socket, known),
+            Some(Subject::TextOrBusy(_, socket, known)) => {
+                Subject::TextOrBusy(text.into(), socket, known)
+            }
             _ => Subject::Text(text.into()),
         });
     }
 
     /// Makes a busy service of this daemon that delays an operation take precedence over
-    /// [`WaitMonitor::waiting_for`]. Other services may delay other operations, so the service `known` is
-    /// named first.
+    /// [`WaitMonitor::waiting_for`]. Other services may delay other operations, so the service
+    /// `known` is named first.
     pub(crate) fn look_for_busy_services(&self, socket: &Path, known: &str) {
         let mut subject = self.subject.locked();
         if let Some(Subject::Text(text) | Subject::TextOrBusy(text, ..)) = &*subject {
@@ -144,7 +153,8 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Calls `action` after `delay` and then at every poll interval, until the command has finished waiting.
+    /// Calls `action` after `delay` and then at every poll interval, until the command has finished
+    /// waiting.
     fn repeat_after(self, delay: Duration, mut action: impl FnMut(&Watcher) + Send + 'static) {
         let spawned = thread::Builder::new().spawn(move || {
             Client::pause(delay);
@@ -184,8 +194,7 @@ impl Watcher {
         let awaited = subject.describe();
         let why = format!("timed out after {} waiting for {}", span(timeout), awaited.text());
         let failure = Failure::new(Code::TryAgain, format!("cannot {}: {why}", self.action));
-        let busy =
-            "to interrupt the busy service, repeat the command with --now, or a shutdown without --when-idle";
+        let busy = "to interrupt the busy service, repeat the command with --now, or a shutdown without --when-idle";
         super::own_wait::cancel(|result| {
             self.exit(&match result {
                 Some(Ok(())) => failure.hint(format!("the operation was cancelled; {busy}")),
@@ -243,7 +252,9 @@ impl Subject {
                 match (describe_cause(&rows, paths), reported) {
                     (Awaited::Busy(_), Some(reported)) => Awaited::Busy(reported.clone()),
                     (_, Some(reported)) => Awaited::Other(reported.clone()),
-                    (found @ Awaited::Unexplained(_), None) => describe_remote_delay(socket).unwrap_or(found),
+                    (found @ Awaited::Unexplained(_), None) => {
+                        describe_remote_delay(socket).unwrap_or(found)
+                    }
                     (found, None) => found,
                 }
             }
@@ -263,7 +274,8 @@ fn describe_delay<'a>(mut rows: impl Iterator<Item = &'a ChildState>) -> Option<
 /// Describes the first service on another host that delays an operation of this daemon.
 fn describe_remote_delay(socket: &Path) -> Option<Awaited> {
     let waits = block_on(routes::waits().call_within(QUERY_TIMEOUT, socket))?.ok()?;
-    let service = waits.iter().flat_map(|wait| &wait.services).find(|service| service.host.is_some())?;
+    let service =
+        waits.iter().flat_map(|wait| &wait.services).find(|service| service.host.is_some())?;
 
     Some(Awaited::Busy(format!("{}, which is {}", service.name(), service.reason.text())))
 }
@@ -273,11 +285,14 @@ fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
     let roots = Roots::new(rows);
     let is_meant =
         |row: &&ChildState| paths.is_empty() || paths.iter().any(|path| is_within(&row.path, path));
-    let busy =
-        rows.iter().filter(is_meant).filter(|row| is_in_transition(row) || row.state == State::Waiting);
+    let busy = rows
+        .iter()
+        .filter(is_meant)
+        .filter(|row| is_in_transition(row) || row.state == State::Waiting);
     // A request also waits while the supervisor is busy with a sibling.
     let siblings = paths.iter().filter_map(|path| roots.active_child(parent(path)?));
-    let cause = busy.chain(siblings).map(|row| roots.root_of(row)).find(|root| is_in_transition(root));
+    let cause =
+        busy.chain(siblings).map(|row| roots.root_of(row)).find(|root| is_in_transition(root));
     let cause = cause.map(|root| Awaited::Other(next_change(root)));
     let is_in_tree = |row: &&ChildState| {
         paths.iter().any(|path| ChildPath::new(path).tree() == ChildPath::new(&row.path).tree())
@@ -293,7 +308,8 @@ fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
 /// Returns the error to report if the daemon accepts a query and does not answer it.
 fn stays_silent(socket: &Path) -> Option<Problem> {
     block_on(async {
-        let query = tokio::time::timeout(MAX_SILENCE, routes::about().call_within(Duration::MAX, socket));
+        let query =
+            tokio::time::timeout(MAX_SILENCE, routes::about().call_within(Duration::MAX, socket));
         query.await.err()?;
         Some(client::silent(socket, MAX_SILENCE).await)
     })?

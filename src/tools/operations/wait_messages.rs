@@ -1,14 +1,15 @@
 //! Decides when a command mentions what it is waiting for.
 //!
-//! A terminal shows the current wait in a line that replaces itself. Elsewhere every line stays, so a wait is
-//! mentioned once, and only when it has lasted.
+//! A terminal shows the current wait in a line that replaces itself. Elsewhere every line stays, so
+//! a wait is mentioned once, and only when it has lasted.
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
 
 use crate::util::report;
 
-/// The number of queries that must find a wait before it is mentioned. The first one comes after two seconds.
+/// The number of queries that must find a wait before it is mentioned. The first one comes after
+/// two seconds.
 const FIRST_WAIT: u32 = 1;
 /// The same for a wait without a known cause, because the daemon may yet name one.
 const UNEXPLAINED_WAIT: u32 = 4;
@@ -26,7 +27,9 @@ impl WaitMessages {
     /// Takes note of the result of one query. `awaited` completes the words "waiting for".
     pub(super) fn report(&mut self, awaited: &str, is_explained: bool) {
         let text = format!("waiting for {awaited}");
-        if std::io::stderr().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb") {
+        if std::io::stderr().is_terminal()
+            && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
+        {
             report::show_progress(&text);
         } else if self.is_due(awaited, is_explained) {
             report::print_stderr(text);
@@ -53,7 +56,8 @@ impl WaitMessages {
 mod tests {
     use super::*;
 
-    /// Returns the waits that are mentioned, if each letter is the result of one query. `?` has no known cause.
+    /// Returns the waits that are mentioned, if each letter is the result of one query. `?` has no
+    /// known cause.
     fn mentioned(queries: &str) -> String {
         let mut messages = WaitMessages::default();
         queries.chars().filter(|wait| messages.is_due(&wait.to_string(), *wait != '?')).collect()

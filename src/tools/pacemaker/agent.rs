@@ -8,15 +8,15 @@
 //! | `monitor` | Queries the daemon. | The tree is healthy. Otherwise 190: recovering; 1: gave up; 7: not running. |
 //! | `reload`, `reload-agent` | Applies the tree file. | All changes were applied. |
 //!
-//! `start` leaves a *host process* behind: `woodward ocf host`, the parent of `woodward run`. When the tree
-//! gives up, the host process writes the reason to a marker file. The action that is running then reports it
-//! at once. That is either `start` or the recurring `monitor`, which watches for [`MONITOR_WATCH_TIME`]. Only
-//! an action can set the reason that `crm_mon` shows. If no action reports the failure, the host process
-//! fails the resource with `crm_resource`.
+//! `start` leaves a *host process* behind: `woodward ocf host`, the parent of `woodward run`. When
+//! the tree gives up, the host process writes the reason to a marker file. The action that is
+//! running then reports it at once. That is either `start` or the recurring `monitor`, which
+//! watches for [`MONITOR_WATCH_TIME`]. Only an action can set the reason that `crm_mon` shows. If
+//! no action reports the failure, the host process fails the resource with `crm_resource`.
 //!
-//! The fencing token is a counter in Pacemaker's cluster state that only increases. The node that is about to
-//! start the tree increments it before anything starts. No other node runs the tree at that time, so there is
-//! only one writer.
+//! The fencing token is a counter in Pacemaker's cluster state that only increases. The node that
+//! is about to start the tree increments it before anything starts. No other node runs the tree at
+//! that time, so there is only one writer.
 #![allow(
     clippy::disallowed_methods,
     reason = "the resource agent is not the daemon, and it runs Pacemaker's tools"
@@ -139,7 +139,8 @@ fn action_timeout() -> Option<Duration> {
 
 /// Returns the directory for the agent's marker files. It is cleared by a reboot.
 fn marker_directory(host: &Host) -> &Path {
-    let directory = host.runtime.iter().find(|directory| directory.is_dir()).or(host.runtime.first());
+    let directory =
+        host.runtime.iter().find(|directory| directory.is_dir()).or(host.runtime.first());
     directory.map_or(Path::new("/run"), PathBuf::as_path)
 }
 
@@ -152,19 +153,22 @@ impl Agent {
             ));
         };
         let words = non_empty_env("OCF_RESKEY_vars").unwrap_or_default();
-        let wrong = |why: &str| (OcfCode::Configured, format!("the parameter `vars` cannot be read: {why}"));
+        let wrong = |why: &str| {
+            (OcfCode::Configured, format!("the parameter `vars` cannot be read: {why}"))
+        };
         let words = shlex::split(&words).ok_or_else(|| wrong("a quote is never closed"))?;
-        let vars =
-            words.iter().map(|word| trees::variable(word).map_err(|why| wrong(&format!("{word}: {why}"))));
+        let vars = words
+            .iter()
+            .map(|word| trees::variable(word).map_err(|why| wrong(&format!("{word}: {why}"))));
         let vars = vars.collect::<Result<Vec<_>, _>>()?;
         let resource = non_empty_env("OCF_RESOURCE_INSTANCE").unwrap_or_default();
         let mut agent = Agent { id: String::new(), tree, vars, resource };
-        // Prefer the ID recorded at the start, so that the right tree is stopped even if its file has
-        // changed.
+        // Prefer the ID recorded at the start, so that the right tree is stopped even if its file
+        // has changed.
         let started = fs::read_to_string(agent.started_id_file(&target::host())).ok();
         agent.id = started.or_else(|| literal_tree_id(&agent.tree)).unwrap_or_default();
-        // The ID contains variables, so the file has to be loaded. Without the file nothing can be started,
-        // and the only question is whether something is running.
+        // The ID contains variables, so the file has to be loaded. Without the file nothing can be
+        // started, and the only question is whether something is running.
         if agent.id.is_empty() && agent.tree.exists() {
             agent.id = agent.plan()?.tree.id.to_string();
         }
@@ -177,11 +181,18 @@ impl Agent {
 
     fn plan(&self) -> Result<Plan, (OcfCode, String)> {
         if !self.tree.exists() {
-            return Err((OcfCode::Installed, format!("{} does not exist on this node", self.tree.display())));
+            return Err((
+                OcfCode::Installed,
+                format!("{} does not exist on this node", self.tree.display()),
+            ));
         }
         // The errors have already been printed to standard error, with their positions.
-        let (plans, _) = trees::plans(&self.trees()).map_err(|failure| (OcfCode::Args, failure.message))?;
-        plans.into_iter().next().ok_or_else(|| (OcfCode::Args, "the tree file contains no tree".to_owned()))
+        let (plans, _) =
+            trees::plans(&self.trees()).map_err(|failure| (OcfCode::Args, failure.message))?;
+        plans
+            .into_iter()
+            .next()
+            .ok_or_else(|| (OcfCode::Args, "the tree file contains no tree".to_owned()))
     }
 
     /// Returns the daemon that runs the tree.
@@ -200,13 +211,16 @@ impl Agent {
 
     /// Returns the path of the file that stores the ID of the tree that this resource started.
     fn started_id_file(&self, host: &Host) -> PathBuf {
-        let name =
-            if self.resource.is_empty() { self.tree.display().to_string() } else { self.resource.clone() };
+        let name = if self.resource.is_empty() {
+            self.tree.display().to_string()
+        } else {
+            self.resource.clone()
+        };
         marker_directory(host).join(format!("{}.ocf", name.replace('/', "+")))
     }
 
-    /// Returns whether woodward has exited and its host process has not yet recorded why. The host process
-    /// holds a lock on the ID file while it runs.
+    /// Returns whether woodward has exited and its host process has not yet recorded why. The host
+    /// process holds a lock on the ID file while it runs.
     fn is_exit_reason_pending(&self, host: &Host) -> bool {
         let hosted = || {
             let started = File::open(self.started_id_file(host));
@@ -220,8 +234,8 @@ impl Agent {
         attempts(POLL_INTERVAL, HOST_REPORT_TIMEOUT).find(|()| !self.is_exit_reason_pending(host));
     }
 
-    /// In a recurring `monitor` of a running tree, waits a while for the tree to give up. Pacemaker cancels
-    /// the wait if it needs another action.
+    /// In a recurring `monitor` of a running tree, waits a while for the tree to give up. Pacemaker
+    /// cancels the wait if it needs another action.
     fn watch_for_failure(&self) {
         let host = target::host();
         let recurs = non_empty_env("OCF_RESKEY_CRM_meta_interval").is_some_and(|ms| ms != "0");
@@ -229,7 +243,8 @@ impl Agent {
             return;
         }
         let gave_up = self.marker_file(&host, "gave-up");
-        let time = action_timeout().map_or(MONITOR_WATCH_TIME, |allowed| MONITOR_WATCH_TIME.min(allowed / 2));
+        let time = action_timeout()
+            .map_or(MONITOR_WATCH_TIME, |allowed| MONITOR_WATCH_TIME.min(allowed / 2));
         attempts(POLL_INTERVAL, time).find(|()| gave_up.exists());
     }
 
@@ -246,8 +261,8 @@ impl Agent {
                 && let Some(daemon) = self.daemon(&client)
                 && let Ok(report) = client.call(daemon, routes::status(&self.id))
             {
-                // A tree that is stopping may have given up. Wait for woodward to exit, which gives a better
-                // reason.
+                // A tree that is stopping may have given up. Wait for woodward to exit, which gives
+                // a better reason.
                 if report.rows.first().is_some_and(|root| root.state == State::Stopping)
                     && clock::now() < begun + MAX_DAEMON_ABSENCE
                 {
@@ -312,7 +327,8 @@ impl Agent {
                 .map_err(|error| (OcfCode::Generic, error.to_string()))?;
             fs::write(self.started_id_file(&host), &self.id)
                 .map_err(|e| failed("cannot save the tree's id", &e))?;
-            fs::write(&starting, "").map_err(|e| failed("cannot record that the tree is starting", &e))?;
+            fs::write(&starting, "")
+                .map_err(|e| failed("cannot record that the tree is starting", &e))?;
 
             let history = places.history.as_deref().filter(|history| history.is_dir());
             let token = self.next_token(history.unwrap_or(&places.run))?;
@@ -323,8 +339,8 @@ impl Agent {
             let program = std::env::current_exe().map_err(|e| failed("cannot run woodward", &e))?;
             let mut command = Command::new(program);
             command.args(["ocf", "host"]).env(GIVEN_TOKEN, token.to_string());
-            // Pacemaker kills the process group of an action that times out, and waits for its output to be
-            // closed. So the host process needs its own group and output.
+            // Pacemaker kills the process group of an action that times out, and waits for its
+            // output to be closed. So the host process needs its own group and output.
             command.process_group(0).stdin(Stdio::null()).stdout(log).stderr(errors);
             child = Some(command.spawn().map_err(|e| failed("woodward", &e))?);
         }
@@ -341,12 +357,14 @@ impl Agent {
             let lives = child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
             match &found {
                 // The new daemon is still starting, and the error describes an earlier run.
-                Ok(Err(failure)) if failure.code == Code::NoDaemon && lives && !gave_up.exists() => {}
+                Ok(Err(failure))
+                    if failure.code == Code::NoDaemon && lives && !gave_up.exists() => {}
                 _ => break found,
             }
         };
 
-        // If the tree gave up during the start, the host process leaves it to this action to report that.
+        // If the tree gave up during the start, the host process leaves it to this action to report
+        // that.
         let why = fs::read_to_string(&gave_up).ok().filter(|_| !running);
         if why.is_some() {
             let _ = fs::write(self.marker_file(&host, "told"), "");
@@ -370,8 +388,8 @@ impl Agent {
         }
     }
 
-    /// Stops the tree. If that takes too long, fails just before Pacemaker's timeout and names the service
-    /// that does not stop. The node is fenced either way.
+    /// Stops the tree. If that takes too long, fails just before Pacemaker's timeout and names the
+    /// service that does not stop. The node is fenced either way.
     fn stop(&self) -> Outcome {
         if self.id.is_empty() {
             return Ok(());
@@ -394,12 +412,17 @@ impl Agent {
         });
         let now = clock::wall();
         let zone = clock::zone(clock::wall());
-        let is_left =
-            |status: &Status<'_>| status.row.kind != Kind::Supervisor && status.row.state == State::Stopping;
+        let is_left = |status: &Status<'_>| {
+            status.row.kind != Kind::Supervisor && status.row.state == State::Stopping
+        };
         rows.iter().flat_map(Report::iter).find(is_left).map_or(
             format!("{} does not stop", self.id),
             |status| {
-                format!("{} does not stop: {}", status.row.path, page::describe_state(status, now, zone))
+                format!(
+                    "{} does not stop: {}",
+                    status.row.path,
+                    page::describe_state(status, now, zone)
+                )
             },
         )
     }
@@ -415,19 +438,20 @@ impl Agent {
 
         let end = clock::now() + MAX_DAEMON_ABSENCE;
         loop {
-            // A daemon that is exiting on its own may close the connection in the middle of its response.
+            // A daemon that is exiting on its own may close the connection in the middle of its
+            // response.
             let asked = match Target::any().client() {
-                Ok(client) => {
-                    self.daemon(&client).map(|daemon| shutdown::shut_down_daemon(&client, daemon, false))
-                }
+                Ok(client) => self
+                    .daemon(&client)
+                    .map(|daemon| shutdown::shut_down_daemon(&client, daemon, false)),
                 Err(_) => None,
             };
             match asked {
                 Some(Ok(())) => break,
                 Some(Err(failure)) if clock::now() > end => return Err(failed(failure)),
                 None if self.keeper_pid(&host).is_none() || clock::now() > end => {
-                    // woodward has exited on its own. Wait for the reason now, or the next start would take
-                    // it for its own.
+                    // woodward has exited on its own. Wait for the reason now, or the next start
+                    // would take it for its own.
                     self.wait_for_exit_reason(&host);
                     break;
                 }
@@ -452,14 +476,15 @@ impl Agent {
         self.vars.iter().for_each(|(name, value)| {
             command.arg("--var").arg(format!("{name}={value}"));
         });
-        let output = command
-            .output()
-            .map_err(|e| (OcfCode::Generic, format!("cannot apply {}: {e}", self.tree.display())))?;
+        let output = command.output().map_err(|e| {
+            (OcfCode::Generic, format!("cannot apply {}: {e}", self.tree.display()))
+        })?;
         let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         if output.status.success() { Ok(()) } else { Err((OcfCode::Generic, why)) }
     }
 
-    /// Runs `woodward run` as a child and, if it fails, reports the reason. This is the `host` action.
+    /// Runs `woodward run` as a child and, if it fails, reports the reason. This is the `host`
+    /// action.
     fn run_host_process(&self) -> Outcome {
         let program = std::env::current_exe().map_err(|e| (OcfCode::Generic, e.to_string()))?;
         let mut command = Command::new(program);
@@ -470,16 +495,17 @@ impl Agent {
 
         let begun = clock::wall();
         let host = target::host();
-        // See [`Agent::is_exit_reason_pending`]. The lock is shared, because the host process of the previous
-        // start may still be running.
-        let _alive =
-            File::open(self.started_id_file(&host)).and_then(|file| file.lock_shared().map(|()| file));
+        // See [`Agent::is_exit_reason_pending`]. The lock is shared, because the host process of
+        // the previous start may still be running.
+        let _alive = File::open(self.started_id_file(&host))
+            .and_then(|file| file.lock_shared().map(|()| file));
         let status = command.status().map_err(|e| (OcfCode::Generic, e.to_string()))?;
         if status.success() || self.marker_file(&host, "stopping").exists() {
             return Ok(());
         }
 
-        let why = self.failure_reason(begun).unwrap_or_else(|| format!("{} exited: {status}", self.id));
+        let why =
+            self.failure_reason(begun).unwrap_or_else(|| format!("{} exited: {status}", self.id));
         // Write the file atomically, because a waiting action reads it as soon as it exists.
         let gave_up = self.marker_file(&host, "gave-up");
         let new = self.marker_file(&host, "gives-up");
@@ -513,10 +539,11 @@ impl Agent {
         Ok(())
     }
 
-    /// Stores the failure reason in a node attribute, where `crm_mon -A` and `woodward cluster why` find it.
-    /// An empty reason clears it.
+    /// Stores the failure reason in a node attribute, where `crm_mon -A` and `woodward cluster why`
+    /// find it. An empty reason clears it.
     ///
-    /// This is needed because Pacemaker records no reason for a failure reported with `crm_resource`.
+    /// This is needed because Pacemaker records no reason for a failure reported with
+    /// `crm_resource`.
     fn publish_failure_reason(&self, why: &str) {
         let name = tools::gave_up_attribute(&self.id);
         let mut words = vec!["--name", &name, "--update", why];
@@ -540,18 +567,24 @@ impl Agent {
         Some(format!("{} gave up: {why}", self.id))
     }
 
-    /// Allocates a fencing token that is higher than that of any earlier start of this tree on any node.
+    /// Allocates a fencing token that is higher than that of any earlier start of this tree on any
+    /// node.
     fn next_token(&self, directory: &Path) -> Result<u64, (OcfCode, String)> {
         let own = directory.join("fencing-token");
-        let last = fs::read_to_string(&own).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-        let none = |why| (OcfCode::Generic, format!("cannot start {}: no fencing token: {why}", self.id));
-        let known = if is_called_by_pacemaker() { tools::token(&self.id).map_err(none)? } else { 0 };
+        let last =
+            fs::read_to_string(&own).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+        let none =
+            |why| (OcfCode::Generic, format!("cannot start {}: no fencing token: {why}", self.id));
+        let known =
+            if is_called_by_pacemaker() { tools::token(&self.id).map_err(none)? } else { 0 };
         let next = last.max(known) + 1;
         if is_called_by_pacemaker() {
             tools::set_token(&self.id, next).map_err(none)?;
         }
         let kept = fs::write(&own, format!("{next}\n"));
-        kept.map_err(|e| (OcfCode::Generic, format!("cannot start {}: {}: {e}", self.id, own.display())))?;
+        kept.map_err(|e| {
+            (OcfCode::Generic, format!("cannot start {}: {}: {e}", self.id, own.display()))
+        })?;
         Ok(next)
     }
 }
@@ -562,10 +595,12 @@ fn kill_containers(containers: &StartedContainers) -> Outcome {
     for container in containers.all() {
         let command = ["docker", "stop", "-t", "0", container.name.as_str()].map(str::to_owned);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| (OcfCode::Generic, format!("cannot run docker: {error}")))?;
+        let runtime =
+            runtime.map_err(|error| (OcfCode::Generic, format!("cannot run docker: {error}")))?;
 
-        let answer =
-            runtime.block_on(async { tokio::time::timeout(DOCKER_TIMEOUT, sidecar::asked(&command)).await });
+        let answer = runtime.block_on(async {
+            tokio::time::timeout(DOCKER_TIMEOUT, sidecar::asked(&command)).await
+        });
         if matches!(answer, Ok(Ok(_))) {
             // A record that remains only makes the next stop repeat the command.
             let _ = containers.remove(&container.name);
@@ -576,8 +611,9 @@ fn kill_containers(containers: &StartedContainers) -> Outcome {
     Ok(())
 }
 
-/// Maps the conditions of a running tree to the result of `monitor`. The result is at worst "degraded",
-/// because Pacemaker must not recover a tree while woodward is still within its restart limits.
+/// Maps the conditions of a running tree to the result of `monitor`. The result is at worst
+/// "degraded", because Pacemaker must not recover a tree while woodward is still within its restart
+/// limits.
 fn monitor_outcome(report: &Report) -> Outcome {
     let now = clock::wall();
     let zone = clock::zone(clock::wall());
@@ -587,8 +623,9 @@ fn monitor_outcome(report: &Report) -> Outcome {
             && !row.manual
             && row.held.is_none()
     };
-    let describe =
-        |status: Status<'_>| format!("{}: {}", status.row.path, page::describe_state(status, now, zone));
+    let describe = |status: Status<'_>| {
+        format!("{}: {}", status.row.path, page::describe_state(status, now, zone))
+    };
     let mut descriptions = report.iter().filter(troubled).map(describe);
     let root = report.iter().next().filter(|root| root.verdict.condition.stays_down());
     let first = descriptions.next().or_else(|| root.map(describe));
@@ -612,8 +649,8 @@ fn is_called_by_pacemaker() -> bool {
 
 /// Returns the agent's metadata. If the tree file can be read, the timeouts are derived from it.
 ///
-/// The format is OCF 1.0, which every version of Pacemaker and every agent tester understands. Its `reload`
-/// action, for parameters that are not unique, is called `reload-agent` in OCF 1.1.
+/// The format is OCF 1.0, which every version of Pacemaker and every agent tester understands. Its
+/// `reload` action, for parameters that are not unique, is called `reload-agent` in OCF 1.1.
 fn meta_data() -> String {
     let plan = non_empty_env("OCF_RESKEY_tree")
         .and_then(|_| Agent::from_environment().ok())

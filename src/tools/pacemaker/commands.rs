@@ -10,8 +10,8 @@ use crate::util::report::{Code, Failure};
 /// The lifetime of a move constraint, after which Pacemaker drops it if this command could not.
 const MOVE_LIFETIME: Duration = Duration::from_secs(300);
 
-/// Runs the cluster command `verb`. `get` looks up its parameters by name. `move`, `drain` and `start`
-/// wait up to `timeout` until Pacemaker has no actions left.
+/// Runs the cluster command `verb`. `get` looks up its parameters by name. `move`, `drain` and
+/// `start` wait up to `timeout` until Pacemaker has no actions left.
 pub fn run_command(
     verb: &str,
     get: &dyn Fn(&str) -> Option<String>,
@@ -25,7 +25,8 @@ pub fn run_command(
     let resource = |action: &str, more: &[&str]| {
         run("crm_resource", &[&[action, "--resource", group.as_str()][..], more].concat())
     };
-    let role = |role| resource("--meta", &["--set-parameter", "target-role", "--parameter-value", role]);
+    let role =
+        |role| resource("--meta", &["--set-parameter", "target-role", "--parameter-value", role]);
     let on_node: Vec<&str> = node.iter().flat_map(|node| ["--node", node.as_str()]).collect();
 
     match verb {
@@ -35,8 +36,8 @@ pub fn run_command(
             let lifetime = format!("PT{}S", timeout.max(MOVE_LIFETIME).as_secs());
             resource("--move", &[&["--lifetime", lifetime.as_str()][..], &on_node].concat())?;
             let moved = wait_until_idle(timeout);
-            // `resource-stickiness` keeps the group where it is now. A leftover move constraint would pin it
-            // there.
+            // `resource-stickiness` keeps the group where it is now. A leftover move constraint
+            // would pin it there.
             moved.and(resource("--clear", &[]))
         }
         "drain" => {
@@ -44,12 +45,18 @@ pub fn run_command(
             settled()
         }
         "undrain" => attribute(&["--node", &text("node"), "--name", "standby", "--delete"]),
-        "maintenance" => {
-            attribute(&["--type", "crm_config", "--name", "maintenance-mode", "--update", &text("on")])
-        }
+        "maintenance" => attribute(&[
+            "--type",
+            "crm_config",
+            "--name",
+            "maintenance-mode",
+            "--update",
+            &text("on"),
+        ]),
         "forgive" => resource("--cleanup", &on_node),
         "stop" => {
-            let by = ["SUDO_USER", "USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
+            let by =
+                ["SUDO_USER", "USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
             let by = by.unwrap_or_else(|| format!("uid {}", nix::unistd::getuid()));
             let reason = get("text").map(|text| format!(": \"{text}\"")).unwrap_or_default();
             tools::set_stop_note(&group, &format!("stopped by {by}{reason}")).map_err(failed)?;

@@ -1,5 +1,5 @@
-//! The Pacemaker configuration for a tree: its resource with timeouts above the tree's own, its addresses,
-//! and its constraints.
+//! The Pacemaker configuration for a tree: its resource with timeouts above the tree's own, its
+//! addresses, and its constraints.
 //!
 //! | `[failover]` | Pacemaker |
 //! |---|---|
@@ -19,15 +19,16 @@ use super::AGENT;
 use crate::plan::failover::{Agent, Failover};
 use crate::plan::{Plan, outline};
 
-/// The resource stickiness. It exceeds the sum of all scores, so that no tree fails back automatically.
+/// The resource stickiness. It exceeds the sum of all scores, so that no tree fails back
+/// automatically.
 const STICKINESS: &str = "1000";
 /// The timeout for a start or stop that has no limit of its own.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The time that a start or a stop needs in addition to that of the services.
 const MARGIN: Duration = Duration::from_secs(30);
 
-/// The note about what failover relies on. The site must configure this, because it affects every resource of
-/// the cluster.
+/// The note about what failover relies on. The site must configure this, because it affects every
+/// resource of the cluster.
 const REQUIREMENTS: &str = "cluster properties are left as they are: failover needs working fencing and a quorum policy other than ignore";
 
 /// The Pacemaker configuration for one tree.
@@ -102,7 +103,8 @@ impl Config {
 
         let mut params = vec![("tree".to_owned(), file.display().to_string())];
         if !vars.is_empty() {
-            let vars: Vec<String> = vars.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            let vars: Vec<String> =
+                vars.iter().map(|(name, value)| format!("{name}={value}")).collect();
             let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:,+@%=".contains(c);
             let one = |word: &String| {
                 if word.chars().all(plain) {
@@ -118,7 +120,8 @@ impl Config {
             id: format!("{group}-tree"),
             agent: AGENT.to_owned(),
             params,
-            // The agent's `monitor` action itself watches the tree for a while, so the interval can be short.
+            // The agent's `monitor` action itself watches the tree for a while, so the interval can
+            // be short.
             operations: operations(start, stop, 1),
         };
 
@@ -188,7 +191,8 @@ impl Config {
                     .to_owned(),
             );
             self.notes.push(
-                "replace the upper-case placeholders with the options of each node's fence device".to_owned(),
+                "replace the upper-case placeholders with the options of each node's fence device"
+                    .to_owned(),
             );
         }
     }
@@ -197,11 +201,14 @@ impl Config {
 /// Returns a stonith resource for one node, with placeholders for its options.
 fn stonith_resource(node: &str, agent: &Agent) -> Primitive {
     let program = agent.command.first();
-    let program =
-        program.and_then(|program| program.rsplit('/').next()).filter(|name| name.starts_with("fence_"));
+    let program = program
+        .and_then(|program| program.rsplit('/').next())
+        .filter(|name| name.starts_with("fence_"));
     let text = |name: &str, value: String| (name.to_owned(), value);
-    let mut params =
-        vec![text("pcmk_host_list", node.to_owned()), text("pcmk_host_check", "static-list".to_owned())];
+    let mut params = vec![
+        text("pcmk_host_list", node.to_owned()),
+        text("pcmk_host_check", "static-list".to_owned()),
+    ];
     match &agent.options_file {
         Some(file) => params.push(text("ip", format!("AS-IN-{}", file.display()))),
         None => params.push(text("ip", format!("MANAGEMENT-CARD-OF-{node}"))),
@@ -224,18 +231,22 @@ fn operations(start: u64, stop: u64, every: u64) -> Vec<Operation> {
     ]
 }
 
-/// Returns the start and stop timeouts in whole seconds. They exceed the tree's own limits, because Pacemaker
-/// fences a node on which a stop times out.
+/// Returns the start and stop timeouts in whole seconds. They exceed the tree's own limits, because
+/// Pacemaker fences a node on which a stop times out.
 pub fn timeouts(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
     let id = &plan.tree.id;
     let mut whole = |time: Option<Duration>, what: &str| {
         if time.is_none() {
-            notes.push(format!("{id} has no timeout for its {what}: using {}s", FALLBACK_TIMEOUT.as_secs()));
+            notes.push(format!(
+                "{id} has no timeout for its {what}: using {}s",
+                FALLBACK_TIMEOUT.as_secs()
+            ));
         }
         let time = time.unwrap_or(FALLBACK_TIMEOUT) + MARGIN;
         time.as_secs() + u64::from(time.subsec_nanos() > 0)
     };
-    let of_group = plan.pacemaker.as_ref().or(plan.failover.as_ref()).and_then(|own| own.group.start_within);
+    let of_group =
+        plan.pacemaker.as_ref().or(plan.failover.as_ref()).and_then(|own| own.group.start_within);
     let start = of_group.or_else(|| outline::longest_start(plan));
     (whole(start, "start"), whole(outline::longest_stop(plan), "stop"))
 }

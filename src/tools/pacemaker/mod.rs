@@ -1,4 +1,5 @@
-//! Runs trees under Pacemaker: an existing Pacemaker cluster carries out a tree's `[failover]` table.
+//! Runs trees under Pacemaker: an existing Pacemaker cluster carries out a tree's `[failover]`
+//! table.
 //!
 //! ```text
 //! plan ─ config: resources, constraints ─ write: crm, pcs, cib    woodward pacemaker generate
@@ -6,8 +7,8 @@
 //! operator's request ─ commands ─► crm_resource, crm_attribute    woodward cluster move, drain, maintenance
 //! ```
 //!
-//! A tree is one Pacemaker resource. woodward controls the order inside the tree. Pacemaker decides where the
-//! tree runs and which nodes are fenced.
+//! A tree is one Pacemaker resource. woodward controls the order inside the tree. Pacemaker decides
+//! where the tree runs and which nodes are fenced.
 
 pub mod agent;
 pub mod commands;

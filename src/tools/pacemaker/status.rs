@@ -1,8 +1,8 @@
-//! Converts the output of `crm_mon` and `crm_simulate` into the same cluster status that an etcd-based
-//! cluster provides.
+//! Converts the output of `crm_mon` and `crm_simulate` into the same cluster status that an
+//! etcd-based cluster provides.
 //!
-//! A *group* is a resource of the agent `ocf:woodward:tree`, together with the resource group that contains
-//! it. The group is up when all those resources are started.
+//! A *group* is a resource of the agent `ocf:woodward:tree`, together with the resource group that
+//! contains it. The group is up when all those resources are started.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,16 +11,19 @@ use roxmltree::{Document, Node as Element};
 use super::AGENT;
 use super::tools::{self, run_tool};
 use crate::control::cluster::condition::is_stopped;
-use crate::control::cluster::sheet::{Avoided, Candidate, Foretold, Node, Part, Seen, Sheet, Term, Word};
+use crate::control::cluster::sheet::{
+    Avoided, Candidate, Foretold, Node, Part, Seen, Sheet, Term, Word,
+};
 use crate::os::clock;
 use crate::util::sort::CollectMap;
 
-/// Returns the status of this host's Pacemaker cluster, or `None` if Pacemaker is missing or does not
-/// respond.
+/// Returns the status of this host's Pacemaker cluster, or `None` if Pacemaker is missing or does
+/// not respond.
 pub fn query() -> Option<Sheet> {
     let text = run_tool("crm_mon", &["--output-as=xml", "--show-node-attributes"]).ok()?;
     let here = run_tool("crm_node", &["--name"]).unwrap_or_default();
-    let mut sheet = parse_status(&text, here.trim(), clock::wall(), &|tree| tools::token(tree).unwrap_or(0))?;
+    let mut sheet =
+        parse_status(&text, here.trim(), clock::wall(), &|tree| tools::token(tree).unwrap_or(0))?;
     if let Ok(constraints) = run_tool("cibadmin", &["--query", "--scope", "constraints"]) {
         add_bans(&mut sheet.groups, &constraints);
     }
@@ -37,20 +40,24 @@ pub fn unfenced_node(nodes: &[Node]) -> Option<&str> {
     nodes.iter().find(|node| node.state == Seen::Silent).map(|node| node.name.as_str())
 }
 
-/// Returns what to do about a node that Pacemaker has lost. Without quorum, the reporting node may be the one
-/// that is cut off, and the other may be healthy.
+/// Returns what to do about a node that Pacemaker has lost. Without quorum, the reporting node may
+/// be the one that is cut off, and the other may be healthy.
 pub(crate) fn advice_on_lost_node(lost: &str, has_quorum: bool) -> String {
     if has_quorum {
-        format!("wait for its fencing, or power off {lost} and run `woodward cluster confirm {lost}`")
+        format!(
+            "wait for its fencing, or power off {lost} and run `woodward cluster confirm {lost}`"
+        )
     } else {
         format!("this node has no quorum, so run crm_mon -1 on {lost} to see whether it is down")
     }
 }
 
-/// Notes on each candidate without a known obstacle whether Pacemaker's scheduler rules it out, as for failures,
-/// colocations and rules on node attributes. That takes a run of the scheduler, so [`query`] leaves it out.
+/// Notes on each candidate without a known obstacle whether Pacemaker's scheduler rules it out, as
+/// for failures, colocations and rules on node attributes. That takes a run of the scheduler, so
+/// [`query`] leaves it out.
 pub(crate) fn add_scores(groups: &mut [Part]) {
-    let Ok(text) = run_tool("crm_simulate", &["--live-check", "--show-scores", "--output-as=xml"]) else {
+    let Ok(text) = run_tool("crm_simulate", &["--live-check", "--show-scores", "--output-as=xml"])
+    else {
         return;
     };
     let Ok(document) = Document::parse(&text) else { return };
@@ -59,14 +66,19 @@ pub(crate) fn add_scores(groups: &mut [Part]) {
     let weights = document.descendants().filter(|element| element.has_tag_name("node_weight"));
     let mut scores = HashMap::new();
     for weight in weights {
-        scores.insert((weight.attribute("id"), weight.attribute("node")), weight.attribute("score"));
+        scores
+            .insert((weight.attribute("id"), weight.attribute("node")), weight.attribute("score"));
     }
 
     for tree in trees(document.root_element()) {
         let parts = groups.iter_mut().filter(|part| part.group == tree.group);
-        for candidate in parts.flat_map(|part| &mut part.candidates).filter(|one| one.why_not.is_empty()) {
+        for candidate in
+            parts.flat_map(|part| &mut part.candidates).filter(|one| one.why_not.is_empty())
+        {
             let key = (Some(tree.first_member.as_str()), Some(candidate.node.as_str()));
-            if let Some(score) = scores.get(&key).copied().flatten().filter(|score| score.starts_with('-')) {
+            if let Some(score) =
+                scores.get(&key).copied().flatten().filter(|score| score.starts_with('-'))
+            {
                 candidate.why_not.push(format!("Pacemaker gives this node the score {score}"));
             }
         }
@@ -82,13 +94,16 @@ fn add_bans(groups: &mut [Part], constraints: &str) {
         let parts = groups.iter_mut().filter(|part| Some(part.group.as_str()) == group);
         for candidate in parts.flat_map(|part| &mut part.candidates) {
             if bars(location, &candidate.node) {
-                candidate.why_not.push(format!("the location constraint {id} bans the group from this node"));
+                candidate
+                    .why_not
+                    .push(format!("the location constraint {id} bans the group from this node"));
             }
         }
     }
 }
 
-/// Returns whether a location constraint bars `node`. A rule counts only as far as it compares node names.
+/// Returns whether a location constraint bars `node`. A rule counts only as far as it compares node
+/// names.
 fn bars(location: Element<'_, '_>, node: &str) -> bool {
     let is_ban = |element: &Element<'_, '_>| element.attribute("score") == Some("-INFINITY");
     let is_met = |test: Element<'_, '_>| {
@@ -98,23 +113,36 @@ fn bars(location: Element<'_, '_>, node: &str) -> bool {
     };
     let applies = |rule: Element<'_, '_>| {
         let mut tests = rule.children().filter(Element::is_element);
-        if rule.attribute("boolean-op") == Some("or") { tests.any(is_met) } else { tests.all(is_met) }
+        if rule.attribute("boolean-op") == Some("or") {
+            tests.any(is_met)
+        } else {
+            tests.all(is_met)
+        }
     };
     (is_ban(&location) && location.attribute("node") == Some(node))
         || location.children().filter(is_ban).any(applies)
 }
 
 /// Parses the output of `crm_mon`. `tokens` returns the fencing token of a tree.
-pub fn parse_status(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u64) -> Option<Sheet> {
+pub fn parse_status(
+    text: &str,
+    here: &str,
+    now: u64,
+    tokens: &dyn Fn(&str) -> u64,
+) -> Option<Sheet> {
     let document = Document::parse(text).ok()?;
     let root = document.root_element();
     let find = |name: &str| root.descendants().find(|element| element.has_tag_name(name));
     let someone = || Word { by: "an operator".to_owned(), text: None };
-    let maintenance = find("cluster_options").filter(|options| is_true(*options, "maintenance-mode"));
+    let maintenance =
+        find("cluster_options").filter(|options| is_true(*options, "maintenance-mode"));
 
     let trees = trees(root);
-    let mut nodes: Vec<Node> =
-        find("nodes")?.children().filter(Element::is_element).map(|node| parse_node(node)).collect();
+    let mut nodes: Vec<Node> = find("nodes")?
+        .children()
+        .filter(Element::is_element)
+        .map(|node| parse_node(node))
+        .collect();
     for node in &mut nodes {
         let on = |tree: &&TreeResource| tree.node.as_deref() == Some(&node.name);
         node.groups = trees.iter().filter(on).map(|tree| tree.group.clone()).collect();
@@ -122,7 +150,8 @@ pub fn parse_status(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u
     }
 
     let words = attributes(root);
-    let groups = trees.iter().map(|tree| parse_group(tree, root, &nodes, &words, now, tokens)).collect();
+    let groups =
+        trees.iter().map(|tree| parse_group(tree, root, &nodes, &words, now, tokens)).collect();
     Some(Sheet {
         engine: Some("pacemaker".to_owned()),
         cluster: "of Pacemaker".to_owned(),
@@ -141,19 +170,24 @@ pub fn preview(sheet: &Sheet, dead: &[String]) -> Result<Vec<Foretold>, String> 
     let mut words = vec!["--live-check", "--simulate", "--output-as=xml"];
     dead.iter().for_each(|node| words.extend(["--node-fail", node.as_str()]));
     let text = run_tool("crm_simulate", &words)?;
-    parse_preview(&text, sheet, dead).ok_or_else(|| "cannot parse the output of crm_simulate".to_owned())
+    parse_preview(&text, sheet, dead)
+        .ok_or_else(|| "cannot parse the output of crm_simulate".to_owned())
 }
 
 /// Parses the output of `crm_simulate` into a prediction for each group of the `dead` nodes.
 pub fn parse_preview(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<Foretold>> {
     let document = Document::parse(text).ok()?;
-    let after = document.descendants().find(|element| element.has_tag_name("revised_cluster_status"))?;
+    let after =
+        document.descendants().find(|element| element.has_tag_name("revised_cluster_status"))?;
     let after = trees(after);
-    let concerned =
-        sheet.groups.iter().filter(|part| part.node.as_ref().is_some_and(|node| dead.contains(node)));
+    let concerned = sheet
+        .groups
+        .iter()
+        .filter(|part| part.node.as_ref().is_some_and(|node| dead.contains(node)));
     let mut order: BTreeMap<String, usize> = BTreeMap::new();
     let descriptions = concerned.map(|part| {
-        let to = after.iter().find(|tree| tree.group == part.group).and_then(|tree| tree.node.clone());
+        let to =
+            after.iter().find(|tree| tree.group == part.group).and_then(|tree| tree.node.clone());
         let place = to.as_ref().map_or(0, |to| {
             let place = order.entry(to.clone()).or_default();
             *place += 1;
@@ -215,9 +249,11 @@ fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
             () => "starting",
         });
 
-        let is_disabled =
-            resource.attribute("target_role").is_some_and(|role| role.eq_ignore_ascii_case("stopped"));
-        let name = |element: Element<'_, '_>| element.attribute("id").unwrap_or_default().to_owned();
+        let is_disabled = resource
+            .attribute("target_role")
+            .is_some_and(|role| role.eq_ignore_ascii_case("stopped"));
+        let name =
+            |element: Element<'_, '_>| element.attribute("id").unwrap_or_default().to_owned();
         TreeResource {
             group: name(above.unwrap_or(resource)),
             resource: name(resource),
@@ -236,7 +272,8 @@ fn parse_node(node: Element<'_, '_>) -> Node {
         () if is_true(node, "online") => Seen::Alive,
         () => Seen::Absent,
     };
-    let drained = is_true(node, "standby").then(|| Word { by: "an operator".to_owned(), text: None });
+    let drained =
+        is_true(node, "standby").then(|| Word { by: "an operator".to_owned(), text: None });
     Node {
         name: node.attribute("name").unwrap_or_default().to_owned(),
         state,
@@ -277,14 +314,16 @@ fn parse_group(
     tokens: &dyn Fn(&str) -> u64,
 ) -> Part {
     let key = tools::gave_up_attribute(&tree.group);
-    let gave_up = |node: &str| words.get(&(node.to_owned(), key.clone())).filter(|text| !text.is_empty());
+    let gave_up =
+        |node: &str| words.get(&(node.to_owned(), key.clone())).filter(|text| !text.is_empty());
     let started = tree.node.as_deref().and_then(|node| last_start(root, node, &tree.resource));
 
     let lost = unfenced_node(nodes);
     let why = match (&tree.node, nodes.iter().find_map(|node| gave_up(&node.name))) {
         (None, _) if tree.is_disabled => "stopped by an operator".to_owned(),
         (None, _) if !has_quorum(root) => {
-            "this node has no quorum, so run crm_mon -1 on another node to see where it runs".to_owned()
+            "this node has no quorum, so run crm_mon -1 on another node to see where it runs"
+                .to_owned()
         }
         (None, _) if lost.is_some() => {
             let lost = lost.unwrap_or_default();
@@ -301,11 +340,16 @@ fn parse_group(
         match node.state {
             Seen::Alive => {}
             Seen::Absent => why_not.push("it is offline".to_owned()),
-            Seen::Silent | Seen::Fenced => why_not.push("Pacemaker reports it as unclean".to_owned()),
+            Seen::Silent | Seen::Fenced => {
+                why_not.push("Pacemaker reports it as unclean".to_owned())
+            }
         }
         why_not.extend(node.drained.as_ref().map(|_| "it is drained".to_owned()));
-        why_not.extend((tree.is_disabled && tree.node.is_none()).then(|| "the group is stopped".to_owned()));
-        let avoided = gave_up(&node.name).map(|why| Avoided { why: why.clone(), since: 0, left: 0 });
+        why_not.extend(
+            (tree.is_disabled && tree.node.is_none()).then(|| "the group is stopped".to_owned()),
+        );
+        let avoided =
+            gave_up(&node.name).map(|why| Avoided { why: why.clone(), since: 0, left: 0 });
         why_not.extend(avoided.as_ref().map(|avoided| avoided.why.clone()));
         Candidate { node: node.name.clone(), why_not, avoided: None }
     };
@@ -343,11 +387,15 @@ fn last_start(root: Element<'_, '_>, node: &str, resource: &str) -> Option<(u64,
     let history = root.descendants().find(|element| element.has_tag_name("node_history"))?;
     let node = history.children().find(|element| element.attribute("name") == Some(node))?;
     let resource = node.children().find(|element| element.attribute("id") == Some(resource))?;
-    let start = resource.children().rfind(|operation| operation.attribute("task") == Some("start"))?;
+    let start =
+        resource.children().rfind(|operation| operation.attribute("task") == Some("start"))?;
     let took = start.attribute("exec-time")?.trim_end_matches("ms").parse().ok()?;
     // Both timestamps come from the same `crm_mon` output, so they have the same clock and format.
     let seconds = |text: &str| parse_timestamp(text);
-    let now = root.descendants().find(|element| element.has_tag_name("last_update"))?.attribute("time")?;
+    let now = root
+        .descendants()
+        .find(|element| element.has_tag_name("last_update"))?
+        .attribute("time")?;
     let ago = seconds(now)?.checked_sub(seconds(start.attribute("last-rc-change")?)?)?;
     Some((ago * 1000, took))
 }
@@ -364,7 +412,8 @@ fn parse_timestamp(text: &str) -> Option<u64> {
 }
 
 fn has_quorum(root: Element<'_, '_>) -> bool {
-    root.descendants().any(|element| element.has_tag_name("current_dc") && is_true(element, "with_quorum"))
+    root.descendants()
+        .any(|element| element.has_tag_name("current_dc") && is_true(element, "with_quorum"))
 }
 
 fn is_true(element: Element<'_, '_>, name: &str) -> bool {
@@ -380,7 +429,9 @@ mod tests {
         for (agent, count) in
             [("ocf:woodward:tree", 1), ("ocf::woodward:tree", 1), ("ocf::heartbeat:tree", 0)]
         {
-            let xml = format!(r#"<resources><resource id="t-tree" resource_agent="{agent}"/></resources>"#);
+            let xml = format!(
+                r#"<resources><resource id="t-tree" resource_agent="{agent}"/></resources>"#
+            );
             let document = Document::parse(&xml).expect("it is XML");
             assert_eq!(trees(document.root_element()).len(), count, "{agent}");
         }

@@ -6,7 +6,8 @@
 
 use std::process::{Command, Stdio};
 
-/// Runs a tool and returns its standard output. The error names the tool and quotes its last line of output.
+/// Runs a tool and returns its standard output. The error names the tool and quotes its last line
+/// of output.
 pub fn run_tool(program: &str, words: &[&str]) -> Result<String, String> {
     let finished = Command::new(program).args(words).stdin(Stdio::null()).output();
     let finished = finished.map_err(|error| format!("{program}: {error}"))?;
@@ -15,13 +16,18 @@ pub fn run_tool(program: &str, words: &[&str]) -> Result<String, String> {
     } else {
         let output = [finished.stderr, finished.stdout].concat();
         let output = String::from_utf8_lossy(&output);
-        let why =
-            output.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("it failed").to_owned();
+        let why = output
+            .lines()
+            .map(str::trim)
+            .rfind(|line| !line.is_empty())
+            .unwrap_or("it failed")
+            .to_owned();
         Err(format!("{program}: {why}"))
     }
 }
 
-/// Returns a tree's fencing token: a cluster property that each start increases, or 0 before the first start.
+/// Returns a tree's fencing token: a cluster property that each start increases, or 0 before the
+/// first start.
 ///
 /// A failed query is an error, because starting again from 0 would make the token decrease.
 pub fn token(tree: &str) -> Result<u64, String> {
@@ -35,21 +41,24 @@ pub fn token(tree: &str) -> Result<u64, String> {
 pub fn set_token(tree: &str, token: u64) -> Result<(), String> {
     let name = token_name(tree);
     let token = token.to_string();
-    run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &token]).map(drop)
+    run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &token])
+        .map(drop)
 }
 
-/// Records who stopped a tree and why. The note carries the current fencing token, so it is void once the
-/// tree has been started again by any means.
+/// Records who stopped a tree and why. The note carries the current fencing token, so it is void
+/// once the tree has been started again by any means.
 pub fn set_stop_note(tree: &str, note: &str) -> Result<(), String> {
     let name = stop_note_name(tree);
     let value = format!("{} {note}", token(tree)?);
-    run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &value]).map(drop)
+    run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &value])
+        .map(drop)
 }
 
 /// Returns the note that was recorded when the tree was stopped under this fencing token.
 pub fn stop_note(tree: &str, token: u64) -> Option<String> {
     let name = stop_note_name(tree);
-    let value = run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--query", "--quiet"]);
+    let value =
+        run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--query", "--quiet"]);
     value.ok()?.trim().strip_prefix(&format!("{token} ")).map(str::to_owned)
 }
 

@@ -1,5 +1,5 @@
-//! Writes the configuration in three formats: crmsh, a `pcs` script, and CIB XML. The output is always
-//! complete, so that two versions can be compared line by line.
+//! Writes the configuration in three formats: crmsh, a `pcs` script, and CIB XML. The output is
+//! always complete, so that two versions can be compared line by line.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -15,7 +15,8 @@ pub fn crm(trees: &[Config]) -> String {
     let members = trees.iter().flat_map(|tree| &tree.members);
     for primitive in fences(trees).into_iter().chain(members) {
         let params: String = primitive.params.iter().map(pair).collect();
-        let _ = write!(out, "primitive {} {} \\\n    params{params}", primitive.id, primitive.agent);
+        let _ =
+            write!(out, "primitive {} {} \\\n    params{params}", primitive.id, primitive.agent);
         for Operation { name, interval, timeout } in &primitive.operations {
             let _ = write!(out, " \\\n    op {name} interval={interval}s timeout={timeout}s");
         }
@@ -36,7 +37,11 @@ pub fn crm(trees: &[Config]) -> String {
                 writeln!(out, "location {group}-on-{node} {group} {score}: {node}")
             }
             Constraint::Only(nodes) => {
-                writeln!(out, "location {group}-only {group} rule -inf: {}", other_nodes_rule(nodes))
+                writeln!(
+                    out,
+                    "location {group}-only {group} rule -inf: {}",
+                    other_nodes_rule(nodes)
+                )
             }
             Constraint::Colocation { other, apart } => {
                 let (word, score) = colocation_name_and_score(*apart);
@@ -47,8 +52,8 @@ pub fn crm(trees: &[Config]) -> String {
     out
 }
 
-/// The start of the `pcs` script. The script edits a copy of the configuration and pushes the changes in one
-/// step, so that no resource starts before its constraints exist.
+/// The start of the `pcs` script. The script edits a copy of the configuration and pushes the
+/// changes in one step, so that no resource starts before its constraints exist.
 const PCS_PROLOGUE: &str = r#"set -e
 before=$(mktemp) after=$(mktemp)
 trap 'rm -f "$before" "$after"' EXIT
@@ -70,7 +75,8 @@ pub fn pcs(trees: &[Config]) -> String {
     let mut out = format!("#!/bin/sh\n{}{PCS_PROLOGUE}\n", header_comment(trees, "sh FILE"));
     let word = |text: &str| shlex::try_quote(text).map(Cow::into_owned).unwrap_or_default();
     let operations = |primitive: &Primitive| -> String {
-        let one = |o: &Operation| format!(" {} interval={}s timeout={}s", o.name, o.interval, o.timeout);
+        let one =
+            |o: &Operation| format!(" {} interval={}s timeout={}s", o.name, o.interval, o.timeout);
         format!(" op{}", primitive.operations.iter().map(one).collect::<Vec<_>>().join(" op"))
     };
     let params = |primitive: &Primitive| -> String {
@@ -87,23 +93,31 @@ pub fn pcs(trees: &[Config]) -> String {
         for member in &tree.members {
             let id = &member.id;
             let agent = &member.agent;
-            // An update keeps the parameters that it does not name, so `vars` has to be cleared explicitly.
+            // An update keeps the parameters that it does not name, so `vars` has to be cleared
+            // explicitly.
             if member.agent == AGENT && !member.params.iter().any(|(name, _)| name == "vars") {
-                let _ = writeln!(out, "has {id}-instance_attributes-vars && new resource update {id} vars=");
+                let _ = writeln!(
+                    out,
+                    "has {id}-instance_attributes-vars && new resource update {id} vars="
+                );
             }
             let params = params(member);
             let operations = operations(member);
             let _ = writeln!(out, "resource {group} {id} {agent}{params}{operations}");
         }
 
-        let meta: String = tree.meta.iter().map(|(name, value)| format!(" {name}={}", word(value))).collect();
+        let meta: String =
+            tree.meta.iter().map(|(name, value)| format!(" {name}={}", word(value))).collect();
         let _ = writeln!(out, "new resource meta {group}{meta}");
     }
 
     for (group, constraint) in constraints(trees) {
         let _ = match constraint {
             Constraint::Prefers { node, score } => {
-                writeln!(out, "new constraint location add {group}-on-{node} {group} {node} {score}")
+                writeln!(
+                    out,
+                    "new constraint location add {group}-on-{node} {group} {node} {score}"
+                )
             }
             Constraint::Only(nodes) => {
                 let barred = other_nodes_rule(nodes).replace("#uname", "'#uname'");
@@ -114,7 +128,8 @@ pub fn pcs(trees: &[Config]) -> String {
                 )
             }
             Constraint::Colocation { other, apart } => {
-                let (word, score) = if *apart { ("apart", "-INFINITY") } else { ("with", "INFINITY") };
+                let (word, score) =
+                    if *apart { ("apart", "-INFINITY") } else { ("with", "INFINITY") };
                 let id = format!("{group}-{word}-{other}");
                 writeln!(
                     out,
@@ -128,11 +143,13 @@ pub fn pcs(trees: &[Config]) -> String {
     out
 }
 
-/// Returns XML for `crm_verify --xml-file`, and for `cibadmin` to merge into the existing configuration.
+/// Returns XML for `crm_verify --xml-file`, and for `cibadmin` to merge into the existing
+/// configuration.
 pub fn cib(trees: &[Config]) -> String {
     let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     // Two hyphens would end the comment.
-    let notes = header_comment(trees, "cibadmin -M -c -o configuration -x FILE").replace("--", "- -");
+    let notes =
+        header_comment(trees, "cibadmin -M -c -o configuration -x FILE").replace("--", "- -");
     let _ = writeln!(out, "<!--\n{notes}-->");
     out.push_str("<cib crm_feature_set=\"3.0.0\" validate-with=\"pacemaker-3.0\" epoch=\"1\" num_updates=\"0\" admin_epoch=\"0\">\n");
     out.push_str("  <configuration>\n    <crm_config/>\n    <nodes/>\n    <resources>\n");
@@ -225,7 +242,8 @@ fn write_primitive(out: &mut String, primitive: &Primitive, indent: usize) {
 
 fn header_comment(trees: &[Config], use_by: &str) -> String {
     let names: Vec<&str> = trees.iter().map(|tree| tree.group.as_str()).collect();
-    let mut out = format!("# {}: made by `woodward pacemaker generate`; {use_by}\n", names.join(", "));
+    let mut out =
+        format!("# {}: made by `woodward pacemaker generate`; {use_by}\n", names.join(", "));
     let mut written: Vec<&String> = Vec::new();
     for note in trees.iter().flat_map(|tree| &tree.notes) {
         if !written.contains(&note) {
@@ -257,13 +275,16 @@ fn fences(trees: &[Config]) -> Vec<&Primitive> {
     all
 }
 
-/// Returns the constraints of all trees. They are written after all groups, because they may refer to any
-/// group.
+/// Returns the constraints of all trees. They are written after all groups, because they may refer
+/// to any group.
 ///
-/// If two groups name each other, only the first colocation is returned, because Pacemaker does not accept
-/// cycles.
+/// If two groups name each other, only the first colocation is returned, because Pacemaker does not
+/// accept cycles.
 fn constraints(trees: &[Config]) -> impl Iterator<Item = (&String, &Constraint)> {
-    let all = trees.iter().enumerate().flat_map(|(n, tree)| tree.constraints.iter().map(move |one| (n, one)));
+    let all = trees
+        .iter()
+        .enumerate()
+        .flat_map(|(n, tree)| tree.constraints.iter().map(move |one| (n, one)));
     let is_duplicate = move |n: usize, constraint: &Constraint| {
         let Constraint::Colocation { other, apart } = constraint else { return false };
         let back = Constraint::Colocation { other: trees[n].group.clone(), apart: *apart };

@@ -42,8 +42,8 @@ impl FaultKind {
         }
     }
 
-    /// Returns whether the fault affects starts. A running service is then crashed first, so that it starts
-    /// again.
+    /// Returns whether the fault affects starts. A running service is then crashed first, so that
+    /// it starts again.
     pub fn affects_start(self) -> bool {
         matches!(self, FaultKind::FailsToStart | FaultKind::HangsInStart)
     }
@@ -58,10 +58,12 @@ impl FromStr for SimulatedFault {
     fn from_str(text: &str) -> Result<SimulatedFault, String> {
         let (rest, at) = match text.rsplit_once('@') {
             // An ID may end in `@0`, so only a suffix with a unit counts as a time.
-            Some((rest, time)) if time.ends_with(char::is_alphabetic) => match quantities::duration(time) {
-                Ok(time) => (rest, Some(time)),
-                Err(_) => (text, None),
-            },
+            Some((rest, time)) if time.ends_with(char::is_alphabetic) => {
+                match quantities::duration(time) {
+                    Ok(time) => (rest, Some(time)),
+                    Err(_) => (text, None),
+                }
+            }
             _ => (text, None),
         };
         let (rest, times) = match rest.rsplit_once('*') {
@@ -109,7 +111,11 @@ mod tests {
         let check = |text: &str, reason, times, at: Option<u64>| {
             let fault: SimulatedFault = text.parse().unwrap();
             let at = at.map(Duration::from_secs);
-            assert_eq!(fault, SimulatedFault { path: "a/b".to_owned(), reason, times, at }, "{text}");
+            assert_eq!(
+                fault,
+                SimulatedFault { path: "a/b".to_owned(), reason, times, at },
+                "{text}"
+            );
         };
         check("a/b", FaultKind::Exits(Exit::Code(1)), Some(1), None);
         check("a/b=kill*6@90s", FaultKind::Exits(Exit::Signal(9)), Some(6), Some(90));

@@ -1,4 +1,5 @@
-//! The simulator, which runs the engine on a tree file with a virtual clock, without starting any process.
+//! The simulator, which runs the engine on a tree file with a virtual clock, without starting any
+//! process.
 
 mod fault;
 mod world;
@@ -24,15 +25,22 @@ pub(crate) use fault::SimulatedFault;
 use world::World;
 
 /// Replaces the fault's path with the full path of the service that it names.
-pub(crate) fn resolve_fault_path(plan: &Plan, fault: SimulatedFault) -> Result<SimulatedFault, Failure> {
+pub(crate) fn resolve_fault_path(
+    plan: &Plan,
+    fault: SimulatedFault,
+) -> Result<SimulatedFault, Failure> {
     let paths = || plan.workers.iter().map(|worker| worker.path.as_str());
     match resolve::candidates(&fault.path, paths())[..] {
         [path] => Ok(SimulatedFault { path: path.to_owned(), ..fault }),
         [] => {
-            let failure =
-                Failure::usage(format!("cannot simulate {}: the tree has no such service", fault.path));
+            let failure = Failure::usage(format!(
+                "cannot simulate {}: the tree has no such service",
+                fault.path
+            ));
             let near = resolve::nearest(&fault.path, paths());
-            Err(near.map(|near| failure.clone().hint(format!("did you mean {near}?"))).unwrap_or(failure))
+            Err(near
+                .map(|near| failure.clone().hint(format!("did you mean {near}?")))
+                .unwrap_or(failure))
         }
         ref found => Err(Failure::usage(format!(
             "cannot simulate {}: the name matches several services: {}",
@@ -47,7 +55,8 @@ pub(crate) fn resolve_fault_path(plan: &Plan, fault: SimulatedFault) -> Result<S
 pub(crate) fn run_simulation(plan: &Plan, faults: Vec<SimulatedFault>, json: bool) -> String {
     let mut telling = Transcript { plan, json, text: String::new(), lines: 0 };
     let mut world = World::new(plan);
-    let stops = faults.is_empty() || faults.iter().any(|fault| fault.reason == FaultKind::HangsInStop);
+    let stops =
+        faults.is_empty() || faults.iter().any(|fault| fault.reason == FaultKind::HangsInStop);
     let mut rests = true;
 
     let (before, later): (Vec<SimulatedFault>, Vec<SimulatedFault>) = faults
@@ -125,8 +134,11 @@ impl Transcript<'_> {
     /// Writes one line with the time, the child's name and the text.
     fn write_line(&mut self, at: Time, path: &str, what: &str) {
         if self.json {
-            let _ =
-                writeln!(self.text, "{}", json!({"what": "note", "at": at.0, "path": path, "text": what}));
+            let _ = writeln!(
+                self.text,
+                "{}",
+                json!({"what": "note", "at": at.0, "path": path, "text": what})
+            );
             return;
         }
         self.lines += 1;
@@ -136,7 +148,8 @@ impl Transcript<'_> {
         if self.lines >= MAX_LINES {
             return;
         }
-        let longest = self.paths().map(|path| width(self.short_name(path))).max().unwrap_or(0).clamp(8, 28);
+        let longest =
+            self.paths().map(|path| width(self.short_name(path))).max().unwrap_or(0).clamp(8, 28);
         let name = self.short_name(path);
         let front = format!(
             "{:>10}  {name}{}  ",
@@ -167,7 +180,11 @@ impl Transcript<'_> {
     /// Writes how many services are up.
     fn write_up_count(&mut self, world: &World<'_>) {
         let (up, others) = world.service_states();
-        self.write_line(world.now, &self.plan.tree.id, &format!("{up} of {} up", up + others.len()));
+        self.write_line(
+            world.now,
+            &self.plan.tree.id,
+            &format!("{up} of {} up", up + others.len()),
+        );
     }
 
     fn write_outcome(&mut self, world: &World<'_>, rests: bool, stopped: bool) {
@@ -185,8 +202,7 @@ impl Transcript<'_> {
             let state = |state: &State| format!("{state:?}").to_lowercase();
             let not_up: Vec<_> =
                 others.iter().map(|(path, is)| json!({"path": path, "state": state(is)})).collect();
-            let outcome =
-                json!({"what": "outcome", "ended": ended, "settled": rests, "up": up, "not_up": not_up});
+            let outcome = json!({"what": "outcome", "ended": ended, "settled": rests, "up": up, "not_up": not_up});
             let _ = writeln!(self.text, "{outcome}");
             return;
         }
@@ -208,7 +224,8 @@ impl Transcript<'_> {
             let _ = write!(text, "; {path} {}", describe_state(*state));
         }
         for (n, line) in wrap(&text, WIDTH - 5).iter().enumerate() {
-            let line = if n == 0 { line.replacen("now ", "now  ", 1) } else { format!("     {line}") };
+            let line =
+                if n == 0 { line.replacen("now ", "now  ", 1) } else { format!("     {line}") };
             let _ = writeln!(self.text, "{line}");
         }
     }

@@ -1,4 +1,5 @@
-//! The simulated environment: a virtual clock, and services that behave exactly as their tree file describes.
+//! The simulated environment: a virtual clock, and services that behave exactly as their tree file
+//! describes.
 //!
 //! | Request | Result |
 //! |---|---|
@@ -6,8 +7,8 @@
 //! | Stop | Exits with 0 after 20 ms. |
 //! | Kill | Killed by SIGKILL after 1 ms. |
 //!
-//! A [`SimulatedFault`] changes the behavior of one service. Input events are delivered before deadlines that
-//! are due at the same time.
+//! A [`SimulatedFault`] changes the behavior of one service. Input events are delivered before
+//! deadlines that are due at the same time.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -62,7 +63,8 @@ struct PendingFault {
 impl<'p> World<'p> {
     /// Creates a simulation of a tree that has not been started yet.
     pub fn new(plan: &'p Plan) -> World<'p> {
-        let workers = outline::workers(&plan.tree.root).into_iter().map(|it| (it.key, it)).collect();
+        let workers =
+            outline::workers(&plan.tree.root).into_iter().map(|it| (it.key, it)).collect();
         World {
             plan,
             workers,
@@ -91,11 +93,13 @@ impl<'p> World<'p> {
         self.handle(Event::Request { id: ReqId(self.sequence), path: path.into(), verb });
     }
 
-    /// Injects a fault. Returns `false` if it requires a running service and the service is not running.
+    /// Injects a fault. Returns `false` if it requires a running service and the service is not
+    /// running.
     pub fn inject(&mut self, fault: &SimulatedFault) -> bool {
         let row = self.engine.find(&fault.path).and_then(|path| self.engine.row(path));
-        let running =
-            row.filter(|row| matches!(row.state, State::Up | State::Starting)).map(|row| row.generation);
+        let running = row
+            .filter(|row| matches!(row.state, State::Up | State::Starting))
+            .map(|row| row.generation);
         let mut remaining = fault.times;
         let exit = match fault.reason.exit() {
             Some(exit) => {
@@ -105,7 +109,8 @@ impl<'p> World<'p> {
             None => Exit::Code(1),
         };
         if remaining != Some(0) {
-            self.faults.insert(fault.path.clone(), PendingFault { reason: fault.reason, remaining });
+            self.faults
+                .insert(fault.path.clone(), PendingFault { reason: fault.reason, remaining });
         }
         match running {
             Some(generation) if fault.reason != FaultKind::HangsInStop => {
@@ -117,16 +122,20 @@ impl<'p> World<'p> {
         }
     }
 
-    /// Advances the clock until the tree has settled, or up to `until`. Returns `false` if the tree never
-    /// settles.
+    /// Advances the clock until the tree has settled, or up to `until`. Returns `false` if the tree
+    /// never settles.
     pub fn run_until_settled(&mut self, until: Option<Time>) -> bool {
         let longest = until.unwrap_or(self.now).max(self.now) + MAX_SETTLE_TIME;
         for _ in 0..MAX_STEPS {
             let event = self.queue.keys().next().map(|(at, _)| *at);
-            // The retries of parked children never end, so they take place only while time passes anyway.
+            // The retries of parked children never end, so they take place only while time passes
+            // anyway.
             let time_passes = until.is_some() || event.is_some() || !self.engine.is_settled();
-            let deadline =
-                if time_passes && self.ended.is_none() { self.engine.next_deadline() } else { None };
+            let deadline = if time_passes && self.ended.is_none() {
+                self.engine.next_deadline()
+            } else {
+                None
+            };
             let next = match (event, deadline) {
                 (Some(event), Some(deadline)) => event.min(deadline),
                 (Some(at), None) | (None, Some(at)) => at,
@@ -150,7 +159,8 @@ impl<'p> World<'p> {
         false
     }
 
-    /// Returns the number of services that are up or done, and the path and state of each of the others.
+    /// Returns the number of services that are up or done, and the path and state of each of the
+    /// others.
     pub fn service_states(&self) -> (usize, Vec<(String, State)>) {
         let workers = self.engine.rows().into_iter().filter(|row| row.key.is_some());
         let mut up = 0;
@@ -166,7 +176,9 @@ impl<'p> World<'p> {
 
     fn deliver(&mut self, event: Event) {
         let ready = match event {
-            Event::Ready { generation } => self.engine.path_of(generation).map(|path| (generation, path)),
+            Event::Ready { generation } => {
+                self.engine.path_of(generation).map(|path| (generation, path))
+            }
             _ => None,
         };
         self.handle(event);
@@ -179,7 +191,8 @@ impl<'p> World<'p> {
     }
 
     fn is_task(&self, generation: Gen) -> bool {
-        let worker = self.keys.get(&generation).and_then(|key| self.plan.workers.get(key.0 as usize));
+        let worker =
+            self.keys.get(&generation).and_then(|key| self.plan.workers.get(key.0 as usize));
         worker.is_some_and(|worker| worker.task)
     }
 
@@ -204,15 +217,20 @@ impl<'p> World<'p> {
 
     fn carry_out(&mut self, effect: Effect) {
         match effect {
-            Effect::Open { generation, .. } => self.schedule(Duration::ZERO, Event::Started { generation }),
+            Effect::Open { generation, .. } => {
+                self.schedule(Duration::ZERO, Event::Started { generation })
+            }
             Effect::Start { generation, path, key, .. } => {
                 self.keys.insert(generation, key);
                 self.simulate_start(generation, path, key);
             }
             Effect::Ask { generation, .. } => {
                 if !self.consume_fault_of_kind(generation, FaultKind::HangsInStop) {
-                    let exit =
-                        if self.is_task(generation) { Exit::Reason(Reason::Shutdown) } else { Exit::Code(0) };
+                    let exit = if self.is_task(generation) {
+                        Exit::Reason(Reason::Shutdown)
+                    } else {
+                        Exit::Code(0)
+                    };
                     self.schedule(STOP_DELAY, Event::Ended { generation, exit });
                 }
             }
@@ -229,7 +247,8 @@ impl<'p> World<'p> {
         let path = self.engine.path(path);
         let reason = self.faults.get(&path).map(|trouble| trouble.reason);
         if reason == Some(FaultKind::FailsToStart) && self.consume_fault(&path) {
-            return self.schedule(EXEC_DELAY, Event::Failed { generation, why: FailedStart::Error });
+            return self
+                .schedule(EXEC_DELAY, Event::Failed { generation, why: FailedStart::Error });
         }
         let hangs = reason == Some(FaultKind::HangsInStart) && self.consume_fault(&path);
         let Some(worker) = self.workers.get(&key).copied() else { return };
@@ -242,8 +261,8 @@ impl<'p> World<'p> {
         }
         let condition = if worker.ready.probe { READY_DELAY } else { Duration::ZERO };
         let ready = EXEC_DELAY + condition + worker.ready.settle;
-        // Without a probe or a settle time, the service is ready when it is executed. So it is the execution
-        // that hangs.
+        // Without a probe or a settle time, the service is ready when it is executed. So it is the
+        // execution that hangs.
         if ready > EXEC_DELAY {
             self.schedule(EXEC_DELAY, Event::Started { generation });
         }
@@ -290,7 +309,8 @@ impl<'p> World<'p> {
             within: ready.and_then(|ready| ready.within),
             ..Extras::default()
         };
-        let scene = FactContext { at: self.now.0, now: self.now, path: &|path| self.engine.path(path) };
+        let scene =
+            FactContext { at: self.now.0, now: self.now, path: &|path| self.engine.path(path) };
         let mut line = FactLine::of(fact, &scene, &extras);
         if worker.is_some_and(|worker| worker.external.is_some()) {
             external::reword(&mut line, fact.what, None);

@@ -9,15 +9,16 @@
 //!     └───── SIGTERM, in any state ──► systemctl stop ──► exit 0
 //! ```
 //!
-//! * If an operator or a package upgrade stops the unit, this process keeps running, so that the tree does
-//!   not restart the unit. It has a status text only then, by which the daemon shows the child as stopped.
-//! * When the unit is active again, its dependents have to restart. This process requests its own restart, so
-//!   that the tree counts no crash, and exits with [`EXIT_RESTARTED`].
+//! * If an operator or a package upgrade stops the unit, this process keeps running, so that the
+//!   tree does not restart the unit. It has a status text only then, by which the daemon shows the
+//!   child as stopped.
+//! * When the unit is active again, its dependents have to restart. This process requests its own
+//!   restart, so that the tree counts no crash, and exits with [`EXIT_RESTARTED`].
 //! * A unit that is already active is adopted without a restart.
-//! * The unit's main process is watched through a pidfd, so its exit is noticed at once. A unit without a
-//!   main process is polled every [`POLL_INTERVAL`].
-//! * If this process is killed, the unit keeps running until `attend --end`, which is the last command run
-//!   for the child.
+//! * The unit's main process is watched through a pidfd, so its exit is noticed at once. A unit
+//!   without a main process is polled every [`POLL_INTERVAL`].
+//! * If this process is killed, the unit keeps running until `attend --end`, which is the last
+//!   command run for the child.
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
 use std::process::{Command, ExitCode};
@@ -38,8 +39,8 @@ use crate::util::values::quantities;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The short polling interval, used while systemd is processing an exit or a state change.
 const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long to wait for the main process to exit after SIGKILL. If there is still one, it is unkillable or
-/// new, and the unit is stopped with `systemctl stop`.
+/// How long to wait for the main process to exit after SIGKILL. If there is still one, it is
+/// unkillable or new, and the unit is stopped with `systemctl stop`.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The exit code that means the unit is running, but was restarted outside the tree.
 const EXIT_RESTARTED: u8 = 79;
@@ -106,17 +107,18 @@ pub fn run(args: Args) -> ExitCode {
     }
 }
 
-/// Starts the unit and watches it until it exits or this process is told to stop. A stop that takes longer
-/// than `within` is abandoned, and `attend --end` finishes it.
+/// Starts the unit and watches it until it exits or this process is told to stop. A stop that takes
+/// longer than `within` is abandoned, and `attend --end` finishes it.
 async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExit, Failure> {
-    let failed =
-        |what: &str, error: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {error}"));
+    let failed = |what: &str, error: std::io::Error| {
+        Failure::new(Code::TryAgain, format!("cannot {what}: {error}"))
+    };
     let mut asked = wait_for_stop_signal().map_err(|e| failed("wait for signals", e.into()))?;
     check_supervisable(unit, &query(unit)?)?;
 
     let begun = async {
-        // systemd refuses to start a unit that has failed too often, but the restart limit is the tree's
-        // decision.
+        // systemd refuses to start a unit that has failed too often, but the restart limit is the
+        // tree's decision.
         let _ = systemctl_on_unit("reset-failed", unit).await;
         systemctl_on_unit("start", unit).await
     };
@@ -125,7 +127,8 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
         _ = &mut asked => return stop_within(unit, within).await,
     }
 
-    // The dependents start with this run of the unit, so it must be known before the child is ready.
+    // The dependents start with this run of the unit, so it must be known before the child is
+    // ready.
     let state = query(unit)?;
     if let Some(manager) = Manager::find() {
         manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
@@ -158,7 +161,8 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
     ended
 }
 
-/// Requests a restart of this child from its daemon. Returns only if that is not possible, as in a native unit.
+/// Requests a restart of this child from its daemon. Returns only if that is not possible, as in a
+/// native unit.
 async fn request_restart(unit: &str) -> Option<()> {
     let path = std::env::var("WOODWARD_PATH").ok()?;
     let (unit, keeper) = (unit.to_owned(), nix::unistd::getppid().to_string());
@@ -171,7 +175,9 @@ async fn request_restart(unit: &str) -> Option<()> {
 
 async fn stop_within(unit: &str, within: Option<Duration>) -> Result<UnitExit, Failure> {
     let Some(within) = within else { return stop(unit).await };
-    tokio::time::timeout(within, stop(unit)).await.unwrap_or(Ok(UnitExit::Signal(Signal::SIGKILL as i32)))
+    tokio::time::timeout(within, stop(unit))
+        .await
+        .unwrap_or(Ok(UnitExit::Signal(Signal::SIGKILL as i32)))
 }
 
 async fn stop(unit: &str) -> Result<UnitExit, Failure> {
@@ -180,17 +186,18 @@ async fn stop(unit: &str) -> Result<UnitExit, Failure> {
     Ok(UnitExit::Success)
 }
 
-/// Kills the unit's remaining processes, unless the unit was restarted outside the tree and is about to be
-/// adopted.
+/// Kills the unit's remaining processes, unless the unit was restarted outside the tree and is
+/// about to be adopted.
 async fn kill_remaining(unit: &str) -> Result<(), Failure> {
-    let goes_on = std::env::var("EXIT_STATUS").is_ok_and(|status| status == EXIT_RESTARTED.to_string());
+    let goes_on =
+        std::env::var("EXIT_STATUS").is_ok_and(|status| status == EXIT_RESTARTED.to_string());
     if goes_on || query(unit)?.active_state().is_down() {
         return Ok(());
     }
     // This can fail if the unit has exited in the meantime.
     let _ = systemctl(["kill", "--signal=SIGKILL", unit]).await;
-    // Wait until systemd has noticed the kill and no longer reports a main process. An earlier stop would run
-    // the unit's `ExecStop=` for a dead process.
+    // Wait until systemd has noticed the kill and no longer reports a main process. An earlier stop
+    // would run the unit's `ExecStop=` for a dead process.
     let killed = Instant::now();
     loop {
         let state = query(unit)?;
@@ -216,7 +223,9 @@ fn check_supervisable(unit: &str, state: &UnitProperties) -> Result<(), Failure>
             Err(cannot(&format!("systemd also restarts it (Restart={other})")).hint(hint))
         }
         ("not-found", _) => Err(cannot("the unit does not exist")),
-        (state, _) => Err(cannot(&format!("it is {state}")).hint("run systemctl status for details")),
+        (state, _) => {
+            Err(cannot(&format!("it is {state}")).hint("run systemctl status for details"))
+        }
     }
 }
 
@@ -225,7 +234,8 @@ async fn wait_for_exit(unit: &str, begun: &str) -> Result<UnitExit, Failure> {
     loop {
         let state = query(unit)?;
         if state.active_state().is_down() {
-            // systemd immediately unloads a unit that exited successfully if no other unit refers to it.
+            // systemd immediately unloads a unit that exited successfully if no other unit refers
+            // to it.
             let forgotten = state.get("InvocationID").is_empty();
             return Ok(if forgotten && journal_shows_stop(begun) {
                 UnitExit::Stopped
@@ -237,7 +247,8 @@ async fn wait_for_exit(unit: &str, begun: &str) -> Result<UnitExit, Failure> {
             if state.active_state() == ActiveState::Active {
                 return Ok(UnitExit::Restarted);
             }
-            // The next run is still starting. Waiting for its main process to exit would hide the restart.
+            // The next run is still starting. Waiting for its main process to exit would hide the
+            // restart.
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
@@ -252,7 +263,9 @@ async fn wait_for_exit(unit: &str, begun: &str) -> Result<UnitExit, Failure> {
                 main.ended().await;
                 tokio::time::sleep(SHORT_POLL_INTERVAL).await;
             }
-            None if state.active_state() == ActiveState::Active => tokio::time::sleep(POLL_INTERVAL).await,
+            None if state.active_state() == ActiveState::Active => {
+                tokio::time::sleep(POLL_INTERVAL).await
+            }
             None => tokio::time::sleep(SHORT_POLL_INTERVAL).await,
         }
     }
@@ -260,14 +273,16 @@ async fn wait_for_exit(unit: &str, begun: &str) -> Result<UnitExit, Failure> {
 
 /// Returns whether journald has a record that this invocation of a unit was stopped on request.
 fn journal_shows_stop(invocation: &str) -> bool {
-    /// `SD_MESSAGE_UNIT_STOPPING`. systemd logs it for a stop job, but not when the unit exits by itself.
+    /// `SD_MESSAGE_UNIT_STOPPING`. systemd logs it for a stop job, but not when the unit exits by
+    /// itself.
     const STOPPING: &str = "MESSAGE_ID=de5b426a63be47a7b6ac3eaac82e2f6f";
     let journal = |words: &[&str]| Command::new("journalctl").args(words).output();
-    // Flush records that are still in transit. A user who may not sync the journal usually finds the record
-    // anyway.
+    // Flush records that are still in transit. A user who may not sync the journal usually finds
+    // the record anyway.
     let _ = journal(&["--sync"]);
     let [system, user] = ["", "USER_"].map(|whose| format!("{whose}INVOCATION_ID={invocation}"));
-    let found = journal(&["--quiet", "--lines=1", "--output=cat", STOPPING, &system, "+", STOPPING, &user]);
+    let found =
+        journal(&["--quiet", "--lines=1", "--output=cat", STOPPING, &system, "+", STOPPING, &user]);
     found.is_ok_and(|found| found.status.success() && !found.stdout.is_empty())
 }
 
@@ -281,29 +296,32 @@ fn query(unit: &str) -> Result<UnitProperties, Failure> {
         Failure::new(Code::TryAgain, format!("cannot query {unit}: {why}")).hint(hint)
     };
     match out {
-        Ok(out) if out.status.success() => Ok(UnitProperties::parse(&String::from_utf8_lossy(&out.stdout))),
+        Ok(out) if out.status.success() => {
+            Ok(UnitProperties::parse(&String::from_utf8_lossy(&out.stdout)))
+        }
         Ok(out) => Err(cannot(String::from_utf8_lossy(&out.stderr).trim().to_owned())),
         Err(error) => Err(cannot(format!("systemctl: {error}"))),
     }
 }
 
-/// Returns whether the unit was stopped on request. In that case it left the active state before its main
-/// process exited.
+/// Returns whether the unit was stopped on request. In that case it left the active state before
+/// its main process exited.
 fn was_stopped_on_request(state: &UnitProperties) -> bool {
     let left = state.number("ActiveExitTimestampMonotonic");
     let exited = state.number("ExecMainExitTimestampMonotonic");
     left > 0 && left < exited
 }
 
-/// Returns how the unit finished. For a failure, this is the status of its main process. `ExecMainCode`
-/// is the `si_code` of `waitid(2)`.
+/// Returns how the unit finished. For a failure, this is the status of its main process.
+/// `ExecMainCode` is the `si_code` of `waitid(2)`.
 fn exit_of(state: &UnitProperties) -> UnitExit {
     let status = state.get("ExecMainStatus").parse::<i32>().unwrap_or(0);
     match (state.get("Result"), state.get("ExecMainCode").parse::<i32>().ok()) {
         (_, _) if was_stopped_on_request(state) => UnitExit::Stopped,
         ("success", _) => UnitExit::Success,
         (_, Some(libc::CLD_KILLED | libc::CLD_DUMPED)) => UnitExit::Signal(status),
-        // Use exit code 1 if the failure was not in the main process, such as a failed hook or a timeout.
+        // Use exit code 1 if the failure was not in the main process, such as a failed hook or a
+        // timeout.
         (_, _) => UnitExit::Code(u8::try_from(status).ok().filter(|code| *code != 0).unwrap_or(1)),
     }
 }
@@ -313,12 +331,13 @@ async fn systemctl_on_unit(verb: &str, unit: &str) -> Result<(), String> {
 }
 
 async fn systemctl<const N: usize>(words: [&str; N]) -> Result<(), String> {
-    let command = ["systemctl"].iter().chain(scope_args()).chain(&words).map(|word| (*word).to_owned());
+    let command =
+        ["systemctl"].iter().chain(scope_args()).chain(&words).map(|word| (*word).to_owned());
     sidecar::run(&command.collect::<Vec<_>>()).await
 }
 
-/// Returns the `systemctl` arguments that select the service manager: the system's for root, otherwise the
-/// user's.
+/// Returns the `systemctl` arguments that select the service manager: the system's for root,
+/// otherwise the user's.
 fn scope_args() -> &'static [&'static str] {
     if nix::unistd::geteuid().is_root() { &[] } else { &["--user"] }
 }
@@ -326,13 +345,15 @@ fn scope_args() -> &'static [&'static str] {
 /// Blocks SIGTERM, SIGINT and SIGHUP, and returns a task that completes when one of them arrives.
 fn wait_for_stop_signal() -> nix::Result<JoinHandle<nix::Result<Signal>>> {
     let mut signals = SigSet::empty();
-    [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().for_each(|signal| signals.add(signal));
+    [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]
+        .into_iter()
+        .for_each(|signal| signals.add(signal));
     signals.thread_block()?;
     Ok(spawn_blocking(move || signals.wait()))
 }
 
-/// Terminates this process with the given signal, so that its parent sees the same status as that of the
-/// process it represents.
+/// Terminates this process with the given signal, so that its parent sees the same status as that
+/// of the process it represents.
 pub(crate) fn exit_by_signal(number: i32) -> ExitCode {
     if let Ok(signal) = Signal::try_from(number) {
         // A core dump of this proxy process would be useless.
@@ -351,8 +372,9 @@ mod tests {
 
     #[test]
     fn the_exit_status_mirrors_that_of_the_unit() {
-        let check =
-            |text: &str, end: UnitExit| assert_eq!(exit_of(&UnitProperties::parse(text)), end, "{text}");
+        let check = |text: &str, end: UnitExit| {
+            assert_eq!(exit_of(&UnitProperties::parse(text)), end, "{text}")
+        };
         check("Result=success\nExecMainCode=1\nExecMainStatus=143", UnitExit::Success);
         check("Result=exit-code\nExecMainCode=1\nExecMainStatus=3", UnitExit::Code(3));
         check("Result=signal\nExecMainCode=2\nExecMainStatus=9", UnitExit::Signal(9));
@@ -384,6 +406,9 @@ mod tests {
             "LoadState=loaded\nRestart=always",
             Some("cannot start x.service: systemd also restarts it (Restart=always)"),
         );
-        check("LoadState=not-found\nRestart=no", Some("cannot start x.service: the unit does not exist"));
+        check(
+            "LoadState=not-found\nRestart=no",
+            Some("cannot start x.service: the unit does not exist"),
+        );
     }
 }

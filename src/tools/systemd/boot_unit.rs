@@ -1,8 +1,11 @@
 //! Enables and disables the unit that runs a woodward at boot.
 //!
-//! The links are made directly, because `systemctl --user` needs a running manager, and a user who has come
-//! through `su` or cron has none.
-#![allow(clippy::disallowed_methods, reason = "a foreground command runs loginctl and waits for it")]
+//! The links are made directly, because `systemctl --user` needs a running manager, and a user who
+//! has come through `su` or cron has none.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a foreground command runs loginctl and waits for it"
+)]
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -23,7 +26,8 @@ const SHARED: &str = "woodward.service";
 const TEMPLATE: &str = "woodward@.service";
 const DROP_IN: &str = "woodward-enable.conf";
 
-/// The variables that choose woodward's directories. A shell's profile may set them, but a boot does not read it.
+/// The variables that choose woodward's directories. A shell's profile may set them, but a boot
+/// does not read it.
 const DIRECTORY_VARIABLES: [&str; 4] =
     ["XDG_CONFIG_HOME", "XDG_STATE_HOME", "WOODWARD_STATE_DIRECTORY", "WOODWARD_RUNTIME_DIRECTORY"];
 
@@ -38,13 +42,15 @@ pub(crate) struct BootUnit {
 }
 
 pub(crate) fn cannot_write(path: &Path, error: &io::Error) -> Failure {
-    let code = if error.kind() == ErrorKind::PermissionDenied { Code::NotPermitted } else { Code::Failed };
+    let code =
+        if error.kind() == ErrorKind::PermissionDenied { Code::NotPermitted } else { Code::Failed };
     Failure::new(code, format!("cannot change {}: {error}", path.display()))
 }
 
 /// Writes a file, and creates its directory if necessary.
 pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let directory = file.parent().map_or(Ok(()), |directory| atomic_file::create_directory(directory, 0o755));
+    let directory =
+        file.parent().map_or(Ok(()), |directory| atomic_file::create_directory(directory, 0o755));
     directory
         .and_then(|()| atomic_file::replace(file, text, mode))
         .map_err(|error| cannot_write(file, &error))
@@ -62,8 +68,8 @@ pub(crate) fn remove(file: &Path) -> Result<bool, Failure> {
 impl BootUnit {
     /// Returns the unit for `entry`, or `None` if systemd would not start this woodward.
     ///
-    /// A tree gets a woodward of its own, unless `woodward.service` is enabled and would start it too. Only
-    /// that unit reads another `trees` directory from the settings.
+    /// A tree gets a woodward of its own, unless `woodward.service` is enabled and would start it
+    /// too. Only that unit reads another `trees` directory from the settings.
     pub(crate) fn of(entry: &Path) -> Option<BootUnit> {
         if boot::has_own_settings() || !Path::new("/run/systemd/system").is_dir() {
             return None;
@@ -74,11 +80,13 @@ impl BootUnit {
 
         let usual = crate::settings::home().map(|home| home.join(".config/systemd/user"));
         let is_searched = || {
-            let unit_path =
-                manager.systemctl(&["show", "--property=UnitPath", "--value"], []).unwrap_or_default();
+            let unit_path = manager
+                .systemctl(&["show", "--property=UnitPath", "--value"], [])
+                .unwrap_or_default();
             unit_path.split(' ').any(|searched| Path::new(searched) == directory)
         };
-        let follows_xdg = scope == Scope::User && usual.as_ref() != Some(&directory) && is_searched();
+        let follows_xdg =
+            scope == Scope::User && usual.as_ref() != Some(&directory) && is_searched();
         if scope == Scope::User && !follows_xdg {
             directory = usual?;
         }
@@ -124,34 +132,47 @@ impl BootUnit {
         format!("systemctl{} {verb} {}", self.manager().scope_flag(), self.name)
     }
 
-    /// Returns a warning if this is a user's unit, and a shutdown of the host may not wait for its tree.
+    /// Returns a warning if this is a user's unit, and a shutdown of the host may not wait for its
+    /// tree.
     pub(crate) fn stop_timeout_warning(&self, plan: &Plan) -> Option<String> {
         if self.scope == Scope::System {
             return None;
         }
         let unit = user_timeout::manager_unit();
-        let shown = Manager::new(Scope::System, None).properties(user_timeout::PROPERTY, [&*unit]).ok()?;
+        let shown =
+            Manager::new(Scope::System, None).properties(user_timeout::PROPERTY, [&*unit]).ok()?;
         user_timeout::warning(plan, shown.first()?)
     }
 
-    /// Returns the variables of this process that the unit needs in order to find the same directories.
+    /// Returns the variables of this process that the unit needs in order to find the same
+    /// directories.
     pub(crate) fn directory_variables(&self) -> Vec<(&'static str, String)> {
         let home = crate::settings::home().unwrap_or_default();
         let is_needed = |(name, value): &(&str, String)| match *name {
             "XDG_CONFIG_HOME" => {
-                self.scope == Scope::User && !self.follows_xdg && Path::new(value) != home.join(".config")
+                self.scope == Scope::User
+                    && !self.follows_xdg
+                    && Path::new(value) != home.join(".config")
             }
-            "XDG_STATE_HOME" => self.scope == Scope::User && Path::new(value) != home.join(".local/state"),
+            "XDG_STATE_HOME" => {
+                self.scope == Scope::User && Path::new(value) != home.join(".local/state")
+            }
             _ => true,
         };
 
-        let set = DIRECTORY_VARIABLES.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
+        let set = DIRECTORY_VARIABLES
+            .into_iter()
+            .filter_map(|name| Some((name, std::env::var(name).ok()?)));
         set.filter(|(_, value)| !value.is_empty()).filter(is_needed).collect()
     }
 
-    /// Enables the unit without starting it. A woodward of its own gets `working_directory`, and the variables
-    /// with which it finds `entry` and its state.
-    pub(crate) fn enable(&self, entry: &Path, working_directory: Option<&Path>) -> Result<(), Failure> {
+    /// Enables the unit without starting it. A woodward of its own gets `working_directory`, and
+    /// the variables with which it finds `entry` and its state.
+    pub(crate) fn enable(
+        &self,
+        entry: &Path,
+        working_directory: Option<&Path>,
+    ) -> Result<(), Failure> {
         let file = self.install()?;
 
         let mut variables = self.directory_variables();
@@ -159,8 +180,10 @@ impl BootUnit {
             variables.push(("TREE_FILE", entry.to_string_lossy().into_owned()));
         }
         let assign = |(name, value): &(&str, String)| {
-            let value =
-                escape::specifiers(value).replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+            let value = escape::specifiers(value)
+                .replace('\\', "\\\\")
+                .replace('"', "\\\"")
+                .replace('\n', "\\n");
             format!("Environment=\"{name}={value}\"\n")
         };
         let mut lines: String = variables.iter().map(assign).collect();
@@ -171,7 +194,11 @@ impl BootUnit {
         if lines.is_empty() || self.is_shared() {
             remove(&self.drop_in())?;
         } else {
-            write(&self.drop_in(), &format!("# Written by woodward enable.\n[Service]\n{lines}"), 0o644)?;
+            write(
+                &self.drop_in(),
+                &format!("# Written by woodward enable.\n[Service]\n{lines}"),
+                0o644,
+            )?;
         }
 
         if !self.is_enabled() {
@@ -194,8 +221,11 @@ impl BootUnit {
 
         self.manager().daemon_reload()?;
         if self.is_enabled() {
-            let message =
-                format!("cannot disable {}: it is enabled outside {}", self.name, self.directory.display());
+            let message = format!(
+                "cannot disable {}: it is enabled outside {}",
+                self.name,
+                self.directory.display()
+            );
             return Err(Failure::new(Code::Failed, message).hint(self.command("mask")));
         }
         Ok(was_enabled)
@@ -205,11 +235,14 @@ impl BootUnit {
     pub(crate) fn linger(&self) -> Result<(), Failure> {
         let uid = geteuid().as_raw();
         let user = accounts::name_or_id(uid);
-        if self.scope == Scope::System || Path::new("/var/lib/systemd/linger").join(&user).exists() {
+        if self.scope == Scope::System || Path::new("/var/lib/systemd/linger").join(&user).exists()
+        {
             return Ok(());
         }
 
-        let why = match Command::new("loginctl").args(["--no-ask-password", "enable-linger", &user]).output()
+        let why = match Command::new("loginctl")
+            .args(["--no-ask-password", "enable-linger", &user])
+            .output()
         {
             Ok(out) if out.status.success() => return Ok(()),
             Ok(out) => String::from_utf8_lossy(&out.stderr).trim().to_owned(),
@@ -223,12 +256,14 @@ impl BootUnit {
             .hint(format!("run sudo loginctl enable-linger {user}; everything else is done")))
     }
 
-    /// Returns the unit's file. After an installation with pip or cargo there is none, so it is written.
+    /// Returns the unit's file. After an installation with pip or cargo there is none, so it is
+    /// written.
     fn install(&self) -> Result<PathBuf, Failure> {
         let name = if self.is_shared() { SHARED } else { TEMPLATE };
         let search_path = self.search_path();
-        let find =
-            |name: &str| search_path.iter().map(|directory| directory.join(name)).find(|it| it.exists());
+        let find = |name: &str| {
+            search_path.iter().map(|directory| directory.join(name)).find(|it| it.exists())
+        };
 
         if let Some(file) = find(&self.name).or_else(|| find(name)) {
             if file.is_file() {
@@ -249,7 +284,11 @@ impl BootUnit {
         })?;
 
         let file = self.directory.join(name);
-        write(&file, &text.replace("/usr/bin/woodward", &escape::word(&program.to_string_lossy())), 0o644)?;
+        write(
+            &file,
+            &text.replace("/usr/bin/woodward", &escape::word(&program.to_string_lossy())),
+            0o644,
+        )?;
         Ok(file)
     }
 
@@ -259,7 +298,8 @@ impl BootUnit {
 
     fn search_path(&self) -> Vec<PathBuf> {
         unit_directories(self.scope, |name| {
-            let is_ignored = !self.follows_xdg && ["XDG_CONFIG_HOME", "XDG_DATA_HOME"].contains(&name);
+            let is_ignored =
+                !self.follows_xdg && ["XDG_CONFIG_HOME", "XDG_DATA_HOME"].contains(&name);
             std::env::var_os(name).filter(|it| !it.is_empty() && !is_ignored).map(PathBuf::from)
         })
     }

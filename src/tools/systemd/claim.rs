@@ -1,7 +1,8 @@
-//! Makes a tree run only once on a host, whether `woodward run`, the boot unit, installed units or the
-//! generator's units start it.
+//! Makes a tree run only once on a host, whether `woodward run`, the boot unit, installed units or
+//! the generator's units start it.
 //!
-//! Each side first makes its start visible, and then looks for the other, so two starts never miss each other.
+//! Each side first makes its start visible, and then looks for the other, so two starts never miss
+//! each other.
 //!
 //! | | is visible through | gives way to |
 //! |---|---|---|
@@ -25,7 +26,8 @@ use crate::runtime::systemd::claim;
 use crate::units::Scope;
 use crate::util::report::{Code, Failure, print_stderr};
 
-/// How long a unit waits for a `woodward run` that is starting. It is well below systemd's start timeout.
+/// How long a unit waits for a `woodward run` that is starting. It is well below systemd's start
+/// timeout.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -48,17 +50,20 @@ impl Claims {
         self.0.is_empty()
     }
 
-    /// Claims the tree of `path` for `woodward run`. A copy that `is_deliberate`, because it has a socket of
-    /// its own, only gets a warning.
+    /// Claims the tree of `path` for `woodward run`. A copy that `is_deliberate`, because it has a
+    /// socket of its own, only gets a warning.
     pub(crate) fn take(&self, path: &str, is_deliberate: bool) -> Result<(), Failure> {
         let tree = ChildPath::new(path).tree();
         let copies = || self.0.iter().filter(|units| units.tree == tree);
 
-        // This may be the command of a supervised unit. That of a subtree runs under the claim of its root.
+        // This may be the command of a supervised unit. That of a subtree runs under the claim of
+        // its root.
         let own_pid = std::process::id().cast_signed();
         for units in copies() {
             match units.nodes.iter().find(|node| is_in_unit(own_pid, &node.unit)) {
-                Some(node) if node.is_root() => return take_for_unit(units.scope, tree, &node.unit, true),
+                Some(node) if node.is_root() => {
+                    return take_for_unit(units.scope, tree, &node.unit, true);
+                }
                 Some(_) => return Ok(()),
                 None => {}
             }
@@ -67,14 +72,16 @@ impl Claims {
         for units in copies() {
             let announcement = announcement(units.scope, tree);
             if !is_deliberate && create_parent(&announcement) {
-                // An ordinary user cannot write to the system's directory, and its units do not look for users.
+                // An ordinary user cannot write to the system's directory, and its units do not
+                // look for users.
                 let _ = fs::write(&announcement, own_pid.to_string());
             }
             if !units.is_running_or_queued() {
                 continue;
             }
 
-            // The instances of a template differ in a variable, and this run may have yet another value.
+            // The instances of a template differ in a variable, and this run may have yet another
+            // value.
             let unit = units.root_unit();
             if is_deliberate || units.unit_of(tree).is_none() {
                 print_stderr(format_args!(
@@ -89,8 +96,8 @@ impl Claims {
         Ok(())
     }
 
-    /// Like [`Claims::take`], for one of the trees in the `trees` directory. If systemd has started this
-    /// woodward, the tree is also refused if one outside its unit runs it.
+    /// Like [`Claims::take`], for one of the trees in the `trees` directory. If systemd has started
+    /// this woodward, the tree is also refused if one outside its unit runs it.
     pub(crate) fn take_installed(&self, tree: &str, host: &Host) -> Result<(), Failure> {
         self.take(tree, false)?;
 
@@ -100,8 +107,8 @@ impl Claims {
     }
 }
 
-/// Claims a tree for its `unit`, which is starting. A unit that `is_supervised` takes over the services that
-/// have lost their keeper.
+/// Claims a tree for its `unit`, which is starting. A unit that `is_supervised` takes over the
+/// services that have lost their keeper.
 pub(crate) fn take_for_unit(
     scope: Scope,
     tree: &str,
@@ -133,13 +140,18 @@ pub(crate) fn take_for_unit(
 }
 
 /// Fails if a woodward runs `tree` outside of the tree's units.
-pub(crate) fn check_for_units(scope: Scope, tree: &str, is_supervised: bool) -> Result<(), Failure> {
+pub(crate) fn check_for_units(
+    scope: Scope,
+    tree: &str,
+    is_supervised: bool,
+) -> Result<(), Failure> {
     let is_own = |pid| {
         let copies = Installed::all(scope).into_iter().filter(|units| units.tree == tree);
         copies.flat_map(|units| units.nodes).any(|node| is_in_unit(pid, &node.unit))
     };
 
-    find_runner(tree, &target::host(), &is_own, !is_supervised).map_or(Ok(()), |it| Err(it.refusal(tree)))
+    find_runner(tree, &target::host(), &is_own, !is_supervised)
+        .map_or(Ok(()), |it| Err(it.refusal(tree)))
 }
 
 /// Removes the files of a tree whose units are gone.
@@ -150,8 +162,8 @@ pub(crate) fn forget(scope: Scope, tree: &str) {
     }
 }
 
-/// Returns a woodward of this user that runs `tree` or a part of it, unless one for which `is_own` holds does
-/// too. With `counts_orphans`, services without a keeper count as well.
+/// Returns a woodward of this user that runs `tree` or a part of it, unless one for which `is_own`
+/// holds does too. With `counts_orphans`, services without a keeper count as well.
 fn find_runner(
     tree: &str,
     host: &Host,
@@ -161,14 +173,17 @@ fn find_runner(
     let is_in_tree = |path: &String| ChildPath::new(path).tree() == tree;
     let mut runners = Vec::new();
 
-    for (pid, trees) in daemons(host).into_iter().filter(|(_, trees)| trees.iter().any(is_in_tree)) {
+    for (pid, trees) in daemons(host).into_iter().filter(|(_, trees)| trees.iter().any(is_in_tree))
+    {
         runners.push(Runner { pid, has_other_trees: !trees.iter().all(is_in_tree) });
     }
 
     // A daemon that hangs or is being replaced does not answer, but its keeper knows the services.
     for run in host.runs_with_services(None).values() {
         let services = woodward_keeper::noted(run);
-        let Some(service) = services.iter().find(|service| is_in_tree(&service.name)) else { continue };
+        let Some(service) = services.iter().find(|service| is_in_tree(&service.name)) else {
+            continue;
+        };
 
         let counts = counts_orphans || is_own(service.pid);
         let pid = woodward_keeper::served(run).or(counts.then_some(service.pid));
@@ -182,16 +197,20 @@ fn find_runner(
 
 /// Returns the keeper's PID and the trees of each daemon of this user that answers.
 fn daemons(host: &Host) -> Vec<(i32, Vec<String>)> {
-    let clients = host.own_sockets().into_iter().filter_map(|socket| Client::find(Some(&socket), host).ok());
+    let clients =
+        host.own_sockets().into_iter().filter_map(|socket| Client::find(Some(&socket), host).ok());
     let endpoints = clients.flat_map(|client| client.endpoints().to_vec());
 
-    endpoints.map(|endpoint| (keeper_of(endpoint.daemon.pid.cast_signed()), endpoint.daemon.trees)).collect()
+    endpoints
+        .map(|endpoint| (keeper_of(endpoint.daemon.pid.cast_signed()), endpoint.daemon.trees))
+        .collect()
 }
 
 impl Runner {
     fn refusal(&self, tree: &str) -> Failure {
         let unit = unit_of_process(self.pid).map(|unit| format!(", in {unit}")).unwrap_or_default();
-        let message = format!("cannot start {tree}: woodward already runs it (pid {}{unit})", self.pid);
+        let message =
+            format!("cannot start {tree}: woodward already runs it (pid {}{unit})", self.pid);
 
         let stop = if self.has_other_trees { "apply --remove" } else { "shutdown" };
         Failure::new(Code::TryAgain, message).hint(format!(
@@ -200,7 +219,8 @@ impl Runner {
     }
 }
 
-/// Waits until a `woodward run` that has announced `tree` has given way, or has a daemon that can be queried.
+/// Waits until a `woodward run` that has announced `tree` has given way, or has a daemon that can
+/// be queried.
 fn wait_for_starting_run(scope: Scope, tree: &str) -> Result<(), Failure> {
     let end = clock::now() + STARTUP_TIMEOUT;
     let is_run = |pid: &i32| {
@@ -209,11 +229,13 @@ fn wait_for_starting_run(scope: Scope, tree: &str) -> Result<(), Failure> {
     };
 
     loop {
-        let announced = fs::read_to_string(announcement(scope, tree)).ok().and_then(|pid| pid.parse().ok());
+        let announced =
+            fs::read_to_string(announcement(scope, tree)).ok().and_then(|pid| pid.parse().ok());
         let Some(pid) = announced.filter(is_run) else { return Ok(()) };
 
-        let has_decided =
-            |(keeper, trees): &(i32, Vec<String>)| *keeper == pid || trees.iter().any(|it| it == tree);
+        let has_decided = |(keeper, trees): &(i32, Vec<String>)| {
+            *keeper == pid || trees.iter().any(|it| it == tree)
+        };
         if daemons(&target::host()).iter().any(has_decided) {
             return Ok(());
         }
@@ -235,5 +257,6 @@ fn manager_runtime(scope: Scope) -> PathBuf {
 
 /// Creates the directory of `file`, and returns whether it exists.
 fn create_parent(file: &Path) -> bool {
-    file.parent().is_some_and(|parent| crate::util::atomic_file::create_public_directory(parent).is_ok())
+    file.parent()
+        .is_some_and(|parent| crate::util::atomic_file::create_public_directory(parent).is_ok())
 }

@@ -1,5 +1,5 @@
-//! Implements `woodward units credentials`, with which generated units check the sources of credentials before
-//! systemd reads them as root.
+//! Implements `woodward units credentials`, with which generated units check the sources of
+//! credentials before systemd reads them as root.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Implements the tree key `directories` for generated units, which call `woodward units directories` in
-//! `ExecStartPre=`.
+//! Implements the tree key `directories` for generated units, which call
+//! `woodward units directories` in `ExecStartPre=`.
 
 use std::path::PathBuf;
 
@@ -23,8 +23,11 @@ pub struct Args {
 
 /// Runs `woodward units directories`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let identity = Identity { user: args.user.clone(), group: args.group.clone(), ..Identity::default() };
+    let identity =
+        Identity { user: args.user.clone(), group: args.group.clone(), ..Identity::default() };
     let made = os::make_directories(&args.directories, &identity);
-    made.map_err(|error| Failure::new(Code::Failed, format!("cannot create all directories: {error}")))?;
+    made.map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot create all directories: {error}"))
+    })?;
     Ok(Code::Done)
 }

@@ -1,16 +1,17 @@
 //! Makes `systemctl disable` work for the children of an installed tree.
 //!
-//! An anchor starts its children with `Wants=`, so that generated units work without being enabled. An
-//! installation also gives each child the link that `systemctl enable` would create, and a marker beside it. A
-//! child is disabled if it has a marker and no link, so a child that was never linked always starts.
+//! An anchor starts its children with `Wants=`, so that generated units work without being enabled.
+//! An installation also gives each child the link that `systemctl enable` would create, and a
+//! marker beside it. A child is disabled if it has a marker and no link, so a child that was never
+//! linked always starts.
 //!
 //! | file in systemd's unit directory | meaning |
 //! |---|---|
 //! | `ANCHOR.wants/UNIT` | The child is enabled. |
 //! | `ANCHOR.wants/.UNIT` | The child has been linked once. systemd ignores this file. |
 //!
-//! A preset file beside that directory keeps `systemctl preset-all` from disabling all children on a host whose
-//! presets end with `disable *`.
+//! A preset file beside that directory keeps `systemctl preset-all` from disabling all children on
+//! a host whose presets end with `disable *`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,8 +37,8 @@ fn wanted_by(text: &str) -> Option<&str> {
     text.lines().rev().find_map(|line| line.strip_prefix("WantedBy="))
 }
 
-/// Links the children that are new in the `new` units, and unlinks those that only the `old` units have. The
-/// unit files are in `files`, which may be relative to the links.
+/// Links the children that are new in the `new` units, and unlinks those that only the `old` units
+/// have. The unit files are in `files`, which may be relative to the links.
 pub(crate) fn update(manager: &Manager, old: &UnitTexts, new: &UnitTexts, files: &Path) {
     let Ok(directory) = manager.unit_directory() else { return };
     let anchors: BTreeSet<&str> =
@@ -48,15 +49,19 @@ pub(crate) fn update(manager: &Manager, old: &UnitTexts, new: &UnitTexts, files:
         let children = new.iter().filter(|(_, text)| anchor_of(text) == Some(anchor));
         let children: BTreeSet<String> = children.map(|(name, _)| name.clone()).collect();
 
-        if let Err(error) =
-            link_only(&wants, &children, files).and_then(|()| write_preset(&directory, anchor, &children))
+        if let Err(error) = link_only(&wants, &children, files)
+            .and_then(|()| write_preset(&directory, anchor, &children))
         {
             print_stderr(format_args!("warning: cannot update {}: {error}", wants.display()));
         }
     }
 }
 
-fn write_preset(unit_directory: &Path, anchor: &str, children: &BTreeSet<String>) -> io::Result<()> {
+fn write_preset(
+    unit_directory: &Path,
+    anchor: &str,
+    children: &BTreeSet<String>,
+) -> io::Result<()> {
     let directory = PathBuf::from(format!("{}-preset", unit_directory.display()));
     let file = directory.join(format!("50-woodward-{anchor}.wants.preset"));
     if children.is_empty() {
@@ -103,5 +108,7 @@ pub(crate) fn disabled(manager: &Manager, anchor: &str) -> Vec<String> {
 fn marked(wants: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(wants).into_iter().flatten().flatten();
 
-    entries.filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix('.')?.to_owned())).collect()
+    entries
+        .filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix('.')?.to_owned()))
+        .collect()
 }

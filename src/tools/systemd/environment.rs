@@ -1,5 +1,6 @@
-//! Gives a native unit the variables from its environment files, through a private copy in systemd's syntax.
-//! `units/service/environment.rs` writes the calls, and explains why systemd does not read the files itself.
+//! Gives a native unit the variables from its environment files, through a private copy in
+//! systemd's syntax. `units/service/environment.rs` writes the calls, and explains why systemd does
+//! not read the files itself.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -23,8 +24,8 @@ use crate::util::report::print_stderr;
 
 /// The exit status of a failure. systemd would ignore a usual one if it is in `SuccessExitStatus=`.
 const FAILED: u8 = 254;
-/// The longest variable and the largest environment that Linux passes on by default, in bytes. With more, not
-/// even this helper could be executed again.
+/// The longest variable and the largest environment that Linux passes on by default, in bytes. With
+/// more, not even this helper could be executed again.
 const MAX_VARIABLE: usize = 128 << 10;
 const MAX_TOTAL: usize = 1920 << 10;
 
@@ -68,7 +69,10 @@ pub(crate) fn run(args: &Args) -> ExitCode {
 pub(crate) fn run_if_exists(args: &IfExistsArgs) -> ExitCode {
     let program = args.command.first().map(|word| word.display().to_string()).unwrap_or_default();
     if !args.file.exists() {
-        print_stderr(format_args!("{program} is not run, because {} does not exist", args.file.display()));
+        print_stderr(format_args!(
+            "{program} is not run, because {} does not exist",
+            args.file.display()
+        ));
         return ExitCode::SUCCESS;
     }
 
@@ -77,23 +81,26 @@ pub(crate) fn run_if_exists(args: &IfExistsArgs) -> ExitCode {
     ExitCode::from(sidecar::CANNOT_EXECUTE)
 }
 
-/// Writes the copies that the new units of a running tree lack. systemd stops a service with its new unit, so
-/// the stop command and hooks of a service that was started without a copy would miss their variables. The
-/// copy of an earlier release is replaced if it would give a reserved variable to root's commands.
+/// Writes the copies that the new units of a running tree lack. systemd stops a service with its
+/// new unit, so the stop command and hooks of a service that was started without a copy would miss
+/// their variables. The copy of an earlier release is replaced if it would give a reserved variable
+/// to root's commands.
 pub(crate) fn add_missing_copies(units: &Model, scope: Scope) {
     let directory = runtime_directory(scope);
-    let services = units.names().filter(|name| !name.contains("@.")).filter_map(|name| units.unit(name));
+    let services =
+        units.names().filter(|name| !name.contains("@.")).filter_map(|name| units.unit(name));
 
-    for args in
-        services.filter_map(|unit| arguments_of(unit, &directory)).filter(|args| !has_usable_copy(args))
+    for args in services
+        .filter_map(|unit| arguments_of(unit, &directory))
+        .filter(|args| !has_usable_copy(args))
     {
         // The next start of the service reports the same error.
         let _ = copy_files(&args);
     }
 }
 
-/// Returns whether a unit was last started with the values that its environment files have now, or `None` if
-/// it has no copy.
+/// Returns whether a unit was last started with the values that its environment files have now, or
+/// `None` if it has no copy.
 pub(crate) fn is_copy_current(unit: &Loaded, scope: Scope) -> Option<bool> {
     let args = arguments_of(unit, &runtime_directory(scope))?;
     let old = fs::read_to_string(&args.copy).ok()?;
@@ -106,22 +113,29 @@ fn has_usable_copy(args: &Args) -> bool {
         line.split_once('=').is_some_and(|(name, _)| is_reserved(name) && !name.starts_with(PREFIX))
     };
 
-    fs::read_to_string(&args.copy).is_ok_and(|text| !args.rename_reserved || !text.lines().any(is_exposed))
+    fs::read_to_string(&args.copy)
+        .is_ok_and(|text| !args.rename_reserved || !text.lines().any(is_exposed))
 }
 
 /// Returns the arguments of a unit's `woodward units environment`, if its tree runs.
 fn arguments_of(unit: &Loaded, directory: &Path) -> Option<Args> {
-    let mut commands = unit.commands("Service", "ExecStartPre").into_iter().map(|(_, command)| command);
-    let command =
-        commands.find(|command| command.argv.get(2).is_some_and(|word| word.text == "environment"))?;
-    let words: Vec<String> = command.argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
+    let mut commands =
+        unit.commands("Service", "ExecStartPre").into_iter().map(|(_, command)| command);
+    let command = commands
+        .find(|command| command.argv.get(2).is_some_and(|word| word.text == "environment"))?;
+    let words: Vec<String> =
+        command.argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
 
     let copy = words.get(3)?.strip_prefix("%t/woodward-units/")?;
     let (root, _) = copy.strip_prefix(COPIES_PREFIX)?.split_once('/')?;
 
     directory.join(root).exists().then(|| Args {
         copy: directory.join(copy),
-        file: words.iter().filter_map(|word| word.strip_prefix("--file=")).map(str::to_owned).collect(),
+        file: words
+            .iter()
+            .filter_map(|word| word.strip_prefix("--file="))
+            .map(str::to_owned)
+            .collect(),
         except: words.iter().skip_while(|word| *word != "--except").skip(1).cloned().collect(),
         rename_reserved: words.iter().any(|word| word == RENAME_FLAG),
     })
@@ -130,7 +144,8 @@ fn arguments_of(unit: &Loaded, directory: &Path) -> Option<Args> {
 fn copy_files(args: &Args) -> Result<(), String> {
     let text = text_of_copy(args)?;
 
-    write(&args.copy, &text).map_err(|error| format!("cannot write {}: {error}", args.copy.display()))
+    write(&args.copy, &text)
+        .map_err(|error| format!("cannot write {}: {error}", args.copy.display()))
 }
 
 fn text_of_copy(args: &Args) -> Result<String, String> {
@@ -142,7 +157,8 @@ fn text_of_copy(args: &Args) -> Result<String, String> {
 
     let mut text = String::new();
     for (name, value) in &variables {
-        if PREFIX.len() + name.len() + value.len() + 1 >= MAX_VARIABLE || text.len() + value.len() > MAX_TOTAL
+        if PREFIX.len() + name.len() + value.len() + 1 >= MAX_VARIABLE
+            || text.len() + value.len() > MAX_TOTAL
         {
             return Err(format!(
                 "cannot set {name}: its value or the whole environment is too long for Linux"
@@ -150,7 +166,10 @@ fn text_of_copy(args: &Args) -> Result<String, String> {
         }
         if escape::is_variable(name, value) {
             let prefix = if args.rename_reserved && is_reserved(name) { PREFIX } else { "" };
-            text += &format!("{prefix}{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""));
+            text += &format!(
+                "{prefix}{name}=\"{}\"\n",
+                value.replace('\\', "\\\\").replace('"', "\\\"")
+            );
         } else {
             print_stderr(format_args!(
                 "systemd rejects {name}, so only `woodward units apply` can change it"
@@ -165,7 +184,9 @@ fn read(file: &str) -> Result<BTreeMap<String, String>, String> {
     let path = file.strip_prefix('-').unwrap_or(file);
     let values = match safe_path::read(Path::new(path)) {
         Ok(bytes) => environment_file::read_values(&bytes),
-        Err(error) if error.kind() == ErrorKind::NotFound && file.starts_with('-') => Ok(BTreeMap::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound && file.starts_with('-') => {
+            Ok(BTreeMap::new())
+        }
         Err(error) => Err(error.to_string()),
     };
 
@@ -180,7 +201,8 @@ fn write(copy: &Path, text: &str) -> io::Result<()> {
 
     if let Some(directory) = copy.parent().filter(|directory| !directory.exists()) {
         fs::create_dir_all(directory)?;
-        // The service's user must be able to see that the copy exists, whatever the unit's umask is.
+        // The service's user must be able to see that the copy exists, whatever the unit's umask
+        // is.
         fs::set_permissions(directory, Permissions::from_mode(0o755))?;
     }
     atomic_file::replace_unsynced(copy, text, PRIVATE)

@@ -1,7 +1,7 @@
 //! Executes a command line for `woodward units exec`, expanding it at each start as systemd would.
 //!
-//! Imported trees use it for systemd features that have no tree key: variables in arguments, defaults that an
-//! environment file overrides, and a different `argv[0]`.
+//! Imported trees use it for systemd features that have no tree key: variables in arguments,
+//! defaults that an environment file overrides, and a different `argv[0]`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -40,7 +40,8 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let environment = environment(args)?;
     let value = |name: &str| Ok::<_, Infallible>(environment.get(name).cloned());
-    let (program, rest) = args.command.split_first().ok_or_else(|| Failure::usage("no command was given"))?;
+    let (program, rest) =
+        args.command.split_first().ok_or_else(|| Failure::usage("no command was given"))?;
     let name = args.name.as_ref().unwrap_or(program);
     let mut argv = vec![c_string(&bytes_as_chars(name))?];
     for word in rest {
@@ -60,7 +61,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
 /// Builds the command's environment from this process's environment and the flags.
 fn environment(args: &Args) -> Result<BTreeMap<String, String>, Failure> {
-    let own = std::env::vars_os().map(|(name, value)| (bytes_as_chars(&name), bytes_as_chars(&value)));
+    let own =
+        std::env::vars_os().map(|(name, value)| (bytes_as_chars(&name), bytes_as_chars(&value)));
     let mut variables: BTreeMap<String, String> = own.collect_map();
     for (pairs, wins) in [(&args.default, false), (&args.set, true)] {
         for pair in pairs {
@@ -74,12 +76,14 @@ fn environment(args: &Args) -> Result<BTreeMap<String, String>, Failure> {
         }
     }
     let unset: Vec<String> = args.unset.iter().map(bytes_as_chars).collect();
-    variables.retain(|name, value| !unset.iter().any(|of| of == name || *of == format!("{name}={value}")));
+    variables.retain(|name, value| {
+        !unset.iter().any(|of| of == name || *of == format!("{name}={value}"))
+    });
     Ok(variables)
 }
 
-/// Maps each byte to one character, so that invalid UTF-8 passes through unchanged. All characters with a
-/// special meaning are ASCII.
+/// Maps each byte to one character, so that invalid UTF-8 passes through unchanged. All characters
+/// with a special meaning are ASCII.
 fn bytes_as_chars(bytes: &(impl AsRef<std::ffi::OsStr> + ?Sized)) -> String {
     bytes.as_ref().as_bytes().iter().map(|byte| char::from(*byte)).collect()
 }
@@ -87,6 +91,7 @@ fn bytes_as_chars(bytes: &(impl AsRef<std::ffi::OsStr> + ?Sized)) -> String {
 fn c_string(text: &str) -> Result<CString, Failure> {
     let bytes: Vec<u8> = text.chars().filter_map(|c| u8::try_from(u32::from(c)).ok()).collect();
     let shown = OsString::from_vec(bytes.clone());
-    CString::new(bytes)
-        .map_err(|_| Failure::usage(format!("cannot pass {}: it contains a NUL character", shown.display())))
+    CString::new(bytes).map_err(|_| {
+        Failure::usage(format!("cannot pass {}: it contains a NUL character", shown.display()))
+    })
 }

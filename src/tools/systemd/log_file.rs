@@ -1,5 +1,5 @@
-//! Implements `woodward units log-file`, with which generated units create a log file before systemd opens
-//! it.
+//! Implements `woodward units log-file`, with which generated units create a log file before
+//! systemd opens it.
 
 use std::path::PathBuf;
 
@@ -40,7 +40,8 @@ pub(crate) fn run(args: Args) -> Result<Code, Failure> {
         identity: Identity { user: service_user, group: service_group, ..Identity::default() },
         ..WorkerPlan::default()
     };
-    record::create_log_file(&worker, &file)
-        .map_err(|error| Failure::new(Code::Failed, format!("cannot create {}: {error}", file.display())))?;
+    record::create_log_file(&worker, &file).map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot create {}: {error}", file.display()))
+    })?;
     Ok(Code::Done)
 }

@@ -1,7 +1,8 @@
-//! Working with a live systemd: installing and packaging units, and the helper programs that units run.
+//! Working with a live systemd: installing and packaging units, and the helper programs that units
+//! run.
 //!
-//! [`crate::units`] only renders and parses unit files. The helper programs are hidden commands of the
-//! woodward binary, so each defines its own arguments.
+//! [`crate::units`] only renders and parses unit files. The helper programs are hidden commands of
+//! the woodward binary, so each defines its own arguments.
 
 pub mod admission;
 pub mod attend;
@@ -42,7 +43,8 @@ pub struct Rendered {
     pub rendering: Rendering,
     /// With `--template`, the units that the template cannot express.
     pub misfits: Vec<Misfit>,
-    /// Warnings about the tree. Warnings about this host are included only if the units are meant for it.
+    /// Warnings about the tree. Warnings about this host are included only if the units are meant
+    /// for it.
     pub warnings: Vec<Diagnostic>,
 }
 

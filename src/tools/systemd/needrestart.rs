@@ -1,5 +1,5 @@
-//! Tells needrestart to leave placeholder units alone. After an upgrade of `sleep`, it would restart the anchor
-//! of each supervisor, and with it the whole tree.
+//! Tells needrestart to leave placeholder units alone. After an upgrade of `sleep`, it would
+//! restart the anchor of each supervisor, and with it the whole tree.
 
 use std::path::Path;
 
@@ -16,14 +16,17 @@ pub(crate) fn exempt_placeholders(units: &Installed) {
     let file = Path::new(FILE);
     let has_placeholders =
         units.scope == Scope::System && units.nodes.iter().any(|node| node.role == Role::Anchor);
-    if !has_placeholders || file.symlink_metadata().is_ok() || !file.parent().is_some_and(Path::is_dir) {
+    if !has_placeholders
+        || file.symlink_metadata().is_ok()
+        || !file.parent().is_some_and(Path::is_dir)
+    {
         return;
     }
 
     match boot_unit::write(file, include_str!("../../../units/needrestart.conf"), 0o644) {
-        Ok(()) => {
-            print_stderr(format_args!("wrote {FILE}, so that needrestart does not restart whole trees"))
-        }
+        Ok(()) => print_stderr(format_args!(
+            "wrote {FILE}, so that needrestart does not restart whole trees"
+        )),
         Err(failure) => print_stderr(format_args!("warning: {}", failure.message)),
     }
 }

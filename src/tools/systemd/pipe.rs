@@ -1,7 +1,8 @@
-//! Implements `woodward units pipe`, which gives a command pipes as standard output and standard error.
+//! Implements `woodward units pipe`, which gives a command pipes as standard output and standard
+//! error.
 //!
-//! The command replaces this process. A sidecar forwards the output to the unit's own destinations, as it
-//! does for `woodward ready --log`.
+//! The command replaces this process. A sidecar forwards the output to the unit's own destinations,
+//! as it does for `woodward ready --log`.
 
 use std::ffi::OsString;
 use std::io;
@@ -27,8 +28,9 @@ pub(crate) struct Args {
 
 /// Replaces this process with the command. Returns only on an error.
 pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
-    insert_pipes(args.main)
-        .map_err(|error| Failure::new(Code::Failed, format!("cannot forward the output: {error}")))?;
+    insert_pipes(args.main).map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot forward the output: {error}"))
+    })?;
     let error = sidecar::execute(&args.command, &["JOURNAL_STREAM"]);
     let program = args.command.first().map(|word| word.display().to_string()).unwrap_or_default();
     print_stderr(format_args!("cannot execute {program}: {error}"));
@@ -46,7 +48,8 @@ fn insert_pipes(is_main: bool) -> io::Result<()> {
     keep.extend(drain_requests.as_ref().map(AsRawFd::as_raw_fd));
     let command = std::process::id().cast_signed();
     if sidecar::sidecar(&keep)? == Side::Aside {
-        let readers = pipes.into_iter().zip(streams).map(|((reader, _), numbers)| (reader, numbers[0]));
+        let readers =
+            pipes.into_iter().zip(streams).map(|((reader, _), numbers)| (reader, numbers[0]));
         forward(readers.collect(), command, drain_requests);
         std::process::exit(0);
     }
@@ -59,12 +62,19 @@ fn insert_pipes(is_main: bool) -> io::Result<()> {
 }
 
 /// Forwards each pipe to its descriptor until all writers have closed it.
-#[allow(clippy::disallowed_methods, reason = "it polls a condition, for which the forwarders have no signal")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "it polls a condition, for which the forwarders have no signal"
+)]
 fn forward(readers: Vec<(OwnedFd, RawFd)>, command: i32, drain_requests: Option<UnixListener>) {
-    let passings: Vec<Passing> =
-        readers.into_iter().filter_map(|(reader, to)| Passing::new(reader, to, command).ok()).collect();
+    let passings: Vec<Passing> = readers
+        .into_iter()
+        .filter_map(|(reader, to)| Passing::new(reader, to, command).ok())
+        .collect();
     let states: Vec<Arc<State>> = passings.iter().map(Passing::state).collect();
-    if let Some(listener) = drain_requests.filter(|listener| listener.set_nonblocking(false).is_ok()) {
+    if let Some(listener) =
+        drain_requests.filter(|listener| listener.set_nonblocking(false).is_ok())
+    {
         // Closing a connection tells the client that all output so far has been forwarded.
         thread::spawn(move || {
             while let Ok(_connection) = listener.accept() {

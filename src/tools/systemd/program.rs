@@ -1,4 +1,5 @@
-//! Warns if the services of a tree cannot execute woodward, as happens when it is installed below `/root`.
+//! Warns if the services of a tree cannot execute woodward, as happens when it is installed below
+//! `/root`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -33,15 +34,19 @@ pub(crate) fn warning(rendering: &Rendering, options: &Options) -> Option<Diagno
         ),
         place: None,
         excerpt: None,
-        hint: Some("copy woodward to /usr/local/bin, and add --program /usr/local/bin/woodward".to_owned()),
+        hint: Some(
+            "copy woodward to /usr/local/bin, and add --program /usr/local/bin/woodward".to_owned(),
+        ),
         allowed: None,
     })
 }
 
 /// Returns whether a command of the unit executes `program` without the prefix for root.
 fn runs_as_its_user(unit: &Unit, program: &str) -> bool {
-    let commands =
-        unit.lines.iter().filter(|line| line.section == Section::Service && line.key.starts_with("Exec"));
+    let commands = unit
+        .lines
+        .iter()
+        .filter(|line| line.section == Section::Service && line.key.starts_with("Exec"));
     let mut commands = commands.map(|line| line.value.trim_start_matches(['-', ':', '@']));
 
     commands.any(|command| !command.starts_with('+') && command.contains(program))
@@ -52,7 +57,8 @@ fn is_closed_to(path: &Path, user: &str) -> bool {
     let Ok(file) = path.metadata() else { return false };
     let account = accounts::user_by_name_or_id(user).ok().flatten();
     let is_let_in = account.is_some_and(|account| {
-        [0, file.uid()].contains(&account.uid) || account.gid == file.gid() && file.mode() & 0o010 != 0
+        [0, file.uid()].contains(&account.uid)
+            || account.gid == file.gid() && file.mode() & 0o010 != 0
     });
 
     file.mode() & 0o001 == 0 && !is_let_in

@@ -22,8 +22,8 @@ pub(crate) struct Args {
     command: Vec<OsString>,
 }
 
-/// Discards the service's variables in a helper that the system's manager runs as root. Call this before the
-/// first thread is started.
+/// Discards the service's variables in a helper that the system's manager runs as root. Call this
+/// before the first thread is started.
 pub(crate) fn discard_service_variables() {
     let is_user_unit = env::var_os("MANAGERPID").is_some_and(|pid| pid != "1");
     if geteuid().is_root() && !is_user_unit {

@@ -1,4 +1,5 @@
-//! Reads unit files from disk: those named on the command line, and those in systemd's unit search path.
+//! Reads unit files from disk: those named on the command line, and those in systemd's unit search
+//! path.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -41,17 +42,23 @@ const USER_UNIT_DIRS: &[&str] = &[
     "/usr/lib/systemd/user",
 ];
 
-/// Returns the unit search path for a scope, highest priority first. `set` looks up an environment variable.
-pub(super) fn unit_directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathBuf> {
+/// Returns the unit search path for a scope, highest priority first. `set` looks up an environment
+/// variable.
+pub(super) fn unit_directories(
+    scope: Scope,
+    set: impl Fn(&str) -> Option<PathBuf>,
+) -> Vec<PathBuf> {
     if scope == Scope::System {
         return SYSTEM_UNIT_DIRS.iter().map(PathBuf::from).collect();
     }
-    let home = |variable: &str, default: &str| set(variable).or_else(|| Some(set("HOME")?.join(default)));
+    let home =
+        |variable: &str, default: &str| set(variable).or_else(|| Some(set("HOME")?.join(default)));
     let config = home("XDG_CONFIG_HOME", ".config");
     let data = home("XDG_DATA_HOME", ".local/share");
     let run = set("XDG_RUNTIME_DIR");
-    let below =
-        |root: &Option<PathBuf>, name: &str| root.as_ref().map(|root| root.join("systemd").join(name));
+    let below = |root: &Option<PathBuf>, name: &str| {
+        root.as_ref().map(|root| root.join("systemd").join(name))
+    };
     let before = [
         below(&config, "user.control"),
         below(&run, "user.control"),
@@ -94,10 +101,12 @@ impl UnitSelection {
         if self.user_scope { Scope::User } else { Scope::System }
     }
 
-    /// Reads the selected units, and all units of this host so that references can be resolved. The selected
-    /// units come first.
+    /// Reads the selected units, and all units of this host so that references can be resolved. The
+    /// selected units come first.
     pub fn read(&self) -> Result<UnitGraph, Failure> {
-        let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let set = |name: &str| {
+            std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+        };
         let mut directories = unit_directories(self.scope(), set);
         directories.retain(|path| path.is_dir());
         if self.units.is_empty() {
@@ -113,17 +122,21 @@ impl UnitSelection {
             let text = unit.display().to_string();
             if metadata.as_ref().is_ok_and(fs::Metadata::is_dir) {
                 let at = self.add_directory(&mut search_path, &mut seen, unit)?;
-                let names: Vec<String> =
-                    at.map(|at| search_path.units(at).map(str::to_owned).collect()).unwrap_or_default();
+                let names: Vec<String> = at
+                    .map(|at| search_path.units(at).map(str::to_owned).collect())
+                    .unwrap_or_default();
                 if names.is_empty() {
                     return Err(read_error(&text, "the directory contains no unit files"));
                 }
                 asked.extend(names);
             } else if text.contains('/') || metadata.is_ok() {
-                let name =
-                    unit.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+                let name = unit
+                    .file_name()
+                    .map(|name| name.to_string_lossy().into_owned())
+                    .unwrap_or_default();
                 // An instance needs no file of its own if its template exists.
-                let template = Name::of(&name).template().map(|template| unit.with_file_name(template));
+                let template =
+                    Name::of(&name).template().map(|template| unit.with_file_name(template));
                 if !template.is_some_and(|template| template.is_file()) {
                     metadata.map_err(|error| read_error(&text, error))?;
                 }
@@ -143,14 +156,15 @@ impl UnitSelection {
         }
 
         for path in &directories {
-            // Ignore errors: a generator's directory disappears at each reload, and others may be unreadable.
+            // Ignore errors: a generator's directory disappears at each reload, and others may be
+            // unreadable.
             drop(self.add_directory(&mut search_path, &mut seen, path));
         }
 
         let missing = asked.iter().find(|name| search_path.load(name).is_none());
         if let Some(name) = missing {
-            // Unreadable files were skipped, such as a root-only unit with a secret. Report that as the
-            // cause.
+            // Unreadable files were skipped, such as a root-only unit with a secret. Report that as
+            // the cause.
             for file in seen.iter().map(|directory| directory.join(name)) {
                 if let Some(error) =
                     input::read(&file).err().filter(|error| error.kind() != ErrorKind::NotFound)
@@ -158,14 +172,20 @@ impl UnitSelection {
                     return Err(file_error("read", &file, &error));
                 }
             }
-            let places: Vec<String> = directories.iter().map(|path| path.display().to_string()).collect();
+            let places: Vec<String> =
+                directories.iter().map(|path| path.display().to_string()).collect();
             return Err(read_error(name, format!("no such unit in {}", places.join(", "))));
         }
 
-        Ok(UnitGraph::new(&search_path, &asked, self.systemd.unwrap_or_else(super::systemctl::host_release)))
+        Ok(UnitGraph::new(
+            &search_path,
+            &asked,
+            self.systemd.unwrap_or_else(super::systemctl::host_release),
+        ))
     }
 
-    /// Adds a directory to the search path and returns its index, or `None` if it was already added.
+    /// Adds a directory to the search path and returns its index, or `None` if it was already
+    /// added.
     fn add_directory(
         &self,
         search_path: &mut SearchPath,
@@ -186,9 +206,9 @@ impl UnitSelection {
     }
 }
 
-/// Returns the existing unit files that the tree's units in `own` would hide, because systemd uses the first
-/// file that it finds with each name. Files of the same tree do not count. The search path is taken below
-/// `root`.
+/// Returns the existing unit files that the tree's units in `own` would hide, because systemd uses
+/// the first file that it finds with each name. Files of the same tree do not count. The search
+/// path is taken below `root`.
 pub fn shadowed_units<'n>(
     scope: Scope,
     root: &Path,
@@ -197,8 +217,10 @@ pub fn shadowed_units<'n>(
     names: impl Iterator<Item = &'n str> + Clone,
 ) -> Vec<PathBuf> {
     let directories = if scope == Scope::User { USER_UNIT_DIRS } else { SYSTEM_UNIT_DIRS }.iter();
-    let directories: Vec<PathBuf> = directories.map(|path| root.join(path.trim_start_matches('/'))).collect();
-    // A user's own directory precedes all listed ones. Any other directory is not on the search path.
+    let directories: Vec<PathBuf> =
+        directories.map(|path| root.join(path.trim_start_matches('/'))).collect();
+    // A user's own directory precedes all listed ones. Any other directory is not on the search
+    // path.
     let behind = match directories.iter().position(|path| path == own) {
         Some(at) => &directories[at + 1..],
         None if scope == Scope::User && own.ends_with("systemd/user") => &directories[..],
@@ -206,13 +228,18 @@ pub fn shadowed_units<'n>(
     };
     let of_others = |path: &PathBuf| {
         path.symlink_metadata().is_ok()
-            && !input::read(path).is_ok_and(|text| manifest::is_of(&String::from_utf8_lossy(&text), tree))
+            && !input::read(path)
+                .is_ok_and(|text| manifest::is_of(&String::from_utf8_lossy(&text), tree))
     };
-    behind.iter().flat_map(|path| names.clone().map(move |name| path.join(name))).filter(of_others).collect()
+    behind
+        .iter()
+        .flat_map(|path| names.clone().map(move |name| path.join(name)))
+        .filter(of_others)
+        .collect()
 }
 
-/// Returns the units of `tree` that a unit named `root` in `own` would override, and their directory. Such
-/// units come from a package or from the generator.
+/// Returns the units of `tree` that a unit named `root` in `own` would override, and their
+/// directory. Such units come from a package or from the generator.
 pub(crate) fn overridden_units(
     scope: Scope,
     own: &Path,
@@ -230,7 +257,9 @@ pub(crate) fn overridden_units(
     let mut texts = UnitTexts::new();
     for entry in fs::read_dir(&directory).ok()?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if keys::is_kind(&Name::of(&name).kind) && entry.file_type().is_ok_and(|kind| kind.is_file()) {
+        if keys::is_kind(&Name::of(&name).kind)
+            && entry.file_type().is_ok_and(|kind| kind.is_file())
+        {
             texts.extend(read(&entry.path()).map(|text| (name, text)));
         }
     }
@@ -241,8 +270,8 @@ fn read_error(what: &str, why: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Config, format!("cannot read {what}: {why}"))
 }
 
-/// Adds a directory's unit files to the search path, along with the contents of `NAME.d`, `NAME.wants` and
-/// similar subdirectories.
+/// Adds a directory's unit files to the search path, along with the contents of `NAME.d`,
+/// `NAME.wants` and similar subdirectories.
 ///
 /// A file over the size limit is an error, but the others are still read. `total` counts the bytes.
 fn load_files(
@@ -259,10 +288,11 @@ fn load_files(
         let Ok(kind) = entry.file_type() else { continue };
 
         if kind.is_dir() {
-            if below.is_empty() && [".d", ".wants", ".requires", ".upholds"].iter().any(|e| name.ends_with(e))
+            if below.is_empty()
+                && [".d", ".wants", ".requires", ".upholds"].iter().any(|e| name.ends_with(e))
             {
-                // Skip an unreadable subdirectory like an unreadable file, so that it does not hide the other
-                // units.
+                // Skip an unreadable subdirectory like an unreadable file, so that it does not hide
+                // the other units.
                 match load_files(search_path, at, &entry.path(), &format!("{name}/"), total) {
                     Err(error) if error.kind() == ErrorKind::FileTooLarge => result = Err(error),
                     _ => {}
@@ -277,7 +307,8 @@ fn load_files(
             continue;
         }
 
-        let found = match alias_or_mask_target(&entry.path(), &name, kind.is_symlink() && !drop_in) {
+        let found = match alias_or_mask_target(&entry.path(), &name, kind.is_symlink() && !drop_in)
+        {
             Some(link) => Entry::Link(link),
             None if !below.is_empty() && !drop_in => Entry::Link(name.clone()),
             None => match read_unit_file(&entry.path()) {
@@ -286,7 +317,8 @@ fn load_files(
                     Entry::Text(bytes.into())
                 }
                 Err(error) if error.kind() == ErrorKind::FileTooLarge => {
-                    result = Err(std::io::Error::new(error.kind(), format!("{below}{name}: {error}")));
+                    result =
+                        Err(std::io::Error::new(error.kind(), format!("{below}{name}: {error}")));
                     continue;
                 }
                 Err(_) => continue,
@@ -304,8 +336,8 @@ fn read_unit_file(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Expands the calls of woodward in generated units into the helper units that the importer understands. The
-/// helpers go into a separate, unnamed directory.
+/// Expands the calls of woodward in generated units into the helper units that the importer
+/// understands. The helpers go into a separate, unnamed directory.
 fn expand_generated_units(search_path: &mut SearchPath, at: usize, path: &Path) {
     let beside = search_path.directory("");
     let names: Vec<String> = search_path.units(at).map(str::to_owned).collect();
@@ -322,7 +354,11 @@ fn expand_generated_units(search_path: &mut SearchPath, at: usize, path: &Path) 
             continue;
         }
         for (n, (name, text)) in spelled::out(&name, &text).into_iter().enumerate() {
-            search_path.put(if n == 0 { at } else { beside }, name, Entry::Text(text.into_bytes().into()));
+            search_path.put(
+                if n == 0 { at } else { beside },
+                name,
+                Entry::Text(text.into_bytes().into()),
+            );
         }
     }
 }
@@ -363,7 +399,9 @@ mod tests {
         let closed = dir.path().join("b.service.d");
         fs::create_dir(&closed).unwrap();
         fs::write(dir.path().join("a.service"), "[Service]\nExecStart=/bin/a\n").unwrap();
-        let mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        let mode = |path: &Path, mode| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap()
+        };
         mode(dir.path(), 0o755);
         mode(&closed, 0o000);
         let path = dir.path().to_path_buf();
@@ -389,7 +427,8 @@ mod tests {
         let check = |marks: &str, taken: bool| {
             let text = format!("[Unit]\nDescription=t\n\n[X-Woodward]\n{marks}Path=t\nHash=0\n");
             fs::write(packaged.join("t.service"), text).unwrap();
-            let found = shadowed_units(Scope::System, root.path(), &own, "t", ["t.service"].into_iter());
+            let found =
+                shadowed_units(Scope::System, root.path(), &own, "t", ["t.service"].into_iter());
             assert_eq!(!found.is_empty(), taken, "{marks}");
         };
         check("Tree=t\n", false);

@@ -1,5 +1,5 @@
-//! Implements `woodward units started`, which creates the marker file of `command_on_restart`. It runs as
-//! root, so a shell, which obeys the service's variables, cannot do this job.
+//! Implements `woodward units started`, which creates the marker file of `command_on_restart`. It
+//! runs as root, so a shell, which obeys the service's variables, cannot do this job.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -1,5 +1,8 @@
 //! A wrapper around this host's `systemctl`.
-#![allow(clippy::disallowed_methods, reason = "a foreground command runs this tool and waits for it")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a foreground command runs this tool and waits for it"
+)]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,9 +29,8 @@ impl Manager {
     pub fn is_running(&self) -> bool {
         let private = match self.scope {
             Scope::System => Some(PathBuf::from("/run/systemd/private")),
-            Scope::User => {
-                std::env::var_os("XDG_RUNTIME_DIR").map(|dir| Path::new(&dir).join("systemd/private"))
-            }
+            Scope::User => std::env::var_os("XDG_RUNTIME_DIR")
+                .map(|dir| Path::new(&dir).join("systemd/private")),
         };
         self.root.is_none() && private.is_some_and(|socket| socket.exists())
     }
@@ -40,18 +42,22 @@ impl Manager {
             (Scope::System, _) => Ok(below("etc/systemd/system")),
             (Scope::User, Some(_)) => Ok(below("etc/systemd/user")),
             (Scope::User, None) => {
-                let set =
-                    |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+                let set = |name: &str| {
+                    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+                };
                 let config = set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config")));
                 config.map(|config| config.join("systemd/user")).ok_or_else(|| {
-                    Failure::new(Code::Failed, "cannot find the units of this user: HOME is not set")
+                    Failure::new(
+                        Code::Failed,
+                        "cannot find the units of this user: HOME is not set",
+                    )
                 })
             }
         }
     }
 
-    /// Runs `systemctl WORDS -- UNITS`, waits for it and returns its output. With a root directory, only
-    /// commands that operate on files work.
+    /// Runs `systemctl WORDS -- UNITS`, waits for it and returns its output. With a root directory,
+    /// only commands that operate on files work.
     pub fn systemctl<'a>(
         &self,
         words: &[&str],
@@ -63,8 +69,9 @@ impl Manager {
         }
         command.args(self.root.iter().map(|root| format!("--root={}", root.display())));
         let out = command.args(words).arg("--").args(units).output();
-        let out =
-            out.map_err(|error| Failure::new(Code::Failed, format!("cannot start systemctl: {error}")))?;
+        let out = out.map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot start systemctl: {error}"))
+        })?;
         if out.status.success() {
             return Ok(String::from_utf8_lossy(&out.stdout).trim().to_owned());
         }
@@ -73,10 +80,12 @@ impl Manager {
         Err(Failure::new(Code::Failed, message))
     }
 
-    /// Disables these units. Their files must still exist, because they tell systemctl where the links are.
+    /// Disables these units. Their files must still exist, because they tell systemctl where the
+    /// links are.
     pub fn disable<'a>(&self, units: impl IntoIterator<Item = &'a str>) -> Result<(), Failure> {
         let units: Vec<&str> = units.into_iter().collect();
-        let words: &[&str] = if self.is_running() { &["disable", "--no-reload"] } else { &["disable"] };
+        let words: &[&str] =
+            if self.is_running() { &["disable", "--no-reload"] } else { &["disable"] };
         if units.is_empty() { Ok(()) } else { self.systemctl(words, units).map(drop) }
     }
 
@@ -123,12 +132,13 @@ fn parse_release(version: &str) -> Option<Release> {
     number.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok().map(Release)
 }
 
-/// Returns the slices of these units and their ancestors, deepest first. The slices have no files, and
-/// systemd keeps them even when they are empty.
+/// Returns the slices of these units and their ancestors, deepest first. The slices have no files,
+/// and systemd keeps them even when they are empty.
 pub(crate) fn slices_of<'t>(units: impl IntoIterator<Item = &'t str>) -> Vec<String> {
     let mut slices = BTreeSet::new();
     for text in units {
-        let written = text.lines().filter_map(|line| line.strip_prefix("Slice=")?.strip_suffix(".slice"));
+        let written =
+            text.lines().filter_map(|line| line.strip_prefix("Slice=")?.strip_suffix(".slice"));
         for slice in written.filter(|slice| !["", "-", "system", "user", "app"].contains(slice)) {
             let ends = slice.match_indices('-').map(|(at, _)| at).chain([slice.len()]);
             slices.extend(ends.map(|end| format!("{}.slice", &slice[..end])));

@@ -1,8 +1,8 @@
 //! A directory of unit files on disk: reads its contents and updates them to match a rendering.
 //!
-//! Files are written under a temporary name and then renamed. Unchanged files are not touched. During an
-//! update the manifest lists both the old and the new files, so that all of them can be found after a power
-//! failure.
+//! Files are written under a temporary name and then renamed. Unchanged files are not touched.
+//! During an update the manifest lists both the old and the new files, so that all of them can be
+//! found after a power failure.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 
 use super::installed::UnitTexts;
 use crate::tree;
-use crate::units::manifest::{self, File, Found, HandsOff, KeptOptions, Manifest, Step, Stored, What};
+use crate::units::manifest::{
+    self, File, Found, HandsOff, KeptOptions, Manifest, Step, Stored, What,
+};
 use crate::util::atomic_file::{Access, Staged, hidden_temporary};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::CollectMap;
@@ -21,8 +23,8 @@ use crate::util::sort::CollectMap;
 pub const LOST_MANIFEST_HINT: &str =
     "run `woodward units install TREE` for each tree to list its units again";
 
-/// A directory of units, which may also contain units that woodward did not generate. Only one process at a
-/// time may change it.
+/// A directory of units, which may also contain units that woodward did not generate. Only one
+/// process at a time may change it.
 pub struct UnitDir {
     dir: PathBuf,
     manifest: Manifest,
@@ -81,9 +83,10 @@ impl UnitDir {
     /// Returns the steps needed to replace the tree's current files with `files`.
     pub fn steps(&self, tree: &str, files: &[File]) -> Result<Vec<Step>, Failure> {
         let mut wrong = None;
-        let steps =
-            manifest::steps(tree, files, &self.manifest, |name| match inspect_file(&self.dir.join(name)) {
-                // Files in a version control checkout get their mode from the umask, which is often 0002.
+        let steps = manifest::steps(tree, files, &self.manifest, |name| {
+            match inspect_file(&self.dir.join(name)) {
+                // Files in a version control checkout get their mode from the umask, which is often
+                // 0002.
                 Ok(Found::File { text, mode: 0o664 }) if self.lock.is_none() => {
                     Found::File { text, mode: 0o644 }
                 }
@@ -92,7 +95,8 @@ impl UnitDir {
                     wrong.get_or_insert(file_error("read", &self.dir.join(name), &error));
                     Found::Nothing
                 }
-            });
+            }
+        });
         wrong.map_or(Ok(steps), Err)
     }
 
@@ -123,8 +127,8 @@ impl UnitDir {
 
     /// Carries out the steps, updating the manifest before and after.
     ///
-    /// All new files are synced to disk before the first is renamed into place. `stop` is called between the
-    /// two phases to stop units, so that nothing is stopped if the disk is full.
+    /// All new files are synced to disk before the first is renamed into place. `stop` is called
+    /// between the two phases to stop units, so that nothing is stopped if the disk is full.
     pub fn apply_steps(
         &mut self,
         tree: &str,
@@ -134,10 +138,12 @@ impl UnitDir {
         stop: impl FnOnce() -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         if steps.iter().any(|step| step.what == What::New) {
-            // The mode stays as it is until the files are replaced, because `stop` may still refuse the
-            // change.
+            // The mode stays as it is until the files are replaced, because `stop` may still refuse
+            // the change.
             let mut both = after.clone().and(tree, &self.manifest);
-            if let Some((owned, before)) = both.trees.get_mut(tree).zip(self.manifest.trees.get(tree)) {
+            if let Some((owned, before)) =
+                both.trees.get_mut(tree).zip(self.manifest.trees.get(tree))
+            {
                 owned.mode.clone_from(&before.mode);
             }
             self.save_manifest(both)?;
@@ -149,7 +155,8 @@ impl UnitDir {
         for file in written.filter_map(|step| files.iter().find(|file| file.name == step.name)) {
             let path = self.dir.join(&file.name);
             let access = Access::Exact(file.mode);
-            let created = Staged::create(&hidden_temporary(&path), &path, file.text.as_bytes(), &access);
+            let created =
+                Staged::create(&hidden_temporary(&path), &path, file.text.as_bytes(), &access);
             staged.push((created.map_err(|error| file_error("write", &path, &error))?.0, path));
         }
         if !staged.is_empty() {
@@ -172,7 +179,8 @@ impl UnitDir {
             if step.what == What::Same {
                 continue;
             }
-            ignore_not_found(fs::remove_file(&path)).map_err(|error| file_error("remove", &path, &error))?;
+            ignore_not_found(fs::remove_file(&path))
+                .map_err(|error| file_error("remove", &path, &error))?;
         }
 
         self.options.extend(self.next_options.take().map(|options| (tree.to_owned(), options)));
@@ -201,20 +209,27 @@ impl UnitDir {
         }
         let done = match shall {
             Found::Nothing => fs::remove_file(&path),
-            _ => Staged::write(&hidden_temporary(&path), &path, text.as_bytes(), &Access::Exact(mode))
-                .and_then(Staged::rename),
+            _ => Staged::write(
+                &hidden_temporary(&path),
+                &path,
+                text.as_bytes(),
+                &Access::Exact(mode),
+            )
+            .and_then(Staged::rename),
         };
         done.map_err(|error| file_error("write", &path, &error))?;
         sync(&self.dir)
     }
 }
 
-/// Fails if any step would overwrite or remove a file that was edited manually or belongs to something else.
-/// The error lists all such files. `force` overrides this, except for the files of another tree.
+/// Fails if any step would overwrite or remove a file that was edited manually or belongs to
+/// something else. The error lists all such files. `force` overrides this, except for the files of
+/// another tree.
 pub fn check_ownership(dir: &Path, steps: &[Step], force: bool) -> Result<(), Failure> {
     let mut lines = Vec::new();
     let mut yields = true;
-    for (step, hands_off) in steps.iter().filter_map(|step| Some((step, step.hands_off.as_ref()?))) {
+    for (step, hands_off) in steps.iter().filter_map(|step| Some((step, step.hands_off.as_ref()?)))
+    {
         if force && hands_off.yields() {
             continue;
         }
@@ -264,8 +279,9 @@ fn read_manifest(dir: &Path) -> Result<Stored, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Stored::default()),
         Err(error) => Err(file_error("read", &path, &error)),
         Ok(text) => serde_json::from_str(&text).map_err(|error| {
-            Failure::new(Code::Failed, format!("cannot read {}: {error}", path.display()))
-                .hint(format!("this file lists woodward's units; remove it, then {LOST_MANIFEST_HINT}"))
+            Failure::new(Code::Failed, format!("cannot read {}: {error}", path.display())).hint(
+                format!("this file lists woodward's units; remove it, then {LOST_MANIFEST_HINT}"),
+            )
         }),
     }
 }
@@ -303,7 +319,10 @@ fn sync(dir: &Path) -> Result<(), Failure> {
 pub fn file_error(what: &str, path: &Path, error: &io::Error) -> Failure {
     let denied = error.kind() == ErrorKind::PermissionDenied;
     let code = if denied { Code::NotPermitted } else { Code::Failed };
-    Failure::new(code, format!("cannot {what} {}: {}", path.display(), tree::describe_io_error(error)))
+    Failure::new(
+        code,
+        format!("cannot {what} {}: {}", path.display(), tree::describe_io_error(error)),
+    )
 }
 
 #[cfg(test)]
@@ -322,7 +341,8 @@ mod tests {
             let file = dir.path().join(&name);
             fs::write(&file, &text).unwrap();
             fs::set_permissions(&file, fs::Permissions::from_mode(there)).unwrap();
-            let file = File { name: name.clone(), path: path.clone(), text: text.clone(), mode: shall };
+            let file =
+                File { name: name.clone(), path: path.clone(), text: text.clone(), mode: shall };
             let Ok(steps) = place.steps("t", &[file]) else { panic!("it can be read") };
             assert_eq!(steps[0].what, expected, "{there:o} for {shall:o}");
         };

@@ -1,5 +1,5 @@
-//! Tries the paths of a service as its start will, without changing anything. `check` and an apply both use
-//! this, so that they refuse what the start would refuse.
+//! Tries the paths of a service as its start will, without changing anything. `check` and an apply
+//! both use this, so that they refuse what the start would refuse.
 
 use std::fmt::{self, Display, Formatter};
 use std::io::{self, ErrorKind};
@@ -17,7 +17,8 @@ use crate::util::values::encoding::to_bytes;
 /// The longest path and the longest file name that Linux accepts, in bytes.
 const MAX_PATH: usize = 4095;
 const MAX_NAME: usize = 255;
-/// Linux accepts an argument or a variable of this many pages, including its final NUL. See execve(2).
+/// Linux accepts an argument or a variable of this many pages, including its final NUL. See
+/// execve(2).
 const MAX_ARGUMENT_PAGES: usize = 32;
 
 type Attempt = fn(&Path) -> io::Result<()>;
@@ -35,8 +36,8 @@ impl Display for Unusable {
     }
 }
 
-/// Reports what would be unusable on any host, or is refused or blocked on this one. Other errors depend on the user who
-/// runs woodward, or on files that may yet be installed.
+/// Reports what would be unusable on any host, or is refused or blocked on this one. Other errors
+/// depend on the user who runs woodward, or on files that may yet be installed.
 pub fn report(report: &mut Report, own: Span, settings: &DecodedTable, plan: &WorkerPlan) {
     for unusable in unusable_paths(plan) {
         let span = settings.span(unusable.key).unwrap_or(own);
@@ -51,22 +52,25 @@ pub fn report(report: &mut Report, own: Span, settings: &DecodedTable, plan: &Wo
     }
 }
 
-/// Returns what the start of a service could not use. A file system that does not respond is left out. It
-/// blocks on the file system.
+/// Returns what the start of a service could not use. A file system that does not respond is left
+/// out. It blocks on the file system.
 pub(crate) fn unusable_paths(worker: &WorkerPlan) -> Vec<Unusable> {
     let mut all = long_arguments(worker);
 
     // The service uses these two with its own rights, so only their length matters.
     let program = worker.command.first().map(|program| ("command", Path::new(program), None));
-    let directory = worker.working_directory.as_deref().map(|path| ("working_directory", path, None));
+    let directory =
+        worker.working_directory.as_deref().map(|path| ("working_directory", path, None));
     let others = paths(worker).into_iter().map(|(key, path, attempt)| (key, path, Some(attempt)));
 
     for (key, path, attempt) in program.into_iter().chain(directory).chain(others) {
-        // An empty path takes the place of a value that is missing or invalid, which has its own message.
+        // An empty path takes the place of a value that is missing or invalid, which has its own
+        // message.
         if path.as_os_str().is_empty() {
             continue;
         }
-        let is_too_long = path.as_os_str().len() > MAX_PATH || path.iter().any(|name| name.len() > MAX_NAME);
+        let is_too_long =
+            path.as_os_str().len() > MAX_PATH || path.iter().any(|name| name.len() > MAX_NAME);
         if is_too_long {
             let why = format!("Linux allows {MAX_PATH} bytes in a path, and {MAX_NAME} in a name");
             all.push(Unusable { key, what: "a path".to_owned(), error: too_long(why) });
@@ -86,9 +90,12 @@ fn too_long(why: String) -> io::Error {
 
 fn long_arguments(worker: &WorkerPlan) -> Vec<Unusable> {
     let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE).ok().flatten();
-    let max = MAX_ARGUMENT_PAGES * page.and_then(|size| usize::try_from(size).ok()).unwrap_or(4096) - 1;
-    let exceeds = |text: &str, extra: usize| text.len() + extra > max && to_bytes(text).len() + extra > max;
-    let unusable = |key, what| Unusable { key, what, error: too_long(format!("Linux allows {max} bytes")) };
+    let max =
+        MAX_ARGUMENT_PAGES * page.and_then(|size| usize::try_from(size).ok()).unwrap_or(4096) - 1;
+    let exceeds =
+        |text: &str, extra: usize| text.len() + extra > max && to_bytes(text).len() + extra > max;
+    let unusable =
+        |key, what| Unusable { key, what, error: too_long(format!("Linux allows {max} bytes")) };
 
     let commands = [
         ("command", std::slice::from_ref(&worker.command)),
@@ -97,8 +104,10 @@ fn long_arguments(worker: &WorkerPlan) -> Vec<Unusable> {
         ("after_ready", &worker.after_ready),
         ("after_stop", &worker.after_stop),
     ];
-    let commands = commands.into_iter().filter(|(_, all)| all.iter().flatten().any(|word| exceeds(word, 0)));
-    let variables = worker.environment.iter().filter(|(name, value)| exceeds(value, name.len() + 1));
+    let commands =
+        commands.into_iter().filter(|(_, all)| all.iter().flatten().any(|word| exceeds(word, 0)));
+    let variables =
+        worker.environment.iter().filter(|(name, value)| exceeds(value, name.len() + 1));
 
     let commands = commands.map(|(key, _)| unusable(key, "an argument".to_owned()));
     commands.chain(variables.map(|(name, _)| unusable("environment", name.clone()))).collect()
@@ -143,11 +152,15 @@ fn paths(worker: &WorkerPlan) -> Vec<(&'static str, &Path, Attempt)> {
     #[cfg(feature = "full")]
     if let Some(container) = &worker.container {
         if let crate::plan::container::Root::Directory(root) = &container.root {
-            all.push(("container", Path::new(root), |path| safe_path::check_for_other_program(path, false)));
+            all.push(("container", Path::new(root), |path| {
+                safe_path::check_for_other_program(path, false)
+            }));
         }
         let sources = container.mounts.iter().filter_map(|mount| mount.split(':').next());
         for source in sources.filter(|source| source.starts_with('/')) {
-            all.push(("container", Path::new(source), |path| safe_path::check_for_other_program(path, true)));
+            all.push(("container", Path::new(source), |path| {
+                safe_path::check_for_other_program(path, true)
+            }));
         }
     }
     all
@@ -163,7 +176,8 @@ fn try_directory(path: &Path) -> io::Result<()> {
 
 fn try_creating(path: &Path) -> io::Result<()> {
     let mut above = path.ancestors().skip(1).map(|above| safe_path::directory(above, None));
-    let nearest = above.find(|found| !found.as_ref().is_err_and(|it| it.kind() == ErrorKind::NotFound));
+    let nearest =
+        above.find(|found| !found.as_ref().is_err_and(|it| it.kind() == ErrorKind::NotFound));
     nearest.map_or(Ok(()), |directory| directory?.require_changeable())
 }
 

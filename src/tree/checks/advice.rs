@@ -1,5 +1,5 @@
-//! Produces the warnings of `check`: about trees that can run but probably do not do what their author
-//! intends.
+//! Produces the warnings of `check`: about trees that can run but probably do not do what their
+//! author intends.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -31,19 +31,20 @@ use crate::util::values::durations;
 /// A restart limit of this size is the usual way to write "retry for ever".
 const ENDLESS_INTENSITY: u32 = 100;
 
-/// Warns if the root's `before_apply` commands have privileges that its `defaults` take from the services.
+/// Warns if the root's `before_apply` commands have privileges that its `defaults` take from the
+/// services.
 pub fn before_apply(report: &mut Report, root: &Table, settings: &DecodedTable) {
     let chooses_user = |command: &Vec<String>| {
         let program = command.first().and_then(|program| program.rsplit('/').next());
         matches!(program, Some("runuser" | "setpriv" | "su" | "sudo"))
     };
     let defaults = root.get("defaults").and_then(Value::table);
-    let has_user = defaults
-        .is_some_and(|defaults| defaults.has("user") && !matches!(defaults.text("user"), Some("root" | "0")));
+    let has_user = defaults.is_some_and(|defaults| {
+        defaults.has("user") && !matches!(defaults.text("user"), Some("root" | "0"))
+    });
 
     if has_user && !settings.commands("before_apply").iter().all(chooses_user) {
-        let message =
-            "`before_apply` runs as woodward's own user, which is usually root, and not as `defaults.user`";
+        let message = "`before_apply` runs as woodward's own user, which is usually root, and not as `defaults.user`";
         report.warning(settings.span("before_apply").unwrap_or(root.span), message).hint(
             "begin each command with `runuser -u USER --`, or with `runuser -u root --` if it needs root",
         );
@@ -67,7 +68,8 @@ pub fn supervisor(
         }
     }
     for (what, (made, more)) in alike {
-        let subject = if more == 0 { made.path.clone() } else { format!("{} (and {more} more)", made.path) };
+        let subject =
+            if more == 0 { made.path.clone() } else { format!("{} (and {more} more)", made.path) };
         report.warning(made.span, what).about(&subject);
     }
 
@@ -87,7 +89,8 @@ pub fn supervisor(
         _ => None,
     };
     // Most services stop at once, so the sum of their timeouts says nothing.
-    let timeouts = made.iter().filter_map(|made| Some((shutdown_timeout(made.child.shutdown)?, &made.path)));
+    let timeouts =
+        made.iter().filter_map(|made| Some((shutdown_timeout(made.child.shutdown)?, &made.path)));
     if let (Some(own), Some(span)) = (own, settings.span("shutdown"))
         && let Some((longest, child)) = timeouts.max().filter(|(longest, _)| *longest > own)
         && spec.order == Order::Listed
@@ -144,7 +147,8 @@ pub fn worker(
     let span = settings.span("command").unwrap_or(own.span);
     let program = plan.command.first().map_or("", String::as_str);
     if is_shielded_by_shell(plan) {
-        let message = format!("the shell of {} does not forward signals to the command it runs", plan.path);
+        let message =
+            format!("the shell of {} does not forward signals to the command it runs", plan.path);
         report
             .warning(span, message)
             .hint("put `exec` in front of the last command, or set stop.kill = \"group\"");
@@ -152,7 +156,9 @@ pub fn worker(
     warn_about_literal_variables(report, own, plan);
 
     let ends_all = plan.kill_mode() != KillMode::Process;
-    if let Some(instead) = background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none()) {
+    if let Some(instead) =
+        background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none())
+    {
         let message = format!(
             "{program} goes into the background, where it is killed as soon as the main process of {} exits; without cgroups, it may instead keep running unsupervised",
             plan.path
@@ -169,11 +175,12 @@ pub fn worker(
     warn_about_lasting_drain(report, settings, plan);
 }
 
-/// Returns whether the stop signal would reach only a shell, which waits for the service's program. A script
-/// with a loop or a trap is the service itself.
+/// Returns whether the stop signal would reach only a shell, which waits for the service's program.
+/// A script with a loop or a trap is the service itself.
 fn is_shielded_by_shell(plan: &WorkerPlan) -> bool {
     let [program, flag, script, ..] = &plan.command[..] else { return false };
-    let runs_script = command_line::is_shell(program) && flag.starts_with('-') && flag.ends_with('c');
+    let runs_script =
+        command_line::is_shell(program) && flag.starts_with('-') && flag.ends_with('c');
     let mut words = script.split(|c: char| c.is_whitespace() || ";&|(){}".contains(c));
 
     runs_script
@@ -183,7 +190,8 @@ fn is_shielded_by_shell(plan: &WorkerPlan) -> bool {
         && !words.any(|word| matches!(word, "exec" | "trap" | "do"))
 }
 
-/// Warns about an argument that names a variable of the service's environment, if no shell expands it.
+/// Warns about an argument that names a variable of the service's environment, if no shell expands
+/// it.
 fn warn_about_literal_variables(report: &mut Report, own: &Table, plan: &WorkerPlan) {
     let listed = own.get("command").and_then(Value::list).unwrap_or_default();
     let is_set = |name: &str| plan.environment.iter().any(|(set, _)| set == name);
@@ -192,13 +200,17 @@ fn warn_about_literal_variables(report: &mut Report, own: &Table, plan: &WorkerP
     let Some(element) = listed.iter().find(names_variable) else { return };
 
     let written = listed.iter().filter_map(Value::text);
-    let has_shell = written.chain(plan.command.iter().map(String::as_str)).any(command_line::is_shell);
+    let has_shell =
+        written.chain(plan.command.iter().map(String::as_str)).any(command_line::is_shell);
     // An imported command is wrapped in `woodward units exec`, which expands the variables.
     let is_wrapped = plan.command.get(1..3).is_some_and(|words| words == ["units", "exec"]);
     if !has_shell && !is_wrapped {
         let text = element.text().unwrap_or_default();
         report
-            .warning(element.span, format!("{text} is passed literally: the command does not run in a shell"))
+            .warning(
+                element.span,
+                format!("{text} is passed literally: the command does not run in a shell"),
+            )
             .hint("use ${env.NAME} for a variable from woodward's environment");
     }
 }
@@ -207,19 +219,31 @@ fn warn_about_inline_secrets(report: &mut Report, table: &Table) {
     let entries = table.get("environment").and_then(Value::table).map(|table| &table.entries);
     let is_elsewhere =
         |value: &Value| value.text().is_some_and(|text| text.is_empty() || text.contains("${"));
-    for entry in
-        entries.into_iter().flatten().filter(|it| names_a_secret(&it.key) && !is_elsewhere(&it.value))
+    for entry in entries
+        .into_iter()
+        .flatten()
+        .filter(|it| names_a_secret(&it.key) && !is_elsewhere(&it.value))
     {
         report
-            .warning(entry.key_span, format!("{} is visible to anyone who can read the tree file", entry.key))
+            .warning(
+                entry.key_span,
+                format!("{} is visible to anyone who can read the tree file", entry.key),
+            )
             .hint("move it to an environment_file, whose values are never printed");
     }
 }
 
 /// Reports the programs, users, groups and directories that the service needs and this host lacks.
-fn check_host(report: &mut Report, programs: &mut Programs, settings: &DecodedTable, plan: &WorkerPlan) {
-    let commands =
-        [("command", Some(&plan.command)), ("command_on_restart", plan.command_on_restart.as_ref())];
+fn check_host(
+    report: &mut Report,
+    programs: &mut Programs,
+    settings: &DecodedTable,
+    plan: &WorkerPlan,
+) {
+    let commands = [
+        ("command", Some(&plan.command)),
+        ("command_on_restart", plan.command_on_restart.as_ref()),
+    ];
     for (key, command) in commands {
         let Some(span) = settings.span(key) else { continue };
         let Some(program) = command.and_then(|command| command.first()) else { continue };
@@ -243,17 +267,31 @@ fn check_host(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
 
     if let (Some(dir), Some(span)) = (&plan.working_directory, settings.span("working_directory")) {
         let made = plan.directories.iter().any(|made| Path::new(made).starts_with(dir));
-        if !made && !programs.is_on_unmounted_disk(dir) && lacks(report, span, dir, hang::is_directory) {
-            report.host_problem(span, format!("directory {} does not exist on this host", dir.display()));
+        if !made
+            && !programs.is_on_unmounted_disk(dir)
+            && lacks(report, span, dir, hang::is_directory)
+        {
+            report.host_problem(
+                span,
+                format!("directory {} does not exist on this host", dir.display()),
+            );
         }
     }
     if let Some(span) = settings.span("directories") {
-        plan.directories.iter().for_each(|directory| check_directory_owner(report, span, plan, directory));
+        plan.directories
+            .iter()
+            .for_each(|directory| check_directory_owner(report, span, plan, directory));
     }
 }
 
-/// Reports what this host lacks for the probe and the commands of `busy`, which are needed only rarely.
-fn check_busy(report: &mut Report, programs: &mut Programs, settings: &DecodedTable, plan: &WorkerPlan) {
+/// Reports what this host lacks for the probe and the commands of `busy`, which are needed only
+/// rarely.
+fn check_busy(
+    report: &mut Report,
+    programs: &mut Programs,
+    settings: &DecodedTable,
+    plan: &WorkerPlan,
+) {
     let (Some(table), Some(busy)) = (settings.table("busy"), &plan.busy) else { return };
 
     for key in ["exec", "drain", "resume"].into_iter().filter(|_| plan.container.is_none()) {
@@ -281,21 +319,24 @@ fn check_busy(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     }
 }
 
-/// Warns about a `drain` that creates a file which nothing removes for the next process. That process is not
-/// resumed, so it would never begin to work.
+/// Warns about a `drain` that creates a file which nothing removes for the next process. That
+/// process is not resumed, so it would never begin to work.
 fn warn_about_lasting_drain(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     let (Some(table), Some(busy)) = (settings.table("busy"), &plan.busy) else { return };
     let Some(span) = table.span("drain") else { return };
     let created = busy.drain.as_deref().and_then(|drain| operand_of(drain, &["touch", "mkdir"]));
-    let removed = busy.resume.as_deref().and_then(|resume| operand_of(resume, &["rm", "rmdir", "unlink"]));
+    let removed =
+        busy.resume.as_deref().and_then(|resume| operand_of(resume, &["rm", "rmdir", "unlink"]));
     // A file that is named after the process does not affect the next one.
     let Some(file) = removed.or(created).filter(|file| !file.contains("MAINPID")) else { return };
 
     let name = file.rsplit('/').next().unwrap_or(file);
     let hooks = plan.before_start.iter().chain(&plan.after_ready).chain(&plan.after_stop);
     if !hooks.flatten().any(|argument| argument.contains(name)) {
-        let message =
-            format!("{} may stay drained after a restart, because {file} outlasts its process", plan.path);
+        let message = format!(
+            "{} may stay drained after a restart, because {file} outlasts its process",
+            plan.path
+        );
         let flags = if operand_of(busy.drain.as_deref().unwrap_or_default(), &["mkdir"]).is_some() {
             "-fd"
         } else {
@@ -307,17 +348,24 @@ fn warn_about_lasting_drain(report: &mut Report, settings: &DecodedTable, plan: 
 
 /// Returns the first operand of one of these programs in a command, which may be a shell script.
 fn operand_of<'a>(command: &'a [String], programs: &[&str]) -> Option<&'a str> {
-    let words = command.iter().flat_map(|argument| argument.split([' ', '\n', ';', '&', '|', '"', '\'']));
+    let words =
+        command.iter().flat_map(|argument| argument.split([' ', '\n', ';', '&', '|', '"', '\'']));
     let is_program = |word: &str| programs.contains(&word.rsplit('/').next().unwrap_or(word));
 
-    words.skip_while(|word| !is_program(word)).skip(1).find(|word| !word.is_empty() && !word.starts_with('-'))
+    words
+        .skip_while(|word| !is_program(word))
+        .skip(1)
+        .find(|word| !word.is_empty() && !word.starts_with('-'))
 }
 
-/// Warns about an existing directory that the service cannot write to: a start never changes its owner.
+/// Warns about an existing directory that the service cannot write to: a start never changes its
+/// owner.
 fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, directory: &Path) {
     let stat = match hang::stat(directory) {
         Ok(stat) => stat,
-        Err(error) if hang::is_unanswered(&error) => return report_unresponsive(report, span, directory),
+        Err(error) if hang::is_unanswered(&error) => {
+            return report_unresponsive(report, span, directory);
+        }
         Err(_) => return,
     };
     // `access.rs` reports the link, which must not be offered to chown.
@@ -325,12 +373,14 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
         return;
     }
 
-    // Without `user`, the service runs as the daemon's user, who need not be the one who checks the file.
+    // Without `user`, the service runs as the daemon's user, who need not be the one who checks the
+    // file.
     let Some(name) = &plan.identity.user else { return };
     let numbered = || name.parse().ok().map(|uid| Executor { uid, groups: vec![uid] });
     let Some(mut user) = Executor::of(&plan.identity).or_else(numbered) else { return };
     let named = plan.identity.group.iter().chain(&plan.identity.supplementary_groups);
-    user.groups.extend(named.filter_map(|name| name.parse().ok().or_else(|| accounts::group(name).ok()?)));
+    user.groups
+        .extend(named.filter_map(|name| name.parse().ok().or_else(|| accounts::group(name).ok()?)));
     if stat.st_uid != user.uid && !user.may_write(&stat) {
         let owner = accounts::name_or_id(stat.st_uid);
         let user = accounts::name_or_id(user.uid);
@@ -352,14 +402,16 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
         report
             .host_problem(
                 span,
-                format!("directory {directory} belongs to {owner}, and user {user} cannot write to it"),
+                format!(
+                    "directory {directory} belongs to {owner}, and user {user} cannot write to it"
+                ),
             )
             .hint(hint);
     }
 }
 
-/// Warns and returns false if the file system does not respond. Otherwise returns whether `path` is missing
-/// or does not fit.
+/// Warns and returns false if the file system does not respond. Otherwise returns whether `path` is
+/// missing or does not fit.
 pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -> bool) -> bool {
     match hang::stat(path) {
         Err(error) if hang::is_unanswered(&error) => {
@@ -370,8 +422,8 @@ pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -
     }
 }
 
-/// The results of searching for programs during one reading. Most services of a large tree share their
-/// program.
+/// The results of searching for programs during one reading. Most services of a large tree share
+/// their program.
 #[derive(Default)]
 pub struct Programs {
     searches: HashMap<Search, Result<bool, PathBuf>>,
@@ -389,15 +441,22 @@ struct Search {
 }
 
 impl Programs {
-    /// Returns whether a path is on the disk of a `mount` child, and cannot be checked before that has started.
+    /// Returns whether a path is on the disk of a `mount` child, and cannot be checked before that
+    /// has started.
     fn is_on_unmounted_disk(&self, path: &Path) -> bool {
         !self.disks.is_empty()
             && first_bare(std::iter::once(path)).is_some_and(|bare| self.disks.contains(&bare.path))
     }
 
-    /// Like [`lacks`], for a program of a service. A program that only other users may execute is not
-    /// missing.
-    pub fn is_missing(&mut self, report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
+    /// Like [`lacks`], for a program of a service. A program that only other users may execute is
+    /// not missing.
+    pub fn is_missing(
+        &mut self,
+        report: &mut Report,
+        span: Span,
+        plan: &WorkerPlan,
+        program: &str,
+    ) -> bool {
         let base = plan.working_directory.as_deref().unwrap_or(Path::new(""));
         if program.contains('/') && self.is_on_unmounted_disk(&base.join(program)) {
             return false;
@@ -406,19 +465,32 @@ impl Programs {
         let path = if program.contains('/') {
             ""
         } else {
-            plan.environment.iter().find(|(name, _)| name == "PATH").map_or(DEFAULT_PATH, |(_, path)| path)
+            plan.environment
+                .iter()
+                .find(|(name, _)| name == "PATH")
+                .map_or(DEFAULT_PATH, |(_, path)| path)
         };
         let working_directory = plan.working_directory.clone();
         let user = plan.identity.user.clone();
-        let search = Search { program: program.to_owned(), path: path.to_owned(), working_directory, user };
+        let search =
+            Search { program: program.to_owned(), path: path.to_owned(), working_directory, user };
         let is_missing = self.searches.entry(search).or_insert_with(|| {
-            programs::search_with(program, path, base, Executor::of(&plan.identity).as_ref(), hang::stat)
-                .map(|found| found.is_err())
+            programs::search_with(
+                program,
+                path,
+                base,
+                Executor::of(&plan.identity).as_ref(),
+                hang::stat,
+            )
+            .map(|found| found.is_err())
         });
         is_missing.as_ref().map_err(|path| report_unresponsive(report, span, path)) == Ok(&true)
     }
 }
 
 fn report_unresponsive(report: &mut Report, span: Span, path: &Path) {
-    report.host_problem(span, format!("cannot check {}: the file system does not respond", path.display()));
+    report.host_problem(
+        span,
+        format!("cannot check {}: the file system does not respond", path.display()),
+    );
 }

@@ -199,8 +199,9 @@ const KEY_ALIASES: &[(&str, &str)] = &[
     ("cron", "at"),
 ];
 
-/// The keys of other tools whose value must change too, as (their keys, a key of the section that the hint is
-/// for, hint). Their keys are in lower case, without `_`. The tests load the assignments of each hint.
+/// The keys of other tools whose value must change too, as (their keys, a key of the section that
+/// the hint is for, hint). Their keys are in lower case, without `_`. The tests load the
+/// assignments of each hint.
 #[rustfmt::skip]
 const FORMS: &[(&[&str], &str, &str)] = &[
     (&["cron", "crontab", "oncalendar", "timer"], "schedule",
@@ -251,16 +252,22 @@ const NEEDLESS: &[(&str, &str)] = &[
     ("init", "woodward reaps orphaned processes"),
     ("pidfile", "woodward runs services in the foreground and tracks their processes"),
     ("pid_file", "woodward runs services in the foreground and tracks their processes"),
-    ("forking", "woodward runs services in the foreground, so give the program its option for that"),
+    (
+        "forking",
+        "woodward runs services in the foreground, so give the program its option for that",
+    ),
     ("merge_logs", "services that name the same log file share it"),
     ("combine_logs", "services that name the same log file share it"),
     ("version", "tree files have no version"),
     ("wantedby", "woodward enable FILE starts the whole tree at boot"),
-    ("startlimitaction", "set the supervisor's `exhausted` key to choose what happens at the restart limit"),
+    (
+        "startlimitaction",
+        "set the supervisor's `exhausted` key to choose what happens at the restart limit",
+    ),
 ];
 
-/// The values of other tools, each with woodward's equivalent for `restart`, `kind`, `output`, `stop.kill` or
-/// `harden`.
+/// The values of other tools, each with woodward's equivalent for `restart`, `kind`, `output`,
+/// `stop.kill` or `harden`.
 const VALUE_ALIASES: &[(&str, &str)] = &[
     ("always", "permanent"),
     ("unless-stopped", "permanent"),
@@ -296,9 +303,13 @@ const VALUE_ALIASES: &[(&str, &str)] = &[
     ("full", "strict"),
 ];
 
-/// Suggests one of `keys` for an unknown key. It tries a different spelling (such as `-` for `_`), then
-/// another tool's name, then a typo. Another tool's name is used only if its equivalent is in `keys`.
-pub fn suggest_key<'k>(written: &str, keys: impl Iterator<Item = &'k str> + Clone) -> Option<String> {
+/// Suggests one of `keys` for an unknown key. It tries a different spelling (such as `-` for `_`),
+/// then another tool's name, then a typo. Another tool's name is used only if its equivalent is in
+/// `keys`.
+pub fn suggest_key<'k>(
+    written: &str,
+    keys: impl Iterator<Item = &'k str> + Clone,
+) -> Option<String> {
     let plain = written.replace('-', "_").to_lowercase();
     let known = |name: &str| keys.clone().any(|key| key == name.split('.').next().unwrap_or(name));
     if known(&plain) {
@@ -309,13 +320,14 @@ pub fn suggest_key<'k>(written: &str, keys: impl Iterator<Item = &'k str> + Clon
     if let Some(name) = keys.clone().find(|name| name.replace('_', "") == joined) {
         return Some(name.to_owned());
     }
-    let other =
-        KEY_ALIASES.iter().find(|(theirs, ours)| (*theirs == plain || *theirs == joined) && known(ours));
+    let other = KEY_ALIASES
+        .iter()
+        .find(|(theirs, ours)| (*theirs == plain || *theirs == joined) && known(ours));
     other.map(|(_, ours)| (*ours).to_owned()).or_else(|| nearest(&plain, keys).map(str::to_owned))
 }
 
-/// Returns how to write what another tool's key means, if that takes more than another name. `keys` are those
-/// of the section. The small build leaves these hints out, to save their space.
+/// Returns how to write what another tool's key means, if that takes more than another name. `keys`
+/// are those of the section. The small build leaves these hints out, to save their space.
 pub fn describe_foreign_key<'k>(
     written: &str,
     keys: impl Iterator<Item = &'k str> + Clone,
@@ -339,7 +351,8 @@ pub fn why_unnecessary(written: &str) -> Option<&'static str> {
 pub fn suggest_value(written: &str, allowed: &[&'static str]) -> Option<&'static str> {
     let plain = written.replace('-', "_").to_lowercase();
     let lower = written.to_lowercase();
-    let other = VALUE_ALIASES.iter().find(|(theirs, ours)| *theirs == lower && allowed.contains(ours));
+    let other =
+        VALUE_ALIASES.iter().find(|(theirs, ours)| *theirs == lower && allowed.contains(ours));
     other
         .map(|(_, ours)| *ours)
         .or_else(|| allowed.iter().copied().find(|word| *word == plain))
@@ -354,7 +367,8 @@ mod tests {
     use crate::tree::keys::{self, Keys};
     use crate::tree::{Files, Options, load};
 
-    /// Returns the names of `keys` and of the keys inside them, both alone and after that of their table.
+    /// Returns the names of `keys` and of the keys inside them, both alone and after that of their
+    /// table.
     fn all_names(keys: Keys) -> Vec<String> {
         let mut names = Vec::new();
         for key in keys.iter().copied().flatten() {
@@ -369,7 +383,8 @@ mod tests {
     #[test]
     fn every_hinted_key_exists() {
         let names = [keys::AT_WORKER, keys::AT_ROOT, keys::AT_INNER].map(all_names).concat();
-        let hinted = KEY_ALIASES.iter().map(|(_, ours)| ours).chain(FORMS.iter().map(|(_, ours, _)| ours));
+        let hinted =
+            KEY_ALIASES.iter().map(|(_, ours)| ours).chain(FORMS.iter().map(|(_, ours, _)| ours));
         for ours in hinted {
             assert!(names.iter().any(|name| name == ours), "{ours}");
         }
@@ -379,7 +394,11 @@ mod tests {
     fn every_hinted_form_loads() {
         for (theirs, ours, hint) in FORMS {
             for written in *theirs {
-                assert_eq!(describe_foreign_key(written, [*ours].into_iter()), Some(*hint), "{written}");
+                assert_eq!(
+                    describe_foreign_key(written, [*ours].into_iter()),
+                    Some(*hint),
+                    "{written}"
+                );
             }
 
             let mut lines: Vec<&str> =
@@ -400,7 +419,10 @@ mod tests {
     #[test]
     fn suggestions_cover_typos_and_the_terms_of_other_tools() {
         let check = |written, expected| {
-            assert_eq!(suggest_key(written, ["command", "after", "id"].into_iter()).as_deref(), expected)
+            assert_eq!(
+                suggest_key(written, ["command", "after", "id"].into_iter()).as_deref(),
+                expected
+            )
         };
         check("comand", Some("command"));
         check("commnad", Some("command"));

@@ -1,5 +1,5 @@
-//! Warns about the mounts of a tree. That has to wait until all children are known, because any of them may be a
-//! `mount` child.
+//! Warns about the mounts of a tree. That has to wait until all children are known, because any of
+//! them may be a `mount` child.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -23,7 +23,8 @@ pub struct MountKeys(HashMap<(usize, &'static str), Span>);
 
 impl MountKeys {
     pub fn add(&mut self, service: usize, settings: &DecodedTable) {
-        self.0.extend(KEYS.into_iter().filter_map(|key| Some(((service, key), settings.span(key)?))));
+        self.0
+            .extend(KEYS.into_iter().filter_map(|key| Some(((service, key), settings.span(key)?))));
     }
 
     fn span(&self, service: usize, key: &'static str) -> Option<Span> {
@@ -44,14 +45,21 @@ impl MountKeys {
         for (at, worker) in workers.iter().enumerate() {
             for (key, message) in check.obstacles(worker) {
                 if let Some(span) = self.span(at, key) {
-                    report.host_problem(span, message).hint("mount it, or remove that line if it is unused");
+                    report
+                        .host_problem(span, message)
+                        .hint("mount it, or remove that line if it is unused");
                 }
             }
 
-            let (Some(point), Some(span)) = (&worker.mount, self.span(at, "mount")) else { continue };
+            let (Some(point), Some(span)) = (&worker.mount, self.span(at, "mount")) else {
+                continue;
+            };
             if let Some(first) = declared.insert(point, &worker.path) {
                 report
-                    .error(span, format!("{first} and {} both mount {}", worker.path, point.display()))
+                    .error(
+                        span,
+                        format!("{first} and {} both mount {}", worker.path, point.display()),
+                    )
                     .hint("keep one of them, and start all services that use the disk after it");
             }
             if let Some(failover) = failover {
@@ -71,9 +79,9 @@ impl MountKeys {
                         point.display(),
                         worker.path
                     );
-                    report
-                        .warning(self.span(at, "directories").unwrap_or(span), message)
-                        .hint("list the disk first, or name it in `after` under order = \"dependencies\"");
+                    report.warning(self.span(at, "directories").unwrap_or(span), message).hint(
+                        "list the disk first, or name it in `after` under order = \"dependencies\"",
+                    );
                 }
             }
         }
@@ -96,9 +104,9 @@ fn check_failover(report: &mut Report, span: Span, point: &Path, failover: &Fail
             .hint("add `fencing` to [failover]: two mounts of one disk destroy its data");
     }
     if let Some(line) = line.filter(|line| !line.is_noauto) {
-        report
-            .warning(span, format!("a standby would mount {} by itself", point.display()))
-            .hint(format!("give {} the option `noauto` and no automount, on every node", line.place()));
+        report.warning(span, format!("a standby would mount {} by itself", point.display())).hint(
+            format!("give {} the option `noauto` and no automount, on every node", line.place()),
+        );
     }
 }
 
@@ -112,7 +120,8 @@ fn later_children(root: &Supervisor, path: &str) -> HashSet<String> {
         let children = supervisor.list();
         let mut followers: HashMap<&str, Vec<&str>> = HashMap::new();
         for (at, child) in children.iter().enumerate() {
-            let previous = if supervisor.order == Order::Listed { children[..at].last() } else { None };
+            let previous =
+                if supervisor.order == Order::Listed { children[..at].last() } else { None };
             for earlier in child.after.iter().chain(previous.map(|it| &it.id)) {
                 followers.entry(earlier).or_default().push(&child.id);
             }

@@ -40,12 +40,20 @@ pub(super) fn check(reader: &mut Reader, made: &mut PlannedChild, siblings: &Sib
         } else if written.contains(name.as_str()) {
             reader
                 .report()
-                .error(*span, format!("{path} lists \"{name}\" in both `after` and `optional_after`"))
-                .hint(format!("keep it in `after` if {path} needs it, and otherwise in `optional_after`"));
+                .error(
+                    *span,
+                    format!("{path} lists \"{name}\" in both `after` and `optional_after`"),
+                )
+                .hint(format!(
+                    "keep it in `after` if {path} needs it, and otherwise in `optional_after`"
+                ));
         } else if siblings.jobs.contains(name.as_str()) {
             reader
                 .report()
-                .error(*span, format!("{path} cannot wait for \"{name}\", which is a scheduled job"))
+                .error(
+                    *span,
+                    format!("{path} cannot wait for \"{name}\", which is a scheduled job"),
+                )
                 .hint("remove the job from `optional_after`");
         } else if siblings.ids.contains(name) {
             if listed.insert(name.as_str()) {

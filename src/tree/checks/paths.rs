@@ -16,7 +16,8 @@ use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Data, Table, Value};
 use crate::util::diagnostic::source::Span;
 
-/// The keys that have a path or a program. `contained::advise` checks the paths of the container itself.
+/// The keys that have a path or a program. `contained::advise` checks the paths of the container
+/// itself.
 static PATH_KEYS: LazyLock<Vec<ServiceKey>> = LazyLock::new(|| {
     let has_path = |kind: Kind| kind.is_command() || matches!(kind, Kind::Path | Kind::PathList);
     keys::of_service()
@@ -45,7 +46,9 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: 
                 vars.report
                     .warning(
                         span,
-                        format!("{path} is relative to the directory in which `woodward run` is started"),
+                        format!(
+                            "{path} is relative to the directory in which `woodward run` is started"
+                        ),
                     )
                     .hint(format!("{hint} for a path next to the tree file"));
             }
@@ -71,10 +74,15 @@ fn paths_in_key(settings: &DecodedTable, key: ServiceKey, is_command: bool) -> V
             Some(TypedValue::Strings(words)) if is_command => {
                 all.extend(words.first().map(|word| (span, word.clone())))
             }
-            Some(TypedValue::Strings(paths)) => all.extend(paths.iter().map(|path| (span, path.clone()))),
+            Some(TypedValue::Strings(paths)) => {
+                all.extend(paths.iter().map(|path| (span, path.clone())))
+            }
             Some(TypedValue::Commands(commands)) => {
                 all.extend(
-                    commands.iter().filter_map(|words| words.first()).map(|word| (span, word.clone())),
+                    commands
+                        .iter()
+                        .filter_map(|words| words.first())
+                        .map(|word| (span, word.clone())),
                 );
             }
             _ => {}
@@ -84,16 +92,26 @@ fn paths_in_key(settings: &DecodedTable, key: ServiceKey, is_command: bool) -> V
 }
 
 /// Warns about a `~` or `$NAME` that will not be expanded.
-fn warn_unexpanded(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_command: bool) {
+fn warn_unexpanded(
+    vars: &mut Variables,
+    plan: &WorkerPlan,
+    span: Span,
+    text: &str,
+    is_command: bool,
+) {
     if text == "~" || text.starts_with("~/") {
         let home = home_directory(plan).unwrap_or_else(|| "${env.HOME}".to_owned());
         vars.report
-            .warning(span, format!("{text} is used literally: `~` is not expanded to a home directory"))
+            .warning(
+                span,
+                format!("{text} is used literally: `~` is not expanded to a home directory"),
+            )
             .hint(format!("write {home}{}", &text[1..]));
     }
     // Passwords may contain `$`, so warn only about variables that are actually set.
-    let known =
-        command_line::variables(text).find(|name| vars.environment.contains_key(*name)).map(str::to_owned);
+    let known = command_line::variables(text)
+        .find(|name| vars.environment.contains_key(*name))
+        .map(str::to_owned);
     if let Some(name) = known.filter(|_| !is_command) {
         vars.report
             .warning(span, format!("${name} is used literally: no shell expands it"))

@@ -7,8 +7,8 @@ use woodward_engine::spec::{Child, Restart};
 use crate::plan::{ChildPath, WorkerPlan};
 use crate::tree::expansion::expand::{PlannedChild, Reader};
 
-/// Fills in `restart_with` in each child's specification, whose `after` must be complete. `left_out` has the
-/// siblings that the tree does not include, which both keys may name.
+/// Fills in `restart_with` in each child's specification, whose `after` must be complete.
+/// `left_out` has the siblings that the tree does not include, which both keys may name.
 pub(super) fn check(reader: &mut Reader, made: &mut [PlannedChild], left_out: &BTreeSet<String>) {
     let is_temporary = |child: &Child| child.restart == Restart::Temporary;
     let temporary = made.iter().filter(|made| is_temporary(&made.child));
@@ -30,15 +30,21 @@ pub(super) fn check(reader: &mut Reader, made: &mut [PlannedChild], left_out: &B
             continue;
         }
 
-        let written: HashSet<&str> = made.named.after.iter().map(|(name, _)| name.as_str()).collect();
+        let written: HashSet<&str> =
+            made.named.after.iter().map(|(name, _)| name.as_str()).collect();
         let mut followed = HashSet::new();
-        for (name, span) in made.named.restart_with.iter().filter(|(name, _)| !left_out.contains(name)) {
+        for (name, span) in
+            made.named.restart_with.iter().filter(|(name, _)| !left_out.contains(name))
+        {
             if !written.contains(name.as_str()) {
-                let message =
-                    format!("{} cannot restart with \"{name}\", which is not in its `after`", made.path);
+                let message = format!(
+                    "{} cannot restart with \"{name}\", which is not in its `after`",
+                    made.path
+                );
                 reader.report().error(*span, message).hint(format!("add \"{name}\" to `after`"));
             } else if temporary.contains(name.as_str()) {
-                let message = format!("{} cannot restart with \"{name}\", which is temporary", made.path);
+                let message =
+                    format!("{} cannot restart with \"{name}\", which is temporary", made.path);
                 reader
                     .report()
                     .error(*span, message)
@@ -53,25 +59,32 @@ pub(super) fn check(reader: &mut Reader, made: &mut [PlannedChild], left_out: &B
     }
 }
 
-/// Adds each `mount` child in a child's `after` to its `restart_with`, so that the child stops before the disk does.
-/// `workers` ends with the services below the supervisor `parent`.
+/// Adds each `mount` child in a child's `after` to its `restart_with`, so that the child stops
+/// before the disk does. `workers` ends with the services below the supervisor `parent`.
 pub(super) fn follow_disks(workers: &[WorkerPlan], parent: &str, made: &mut [PlannedChild]) {
-    let below = || workers.iter().rev().take_while(|worker| ChildPath::new(&worker.path).is_within(parent));
-    let mounts: HashSet<&str> = below().filter(|it| it.mount.is_some()).map(|it| &*it.path).collect();
+    let below =
+        || workers.iter().rev().take_while(|worker| ChildPath::new(&worker.path).is_within(parent));
+    let mounts: HashSet<&str> =
+        below().filter(|it| it.mount.is_some()).map(|it| &*it.path).collect();
     if mounts.is_empty() {
         return;
     }
 
-    let external: HashSet<&str> = below().filter(|it| it.external.is_some()).map(|it| &*it.path).collect();
+    let external: HashSet<&str> =
+        below().filter(|it| it.external.is_some()).map(|it| &*it.path).collect();
     let can_restart = |it: &PlannedChild| {
-        it.child.restart != Restart::Temporary && !it.child.is_job() && !external.contains(it.path.as_str())
+        it.child.restart != Restart::Temporary
+            && !it.child.is_job()
+            && !external.contains(it.path.as_str())
     };
     let disks = made.iter().filter(|it| can_restart(it) && mounts.contains(it.path.as_str()));
     let disks: HashSet<Box<str>> = disks.map(|it| it.child.id.clone()).collect();
 
     for PlannedChild { child, .. } in made.iter_mut().filter(|it| can_restart(it)) {
-        let followed =
-            child.after.iter().filter(|&id| disks.contains(id) || child.restart_with().contains(id));
+        let followed = child
+            .after
+            .iter()
+            .filter(|&id| disks.contains(id) || child.restart_with().contains(id));
         let ids = followed.cloned().collect();
         child.set_restart_with(ids);
     }

@@ -32,8 +32,8 @@ pub struct UnknownSibling {
 }
 
 /// Returns whether a child table defines a service. It does if it has one of the [`PROGRAM_KEYS`].
-/// Otherwise it is a supervisor if it has any supervisor-only key, and a service with a missing command if it
-/// does not.
+/// Otherwise it is a supervisor if it has any supervisor-only key, and a service with a missing
+/// command if it does not.
 pub fn is_worker(table: &Table) -> bool {
     has_program_key(table) || !has_supervisor_key(table)
 }
@@ -45,8 +45,8 @@ fn has_program_key(table: &Table) -> bool {
     PROGRAM_KEYS.iter().any(|key| table.has(key))
 }
 
-/// Checks a supervisor and everything below it as written, before expansion. This includes the children that
-/// will be left out.
+/// Checks a supervisor and everything below it as written, before expansion. This includes the
+/// children that will be left out.
 pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
     let context = Context { mode: Mode::Literal, ..Context::default() };
     decode::table(vars, table, Section { keys, name: path, parent_keys: None }, &context);
@@ -81,8 +81,9 @@ pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &
         );
     }
 
-    if let Some(value) =
-        table.get("child").filter(|value| value.list().is_none_or(|l| l.iter().any(|c| c.table().is_none())))
+    if let Some(value) = table
+        .get("child")
+        .filter(|value| value.list().is_none_or(|l| l.iter().any(|c| c.table().is_none())))
     {
         vars.report.error(value.span, "`child` expects a list of tables").hint("write [[child]]");
     }
@@ -124,7 +125,8 @@ fn report_supervisor_keys(vars: &mut Variables, child: &Table, path: &str) {
             }
             _ => entry.key_span,
         };
-        let what = if entry.key == "child" { "children".to_owned() } else { format!("`{}`", entry.key) };
+        let what =
+            if entry.key == "child" { "children".to_owned() } else { format!("`{}`", entry.key) };
         vars.report.error(span, format!("{path} has both `{}` and {what}", command.key)).hint(
             "a child is either a service with a command or a supervisor with children; remove one of the two",
         );
@@ -148,8 +150,15 @@ pub fn without_supervisor_keys(table: &Table) -> Cow<'_, Table> {
     table
 }
 
-/// Checks the rules that relate the keys of a service. `own` is the service's table without inherited keys.
-pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, oneshot: bool, path: &str) {
+/// Checks the rules that relate the keys of a service. `own` is the service's table without
+/// inherited keys.
+pub fn worker(
+    vars: &mut Variables,
+    own: &Table,
+    settings: &DecodedTable,
+    oneshot: bool,
+    path: &str,
+) {
     let explained = |entry: &str| {
         hints::suggest_key(entry, keys::names(keys::AT_WORKER)).is_some_and(|key| key == "command")
             && keys::find(keys::AT_WORKER, entry).is_none()
@@ -163,9 +172,13 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
 
     if let Some(entry) = own.entry("runtime_max").filter(|_| !oneshot) {
         let message = format!("{path}: `runtime_max` is for one-shots only");
-        // A layer outlives the version of the file below it, whose one-shot may have become a service.
-        if own.entry("command").is_some_and(|command| command.key_span.file != entry.key_span.file) {
-            vars.report.warning(entry.key_span, message).hint("remove the key, because it has no effect");
+        // A layer outlives the version of the file below it, whose one-shot may have become a
+        // service.
+        if own.entry("command").is_some_and(|command| command.key_span.file != entry.key_span.file)
+        {
+            vars.report
+                .warning(entry.key_span, message)
+                .hint("remove the key, because it has no effect");
         } else {
             vars.report.error(entry.key_span, message);
         }
@@ -177,7 +190,10 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
         }
     };
     if oneshot {
-        refuse("ready", "`ready` does not apply to a one-shot: it is ready when it exits successfully");
+        refuse(
+            "ready",
+            "`ready` does not apply to a one-shot: it is ready when it exits successfully",
+        );
         if settings.keyword("restart") == Some("permanent") {
             refuse("restart", "a one-shot cannot be permanent: it is meant to exit");
         }
@@ -186,8 +202,11 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
     }
 
     if settings.keyword("kind") == Some("init") {
-        for key in ["restart", "limit", "backoff", "restart_force_exit_status", "essential", "autostart"] {
-            let why = "it runs once at each start of its supervisor, and its failure stops the tree";
+        for key in
+            ["restart", "limit", "backoff", "restart_force_exit_status", "essential", "autostart"]
+        {
+            let why =
+                "it runs once at each start of its supervisor, and its failure stops the tree";
             refuse(key, &format!("`{key}` does not apply to an init step: {why}"));
         }
     }
@@ -245,17 +264,22 @@ pub fn check_task(vars: &mut Variables, own: &Table, path: &str) {
             .error(span, format!("{path} is a task: only a program that embeds this tree can run it"))
             .hint("load the file with woodward::embed::Builder::read, or use kind = \"service\" or \"oneshot\" for a separate process");
     }
-    for entry in own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some()) {
+    for entry in
+        own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some())
+    {
         if !TASK_KEYS.contains(&&*entry.key) {
-            vars.report.error(entry.key_span, format!("{path}: `{}` does not apply to a task", entry.key));
+            vars.report
+                .error(entry.key_span, format!("{path}: `{}` does not apply to a task", entry.key));
         }
     }
     if let Some(entry) = own.get("health").and_then(|health| health.table()?.entry("memory")) {
-        vars.report.error(entry.key_span, format!("{path}: `health.memory` does not apply to a task"));
+        vars.report
+            .error(entry.key_span, format!("{path}: `health.memory` does not apply to a task"));
     }
 }
 
-/// Flattens `only = { a = 1, x.field = 2 }` into the name, position and wanted value of each condition.
+/// Flattens `only = { a = 1, x.field = 2 }` into the name, position and wanted value of each
+/// condition.
 pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t Value)> {
     let mut all = Vec::new();
     for entry in &table.entries {
@@ -268,8 +292,9 @@ pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t 
     all
 }
 
-/// Checks the rules between siblings (`significant`, `after`, `optional_after`, `restart_with` and cycles), and
-/// fills in the dependencies of each child. The first `before` entries of `reader.left_out` belong to other supervisors.
+/// Checks the rules between siblings (`significant`, `after`, `optional_after`, `restart_with` and
+/// cycles), and fills in the dependencies of each child. The first `before` entries of
+/// `reader.left_out` belong to other supervisors.
 pub fn check_siblings(
     reader: &mut Reader,
     spec: &spec::Supervisor,
@@ -284,7 +309,8 @@ pub fn check_siblings(
         return;
     }
 
-    let ids: Rc<BTreeSet<String>> = Rc::new(made.iter().map(|made| made.child.id.to_string()).collect());
+    let ids: Rc<BTreeSet<String>> =
+        Rc::new(made.iter().map(|made| made.child.id.to_string()).collect());
     let left_out: BTreeSet<String> = reader.left_out[before..]
         .iter()
         .filter_map(|left| left.path.strip_prefix(parent)?.strip_prefix('/').map(str::to_owned))
@@ -294,7 +320,8 @@ pub fn check_siblings(
 
     for made in made.iter_mut() {
         if made.child.significant && spec.auto_shutdown == AutoShutdown::Never {
-            let message = format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
+            let message =
+                format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
             reader
                 .report()
                 .error(made.span, message)
@@ -341,8 +368,13 @@ pub fn check_siblings(
         }
     }
 
-    let siblings =
-        optional_after::Siblings { parent, order: spec.order, ids: &ids, left_out: &left_out, jobs: &jobs };
+    let siblings = optional_after::Siblings {
+        parent,
+        order: spec.order,
+        ids: &ids,
+        left_out: &left_out,
+        jobs: &jobs,
+    };
     made.iter_mut().for_each(|made| optional_after::check(reader, made, &siblings));
 
     report_cycles(reader, made);
@@ -364,7 +396,8 @@ fn wait_for_init_steps(made: &mut [PlannedChild]) {
 /// The maximum number of children that the error about a cycle names.
 const MAX_CYCLE_SHOWN: usize = 20;
 
-/// Reports each cycle of `after` and `optional_after` among siblings, and removes one edge to break it.
+/// Reports each cycle of `after` and `optional_after` among siblings, and removes one edge to break
+/// it.
 fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
     let place: HashMap<&str, usize> =
         made.iter().enumerate().map(|(at, made)| (&*made.child.id, at)).collect();
@@ -424,12 +457,14 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
             .map_or(made[at].span, |(_, span)| *span);
         reader.report().error(span, format!("dependency cycle: {chain} is after {to}"));
         made[at].child.after.retain(|id| *id != to);
-        let optional = made[at].child.optional_after().iter().filter(|id| **id != to).cloned().collect();
+        let optional =
+            made[at].child.optional_after().iter().filter(|id| **id != to).cloned().collect();
         made[at].child.set_optional_after(optional);
     }
 }
 
-/// Reports each name in `after` or `optional_after` that is not a sibling. The hint gives its real path or a similar sibling.
+/// Reports each name in `after` or `optional_after` that is not a sibling. The hint gives its real
+/// path or a similar sibling.
 pub fn report_unknown_siblings(reader: &mut Reader) {
     let unknown = std::mem::take(&mut reader.unknown_siblings);
     if unknown.is_empty() {
@@ -463,8 +498,8 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
     }
 }
 
-/// Returns a hint for a dependency on `other` in another branch. It names the two ancestors that are
-/// siblings, if there are any.
+/// Returns a hint for a dependency on `other` in another branch. It names the two ancestors that
+/// are siblings, if there are any.
 fn other_branch_hint(key: &str, path: &str, other: &str) -> Option<String> {
     let mine: Vec<&str> = path.split('/').collect();
     let theirs: Vec<&str> = other.split('/').collect();

@@ -1,5 +1,5 @@
-//! Suggests the table that a user meant when they wrote a single value, as in `output = "/var/log/web.log"`
-//! or `ready = "http://..."`.
+//! Suggests the table that a user meant when they wrote a single value, as in
+//! `output = "/var/log/web.log"` or `ready = "http://..."`.
 
 use crate::tree::expansion::variables::quoted;
 use crate::tree::service::addresses;
@@ -19,25 +19,33 @@ pub fn suggest_table(key: &str, value: &Value) -> Option<String> {
     match key {
         "ready" if yes || text == Some("notify") => table("notify", "true".to_owned()),
         "ready" | "health" => {
-            let written = text.map(str::to_owned).or_else(|| number.map(|number| number.to_string()))?;
+            let written =
+                text.map(str::to_owned).or_else(|| number.map(|number| number.to_string()))?;
             suggest_probe(key, &written)
         }
-        "output" | "stderr" => text.and_then(log_file_path).and_then(|file| table("file", quoted(file))),
+        "output" | "stderr" => {
+            text.and_then(log_file_path).and_then(|file| table("file", quoted(file)))
+        }
         "stop" | "reload" => {
-            let written = text.map(str::to_owned).or_else(|| number.map(|number| number.to_string()))?;
+            let written =
+                text.map(str::to_owned).or_else(|| number.map(|number| number.to_string()))?;
             match signal(&written) {
                 Ok(number) => table("signal", quoted(&signal_name(number))),
                 Err(_) => table("command", quoted(&written)),
             }
         }
-        "backoff" => text.filter(|text| duration(text).is_ok()).and_then(|text| table("first", quoted(text))),
+        "backoff" => {
+            text.filter(|text| duration(text).is_ok()).and_then(|text| table("first", quoted(text)))
+        }
         "limit" => number.and_then(|number| table("intensity", number.to_string())),
         "limits" => number.and_then(|number| table("nofile", number.to_string())),
         "log_rate_limit" => number.and_then(|number| table("lines", number.to_string())),
         "listen" => {
             let elements = value.list().unwrap_or(std::slice::from_ref(value));
             let sockets: Option<Vec<String>> = elements.iter().map(suggest_socket).collect();
-            sockets.filter(|sockets| !sockets.is_empty()).map(|sockets| format!("[{}]", sockets.join(", ")))
+            sockets
+                .filter(|sockets| !sockets.is_empty())
+                .map(|sockets| format!("[{}]", sockets.join(", ")))
         }
         "environment" => {
             let elements = value.list().unwrap_or(std::slice::from_ref(value));
@@ -48,14 +56,16 @@ pub fn suggest_table(key: &str, value: &Value) -> Option<String> {
                 Some(format!("{name} = {}", quoted(value)))
             };
             let pairs: Option<Vec<String>> = elements.iter().map(pair).collect();
-            pairs.filter(|pairs| !pairs.is_empty()).map(|pairs| format!("{{ {} }}", pairs.join(", ")))
+            pairs
+                .filter(|pairs| !pairs.is_empty())
+                .map(|pairs| format!("{{ {} }}", pairs.join(", ")))
         }
         _ => None,
     }
 }
 
-/// Returns the log file that `text` names, if it looks like one. The prefixes `file:` and `append:` of
-/// systemd are accepted.
+/// Returns the log file that `text` names, if it looks like one. The prefixes `file:` and `append:`
+/// of systemd are accepted.
 fn log_file_path(text: &str) -> Option<&str> {
     let file = text.strip_prefix("file:").or_else(|| text.strip_prefix("append:")).unwrap_or(text);
     (file.contains('/') && !file.starts_with("/dev/") || file.ends_with(".log")).then_some(file)
@@ -82,7 +92,9 @@ fn suggest_probe(key: &str, written: &str) -> Option<String> {
 fn suggest_socket(element: &Value) -> Option<String> {
     let address = match &element.data {
         Data::Integer(port @ 1..=65_535) => format!("*:{port}"),
-        Data::Text(path) if path.starts_with('/') => return Some(format!("{{ unix = {} }}", quoted(path))),
+        Data::Text(path) if path.starts_with('/') => {
+            return Some(format!("{{ unix = {} }}", quoted(path)));
+        }
         Data::Text(text) if text.parse::<u16>().is_ok() => format!("*:{text}"),
         Data::Text(text) if text.starts_with(':') => format!("*{text}"),
         Data::Text(text) if text.contains(':') => text.clone(),

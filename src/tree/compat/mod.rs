@@ -24,9 +24,13 @@ pub fn user_namespaces() -> bool {
 impl Resources {
     /// Returns the controllers that the limits need, without duplicates.
     #[doc(hidden)]
-    #[deprecated(note = "use `given`, which returns each configured limit with its cgroup controller")]
+    #[deprecated(
+        note = "use `given`, which returns each configured limit with its cgroup controller"
+    )]
     pub fn controllers(&self) -> impl Iterator<Item = Controller> {
         let mut last = None;
-        self.given().map(|limit| limit.controller).filter(move |&next| last.replace(next) != Some(next))
+        self.given()
+            .map(|limit| limit.controller)
+            .filter(move |&next| last.replace(next) != Some(next))
     }
 }

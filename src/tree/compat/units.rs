@@ -1,5 +1,5 @@
-//! The parsers of [`crate::util::values::quantities`] with the signatures of version 0.1, in which errors are
-//! strings.
+//! The parsers of [`crate::util::values::quantities`] with the signatures of version 0.1, in which
+//! errors are strings.
 
 use std::time::Duration;
 

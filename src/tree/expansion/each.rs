@@ -13,10 +13,11 @@ use crate::util::values::encoding;
 /// The values of one item: `${x}`, and the fields `${x.field}`.
 type Row = (Option<Datum>, BTreeMap<String, Datum>);
 
-/// Returns one list for each item of `each`. Each list has the items of the enclosing `each` keys, followed
-/// by that item.
+/// Returns one list for each item of `each`. Each list has the items of the enclosing `each` keys,
+/// followed by that item.
 pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -> Vec<Vec<Item>> {
-    let Some(entry) = each.table().filter(|each| each.entries.len() == 1).map(|each| each.entries[0].clone())
+    let Some(entry) =
+        each.table().filter(|each| each.entries.len() == 1).map(|each| each.entries[0].clone())
     else {
         let values = vars.report.sources.text(each.span).to_owned();
         let hint = match each.table() {
@@ -26,7 +27,9 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
             }
             None => format!("write {{ n = {values} }}"),
         };
-        vars.report.error(each.span, "`each` needs a table with exactly one variable name").hint(hint);
+        vars.report
+            .error(each.span, "`each` needs a table with exactly one variable name")
+            .hint(hint);
         return Vec::new();
     };
 
@@ -43,7 +46,10 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
         let span = table.get("id").map_or(each.span, |id| id.span);
         let id = table.text("id").unwrap_or_default();
         vars.report
-            .error(span, format!("`id` must use ${{{}}}, so that each child gets its own id", entry.key))
+            .error(
+                span,
+                format!("`id` must use ${{{}}}, so that each child gets its own id", entry.key),
+            )
             .hint(format!("write \"{id}${{{}}}\"", entry.key));
         return Vec::new();
     }
@@ -82,7 +88,9 @@ fn item_values(vars: &mut Variables, name: &str, value: &Value, level: &Level) -
         }
         Data::Integer(count) => numbered_rows(vars, *count, value.span),
         Data::Text(text) => match vars.expand(value.span, text, &context) {
-            Some(Datum::List(list)) => list.into_iter().map(|text| plain(Datum::Text(text))).collect(),
+            Some(Datum::List(list)) => {
+                list.into_iter().map(|text| plain(Datum::Text(text))).collect()
+            }
             Some(Datum::Text(file)) if file.ends_with(".toml") => {
                 read_inventory(vars, name, &file, value.span, &context)
             }
@@ -104,7 +112,9 @@ fn report_invalid_items(vars: &mut Variables, span: Span) -> Vec<Row> {
 
 fn numbered_rows(vars: &mut Variables, count: i64, span: Span) -> Vec<Row> {
     match usize::try_from(count).map(|count| CHILDREN.check(count)) {
-        Ok(Ok(())) => return (0..count).map(|n| (Some(Datum::Integer(n)), BTreeMap::new())).collect(),
+        Ok(Ok(())) => {
+            return (0..count).map(|n| (Some(Datum::Integer(n)), BTreeMap::new())).collect();
+        }
         Ok(Err(exceeded)) => vars.report.exceeded(Some(span), exceeded),
         Err(_) => {
             let allowed = format!("0 to {CHILDREN}");
@@ -149,7 +159,10 @@ fn read_inventory(
     for entry in table.entries.iter().filter(|entry| entry.key != name) {
         vars.report.error(
             entry.key_span,
-            format!("unknown key `{}`: a file for `each` may contain only [[{name}]] entries", entry.key),
+            format!(
+                "unknown key `{}`: a file for `each` may contain only [[{name}]] entries",
+                entry.key
+            ),
         );
     }
     if !table.has(name) {
@@ -162,7 +175,9 @@ fn read_inventory(
 /// Checks that a variable name matches `[a-z][a-z0-9_]*` and is not reserved.
 pub fn check_name(name: &str) -> Result<(), String> {
     if ["tree", "host", "dir", "id", "path", "arg", "env"].contains(&name) {
-        return Err(format!("`{name}` is a built-in variable, reserved in ${{}}; choose another name"));
+        return Err(format!(
+            "`{name}` is a built-in variable, reserved in ${{}}; choose another name"
+        ));
     }
     if is_name(name) { Ok(()) } else { Err(format!("`{name}` cannot be the name of a variable")) }
 }

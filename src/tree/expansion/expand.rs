@@ -1,5 +1,5 @@
-//! Expands merged tables into planned children. It handles `include`, `each`, `only`, `enabled`, inheritance
-//! and the order of siblings.
+//! Expands merged tables into planned children. It handles `include`, `each`, `only`, `enabled`,
+//! inheritance and the order of siblings.
 
 use crate::util::values::encoding;
 use std::borrow::Cow;
@@ -40,13 +40,15 @@ pub struct Reader {
     pub supervisors: Vec<SupervisorPlan>,
     /// The children that are left out of the tree.
     pub left_out: Vec<LeftOut>,
-    /// The value and position of every key, for `plan PATH`. It is `None` if the caller does not need them.
+    /// The value and position of every key, for `plan PATH`. It is `None` if the caller does not
+    /// need them.
     pub written: Option<Vec<WrittenKey>>,
     /// The listening sockets of all services, for detecting conflicts.
     pub sockets: Vec<sockets::Taken>,
     /// Whether one of the services so far is an init step.
     pub has_init_step: bool,
-    /// The names in `after` that are not siblings. They are looked up in the rest of the tree at the end.
+    /// The names in `after` that are not siblings. They are looked up in the rest of the tree at
+    /// the end.
     pub unknown_siblings: Vec<rules::UnknownSibling>,
     /// See [`crate::tree::Options::is_for_units`].
     pub is_for_units: bool,
@@ -110,7 +112,8 @@ struct Occurrence<'t> {
     items: Vec<Item>,
     id: String,
     id_span: Span,
-    /// The number of the `each` that produces this child and its copies, or 0 if there is only one.
+    /// The number of the `each` that produces this child and its copies, or 0 if there is only
+    /// one.
     pool: u32,
 }
 
@@ -144,8 +147,9 @@ impl Reader {
         &mut self.vars.report
     }
 
-    /// Checks the size of a tree in a quick pass that plans no service, so that an oversized tree is refused
-    /// before it has used much time or memory. If a limit is exceeded, the report is stopped.
+    /// Checks the size of a tree in a quick pass that plans no service, so that an oversized tree
+    /// is refused before it has used much time or memory. If a limit is exceeded, the report is
+    /// stopped.
     pub fn check_size(&mut self, root: &Table, level: &Level) {
         if self.vars.report.is_stopped() {
             return;
@@ -178,7 +182,8 @@ impl Reader {
         }
     }
 
-    /// Plans a supervisor and everything below it. Any `include` must already be merged into `written`.
+    /// Plans a supervisor and everything below it. Any `include` must already be merged into
+    /// `written`.
     pub fn supervisor(
         &mut self,
         written: &Table,
@@ -227,7 +232,8 @@ impl Reader {
         if let Err(exceeded) = NESTING.check(level.path.split('/').count()) {
             self.report().exceeded(Some(written.span), exceeded);
         }
-        let mut overlays: Vec<(&Table, bool)> = written.overlays.iter().map(|table| (table, false)).collect();
+        let mut overlays: Vec<(&Table, bool)> =
+            written.overlays.iter().map(|table| (table, false)).collect();
         // The IDs of overlays are unique.
         let places: HashMap<Option<&str>, usize> =
             written.overlays.iter().enumerate().map(|(at, table)| (table.text("id"), at)).collect();
@@ -261,7 +267,8 @@ impl Reader {
             if let Some(first) = ids.insert(occurrence.id.clone(), occurrence.id_span) {
                 let line = self.report().sources.place(first).line;
                 let hint = (first == occurrence.id_span).then(|| {
-                    "make the items of `each` distinct, so that each child gets its own id".to_owned()
+                    "make the items of `each` distinct, so that each child gets its own id"
+                        .to_owned()
                 });
                 self.report()
                     .error(
@@ -289,10 +296,16 @@ impl Reader {
     ) -> Option<PlannedChild> {
         let mut level = Level { items: occurrence.items, ..level.clone() };
         let id = occurrence.id;
-        let made = |child, named| PlannedChild { child, path: path.clone(), span: occurrence.id_span, named };
+        let made = |child, named| PlannedChild {
+            child,
+            path: path.clone(),
+            span: occurrence.id_span,
+            named,
+        };
 
         if rules::is_worker(&occurrence.table) {
-            let (mut child, named) = worker::worker(self, &occurrence.table, &id, &level, Mode::Replace);
+            let (mut child, named) =
+                worker::worker(self, &occurrence.table, &id, &level, Mode::Replace);
             if let Kind::Worker(worker) = &mut child.kind {
                 worker.pool = occurrence.pool;
             }
@@ -301,7 +314,8 @@ impl Reader {
 
         level.path = path.clone();
         let table = self.resolve_include(occurrence.table, &level)?;
-        let context = Context { items: &level.items, id_and_path: Some((&id, &path)), mode: Mode::Replace };
+        let context =
+            Context { items: &level.items, id_and_path: Some((&id, &path)), mode: Mode::Replace };
         let at = Section { keys: keys::AT_INNER, name: &path, parent_keys: None };
         let settings = decode::table(&mut self.vars, &table, at, &context);
         self.record_keys(|| ChildKeys::new(&path, settings.clone(), keys::AT_INNER, level.otp));
@@ -315,16 +329,22 @@ impl Reader {
         Some(made(child, named))
     }
 
-    /// Loads the file that `include` names, and merges the keys of `written` over it. A table without
-    /// `include` is returned unchanged.
-    fn resolve_include<'t>(&mut self, written: Cow<'t, Table>, level: &Level) -> Option<Cow<'t, Table>> {
+    /// Loads the file that `include` names, and merges the keys of `written` over it. A table
+    /// without `include` is returned unchanged.
+    fn resolve_include<'t>(
+        &mut self,
+        written: Cow<'t, Table>,
+        level: &Level,
+    ) -> Option<Cow<'t, Table>> {
         let Some(include) = written.get("include").cloned() else { return Some(written) };
 
         let context = Context { items: &level.items, id_and_path: None, mode: Mode::Replace };
         let Data::Text(name) = &include.data else { return None };
         let name = self.vars.expand_to_string(include.span, name, &context)?;
-        let path = self.vars.report.sources.file(include.span.file).dir.join(encoding::to_path(&name));
-        let path = self.vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
+        let path =
+            self.vars.report.sources.file(include.span.file).dir.join(encoding::to_path(&name));
+        let path =
+            self.vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
         let path = self.vars.files.itself(&path);
         if self.including.contains(&path) {
             self.report().error(include.span, format!("{name} includes itself"));
@@ -338,11 +358,18 @@ impl Reader {
         rules::check_as_written(&mut self.vars, &tree, keys::AT_ROOT, &level.path);
         self.declare(scope, &tree);
 
-        for entry in
-            written.get("vars").and_then(Value::table).map(|vars| &vars.entries).into_iter().flatten()
+        for entry in written
+            .get("vars")
+            .and_then(Value::table)
+            .map(|vars| &vars.entries)
+            .into_iter()
+            .flatten()
         {
             if !self.vars.is_declared(scope, &entry.key) {
-                let hint = self.vars.suggest(scope, &entry.key).map(|name| format!("did you mean `{name}`?"));
+                let hint = self
+                    .vars
+                    .suggest(scope, &entry.key)
+                    .map(|name| format!("did you mean `{name}`?"));
                 let message = format!("{name} has no variable `{}`", entry.key);
                 self.report().error(entry.key_span, message).maybe_hint(hint);
             }
@@ -369,7 +396,9 @@ impl Reader {
         decode::report_misplaced_keys(&mut self.vars, table, keys::AT_ROOT);
         for entry in &table.entries {
             if let Err(message) = each::check_name(&entry.key) {
-                self.report().error(entry.key_span, message).allowed("a-z, 0-9, _; starting with a letter");
+                self.report()
+                    .error(entry.key_span, message)
+                    .allowed("a-z, 0-9, _; starting with a letter");
             }
             self.vars.declare(scope, &entry.key, entry.value.clone());
         }
@@ -380,7 +409,8 @@ impl Reader {
         self.pools
     }
 
-    /// Returns one occurrence for each item of the table's `each`, or a single one if it has no `each`.
+    /// Returns one occurrence for each item of the table's `each`, or a single one if it has no
+    /// `each`.
     fn occurrences<'t>(&mut self, table: &'t Table, level: &Level) -> Vec<Occurrence<'t>> {
         if self.vars.report.is_stopped() {
             return Vec::new();
@@ -403,13 +433,24 @@ impl Reader {
         for items in items {
             let context = Context { items: &items, id_and_path: None, mode: Mode::Replace };
             if let Some((id, id_span)) = self.child_id(table, &context, &level.path) {
-                occurrences.push(Occurrence { table: Cow::Borrowed(table), items, id, id_span, pool });
+                occurrences.push(Occurrence {
+                    table: Cow::Borrowed(table),
+                    items,
+                    id,
+                    id_span,
+                    pool,
+                });
             }
         }
         occurrences
     }
 
-    fn child_id(&mut self, table: &Table, context: &Context<'_>, parent: &str) -> Option<(String, Span)> {
+    fn child_id(
+        &mut self,
+        table: &Table,
+        context: &Context<'_>,
+        parent: &str,
+    ) -> Option<(String, Span)> {
         let Some(value) = table.get("id") else {
             self.report().error(table.span, format!("a child of {parent} has no `id`"));
             return None;
@@ -429,7 +470,9 @@ impl Reader {
         if let Some(value) = occurrence.table.get("enabled") {
             let at = Section { keys: keys::AT_WORKER, name: path, parent_keys: None };
             let key = keys::find(keys::AT_WORKER, "enabled")?;
-            if decode::value(&mut self.vars, key, value, at, &context) == Some(TypedValue::Boolean(false)) {
+            if decode::value(&mut self.vars, key, value, at, &context)
+                == Some(TypedValue::Boolean(false))
+            {
                 return Some("enabled = false".to_owned());
             }
         }

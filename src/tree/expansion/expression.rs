@@ -1,12 +1,12 @@
-//! Parses the contents of `${...}`: a name, or integer arithmetic on numbers and names. There are no
-//! functions, conditions or loops.
+//! Parses the contents of `${...}`: a name, or integer arithmetic on numbers and names. There are
+//! no functions, conditions or loops.
 
 use std::ops::Range;
 
 use crate::util::input::limits::NESTING;
 
-/// The parsed contents of a `${...}`. The `${env.NAME:-...}` forms are handled elsewhere. Ranges are byte
-/// offsets in the text given to [`parse`].
+/// The parsed contents of a `${...}`. The `${env.NAME:-...}` forms are handled elsewhere. Ranges
+/// are byte offsets in the text given to [`parse`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expression {
     /// An integer.

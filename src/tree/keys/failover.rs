@@ -36,7 +36,12 @@ pub const FAILOVER: &[Key] = &[
         "Fence agents that power off a dead node before another takes over.",
     ),
     key("with", Kind::Strings, "", "Failover groups that must run on the same node as this tree."),
-    key("apart", Kind::Strings, "", "Failover groups that must not run on the same node as this tree."),
+    key(
+        "apart",
+        Kind::Strings,
+        "",
+        "Failover groups that must not run on the same node as this tree.",
+    ),
     key(
         "failure_timeout",
         Kind::Duration,
@@ -61,7 +66,12 @@ pub const FAILOVER: &[Key] = &[
         "",
         "Run the services in PID namespaces, so that no process can escape by forking.",
     ),
-    key("gate", Kind::Boolean, "true", "Drop the tree's outgoing packets when the node's lease expires."),
+    key(
+        "gate",
+        Kind::Boolean,
+        "true",
+        "Drop the tree's outgoing packets when the node's lease expires.",
+    ),
     key(
         "failsafe",
         Kind::Boolean,
@@ -112,12 +122,22 @@ const FAILBACK: &[Key] = &[
         "How long the tree must have run without any restart before a failback.",
     ),
     key("flap", Kind::Duration, "1h", "The minimum time since the previous failback."),
-    key("probe", Kind::Command, "", "A command that must succeed on the preferred node before a failback."),
+    key(
+        "probe",
+        Kind::Command,
+        "",
+        "A command that must succeed on the preferred node before a failback.",
+    ),
 ];
 
 /// Keys of `fencing`.
 const FENCING: &[Key] = &[
-    key("command", Kind::Command, "", "A fence agent, which reads name=value lines from standard input."),
+    key(
+        "command",
+        Kind::Command,
+        "",
+        "A fence agent, which reads name=value lines from standard input.",
+    ),
     key(
         "options_file",
         Kind::Path,

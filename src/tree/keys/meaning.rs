@@ -1,5 +1,6 @@
-//! The columns that every key of a service has: what an apply does with it, and what it means with `unit` and
-//! with `container`. The tests in `tests/config/keys.rs` check each column against the key's sample.
+//! The columns that every key of a service has: what an apply does with it, and what it means with
+//! `unit` and with `container`. The tests in `tests/config/keys.rs` check each column against the
+//! key's sample.
 
 use std::fmt;
 
@@ -26,7 +27,8 @@ pub enum Apply {
     NextStart,
     /// The change takes effect at once.
     Now,
-    /// The change takes effect at once where a cgroup enforces the limit. Otherwise the service restarts.
+    /// The change takes effect at once where a cgroup enforces the limit. Otherwise the service
+    /// restarts.
     Limit,
     /// Children are added or removed.
     Children,
@@ -50,8 +52,8 @@ pub enum Unit {
 pub enum Container {
     /// The key takes effect on the host.
     OnHost,
-    /// The key takes effect in the container, and its paths refer to files there. `plan/container.rs` passes
-    /// it on.
+    /// The key takes effect in the container, and its paths refer to files there.
+    /// `plan/container.rs` passes it on.
     Inside,
     /// The key describes the container itself.
     Configures,
@@ -72,13 +74,15 @@ pub enum PathUse {
     AsService,
     /// woodward only waits for it to exist, and never opens it.
     Watched,
-    /// The container runtime or mount(8) resolves it, after the wrapper has checked it with `safe_path`.
+    /// The container runtime or mount(8) resolves it, after the wrapper has checked it with
+    /// `safe_path`.
     ByRuntime,
     /// It names tree files, whose author can run commands as woodward's user anyway.
     TreeFile,
 }
 
-/// A key of a service, or a key inside one of its tables. It is displayed with a dot, as in `stop.signal`.
+/// A key of a service, or a key inside one of its tables. It is displayed with a dot, as in
+/// `stop.signal`.
 #[derive(Clone, Copy, Debug)]
 pub struct ServiceKey {
     /// The table that contains the key, if there is one.
@@ -108,20 +112,27 @@ pub fn of_service() -> impl Iterator<Item = ServiceKey> {
 fn with_inner_keys(outer: &'static Key) -> Option<impl Iterator<Item = ServiceKey>> {
     let meaning = outer.meaning?;
     let inner = outer.kind.inner_keys().iter().copied().flatten();
-    let inner =
-        inner.map(move |key| ServiceKey { table: Some(outer), key, meaning: key.meaning.unwrap_or(meaning) });
+    let inner = inner.map(move |key| ServiceKey {
+        table: Some(outer),
+        key,
+        meaning: key.meaning.unwrap_or(meaning),
+    });
     Some(std::iter::once(ServiceKey { table: None, key: outer, meaning }).chain(inner))
 }
 
 /// Returns the key of a service that has this name, such as `nice` or `stop.signal`.
 pub fn find_of_service(name: &str) -> Option<ServiceKey> {
-    let (outer, inner) = name.split_once('.').map_or((name, None), |(outer, inner)| (outer, Some(inner)));
-    with_inner_keys(find(AT_WORKER, outer)?)?.find(|found| found.table.map(|_| found.key.name) == inner)
+    let (outer, inner) =
+        name.split_once('.').map_or((name, None), |(outer, inner)| (outer, Some(inner)));
+    with_inner_keys(find(AT_WORKER, outer)?)?
+        .find(|found| found.table.map(|_| found.key.name) == inner)
 }
 
-/// Returns the keys of a service with their entries in one column. A key that has the same entry as its table
-/// is left out, because the table stands for it.
+/// Returns the keys of a service with their entries in one column. A key that has the same entry as
+/// its table is left out, because the table stands for it.
 pub fn column<T: PartialEq>(entry: fn(Meaning) -> T) -> impl Iterator<Item = (ServiceKey, T)> {
     let all = of_service().map(move |key| (key, entry(key.meaning)));
-    all.filter(move |(key, own)| key.table.and_then(|table| table.meaning).map(entry).as_ref() != Some(own))
+    all.filter(move |(key, own)| {
+        key.table.and_then(|table| table.meaning).map(entry).as_ref() != Some(own)
+    })
 }

@@ -1,7 +1,9 @@
-//! The one description of every key of a tree file. The reader, the hints, the JSON schema, the comparison of
-//! plans, the reference's table of what an apply does and the tests of keys are all derived from these rows.
+//! The one description of every key of a tree file. The reader, the hints, the JSON schema, the
+//! comparison of plans, the reference's table of what an apply does and the tests of keys are all
+//! derived from these rows.
 //!
-//! This module uses no other module, because `plan` reads it and the black-box tests include its source.
+//! This module uses no other module, because `plan` reads it and the black-box tests include its
+//! source.
 
 mod failover;
 mod meaning;
@@ -43,16 +45,23 @@ pub struct Key {
     /// The key's part in a probe.
     pub role: Role,
     /// What is known about the key in native systemd units.
-    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build generates no units"))]
+    #[cfg_attr(
+        not(feature = "full"),
+        allow(dead_code, reason = "the small build generates no units")
+    )]
     pub proof: Proof,
     /// What becomes of the key in plain units.
-    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build generates no units"))]
+    #[cfg_attr(
+        not(feature = "full"),
+        allow(dead_code, reason = "the small build generates no units")
+    )]
     pub plain: Option<Plain>,
-    /// A use of the key for the tests. Every key of a service needs it, unless its value is always a table.
+    /// A use of the key for the tests. Every key of a service needs it, unless its value is always
+    /// a table.
     #[cfg(test)]
     pub sample: samples::Sample,
-    /// How the path in the value is used. Every key with a path needs it, and `tests/privileged/links.rs` tries
-    /// each guarded one.
+    /// How the path in the value is used. Every key with a path needs it, and
+    /// `tests/privileged/links.rs` tries each guarded one.
     #[cfg(test)]
     pub path: Option<PathUse>,
 }
@@ -170,8 +179,8 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
 }
 
 impl Key {
-    /// Sets what an apply does with a change of the key, and what the key means with `unit` and with
-    /// `container`.
+    /// Sets what an apply does with a change of the key, and what the key means with `unit` and
+    /// with `container`.
     const fn means(self, apply: Apply, unit: Unit, container: Container) -> Key {
         Key { meaning: Some(Meaning { apply, unit, container }), ..self }
     }
@@ -231,8 +240,8 @@ pub type Keys = &'static [&'static [Key]];
 pub const AT_ROOT: Keys = &[SUPERVISOR, ROOT];
 /// The keys of a nested supervisor.
 pub const AT_INNER: Keys = &[SUPERVISOR, INNER, CHILD];
-/// The keys of a service. `restart` and `significant` are in two groups, and [`find`] returns the one in
-/// [`CHILD`].
+/// The keys of a service. `restart` and `significant` are in two groups, and [`find`] returns the
+/// one in [`CHILD`].
 pub const AT_WORKER: Keys = &[WORKER, CHILD, INHERITED];
 /// The keys of `[defaults]`.
 pub const AT_DEFAULTS: Keys = &[INHERITED];

@@ -2,17 +2,19 @@
 
 use super::{Apply, Container, Key, Kind, PathUse, Plain, Unit, key};
 
-/// What a key of `ready` or `health` has to do with probes. A table may have at most one probe, which
-/// replaces any inherited probe and its options.
+/// What a key of `ready` or `health` has to do with probes. A table may have at most one probe,
+/// which replaces any inherited probe and its options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The key is not tied to one probe.
     Setting,
     /// The key selects a probe that `health` cannot take over from `ready`.
     Probe,
-    /// The key selects a probe that gives the same result until something changes, so `health` can repeat it.
+    /// The key selects a probe that gives the same result until something changes, so `health` can
+    /// repeat it.
     Repeatable,
-    /// The key selects a probe that listens to the service's own process, which an external child lacks.
+    /// The key selects a probe that listens to the service's own process, which an external child
+    /// lacks.
     NeedsProcess,
     /// The key is an option of the probe with this key.
     OptionOf(&'static str),
@@ -20,11 +22,12 @@ pub enum Role {
 
 const USE_NOTIFY: &str = "use ready = { notify = true }, or another probe";
 
-const STATUS: Key = key("status", Kind::Integer(100, 599), "", "With http: the required status code.")
-    .proved()
-    .role(Role::OptionOf("http"))
-    .sample("204")
-    .beside("http = 'http://127.0.0.1:7/'");
+const STATUS: Key =
+    key("status", Kind::Integer(100, 599), "", "With http: the required status code.")
+        .proved()
+        .role(Role::OptionOf("http"))
+        .sample("204")
+        .beside("http = 'http://127.0.0.1:7/'");
 const HEADERS: Key = key(
     "headers",
     Kind::Environment,
@@ -46,11 +49,15 @@ const CA_FILE: Key = key(
 .role(Role::OptionOf("http"))
 .sample("'/x'")
 .beside("http = 'https://127.0.0.1:7/'");
-const INSECURE_SKIP_VERIFY: Key =
-    key("insecure_skip_verify", Kind::Boolean, "", "With an https URL: accept any server certificate.")
-        .role(Role::OptionOf("http"))
-        .sample("true")
-        .beside("http = 'https://127.0.0.1:7/'");
+const INSECURE_SKIP_VERIFY: Key = key(
+    "insecure_skip_verify",
+    Kind::Boolean,
+    "",
+    "With an https URL: accept any server certificate.",
+)
+.role(Role::OptionOf("http"))
+.sample("true")
+.beside("http = 'https://127.0.0.1:7/'");
 
 const OPERATION: Key = key(
     "operation",
@@ -315,21 +322,34 @@ pub const BUSY: &[Key] = &[
         "Busy from X_WOODWARD_BUSY=1 until X_WOODWARD_BUSY=0, sent to NOTIFY_SOCKET.",
     )
     .role(Role::NeedsProcess)
-    .means(Apply::Restart, Unit::NoDescriptors, Container::Refused("use file, exec or http in `busy`"))
+    .means(
+        Apply::Restart,
+        Unit::NoDescriptors,
+        Container::Refused("use file, exec or http in `busy`"),
+    )
     .sample("true"),
     key("drain", Kind::Command, "", "Tells the service to finish its work and begin no more.")
         .means(Apply::Now, Unit::Allowed, Container::Inside)
         .sample("'true'")
         .beside("file = '/x'"),
-    key("resume", Kind::Command, "", "Tells a drained service that keeps running to accept work again.")
-        .means(Apply::Now, Unit::Allowed, Container::Inside)
-        .sample("'true'")
-        .beside("file = '/x', drain = 'true'"),
+    key(
+        "resume",
+        Kind::Command,
+        "",
+        "Tells a drained service that keeps running to accept work again.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::Inside)
+    .sample("'true'")
+    .beside("file = '/x', drain = 'true'"),
     key("max", Kind::Duration, "30m", "How long one operation waits for the service.")
         .sample("'7s'")
         .beside("file = '/x'"),
-    key("every", Kind::Duration, "1s", "The interval between probes.").sample("'7s'").beside("file = '/x'"),
-    key("timeout", Kind::Duration, "3s", "The timeout for one probe.").sample("'7s'").beside("file = '/x'"),
+    key("every", Kind::Duration, "1s", "The interval between probes.")
+        .sample("'7s'")
+        .beside("file = '/x'"),
+    key("timeout", Kind::Duration, "3s", "The timeout for one probe.")
+        .sample("'7s'")
+        .beside("file = '/x'"),
 ];
 
 /// Returns the role of a key of `ready` or `health`.

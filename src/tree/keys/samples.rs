@@ -52,8 +52,8 @@ pub struct Change {
     pub after: String,
 }
 
-/// Returns a change for every key of a service, apart from the tables, which are covered by the keys inside
-/// them.
+/// Returns a change for every key of a service, apart from the tables, which are covered by the
+/// keys inside them.
 pub fn changes() -> Vec<Change> {
     let is_table = |kind| matches!(kind, Kind::Table(_) | Kind::Tables(_) | Kind::TextOrTable(_));
     let change = |key: ServiceKey| {
@@ -73,7 +73,8 @@ pub fn value(key: ServiceKey) -> &'static str {
 pub fn lines(key: ServiceKey, value: &str) -> String {
     let sample = key.key.sample;
     let own = if value.is_empty() { String::new() } else { format!("{} = {value}", key.key.name) };
-    let pieces: Vec<&str> = [sample.beside, &own].into_iter().filter(|piece| !piece.is_empty()).collect();
+    let pieces: Vec<&str> =
+        [sample.beside, &own].into_iter().filter(|piece| !piece.is_empty()).collect();
     let line = match (key.table, pieces.join(", ")) {
         (Some(table), inner) if !inner.is_empty() => match table.kind {
             Kind::Tables(_) => format!("{} = [{{ {inner} }}]", table.name),

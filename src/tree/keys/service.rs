@@ -7,16 +7,23 @@ use super::tables::{
 use super::{Apply, Container, Key, Kind, PathUse, Plain, Proof, Unit, key};
 
 const RESTART: &[&str] = &["permanent", "transient", "temporary"];
-const USE_CPUSET: &str = "use an option of the runtime in `container`: options = [\"--cpuset-cpus=2-3\"]";
-const USE_CHRT: &str = "start the program in the container with chrt or ionice, and grant it CAP_SYS_NICE";
-const USE_MOUNTS: &str = "use mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
+const USE_CPUSET: &str =
+    "use an option of the runtime in `container`: options = [\"--cpuset-cpus=2-3\"]";
+const USE_CHRT: &str =
+    "start the program in the container with chrt or ionice, and grant it CAP_SYS_NICE";
+const USE_MOUNTS: &str =
+    "use mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
 
-const RESTART_TYPE: Key =
-    key("restart", Kind::Choice(RESTART), "permanent", "Restart type: which exits cause a restart.")
-        .exported()
-        .proved()
-        .means(Apply::Now, Unit::Allowed, Container::OnHost)
-        .sample("'transient'");
+const RESTART_TYPE: Key = key(
+    "restart",
+    Kind::Choice(RESTART),
+    "permanent",
+    "Restart type: which exits cause a restart.",
+)
+.exported()
+.proved()
+.means(Apply::Now, Unit::Allowed, Container::OnHost)
+.sample("'transient'");
 const SIGNIFICANT: Key = key(
     "significant",
     Kind::Boolean,
@@ -94,7 +101,8 @@ pub const CHILD: &[Key] = &[
         .sample("false"),
 ];
 
-/// The keys that define a worker, which is any child that is not a supervisor. They are not inherited.
+/// The keys that define a worker, which is any child that is not a supervisor. They are not
+/// inherited.
 pub const WORKER: &[Key] = &[
     key(
         "id",

@@ -133,9 +133,19 @@ pub const INNER: &[Key] = &[
         .exported()
         .proof(Proof::Unneeded)
         .path(PathUse::TreeFile),
-    key("vars", Kind::VarValues, "", "With include: values for the variables of the included file.")
-        .exported()
-        .proof(Proof::Unneeded),
-    key("backoff", Kind::Table(&[BACKOFF]), "", "Backoff between restarts of the whole supervisor.")
-        .plain(Plain::Differs("no-supervisor")),
+    key(
+        "vars",
+        Kind::VarValues,
+        "",
+        "With include: values for the variables of the included file.",
+    )
+    .exported()
+    .proof(Proof::Unneeded),
+    key(
+        "backoff",
+        Kind::Table(&[BACKOFF]),
+        "",
+        "Backoff between restarts of the whole supervisor.",
+    )
+    .plain(Plain::Differs("no-supervisor")),
 ];

@@ -1,5 +1,5 @@
-//! The keys inside the tables of a service, apart from `ready` and `health`. A key without [`Key::means`] has
-//! the meaning of its table.
+//! The keys inside the tables of a service, apart from `ready` and `health`. A key without
+//! [`Key::means`] has the meaning of its table.
 
 use super::{Apply, Container, Key, Keys, Kind, PathUse, Plain, Proof, Unit, key};
 
@@ -207,9 +207,14 @@ pub const LISTEN: Keys = &[&[
         .proved()
         .sample("'words'")
         .beside("unix = '${dir}/socket'"),
-    key("stream", Kind::Text, "", "A TCP socket, as \"host:port\". The host is an address, localhost or *.")
-        .proved()
-        .sample("'127.0.0.1:7'"),
+    key(
+        "stream",
+        Kind::Text,
+        "",
+        "A TCP socket, as \"host:port\". The host is an address, localhost or *.",
+    )
+    .proved()
+    .sample("'127.0.0.1:7'"),
     key("datagram", Kind::Text, "", "A UDP socket, as \"host:port\".").sample("'127.0.0.1:7'"),
     key("unix", Kind::Path, "", "The path of a Unix stream socket.")
         .proved()
@@ -219,10 +224,15 @@ pub const LISTEN: Keys = &[&[
         .proved()
         .sample("'0600'")
         .beside("unix = '${dir}/socket'"),
-    key("user", Kind::Account, "", "With unix: the owner of the socket file. Default: woodward's user.")
-        .proved()
-        .sample("'nobody'")
-        .beside("unix = '${dir}/socket'"),
+    key(
+        "user",
+        Kind::Account,
+        "",
+        "With unix: the owner of the socket file. Default: woodward's user.",
+    )
+    .proved()
+    .sample("'nobody'")
+    .beside("unix = '${dir}/socket'"),
     key("group", Kind::Account, "", "With unix: the group of the socket file.")
         .proved()
         .sample("'adm'")
@@ -272,11 +282,16 @@ pub const OUTPUT: &[Key] = &[
         .proved()
         .path(PathUse::Guarded)
         .sample("'${dir}/log'"),
-    key("max_size", Kind::Size, "", "Rotate the file when it exceeds this size. Default: no rotation.")
-        .plain(Plain::Differs("log-rotation"))
-        .proof(Proof::Differs("log-rotation"))
-        .sample("'7M'")
-        .beside("file = '${dir}/log'"),
+    key(
+        "max_size",
+        Kind::Size,
+        "",
+        "Rotate the file when it exceeds this size. Default: no rotation.",
+    )
+    .plain(Plain::Differs("log-rotation"))
+    .proof(Proof::Differs("log-rotation"))
+    .sample("'7M'")
+    .beside("file = '${dir}/log'"),
     key("keep", Kind::Integer(0, 1000), "5", "The number of rotated files to keep.")
         .plain(Plain::Differs("log-rotation"))
         .proof(Proof::Differs("log-rotation"))
@@ -294,10 +309,15 @@ pub const OUTPUT: &[Key] = &[
         .plain(Plain::Differs("log-file"))
         .sample("'0644'")
         .beside("file = '${dir}/log'"),
-    key("preserve", Kind::Boolean, "false", "Leave the owner, group and mode of an existing file unchanged.")
-        .plain(Plain::Differs("log-file"))
-        .sample("true")
-        .beside("file = '${dir}/log'"),
+    key(
+        "preserve",
+        Kind::Boolean,
+        "false",
+        "Leave the owner, group and mode of an existing file unchanged.",
+    )
+    .plain(Plain::Differs("log-file"))
+    .sample("true")
+    .beside("file = '${dir}/log'"),
     key(
         "stamp",
         Kind::Choice(&["none", "time", "stream", "both"]),
@@ -312,9 +332,16 @@ pub const OUTPUT: &[Key] = &[
 
 /// Keys of `log_rate_limit`.
 pub const RATE: &[Key] = &[
-    key("lines", Kind::Integer(1, 1_000_000_000), "", "The number of lines allowed in each interval.")
-        .sample("7"),
-    key("per", Kind::Duration, "1s", "The length of the interval.").sample("'7s'").beside("lines = 7"),
+    key(
+        "lines",
+        Kind::Integer(1, 1_000_000_000),
+        "",
+        "The number of lines allowed in each interval.",
+    )
+    .sample("7"),
+    key("per", Kind::Duration, "1s", "The length of the interval.")
+        .sample("'7s'")
+        .beside("lines = 7"),
 ];
 
 /// Keys of `stop`.
@@ -380,7 +407,9 @@ pub const BEFORE_KILL: &[Key] = &[
 
 /// Keys of `reload`.
 pub const RELOAD: &[Key] = &[
-    key("signal", Kind::Signal, "", "A signal to send to the main process.").proved().sample("'SIGHUP'"),
+    key("signal", Kind::Signal, "", "A signal to send to the main process.")
+        .proved()
+        .sample("'SIGHUP'"),
     key("command", Kind::Command, "", "A command to run, with MAINPID set. It must exit with 0.")
         .proved()
         .means(Apply::Now, Unit::Allowed, Container::Inside)

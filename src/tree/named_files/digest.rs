@@ -19,7 +19,8 @@ use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 use crate::util::values::{FNV_START, fnv1a_continued};
 
-/// A file that is younger than this may change again without getting another timestamp, so it is not cached.
+/// A file that is younger than this may change again without getting another timestamp, so it is
+/// not cached.
 const TIMESTAMP_RESOLUTION: Duration = Duration::from_secs(2);
 const CHUNK: usize = 64 << 10;
 
@@ -29,8 +30,9 @@ type Hashes = FastMap<u64, u64>;
 /// The files that were last seen for each tree file.
 static CACHE: Mutex<BTreeMap<PathBuf, Arc<Hashes>>> = Mutex::new(BTreeMap::new());
 
-/// The digest of the files below one path. It covers their names, their contents and whether they are
-/// executable. Digests are stored and compared between hosts, so the computation must never change.
+/// The digest of the files below one path. It covers their names, their contents and whether they
+/// are executable. Digests are stored and compared between hosts, so the computation must never
+/// change.
 #[derive(Clone, Copy)]
 pub(crate) struct Digest(pub u64);
 
@@ -100,7 +102,8 @@ impl Hasher {
         Ok(digest)
     }
 
-    /// Replaces the tree's cache with the files of this pass, so that it does not grow with each release.
+    /// Replaces the tree's cache with the files of this pass, so that it does not grow with each
+    /// release.
     pub(super) fn finish(self) {
         let mut cache = CACHE.locked();
         if self.seen.is_empty() {
@@ -118,9 +121,15 @@ pub(super) fn checksums_of(root: &Path, names: Vec<PathBuf>) -> io::Result<Check
         let mut checksum = |name: &Path| {
             steps.fetch_add(1, Ordering::Relaxed);
             let entry = safe_path::resolve(&root.join(name).components().collect::<PathBuf>())?;
-            io::Result::Ok(Checksum::new(entry.metadata()?.mode(), read(&entry, &mut buffer, steps)?))
+            io::Result::Ok(Checksum::new(
+                entry.metadata()?.mode(),
+                read(&entry, &mut buffer, steps)?,
+            ))
         };
-        Ok(names.into_iter().filter_map(|name| checksum(&name).ok().map(|sum| (name, sum))).collect_map())
+        Ok(names
+            .into_iter()
+            .filter_map(|name| checksum(&name).ok().map(|sum| (name, sum)))
+            .collect_map())
     })
 }
 
@@ -152,7 +161,8 @@ fn read(entry: &Entry, buffer: &mut [u8], steps: &AtomicUsize) -> io::Result<u64
     }
 }
 
-/// No program can set the time of the last status change, so an edit always changes the fingerprint.
+/// No program can set the time of the last status change, so an edit always changes the
+/// fingerprint.
 fn fingerprint(file: &Metadata) -> u64 {
     let mut hasher = DefaultHasher::new();
     [file.dev(), file.ino(), file.len()].hash(&mut hasher);

@@ -35,7 +35,8 @@ impl Display for Checksum {
 pub(crate) type Checksums = BTreeMap<PathBuf, Checksum>;
 
 /// [`Checksums`] in their stored form, which is compact because every revision has one. An entry is
-/// `CHECKSUM SHARED REST`, where `SHARED` is the number of bytes that a name shares with the previous one.
+/// `CHECKSUM SHARED REST`, where `SHARED` is the number of bytes that a name shares with the
+/// previous one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub(super) struct Index(Arc<str>);
@@ -119,7 +120,8 @@ impl ChangedPath {
 
     /// Returns a value that is the same for the same differences.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let describe = |file: &ChangedFile| format!("{} {:?}", file.name.display(), file.now).into_bytes();
+        let describe =
+            |file: &ChangedFile| format!("{} {:?}", file.name.display(), file.now).into_bytes();
         fnv1a(from_path(&self.root).bytes().chain(self.files.iter().flat_map(describe)))
     }
 
@@ -128,7 +130,8 @@ impl ChangedPath {
         self.files.iter().filter(|file| file.before.is_some())
     }
 
-    /// Returns whether the revision's own files are all there, so that the path only has additional ones.
+    /// Returns whether the revision's own files are all there, so that the path only has additional
+    /// ones.
     pub(crate) fn has_only_new_files(&self) -> bool {
         !self.files.is_empty() && self.files.iter().all(|file| file.before.is_none())
     }
@@ -139,18 +142,24 @@ impl ChangedPath {
             return vec![format!("{} differs, or cannot be read", self.root.display())];
         }
         // The name is empty if the named path is itself the file.
-        let whole = |file: &ChangedFile| self.root.join(&file.name).components().collect::<PathBuf>();
-        self.files.iter().map(|file| ChangedFile { name: whole(file), ..file.clone() }.to_string()).collect()
+        let whole =
+            |file: &ChangedFile| self.root.join(&file.name).components().collect::<PathBuf>();
+        self.files
+            .iter()
+            .map(|file| ChangedFile { name: whole(file), ..file.clone() }.to_string())
+            .collect()
     }
 
-    /// Returns the first few files in parentheses, after a space. It is empty if there are none to name.
+    /// Returns the first few files in parentheses, after a space. It is empty if there are none to
+    /// name.
     pub(crate) fn details(&self) -> String {
         let all = self.files.iter().filter(|file| !file.name.as_os_str().is_empty());
         // Each subdirectory gets a place first, so that many uploads cannot hide one file of code.
         let mut tops = std::collections::HashSet::new();
         let is_cut = self.files.len() > MAX_NAMED;
-        let (first, rest): (Vec<&ChangedFile>, Vec<&ChangedFile>) =
-            all.partition(|file| !is_cut || tops.insert(file.name.iter().next().map(ToOwned::to_owned)));
+        let (first, rest): (Vec<&ChangedFile>, Vec<&ChangedFile>) = all.partition(|file| {
+            !is_cut || tops.insert(file.name.iter().next().map(ToOwned::to_owned))
+        });
 
         let named = first.into_iter().chain(rest).take(MAX_NAMED);
         let mut parts: Vec<String> = named.map(ToString::to_string).collect();

@@ -1,13 +1,14 @@
 //! The key `files`, with which a service names the files that it is made of.
 //!
-//! The digest of each named path is part of the service's plan, so a changed file is deployed like any other
-//! change. The digests are stored with the copy of the tree files ([`Recorded`]). A daemon that follows another
-//! therefore builds the same plans without reading a named file.
+//! The digest of each named path is part of the service's plan, so a changed file is deployed like
+//! any other change. The digests are stored with the copy of the tree files ([`Recorded`]). A
+//! daemon that follows another therefore builds the same plans without reading a named file.
 //!
-//! Only a reader that asks for it computes digests ([`Hashing`]), and the daemon does so on another thread.
+//! Only a reader that asks for it computes digests ([`Hashing`]), and the daemon does so on another
+//! thread.
 //!
-//! `evidence.rs` decides whether the files on disk allow a rollback, and `control/hosts/copy` takes the
-//! files to other hosts.
+//! `evidence.rs` decides whether the files on disk allow a rollback, and `control/hosts/copy` takes
+//! the files to other hosts.
 
 mod digest;
 mod evidence;
@@ -53,9 +54,11 @@ pub(crate) use walk::{Found, LeftOut, walk};
 /// The directories in which woodward keeps its own state.
 static OWN_DIRECTORIES: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-/// Leaves a daemon's run state and its state directory out of every named directory that this process reads.
+/// Leaves a daemon's run state and its state directory out of every named directory that this
+/// process reads.
 pub(crate) fn leave_out_own(run: &Path, history: Option<&Path>) {
-    // The history is in `STATE/TREE/history`, and the state directory itself may be that of the project.
+    // The history is in `STATE/TREE/history`, and the state directory itself may be that of the
+    // project.
     let state = history.and_then(|history| history.ancestors().nth(2));
     let mut own = OWN_DIRECTORIES.locked();
     own.extend([Some(run), history, state].into_iter().flatten().map(Path::to_owned));
@@ -68,7 +71,8 @@ pub(crate) enum Hashing {
     /// Only the digests in a snapshot are used.
     #[default]
     Off,
-    /// The digests that a snapshot lacks are computed. A failure is a warning, so that the tree still starts.
+    /// The digests that a snapshot lacks are computed. A failure is a warning, so that the tree
+    /// still starts.
     Lenient,
     /// All digests are computed, and a failure is an error.
     Strict,
@@ -80,7 +84,8 @@ pub(crate) struct Recorded {
     /// The state of each named path, by its encoded form.
     paths: BTreeMap<String, State>,
     left_out: BTreeSet<String>,
-    /// The version of the plan as it was submitted, if its `apply_first` steps have changed the files since.
+    /// The version of the plan as it was submitted, if its `apply_first` steps have changed the
+    /// files since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitted_version: Option<u64>,
 }
@@ -97,7 +102,8 @@ struct State {
 }
 
 impl State {
-    /// Returns how the files at `root` differ now, or `None` if they do not. The paths in `data` do not count.
+    /// Returns how the files at `root` differ now, or `None` if they do not. The paths in `data` do
+    /// not count.
     fn compare(
         &self,
         hasher: &mut Hasher,
@@ -125,9 +131,11 @@ impl State {
             return (!is_same).then_some(ChangedPath { root, files: Vec::new() });
         };
 
-        // A new file that cannot be read, or that exceeds a limit, says nothing about those of the revision.
+        // A new file that cannot be read, or that exceeds a limit, says nothing about those of the
+        // revision.
         let now = now.and_then(|(_, index)| index.decode());
-        let now = now.or_else(|| digest::checksums_of(&root, before.keys().cloned().collect()).ok());
+        let now =
+            now.or_else(|| digest::checksums_of(&root, before.keys().cloned().collect()).ok());
         let Some(now) = now else { return Some(ChangedPath { root, files: Vec::new() }) };
 
         let data = LeftOut::new(data.to_vec());
@@ -137,7 +145,8 @@ impl State {
             let mut above = file.name.ancestors().filter(|name| !name.as_os_str().is_empty());
             // An earlier release may have recorded a file whose name marks it as data now.
             !above.any(|name| {
-                has_data_name(name) || roots.iter().any(|root| data.paths.contains(&root.join(name)))
+                has_data_name(name)
+                    || roots.iter().any(|root| data.paths.contains(&root.join(name)))
             })
         });
         (!changed.files.is_empty()).then_some(changed)
@@ -181,38 +190,40 @@ impl Recorded {
         self.paths.get(&from_path(path))?.index.as_ref()?.decode()
     }
 
-    /// Returns the named paths of the tree file `tree` whose files are different now. The paths in `data`,
-    /// which a later revision has left out, do not count. It blocks on the file system.
+    /// Returns the named paths of the tree file `tree` whose files are different now. The paths in
+    /// `data`, which a later revision has left out, do not count. It blocks on the file system.
     pub(crate) fn changed(&self, tree: &Path, data: &[PathBuf]) -> Vec<ChangedPath> {
         let mut hasher = Hasher::new(tree);
         let left_out = self.left_out();
-        let compare =
-            |(path, state): (&String, &State)| state.compare(&mut hasher, to_path(path), &left_out, data);
+        let compare = |(path, state): (&String, &State)| {
+            state.compare(&mut hasher, to_path(path), &left_out, data)
+        };
         let changed = self.paths.iter().filter_map(compare).collect();
 
         hasher.finish();
         changed
     }
 
-    /// Returns how the files at `root` differ from those in an `earlier` record, if both have their names.
+    /// Returns how the files at `root` differ from those in an `earlier` record, if both have their
+    /// names.
     pub(crate) fn changed_since(&self, earlier: &Recorded, root: &Path) -> Option<ChangedPath> {
-        let mut changed = ChangedPath::between(root.to_owned(), &earlier.files(root)?, &self.files(root)?);
+        let mut changed =
+            ChangedPath::between(root.to_owned(), &earlier.files(root)?, &self.files(root)?);
         changed.files.retain(|file| !has_data_name(&file.name));
         Some(changed)
     }
 
     /// Returns the named paths whose files differ from those in an `earlier` record.
     pub(crate) fn all_changed_since(&self, earlier: &Recorded) -> Vec<ChangedPath> {
-        let differing = self
-            .paths
-            .iter()
-            .filter(|(path, own)| earlier.paths.get(*path).is_some_and(|it| it.digest != own.digest));
+        let differing = self.paths.iter().filter(|(path, own)| {
+            earlier.paths.get(*path).is_some_and(|it| it.digest != own.digest)
+        });
         let changed = differing.filter_map(|(path, _)| self.changed_since(earlier, &to_path(path)));
         changed.filter(|path| !path.files.is_empty()).collect()
     }
 
-    /// Returns whether files are recorded for a named path. A cold start records an output before its first
-    /// build.
+    /// Returns whether files are recorded for a named path. A cold start records an output before
+    /// its first build.
     pub(crate) fn has_files(&self, root: &Path) -> bool {
         let digest = self.paths.get(&from_path(root)).and_then(|state| state.digest);
         digest.is_some_and(|digest| digest != Digest::EMPTY.0)
@@ -223,9 +234,12 @@ impl Recorded {
         path.has_only_new_files() && self.has_files(&path.root)
     }
 
-    /// Returns whether a link above `root`, or its commit, is another one now. It blocks on the file system.
+    /// Returns whether a link above `root`, or its commit, is another one now. It blocks on the
+    /// file system.
     pub(crate) fn has_moved(&self, root: &Path) -> bool {
-        self.paths.get(&from_path(root)).is_some_and(|state| state.origin.differs(&Origin::of(root)))
+        self.paths
+            .get(&from_path(root))
+            .is_some_and(|state| state.origin.differs(&Origin::of(root)))
     }
 
     /// Returns whether a link or a commit identifies the release.
@@ -235,9 +249,9 @@ impl Recorded {
 
     /// Returns whether a path has another link or commit in the `other` record.
     pub(crate) fn has_other_origin(&self, other: &Recorded) -> bool {
-        self.paths
-            .iter()
-            .any(|(path, own)| other.paths.get(path).is_some_and(|it| it.origin.differs(&own.origin)))
+        self.paths.iter().any(|(path, own)| {
+            other.paths.get(path).is_some_and(|it| it.origin.differs(&own.origin))
+        })
     }
 
     /// Returns whether the `other` record has different files in the very same directory.
@@ -258,28 +272,35 @@ impl Recorded {
                 && let Ok(found) = hasher.digest(&root, &left_out)
             {
                 let (digest, index) = found.unwrap_or_else(no_files);
-                *state = State { digest: Some(digest), origin: Origin::of(&root), index: Some(index) };
+                *state =
+                    State { digest: Some(digest), origin: Origin::of(&root), index: Some(index) };
             }
         }
         hasher.finish();
     }
 
-    /// Returns the fingerprints of the files of each readable path that `is_wanted`. It blocks on the file
-    /// system.
-    pub(crate) fn fingerprints(&self, is_wanted: &dyn Fn(&Path) -> bool) -> BTreeMap<PathBuf, HashSet<u64>> {
+    /// Returns the fingerprints of the files of each readable path that `is_wanted`. It blocks on
+    /// the file system.
+    pub(crate) fn fingerprints(
+        &self,
+        is_wanted: &dyn Fn(&Path) -> bool,
+    ) -> BTreeMap<PathBuf, HashSet<u64>> {
         let left_out = Arc::new(LeftOut::new(self.left_out()));
         let roots = self.paths.keys().map(|path| to_path(path)).filter(|root| is_wanted(root));
         roots
-            .filter_map(|root| digest::fingerprints(&root, left_out.clone()).ok().map(|all| (root, all)))
+            .filter_map(|root| {
+                digest::fingerprints(&root, left_out.clone()).ok().map(|all| (root, all))
+            })
             .collect_map()
     }
 
-    /// Returns a shell command that brings back the links and the commits of these paths, if any have changed.
-    /// It blocks on the file system.
+    /// Returns a shell command that brings back the links and the commits of these paths, if any
+    /// have changed. It blocks on the file system.
     pub(crate) fn command_to_restore(&self, paths: &[ChangedPath]) -> Option<String> {
         let mut commands = Vec::new();
         for ChangedPath { root, .. } in paths {
-            let command = self.paths.get(&from_path(root)).and_then(|it| it.origin.command_to_restore(root));
+            let command =
+                self.paths.get(&from_path(root)).and_then(|it| it.origin.command_to_restore(root));
             commands.extend(command.filter(|command| !commands.contains(command)));
         }
         (!commands.is_empty()).then(|| commands.join(" && "))
@@ -301,11 +322,15 @@ pub(super) fn read(reader: &mut Reader, settings: &DecodedTable, path: &str) -> 
             vars.report.error(span, message).hint("write \".\" for the directory of the tree file");
         } else if name.contains("${arg.") {
             let message = format!("{path}: `files` cannot depend on the arguments of an instance");
-            vars.report.error(span, message).hint("name a directory that has the files of all instances");
+            vars.report
+                .error(span, message)
+                .hint("name a directory that has the files of all instances");
         } else {
             let full: PathBuf = dir.join(to_path(name)).components().collect();
-            let mention =
-                reader.named_paths.entry(full.clone()).or_insert(Mention { span, is_optional: true });
+            let mention = reader
+                .named_paths
+                .entry(full.clone())
+                .or_insert(Mention { span, is_optional: true });
             mention.is_optional &= text.starts_with('-');
             named.insert(full);
         }
@@ -319,7 +344,8 @@ pub(super) fn add_digests(reader: &mut Reader, tree: &Path) -> Vec<u64> {
     let files = reader.vars.files.clone();
     let hashing = files.hashing_mode();
 
-    let mut recorded = if hashing == Hashing::Strict { Recorded::default() } else { files.named(tree) };
+    let mut recorded =
+        if hashing == Hashing::Strict { Recorded::default() } else { files.named(tree) };
     recorded.paths.retain(|path, _| mentions.contains_key(&to_path(path)));
     if hashing != Hashing::Off {
         if !mentions.is_empty() {
@@ -362,21 +388,28 @@ fn compute_missing(
     let mut hasher = Hasher::new(tree);
 
     for (path, mention) in mentions {
-        let std::collections::btree_map::Entry::Vacant(slot) = recorded.paths.entry(from_path(path)) else {
+        let std::collections::btree_map::Entry::Vacant(slot) =
+            recorded.paths.entry(from_path(path))
+        else {
             continue;
         };
         let found = match vars.files.overlaid_digest(path, &left_out) {
             Some(digest) => digest.map(|digest| Some((digest, None))),
-            None => hasher.digest(path, &left_out).map(|it| it.map(|(digest, index)| (digest, Some(index)))),
+            None => hasher
+                .digest(path, &left_out)
+                .map(|it| it.map(|(digest, index)| (digest, Some(index)))),
         };
 
         match &found {
-            Ok(None) if !mention.is_optional => report(vars, path, mention, &io::ErrorKind::NotFound.into()),
+            Ok(None) if !mention.is_optional => {
+                report(vars, path, mention, &io::ErrorKind::NotFound.into())
+            }
             Ok(_) => {}
             Err(error) => report(vars, path, mention, error),
         }
         let (empty_digest, empty_index) = no_files();
-        let (digest, index) = found.ok().map(|it| it.unwrap_or((empty_digest, Some(empty_index)))).unzip();
+        let (digest, index) =
+            found.ok().map(|it| it.unwrap_or((empty_digest, Some(empty_index)))).unzip();
         slot.insert(State { digest, origin: Origin::of(path), index: index.flatten() });
     }
     hasher.finish();
@@ -384,32 +417,45 @@ fn compute_missing(
 
 fn warn_of_missing(vars: &mut Variables, mentions: &BTreeMap<PathBuf, Mention>) {
     for (path, mention) in mentions.iter().filter(|(_, mention)| !mention.is_optional) {
-        let here = vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(path));
-        if let Some(error) = hang::stat(&here).err().filter(|error| error.kind() == io::ErrorKind::NotFound) {
+        let here =
+            vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(path));
+        if let Some(error) =
+            hang::stat(&here).err().filter(|error| error.kind() == io::ErrorKind::NotFound)
+        {
             report(vars, &here, mention, &error);
         }
     }
 }
 
 /// Reports the named paths that an apply would refuse because of a link. No file is read.
-fn report_refusals(vars: &mut Variables, mentions: &BTreeMap<PathBuf, Mention>, left_out: &Arc<LeftOut>) {
+fn report_refusals(
+    vars: &mut Variables,
+    mentions: &BTreeMap<PathBuf, Mention>,
+    left_out: &Arc<LeftOut>,
+) {
     for (path, mention) in mentions {
         let left_out = left_out.clone();
         let walked = hang::while_advancing(path, move |root, steps| {
             walk(root, &left_out, &mut |_, found| {
                 steps.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                if let Found::File(entry, _) = found { entry.check_readable(Accept::Regular) } else { Ok(()) }
+                if let Found::File(entry, _) = found {
+                    entry.check_readable(Accept::Regular)
+                } else {
+                    Ok(())
+                }
             })
         });
 
         if let Some(error) = walked.err().filter(safe_path::is_refusal) {
-            vars.report.error(mention.span, format!("cannot read {} in `files`: {error}", path.display()));
+            vars.report
+                .error(mention.span, format!("cannot read {} in `files`: {error}", path.display()));
         }
     }
 }
 
 fn report(vars: &mut Variables, path: &Path, mention: &Mention, error: &io::Error) {
-    let message = format!("cannot read {} in `files`: {}", path.display(), describe_io_error(error));
+    let message =
+        format!("cannot read {} in `files`: {}", path.display(), describe_io_error(error));
     let hint = match error.kind() {
         io::ErrorKind::NotFound => {
             "paths are relative to the tree file; a leading - marks a path as optional, such as the output of a build"
@@ -419,12 +465,14 @@ fn report(vars: &mut Variables, path: &Path, mention: &Mention, error: &io::Erro
 
     match vars.files.hashing_mode() {
         Hashing::Strict => vars.report.error(mention.span, message).hint(hint),
-        Hashing::Off | Hashing::Lenient => vars.report.host_problem(mention.span, message).hint(hint),
+        Hashing::Off | Hashing::Lenient => {
+            vars.report.host_problem(mention.span, message).hint(hint)
+        }
     };
 }
 
-/// Returns the data and secrets of all services, and the files that the tree is read from. A change of those
-/// files is found by comparing their values.
+/// Returns the data and secrets of all services, and the files that the tree is read from. A change
+/// of those files is found by comparing their values.
 fn not_code(reader: &Reader, tree: &Path) -> Vec<PathBuf> {
     let mut paths = reader.vars.files_read();
     for file in paths.clone().iter().filter(|file| is_toml(file)) {
@@ -441,10 +489,15 @@ fn not_code(reader: &Reader, tree: &Path) -> Vec<PathBuf> {
 }
 
 fn data_of(worker: &WorkerPlan, beside_tree: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<PathBuf> = worker.credentials.iter().map(|(_, source)| source.clone()).collect();
+    let mut paths: Vec<PathBuf> =
+        worker.credentials.iter().map(|(_, source)| source.clone()).collect();
     for written in written_paths(worker) {
-        let path = worker.working_directory.as_ref().map_or_else(|| written.into(), |dir| dir.join(written));
-        // The daemon's working directory is usually that of the tree file, but another reader's is not.
+        let path = worker
+            .working_directory
+            .as_ref()
+            .map_or_else(|| written.into(), |dir| dir.join(written));
+        // The daemon's working directory is usually that of the tree file, but another reader's is
+        // not.
         paths.extend([beside_tree.join(&path), path]);
     }
     paths

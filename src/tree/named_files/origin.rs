@@ -1,5 +1,5 @@
-//! Notes where the files at a named path have come from, so that a refused rollback can say how to get them
-//! back.
+//! Notes where the files at a named path have come from, so that a refused rollback can say how to
+//! get them back.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,8 +27,8 @@ impl Origin {
     pub(super) fn of(path: &Path) -> Origin {
         let find = |path: &Path| {
             let link = |above: &Path| Some((from_path(above), from_path(&above.read_link().ok()?)));
-            let checkout =
-                Checkout::around(path).and_then(|it| Some((from_path(&it.directory), it.commit()?)));
+            let checkout = Checkout::around(path)
+                .and_then(|it| Some((from_path(&it.directory), it.commit()?)));
             let links = path.ancestors().filter_map(link).collect_map();
             Ok(Origin { links, checkout })
         };
@@ -46,8 +46,10 @@ impl Origin {
 
     /// Returns the targets of the links that are also on the way to `directory`.
     pub(super) fn targets_above(&self, directory: &Path) -> Vec<PathBuf> {
-        let shared =
-            self.links.keys().filter(|link| normalize(directory).starts_with(normalize(&to_path(link))));
+        let shared = self
+            .links
+            .keys()
+            .filter(|link| normalize(directory).starts_with(normalize(&to_path(link))));
         shared.filter_map(|link| self.target(link)).collect()
     }
 
@@ -69,11 +71,13 @@ impl Origin {
         (directory == other_directory).then_some(commit == other_commit)
     }
 
-    /// Returns the command that gives `path` this origin again, if a link or the commit has changed.
+    /// Returns the command that gives `path` this origin again, if a link or the commit has
+    /// changed.
     pub(super) fn command_to_restore(&self, path: &Path) -> Option<String> {
         let now = Origin::of(path);
-        let quoted =
-            |words: &[&str]| shell_quote(&Vec::from_iter(words.iter().map(|word| (*word).to_owned())));
+        let quoted = |words: &[&str]| {
+            shell_quote(&Vec::from_iter(words.iter().map(|word| (*word).to_owned())))
+        };
 
         let is_switched = |(link, _): &(&String, &String)| {
             now.links.contains_key(*link) && now.target(link) != self.target(link)

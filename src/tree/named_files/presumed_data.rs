@@ -1,5 +1,5 @@
-//! Finds the files that are left out of a named directory only because of their names, so that an apply can say
-//! which changes it has not deployed.
+//! Finds the files that are left out of a named directory only because of their names, so that an
+//! apply can say which changes it has not deployed.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,8 +13,9 @@ use crate::util::input::{self, hang};
 use crate::util::values::encoding::{from_path, to_path};
 
 impl Recorded {
-    /// Returns such files that were written `since` a time in milliseconds. A path that differs from the
-    /// `running` one is passed over, because its services restart anyway. It blocks on the file system.
+    /// Returns such files that were written `since` a time in milliseconds. A path that differs
+    /// from the `running` one is passed over, because its services restart anyway. It blocks on
+    /// the file system.
     pub(crate) fn presumed_data(&self, running: &Recorded, since: u64) -> Vec<PathBuf> {
         let left_out = Arc::new(LeftOut::new(self.left_out()));
         let mut files = Vec::new();

@@ -45,7 +45,8 @@ fn the_digest_covers_names_contents_and_the_right_to_execute() {
     assert_is_new();
     fs::rename(dir.join("app/main.py"), dir.join("app/other.py")).expect("a rename");
     assert_is_new();
-    fs::set_permissions(dir.join("app/other.py"), fs::Permissions::from_mode(0o755)).expect("a mode");
+    fs::set_permissions(dir.join("app/other.py"), fs::Permissions::from_mode(0o755))
+        .expect("a mode");
     assert_is_new();
     symlink(elsewhere.path().join("app"), dir.join("lib")).expect("a link");
     assert_is_new();
@@ -59,8 +60,15 @@ fn data_caches_version_control_and_configuration_are_left_out() {
     let dir = project.path();
     let before = digest(dir);
 
-    let names =
-        ["uploads/a", "out", "out.1", "app/a.db", "app/b.log.2", ".git/HEAD", "app/__pycache__/a.pyc"];
+    let names = [
+        "uploads/a",
+        "out",
+        "out.1",
+        "app/a.db",
+        "app/b.log.2",
+        ".git/HEAD",
+        "app/__pycache__/a.pyc",
+    ];
     names.iter().for_each(|name| write(dir, name, "data"));
     let archives = [".out.rotated", "out.2.gz", "app/b.log-20260101.gz", "app/b.log.2026-01-01"];
     archives.iter().for_each(|name| write(dir, name, "data"));
@@ -68,7 +76,9 @@ fn data_caches_version_control_and_configuration_are_left_out() {
     side_files.iter().for_each(|name| write(dir, name, "data"));
     write(dir, "env", "A=2");
     write(dir, "t.d/layer.toml", "intensity = 9");
-    for (target, link) in [("../uploads", "app/shared"), ("..", "app/loop"), ("nowhere", "app/.#lock")] {
+    for (target, link) in
+        [("../uploads", "app/shared"), ("..", "app/loop"), ("nowhere", "app/.#lock")]
+    {
         symlink(target, dir.join(link)).expect("a link");
     }
     nix::unistd::mkfifo(&dir.join("app/pipe"), nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");
@@ -87,7 +97,10 @@ fn a_snapshot_keeps_its_digests_and_finds_what_has_changed() {
 
     write(dir, "app/main.py", "two");
     let json = serde_json::to_string(&disk.used()).expect("JSON");
-    assert_eq!(digest_with(dir, &Files::as_seen(serde_json::from_str(&json).expect("the same"))), before);
+    assert_eq!(
+        digest_with(dir, &Files::as_seen(serde_json::from_str(&json).expect("the same"))),
+        before
+    );
     write(dir, "media/é 1.jpg", "");
     let changed = recorded.changed(&dir.join("t.toml"), &[]);
     assert_eq!(changed[0].details(), " (app/main.py differs, media/é 1.jpg is new)");
@@ -111,7 +124,10 @@ fn a_digest_without_an_index_still_matches_although_it_covers_an_archived_log() 
         digest.add(name.as_ref(), 0o644, crate::util::values::fnv1a(contents.bytes()));
     }
     let json = format!(r#"{{"digest": {}}}"#, digest.0);
-    recorded.paths.values_mut().for_each(|state| *state = serde_json::from_str(&json).expect("a state"));
+    recorded
+        .paths
+        .values_mut()
+        .for_each(|state| *state = serde_json::from_str(&json).expect("a state"));
 
     assert!(recorded.changed(&dir.join("t.toml"), &[]).is_empty());
     write(dir, "app/main.py", "two");

@@ -1,4 +1,5 @@
-//! Visits the files at and below a named path. A service may own them, so the walk goes through `safe_path`.
+//! Visits the files at and below a named path. A service may own them, so the walk goes through
+//! `safe_path`.
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
@@ -18,7 +19,8 @@ use crate::util::sort::StableSort;
 pub(crate) struct LeftOut {
     /// The absolute paths, both as they are written and without symbolic links.
     pub paths: BTreeSet<PathBuf>,
-    /// Whether archived logs and their manifests count as code, as they do in the digests of release 0.5.
+    /// Whether archived logs and their manifests count as code, as they do in the digests of
+    /// release 0.5.
     pub counts_archives: bool,
 }
 
@@ -26,7 +28,10 @@ impl LeftOut {
     /// Resolves the paths. It blocks on the file system.
     pub(crate) fn new(paths: Vec<PathBuf>) -> LeftOut {
         let resolve = |path: &PathBuf| {
-            hang::within(path, hang::CHECK_TIMEOUT, |path| safe_path::resolve(path).map(|it| it.path())).ok()
+            hang::within(path, hang::CHECK_TIMEOUT, |path| {
+                safe_path::resolve(path).map(|it| it.path())
+            })
+            .ok()
         };
         let resolved: Vec<PathBuf> = paths.iter().filter_map(resolve).collect();
         LeftOut { paths: paths.into_iter().chain(resolved).collect(), counts_archives: false }
@@ -37,26 +42,34 @@ impl LeftOut {
         let is_rotated = || rotated_from(path).is_some_and(|log| self.paths.contains(&log));
         let is_log = |log: PathBuf| self.paths.contains(&log) || has_data_name(&log);
         let is_archive = || !self.counts_archives && archived_from(path).is_some_and(is_log);
-        self.paths.contains(path) || has_data_name(path) || is_litter(path) || is_rotated() || is_archive()
+        self.paths.contains(path)
+            || has_data_name(path)
+            || is_litter(path)
+            || is_rotated()
+            || is_archive()
     }
 }
 
 /// What a walk has come to. Symbolic links have been followed.
-#[cfg_attr(not(feature = "full"), allow(dead_code, reason = "only a copy to another host needs directories"))]
+#[cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, reason = "only a copy to another host needs directories")
+)]
 pub(crate) enum Found<'a> {
     File(&'a Entry, &'a Metadata),
     Directory {
         about: &'a Metadata,
         is_link: bool,
     },
-    /// Data, version control, a socket, a link that leads nowhere, or the like. Caches are not reported.
+    /// Data, version control, a socket, a link that leads nowhere, or the like. Caches are not
+    /// reported.
     Other,
 }
 
 type Visit<'v> = &'v mut dyn FnMut(&Path, Found<'_>) -> io::Result<()>;
 
-/// Calls `visit` for `root` and everything below it, in the order of their paths relative to `root`. Returns
-/// whether `root` exists. It blocks on the file system.
+/// Calls `visit` for `root` and everything below it, in the order of their paths relative to
+/// `root`. Returns whether `root` exists. It blocks on the file system.
 pub(crate) fn walk(root: &Path, left_out: &LeftOut, visit: Visit<'_>) -> io::Result<bool> {
     let entry = match safe_path::resolve(root) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),

@@ -1,16 +1,18 @@
-//! Validates and normalizes the addresses of `ready` and `health` probes. An address that could never respond
-//! is reported before a service waits for it.
+//! Validates and normalizes the addresses of `ready` and `health` probes. An address that could
+//! never respond is reported before a service waits for it.
 
 use crate::util::values::quantities::Misread;
 
 /// The allowed form of `tcp`, for error messages.
-pub const TCP: &str = "\"host:port\", such as \"127.0.0.1:8080\", \"localhost:8080\", \"[::1]:8080\"";
+pub const TCP: &str =
+    "\"host:port\", such as \"127.0.0.1:8080\", \"localhost:8080\", \"[::1]:8080\"";
 /// The allowed form of `http`, for error messages.
 pub const HTTP: &str = "\"http://host:port/path\", such as \"http://127.0.0.1:8080/health\"";
 /// The allowed form of `corbaloc`, for error messages.
 pub const CORBALOC: &str = "\"corbaloc::host:port/KEY\"";
 
-/// Normalizes a TCP address to `host:port`. A port on its own, or a wildcard such as `*:80`, means 127.0.0.1.
+/// Normalizes a TCP address to `host:port`. A port on its own, or a wildcard such as `*:80`, means
+/// 127.0.0.1.
 pub fn tcp(text: &str) -> Result<String, Misread> {
     let wrong = |what: &str| Misread::new(format!("\"{text}\" {what}"));
     if let Some(address) = text.strip_prefix("tcp://") {
@@ -87,12 +89,17 @@ fn is_host(host: &str) -> bool {
         return true;
     }
     if let Some(inner) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-        return inner.split('%').next().is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
+        return inner
+            .split('%')
+            .next()
+            .is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
     }
     let labels = || host.strip_suffix('.').unwrap_or(host).split('.');
-    let is_label =
-        |label: &str| !label.is_empty() && label.chars().all(|c| c.is_alphanumeric() || "-_".contains(c));
-    let is_numeric = labels().count() >= 4 && host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let is_label = |label: &str| {
+        !label.is_empty() && label.chars().all(|c| c.is_alphanumeric() || "-_".contains(c))
+    };
+    let is_numeric =
+        labels().count() >= 4 && host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     if is_numeric {
         return labels().count() == 4 && labels().all(|label| label.parse::<u8>().is_ok());
     }
@@ -101,7 +108,10 @@ fn is_host(host: &str) -> bool {
 
 /// Validates a CORBA address such as `corbaloc::127.0.0.1:3000/Manager`.
 pub fn corbaloc(text: &str) -> Result<String, Misread> {
-    let hosts = text.strip_prefix("corbaloc:").and_then(|rest| rest.split_once('/')).map(|(hosts, _)| hosts);
+    let hosts = text
+        .strip_prefix("corbaloc:")
+        .and_then(|rest| rest.split_once('/'))
+        .map(|(hosts, _)| hosts);
     match hosts {
         Some(hosts) if !hosts.trim_matches(':').is_empty() => Ok(text.to_owned()),
         _ => Err(Misread::new(format!("\"{text}\" does not name a host and an object"))),
@@ -119,7 +129,9 @@ mod tests {
     fn answer(found: Result<String, Misread>) -> String {
         match found {
             Ok(address) => address,
-            Err(Misread { instead: Some(instead), under: Some(key), .. }) => format!("{key} = {instead}"),
+            Err(Misread { instead: Some(instead), under: Some(key), .. }) => {
+                format!("{key} = {instead}")
+            }
             Err(_) => "wrong".to_owned(),
         }
     }
@@ -176,6 +188,9 @@ mod tests {
             assert_eq!(answer(http(text)), expected, "{text}");
         }
 
-        assert!(corbaloc("corbaloc::localhost:3000/Manager").is_ok() && corbaloc("localhost:3000").is_err());
+        assert!(
+            corbaloc("corbaloc::localhost:3000/Manager").is_ok()
+                && corbaloc("localhost:3000").is_err()
+        );
     }
 }

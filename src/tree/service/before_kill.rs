@@ -9,8 +9,8 @@ use crate::tree::syntax::value::Table;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the hook of a service. The proxy process of a systemd unit has none, even if `[defaults]` sets
-/// one.
+/// Returns the hook of a service. The proxy process of a systemd unit has none, even if
+/// `[defaults]` sets one.
 pub fn read(settings: &DecodedTable) -> Option<Box<BeforeKill>> {
     let table = settings.table("before_kill").filter(|_| settings.get("unit").is_none())?;
     let within = table.duration("within").unwrap_or(DEFAULT_TIMEOUT);
@@ -19,7 +19,8 @@ pub fn read(settings: &DecodedTable) -> Option<Box<BeforeKill>> {
 
 /// Refuses a hook without a command. `own` is the service's table without inherited keys.
 pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
-    let lacks_command = settings.table("before_kill").is_some_and(|table| table.get("command").is_none());
+    let lacks_command =
+        settings.table("before_kill").is_some_and(|table| table.get("command").is_none());
     if let Some(entry) = own.entry("before_kill").filter(|_| lacks_command) {
         vars.report
             .error(entry.key_span, format!("{path}: `before_kill` has no command"))

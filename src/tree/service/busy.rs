@@ -10,8 +10,8 @@ use crate::tree::syntax::value::Table;
 
 const DEFAULT_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// Returns the settings of a `busy` table that has this probe. An inherited table without a probe has no
-/// effect.
+/// Returns the settings of a `busy` table that has this probe. An inherited table without a probe
+/// has no effect.
 pub fn read(table: &DecodedTable, probe: Option<Probe>) -> Option<Box<Busy>> {
     let mut busy = Busy::new(probe?, table.duration("max").unwrap_or(DEFAULT_MAX));
     busy.every = table.duration("every").unwrap_or(busy.every);

@@ -6,7 +6,8 @@ use crate::tree::expansion::variables::Variables;
 use crate::tree::syntax::decoded::DecodedTable;
 use crate::tree::syntax::value::Table;
 
-/// The terminal type of a console. Clients come and go, so it is one that nearly every terminal can display.
+/// The terminal type of a console. Clients come and go, so it is one that nearly every terminal can
+/// display.
 const TERM: &str = "xterm";
 /// The maximum length of `stop.input` in bytes. A terminal always has room for this much.
 const MAX_STOP_INPUT: usize = 1024;
@@ -17,8 +18,8 @@ pub fn read(settings: &DecodedTable) -> Option<Box<Console>> {
     settings.boolean("console").then(|| Box::new(Console { stop_input: stop_input() }))
 }
 
-/// Sets `TERM` for a service with a console, unless the tree file sets it. woodward's own value describes
-/// another terminal.
+/// Sets `TERM` for a service with a console, unless the tree file sets it. woodward's own value
+/// describes another terminal.
 pub fn set_term(settings: &DecodedTable, environment: &mut Environment) {
     if settings.boolean("console")
         && environment.source("TERM").is_none_or(|from| from == EnvSource::Inherited)
@@ -27,8 +28,8 @@ pub fn set_term(settings: &DecodedTable, environment: &mut Environment) {
     }
 }
 
-/// Checks the keys that depend on a console or conflict with it. `own` is the service's table without
-/// inherited keys.
+/// Checks the keys that depend on a console or conflict with it. `own` is the service's table
+/// without inherited keys.
 pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let mut refuse = |span, message: &str, hint: &str| {
         vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
@@ -60,7 +61,11 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         .into_iter()
         .filter(|key| settings.text(key).is_some() || settings.table(key).is_some())
     {
-        refuse(span, &format!("`console` does not apply to a service with `{key}`"), "remove `console`");
+        refuse(
+            span,
+            &format!("`console` does not apply to a service with `{key}`"),
+            "remove `console`",
+        );
     }
     for entry in ["stdin", "stderr"].into_iter().filter_map(|key| own.entry(key)) {
         let message = format!("`{}` does not apply to a service with a console", entry.key);

@@ -1,8 +1,8 @@
-//! Reads and checks the `container` table, which names an image or a root directory in which a service's
-//! command runs.
+//! Reads and checks the `container` table, which names an image or a root directory in which a
+//! service's command runs.
 //!
-//! The ordinary keys of a service keep their meaning in a container and are passed to the container runtime.
-//! This module rejects the keys that the chosen runtime does not support.
+//! The ordinary keys of a service keep their meaning in a container and are passed to the container
+//! runtime. This module rejects the keys that the chosen runtime does not support.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,16 +24,17 @@ use crate::util::input::hang;
 /// The `container` keys that crun and runc do not support.
 const NOT_FOR_OCI_RUNTIMES: &[&str] = &["ports", "options"];
 
-/// Returns whether a service inherits the `container` of the defaults. A default without `image` or `rootfs`
-/// only completes the table of a service that has one. `own` is the service's table without inherited keys.
+/// Returns whether a service inherits the `container` of the defaults. A default without `image` or
+/// `rootfs` only completes the table of a service that has one. `own` is the service's table
+/// without inherited keys.
 pub fn inherits(default: &Value, own: &Table) -> bool {
     let Some(default) = default.table() else { return true };
     let is_command = !own.has("unit") && !matches!(own.text("kind"), Some("task" | "external"));
     own.has("container") || (is_command && (default.has("image") || default.has("rootfs")))
 }
 
-/// Returns the service's container and the environment of its runtime, or `None` if there is no complete
-/// `container` table. `own` is woodward's environment.
+/// Returns the service's container and the environment of its runtime, or `None` if there is no
+/// complete `container` table. `own` is woodward's environment.
 pub fn read(
     settings: &DecodedTable,
     own: &BTreeMap<String, String>,
@@ -48,11 +49,13 @@ pub fn read(
     let named = matches!(settings.get("pass_environment"), Some(TypedValue::Strings(_)));
     let mut engines = environments.inherit(own, Selection::default());
     let mut variables = Vec::new();
-    for (name, (value, from)) in
-        environment.all().into_iter().filter(|(_, (_, from))| named || *from != EnvSource::Inherited)
+    for (name, (value, from)) in environment
+        .all()
+        .into_iter()
+        .filter(|(_, (_, from))| named || *from != EnvSource::Inherited)
     {
-        // Where possible, the runtime reads a value from its own environment, because its arguments are
-        // visible in `ps`.
+        // Where possible, the runtime reads a value from its own environment, because its arguments
+        // are visible in `ps`.
         if is_engines(name) {
             variables.push(format!("{name}={value}"));
         } else {
@@ -84,15 +87,21 @@ pub fn read(
     Some((container, engines))
 }
 
-/// Returns the configured runtime, or else the first installed one that supports the service's keys.
-fn choose_runtime(settings: &DecodedTable, table: &DecodedTable, own: &BTreeMap<String, String>) -> Engine {
+/// Returns the configured runtime, or else the first installed one that supports the service's
+/// keys.
+fn choose_runtime(
+    settings: &DecodedTable,
+    table: &DecodedTable,
+    own: &BTreeMap<String, String>,
+) -> Engine {
     let path = own.get("PATH").map_or(DEFAULT_PATH, String::as_str);
     let here = |engine: &Engine| programs::search(engine.name(), path, Path::new(""), None).is_ok();
     let fits = |engine: &Engine| match engine {
         Engine::Podman => true,
         Engine::Docker => fits_docker(settings, table),
         Engine::Crun | Engine::Runc => {
-            table.get("image").is_none() && NOT_FOR_OCI_RUNTIMES.iter().all(|key| table.get(key).is_none())
+            table.get("image").is_none()
+                && NOT_FOR_OCI_RUNTIMES.iter().all(|key| table.get(key).is_none())
         }
     };
     let written = table.keyword("engine").and_then(Engine::of);
@@ -110,17 +119,21 @@ pub(super) fn is_engine_ambiguous(settings: &DecodedTable) -> bool {
         .is_some_and(|table| table.get("engine").is_none() && fits_docker(settings, table))
 }
 
-/// Returns the keys that are set and that docker does not support, with the positions of their values.
+/// Returns the keys that are set and that docker does not support, with the positions of their
+/// values.
 fn not_for_docker(settings: &DecodedTable) -> impl Iterator<Item = (ServiceKey, Span)> {
     keys::column(|meaning| meaning.container)
         .filter(|(_, meaning)| *meaning == keys::Container::NotDocker)
         .filter_map(|(key, _)| Some((key, settings.span_of(key)?)))
 }
 
-/// Checks the keys of a service that runs in a container. `own` is the service's table without inherited
-/// keys.
+/// Checks the keys of a service that runs in a container. `own` is the service's table without
+/// inherited keys.
 pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
-    let (Some(table), Some(span)) = (settings.table("container"), settings.span("container")) else { return };
+    let (Some(table), Some(span)) = (settings.table("container"), settings.span("container"))
+    else {
+        return;
+    };
     let mut refuse = |span: Span, message: &str, hint: &str| {
         vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
     };
@@ -137,9 +150,11 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
             "`container` has neither `image` nor `rootfs`",
             "set image = \"NAME\", or rootfs = \"DIRECTORY\" for a directory with a root file system",
         ),
-        (Some(_), Some(_)) => {
-            refuse(at("rootfs"), "`container` has both `image` and `rootfs`", "remove one of the two")
-        }
+        (Some(_), Some(_)) => refuse(
+            at("rootfs"),
+            "`container` has both `image` and `rootfs`",
+            "remove one of the two",
+        ),
         (None, Some(_)) if !own.has("command") => {
             refuse(
                 span,
@@ -150,10 +165,15 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         _ => {}
     }
 
-    let host_network = table.text("network").filter(|network| ["host", "none"].contains(&network.as_str()));
+    let host_network =
+        table.text("network").filter(|network| ["host", "none"].contains(&network.as_str()));
     if let (Some(network), true) = (&host_network, table.get("ports").is_some()) {
         let message = format!("`ports` has no effect with network = \"{network}\"");
-        refuse(at("ports"), &message, "remove `network`, or name a network of the container runtime");
+        refuse(
+            at("ports"),
+            &message,
+            "remove `network`, or name a network of the container runtime",
+        );
     }
 
     match written {
@@ -179,7 +199,11 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
                     text.contains("${") || text.split(':').all(|part| part.parse::<u32>().is_ok())
                 });
                 if let Some(span) = settings.span(key).filter(|_| !number) {
-                    refuse(span, &format!("{name} cannot look up a `{key}` by name"), "use the numeric id");
+                    refuse(
+                        span,
+                        &format!("{name} cannot look up a `{key}` by name"),
+                        "use the numeric id",
+                    );
                 }
             }
         }
@@ -189,7 +213,11 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
                 refuse(at("rootfs"), "docker does not support `rootfs`; it runs only images", hint);
             }
             for (key, span) in not_for_docker(settings) {
-                refuse(span, &format!("docker does not support `{key}`"), "set engine = \"podman\"");
+                refuse(
+                    span,
+                    &format!("docker does not support `{key}`"),
+                    "set engine = \"podman\"",
+                );
             }
         }
         _ => {}
@@ -225,7 +253,8 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         refuse(span, "`stop.kill` of a container must be \"mixed\"", hint);
     }
 
-    for (mount, span) in table.strings("mounts").iter().flatten().map(|mount| (mount, at("mounts"))) {
+    for (mount, span) in table.strings("mounts").iter().flatten().map(|mount| (mount, at("mounts")))
+    {
         let inside = mount.split(':').nth(1);
         if !mount.contains("${") && !inside.is_some_and(|inside| inside.starts_with('/')) {
             let message = format!("\"{mount}\" has no mount point");
@@ -234,17 +263,24 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
     }
 }
 
-/// Rejects Docker containers in a failover group. A node that loses the group kills its processes, but a
-/// Docker container's processes belong to the Docker daemon.
+/// Rejects Docker containers in a failover group. A node that loses the group kills its processes,
+/// but a Docker container's processes belong to the Docker daemon.
 pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
     let Some(entry) = tree.entry("failover") else { return };
-    let paths: Vec<String> =
-        reader.workers.iter().filter(|it| it.is_docker_container()).map(|it| it.path.clone()).collect();
+    let paths: Vec<String> = reader
+        .workers
+        .iter()
+        .filter(|it| it.is_docker_container())
+        .map(|it| it.path.clone())
+        .collect();
     for path in paths {
         let message = format!(
             "{path}: after a failover, a docker container could keep running on the old node while the new node starts another"
         );
-        reader.report().error(entry.key_span, message).hint("set engine = \"podman\" in its `container`");
+        reader
+            .report()
+            .error(entry.key_span, message)
+            .hint("set engine = \"podman\" in its `container`");
     }
 }
 
@@ -253,13 +289,21 @@ pub(crate) fn missing_source(source: &str) -> String {
     format!("{source} does not exist on this host")
 }
 
-/// Warns about what the container needs and this host lacks, and about a memory limit that is too low for the
-/// runtime.
-pub fn advise(report: &mut Report, programs: &mut Programs, settings: &DecodedTable, plan: &WorkerPlan) {
-    /// The lowest `memory_max` without a warning. Podman needs about 40 MB while it starts a container.
+/// Warns about what the container needs and this host lacks, and about a memory limit that is too
+/// low for the runtime.
+pub fn advise(
+    report: &mut Report,
+    programs: &mut Programs,
+    settings: &DecodedTable,
+    plan: &WorkerPlan,
+) {
+    /// The lowest `memory_max` without a warning. Podman needs about 40 MB while it starts a
+    /// container.
     const RUNTIME_MEMORY: u64 = 64 << 20;
 
-    let (Some(container), Some(table)) = (&plan.container, settings.table("container")) else { return };
+    let (Some(container), Some(table)) = (&plan.container, settings.table("container")) else {
+        return;
+    };
     let Some(span) = settings.span("container") else { return };
     let at = |key: &str| table.span(key).unwrap_or(span);
 
@@ -271,7 +315,10 @@ pub fn advise(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     if let Root::Directory(directory) = &container.root
         && lacks(report, at("rootfs"), Path::new(directory), hang::is_directory)
     {
-        report.host_problem(at("rootfs"), format!("directory {directory} does not exist on this host"));
+        report.host_problem(
+            at("rootfs"),
+            format!("directory {directory} does not exist on this host"),
+        );
     }
 
     let sources = container.mounts.iter().filter_map(|mount| mount.split(':').next());
@@ -288,7 +335,9 @@ pub fn advise(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     {
         report.warning(
             span,
-            format!("{engine} itself may need more memory than `memory_max` to start the container"),
+            format!(
+                "{engine} itself may need more memory than `memory_max` to start the container"
+            ),
         );
     }
 }

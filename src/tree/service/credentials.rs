@@ -1,4 +1,5 @@
-//! Reads and checks the `credentials` key. The files themselves are read only when the service starts.
+//! Reads and checks the `credentials` key. The files themselves are read only when the service
+//! starts.
 
 use std::path::PathBuf;
 
@@ -18,21 +19,32 @@ fn pairs(settings: &DecodedTable) -> &[(String, String)] {
 
 /// Returns the names and source files of a service's credentials, sorted by name.
 pub fn read(settings: &DecodedTable) -> Vec<(String, PathBuf)> {
-    let mut all: Vec<_> =
-        pairs(settings).iter().map(|(name, source)| (name.clone(), encoding::to_path(source))).collect();
+    let mut all: Vec<_> = pairs(settings)
+        .iter()
+        .map(|(name, source)| (name.clone(), encoding::to_path(source)))
+        .collect();
     all.stable_sort();
     all
 }
 
-/// Checks the key. If the service has credentials, also removes woodward's own `CREDENTIALS_DIRECTORY` from
-/// its environment.
-pub fn check(vars: &mut Variables, settings: &DecodedTable, environment: &mut Environment, path: &str) {
-    let Some(span) = settings.span("credentials").filter(|_| !pairs(settings).is_empty()) else { return };
+/// Checks the key. If the service has credentials, also removes woodward's own
+/// `CREDENTIALS_DIRECTORY` from its environment.
+pub fn check(
+    vars: &mut Variables,
+    settings: &DecodedTable,
+    environment: &mut Environment,
+    path: &str,
+) {
+    let Some(span) = settings.span("credentials").filter(|_| !pairs(settings).is_empty()) else {
+        return;
+    };
     for (name, source) in pairs(settings) {
         // The value is not quoted in the message, because it may be the secret itself.
         if !source.starts_with('/') || source.contains(char::is_control) {
-            let message =
-                format!("{path}: the credential {} is not the absolute path of a file", quoted(name));
+            let message = format!(
+                "{path}: the credential {} is not the absolute path of a file",
+                quoted(name)
+            );
             vars.report
                 .error(span, message)
                 .hint("give the absolute path of the file that contains the secret; use ${dir}/NAME for a file next to the tree file");

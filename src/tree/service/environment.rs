@@ -6,8 +6,8 @@
 //! 2. For each supervisor from the root down, its `environment_file` and then its `environment`.
 //! 3. The service's `environment_file`, which may come from `[defaults]`, and its `environment`.
 //!
-//! Files are read together with the tree, not at each start, so `plan` shows exactly what will run. The
-//! exception is a file that a one-shot writes or whose disk is mounted later: see
+//! Files are read together with the tree, not at each start, so `plan` shows exactly what will run.
+//! The exception is a file that a one-shot writes or whose disk is mounted later: see
 //! [`crate::plan::step_environment`].
 
 use std::cell::RefCell;
@@ -53,8 +53,8 @@ impl Selection {
             Passes::None => false,
             Passes::Names(names) => names.iter().any(|passed| passed == name),
         };
-        let is_dropped =
-            self.drops_login && is_login_variable(name) || self.drops_session && is_session_variable(name);
+        let is_dropped = self.drops_login && is_login_variable(name)
+            || self.drops_session && is_session_variable(name);
         is_passed && !is_dropped && !is_private(name)
     }
 }
@@ -64,7 +64,8 @@ impl Selection {
 pub struct EnvironmentKeys {
     file: Option<Rc<Value>>,
     table: Option<Rc<Value>>,
-    /// The result of `table`, if it is the same for all services that are read in this mode. Clones share it.
+    /// The result of `table`, if it is the same for all services that are read in this mode.
+    /// Clones share it.
     decoded: Rc<RefCell<Option<(Mode, Layer)>>>,
 }
 
@@ -79,8 +80,8 @@ impl EnvironmentKeys {
         }
     }
 
-    /// Like [`EnvironmentKeys::from_table`], for a service. Its own `environment_file` replaces that of the
-    /// `defaults`.
+    /// Like [`EnvironmentKeys::from_table`], for a service. Its own `environment_file` replaces
+    /// that of the `defaults`.
     pub(super) fn of_service(own: &Table, defaults: &Table) -> EnvironmentKeys {
         let keys = EnvironmentKeys::from_table(own);
         let file = keys.file.or_else(|| defaults.get("environment_file").cloned().map(Rc::new));
@@ -90,20 +91,27 @@ impl EnvironmentKeys {
     /// Returns the variables in `environment`, as one service gets them.
     fn decode(&self, vars: &mut Variables, context: &Context<'_>) -> Option<Layer> {
         let value = self.table.as_deref()?;
-        if let Some((_, layer)) = self.decoded.borrow().as_ref().filter(|(mode, _)| *mode == context.mode) {
+        if let Some((_, layer)) =
+            self.decoded.borrow().as_ref().filter(|(mode, _)| *mode == context.mode)
+        {
             return Some(layer.clone());
         }
 
-        // A table sees only the `each` items of its own child, which are the same for all services below it.
+        // A table sees only the `each` items of its own child, which are the same for all services
+        // below it.
         vars.has_used_path = false;
         let at = Section { keys: &[], name: "", parent_keys: None };
         let key = keys::find(keys::AT_WORKER, "environment")?;
-        let TypedValue::Pairs(pairs) = decode::value(vars, key, value, at, context)? else { return None };
+        let TypedValue::Pairs(pairs) = decode::value(vars, key, value, at, context)? else {
+            return None;
+        };
 
         // The pairs are in the order of the entries, and lack only the invalid ones.
         let mut entries = value.table()?.entries.iter();
         let with_span = |(name, text): (String, String)| {
-            let span = entries.find(|entry| entry.key == name).map_or(value.span, |entry| entry.value.span);
+            let span = entries
+                .find(|entry| entry.key == name)
+                .map_or(value.span, |entry| entry.value.span);
             (name, (text, span))
         };
         let layer = Layer::Table(Arc::new(pairs.into_iter().map(with_span).collect_map()));
@@ -117,11 +125,12 @@ impl EnvironmentKeys {
     }
 }
 
-/// A cache of the environment files that were read, and of the last environment that was built. Consecutive
-/// services with equal environments share it.
+/// A cache of the environment files that were read, and of the last environment that was built.
+/// Consecutive services with equal environments share it.
 #[derive(Debug, Default)]
 pub struct Environments {
-    /// Whether the service that is being read comes after an init step, which may create its files.
+    /// Whether the service that is being read comes after an init step, which may create its
+    /// files.
     pub(super) awaits_init_step: bool,
     files: BTreeMap<PathBuf, Arc<Contents>>,
     /// The files whose disk has yet to be mounted, each with its position and a message.
@@ -137,8 +146,9 @@ pub struct Environments {
     last_sources: (Environment, Option<Arc<StepEnvironment>>),
 }
 
-/// Returns whether a variable applies only to the woodward process itself and must not be passed on. This
-/// covers its readiness, watchdog, output, memory pressure and invocation. See systemd.exec(5).
+/// Returns whether a variable applies only to the woodward process itself and must not be passed
+/// on. This covers its readiness, watchdog, output, memory pressure and invocation. See
+/// systemd.exec(5).
 pub fn is_private(name: &str) -> bool {
     matches!(
         name,
@@ -159,27 +169,32 @@ pub fn is_private(name: &str) -> bool {
     )
 }
 
-/// Returns whether a variable describes the user who started woodward. A service with a `user` gets that
-/// user's values instead, at each start.
+/// Returns whether a variable describes the user who started woodward. A service with a `user` gets
+/// that user's values instead, at each start.
 pub fn is_login_variable(name: &str) -> bool {
     matches!(name, "HOME" | "USER" | "LOGNAME" | "SHELL")
 }
 
-/// Returns whether a variable names a resource of the session in which woodward was started. Other users must
-/// not use these.
+/// Returns whether a variable names a resource of the session in which woodward was started. Other
+/// users must not use these.
 pub fn is_session_variable(name: &str) -> bool {
     matches!(name, "MAIL" | "DBUS_SESSION_BUS_ADDRESS" | "XDG_RUNTIME_DIR")
         || name.starts_with("XDG_SESSION_")
 }
 
 impl Environments {
-    /// Returns an environment with a selection of the variables in `own`, which is the environment of
-    /// woodward.
-    pub(super) fn inherit(&mut self, own: &BTreeMap<String, String>, selection: Selection) -> Environment {
+    /// Returns an environment with a selection of the variables in `own`, which is the environment
+    /// of woodward.
+    pub(super) fn inherit(
+        &mut self,
+        own: &BTreeMap<String, String>,
+        selection: Selection,
+    ) -> Environment {
         self.inherited.take_if(|(last, _)| *last != selection);
         let (_, environment) = self.inherited.get_or_insert_with(|| {
             let selected = own.iter().filter(|(name, _)| selection.contains(name));
-            let inherited = selected.map(|(name, value)| (name.clone(), value.clone())).collect_map();
+            let inherited =
+                selected.map(|(name, value)| (name.clone(), value.clone())).collect_map();
             (selection, Environment::inheriting(inherited))
         });
         environment.clone()
@@ -193,10 +208,13 @@ impl Environments {
         env_keys: &EnvironmentKeys,
         context: &Context<'_>,
     ) {
-        // Another account can cause a refusal, so it must not affect the services that do not use the file.
+        // Another account can cause a refusal, so it must not affect the services that do not use
+        // the file.
         let on_refusal = |vars: &mut Variables, span: Span, why: &str| {
-            vars.report
-                .error_if_strict(span, format!("{why}; the services that use this file will not start"));
+            vars.report.error_if_strict(
+                span,
+                format!("{why}; the services that use this file will not start"),
+            );
             to.refusal = Some(why.to_owned());
         };
         let files = self.read_files(vars, env_keys, context, on_refusal);
@@ -210,8 +228,9 @@ impl Environments {
         self.files.values().flat_map(|contents| secrets_among(&contents.pairs)).collect()
     }
 
-    /// Adjusts `secrets` to the values that make a unit private. Such a unit hides its tree from other users, which
-    /// is of no use for a value that they can read in its file. A line without a value takes it from `given`.
+    /// Adjusts `secrets` to the values that make a unit private. Such a unit hides its tree from
+    /// other users, which is of no use for a value that they can read in its file. A line
+    /// without a value takes it from `given`.
     pub(in crate::tree) fn select_secrets_for_units(
         &self,
         secrets: &mut Vec<String>,
@@ -235,8 +254,8 @@ impl Environments {
         secrets.extend(private);
     }
 
-    /// Returns the variables from the root's `environment_file`. The whole tree depends on them, so a refused
-    /// file is an error.
+    /// Returns the variables from the root's `environment_file`. The whole tree depends on them, so
+    /// a refused file is an error.
     pub fn variables_from_files(
         &mut self,
         vars: &mut Variables,
@@ -254,7 +273,9 @@ impl Environments {
             if !vars.count_expanded(span, size(&contents.pairs)) {
                 break;
             }
-            all.extend(contents.pairs.iter().map(|(name, text)| (name.clone(), text.clone(), span)));
+            all.extend(
+                contents.pairs.iter().map(|(name, text)| (name.clone(), text.clone(), span)),
+            );
         }
         all
     }
@@ -271,7 +292,8 @@ impl Environments {
         let elements = value.list().unwrap_or(std::slice::from_ref(value));
         let mut all = Vec::new();
         for element in elements {
-            for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default() {
+            for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default()
+            {
                 let contents = self.load_file(vars, &file, element.span);
                 if let Some(why) = &contents.refusal {
                     on_refusal(vars, element.span, why);
@@ -281,14 +303,18 @@ impl Environments {
                 if !vars.count_inherited(element.span, 1 + contents.pairs.len()) {
                     return Vec::new();
                 }
-                all.push(Layer::File { contents, span: element.span, is_optional: split_optional(&file).1 });
+                all.push(Layer::File {
+                    contents,
+                    span: element.span,
+                    is_optional: split_optional(&file).1,
+                });
             }
         }
         all
     }
 
-    /// Returns the environment files of these levels, each with the variables that another source overrides
-    /// in `environment`.
+    /// Returns the environment files of these levels, each with the variables that another source
+    /// overrides in `environment`.
     pub(super) fn describe_files<'s>(
         &mut self,
         vars: &mut Variables,
@@ -299,17 +325,24 @@ impl Environments {
         let mut all = Vec::new();
         for value in levels.filter_map(|says| says.file.as_deref()) {
             for element in value.list().unwrap_or(std::slice::from_ref(value)) {
-                for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default() {
+                for file in
+                    vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default()
+                {
                     let contents = self.load_file(vars, &file, element.span);
                     let (name, may_miss) = split_optional(&file);
                     let dir = &vars.report.sources.file(element.span.file).dir;
-                    let dir =
-                        vars.relocation.as_ref().map_or_else(|| dir.clone(), |moved| moved.destination(dir));
+                    let dir = vars
+                        .relocation
+                        .as_ref()
+                        .map_or_else(|| dir.clone(), |moved| moved.destination(dir));
 
                     let elsewhere = |(name, _): &&(String, String)| {
-                        environment.source(name).is_some_and(|from| !matches!(from, EnvSource::File(_)))
+                        environment
+                            .source(name)
+                            .is_some_and(|from| !matches!(from, EnvSource::File(_)))
                     };
-                    let overridden = contents.pairs.iter().filter(elsewhere).map(|(name, _)| name.clone());
+                    let overridden =
+                        contents.pairs.iter().filter(elsewhere).map(|(name, _)| name.clone());
                     all.push(EnvironmentFile {
                         path: dir.join(encoding::to_path(name)),
                         may_miss,
@@ -323,8 +356,8 @@ impl Environments {
         all
     }
 
-    /// Returns the environment as a sorted list, and the names that come from files. It shares the previous
-    /// service's list if they are equal.
+    /// Returns the environment as a sorted list, and the names that come from files. It shares the
+    /// previous service's list if they are equal.
     pub(super) fn shared(
         &mut self,
         vars: &mut Variables,
@@ -336,8 +369,10 @@ impl Environments {
             let from_files = all.iter().filter(|(_, (_, from))| matches!(from, EnvSource::File(_)));
             self.last_secret_names = from_files.map(|(name, _)| (*name).to_owned()).collect();
 
-            let list: Vec<_> =
-                all.into_iter().map(|(name, (value, _))| (name.to_owned(), value.to_owned())).collect();
+            let list: Vec<_> = all
+                .into_iter()
+                .map(|(name, (value, _))| (name.to_owned(), value.to_owned()))
+                .collect();
             if list == *self.last_list {
                 vars.count_inherited(span, environment.count_added());
             } else {
@@ -350,15 +385,18 @@ impl Environments {
     }
 
     /// Like [`Environment::for_steps`], but shares the previous service's result if it is the same.
-    pub(super) fn shared_sources(&mut self, environment: &Environment) -> Option<Arc<StepEnvironment>> {
+    pub(super) fn shared_sources(
+        &mut self,
+        environment: &Environment,
+    ) -> Option<Arc<StepEnvironment>> {
         if !environment.is_built_like(&self.last_sources.0) {
             self.last_sources = (environment.clone(), environment.for_steps());
         }
         self.last_sources.1.clone()
     }
 
-    /// Reports the files whose disk has yet to be mounted. That is an error unless they can be read at the start of
-    /// their services.
+    /// Reports the files whose disk has yet to be mounted. That is an error unless they can be read
+    /// at the start of their services.
     pub(in crate::tree) fn report_unmounted(
         &self,
         vars: &mut Variables,
@@ -384,7 +422,8 @@ impl Environments {
     fn load_file(&mut self, vars: &mut Variables, written: &str, span: Span) -> Arc<Contents> {
         let (name, may_miss) = split_optional(written);
         let path = vars.report.sources.file(span.file).dir.join(encoding::to_path(name));
-        let path = vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
+        let path =
+            vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
         if let Some(contents) = self.files.get(&path) {
             return Arc::clone(contents);
         }
@@ -396,7 +435,8 @@ impl Environments {
             Ok(bytes) => bytes,
             Err(_) if refusal.is_some() => Rc::default(),
             Err(error)
-                if (may_miss || self.awaits_init_step) && error.kind() == std::io::ErrorKind::NotFound =>
+                if (may_miss || self.awaits_init_step)
+                    && error.kind() == std::io::ErrorKind::NotFound =>
             {
                 exists = false;
                 Rc::default()
@@ -411,7 +451,8 @@ impl Environments {
                         "put `-` in front of the path if the file is optional, or if a one-shot writes it"
                             .to_owned()
                     });
-                    let message = format!("cannot read {name}: {}", layers::describe_io_error(&error));
+                    let message =
+                        format!("cannot read {name}: {}", layers::describe_io_error(&error));
                     vars.report.error(span, message).maybe_hint(hint);
                 }
                 Rc::default()
@@ -422,8 +463,14 @@ impl Environments {
         warn_if_world_readable(vars, &path, name, &pairs, span);
 
         let names = pairs.iter().map(|(name, _)| name.clone()).collect();
-        let contents =
-            Arc::new(Contents { path: path.clone(), pairs, names, exists, plain: is_plain(&bytes), refusal });
+        let contents = Arc::new(Contents {
+            path: path.clone(),
+            pairs,
+            names,
+            exists,
+            plain: is_plain(&bytes),
+            refusal,
+        });
         self.files.insert(path, Arc::clone(&contents));
         contents
     }
@@ -439,23 +486,28 @@ fn split_optional(written: &str) -> (&str, bool) {
     written.strip_prefix('-').map_or((written, false), |name| (name, true))
 }
 
-/// Returns whether a file avoids all syntax that shells, systemd, Docker and woodward interpret differently.
+/// Returns whether a file avoids all syntax that shells, systemd, Docker and woodward interpret
+/// differently.
 fn is_plain(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     if environment_file::first_bare_return(text).is_some() {
         return false;
     }
-    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with(['#', ';'])).all(|line| {
-        let Some((name, value)) = line.split_once('=') else { return false };
-        let value = value.trim();
-        let inner = match value.chars().next() {
-            Some(quote @ ('"' | '\'')) if value.len() > 1 => {
-                value[1..].strip_suffix(quote).filter(|inner| !inner.contains(quote))
-            }
-            _ => Some(value).filter(|value| !value.contains(['"', '\''])),
-        };
-        is_variable_name(name) && inner.is_some_and(|inner| !inner.contains(['\\', '$', '`', '\0']))
-    })
+    text.lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with(['#', ';']))
+        .all(|line| {
+            let Some((name, value)) = line.split_once('=') else { return false };
+            let value = value.trim();
+            let inner = match value.chars().next() {
+                Some(quote @ ('"' | '\'')) if value.len() > 1 => {
+                    value[1..].strip_suffix(quote).filter(|inner| !inner.contains(quote))
+                }
+                _ => Some(value).filter(|value| !value.contains(['"', '\''])),
+            };
+            is_variable_name(name)
+                && inner.is_some_and(|inner| !inner.contains(['\\', '$', '`', '\0']))
+        })
 }
 
 /// Returns whether a name suggests that its value is a secret.
@@ -467,19 +519,20 @@ pub fn is_secret_name(name: &str) -> bool {
         || names_a_secret(&name)
 }
 
-/// Returns whether a variable from an environment file is to be masked. Errors would be unreadable without
-/// their paths, addresses and ordinary words.
+/// Returns whether a variable from an environment file is to be masked. Errors would be unreadable
+/// without their paths, addresses and ordinary words.
 pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
     if is_secret_name(name) {
         return !is_quantity(name, value);
     }
-    let is_public = [is_path, is_address, is_setting, is_quantity].iter().any(|is_kind| is_kind(name, value));
+    let is_public =
+        [is_path, is_address, is_setting, is_quantity].iter().any(|is_kind| is_kind(name, value));
     // A shorter value would match almost any text.
     value.len() >= 4 && !is_public
 }
 
-/// Returns the values of these variables that are to be masked. Short values, such as `true` or a port, would
-/// match unrelated text, so they are masked only if they have the name of a secret.
+/// Returns the values of these variables that are to be masked. Short values, such as `true` or a
+/// port, would match unrelated text, so they are masked only if they have the name of a secret.
 pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
     let parts = pairs.iter().flat_map(|(_, value)| in_value(value));
     let secrets = pairs.iter().filter(|(name, value)| {
@@ -488,12 +541,15 @@ pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
     secrets.map(|(_, value)| value.clone()).chain(parts).collect()
 }
 
-/// Returns the secrets in a variable that need not come from a file, so that only its name and its form count.
-/// `DB_PASSWORD_FILE=/run/secrets/db` and `ALLOW_EMPTY_PASSWORD=true` have none.
+/// Returns the secrets in a variable that need not come from a file, so that only its name and its
+/// form count. `DB_PASSWORD_FILE=/run/secrets/db` and `ALLOW_EMPTY_PASSWORD=true` have none.
 pub(crate) fn named_secrets(name: &str, value: &str) -> Vec<String> {
     let mut secrets = in_value(value);
-    let is_public =
-        || is_path(name, value) || is_address(name, value) || is_ordinary_word(&value.to_ascii_lowercase());
+    let is_public = || {
+        is_path(name, value)
+            || is_address(name, value)
+            || is_ordinary_word(&value.to_ascii_lowercase())
+    };
     if is_secret_name(name) && may_be_secret(name, value) && !is_public() {
         secrets.push(value.to_owned());
     }
@@ -504,7 +560,8 @@ pub(crate) fn named_secrets(name: &str, value: &str) -> Vec<String> {
 fn is_readable_by_all(file: &Path) -> bool {
     let allows = |path: &Path, bit: u32| hang::stat(path).is_ok_and(|it| it.st_mode & bit != 0);
 
-    allows(file, 0o004) && input::resolved(file).ancestors().skip(1).all(|above| allows(above, 0o001))
+    allows(file, 0o004)
+        && input::resolved(file).ancestors().skip(1).all(|above| allows(above, 0o001))
 }
 
 fn warn_if_world_readable(
@@ -514,15 +571,18 @@ fn warn_if_world_readable(
     pairs: &[(String, String)],
     span: Span,
 ) {
-    let secret =
-        is_secret_name(name) || pairs.iter().any(|(name, value)| names_a_secret(name) && !value.is_empty());
+    let secret = is_secret_name(name)
+        || pairs.iter().any(|(name, value)| names_a_secret(name) && !value.is_empty());
     if secret && vars.files.is_open_to_all(path) {
-        vars.report
-            .warning(span, format!("{name} contains secrets and is readable by every user on this host"));
+        vars.report.warning(
+            span,
+            format!("{name} contains secrets and is readable by every user on this host"),
+        );
     }
 }
 
-/// Parses an environment file, and reports its errors and ambiguities. Messages never contain a value.
+/// Parses an environment file, and reports its errors and ambiguities. Messages never contain a
+/// value.
 fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec<(String, String)> {
     let own = |name: String, value: Option<String>, vars: &Variables| {
         if value.is_none() {
@@ -544,7 +604,11 @@ fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec
                 vars.report.warning(span, warning);
             }
             if parsed.errors.is_empty() {
-                return parsed.pairs.into_iter().filter_map(|(name, value)| own(name, value, vars)).collect();
+                return parsed
+                    .pairs
+                    .into_iter()
+                    .filter_map(|(name, value)| own(name, value, vars))
+                    .collect();
             }
             parsed.errors
         }
@@ -581,7 +645,9 @@ mod tests {
         for text in ["", "A=1\n# c'\n\nB=x y #z\nC='a \"b'\nD=\"e f\"\n"] {
             assert!(is_plain(text.as_bytes()), "{text}");
         }
-        for text in ["export A=1", "A=a\\b", "A=\"$B\"", "A='b' c", "A=it's", "A", "A=1\0B=2\0", "a.b=1"] {
+        for text in
+            ["export A=1", "A=a\\b", "A=\"$B\"", "A='b' c", "A=it's", "A", "A=1\0B=2\0", "a.b=1"]
+        {
             assert!(!is_plain(text.as_bytes()), "{text}");
         }
     }

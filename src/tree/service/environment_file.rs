@@ -1,6 +1,6 @@
-//! Parses environment files as Docker, Compose and systemd do. Where they disagree, the parser follows the
-//! rule that suits most files and records a warning. `docs/reference/tree-files.md` has the table of
-//! differences. No message ever contains a value.
+//! Parses environment files as Docker, Compose and systemd do. Where they disagree, the parser
+//! follows the rule that suits most files and records a warning. `docs/reference/tree-files.md` has
+//! the table of differences. No message ever contains a value.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -23,7 +23,8 @@ pub struct Parsed {
 impl Parsed {
     /// Drops the ambiguities that matter only for a file that systemd has read so far.
     pub(super) fn keep_likely_mistakes(&mut self) {
-        self.ambiguities.retain(|what, _| ![BACKSLASH, ESCAPE, CONTINUATION, INNER_QUOTES].contains(what));
+        self.ambiguities
+            .retain(|what, _| ![BACKSLASH, ESCAPE, CONTINUATION, INNER_QUOTES].contains(what));
     }
 
     /// Returns a message for each ambiguity of the file `name`.
@@ -38,12 +39,10 @@ impl Parsed {
 }
 
 const HASH: &str = "` #` is part of the value, as in docker and systemd; in compose it starts a comment. Quote the value to avoid the ambiguity";
-const DOLLAR: &str =
-    "variables are not substituted. Write the value out, or put it in single quotes if the `$` is literal";
+const DOLLAR: &str = "variables are not substituted. Write the value out, or put it in single quotes if the `$` is literal";
 const BACKSLASH: &str = "backslashes are kept, as in docker and compose; systemd removes them. Use single quotes so that systemd and compose read the same value";
 const ESCAPE: &str = "`\\n` and `\\t` in double quotes become a line break and a tab, as in compose; systemd keeps them unchanged";
-const CONTINUATION: &str =
-    "the trailing backslash is kept, because the next line sets a variable; systemd would join the lines";
+const CONTINUATION: &str = "the trailing backslash is kept, because the next line sets a variable; systemd would join the lines";
 const TRAILING_TEXT: &str = "text after the closing quote is ignored; systemd includes it";
 const NO_VARIABLE: &str = "the line has no `=` and is ignored, as in docker and systemd";
 const BARE_RETURN: &str = "a carriage return without a line feed ends the line, as in systemd; docker does not end the line there. Save the file with LF line endings";
@@ -77,11 +76,13 @@ pub fn parse(text: &str) -> Parsed {
 
 /// Returns the offset of the first carriage return that is followed by more text on the same line.
 pub(super) fn first_bare_return(text: &str) -> Option<usize> {
-    let is_bare = |at: &usize| text.as_bytes().get(at + 1).is_some_and(|next| !matches!(next, b'\r' | b'\n'));
+    let is_bare =
+        |at: &usize| text.as_bytes().get(at + 1).is_some_and(|next| !matches!(next, b'\r' | b'\n'));
     text.match_indices('\r').map(|(at, _)| at).find(is_bare)
 }
 
-/// Returns the values that the contents of an environment file assign, or `None` if they have errors.
+/// Returns the values that the contents of an environment file assign, or `None` if they have
+/// errors.
 pub(crate) fn values_of(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
     read_values(bytes).ok()
 }
@@ -96,7 +97,11 @@ pub(crate) fn read_values(bytes: &[u8]) -> Result<BTreeMap<String, String>, Stri
     let parsed = parse(&text);
     match parsed.errors.into_iter().next() {
         Some(error) => Err(error),
-        None => Ok(parsed.pairs.into_iter().filter_map(|(name, value)| Some((name, value?))).collect_map()),
+        None => Ok(parsed
+            .pairs
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect_map()),
     }
 }
 
@@ -104,14 +109,16 @@ struct Parser<'t> {
     text: &'t str,
     at: usize,
     parsed: Parsed,
-    /// An offset and the number of the line that starts there, so that each newline is counted only once.
+    /// An offset and the number of the line that starts there, so that each newline is counted
+    /// only once.
     counted: (usize, usize),
     /// The variables that a value could be meant to refer to.
     names: HashSet<&'t str>,
 }
 
 impl<'t> Parser<'t> {
-    /// Parses the next entry, which spans several lines if it has an open quote or a trailing backslash.
+    /// Parses the next entry, which spans several lines if it has an open quote or a trailing
+    /// backslash.
     fn parse_entry(&mut self) -> Result<(), String> {
         let number = self.counted.1 + self.text[self.counted.0..self.at].matches('\n').count();
         self.counted = (self.at, number);
@@ -165,8 +172,8 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// Returns whether `text` refers to a variable. Generated passwords contain `$` too, so a name without
-    /// braces must be a known one.
+    /// Returns whether `text` refers to a variable. Generated passwords contain `$` too, so a name
+    /// without braces must be a known one.
     fn has_variable(&self, text: &str) -> bool {
         let text = text.replace("\\$", "");
         text.contains("${") || command_line::variables(&text).any(|name| self.names.contains(name))
@@ -200,7 +207,12 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses a value whose opening quote is at offset `from`.
-    fn parse_quoted(&mut self, number: usize, from: usize, quote: char) -> Result<String, &'static str> {
+    fn parse_quoted(
+        &mut self,
+        number: usize,
+        from: usize,
+        quote: char,
+    ) -> Result<String, &'static str> {
         const OPEN: &str = "a quote is never closed";
         let (value, end) = match quote {
             '"' => self.parse_double_quoted(number, from + 1).ok_or(OPEN)?,
@@ -215,7 +227,9 @@ impl<'t> Parser<'t> {
         let over_lines = self.text[from..end].contains('\n');
         if !behind.trim_start().is_empty() && !behind.trim_start().starts_with('#') {
             if over_lines {
-                return Err("a quote that opens here closes on a later line, with more text after it");
+                return Err(
+                    "a quote that opens here closes on a later line, with more text after it",
+                );
             }
             if let Some(inner) = behind.strip_suffix('\'').filter(|_| quote == '\'') {
                 self.note_ambiguity(INNER_QUOTES, number);
@@ -228,7 +242,8 @@ impl<'t> Parser<'t> {
         Ok(value)
     }
 
-    /// Parses the text inside double quotes, and returns it with the offset after the closing quote.
+    /// Parses the text inside double quotes, and returns it with the offset after the closing
+    /// quote.
     fn parse_double_quoted(&mut self, number: usize, from: usize) -> Option<(String, usize)> {
         let mut out = String::new();
         let mut chars = self.text[from..].char_indices().peekable();
@@ -245,8 +260,9 @@ impl<'t> Parser<'t> {
                     '\n' => {}
                     c @ ('"' | '\\' | '$' | '`') => out.push(c),
                     c => {
-                        let meant =
-                            [('n', '\n'), ('t', '\t'), ('r', '\r')].iter().find(|(letter, _)| *letter == c);
+                        let meant = [('n', '\n'), ('t', '\t'), ('r', '\r')]
+                            .iter()
+                            .find(|(letter, _)| *letter == c);
                         match meant {
                             Some((_, meant)) => {
                                 self.note_ambiguity(ESCAPE, number);
@@ -263,15 +279,16 @@ impl<'t> Parser<'t> {
     }
 }
 
-/// Returns a line without surrounding whitespace and `export`, or `None` if it is blank or a comment.
+/// Returns a line without surrounding whitespace and `export`, or `None` if it is blank or a
+/// comment.
 fn assignment(line: &str) -> Option<&str> {
     let line = line.trim();
     let line = line.strip_prefix("export ").unwrap_or(line).trim_start();
     (!line.is_empty() && !line.starts_with(['#', ';'])).then_some(line)
 }
 
-/// Returns whether `name` is an acceptable variable name by Docker's rule, which allows almost anything but
-/// whitespace.
+/// Returns whether `name` is an acceptable variable name by Docker's rule, which allows almost
+/// anything but whitespace.
 fn is_name(name: &str) -> bool {
     let odd = |c: char| c.is_whitespace() || c.is_control() || "=\"'`$\\#".contains(c);
     !name.is_empty() && !name.contains(odd)
@@ -284,7 +301,11 @@ mod tests {
     fn pairs(text: &str) -> Vec<(String, String)> {
         let parsed = parse(text);
         assert_eq!(parsed.errors, [""; 0], "{text}");
-        parsed.pairs.into_iter().map(|(name, value)| (name, value.unwrap_or("(own)".to_owned()))).collect()
+        parsed
+            .pairs
+            .into_iter()
+            .map(|(name, value)| (name, value.unwrap_or("(own)".to_owned())))
+            .collect()
     }
 
     #[test]
@@ -304,12 +325,16 @@ mod tests {
             ),
             ("OPTS=-a \\\n-b \\\r\n  -Dx=y\nB=1", &[("OPTS", "-a -b   -Dx=y"), ("B", "1")]),
             ("DIR=C:\\temp\\\nB=1\n", &[("DIR", "C:\\temp\\"), ("B", "1")]),
-            ("DIR=\"C:\\dir\"\nA=it's\nB='a'b'\n", &[("DIR", "C:\\dir"), ("A", "it's"), ("B", "a'b")]),
+            (
+                "DIR=\"C:\\dir\"\nA=it's\nB='a'b'\n",
+                &[("DIR", "C:\\dir"), ("A", "it's"), ("B", "a'b")],
+            ),
             ("PATH\nJSON={\"a\": 1}\n", &[("PATH", "(own)"), ("JSON", "{\"a\": 1}")]),
             ("A=\"one \\\ntwo\"", &[("A", "one two")]),
         ] {
             let found = pairs(text);
-            let found: Vec<(&str, &str)> = found.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
+            let found: Vec<(&str, &str)> =
+                found.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
             assert_eq!(found, expected, "{text}");
         }
     }
@@ -317,15 +342,21 @@ mod tests {
     #[test]
     fn every_error_is_reported_without_revealing_a_value() {
         let parsed = parse("A=secret\nno sense\n- B=1\nC=\"x");
-        let expected =
-            ["line 2: no `=`", "line 3: no variable name before `=`", "line 4: a quote is never closed"];
+        let expected = [
+            "line 2: no `=`",
+            "line 3: no variable name before `=`",
+            "line 4: a quote is never closed",
+        ];
         assert_eq!(parsed.errors, expected);
     }
 
     #[test]
     fn syntax_that_other_parsers_read_differently_produces_a_warning() {
         let doubts = |text: &str| parse(text).ambiguities.into_keys().collect::<Vec<_>>();
-        assert_eq!(doubts("A=1\nB='$C #\\'\nC=\"x #\"\nD=a#b\nE=5$\nF=x$yZ1$2b\nG=\"\\$A\""), [""; 0]);
+        assert_eq!(
+            doubts("A=1\nB='$C #\\'\nC=\"x #\"\nD=a#b\nE=5$\nF=x$yZ1$2b\nG=\"\\$A\""),
+            [""; 0]
+        );
         for (text, doubt) in [
             ("A=b #c", HASH),
             ("B=1\nA=$B", DOLLAR),

@@ -1,7 +1,7 @@
 //! The environment of one service, as a stack of layers.
 //!
-//! The services below a supervisor share its layers, so a large environment costs nothing for each further
-//! service until that service needs a list of its own.
+//! The services below a supervisor share its layers, so a large environment costs nothing for each
+//! further service until that service needs a list of its own.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -148,9 +148,10 @@ impl Environment {
         let later: Vec<Source> = later.iter().map(Layer::source).collect();
 
         // These apply again if a step removes a variable from its file.
-        let in_files = later.iter().filter(|source| source.file.is_some()).flat_map(|file| &file.pairs);
-        let overridden =
-            in_files.filter_map(|(name, _)| Some((name.clone(), self.inherited.get(name)?.clone())));
+        let in_files =
+            later.iter().filter(|source| source.file.is_some()).flat_map(|file| &file.pairs);
+        let overridden = in_files
+            .filter_map(|(name, _)| Some((name.clone(), self.inherited.get(name)?.clone())));
 
         let mut sources = vec![
             Source { file: None, pairs: overridden.collect() },
@@ -186,16 +187,19 @@ impl Environment {
         }
     }
 
-    /// Returns the number of variables in all layers. A name that several layers have counts once for each.
+    /// Returns the number of variables in all layers. A name that several layers have counts once
+    /// for each.
     pub(super) fn count_added(&self) -> usize {
         self.layers.iter().map(Layer::len).sum()
     }
 
-    /// Returns the name, value and source of each variable that is set on top of the inherited ones, sorted
-    /// by name.
+    /// Returns the name, value and source of each variable that is set on top of the inherited
+    /// ones, sorted by name.
     pub fn added(&self) -> impl Iterator<Item = (&str, (&str, EnvSource))> {
         let mut added = merge(&self.layers);
-        added.extend(self.own.iter().map(|(name, (value, from))| (name.as_str(), (value.as_str(), *from))));
+        added.extend(
+            self.own.iter().map(|(name, (value, from))| (name.as_str(), (value.as_str(), *from))),
+        );
         added.into_iter()
     }
 
@@ -215,10 +219,14 @@ impl Environment {
             && self.layers.iter().zip(&other.layers).all(|(one, other)| one.is_like(other))
     }
 
-    /// Returns whether both add the same values from the same kinds of sources to the same inherited variables.
+    /// Returns whether both add the same values from the same kinds of sources to the same
+    /// inherited variables.
     pub(super) fn is_built_like(&self, other: &Environment) -> bool {
-        let [own, others] = [self, other]
-            .map(|it| it.own.iter().map(|(name, (value, from))| (name, value, std::mem::discriminant(from))));
-        Arc::ptr_eq(&self.inherited, &other.inherited) && self.has_layers_like(other) && own.eq(others)
+        let [own, others] = [self, other].map(|it| {
+            it.own.iter().map(|(name, (value, from))| (name, value, std::mem::discriminant(from)))
+        });
+        Arc::ptr_eq(&self.inherited, &other.inherited)
+            && self.has_layers_like(other)
+            && own.eq(others)
     }
 }

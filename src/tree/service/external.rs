@@ -44,27 +44,38 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
     if mode == Mode::Template {
         vars.report.error(kind, format!("{path}: a template cannot be external"));
     }
-    for entry in own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some()) {
+    for entry in
+        own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some())
+    {
         if !KEYS.contains(&&*entry.key) {
             vars.report
-                .error(entry.key_span, format!("{path}: `{}` does not apply to an external child", entry.key))
+                .error(
+                    entry.key_span,
+                    format!("{path}: `{}` does not apply to an external child", entry.key),
+                )
                 .hint("remove it: an external child has no process on this host");
         }
     }
 
     let probes = keys::of_service().filter(|key| key.key.role == Role::NeedsProcess);
-    for key in
-        probes.chain(["health.shutdown", "health.memory"].into_iter().filter_map(keys::find_of_service))
+    for key in probes
+        .chain(["health.shutdown", "health.memory"].into_iter().filter_map(keys::find_of_service))
     {
         if let Some(entry) = own.entry_of(key) {
             vars.report
-                .error(entry.key_span, format!("{path}: `{key}` does not apply to an external child"))
+                .error(
+                    entry.key_span,
+                    format!("{path}: `{key}` does not apply to an external child"),
+                )
                 .hint("remove it: an external child has no process on this host");
         }
     }
     if let Some(entry) = inner("ready", "within") {
         vars.report
-            .error(entry.key_span, format!("{path}: `ready.within` does not apply to an external child"))
+            .error(
+                entry.key_span,
+                format!("{path}: `ready.within` does not apply to an external child"),
+            )
             .hint("remove it: an external child is waited for without a time limit");
     }
 
@@ -83,7 +94,10 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
         for entry in ["health", "lost_timeout"].into_iter().filter_map(|key| own.entry(key)) {
             vars.report
-                .error(entry.key_span, format!("{path}: `{}` has no effect with `ready.device`", entry.key))
+                .error(
+                    entry.key_span,
+                    format!("{path}: `{}` has no effect with `ready.device`", entry.key),
+                )
                 .hint("remove it: Linux notifies woodward when the device is removed");
         }
         return;
@@ -136,7 +150,8 @@ pub fn check_absent(vars: &mut Variables, own: &Table, settings: &DecodedTable, 
     let service = settings.table("ready").and_then(|ready| ready.span("service"));
     let lost_timeout = own.entry("lost_timeout").map(|entry| entry.key_span);
     let device = settings.table("ready").and_then(|ready| ready.span("device"));
-    for (key, span) in [("ready.service", service), ("ready.device", device), ("lost_timeout", lost_timeout)]
+    for (key, span) in
+        [("ready.service", service), ("ready.device", device), ("lost_timeout", lost_timeout)]
     {
         if let Some(span) = span {
             vars.report
@@ -154,10 +169,12 @@ fn device(settings: &DecodedTable) -> Option<String> {
     settings.table("ready")?.text("device")
 }
 
-/// Returns whether `text` consists of IDs that are joined by slashes. It becomes part of a key in etcd.
+/// Returns whether `text` consists of IDs that are joined by slashes. It becomes part of a key in
+/// etcd.
 fn is_path(text: &str) -> bool {
-    let is_id =
-        |id: &str| !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric() || "_.:@-".contains(c));
+    let is_id = |id: &str| {
+        !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric() || "_.:@-".contains(c))
+    };
     text.len() <= 1024 && text.split('/').all(is_id)
 }
 
@@ -170,7 +187,8 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     };
 
     // Without a health check, nothing would notice that the external service has gone.
-    let repeated = whole.ready.clone().filter(|probe| probe.repeats() && settings.get("health").is_none());
+    let repeated =
+        whole.ready.clone().filter(|probe| probe.repeats() && settings.get("health").is_none());
     let mut probe_options = whole.probe_options;
     if let (Some(options), Some(_)) = (&mut probe_options, &repeated) {
         options.repeat_ready_as_health();
@@ -208,7 +226,8 @@ fn runs_commands(plan: &WorkerPlan) -> bool {
         || matches!(plan.health, Some(Health { check: Check::Probe(Probe::Exec(_)), .. }))
 }
 
-/// Warns if a child that has inherited `harden` runs a command. Its own `harden` is an error already.
+/// Warns if a child that has inherited `harden` runs a command. Its own `harden` is an error
+/// already.
 pub fn warn_about_sandbox(vars: &mut Variables, own: &Table, plan: &WorkerPlan) {
     if runs_commands(plan) && own.entry("harden").is_none() {
         let span = own.entry("kind").map_or(own.span, |entry| entry.value.span);
@@ -216,9 +235,9 @@ pub fn warn_about_sandbox(vars: &mut Variables, own: &Table, plan: &WorkerPlan) 
             "{}: `defaults.harden` does not apply to an external child, so its `exec` probe runs without a sandbox",
             plan.path
         );
-        vars.report
-            .warning(span, message)
-            .hint("use a probe such as tcp or http, or move `harden` from `defaults` to the services");
+        vars.report.warning(span, message).hint(
+            "use a probe such as tcp or http, or move `harden` from `defaults` to the services",
+        );
     }
 }
 

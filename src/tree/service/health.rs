@@ -1,14 +1,15 @@
 //! Reads and checks the `health` and `reload` tables of a service.
 //!
-//! * The probe comes from `health`. If that has none, the probe of `ready` is used, provided that it can be
-//!   repeated.
-//! * An inherited `health` table without a usable probe means no health check. On the service itself, it is
-//!   an error, because the author clearly wanted a check.
-//! * `class` is a preset for `every`, taken from the Grid paper. If both are set at different levels, the
-//!   innermost one wins.
-//! * A watchdog is not probed, so `every`, `retry_every`, `timeout` and `misses` do not apply to it.
-//! * A memory mark is independent of the probe, and shares only `every`, `misses`, `start_after` and `action`
-//!   with it.
+//! * The probe comes from `health`. If that has none, the probe of `ready` is used, provided that
+//!   it can be repeated.
+//! * An inherited `health` table without a usable probe means no health check. On the service
+//!   itself, it is an error, because the author clearly wanted a check.
+//! * `class` is a preset for `every`, taken from the Grid paper. If both are set at different
+//!   levels, the innermost one wins.
+//! * A watchdog is not probed, so `every`, `retry_every`, `timeout` and `misses` do not apply to
+//!   it.
+//! * A memory mark is independent of the probe, and shares only `every`, `misses`, `start_after`
+//!   and `action` with it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -47,8 +48,8 @@ pub fn with_defaults(probe: Probe) -> Health {
     }
 }
 
-/// Returns the health check of a service. `ready` is its readiness probe, `probe` is the probe in `health`,
-/// and `at` resolves a path.
+/// Returns the health check of a service. `ready` is its readiness probe, `probe` is the probe in
+/// `health`, and `at` resolves a path.
 pub fn read_health(
     settings: &DecodedTable,
     ready: Option<&Probe>,
@@ -76,13 +77,13 @@ fn interval(table: &DecodedTable) -> Duration {
     table.duration("every").or(class.map(|(_, every)| *every)).unwrap_or(EVERY)
 }
 
-/// Returns the memory mark. An inherited mark does not apply to children that have no long-running process of
-/// their own.
+/// Returns the memory mark. An inherited mark does not apply to children that have no long-running
+/// process of their own.
 fn memory_mark(settings: &DecodedTable) -> Option<MemoryMark> {
     let table = settings.table("health")?;
     let TypedValue::Size(bytes) = table.get("memory")? else { return None };
-    let has_process =
-        matches!(settings.keyword("kind"), None | Some("service")) && settings.get("unit").is_none();
+    let has_process = matches!(settings.keyword("kind"), None | Some("service"))
+        && settings.get("unit").is_none();
     has_process.then(|| MemoryMark {
         bytes: *bytes,
         every: interval(table),
@@ -98,11 +99,13 @@ pub fn read_options(
     health: Option<&Health>,
     at: impl Fn(&str) -> PathBuf,
 ) -> Option<Box<ProbeOptions>> {
-    let probe_table =
-        |key: &str| settings.table(key).filter(|table| table.get("http").or(table.get("corbaloc")).is_some());
+    let probe_table = |key: &str| {
+        settings.table(key).filter(|table| table.get("http").or(table.get("corbaloc")).is_some())
+    };
     let mut options = ProbeOptions { memory: memory_mark(settings), ..ProbeOptions::default() };
     let action = settings.table("health").and_then(|table| table.keyword("action"));
-    options.reports_only = action == Some("report") && (health.is_some() || options.memory.is_some());
+    options.reports_only =
+        action == Some("report") && (health.is_some() || options.memory.is_some());
 
     if matches!(ready, Some(Probe::Http { .. } | Probe::Corbaloc(_)))
         && let Some(table) = probe_table("ready")
@@ -121,7 +124,8 @@ pub fn read_options(
             }
         }
 
-        // An inherited `retry_every` must not slow down a service that is checked more often than that.
+        // An inherited `retry_every` must not slow down a service that is checked more often than
+        // that.
         let retry_every = settings.table("health").and_then(|table| table.duration("retry_every"));
         options.retry_every = retry_every.filter(|time| *time < health.every);
     }
@@ -143,20 +147,29 @@ pub fn reload(settings: &DecodedTable) -> Option<Reload> {
     }
 }
 
-/// Checks the rules that relate the keys of a `health` table. `whole` is set if the table includes its
-/// inherited keys.
-pub fn check_health_table(vars: &mut Variables, written: &Table, settings: &DecodedTable, whole: bool) {
+/// Checks the rules that relate the keys of a `health` table. `whole` is set if the table includes
+/// its inherited keys.
+pub fn check_health_table(
+    vars: &mut Variables,
+    written: &Table,
+    settings: &DecodedTable,
+    whole: bool,
+) {
     let report = &mut vars.report;
     if let (Some(_), Some(class)) = (written.entry("every"), written.entry("class")) {
-        report
-            .error(class.key_span, "`class` and `every` cannot both be set: `class` is a preset for `every`");
+        report.error(
+            class.key_span,
+            "`class` and `every` cannot both be set: `class` is a preset for `every`",
+        );
     }
     for key in ["every", "retry_every", "timeout", "max_age", "watchdog"] {
         if let (Some(Duration::ZERO), Some(span)) = (settings.duration(key), settings.span(key)) {
             report.error(span, format!("`{key}` cannot be \"0ms\""));
         }
     }
-    if let (Some(TypedValue::Size(0)), Some(span)) = (settings.get("memory"), settings.span("memory")) {
+    if let (Some(TypedValue::Size(0)), Some(span)) =
+        (settings.get("memory"), settings.span("memory"))
+    {
         report.error(span, "`memory` cannot be 0");
     }
     if let Some(file) = written.entry("file").filter(|_| whole && !written.has("max_age")) {
@@ -170,7 +183,8 @@ pub fn check_health_table(vars: &mut Variables, written: &Table, settings: &Deco
 pub fn check_reload_table(vars: &mut Variables, value: &Value, written: &Table) {
     match (written.entry("signal"), written.entry("command")) {
         (Some(_), Some(command)) => {
-            vars.report.error(command.key_span, "`reload` takes either `signal` or `command`, not both");
+            vars.report
+                .error(command.key_span, "`reload` takes either `signal` or `command`, not both");
         }
         (None, None) => {
             vars.report.error(value.span, "`reload` needs `signal` or `command`");
@@ -179,9 +193,17 @@ pub fn check_reload_table(vars: &mut Variables, value: &Value, written: &Table) 
     }
 }
 
-/// Checks `health` against the other keys of a service. `own` is the service's table without inherited keys.
-pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, oneshot: bool, path: &str) {
-    let Some(entry) = own.entry("health").filter(|entry| !matches!(entry.value.data, Data::Boolean(false)))
+/// Checks `health` against the other keys of a service. `own` is the service's table without
+/// inherited keys.
+pub fn worker(
+    vars: &mut Variables,
+    own: &Table,
+    settings: &DecodedTable,
+    oneshot: bool,
+    path: &str,
+) {
+    let Some(entry) =
+        own.entry("health").filter(|entry| !matches!(entry.value.data, Data::Boolean(false)))
     else {
         return;
     };
@@ -192,7 +214,8 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
 
     let Some(table) = settings.table("health") else { return };
     let ready = settings.table("ready");
-    let again = ready.is_some_and(|ready| keys::repeatable_probes().any(|key| ready.get(key).is_some()));
+    let again =
+        ready.is_some_and(|ready| keys::repeatable_probes().any(|key| ready.get(key).is_some()));
     let mark = memory_mark(settings);
     if let (Some(mark), Some(TypedValue::Size(max)), Some(span)) =
         (mark, settings.get("memory_max"), table.span("memory"))
@@ -208,12 +231,16 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
             .hint("lower the mark, so that the service can grow while its restart is pending");
     }
 
-    if !again && table.get("memory").is_none() && !table.entries.iter().any(|entry| keys::is_probe(entry.key))
+    if !again
+        && table.get("memory").is_none()
+        && !table.entries.iter().any(|entry| keys::is_probe(entry.key))
     {
         vars.report
             .error(
                 entry.key_span,
-                format!("{path}: `health` has no probe, and `ready` has no probe that can be repeated"),
+                format!(
+                    "{path}: `health` has no probe, and `ready` has no probe that can be repeated"
+                ),
             )
             .hint(format!(
                 "add a probe to `health`: {}, file with max_age, or watchdog",

@@ -1,5 +1,5 @@
-//! Reads and checks the keys `headers`, `ca_file` and `insecure_skip_verify` of an `http` probe, and
-//! `operation` of a `corbaloc` probe.
+//! Reads and checks the keys `headers`, `ca_file` and `insecure_skip_verify` of an `http` probe,
+//! and `operation` of a `corbaloc` probe.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -10,10 +10,17 @@ use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::Value;
 
 /// Decodes the value of `headers`. No message quotes a header's value.
-pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>) -> Option<TypedValue> {
+pub fn decode_headers(
+    vars: &mut Variables,
+    value: &Value,
+    context: &Context<'_>,
+) -> Option<TypedValue> {
     let Some(table) = value.table() else {
-        let message = format!("`headers` expects a table of names and strings, not {}", value.type_name());
-        vars.report.error(value.span, message).allowed("a table such as { Host = \"example.org\" }");
+        let message =
+            format!("`headers` expects a table of names and strings, not {}", value.type_name());
+        vars.report
+            .error(value.span, message)
+            .allowed("a table such as { Host = \"example.org\" }");
         return None;
     };
 
@@ -25,13 +32,17 @@ pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>
             continue;
         }
         if !names.insert(entry.key.to_ascii_lowercase()) {
-            let message = format!("the header {} is set twice: header names ignore case", entry.key);
+            let message =
+                format!("the header {} is set twice: header names ignore case", entry.key);
             vars.report.error(entry.key_span, message);
         }
 
         let Some(text) = entry.value.text() else {
-            let message =
-                format!("the header {} expects a string, not {}", entry.key, entry.value.type_name());
+            let message = format!(
+                "the header {} expects a string, not {}",
+                entry.key,
+                entry.value.type_name()
+            );
             vars.report.error(entry.value.span, message);
             continue;
         };
@@ -48,15 +59,15 @@ pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>
     Some(TypedValue::Pairs(headers))
 }
 
-/// Checks the `operation` of a `ready` or `health` table, and its TLS keys against its URL and against each
-/// other.
+/// Checks the `operation` of a `ready` or `health` table, and its TLS keys against its URL and
+/// against each other.
 pub fn check(vars: &mut Variables, table: &DecodedTable) {
     if let (Some(name), Some(span)) = (table.text("operation"), table.span("operation"))
         && (name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
     {
-        vars.report
-            .error(span, format!("{name:?} is not the name of a CORBA operation"))
-            .hint("write the name without parentheses or arguments, such as \"ping\" or \"_get_state\"");
+        vars.report.error(span, format!("{name:?} is not the name of a CORBA operation")).hint(
+            "write the name without parentheses or arguments, such as \"ping\" or \"_get_state\"",
+        );
     }
     let ca_file = table.span("ca_file");
     let skip = table.span("insecure_skip_verify").filter(|_| table.boolean("insecure_skip_verify"));

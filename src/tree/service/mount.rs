@@ -13,10 +13,12 @@ use crate::tree::syntax::value::{Data, Table, TableEntry, Value};
 use crate::util::diagnostic::source::Span;
 use crate::util::values::encoding;
 
-/// The default of `ready.within` and `shutdown`. A mount may replay a journal, and an unmount writes the cache.
+/// The default of `ready.within` and `shutdown`. A mount may replay a journal, and an unmount
+/// writes the cache.
 const TIMEOUT: &str = "2m";
 
-/// The keys that such a child takes from `[defaults]`. The others describe the services on the disk.
+/// The keys that such a child takes from `[defaults]`. The others describe the services on the
+/// disk.
 const INHERITED_KEYS: &[&str] = &["restart", "backoff", "limit", "runbook"];
 
 /// The other keys that it may have.
@@ -47,8 +49,8 @@ const OWN_KEYS: &[&str] = &[
     "stderr",
 ];
 
-/// Returns what a `mount` child inherits. The environment is left out, because its files may be on the disk.
-/// The default timeouts get the position `span`, which is that of the key.
+/// Returns what a `mount` child inherits. The environment is left out, because its files may be on
+/// the disk. The default timeouts get the position `span`, which is that of the key.
 pub fn level(parent: &Level, span: Span) -> Level {
     let mut defaults = Table::clone(&parent.defaults);
     defaults.entries.retain(|entry| INHERITED_KEYS.contains(&&*entry.key));
@@ -65,15 +67,23 @@ pub fn level(parent: &Level, span: Span) -> Level {
     Level { defaults: Rc::new(defaults), environments: Rc::default(), ..parent.clone() }
 }
 
-/// Checks a child that has `mount`, and gives its plan the proxy and the unmount. `own` is its table without
-/// inherited keys.
-pub fn read(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &mut WorkerPlan, mode: Mode) {
+/// Checks a child that has `mount`, and gives its plan the proxy and the unmount. `own` is its
+/// table without inherited keys.
+pub fn read(
+    reader: &mut Reader,
+    own: &Table,
+    settings: &DecodedTable,
+    plan: &mut WorkerPlan,
+    mode: Mode,
+) {
     let (Some(text), Some(span)) = (settings.text("mount"), settings.span("mount")) else { return };
     let point = encoding::to_path(&text);
     let path = &plan.path;
     let report = &mut reader.vars.report;
 
-    for entry in own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some()) {
+    for entry in
+        own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some())
+    {
         if !OWN_KEYS.contains(&&*entry.key) && !INHERITED_KEYS.contains(&&*entry.key) {
             report
                 .error(
@@ -88,7 +98,10 @@ pub fn read(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &mu
         report
             .error(
                 entry.key_span,
-                format!("{path}: `ready.{}` does not apply to a child that sets `mount`", entry.key),
+                format!(
+                    "{path}: `ready.{}` does not apply to a child that sets `mount`",
+                    entry.key
+                ),
             )
             .hint("remove it: the child is ready when the file system is mounted");
     }
@@ -118,7 +131,9 @@ pub fn read(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &mu
             }
             Ok(_) => {}
             Err(error) => {
-                report.error_if_strict(span, format!("cannot mount {text}: {error}")).hint(error.hint(&text));
+                report
+                    .error_if_strict(span, format!("cannot mount {text}: {error}"))
+                    .hint(error.hint(&text));
             }
         }
     }

@@ -34,7 +34,9 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     }
 
     let mut say = |key: &str, message: &str| {
-        if let Some(span) = settings.span(key).filter(|_| settings.get(key) != Some(&TypedValue::Infinity)) {
+        if let Some(span) =
+            settings.span(key).filter(|_| settings.get(key) != Some(&TypedValue::Infinity))
+        {
             report.host_problem(span, format!("`{key}`: {message}"));
         }
     };

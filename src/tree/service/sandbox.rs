@@ -1,4 +1,5 @@
-//! Reads the sandbox keys of a service, and reports those that this host or this user cannot enforce.
+//! Reads the sandbox keys of a service, and reports those that this host or this user cannot
+//! enforce.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,9 +22,13 @@ const SETUID: u8 = 7;
 const SETPCAP: u8 = 8;
 
 impl Sandbox {
-    /// Reads the sandbox from a service's decoded table. The service's `directories` stay writable under
-    /// `harden = "strict"`, and `at` resolves a path.
-    pub fn of(settings: &DecodedTable, directories: &[PathBuf], at: impl Fn(&str) -> PathBuf) -> Sandbox {
+    /// Reads the sandbox from a service's decoded table. The service's `directories` stay writable
+    /// under `harden = "strict"`, and `at` resolves a path.
+    pub fn of(
+        settings: &DecodedTable,
+        directories: &[PathBuf],
+        at: impl Fn(&str) -> PathBuf,
+    ) -> Sandbox {
         let strict = settings.keyword("harden") == Some("strict");
         let set = |key| match settings.get(key) {
             Some(TypedValue::Boolean(boolean)) => *boolean,
@@ -32,7 +37,8 @@ impl Sandbox {
         let number = |name: &String| {
             CAPABILITIES.iter().position(|known| known == name).and_then(|at| u8::try_from(at).ok())
         };
-        let listed = settings.strings("capabilities").map(|names| names.iter().filter_map(number).collect());
+        let listed =
+            settings.strings("capabilities").map(|names| names.iter().filter_map(number).collect());
         Sandbox {
             no_new_privileges: set("no_new_privileges"),
             capabilities: listed.or_else(|| strict.then(Vec::new)),
@@ -48,8 +54,8 @@ impl Sandbox {
     }
 }
 
-/// Reports unknown capabilities, missing paths, and restrictions that woodward cannot apply on this host or
-/// as this user.
+/// Reports unknown capabilities, missing paths, and restrictions that woodward cannot apply on this
+/// host or as this user.
 pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, template: bool) {
     if let (Some(TypedValue::Strings(names)), Some(span)) =
         (settings.get("capabilities"), settings.span("capabilities"))
@@ -99,8 +105,9 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
     }
 
     if sandbox.private_tmp {
-        let hidden =
-            |path: &&PathBuf| ["/tmp", "/var/tmp"].iter().any(|tmp| Path::new(path).starts_with(tmp));
+        let hidden = |path: &&PathBuf| {
+            ["/tmp", "/var/tmp"].iter().any(|tmp| Path::new(path).starts_with(tmp))
+        };
         let key = ["private_tmp", "harden"].into_iter().find_map(|key| settings.span(key));
         let program = plan.command.first().map(PathBuf::from);
         let directories = plan.directories.iter().chain(&plan.working_directory).chain(&program);
@@ -121,7 +128,8 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
     };
     check_privileges(&mut say, plan);
 
-    let number = plan.identity.user.as_deref().and_then(|user| user.parse().ok()).filter(|&uid| uid != 0);
+    let number =
+        plan.identity.user.as_deref().and_then(|user| user.parse().ok()).filter(|&uid| uid != 0);
     if let (Some(uid), None) = (number, &plan.identity.group)
         && matches!(accounts::user_numbered(uid), Ok(None))
     {
@@ -140,11 +148,11 @@ fn apparmor_restricts_user_namespaces() -> bool {
 
 /// Returns whether the identity needs a user or groups other than those of this process.
 fn changes_identity(identity: &Identity) -> bool {
-    let number = |text: &str, found: io::Result<Option<u32>>| text.parse().ok().or(found.ok().flatten());
-    let user = identity
-        .user
-        .as_deref()
-        .and_then(|user| number(user, accounts::user(user).map(|found| found.map(|found| found.uid))));
+    let number =
+        |text: &str, found: io::Result<Option<u32>>| text.parse().ok().or(found.ok().flatten());
+    let user = identity.user.as_deref().and_then(|user| {
+        number(user, accounts::user(user).map(|found| found.map(|found| found.uid)))
+    });
     let group = identity.group.as_deref().and_then(|group| number(group, accounts::group(group)));
     user.is_some_and(|uid| uid != geteuid().as_raw())
         || group.is_some_and(|gid| gid != getegid().as_raw())
@@ -158,8 +166,8 @@ fn landlock_restricts_truncation() -> bool {
     (numbers.next(), numbers.next()) >= (Some(6), Some(2))
 }
 
-/// Reports the restrictions that work differently here, or that prevent the service from starting. Even root
-/// may lack privileges in a container.
+/// Reports the restrictions that work differently here, or that prevent the service from starting.
+/// Even root may lack privileges in a container.
 fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let sandbox = &plan.sandbox;
     let mounting = if sandbox.needs_mounts() || !sandbox.read_only_paths.is_empty() {
@@ -171,15 +179,20 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let gives = sandbox.capabilities.iter().flatten().any(|_| true);
     match &sandbox.capabilities {
         Some(_) if gives && !capable(SETPCAP) => {
-            say("capabilities", "only root can grant capabilities: the service cannot be started here");
+            say(
+                "capabilities",
+                "only root can grant capabilities: the service cannot be started here",
+            );
         }
         Some(wanted) => {
             let missing = wanted.iter().filter(|&&number| !capable(number));
-            let missing: Vec<&str> =
-                missing.filter_map(|&number| CAPABILITIES.get(usize::from(number)).copied()).collect();
+            let missing: Vec<&str> = missing
+                .filter_map(|&number| CAPABILITIES.get(usize::from(number)).copied())
+                .collect();
             if !missing.is_empty() {
                 let missing = missing.join(", ");
-                let message = format!("woodward itself lacks {missing}: the service cannot be started here");
+                let message =
+                    format!("woodward itself lacks {missing}: the service cannot be started here");
                 say("capabilities", &message);
             } else if !capable(SETPCAP) && !sandbox.no_new_privileges {
                 say(
@@ -207,7 +220,10 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
             say(key, message);
         }
         Mounting::Nobody if sandbox.needs_mounts() => {
-            say(key, "mounts need root with CAP_SYS_ADMIN on this host: the service cannot be started here");
+            say(
+                key,
+                "mounts need root with CAP_SYS_ADMIN on this host: the service cannot be started here",
+            );
         }
         Mounting::InUserNamespace if sandbox.needs_mounts() && gives && capable(SETPCAP) => {
             let message = "without CAP_SYS_ADMIN the service runs in a user namespace, where capabilities have no effect: it cannot be started here";
@@ -218,7 +234,9 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
             say(key, message);
         }
         Mounting::InUserNamespace
-            if !sandbox.needs_mounts() && !landlock_restricts_truncation() && !geteuid().is_root() =>
+            if !sandbox.needs_mounts()
+                && !landlock_restricts_truncation()
+                && !geteuid().is_root() =>
         {
             let message = "woodward is not root, so it enforces this in a user namespace: no_new_privileges also applies, and files of other users appear to belong to the user `nobody`";
             say("read_only_paths", message);

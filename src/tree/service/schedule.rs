@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::plan::schedule::{Calendar, CalendarError, DEFAULT_LATE, Overlap, Schedule, Times, Zone};
+use crate::plan::schedule::{
+    Calendar, CalendarError, DEFAULT_LATE, Overlap, Schedule, Times, Zone,
+};
 use crate::tree::expansion::variables::{Mode, Variables};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::Table;
@@ -11,7 +13,8 @@ use crate::util::diagnostic::source::Span;
 /// The most expressions that `at` can list.
 const MAX_EXPRESSIONS: usize = 64;
 
-/// The keys that contradict a schedule, because a run is never restarted and its exit ends nothing else.
+/// The keys that contradict a schedule, because a run is never restarted and its exit ends nothing
+/// else.
 const CONFLICTING_KEYS: &[&str] = &[
     "backoff",
     "limit",
@@ -44,11 +47,17 @@ pub fn read(
     }
 
     let is_set = |key: &str| match settings.get(key) {
-        None | Some(TypedValue::Off | TypedValue::Boolean(false) | TypedValue::Word("temporary")) => false,
+        None
+        | Some(TypedValue::Off | TypedValue::Boolean(false) | TypedValue::Word("temporary")) => {
+            false
+        }
         Some(_) => true,
     };
-    for entry in
-        CONFLICTING_KEYS.iter().chain(&["restart"]).filter(|key| is_set(key)).filter_map(|key| own.entry(key))
+    for entry in CONFLICTING_KEYS
+        .iter()
+        .chain(&["restart"])
+        .filter(|key| is_set(key))
+        .filter_map(|key| own.entry(key))
     {
         let message = format!("{path}: `{}` does not apply to a scheduled job", entry.key);
         vars.report
@@ -95,10 +104,16 @@ fn read_times(vars: &mut Variables, table: &DecodedTable, span: Span) -> Option<
     };
 
     let expressions = match (table.strings("at"), table.duration("every")) {
-        (Some(expressions), None) if (1..=MAX_EXPRESSIONS).contains(&expressions.len()) => expressions,
+        (Some(expressions), None) if (1..=MAX_EXPRESSIONS).contains(&expressions.len()) => {
+            expressions
+        }
         (Some(_), None) => {
             let message = format!("`at` takes 1 to {MAX_EXPRESSIONS} expressions");
-            return refuse(span_of("at"), message, "one expression can list times, as in \"03,15:00\"");
+            return refuse(
+                span_of("at"),
+                message,
+                "one expression can list times, as in \"03,15:00\"",
+            );
         }
         (None, Some(_)) if table.get("zone").is_some() => {
             let message = "`zone` has no effect with `every`".to_owned();
@@ -115,7 +130,8 @@ fn read_times(vars: &mut Variables, table: &DecodedTable, span: Span) -> Option<
         }
     };
 
-    let zone_hint = "use a name such as \"Europe/Berlin\" and install the tzdata package, or use \"UTC\"";
+    let zone_hint =
+        "use a name such as \"Europe/Berlin\" and install the tzdata package, or use \"UTC\"";
     let zone = match table.text("zone").map(|name| Zone::named(&name)).transpose() {
         Ok(zone) => zone,
         Err(why) => return refuse(span_of("zone"), why, zone_hint),

@@ -19,14 +19,20 @@ pub fn read(settings: &DecodedTable) -> Scheduling {
     }
 }
 
-/// Reports priorities that would have no effect. `own` is the service's table without inherited keys.
+/// Reports priorities that would have no effect. `own` is the service's table without inherited
+/// keys.
 pub fn check(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &WorkerPlan) {
     let Scheduling { cpu, io } = read(settings);
     let is_real_time = cpu.is_some_and(CpuScheduling::is_real_time);
     let has_io_priority = io.is_some_and(|io| io.priority.is_some());
     for (priority, selector, has_effect, needed) in [
         ("cpu_scheduling_priority", "cpu_scheduling_policy", is_real_time, "\"fifo\" or \"rr\""),
-        ("io_scheduling_priority", "io_scheduling_class", has_io_priority, "\"realtime\" or \"best-effort\""),
+        (
+            "io_scheduling_priority",
+            "io_scheduling_class",
+            has_io_priority,
+            "\"realtime\" or \"best-effort\"",
+        ),
     ] {
         // A service that chooses its own policy or class thereby replaces an inherited priority.
         let is_replaced = own.has(selector) && !own.has(priority);
@@ -36,24 +42,29 @@ pub fn check(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &W
                 .hint(format!("set `{selector}` to {needed}, or remove the priority"));
         }
     }
-    let may_ask =
-        plan.identity.limits.iter().any(|(resource, _, hard)| *resource == Resource::Rtprio && *hard > 0);
+    let may_ask = plan
+        .identity
+        .limits
+        .iter()
+        .any(|(resource, _, hard)| *resource == Resource::Rtprio && *hard > 0);
     if is_real_time || may_ask {
         warn_about_real_time_budget(report, settings, plan);
     }
 }
 
-/// Warns if a CPU limit would put the service into a cgroup in which Linux refuses real-time priority.
+/// Warns if a CPU limit would put the service into a cgroup in which Linux refuses real-time
+/// priority.
 fn warn_about_real_time_budget(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     for limit in plan.resources.given().filter(|limit| limit.controller == Controller::Cpu) {
-        let needs_budget =
-            matches!(Controller::Cpu.home(), Home::V1(own) if own.join("cpu.rt_runtime_us").exists());
+        let needs_budget = matches!(Controller::Cpu.home(), Home::V1(own) if own.join("cpu.rt_runtime_us").exists());
         if let Some(span) = settings.span(limit.key).filter(|_| needs_budget) {
             let message = format!(
                 "{} cannot get real-time priority on this host: `{}` puts it into a cgroup that has no real-time budget",
                 plan.path, limit.key
             );
-            report.warning(span, message).hint("remove the limit, which does not apply to real-time threads");
+            report
+                .warning(span, message)
+                .hint("remove the limit, which does not apply to real-time threads");
         }
     }
 }

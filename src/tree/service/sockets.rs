@@ -57,7 +57,8 @@ pub fn shape(report: &mut Report, written: &Table) {
             report.error(written.span, message);
         }
         (Some(first), Some(second)) => {
-            let message = format!("a socket can have only one address, and `{}` is already set", first.key);
+            let message =
+                format!("a socket can have only one address, and `{}` is already set", first.key);
             report
                 .error(second.key_span, message)
                 .hint("write each socket as its own { } table in the `listen` list");
@@ -74,34 +75,49 @@ pub fn shape(report: &mut Report, written: &Table) {
     }
 }
 
-/// Checks `listen` against the other keys of a service, and records its addresses. `own` is the service's
-/// table without inherited keys.
-pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &WorkerPlan, mode: Mode) {
+/// Checks `listen` against the other keys of a service, and records its addresses. `own` is the
+/// service's table without inherited keys.
+pub fn worker(
+    reader: &mut Reader,
+    own: &Table,
+    settings: &DecodedTable,
+    plan: &WorkerPlan,
+    mode: Mode,
+) {
     let Some(span) = settings.span("listen") else { return };
     let path = &plan.path;
     let tables = settings.tables("listen");
     let report = reader.report();
 
     if plan.listen.len() > MAX_SOCKETS {
-        report.error(span, format!("{path} has {} sockets; the maximum is {MAX_SOCKETS}", plan.listen.len()));
+        report.error(
+            span,
+            format!("{path} has {} sockets; the maximum is {MAX_SOCKETS}", plan.listen.len()),
+        );
         return;
     }
     for (n, listen) in plan.listen.iter().enumerate() {
         let span = tables.get(n).and_then(|table| table.span("name")).unwrap_or(span);
         if listen.name.is_empty() || listen.name.contains([':', '\0', '\n']) {
             let message = format!("{path}: \"{}\" cannot be the name of a socket", listen.name);
-            report
-                .error(span, message)
-                .hint("use a name without colons, because they separate the names in LISTEN_FDNAMES");
+            report.error(span, message).hint(
+                "use a name without colons, because they separate the names in LISTEN_FDNAMES",
+            );
         }
         let is_private = listen.mode & 0o066 == 0 && listen.user.is_none();
-        if let Some(user) =
-            plan.identity.user.as_ref().filter(|user| is_private && !["root", "0"].contains(&user.as_str()))
+        if let Some(user) = plan
+            .identity
+            .user
+            .as_ref()
+            .filter(|user| is_private && !["root", "0"].contains(&user.as_str()))
         {
             let at = tables.get(n).and_then(|table| table.span("mode")).unwrap_or(span);
-            let message =
-                format!("{path}: only woodward's own user can connect to this socket, and {user} cannot");
-            report.warning(at, message).hint("add `user` to the socket, with the user of its clients");
+            let message = format!(
+                "{path}: only woodward's own user can connect to this socket, and {user} cannot"
+            );
+            report
+                .warning(at, message)
+                .hint("add `user` to the socket, with the user of its clients");
         }
         if plan.listen[..n].iter().any(|other| other.name == listen.name) {
             let message = format!("{path}: two sockets are called \"{}\"", listen.name);
@@ -114,8 +130,9 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
         && (FIRST..=last).contains(&fd)
     {
         let at = settings.table("ready").and_then(|ready| ready.span("fd")).unwrap_or(span);
-        let message =
-            format!("{path}: descriptor {fd} is in use: the sockets have descriptors {FIRST} to {last}");
+        let message = format!(
+            "{path}: descriptor {fd} is in use: the sockets have descriptors {FIRST} to {last}"
+        );
         report.error(at, message).hint(format!("write fd = {}", last + 1));
     }
 
@@ -148,7 +165,8 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
             Address::Unix(file) => {
                 let span = table.span("unix").unwrap_or(span);
                 if file.as_os_str().len() > 107 {
-                    let message = format!("{path}: the path of a unix socket can be at most 107 bytes long");
+                    let message =
+                        format!("{path}: the path of a unix socket can be at most 107 bytes long");
                     reader.report().error(span, message);
                 }
                 let taken = Taken { key: listen.key(), address: None, path: path.clone(), span };
@@ -186,7 +204,8 @@ pub fn twice(reader: &mut Reader) {
             let line = reader.report().sources.place(first.span).line;
             let path = &second.path;
             let key = &second.key;
-            let message = format!("{path} listens on {key}, and so does {} on line {line}", first.path);
+            let message =
+                format!("{path} listens on {key}, and so does {} on line {line}", first.path);
             reader.report().error(second.span, message);
         }
     }

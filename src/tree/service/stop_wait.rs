@@ -9,8 +9,8 @@ use crate::tree::syntax::decoded::DecodedTable;
 use crate::tree::syntax::value::Table;
 use crate::util::values::durations::show;
 
-/// Returns how long a service may take to exit after its stop command. A value from `[defaults]` applies only
-/// to the services that have such a command.
+/// Returns how long a service may take to exit after its stop command. A value from `[defaults]`
+/// applies only to the services that have such a command.
 pub fn read(settings: &DecodedTable) -> Option<Duration> {
     let stop = settings.table("stop").filter(|stop| stop.get("command").is_some())?;
     stop.duration("wait").filter(|wait| !wait.is_zero())

@@ -19,8 +19,8 @@ use super::schedule;
 use super::scheduling;
 use super::sockets;
 use crate::plan::{
-    Bound, ChildPath, ErrorOutput, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit, Resource,
-    Stamp, Stdin, Stop, WorkerPlan,
+    Bound, ChildPath, ErrorOutput, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit,
+    Resource, Stamp, Stdin, Stop, WorkerPlan,
 };
 use crate::tree::checks::advice;
 use crate::tree::checks::paths;
@@ -65,15 +65,21 @@ pub fn worker(
         name: &path,
         parent_keys: None,
     };
-    let settings =
-        decode::entries(&mut reader.vars, own.span, merged.iter().map(|entry| &**entry), at, &context);
+    let settings = decode::entries(
+        &mut reader.vars,
+        own.span,
+        merged.iter().map(|entry| &**entry),
+        at,
+        &context,
+    );
 
     // Workers share equal environments, so an environment counts only where a copy of it is kept.
     let expanded = reader.vars.expanded;
     let program = reader.vars.programs.remove(&path);
     let gets_step_files = ["container", "unit"].iter().all(|key| settings.get(key).is_none());
     reader.environments.awaits_init_step = gets_step_files && reader.has_init_step;
-    let mut environment = build_environment(reader, own, &settings, level, &context, program.is_none());
+    let mut environment =
+        build_environment(reader, own, &settings, level, &context, program.is_none());
     console::set_term(&settings, &mut environment);
     credentials::check(&mut reader.vars, &settings, &mut environment, &path);
     reader.vars.expanded = expanded;
@@ -153,7 +159,12 @@ pub fn worker(
         scheduling::check(&mut reader.vars.report, own, &settings, &plan);
         paths::advise(&mut reader.vars, own, &settings, &plan);
         if reader.vars.report.strict {
-            crate::tree::checks::access::report(&mut reader.vars.report, own.span, &settings, &plan);
+            crate::tree::checks::access::report(
+                &mut reader.vars.report,
+                own.span,
+                &settings,
+                &plan,
+            );
         }
     }
 
@@ -168,12 +179,14 @@ pub fn worker(
     if mode != Mode::Template {
         reader.mount_keys.add(key.0 as usize, &settings);
     }
-    reader.record_keys(|| ChildKeys::new(&path, settings, at.keys, level.otp).with_environment(environment));
+    reader.record_keys(|| {
+        ChildKeys::new(&path, settings, at.keys, level.otp).with_environment(environment)
+    });
     (if is_external { external::specification(child) } else { child }, named)
 }
 
-/// Returns the engine's specification of a service, without its `after`. `own` is its table without inherited
-/// keys.
+/// Returns the engine's specification of a service, without its `after`. `own` is its table without
+/// inherited keys.
 fn specification(
     id: &str,
     own: &Table,
@@ -185,8 +198,8 @@ fn specification(
     let oneshot = plan.oneshot;
     let job = plan.schedule.is_some();
     let init = settings.keyword("kind") == Some("init");
-    // The `after_ready` hooks are part of readiness, so the engine must wait until the worker reports that
-    // they are done.
+    // The `after_ready` hooks are part of readiness, so the engine must wait until the worker
+    // reports that they are done.
     let probe = plan.ready.is_some() || !plan.after_ready.is_empty();
     let restart = match (oneshot, own.has("restart")) {
         _ if job => Restart::Transient,
@@ -232,11 +245,17 @@ fn specification(
 }
 
 /// Returns the `runbook` of a service. Pages link to it, so it must be a web address.
-fn read_runbook(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) -> Option<String> {
+fn read_runbook(
+    vars: &mut Variables,
+    own: &Table,
+    settings: &DecodedTable,
+    path: &str,
+) -> Option<String> {
     let link = settings.text("runbook").filter(|link| !link.is_empty())?;
     let rest = link.strip_prefix("https://").or_else(|| link.strip_prefix("http://"));
-    if rest.is_none_or(|rest| rest.is_empty() || rest.contains(|c: char| c.is_whitespace() || c.is_control()))
-    {
+    if rest.is_none_or(|rest| {
+        rest.is_empty() || rest.contains(|c: char| c.is_whitespace() || c.is_control())
+    }) {
         let span = own.entry("runbook").map_or(own.span, |entry| entry.value.span);
         vars.report
             .error(span, format!("{path}: `runbook` is not an http or https URL"))
@@ -254,7 +273,12 @@ pub fn read_siblings(vars: &mut Variables, table: &Table, context: &Context<'_>)
     }
 }
 
-fn read_names(vars: &mut Variables, table: &Table, key: &str, context: &Context<'_>) -> Vec<(String, Span)> {
+fn read_names(
+    vars: &mut Variables,
+    table: &Table,
+    key: &str,
+    context: &Context<'_>,
+) -> Vec<(String, Span)> {
     let Some(value) = table.get(key) else { return Vec::new() };
     let mut found = Vec::new();
     for element in value.list().unwrap_or_default() {
@@ -280,11 +304,16 @@ fn build_environment(
     if let Passes::Names(names) = &passes {
         names.iter().for_each(|name| reader.vars.files.note_variable(name));
     }
-    let has_user = user_logs_in && settings.get("user").is_some() && !matches!(passes, Passes::Names(_));
-    let oneself = settings.text("user").is_some_and(|user| reader.own_environment.get("USER") == Some(&user));
-    let selection = Selection { passes, drops_login: has_user, drops_session: has_user && !oneself };
+    let has_user =
+        user_logs_in && settings.get("user").is_some() && !matches!(passes, Passes::Names(_));
+    let oneself =
+        settings.text("user").is_some_and(|user| reader.own_environment.get("USER") == Some(&user));
+    let selection =
+        Selection { passes, drops_login: has_user, drops_session: has_user && !oneself };
     let mut environment = reader.environments.inherit(&reader.own_environment, selection);
-    for says in level.environments.iter().chain([&EnvironmentKeys::of_service(own, &level.defaults)]) {
+    for says in
+        level.environments.iter().chain([&EnvironmentKeys::of_service(own, &level.defaults)])
+    {
         reader.environments.add(&mut environment, &mut reader.vars, says, context);
     }
     environment
@@ -321,9 +350,11 @@ fn build_plan(
         let path = encoding::to_path(path);
         base.map_or_else(|| path.clone(), |dir| dir.join(&path))
     };
-    let (environment, secret_names) = reader.environments.shared(&mut reader.vars, span, environment);
+    let (environment, secret_names) =
+        reader.environments.shared(&mut reader.vars, span, environment);
 
-    let ready = settings.table("ready").filter(|_| !oneshot && !lazy).and_then(|table| probe(table, at));
+    let ready =
+        settings.table("ready").filter(|_| !oneshot && !lazy).and_then(|table| probe(table, at));
     let health_probe = settings.table("health").and_then(|table| probe(table, at));
     let unit = settings.text("unit");
     // The proxy process of a unit or container reports when that has started.
@@ -332,7 +363,8 @@ fn build_plan(
 
     let directories: Vec<PathBuf> =
         settings.strings("directories").unwrap_or_default().iter().map(|path| at(path)).collect();
-    let health = health::read_health(settings, ready.as_ref(), health_probe, at).filter(|_| !oneshot);
+    let health =
+        health::read_health(settings, ready.as_ref(), health_probe, at).filter(|_| !oneshot);
     let error_output = error_output(settings, at);
     let after_stop = after_stop(settings, unit.as_deref());
 

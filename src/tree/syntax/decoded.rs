@@ -153,7 +153,9 @@ impl DecodedTable {
         let is_same = |(one, other): (&DecodedEntry, &DecodedEntry)| {
             one.key == other.key
                 && match (&one.typed, &other.typed) {
-                    (TypedValue::Table(one), TypedValue::Table(other)) => one.has_same_values(other),
+                    (TypedValue::Table(one), TypedValue::Table(other)) => {
+                        one.has_same_values(other)
+                    }
                     (TypedValue::Tables(one), TypedValue::Tables(other)) => {
                         one.len() == other.len()
                             && one.iter().zip(other).all(|(one, other)| one.has_same_values(other))
@@ -161,7 +163,8 @@ impl DecodedTable {
                     (one, other) => one == other,
                 }
         };
-        self.entries.len() == other.entries.len() && self.entries.iter().zip(&other.entries).all(is_same)
+        self.entries.len() == other.entries.len()
+            && self.entries.iter().zip(&other.entries).all(is_same)
     }
 
     /// Returns the tables of this service in which `key` can be set.
@@ -195,8 +198,9 @@ impl fmt::Display for DecodedTable {
 /// Formats the value as it would be written in a tree file.
 impl fmt::Display for TypedValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let strings =
-            |strings: &[String]| strings.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", ");
+        let strings = |strings: &[String]| {
+            strings.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", ")
+        };
         let limit = |n: u64| if n == u64::MAX { "infinity".to_owned() } else { n.to_string() };
 
         match self {
@@ -221,12 +225,17 @@ impl fmt::Display for TypedValue {
                 write!(
                     f,
                     "[{}]",
-                    list.iter().map(|one| format!("[{}]", strings(one))).collect::<Vec<_>>().join(", ")
+                    list.iter()
+                        .map(|one| format!("[{}]", strings(one)))
+                        .collect::<Vec<_>>()
+                        .join(", ")
                 )
             }
             TypedValue::Pairs(pairs) => {
-                let pairs: Vec<String> =
-                    pairs.iter().map(|(name, value)| format!("{name} = {}", quoted(value))).collect();
+                let pairs: Vec<String> = pairs
+                    .iter()
+                    .map(|(name, value)| format!("{name} = {}", quoted(value)))
+                    .collect();
                 write!(f, "{{ {} }}", pairs.join(", "))
             }
             TypedValue::Statuses(statuses) => {
@@ -238,7 +247,11 @@ impl fmt::Display for TypedValue {
             }
             TypedValue::Table(settings) => write!(f, "{settings}"),
             TypedValue::Tables(list) => {
-                write!(f, "[{}]", list.iter().map(DecodedTable::to_string).collect::<Vec<_>>().join(", "))
+                write!(
+                    f,
+                    "[{}]",
+                    list.iter().map(DecodedTable::to_string).collect::<Vec<_>>().join(", ")
+                )
             }
         }
     }

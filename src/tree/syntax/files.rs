@@ -1,7 +1,7 @@
 //! The source of the files that a tree is read from: the disk, or a snapshot from an earlier read.
 //!
-//! Every read records the file contents, the names of the layers and the targets of links. An applied tree
-//! can therefore be planned again, even if the files on disk have changed since.
+//! Every read records the file contents, the names of the layers and the targets of links. An
+//! applied tree can therefore be planned again, even if the files on disk have changed since.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -50,8 +50,8 @@ pub(crate) trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindS
     }
 }
 
-/// A snapshot of the files that were read, by absolute path. The paths are encoded as strings, because a path
-/// need not be UTF-8 but the stored form must be.
+/// A snapshot of the files that were read, by absolute path. The paths are encoded as strings,
+/// because a path need not be UTF-8 but the stored form must be.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Seen {
     files: BTreeMap<String, Content>,
@@ -60,10 +60,12 @@ pub struct Seen {
     /// The reason why `safe_path` has refused a file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     refusals: BTreeMap<String, String>,
-    /// The environment files that were missing because of a bare mount point, with its description.
+    /// The environment files that were missing because of a bare mount point, with its
+    /// description.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     unmounted: BTreeMap<String, String>,
-    /// The files that the services name, by tree file. Two trees may have seen one path at different times.
+    /// The files that the services name, by tree file. Two trees may have seen one path at
+    /// different times.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     named: BTreeMap<String, Recorded>,
 }
@@ -88,7 +90,8 @@ impl Files {
         Files::as_seen(seen)
     }
 
-    /// Adds in-memory layers. `over` maps the path of a tree file to the path and text of its layer.
+    /// Adds in-memory layers. `over` maps the path of a tree file to the path and text of its
+    /// layer.
     pub fn with(self, over: BTreeMap<PathBuf, (PathBuf, String)>) -> Files {
         Files { memory_layers: Arc::new(over), ..self }
     }
@@ -109,7 +112,11 @@ impl Files {
     }
 
     /// Returns the digest that the overlay has for a path in the key `files`, if it has one.
-    pub(crate) fn overlaid_digest(&self, path: &Path, left_out: &Arc<LeftOut>) -> Option<io::Result<u64>> {
+    pub(crate) fn overlaid_digest(
+        &self,
+        path: &Path,
+        left_out: &Arc<LeftOut>,
+    ) -> Option<io::Result<u64>> {
         self.overlay.as_ref()?.digest(path, left_out)
     }
 
@@ -132,7 +139,8 @@ impl Files {
         self.lock().clone()
     }
 
-    /// Like [`Files::seen`], but without the parts of an earlier snapshot that have not been read again.
+    /// Like [`Files::seen`], but without the parts of an earlier snapshot that have not been read
+    /// again.
     pub(crate) fn used(&self) -> Seen {
         let mut seen = self.seen();
         let used = self.used.locked();
@@ -165,7 +173,9 @@ impl Files {
     /// Like [`Files::read`], for a file that may be in a directory of a service.
     pub(crate) fn read_untrusted(&self, path: &Path) -> io::Result<Vec<u8>> {
         if self.snapshot_only {
-            return self.read(path).map_err(|error| self.refusal(path).map_or(error, io::Error::other));
+            return self
+                .read(path)
+                .map_err(|error| self.refusal(path).map_or(error, io::Error::other));
         }
 
         let checked = if self.overlay.is_some() { safe_path::check_input(path) } else { Ok(()) };
@@ -173,7 +183,9 @@ impl Files {
 
         let key = from_path(&self.key(path));
         match &result {
-            Err(error) if safe_path::is_refusal(error) => self.lock().refusals.insert(key, error.to_string()),
+            Err(error) if safe_path::is_refusal(error) => {
+                self.lock().refusals.insert(key, error.to_string())
+            }
             _ => self.lock().refusals.remove(&key),
         };
         result
@@ -200,7 +212,11 @@ impl Files {
         !self.lock().unmounted.is_empty()
     }
 
-    fn read_with(&self, path: &Path, from_disk: fn(&Path) -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
+    fn read_with(
+        &self,
+        path: &Path,
+        from_disk: fn(&Path) -> io::Result<Vec<u8>>,
+    ) -> io::Result<Vec<u8>> {
         let key = self.key(path);
         if let Some(text) = self.memory_layer(&key) {
             self.lock().files.insert(from_path(&key), Content::Text(text.to_owned()));
@@ -213,7 +229,8 @@ impl Files {
                 None => Err(io::ErrorKind::NotFound.into()),
             };
         }
-        let bytes = self.overlay.as_ref().map_or_else(|| from_disk(path), |overlay| overlay.read(&key))?;
+        let bytes =
+            self.overlay.as_ref().map_or_else(|| from_disk(path), |overlay| overlay.read(&key))?;
         let content = match String::from_utf8(bytes.clone()) {
             Ok(text) => Content::Text(text),
             Err(_) => Content::Bytes(bytes.clone()),
@@ -227,8 +244,8 @@ impl Files {
         !self.snapshot_only && self.overlay.is_none()
     }
 
-    /// Records `text` in place of the file that it was converted from. The snapshot then needs no conversion,
-    /// and none of the files that the conversion has read.
+    /// Records `text` in place of the file that it was converted from. The snapshot then needs no
+    /// conversion, and none of the files that the conversion has read.
     pub(crate) fn record_converted(&self, path: &Path, text: &str) {
         let key = from_path(&self.key(path));
         self.lock().files.insert(key, Content::Text(text.to_owned()));
@@ -247,25 +264,34 @@ impl Files {
 
         if self.snapshot_only {
             let seen = self.lock().layers.get(&from_path(&key)).cloned().unwrap_or_default();
-            // A relative path was recorded in the daemon's working directory, which another reader may not
-            // have.
+            // A relative path was recorded in the daemon's working directory, which another reader
+            // may not have.
             let beside = |layer: PathBuf| match layer.file_name() {
-                Some(name) if layer.is_relative() && is_toml(&layer) => path.with_extension("d").join(name),
+                Some(name) if layer.is_relative() && is_toml(&layer) => {
+                    path.with_extension("d").join(name)
+                }
                 _ => layer,
             };
             return whole(seen.iter().map(|layer| beside(to_path(layer))).collect());
         }
 
         let dir = path.with_extension("d");
-        let entries =
-            self.overlay.as_ref().map_or_else(|| input::list(&dir), |overlay| overlay.list(&absolute(&dir)));
+        let entries = self
+            .overlay
+            .as_ref()
+            .map_or_else(|| input::list(&dir), |overlay| overlay.list(&absolute(&dir)));
         let mut layers = match entries {
             Ok(entries) => entries,
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
                 Vec::new()
             }
-            // Return the unreadable directory itself as a layer. Reading it then reports the error, so no
-            // tree is planned without its layers.
+            // Return the unreadable directory itself as a layer. Reading it then reports the error,
+            // so no tree is planned without its layers.
             Err(_) => return whole(vec![dir]),
         };
 
@@ -280,8 +306,10 @@ impl Files {
         if self.snapshot_only {
             return self.lock().links.get(&from_path(&key)).map_or(key, |itself| to_path(itself));
         }
-        let itself =
-            self.overlay.as_ref().map_or_else(|| input::resolved(path), |overlay| overlay.resolve(&key));
+        let itself = self
+            .overlay
+            .as_ref()
+            .map_or_else(|| input::resolved(path), |overlay| overlay.resolve(&key));
         self.lock().links.insert(from_path(&key), from_path(&itself));
         itself
     }
@@ -349,7 +377,8 @@ impl Seen {
     }
 }
 
-/// Returns the path of the file in which `apply -H` lists the layers that it has copied for a tree file.
+/// Returns the path of the file in which `apply -H` lists the layers that it has copied for a tree
+/// file.
 pub(crate) fn list_of_copied_layers(file: &Path) -> PathBuf {
     file.with_file_name(format!(".{}.copied", file.file_name().unwrap_or_default().display()))
 }
@@ -398,10 +427,12 @@ mod tests {
     fn an_unreadable_layer_directory_is_an_error() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("t.toml");
-        std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\n").expect("a file");
+        std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\n")
+            .expect("a file");
         let options = crate::tree::Options::default();
         assert!(crate::tree::load(&file, &options).is_ok(), "it has none");
-        // A link loop stands in for a directory without permissions, because root can read any directory.
+        // A link loop stands in for a directory without permissions, because root can read any
+        // directory.
         std::os::unix::fs::symlink("t.d", dir.path().join("t.d")).expect("a link");
         let wrong = crate::tree::load(&file, &options).expect_err("what is in them is not known");
         assert!(wrong[0].message.contains("t.d: "), "{wrong:?}");

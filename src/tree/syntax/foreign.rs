@@ -1,5 +1,5 @@
-//! Recognizes the files of other tools that `woodward import` can convert. Some are also converted while they
-//! are read.
+//! Recognizes the files of other tools that `woodward import` can convert. Some are also converted
+//! while they are read.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,7 +24,8 @@ pub(crate) struct Request<'a> {
     pub vars: &'a [(String, String)],
 }
 
-/// The text of a tree, and the ways in which it behaves differently from the file that it was converted from.
+/// The text of a tree, and the ways in which it behaves differently from the file that it was
+/// converted from.
 pub(crate) struct Converted {
     pub text: String,
     pub warnings: Vec<String>,
@@ -55,7 +56,8 @@ pub(crate) struct Foreign {
 }
 
 fn is_supervisord_section(line: &str) -> bool {
-    let headers = ["[supervisord]", "[program:", "[include]", "[eventlistener:", "[unix_http_server]"];
+    let headers =
+        ["[supervisord]", "[program:", "[include]", "[eventlistener:", "[unix_http_server]"];
     headers.iter().any(|header| line.trim_start().starts_with(header))
 }
 
@@ -65,7 +67,9 @@ impl Foreign {
         let has_line = |start: &str| text.lines().any(|line| line.starts_with(start));
         let (what, format) = match path.extension().and_then(|ending| ending.to_str()) {
             Some("toml") => return None,
-            _ if path.file_stem().is_some_and(|stem| stem == "Procfile") => ("a Procfile", Format::Procfile),
+            _ if path.file_stem().is_some_and(|stem| stem == "Procfile") => {
+                ("a Procfile", Format::Procfile)
+            }
             Some("yaml" | "yml") if has_line("services:") => ("a Compose file", Format::Compose),
             _ if text.lines().any(is_supervisord_section) => {
                 ("a supervisord configuration", Format::Supervisord)
@@ -85,6 +89,9 @@ impl Foreign {
             Format::Compose => "compose",
             Format::Supervisord => "supervisord",
         };
-        format!("woodward import {command} {} -o imported.toml", shlex::try_quote(&path).unwrap_or_default())
+        format!(
+            "woodward import {command} {} -o imported.toml",
+            shlex::try_quote(&path).unwrap_or_default()
+        )
     }
 }

@@ -1,7 +1,7 @@
 //! Finds out which tree a file stands for, even if the tree is invalid.
 //!
-//! A *pointer file* has `include` as its only key, and stands for the file that it names. Unlike a symbolic
-//! link, it leaves `${dir}` and the layers of that file where they are.
+//! A *pointer file* has `include` as its only key, and stands for the file that it names. Unlike a
+//! symbolic link, it leaves `${dir}` and the layers of that file where they are.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -48,8 +48,8 @@ pub(crate) fn is_disabled(file: &Path) -> bool {
     input::peek(file, DISABLED.len()).is_some_and(|start| start == DISABLED.as_bytes())
 }
 
-/// Returns the ID of the tree in a file. The file must be valid only if the ID has variables, or if a layer
-/// may replace it.
+/// Returns the ID of the tree in a file. The file must be valid only if the ID has variables, or if
+/// a layer may replace it.
 pub(crate) fn tree_id(file: &Path, options: &Options) -> Option<String> {
     let planned = || Some(tree::load(file, options).ok()?.0.tree.id.to_string());
     if options.files.layers(&follow_pointer(file)).is_empty() {
@@ -64,15 +64,16 @@ pub(crate) fn name_of(file: &Path) -> String {
     super::write::id(&file.file_stem().unwrap_or_default().to_string_lossy())
 }
 
-/// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the file are
-/// ignored, so that a tree started from an earlier version of it can still be found.
+/// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the
+/// file are ignored, so that a tree started from an earlier version of it can still be found.
 pub(crate) fn literal_tree_id(file: &Path) -> Option<String> {
     let mut text = read_text(file)?;
     if let Some(target) = target_in(file, &text) {
         text = read_text(&target)?;
     }
 
-    // The keys of the root come before the first header, so the children of a large tree need not be parsed.
+    // The keys of the root come before the first header, so the children of a large tree need not
+    // be parsed.
     let head = text.split_once("\n[").and_then(|(head, _)| toml::de::DeTable::parse(head).ok());
     let head = head.filter(|head| head.get_ref().contains_key("id"));
     let table = head.unwrap_or_else(|| toml::de::DeTable::parse_recoverable(&text).0);

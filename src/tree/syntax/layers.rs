@@ -21,9 +21,14 @@ use crate::util::diagnostic::source::{self, Source, Span};
 use crate::util::input;
 use crate::util::values::encoding;
 
-/// Reads and parses one file. If it cannot be read, the error is reported at `named`, the position that
-/// refers to the file.
-pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<Span>) -> Option<Table> {
+/// Reads and parses one file. If it cannot be read, the error is reported at `named`, the position
+/// that refers to the file.
+pub fn read_file(
+    vars: &mut Variables,
+    path: &Path,
+    scope: usize,
+    named: Option<Span>,
+) -> Option<Table> {
     let wrong = |vars: &mut Variables, why: String| {
         let message = format!("cannot read {}: {why}", path.display());
         match named {
@@ -80,7 +85,12 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
 }
 
 /// Returns the tree that the file of another tool stands for, or reports why there is none.
-fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -> Option<Converted> {
+fn convert(
+    vars: &mut Variables,
+    path: &Path,
+    foreign: Foreign,
+    is_root: bool,
+) -> Option<Converted> {
     let request = foreign::Request {
         format: foreign.format,
         path,
@@ -105,7 +115,8 @@ fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -
             }
         }
         None => {
-            let message = format!("cannot read {}: it is {}, not a tree file", path.display(), foreign.what);
+            let message =
+                format!("cannot read {}: it is {}, not a tree file", path.display(), foreign.what);
             let hint = format!("convert it with: {}", foreign.import_command(path));
             vars.report.without_span(Severity::Error, message).hint(hint);
         }
@@ -114,7 +125,12 @@ fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -
 }
 
 /// Reads a tree file with its layers. At the root, it follows a pointer file.
-pub fn read_tree(vars: &mut Variables, path: &Path, scope: usize, named: Option<Span>) -> Option<Table> {
+pub fn read_tree(
+    vars: &mut Variables,
+    path: &Path,
+    scope: usize,
+    named: Option<Span>,
+) -> Option<Table> {
     let mut tree = read_file(vars, path, scope, named)?;
     let mut layers = vars.files.layers(path);
 
@@ -122,7 +138,8 @@ pub fn read_tree(vars: &mut Variables, path: &Path, scope: usize, named: Option<
         let target = super::head::target_of(path, include);
         let span = entry.value.span;
         for layer in layers {
-            let message = format!("{} is ignored, because this file only points to another", layer.display());
+            let message =
+                format!("{} is ignored, because this file only points to another", layer.display());
             vars.report
                 .warning(span, message)
                 .hint(format!("move it to {}", target.with_extension("d").display()));
@@ -143,17 +160,20 @@ pub fn read_tree(vars: &mut Variables, path: &Path, scope: usize, named: Option<
     Some(tree)
 }
 
-/// Drops the parts of a layer that concern groups which `supervisorctl` has removed from `base`. They would
-/// otherwise become new children.
+/// Drops the parts of a layer that concern groups which `supervisorctl` has removed from `base`.
+/// They would otherwise become new children.
 fn drop_removed_groups(layer: &mut Table, base: &Table, removed: &RemovedGroups) {
     layer.retain_tables("child", |priority| {
-        let Some((id, groups)) = priority.text("id").and_then(|id| removed.get_key_value(id)) else {
+        let Some((id, groups)) = priority.text("id").and_then(|id| removed.get_key_value(id))
+        else {
             return true;
         };
-        priority.retain_tables("child", |group| group.text("id").is_none_or(|id| !groups.contains(id)));
+        priority
+            .retain_tables("child", |group| group.text("id").is_none_or(|id| !groups.contains(id)));
 
         let mut in_base = base.tables("child").chain(&base.overlays);
-        priority.tables("child").next().is_some() || in_base.any(|child| child.text("id") == Some(id))
+        priority.tables("child").next().is_some()
+            || in_base.any(|child| child.text("id") == Some(id))
     });
 }
 
@@ -186,8 +206,8 @@ pub fn merge(base: &mut Table, over: Table) {
     }
 }
 
-/// Returns the entries of a service after its own table has been merged into the `defaults`. Only the keys
-/// that both have are copied.
+/// Returns the entries of a service after its own table has been merged into the `defaults`. Only
+/// the keys that both have are copied.
 pub fn inherit<'t>(
     defaults: impl Iterator<Item = &'t TableEntry>,
     own: &'t Table,
@@ -223,8 +243,8 @@ fn merge_entry(below: &mut TableEntry, entry: TableEntry) {
     }
 }
 
-/// Merges each child in `over` into the base child with the same ID, or adds it as an overlay. If several
-/// match, the first one in the file is preferred to one from an earlier layer.
+/// Merges each child in `over` into the base child with the same ID, or adds it as an overlay. If
+/// several match, the first one in the file is preferred to one from an earlier layer.
 fn merge_children(base: &mut Table, over: Vec<Table>) {
     let entry = base.entries.iter_mut().find(|entry| entry.key == "child");
     let list = entry.and_then(|entry| match &mut entry.value.data {
@@ -259,8 +279,8 @@ fn merge_children(base: &mut Table, over: Vec<Table>) {
     base.overlays.extend(new);
 }
 
-/// Removes the base table's probe and its related keys if `over` has a probe. `class` and `every` replace
-/// each other in the same way.
+/// Removes the base table's probe and its related keys if `over` has a probe. `class` and `every`
+/// replace each other in the same way.
 fn replace_probe(below: &mut Table, over: &Table) {
     replace_alternative(below, over, ["every", "class"]);
     if over.entries.iter().any(|entry| keys::is_probe(&entry.key)) {
@@ -285,7 +305,8 @@ pub fn describe_io_error(error: &std::io::Error) -> String {
         std::io::ErrorKind::IsADirectory => "it is a directory".to_owned(),
         _ => {
             let text = error.to_string();
-            text.split_once(" (os error").map_or_else(|| text.clone(), |(text, _)| text.to_lowercase())
+            text.split_once(" (os error")
+                .map_or_else(|| text.clone(), |(text, _)| text.to_lowercase())
         }
     }
 }

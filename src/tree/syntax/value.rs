@@ -1,8 +1,8 @@
 //! TOML values that keep their source positions and the order of their keys.
 //!
-//! The `toml` crate parses the text and continues after a syntax error, so all errors are reported. It
-//! accepts TOML 1.1. This module rejects inline tables that are not valid TOML 1.0, such as one that spans
-//! several lines, so that any other tool can read a tree file.
+//! The `toml` crate parses the text and continues after a syntax error, so all errors are reported.
+//! It accepts TOML 1.1. This module rejects inline tables that are not valid TOML 1.0, such as one
+//! that spans several lines, so that any other tool can read a tree file.
 
 use std::collections::HashMap;
 
@@ -50,8 +50,8 @@ pub struct Table {
     pub span: Span,
     /// The entries, in the order in which they are written.
     pub entries: Vec<TableEntry>,
-    /// Children from layers that match no child in the base file yet. Each is either an item of an `each` or
-    /// a new child.
+    /// Children from layers that match no child in the base file yet. Each is either an item of an
+    /// `each` or a new child.
     pub overlays: Vec<Table>,
 }
 
@@ -83,7 +83,8 @@ impl Table {
         self.entries.iter().map(|entry| entry.value.count_values()).sum()
     }
 
-    /// Returns the position of each key in [`Table::entries`], for a caller that looks up many keys.
+    /// Returns the position of each key in [`Table::entries`], for a caller that looks up many
+    /// keys.
     pub(crate) fn positions(&self) -> HashMap<String, usize> {
         self.entries.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect()
     }
@@ -93,7 +94,8 @@ impl Table {
         self.entries.iter().find(|entry| entry.key == key)
     }
 
-    /// Returns the entry that the table of a service has for `key`, which may be inside another table.
+    /// Returns the entry that the table of a service has for `key`, which may be inside another
+    /// table.
     pub(crate) fn entry_of(&self, key: ServiceKey) -> Option<&TableEntry> {
         match key.table {
             Some(table) => self.get(table.name)?.table()?.entry(key.key.name),
@@ -199,7 +201,8 @@ pub fn parse(report: &mut Report, file: FileId) -> Table {
             break;
         }
         let range = error.span().unwrap_or(0..0);
-        let message = diagnostic::toml_message(&error).lines().next().unwrap_or("not TOML").to_owned();
+        let message =
+            diagnostic::toml_message(&error).lines().next().unwrap_or("not TOML").to_owned();
         if is_octal(number_at(&text, range.start)) {
             // This error is reported with a hint when the number is converted.
             continue;
@@ -209,9 +212,10 @@ pub fn parse(report: &mut Report, file: FileId) -> Table {
             continue;
         }
 
-        let twice = if message == "duplicate key" { first_definition_line(&text, &range) } else { None };
-        let message =
-            message + &twice.map(|line| format!("; the first one is on line {line}")).unwrap_or_default();
+        let twice =
+            if message == "duplicate key" { first_definition_line(&text, &range) } else { None };
+        let message = message
+            + &twice.map(|line| format!("; the first one is on line {line}")).unwrap_or_default();
         report.error(span(file, &range), message).maybe_hint(syntax_hint(&text, &range));
     }
     let mut convert = Converter { report, file, text: &text };
@@ -229,18 +233,22 @@ fn first_definition_line(text: &str, range: &std::ops::Range<usize>) -> Option<u
     let key = text.get(range.clone())?;
     let lines: Vec<&str> = text.get(..range.start)?.lines().map(str::trim_start).collect();
     let same = lines.iter().enumerate().rev().take_while(|(_, line)| !line.starts_with('['));
-    let is_key = |line: &str| line.strip_prefix(key).is_some_and(|rest| rest.trim_start().starts_with('='));
+    let is_key =
+        |line: &str| line.strip_prefix(key).is_some_and(|rest| rest.trim_start().starts_with('='));
     let (at, _) = same.filter(|(_, line)| is_key(line)).last()?;
     Some(at + 1)
 }
 
-/// Returns a hint for a syntax error that comes from a word processor, from YAML, or from missing quotes.
+/// Returns a hint for a syntax error that comes from a word processor, from YAML, or from missing
+/// quotes.
 fn syntax_hint(text: &str, range: &std::ops::Range<usize>) -> Option<String> {
     let rest = text.get(range.start..)?;
     let line = rest.lines().next().unwrap_or_default();
     let first = line.chars().next()?;
     let odd = |c: char| {
-        c != ' ' && c != '\t' && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}' | '\u{2060}'))
+        c != ' '
+            && c != '\t'
+            && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}' | '\u{2060}'))
     };
     if odd(first) {
         return Some(format!(
@@ -254,14 +262,15 @@ fn syntax_hint(text: &str, range: &std::ops::Range<usize>) -> Option<String> {
     if first == ':' {
         return Some("write =".to_owned());
     }
-    let value = text.get(range.clone())?.trim().trim_end_matches(';').trim_matches(is_typographic_quote);
+    let value =
+        text.get(range.clone())?.trim().trim_end_matches(';').trim_matches(is_typographic_quote);
     let is_value = text[..range.start].trim_end_matches([' ', '\t']).ends_with('=');
     let word = is_value && !value.is_empty() && !value.contains(['"', '\'', '\\', '\n', '{', '[']);
     word.then(|| format!("write \"{value}\""))
 }
 
-/// Returns whether `c` is one of the quotes that word processors and chat programs substitute for `"` and
-/// `'`.
+/// Returns whether `c` is one of the quotes that word processors and chat programs substitute for
+/// `"` and `'`.
 fn is_typographic_quote(c: char) -> bool {
     matches!(c, '\u{201c}'..='\u{201f}' | '\u{2018}'..='\u{201a}' | '\u{ab}' | '\u{bb}')
 }
@@ -274,8 +283,8 @@ fn number_at(text: &str, at: usize) -> &str {
     &rest[..rest.bytes().take_while(u8::is_ascii_digit).count()]
 }
 
-/// Returns whether `digits` is a number such as `022`. Shells and supervisord write masks this way, but TOML
-/// does not allow it.
+/// Returns whether `digits` is a number such as `022`. Shells and supervisord write masks this way,
+/// but TOML does not allow it.
 fn is_octal(digits: &str) -> bool {
     digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit())
 }
@@ -309,7 +318,8 @@ impl Converter<'_> {
             DeValue::String(text) => {
                 self.check_utf8(at, &text);
                 let typographic = self.text[range.clone()].starts_with(is_typographic_quote);
-                let text = if typographic { text.trim_matches(is_typographic_quote) } else { &text };
+                let text =
+                    if typographic { text.trim_matches(is_typographic_quote) } else { &text };
                 Data::Text(text.to_owned())
             }
             DeValue::Integer(_) if is_octal(&self.text[range.clone()]) => {
@@ -318,17 +328,21 @@ impl Converter<'_> {
                 self.report.error(at, message).hint(format!("write \"{digits}\""));
                 Data::Text(digits.to_owned())
             }
-            DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
-                Ok(number) => Data::Integer(number),
-                Err(_) => {
-                    self.report.error(at, "the number does not fit into 64 bits");
-                    Data::Integer(0)
+            DeValue::Integer(number) => {
+                match i64::from_str_radix(number.as_str(), number.radix()) {
+                    Ok(number) => Data::Integer(number),
+                    Err(_) => {
+                        self.report.error(at, "the number does not fit into 64 bits");
+                        Data::Integer(0)
+                    }
                 }
-            },
+            }
             DeValue::Float(number) => Data::Float(number.as_str().parse().unwrap_or(f64::NAN)),
             DeValue::Boolean(boolean) => Data::Boolean(boolean),
             DeValue::Datetime(_) => Data::Date,
-            DeValue::Array(list) => Data::List(list.into_iter().map(|value| self.value(value)).collect()),
+            DeValue::Array(list) => {
+                Data::List(list.into_iter().map(|value| self.value(value)).collect())
+            }
             DeValue::Table(table) => {
                 let table = self.table(table, &range);
                 self.check_inline_table(&table);
@@ -339,18 +353,20 @@ impl Converter<'_> {
         Value { span: at, data }
     }
 
-    /// Reports bytes that are not UTF-8. They are allowed in comments, but in a key or value they would
-    /// change its meaning.
+    /// Reports bytes that are not UTF-8. They are allowed in comments, but in a key or value they
+    /// would change its meaning.
     fn check_utf8(&mut self, at: Span, text: &str) {
         if !text.is_ascii()
             && let Some(byte) = text.chars().find_map(encoding::raw_byte)
         {
-            let message = format!("the byte 0x{byte:02X} here is not UTF-8: the file may be in Latin-1");
+            let message =
+                format!("the byte 0x{byte:02X} here is not UTF-8: the file may be in Latin-1");
             self.report.error(at, message).hint("save the file as UTF-8");
         }
     }
 
-    /// Enforces the TOML 1.0 rules for inline tables: no line breaks between entries, and no trailing comma.
+    /// Enforces the TOML 1.0 rules for inline tables: no line breaks between entries, and no
+    /// trailing comma.
     fn check_inline_table(&mut self, table: &Table) {
         let text = self.report.sources.text(table.span);
         if !(text.starts_with('{') && text.ends_with('}')) {
@@ -360,7 +376,8 @@ impl Converter<'_> {
         let mut broken = false;
         for entry in &table.entries {
             broken |= self.has_line_break(at, entry.key_span.start as usize);
-            broken |= self.has_line_break(entry.key_span.end as usize, entry.value.span.start as usize);
+            broken |=
+                self.has_line_break(entry.key_span.end as usize, entry.value.span.start as usize);
             at = entry.value.span.end as usize;
         }
         broken |= self.has_line_break(at, table.span.end as usize);
@@ -368,8 +385,10 @@ impl Converter<'_> {
             self.report
                 .error(table.span, "TOML 1.0 does not allow an inline table to span several lines")
                 .hint("keep it on one line, or write dotted keys or a [header]");
-        } else if self.text.get(at..table.span.end as usize).is_some_and(|rest| rest.contains(',')) {
-            self.report.error(table.span, "TOML 1.0 does not allow a trailing comma in an inline table");
+        } else if self.text.get(at..table.span.end as usize).is_some_and(|rest| rest.contains(','))
+        {
+            self.report
+                .error(table.span, "TOML 1.0 does not allow a trailing comma in an inline table");
         }
     }
 

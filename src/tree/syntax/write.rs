@@ -22,8 +22,8 @@ pub struct Node {
     pub children: Vec<Node>,
 }
 
-/// The placeholder for the host name in a value. It becomes `${host}` on output, whereas any literal `${` is
-/// escaped.
+/// The placeholder for the host name in a value. It becomes `${host}` on output, whereas any
+/// literal `${` is escaped.
 pub const HOST: &str = "\u{f8ff}";
 
 /// Formats a TOML string.
@@ -49,14 +49,18 @@ pub fn list<T: AsRef<str>>(items: impl IntoIterator<Item = T>) -> String {
 
 /// Formats a TOML inline table, quoting keys where necessary.
 pub fn table<K: AsRef<str>>(pairs: impl IntoIterator<Item = (K, String)>) -> String {
-    let pairs: Vec<String> =
-        pairs.into_iter().map(|(name, value)| format!("{} = {value}", key(name.as_ref()))).collect();
+    let pairs: Vec<String> = pairs
+        .into_iter()
+        .map(|(name, value)| format!("{} = {value}", key(name.as_ref())))
+        .collect();
     if pairs.is_empty() { "{}".to_owned() } else { format!("{{ {} }}", pairs.join(", ")) }
 }
 
 /// Turns a name into a valid id by replacing invalid characters with `_`.
 pub fn id(name: &str) -> String {
-    name.chars().map(|c| if c.is_ascii_alphanumeric() || "_.:@-".contains(c) { c } else { '_' }).collect()
+    name.chars()
+        .map(|c| if c.is_ascii_alphanumeric() || "_.:@-".contains(c) { c } else { '_' })
+        .collect()
 }
 
 impl Node {
@@ -94,7 +98,9 @@ impl Node {
         writeln!(out, "{indent}[[{header}]]").expect("a string takes everything");
         self.write_keys(out, indent);
         let deeper = format!("{indent}  ");
-        self.children.iter().for_each(|child| child.write_as_child(out, &format!("{header}.child"), &deeper));
+        self.children
+            .iter()
+            .for_each(|child| child.write_as_child(out, &format!("{header}.child"), &deeper));
     }
 }
 
@@ -112,9 +118,13 @@ mod tests {
 
     #[test]
     fn any_name_is_a_valid_key() {
-        assert_eq!(table([("A_b-1", string("x")), ("a.b", string("y"))]), r#"{ A_b-1 = "x", "a.b" = "y" }"#);
+        assert_eq!(
+            table([("A_b-1", string("x")), ("a.b", string("y"))]),
+            r#"{ A_b-1 = "x", "a.b" = "y" }"#
+        );
         for name in ["", "a = 0", "A\\B'C", "A'\"\"", "a\nb\u{7f}"] {
-            let read: toml::Table = format!("t = {}", table([(name, string("x"))])).parse().expect(name);
+            let read: toml::Table =
+                format!("t = {}", table([(name, string("x"))])).parse().expect(name);
             assert_eq!(read["t"][name].as_str(), Some("x"));
         }
     }

@@ -1,5 +1,5 @@
-//! Records the value and position of each key of each child, for the output of `plan FILE PATH` and the
-//! preview of an apply.
+//! Records the value and position of each key of each child, for the output of `plan FILE PATH` and
+//! the preview of an apply.
 
 use std::collections::HashMap;
 
@@ -45,8 +45,8 @@ pub(crate) struct ExportedKey {
 /// The tables whose defaults apply even if the table is not written.
 const IMPLICIT_TABLES: &[&str] = &["backoff", "ready", "stop"];
 
-/// The keys of all children of a tree. They are formatted on demand, because an apply shows only the few that
-/// change.
+/// The keys of all children of a tree. They are formatted on demand, because an apply shows only
+/// the few that change.
 #[derive(Default)]
 pub(crate) struct TreeKeys {
     pub(in crate::tree) children: Vec<ChildKeys>,
@@ -86,7 +86,8 @@ impl TreeKeys {
     }
 }
 
-/// Masks only the known secrets: `apply` compares the values, and must notice a new password in a URL.
+/// Masks only the known secrets: `apply` compares the values, and must notice a new password in a
+/// URL.
 pub(in crate::tree) fn hide_secrets(written: &mut [WrittenKey], secrets: &[String]) {
     written.iter_mut().for_each(|key| key.value = hide_known(secrets, &key.value));
 }
@@ -95,15 +96,27 @@ pub(in crate::tree) fn hide_secrets(written: &mut [WrittenKey], secrets: &[Strin
 pub(crate) struct ChildKeys {
     path: String,
     settings: DecodedTable,
-    /// The keys that the child can have, which tell a service from a template and from a supervisor.
+    /// The keys that the child can have, which tell a service from a template and from a
+    /// supervisor.
     allowed: Keys,
     otp: bool,
     environment: Environment,
 }
 
 impl ChildKeys {
-    pub(in crate::tree) fn new(path: &str, settings: DecodedTable, allowed: Keys, otp: bool) -> ChildKeys {
-        ChildKeys { path: path.to_owned(), settings, allowed, otp, environment: Environment::default() }
+    pub(in crate::tree) fn new(
+        path: &str,
+        settings: DecodedTable,
+        allowed: Keys,
+        otp: bool,
+    ) -> ChildKeys {
+        ChildKeys {
+            path: path.to_owned(),
+            settings,
+            allowed,
+            otp,
+            environment: Environment::default(),
+        }
     }
 
     /// Adds the environment of a service.
@@ -111,7 +124,8 @@ impl ChildKeys {
         ChildKeys { environment, ..self }
     }
 
-    /// Returns the name, value and position of each variable that the tree sets. A value from a file is left out.
+    /// Returns the name, value and position of each variable that the tree sets. A value from a
+    /// file is left out.
     fn variables(&self) -> impl Iterator<Item = (&str, Option<&str>, Span)> {
         self.environment.added().filter_map(|(name, (value, from))| match from {
             EnvSource::Inherited => None,
@@ -129,7 +143,13 @@ impl ChildKeys {
     }
 
     #[cfg(feature = "full")]
-    fn push_unproved(&self, into: &mut Vec<UnprovedKey>, table: &DecodedTable, at: Keys, prefix: &str) {
+    fn push_unproved(
+        &self,
+        into: &mut Vec<UnprovedKey>,
+        table: &DecodedTable,
+        at: Keys,
+        prefix: &str,
+    ) {
         use keys::Proof;
 
         for entry in &table.entries {
@@ -146,7 +166,9 @@ impl ChildKeys {
                 (_, TypedValue::Off, _) | (Proof::Unneeded | Proof::Directive, ..) => continue,
                 _ if is_default => continue,
                 (Proof::Differs(deviation), ..) => (name, Some(deviation)),
-                (Proof::None, ..) if !matches!(key.kind, Kind::Table(_) | Kind::Tables(_)) => (name, None),
+                (Proof::None, ..) if !matches!(key.kind, Kind::Table(_) | Kind::Tables(_)) => {
+                    (name, None)
+                }
                 (_, _, Some(tables)) => {
                     for table in tables {
                         self.push_unproved(into, table, key.kind.inner_keys(), &format!("{name}."));
@@ -154,7 +176,9 @@ impl ChildKeys {
                     continue;
                 }
                 (Proof::Equal, ..) => continue,
-                (Proof::EqualFor(words), TypedValue::Word(word), _) if words.contains(word) => continue,
+                (Proof::EqualFor(words), TypedValue::Word(word), _) if words.contains(word) => {
+                    continue;
+                }
                 (Proof::EqualFor(_), value, _) => (format!("{name} = {value}"), None),
                 (Proof::None, ..) => (name, None),
             };
@@ -162,12 +186,14 @@ impl ChildKeys {
         }
     }
 
-    /// Returns the keys that are set. Those inside a table are listed if they have an entry of their own.
+    /// Returns the keys that are set. Those inside a table are listed if they have an entry of
+    /// their own.
     #[cfg(feature = "full")]
     pub(crate) fn exported(&self) -> Vec<ExportedKey> {
         let is_default = |key: &Key, value: &TypedValue| {
             let text = value.to_string();
-            text == default_text(key, false) || key.default.is_empty() && ["false", "[]"].contains(&&*text)
+            text == default_text(key, false)
+                || key.default.is_empty() && ["false", "[]"].contains(&&*text)
         };
 
         let mut found = Vec::new();
@@ -191,7 +217,11 @@ impl ChildKeys {
                     && let Some(plain) = inner.plain
                 {
                     let name = format!("{}.{}", key.name, inner.name);
-                    found.push(ExportedKey { name, plain, is_default: is_default(inner, &entry.typed) });
+                    found.push(ExportedKey {
+                        name,
+                        plain,
+                        is_default: is_default(inner, &entry.typed),
+                    });
                 }
             }
         }
@@ -213,7 +243,8 @@ impl ChildKeys {
             && self.settings.has_same_values(&other.settings)
     }
 
-    /// Formats the keys that are set, the defaults of those that are not, and the environment variables.
+    /// Formats the keys that are set, the defaults of those that are not, and the environment
+    /// variables.
     pub(in crate::tree) fn written(&self, sources: &Sources) -> Vec<WrittenKey> {
         let path = &self.path;
         let mut list = Vec::new();
@@ -247,7 +278,9 @@ fn defaults(settings: &DecodedTable, at: Keys, otp: bool) -> Vec<(String, String
             || (key.name == "lost_timeout" && !has_provider);
         match key.kind {
             Kind::Table(inner) => match settings.get(key.name) {
-                Some(TypedValue::Table(table)) => push_defaults(&mut unwritten, table, inner, key.name),
+                Some(TypedValue::Table(table)) => {
+                    push_defaults(&mut unwritten, table, inner, key.name)
+                }
                 None if worker && IMPLICIT_TABLES.contains(&key.name) && !none => {
                     push_defaults(&mut unwritten, &DecodedTable::default(), inner, key.name);
                 }
@@ -283,10 +316,17 @@ fn push_written(
                 for (name, value) in headers {
                     let key = format!("{key}.{name}");
                     let place = Some(sources.place(setting.span));
-                    list.push(WrittenKey { path: path.to_owned(), key, value: quoted(value), place });
+                    list.push(WrittenKey {
+                        path: path.to_owned(),
+                        key,
+                        value: quoted(value),
+                        place,
+                    });
                 }
             }
-            TypedValue::Table(table) => push_written(list, sources, path, table, &format!("{key}.")),
+            TypedValue::Table(table) => {
+                push_written(list, sources, path, table, &format!("{key}."))
+            }
             typed => {
                 let value = typed.to_string();
                 let place = Some(sources.place(setting.span));
@@ -311,7 +351,9 @@ fn default_text(key: &Key, otp: bool) -> String {
         _ => key.default,
     };
     match key.kind {
-        Kind::Boolean | Kind::Integer(..) | Kind::Number(..) | Kind::BooleanOrNames => text.to_owned(),
+        Kind::Boolean | Kind::Integer(..) | Kind::Number(..) | Kind::BooleanOrNames => {
+            text.to_owned()
+        }
         _ => format!("\"{text}\""),
     }
 }

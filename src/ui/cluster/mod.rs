@@ -1,5 +1,5 @@
-//! Renders the page of `woodward cluster status`: which nodes are alive, and where each group runs, since
-//! when and why.
+//! Renders the page of `woodward cluster status`: which nodes are alive, and where each group runs,
+//! since when and why.
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::cluster::store::etcd::{is_full, is_locked, is_separate};
@@ -10,7 +10,8 @@ use crate::record::analysis::condition::Condition;
 use crate::util::sort::StableSort;
 use crate::util::values::durations::{compact, tenths};
 
-/// The layout of a row: the start of the second column, the end of the third, and the start of the last.
+/// The layout of a row: the start of the second column, the end of the third, and the start of the
+/// last.
 const SECOND_COLUMN_START: usize = 18;
 const THIRD_COLUMN_END: usize = 45;
 const LAST_COLUMN_START: usize = 48;
@@ -20,7 +21,8 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
     let sheet = &report.sheet;
     let mut out = header(report, style);
     let heading = |first: &str, second: &str, third: &str, last: &str| {
-        let left = format!("{first}{}{second}", blanks(SECOND_COLUMN_START.saturating_sub(width(first))));
+        let left =
+            format!("{first}{}{second}", blanks(SECOND_COLUMN_START.saturating_sub(width(first))));
         let gap = THIRD_COLUMN_END.saturating_sub(width(&left) + width(third));
         style.paint(Colour::Dim, format!("{left}{}{third}   {last}", blanks(gap)).trim_end()) + "\n"
     };
@@ -48,7 +50,8 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
 /// Renders the summary, which begins like `cluster woodward on gas01: degraded, 2 of 3 groups up`.
 fn header(report: &ClusterReport, style: Style) -> String {
     let sheet = &report.sheet;
-    let is_unwell = |part: &Part| sheet.is_up(part) && report.verdict(part).condition != Condition::Healthy;
+    let is_unwell =
+        |part: &Part| sheet.is_up(part) && report.verdict(part).condition != Condition::Healthy;
     let up = sheet.groups.iter().filter(|part| sheet.is_up(part)).count();
     let all = sheet.groups.iter().filter(|part| !is_retired(sheet, part)).count();
     let count = format!("{up} of {all} group{} up", if all == 1 { "" } else { "s" });
@@ -69,8 +72,12 @@ fn header(report: &ClusterReport, style: Style) -> String {
         () => ("running", Colour::Green),
     };
 
-    let mut out =
-        format!("cluster {} on {}: {}, {count}\n", sheet.cluster, sheet.node, style.paint(colour, word));
+    let mut out = format!(
+        "cluster {} on {}: {}, {count}\n",
+        sheet.cluster,
+        sheet.node,
+        style.paint(colour, word)
+    );
     let mut say = |text: &str| {
         wrap(text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     };
@@ -107,24 +114,29 @@ fn header(report: &ClusterReport, style: Style) -> String {
     out
 }
 
-/// Returns why this node can run no group and what has to happen first. Returns `None` if the node has a
-/// lease or is about to get one, or if the cluster is paused.
+/// Returns why this node can run no group and what has to happen first. Returns `None` if the node
+/// has a lease or is about to get one, or if the cluster is paused.
 pub(crate) fn outage(sheet: &Sheet) -> Option<(&'static str, String)> {
     match () {
         () if sheet.term.is_some() || sheet.pause.is_some() => None,
-        () if sheet.engine.is_some() => Some(("no quorum", "see crm_mon -A for details".to_owned())),
+        () if sheet.engine.is_some() => {
+            Some(("no quorum", "see crm_mon -A for details".to_owned()))
+        }
         () => Some((no_lease_reason(sheet)?, remedy(sheet))),
     }
 }
 
 /// Returns a short reason why this node has no lease, or `None` if the reason is unknown.
 fn no_lease_reason(sheet: &Sheet) -> Option<&'static str> {
-    let faults: Vec<&str> = sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
+    let faults: Vec<&str> =
+        sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
     Some(match sheet.absence? {
         Away::NoStore | Away::Joins if faults.iter().any(|fault| is_full(fault)) => "etcd is full",
         Away::NoStore if faults.iter().any(|fault| is_separate(fault)) => "etcd is not one cluster",
         Away::NoStore | Away::Joins if is_locked_out(sheet) => "etcd refuses this node",
-        Away::NoStore | Away::Joins if !faults.is_empty() && faults.len() * 2 >= sheet.store.len() => {
+        Away::NoStore | Away::Joins
+            if !faults.is_empty() && faults.len() * 2 >= sheet.store.len() =>
+        {
             "no quorum"
         }
         Away::NoStore if faults.is_empty() => "connecting to etcd",
@@ -174,10 +186,14 @@ fn faulty_agents(sheet: &Sheet, style: Style) -> String {
     let mut out = String::new();
     for look in &sheet.agents {
         let Some(fault) = &look.fault else { continue };
-        let text = format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node);
+        let text =
+            format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node);
         for (n, line) in wrap(&text, WIDTH - 2).iter().enumerate() {
-            let front =
-                if n == 0 { format!("{} ", style.paint(Colour::BoldRed, "!")) } else { "  ".to_owned() };
+            let front = if n == 0 {
+                format!("{} ", style.paint(Colour::BoldRed, "!"))
+            } else {
+                "  ".to_owned()
+            };
             out.push_str(&format!("{front}{line}\n"));
         }
     }
@@ -236,7 +252,8 @@ fn member_line(member: &sheet::Member, style: Style) -> String {
     let lines = wrap(&format!("{}{says}", member.member), WIDTH - 2);
     let mut out = String::new();
     for (n, line) in lines.iter().enumerate() {
-        let front = if n == 0 { format!("{} ", style.paint(colour, mark)) } else { "  ".to_owned() };
+        let front =
+            if n == 0 { format!("{} ", style.paint(colour, mark)) } else { "  ".to_owned() };
         out.push_str(&format!("{front}{line}\n"));
     }
     out
@@ -274,10 +291,16 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     }
     if let Some(probe) = &part.probe {
         why.push(match (probe.able, &probe.why) {
-            (None, _) => format!("checking whether {} can run the group before failback", probe.node),
+            (None, _) => {
+                format!("checking whether {} can run the group before failback", probe.node)
+            }
             (Some(true), _) => format!("{} can run it", probe.node),
             (Some(false), why) => {
-                format!("{} cannot run it: {}", probe.node, why.as_deref().unwrap_or("no reason given"))
+                format!(
+                    "{} cannot run it: {}",
+                    probe.node,
+                    why.as_deref().unwrap_or("no reason given")
+                )
             }
         });
     }
@@ -298,19 +321,24 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         let lines = [format!("it {}", without_causes(&survival.describe(host), part))]
             .into_iter()
             .chain(survival.advice.clone());
-        lines.flat_map(|text| wrap(&text, WIDTH - 4)).for_each(|line| out.push_str(&format!("    {line}\n")));
+        lines
+            .flat_map(|text| wrap(&text, WIDTH - 4))
+            .for_each(|line| out.push_str(&format!("    {line}\n")));
     }
 
     let failsafe = match report.failsafe(part) {
         Some(Failsafe::Ready) => Some("failsafe mode is ready".to_owned()),
-        Some(Failsafe::Unavailable { reason }) => Some(format!("failsafe mode is unavailable: {reason}")),
+        Some(Failsafe::Unavailable { reason }) => {
+            Some(format!("failsafe mode is unavailable: {reason}"))
+        }
         Some(Failsafe::Active) | None => None,
     };
     for line in failsafe.iter().flat_map(|text| wrap(text, WIDTH - 4)) {
         out.push_str(&format!("    {line}\n"));
     }
     if !part.differ.is_empty() {
-        let text = format!("its tree file differs on {}, or its variables do", part.differ.join(", "));
+        let text =
+            format!("its tree file differs on {}, or its variables do", part.differ.join(", "));
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
     }
 
@@ -332,35 +360,42 @@ fn avoided_nodes(part: &Part) -> Vec<String> {
         }
     }
 
-    causes.iter().map(|(cause, nodes)| format!("will not retry {}: {cause}", nodes.join(" or "))).collect()
+    causes
+        .iter()
+        .map(|(cause, nodes)| format!("will not retry {}: {cause}", nodes.join(" or ")))
+        .collect()
 }
 
 /// Removes the causes from `text` that [`avoided_nodes`] shows at the full width of the page.
 fn without_causes(text: &str, part: &Part) -> String {
     let avoided = part.candidates.iter().filter_map(|candidate| candidate.avoided.as_ref());
-    let mut causes: Vec<&str> = avoided.map(|it| it.why.as_str()).filter(|why| !why.is_empty()).collect();
+    let mut causes: Vec<&str> =
+        avoided.map(|it| it.why.as_str()).filter(|why| !why.is_empty()).collect();
     // One cause can be the beginning of another.
     causes.stable_sort_by_key(|cause| std::cmp::Reverse(cause.len()));
 
     causes.iter().fold(text.to_owned(), |text, cause| text.replace(&format!(": {cause}"), ""))
 }
 
-/// Returns a clause that explains why a group is not running although it has a node, or `None` if it is
-/// running as far as this node knows.
+/// Returns a clause that explains why a group is not running although it has a node, or `None` if
+/// it is running as far as this node knows.
 pub fn why_not_running(sheet: &Sheet, part: &Part) -> Option<String> {
     let name = part.node.as_deref()?;
     if sheet.engine.is_some() && sheet.term.is_none() {
         return Some("this node has no quorum, so run crm_mon -1 on another node".to_owned());
     }
     if let Some(waits) = &part.waits {
-        return Some(format!("{waits}; power off {name}, then run woodward cluster confirm {name}"));
+        return Some(format!(
+            "{waits}; power off {name}, then run woodward cluster confirm {name}"
+        ));
     }
     if sheet.engine.is_some() {
         return None;
     }
 
     let node = sheet.node(name)?;
-    let has_no_etcd = !sheet.store.is_empty() && sheet.store.iter().all(|member| member.fault.is_some());
+    let has_no_etcd =
+        !sheet.store.is_empty() && sheet.store.iter().all(|member| member.fault.is_some());
     match node.state {
         _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} has no lease")),
         Seen::Silent if sheet.term.is_none() || has_no_etcd && sheet.pause.is_none() => {
@@ -376,8 +411,10 @@ pub fn why_not_running(sheet: &Sheet, part: &Part) -> Option<String> {
 
 /// Renders one table row. The last column wraps onto further lines.
 fn row(mark: String, [first, second, third, last]: [&str; 4]) -> String {
-    let left =
-        format!("{first}{}{second}", blanks(SECOND_COLUMN_START.saturating_sub(2 + width(first)).max(1)));
+    let left = format!(
+        "{first}{}{second}",
+        blanks(SECOND_COLUMN_START.saturating_sub(2 + width(first)).max(1))
+    );
     let gap = THIRD_COLUMN_END.saturating_sub(2 + width(&left) + width(third)).max(1);
     let front = format!("{left}{}{third}   ", blanks(gap));
     // If long names reach into the last column, its text begins on the next line.

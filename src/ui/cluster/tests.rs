@@ -60,10 +60,13 @@ fn a_cause_that_several_nodes_share_is_shown_once() {
 #[test]
 fn status_of_a_healthy_cluster() {
     let mut sheet = degraded_cluster();
-    sheet.nodes =
-        vec![node("gas01", Seen::Alive, Some(220), &["acs"]), node("gas02", Seen::Alive, None, &[])];
+    sheet.nodes = vec![
+        node("gas01", Seen::Alive, Some(220), &["acs"]),
+        node("gas02", Seen::Alive, None, &[]),
+    ];
     sheet.store.iter_mut().for_each(|member| member.fault = None);
-    sheet.groups = vec![part("acs", Some("gas01"), 480, Some("active"), 273_600_000, "it had no owner")];
+    sheet.groups =
+        vec![part("acs", Some("gas01"), 480, Some("active"), 273_600_000, "it had no owner")];
     let page = page(&sheet, Style::plain(false));
     assert_fits_width(&page);
     insta::assert_snapshot!(page, @r#"
@@ -92,14 +95,21 @@ fn status_shows_move_requests_probes_and_maintenance() {
     sheet.term = None;
     sheet.store.clear();
     let mut acs = part("acs", Some("gas02"), 512, Some("active"), 4000, "it gave up: web: exit 1");
-    acs.wish = Some(Wish { to: None, by: Word { by: "ana".to_owned(), text: Some("try".to_owned()) } });
+    acs.wish =
+        Some(Wish { to: None, by: Word { by: "ana".to_owned(), text: Some("try".to_owned()) } });
     acs.probe = Some(Probe {
         node: "gas01".to_owned(),
         able: Some(false),
         why: Some("exit 1: no mirror".to_owned()),
     });
-    let long =
-        part("a-group-with-a-very-long-name", Some("a-node-with-one-too.example.org"), 3, None, 100, "x");
+    let long = part(
+        "a-group-with-a-very-long-name",
+        Some("a-node-with-one-too.example.org"),
+        3,
+        None,
+        100,
+        "x",
+    );
     assert_eq!(NOW - acs.since, 4000);
     sheet.groups = vec![acs, long];
     let page = page(&sheet, Style::plain(true));
@@ -149,11 +159,21 @@ fn a_refused_login_is_not_reported_as_lost_quorum() {
 fn a_group_whose_tree_was_removed_everywhere_is_not_counted() {
     let mut sheet = degraded_cluster();
     sheet.nodes = vec![node("gas02", Seen::Alive, None, &["acs"])];
-    let old =
-        part("old", None, 530, None, 600_000, "no node is able to run it: gas01: is not in the cluster");
-    sheet.groups = vec![old, part("acs", Some("gas02"), 480, Some("active"), 4000, "it had no owner")];
+    let old = part(
+        "old",
+        None,
+        530,
+        None,
+        600_000,
+        "no node is able to run it: gas01: is not in the cluster",
+    );
+    sheet.groups =
+        vec![old, part("acs", Some("gas02"), 480, Some("active"), 4000, "it had no owner")];
     let all_is_well = page(&sheet, Style::plain(true));
-    assert!(all_is_well.starts_with("cluster woodward on gas02: running, 1 of 1 group up"), "{all_is_well}");
+    assert!(
+        all_is_well.starts_with("cluster woodward on gas02: running, 1 of 1 group up"),
+        "{all_is_well}"
+    );
     assert!(
         all_is_well.contains("\n- old ") && all_is_well.contains("no node has its tree"),
         "{all_is_well}"
@@ -162,5 +182,8 @@ fn a_group_whose_tree_was_removed_everywhere_is_not_counted() {
     // The group counts as down again once a node has its tree.
     sheet.nodes[0].trees.push("old".to_owned());
     let degraded = page(&sheet, Style::plain(true));
-    assert!(degraded.starts_with("cluster woodward on gas02: degraded, 1 of 2 groups up"), "{degraded}");
+    assert!(
+        degraded.starts_with("cluster woodward on gas02: degraded, 1 of 2 groups up"),
+        "{degraded}"
+    );
 }

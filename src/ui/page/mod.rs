@@ -1,10 +1,11 @@
-//! Formats the status page, which has one row per child. Children that are not healthy are always listed.
+//! Formats the status page, which has one row per child. Children that are not healthy are always
+//! listed.
 //!
-//! The columns are the tree with marks and IDs (0-29), `pid` (right-aligned to 35), `for` (to 43), `restarts`
-//! (to 53) and the reason (55-79). Text that is too long for its column continues on the next line, so it
-//! never exceeds the page width. A wide terminal widens the reason column. In a narrow one the columns move
-//! left, and a reason that does not fit goes below its row. In a pipe or a file, every child has exactly one
-//! line.
+//! The columns are the tree with marks and IDs (0-29), `pid` (right-aligned to 35), `for` (to 43),
+//! `restarts` (to 53) and the reason (55-79). Text that is too long for its column continues on the
+//! next line, so it never exceeds the page width. A wide terminal widens the reason column. In a
+//! narrow one the columns move left, and a reason that does not fit goes below its row. In a pipe
+//! or a file, every child has exactly one line.
 
 use std::collections::{HashMap, HashSet};
 use std::io::IsTerminal;
@@ -44,10 +45,11 @@ pub struct Page<'a> {
     pub problems: &'a [OpenProblem],
     /// The host name, or empty to omit it.
     pub host: &'a str,
-    /// The text at the end of the heading, after the uptime: the daemon's version, or when it was last seen.
+    /// The text at the end of the heading, after the uptime: the daemon's version, or when it was
+    /// last seen.
     pub daemon: &'a str,
-    /// If no daemon is running, the number of processes that are still alive. The rows are then the last
-    /// known state.
+    /// If no daemon is running, the number of processes that are still alive. The rows are then
+    /// the last known state.
     pub leftover_processes: Option<usize>,
     /// The width of the terminal, at least 40.
     pub columns: usize,
@@ -63,8 +65,8 @@ pub struct Page<'a> {
     pub style: Style,
 }
 
-/// Returns the width of the terminal. Lines in a pipe or a file have no limit, so that `grep` finds whole
-/// rows.
+/// Returns the width of the terminal. Lines in a pipe or a file have no limit, so that `grep` finds
+/// whole rows.
 pub fn columns() -> usize {
     if !std::io::stdout().is_terminal() {
         return UNLIMITED;
@@ -76,8 +78,8 @@ pub fn columns() -> usize {
     columns.map_or(WIDTH, |columns| columns.max(40))
 }
 
-/// Formats the page: a heading and a table for each tree, then suggested commands. Every line ends with a
-/// newline.
+/// Formats the page: a heading and a table for each tree, then suggested commands. Every line ends
+/// with a newline.
 pub fn page(page: &Page<'_>) -> String {
     let mut out = tables(page);
     if let Some(footer) = page.footer() {
@@ -103,7 +105,8 @@ pub(crate) fn tables(page: &Page<'_>) -> String {
 fn subtrees(mut rows: &[ChildState]) -> Vec<&[ChildState]> {
     let mut subtrees = Vec::new();
     while let Some(top) = rows.first() {
-        let end = rows.iter().position(|row| !is_within(&row.path, &top.path)).unwrap_or(rows.len());
+        let end =
+            rows.iter().position(|row| !is_within(&row.path, &top.path)).unwrap_or(rows.len());
         subtrees.push(&rows[..end]);
         rows = &rows[end..];
     }
@@ -120,8 +123,8 @@ pub fn colour(condition: Condition) -> Colour {
     }
 }
 
-/// Returns the text beside a row: its [`reason`], and its condition wherever the state alone would be
-/// misleading.
+/// Returns the text beside a row: its [`reason`], and its condition wherever the state alone would
+/// be misleading.
 pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> String {
     let why = reason(row, now, zone);
     let labelled = || format!("{}: {}", verdict.condition.name(), clause(&verdict.reason));
@@ -174,7 +177,8 @@ pub(crate) fn emphasis(status: Status<'_>) -> Option<Colour> {
     }
 }
 
-/// Returns the short text for a table row that is down after an escalation. Only the culprit has the details.
+/// Returns the short text for a table row that is down after an escalation. Only the culprit has
+/// the details.
 pub(crate) fn part_in_escalation(status: Status<'_>, now: u64) -> Option<String> {
     let row = status.row;
     if row.held.is_some() {
@@ -182,7 +186,9 @@ pub(crate) fn part_in_escalation(status: Status<'_>, now: u64) -> Option<String>
     }
 
     Some(match (role(status)?, row.state) {
-        (Role::Culprit, State::Stopped) if matches!(row.cause(), Some(Cause::LimitExceeded { .. })) => {
+        (Role::Culprit, State::Stopped)
+            if matches!(row.cause(), Some(Cause::LimitExceeded { .. })) =>
+        {
             format!("failed: {}", row.cause()?.innermost())
         }
         (Role::Escalated(root), State::Stopped) => format!("gave up on {}", leaf(root)),
@@ -204,7 +210,8 @@ pub fn clause(sentence: &str) -> String {
 
 /// Describes a row's last change and what it is waiting for, in one clause.
 pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
-    let left = || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
+    let left =
+        || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
     let reason = row.reason.as_deref().unwrap_or_default();
 
     let mut parts: Vec<String> = Vec::new();
@@ -221,13 +228,14 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
             }
         }
         State::Parked => match left() {
-            Some(left) => {
-                parts.push(join_with_colon(&format!("parked, retry in {}", remaining(left)), reason))
-            }
+            Some(left) => parts
+                .push(join_with_colon(&format!("parked, retry in {}", remaining(left)), reason)),
             None => parts.push(join_with_colon("parked", reason)),
         },
         State::Backoff => match left() {
-            Some(left) => parts.push(join_with_colon(&format!("restart in {}", remaining(left)), reason)),
+            Some(left) => {
+                parts.push(join_with_colon(&format!("restart in {}", remaining(left)), reason))
+            }
             None => parts.push(join_with_colon("restart pending", reason)),
         },
         State::Starting | State::Stopping => {
@@ -248,7 +256,9 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
             parts.push(join_with_colon(&doing, what));
         }
         State::Waiting => parts.push(match (&row.waits_for, left()) {
-            (Some(path), Some(left)) => format!("waiting for {}, retry in {}", leaf(path), remaining(left)),
+            (Some(path), Some(left)) => {
+                format!("waiting for {}, retry in {}", leaf(path), remaining(left))
+            }
             (Some(path), None) => format!("waiting for {}", leaf(path)),
             (None, _) => join_with_colon("waiting for its turn", reason),
         }),
@@ -260,9 +270,13 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
             parts.push("manual start only".to_owned())
         }
         State::Done if row.waits_for.is_some() => {
-            parts.extend(row.waits_for.iter().map(|path| format!("runs again after {}", leaf(path))));
+            parts.extend(
+                row.waits_for.iter().map(|path| format!("runs again after {}", leaf(path))),
+            );
         }
-        State::Up | State::Done | State::Stopped if !reason.is_empty() => parts.push(reason.to_owned()),
+        State::Up | State::Done | State::Stopped if !reason.is_empty() => {
+            parts.push(reason.to_owned())
+        }
         State::Up | State::Done | State::Stopped => {}
     }
 
@@ -286,8 +300,8 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
     parts.join("; ")
 }
 
-/// Returns a row without the apply that has started it. After a deploy, that would be on most rows of a
-/// table. The details of a service still show it.
+/// Returns a row without the apply that has started it. After a deploy, that would be on most rows
+/// of a table. The details of a service still show it.
 pub(crate) fn as_listed(row: &ChildState) -> std::borrow::Cow<'_, ChildState> {
     let mut listed = std::borrow::Cow::Borrowed(row);
     let is_applied = matches!(row.cause(), Some(Cause::Applied { .. })) && !row.is_outdated;
@@ -373,10 +387,11 @@ impl Page<'_> {
         Status { row, verdict: self.conditions.get(row) }
     }
 
-    /// Returns the word for the condition of a tree, and the condition that gives the word its colour. A tree
-    /// is not called healthy above a list of its problems.
+    /// Returns the word for the condition of a tree, and the condition that gives the word its
+    /// colour. A tree is not called healthy above a list of its problems.
     fn heading_word(&self, top: &str, condition: Condition) -> (String, Condition) {
-        let own = || self.problems.iter().filter(|it| it.path.is_empty() || is_within(&it.path, top));
+        let own =
+            || self.problems.iter().filter(|it| it.path.is_empty() || is_within(&it.path, top));
         if condition != Condition::Healthy || own().next().is_none() {
             return (condition.name().to_owned(), condition);
         }
@@ -404,10 +419,16 @@ impl Page<'_> {
             .collect();
 
         let count = |row: &ChildState| {
-            let is_only_large =
-                row.health.as_ref().is_some_and(|it| it.failing() == 0 && it.above_memory_mark().is_some());
+            let is_only_large = row
+                .health
+                .as_ref()
+                .is_some_and(|it| it.failing() == 0 && it.above_memory_mark().is_some());
             let count = Count::for_row(row);
-            if down.contains(&row.path) && !is_only_large { Count { up: 0, ..count } } else { count }
+            if down.contains(&row.path) && !is_only_large {
+                Count { up: 0, ..count }
+            } else {
+                count
+            }
         };
         rows.iter().map(count).sum()
     }
@@ -421,7 +442,9 @@ impl Page<'_> {
         let host = if self.host.is_empty() { String::new() } else { format!(" on {}", self.host) };
         let head = |word: &str| {
             let summary = match self.leftover_processes {
-                None if verdict.condition == Condition::Healthy => format!("running, {count} ({word})"),
+                None if verdict.condition == Condition::Healthy => {
+                    format!("running, {count} ({word})")
+                }
                 None => format!("{word}, {count}"),
                 Some(0) => format!("not running ({word}), no processes left"),
                 Some(1) => format!("not running ({word}), 1 process still alive"),
@@ -435,7 +458,9 @@ impl Page<'_> {
         let since = format::from_rfc3339(&top.since)
             .filter(|_| top.state == State::Up && self.leftover_processes.is_none());
         let right = match since {
-            Some(since) => format!("up {}, {}", compact(self.now.saturating_sub(since)), self.daemon),
+            Some(since) => {
+                format!("up {}, {}", compact(self.now.saturating_sub(since)), self.daemon)
+            }
             None => self.daemon.to_owned(),
         };
         let used = width(&left) + width(&right);
@@ -467,8 +492,10 @@ impl Page<'_> {
             let reason = self.style.for_locale(&entry.reason);
             if self.columns < WIDTH && (beside == 0 || width(&reason) > beside) {
                 self.lay_out(entry, pid_end, &[], out);
-                let front =
-                    format!("{}   ", format!("{} ", self.style.vertical_line()).repeat(entry.depth + 1));
+                let front = format!(
+                    "{}   ",
+                    format!("{} ", self.style.vertical_line()).repeat(entry.depth + 1)
+                );
                 let room = self.columns.saturating_sub(width(&front) + 1).max(20);
                 for line in wrap(&reason, room) {
                     out.push_str(&format!("{front}{line}\n"));
@@ -487,8 +514,8 @@ impl Page<'_> {
         PID_END.min(self.columns.saturating_sub(FOR + RESTARTS + 1))
     }
 
-    /// Returns where the pid column ends. In a narrow terminal it follows the longest name, to leave space
-    /// for the reasons.
+    /// Returns where the pid column ends. In a narrow terminal it follows the longest name, to
+    /// leave space for the reasons.
     fn pid_end(&self, entries: &[TableRow]) -> usize {
         if (WIDTH..UNLIMITED).contains(&self.columns) {
             return PID_END;
@@ -504,12 +531,13 @@ impl Page<'_> {
         entries.iter().map(needed).max().unwrap_or(0).clamp(least, self.max_pid_end())
     }
 
-    /// Appends table rows for all descendants of `rows[0]`. In a large group, the healthy children share one
-    /// row.
+    /// Appends table rows for all descendants of `rows[0]`. In a large group, the healthy children
+    /// share one row.
     fn add_child_rows(&self, rows: &[ChildState], depth: usize, entries: &mut Vec<TableRow>) {
         let subtrees = subtrees(&rows[1..]);
 
-        let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all && self.columns != UNLIMITED;
+        let crowd =
+            subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all && self.columns != UNLIMITED;
         let quiet = |subtree: &[ChildState]| {
             subtree.iter().all(|row| {
                 row.held.is_none()
@@ -545,11 +573,14 @@ impl Page<'_> {
         let since = format::from_rfc3339(&row.since);
         let name = leaf(&row.path).to_owned();
         let status = self.status(row);
-        let mut reason = part_in_escalation(status, self.now)
-            .unwrap_or_else(|| explain(Status { row: &as_listed(row), ..status }, self.now, self.zone));
+        let mut reason = part_in_escalation(status, self.now).unwrap_or_else(|| {
+            explain(Status { row: &as_listed(row), ..status }, self.now, self.zone)
+        });
         let mut strategy = row.strategy.clone().filter(|_| supervisor);
         let begin = STRATEGY_START.max(2 * depth + 3 + width(&name));
-        if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end()) {
+        if let Some(long) =
+            strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end())
+        {
             reason = join_with_colon(&long, &reason);
         }
         TableRow {
@@ -572,8 +603,9 @@ impl Page<'_> {
     /// Appends one row. It writes straight to `out`, because a page can have thousands of rows.
     fn lay_out(&self, entry: &TableRow, pid_end: usize, reason: &[String], out: &mut String) {
         let style = self.style;
-        let indent =
-            |out: &mut String| (0..entry.depth).for_each(|_| out.extend([style.vertical_line(), " "]));
+        let indent = |out: &mut String| {
+            (0..entry.depth).for_each(|_| out.extend([style.vertical_line(), " "]))
+        };
 
         let write = |out: &mut String, text: &str| match entry.emphasis {
             Some(colour) => out.push_str(&style.paint(colour, text)),
@@ -605,9 +637,11 @@ impl Page<'_> {
             column = 2 * entry.depth + 1;
         }
 
-        for (text, room) in
-            [(&entry.pid, pid_end.saturating_sub(column)), (&entry.lasted, FOR), (&entry.restarts, RESTARTS)]
-        {
+        for (text, room) in [
+            (&entry.pid, pid_end.saturating_sub(column)),
+            (&entry.lasted, FOR),
+            (&entry.restarts, RESTARTS),
+        ] {
             pad(out, room.saturating_sub(text.len()));
             out.push_str(text);
             column += room.max(text.len());
@@ -629,8 +663,8 @@ impl Page<'_> {
 
     /// Suggests the `why` and `logs` commands to run, if any child needs attention.
     fn footer(&self) -> Option<String> {
-        // A running supervisor is not the cause, and neither is a child that is only waiting or was stopped
-        // with its tree.
+        // A running supervisor is not the cause, and neither is a child that is only waiting or was
+        // stopped with its tree.
         let rank = |row: &&ChildState| {
             let is_cause = match row.state {
                 State::Up | State::Starting | State::Stopping => row.kind != Kind::Supervisor,
@@ -654,7 +688,11 @@ impl Page<'_> {
 
         let short = PathShortener::new(self.rows);
         let name = |row: &'_ ChildState| {
-            if self.has_other_trees { row.path.clone() } else { short.shorten(&row.path).to_owned() }
+            if self.has_other_trees {
+                row.path.clone()
+            } else {
+                short.shorten(&row.path).to_owned()
+            }
         };
         let why = format!("why: woodward why {}", name(worst));
         if self.leftover_processes.is_some() {

@@ -90,7 +90,9 @@ fn example_rows() -> Vec<Row> {
         },
     ];
 
-    rows.extend((1..=31).map(|n| service(&format!("acs/containers/c{n}"), State::Up, 5000 + n, DAYS)));
+    rows.extend(
+        (1..=31).map(|n| service(&format!("acs/containers/c{n}"), State::Up, 5000 + n, DAYS)),
+    );
     rows
 }
 
@@ -225,7 +227,9 @@ fn long_names_and_reasons_continue_on_the_next_line() {
         supervisor("t/deep", "simple_one_for_one", 60),
         supervisor("t/deep/rather-long-id", "simple_one_for_one", 60),
         Row {
-            reason: Some("cannot be said in few words, neverbrokenanywhereneverbrokenanywhere".to_owned()),
+            reason: Some(
+                "cannot be said in few words, neverbrokenanywhereneverbrokenanywhere".to_owned(),
+            ),
             ..service(&format!("t/deep/rather-long-id/{long}"), State::Backoff, 0, 3)
         },
         service("t/next", State::Up, 4_194_304, 5),
@@ -250,10 +254,15 @@ fn long_names_and_reasons_continue_on_the_next_line() {
 #[test]
 fn the_heading_shows_the_condition_of_the_tree() {
     let check = |top: State, child: State, expected: &str| {
-        let rows =
-            vec![Row { state: top, ..supervisor("t", "one_for_one", DAYS) }, service("t/a", child, 0, 60)];
+        let rows = vec![
+            Row { state: top, ..supervisor("t", "one_for_one", DAYS) },
+            service("t/a", child, 0, 60),
+        ];
         let page = render(&rows, false, Style::plain(true));
-        assert!(page.starts_with(&format!("t on gas01: {expected}, ")), "{top:?} {child:?}: {page}");
+        assert!(
+            page.starts_with(&format!("t on gas01: {expected}, ")),
+            "{top:?} {child:?}: {page}"
+        );
     };
     check(State::Up, State::Up, "running");
     check(State::Up, State::Done, "running");
@@ -293,11 +302,15 @@ fn the_heading_does_not_count_a_running_service_that_a_problem_lists_as_down() {
 
 #[test]
 fn each_state_has_a_one_clause_reason() {
-    let check = |row: Row, expected: &str| assert_eq!(reason(&compat::read(row), NOW, 3600), expected);
+    let check =
+        |row: Row, expected: &str| assert_eq!(reason(&compat::read(row), NOW, 3600), expected);
     let with_reason = |row: Row, text: &str| Row { reason: Some(text.to_owned()), ..row };
     let next = |row: Row, ms: u64| Row { next: Some(format::rfc3339(NOW + ms)), ..row };
     check(service("t/a", State::Up, 1, 1), "");
-    check(with_reason(next(service("t/a", State::Backoff, 0, 1), 400), "exit 1"), "restart in 400ms: exit 1");
+    check(
+        with_reason(next(service("t/a", State::Backoff, 0, 1), 400), "exit 1"),
+        "restart in 400ms: exit 1",
+    );
     check(next(service("t/a", State::Stopping, 1, 2), 8000), "stopping, 2 of 10s");
     check(with_reason(service("t/a", State::Parked, 0, 2), "exit 78"), "parked: exit 78");
     check(
@@ -306,7 +319,10 @@ fn each_state_has_a_one_clause_reason() {
     );
     check(service("t/a", State::Waiting, 0, 2), "waiting for its turn");
     check(Row { dropped_lines: 12, ..service("t/a", State::Up, 1, 2) }, "12 lines dropped");
-    check(Row { status_text: Some("serving".to_owned()), ..service("t/a", State::Up, 1, 2) }, "\"serving\"");
+    check(
+        Row { status_text: Some("serving".to_owned()), ..service("t/a", State::Up, 1, 2) },
+        "\"serving\"",
+    );
     let held = Held { by: "ana".to_owned(), text: None, until: Some(format::rfc3339(NOW)) };
     check(Row { held: Some(held), ..service("t/a", State::Up, 1, 2) }, "held by ana until 04:13");
 }
@@ -316,7 +332,9 @@ fn a_page_with_ten_thousand_rows_is_rendered() {
     let mut rows = vec![supervisor("t", "one_for_one", DAYS)];
     for group in 0..100 {
         rows.push(supervisor(&format!("t/g{group}"), "one_for_one", 60));
-        rows.extend((0..100).map(|n| service(&format!("t/g{group}/w{n}"), State::Stopping, 1000 + n, 2)));
+        rows.extend(
+            (0..100).map(|n| service(&format!("t/g{group}/w{n}"), State::Stopping, 1000 + n, 2)),
+        );
     }
     assert_eq!(render(&rows, false, Style::plain(true)).lines().count(), 10_104);
 }
@@ -326,7 +344,9 @@ fn in_a_narrow_terminal_reasons_go_below_their_rows() {
     let rows = [
         supervisor("t", "one_for_one", DAYS),
         Row {
-            reason: Some("killed by SIGKILL, 4 times in 10m, which is more than anybody wants".to_owned()),
+            reason: Some(
+                "killed by SIGKILL, 4 times in 10m, which is more than anybody wants".to_owned(),
+            ),
             ..service("t/web", State::Parked, 0, 3)
         },
     ];

@@ -18,13 +18,14 @@ use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
 use crate::util::report::{Code, Failure};
 
-/// With this many milliseconds between a stop and a start, the time until readiness could be taken for a slow start.
+/// With this many milliseconds between a stop and a start, the time until readiness could be taken
+/// for a slow start.
 const LONG_GAP: u64 = 5000;
 
 /// Formats the daemon's progress messages as text.
 ///
-/// A service gets one line, when it has reached its new state. Supervisors get none. Everything that goes wrong
-/// is printed as it happens.
+/// A service gets one line, when it has reached its new state. Supervisors get none. Everything
+/// that goes wrong is printed as it happens.
 pub(crate) struct ProgressPrinter {
     verb: &'static str,
     path: String,
@@ -33,7 +34,8 @@ pub(crate) struct ProgressPrinter {
     children: BTreeMap<String, Progress>,
     /// The outcomes received, with `None` for success. An apply has one outcome per tree.
     outcomes: Vec<Option<Problem>>,
-    /// The result for a failover group that is up on another node, which the local row does not show.
+    /// The result for a failover group that is up on another node, which the local row does not
+    /// show.
     remote_state: Option<String>,
     /// Whether the caller summarizes a tree that is up, once it has looked at the services.
     pub(crate) leaves_out_up: bool,
@@ -97,12 +99,14 @@ impl ProgressPrinter {
     pub(crate) fn step(&mut self, step: &Step, now: u64) -> String {
         match step {
             Step::Plan { path, goes_along, stays_up } => {
-                let names =
-                    |paths: &[String]| paths.iter().map(|path| leaf(path)).collect::<Vec<_>>().join(", ");
+                let names = |paths: &[String]| {
+                    paths.iter().map(|path| leaf(path)).collect::<Vec<_>>().join(", ")
+                };
                 let (doing, does) = match self.verb {
                     "start" => ("starting", "starts"),
                     "stop" => ("stopping", "stops"),
-                    // The list includes siblings that cannot start again, because a dependency is stopped.
+                    // The list includes siblings that cannot start again, because a dependency is
+                    // stopped.
                     _ => ("restarting", "affects"),
                 };
 
@@ -112,7 +116,10 @@ impl ProgressPrinter {
                     text += &format!("{doing} {path} also {does}: {}\n", names(goes_along));
                 }
                 if !stays_up.is_empty() {
-                    text += &format!("dependents of {path} that are not stopped: {}\n", names(stays_up));
+                    text += &format!(
+                        "dependents of {path} that are not stopped: {}\n",
+                        names(stays_up)
+                    );
                 }
                 text
             }
@@ -121,7 +128,9 @@ impl ProgressPrinter {
                 self.remote_state = Some(printable(&fact.text).into_owned());
                 String::new()
             }
-            Step::Fact(fact) if fact.part::<crate::record::events::typed::Notice<'_>>().port_taken => {
+            Step::Fact(fact)
+                if fact.part::<crate::record::events::typed::Notice<'_>>().port_taken =>
+            {
                 self.has_taken_port = true;
                 format!("warning: {}\n", printable(&fact.text))
             }
@@ -129,7 +138,9 @@ impl ProgressPrinter {
             Step::Outcome { path, row, problem, lines } => {
                 let own_start = self.children.get_mut(path).and_then(|child| {
                     let is_up = problem.is_none()
-                        && row.as_ref().is_some_and(|row| matches!(row.state, State::Up | State::Done));
+                        && row
+                            .as_ref()
+                            .is_some_and(|row| matches!(row.state, State::Up | State::Done));
                     child.withheld.take_if(|_| is_up)
                 });
                 let mut out = self.flush();
@@ -152,16 +163,24 @@ impl ProgressPrinter {
         }
     }
 
-    /// Returns the overall result. Several failures are merged into one, with the exit code and hint of the
-    /// first.
+    /// Returns the overall result. Several failures are merged into one, with the exit code and
+    /// hint of the first.
     pub(crate) fn finish(self) -> Result<(), Failure> {
         if self.outcomes.is_empty() {
-            let error = format!("cannot get the result of {}: lost the connection to the daemon", self.verb);
-            return Err(Failure::new(Code::TryAgain, error).hint("check the result with woodward status"));
+            let error = format!(
+                "cannot get the result of {}: lost the connection to the daemon",
+                self.verb
+            );
+            return Err(
+                Failure::new(Code::TryAgain, error).hint("check the result with woodward status")
+            );
         }
         let failed = self.outcomes.into_iter().flatten().map(Failure::from);
         failed
-            .reduce(|first, next| Failure { message: first.message + "\n" + &next.message, ..first })
+            .reduce(|first, next| Failure {
+                message: first.message + "\n" + &next.message,
+                ..first
+            })
             .map_or(Ok(()), Err)
     }
 
@@ -171,7 +190,8 @@ impl ProgressPrinter {
         path.strip_prefix(above).map_or(path, |rest| rest.trim_start_matches('/'))
     }
 
-    /// Returns the lines that have been withheld. Call it if the response may have ended without an outcome.
+    /// Returns the lines that have been withheld. Call it if the response may have ended without an
+    /// outcome.
     pub(crate) fn flush(&mut self) -> String {
         let withheld = self.children.iter().filter(|(_, child)| child.withheld.is_some());
         let paths: Vec<String> = withheld.map(|(path, _)| path.clone()).collect();
@@ -188,7 +208,8 @@ impl ProgressPrinter {
         }
     }
 
-    /// Returns a line for each service of `tree` that an apply has added or removed while it did not run.
+    /// Returns a line for each service of `tree` that an apply has added or removed while it did
+    /// not run.
     fn changes_without_events(&mut self, tree: &str) -> String {
         let own = self.children.iter_mut().filter(|(path, _)| format::is_within(path, tree));
         own.filter_map(|(path, child)| match child.expected.take()? {
@@ -215,7 +236,9 @@ impl ProgressPrinter {
                 Some(description) => self.release(path) + &self.result_line(path, &description),
                 None => String::new(),
             },
-            _ if is_worth_a_line(fact) => self.release(path) + &self.line(path, &printable(&fact.text)),
+            _ if is_worth_a_line(fact) => {
+                self.release(path) + &self.line(path, &printable(&fact.text))
+            }
             _ => String::new(),
         }
     }
@@ -248,13 +271,16 @@ impl ProgressPrinter {
                 let after = child.end_downtime(fact.at);
                 let was_stopped = child.withheld.take_if(is_stop).is_some();
                 let pid = child.pid.map(|pid| format!(", pid {pid}")).unwrap_or_default();
-                let description = format!("{}up{after}{pid}", if was_stopped { "restarted, " } else { "" });
+                let description =
+                    format!("{}up{after}{pid}", if was_stopped { "restarted, " } else { "" });
 
                 if child.is_supervisor {
                     None
                 } else if is_requested && child.withheld.is_none() {
-                    let summary =
-                        format!("{}{after}", if was_stopped { "restarted, ready" } else { "ready" });
+                    let summary = format!(
+                        "{}{after}",
+                        if was_stopped { "restarted, ready" } else { "ready" }
+                    );
                     child.withheld = Some(Withheld::Start { description, summary });
                     None
                 } else {
@@ -282,7 +308,8 @@ impl ProgressPrinter {
             _ if matches!(child.operation, Some((Operation::Start, _))) => None,
             _ if fact.exit().is_some_and(|end| end.asked) => {
                 let description = format!("stopped{}{}", child.end(fact.at), describe_stop(fact));
-                let is_clean = !fact.is_failure() && fact.exit().is_some_and(|end| end.error.is_none());
+                let is_clean =
+                    !fact.is_failure() && fact.exit().is_some_and(|end| end.error.is_none());
                 let starts_again = matches!(self.verb, "start" | "restart")
                     || matches!(child.expected, Some(What::Restart | What::Start));
 
@@ -317,11 +344,18 @@ impl ProgressPrinter {
     }
 
     /// Returns the final line, which reports the child's current state.
-    fn summary(&self, path: &str, row: Option<&Row>, problem: Option<&Problem>, now: u64) -> String {
+    fn summary(
+        &self,
+        path: &str,
+        row: Option<&Row>,
+        problem: Option<&Problem>,
+        now: u64,
+    ) -> String {
         if !self.wait && problem.is_none() {
             return format!("{path}: {} requested; not waiting for the result\n", self.verb);
         }
-        // The row was read before the signal could have had an effect, so it may already be out of date.
+        // The row was read before the signal could have had an effect, so it may already be out of
+        // date.
         if self.verb == "signal" && problem.is_none() {
             return String::new();
         }
@@ -338,7 +372,9 @@ impl ProgressPrinter {
         let has_failed_start = problem.is_some() && matches!(self.verb, "start" | "restart");
         let state = match row.state {
             State::Up => match row.pid {
-                Some(pid) if self.has_taken_port || has_failed_start => format!("is running, pid {pid}"),
+                Some(pid) if self.has_taken_port || has_failed_start => {
+                    format!("is running, pid {pid}")
+                }
                 Some(pid) => format!("is up, pid {pid}"),
                 // A supervisor keeps running although its services have failed to start.
                 None if has_failed_start => "is running".to_owned(),
@@ -389,7 +425,8 @@ impl Progress {
         }
     }
 
-    /// Like [`Progress::end`], but counts from the stop of the previous process if an apply has replaced it.
+    /// Like [`Progress::end`], but counts from the stop of the previous process if an apply has
+    /// replaced it.
     fn end_downtime(&mut self, at: u64) -> String {
         let Some((since, (operation, began))) = self.down_since.take().zip(self.operation) else {
             return self.end(at);
@@ -398,9 +435,11 @@ impl Progress {
         self.end(at) + if began.saturating_sub(since) >= LONG_GAP { " of downtime" } else { "" }
     }
 
-    /// Ends the operation and returns ` after <duration>`, or an empty string if none was in progress.
+    /// Ends the operation and returns ` after <duration>`, or an empty string if none was in
+    /// progress.
     fn end(&mut self, at: u64) -> String {
-        let time = self.operation.take().map(|(_, began)| Duration::from_millis(at.saturating_sub(began)));
+        let time =
+            self.operation.take().map(|(_, began)| Duration::from_millis(at.saturating_sub(began)));
         time.map(|time| format!(" after {}", about(time))).unwrap_or_default()
     }
 }
@@ -435,7 +474,8 @@ fn describe_stop(fact: &FactLine) -> String {
 /// Returns whether an event is about a wait for a busy service, or about a fault in its protection.
 pub(crate) fn is_about_busy(fact: &FactLine) -> bool {
     use EventKind::{
-        BusyDrainFailed, BusyExpired, BusyProbeFailed, BusyResumeFailed, DeferralOverridden, Deferred,
+        BusyDrainFailed, BusyExpired, BusyProbeFailed, BusyResumeFailed, DeferralOverridden,
+        Deferred,
     };
     fact.has_kind(EventKind::DependentsSkipped)
         || matches!(

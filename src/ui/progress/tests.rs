@@ -71,8 +71,10 @@ fn print_steps(verb: &'static str, path: &str, steps: &[Step]) -> (String, Resul
 #[test]
 fn a_failed_start_prints_the_reason_and_last_log_lines() {
     let failed = "start failed: exit 42 before it was ready";
-    let problem = Problem::with_code(Code::Failed, "cannot start acs/manager: exit 42 before it was ready");
-    let row = Row { next: Some(format::rfc3339(NOW + 400)), ..row("acs/manager", State::Backoff, None) };
+    let problem =
+        Problem::with_code(Code::Failed, "cannot start acs/manager: exit 42 before it was ready");
+    let row =
+        Row { next: Some(format::rfc3339(NOW + 400)), ..row("acs/manager", State::Backoff, None) };
     let (text, end) = print_steps(
         "start",
         "acs/manager",
@@ -80,7 +82,11 @@ fn a_failed_start_prints_the_reason_and_last_log_lines() {
             fact(0, "acs/manager", "starting", "starting"),
             fact(3, "acs/manager", "started", "started"),
             fact(1204, "acs/manager", "start_failed", failed),
-            outcome(row, Some(problem), &["cannot reach the configuration database at 127.0.0.1:3212"]),
+            outcome(
+                row,
+                Some(problem),
+                &["cannot reach the configuration database at 127.0.0.1:3212"],
+            ),
         ],
     );
     insta::assert_snapshot!(text, @r#"
@@ -96,7 +102,8 @@ fn a_restart_has_one_line_for_each_service() {
     let path = "acs/logging/channel";
     let logger = "acs/logging/logger";
     let asked = |step: Step| with(step, "asked", json!(true));
-    let plan = Step::Plan { path: path.into(), goes_along: vec![logger.into()], stays_up: Vec::new() };
+    let plan =
+        Step::Plan { path: path.into(), goes_along: vec![logger.into()], stays_up: Vec::new() };
 
     let (text, end) = print_steps(
         "restart",
@@ -216,7 +223,8 @@ fn losing_the_daemon_is_reported_as_a_failure() {
 #[test]
 fn failures_of_all_trees_are_reported_even_if_the_last_succeeds() {
     let not_up = |path: &str| {
-        Problem::with_code(Code::Failed, format!("applied, but not up: {path}")).hint("woodward why it")
+        Problem::with_code(Code::Failed, format!("applied, but not up: {path}"))
+            .hint("woodward why it")
     };
     let steps = [
         outcome(row("a", State::Up, None), Some(not_up("a/x")), &[]),
@@ -237,7 +245,8 @@ fn skipped_events_and_failed_stop_commands_are_shown() {
         fact(1, "t/a", "hook_failed", "stop command: exit 3"),
     ];
     let text: String = steps.iter().map(|step| printer.step(step, NOW)).collect();
-    let expected = "(12 events were skipped here; woodward events shows them)\na  stop command: exit 3\n";
+    let expected =
+        "(12 events were skipped here; woodward events shows them)\na  stop command: exit 3\n";
     assert_eq!(text, expected);
 }
 
@@ -247,7 +256,11 @@ fn an_apply_counts_the_downtime_from_the_stop() {
     printer.expect("t/web", What::Restart, None);
     let steps = [
         fact(0, "t/web", "asked", ""),
-        with(with(fact(20, "t/web", "ended", "ended"), "asked", json!(true)), "exit_code", json!(0)),
+        with(
+            with(fact(20, "t/web", "ended", "ended"), "asked", json!(true)),
+            "exit_code",
+            json!(0),
+        ),
         fact(45_000, "t/web", "starting", ""),
         fact(50_000, "t/web", "ready", "ready"),
     ];

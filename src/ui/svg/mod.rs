@@ -1,7 +1,8 @@
 //! Draws plans and incidents as SVG images, for web pages or print.
 //!
-//! An image follows the reader's light or dark theme. It also has its own background, because the page around
-//! it may use the other theme. All text is monospaced, so that its width is known without the font.
+//! An image follows the reader's light or dark theme. It also has its own background, because the
+//! page around it may use the other theme. All text is monospaced, so that its width is known
+//! without the font.
 
 mod timeline;
 #[cfg(feature = "full")]
@@ -17,8 +18,8 @@ pub use tree::plan;
 /// The space around the drawing. All lengths are in pixels.
 const MARGIN: usize = 20;
 
-/// Each class sets `color`, and shapes are painted with `currentColor`, so that a theme has to define every
-/// color only once.
+/// Each class sets `color`, and shapes are painted with `currentColor`, so that a theme has to
+/// define every color only once.
 const STYLE: &str = "text{font:13px ui-monospace,Menlo,Consolas,'DejaVu Sans Mono',monospace;fill:currentColor}\
     .small{font-size:11px}.bold{font-weight:700}.end{text-anchor:end}.middle{text-anchor:middle}\
     rect,circle,path{fill:currentColor}.line{fill:none;stroke:currentColor;stroke-width:1.3}\
@@ -45,7 +46,8 @@ struct Picture(String);
 impl Picture {
     /// Adds a text whose baseline is at `y`.
     fn text(&mut self, x: usize, y: usize, class: &str, text: &str) {
-        let _ = writeln!(self.0, r#"<text x="{x}" y="{y}" class="{class}">{}</text>"#, escaped(text));
+        let _ =
+            writeln!(self.0, r#"<text x="{x}" y="{y}" class="{class}">{}</text>"#, escaped(text));
     }
 
     /// Adds a rectangle with rounded corners, from its left, top, width and height.

@@ -1,5 +1,5 @@
-//! Draws an incident as a timeline: one row of bars for each child involved, and below them the events in
-//! words.
+//! Draws an incident as a timeline: one row of bars for each child involved, and below them the
+//! events in words.
 
 use std::time::Duration;
 
@@ -49,15 +49,16 @@ fn phase(fact: &FactLine) -> Option<Phase> {
     })
 }
 
-/// The path of a child, and its phases with the times at which they begin. `None` is a gap where events were
-/// omitted.
+/// The path of a child, and its phases with the times at which they begin. `None` is a gap where
+/// events were omitted.
 type Lane<'a> = (&'a str, Vec<(u64, Option<Phase>)>);
 
 fn lanes(why: &Why) -> Vec<Lane<'_>> {
     let mut lanes: Vec<Lane<'_>> = Vec::new();
     for (n, step) in why.facts.iter().enumerate() {
         if let Some(phase) = phase(&step.fact) {
-            let at = lanes.iter().position(|(path, _)| *path == step.fact.path).unwrap_or(lanes.len());
+            let at =
+                lanes.iter().position(|(path, _)| *path == step.fact.path).unwrap_or(lanes.len());
             if at == lanes.len() {
                 lanes.push((step.fact.path.as_str(), Vec::new()));
             }
@@ -76,14 +77,19 @@ fn lanes(why: &Why) -> Vec<Lane<'_>> {
 fn tick_distance(length: u64) -> u64 {
     const SECONDS: [u64; 16] =
         [1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 21_600, 43_200];
-    let mut round =
-        [1, 2, 5, 10, 20, 50, 100, 200, 500].into_iter().chain(SECONDS.map(|seconds| seconds * 1000));
+    let mut round = [1, 2, 5, 10, 20, 50, 100, 200, 500]
+        .into_iter()
+        .chain(SECONDS.map(|seconds| seconds * 1000));
     let least = length.div_ceil(7);
     round.find(|distance| *distance >= least).unwrap_or(least.next_multiple_of(86_400_000))
 }
 
 fn offset(milliseconds: u64) -> String {
-    if milliseconds == 0 { "0".to_owned() } else { format!("+{}", span(Duration::from_millis(milliseconds))) }
+    if milliseconds == 0 {
+        "0".to_owned()
+    } else {
+        format!("+{}", span(Duration::from_millis(milliseconds)))
+    }
 }
 
 fn name(path: &str) -> String {
@@ -100,8 +106,12 @@ pub fn why(why: &Why) -> String {
     let mut y = paragraph(&mut picture, 0, MARGIN - 6, "bold", &why.answer);
     if let Some(cause) = why.facts.first() {
         let at = cause.fact.at;
-        let heading =
-            format!("incident {}, {} {}", cause.fact.incident, day(at, why.zone), clock_ms(at, why.zone));
+        let heading = format!(
+            "incident {}, {} {}",
+            cause.fact.incident,
+            day(at, why.zone),
+            clock_ms(at, why.zone)
+        );
         y = paragraph(&mut picture, 0, y, "small dim", &heading);
         y = draw_bars(&mut picture, why, y + 14);
         y = draw_steps(&mut picture, why, y);
@@ -116,7 +126,8 @@ pub fn why(why: &Why) -> String {
     picture.finish(RIGHT, y, &why.answer)
 }
 
-/// Draws wrapped text from character `column` on, below the baseline `y`. Returns its last baseline.
+/// Draws wrapped text from character `column` on, below the baseline `y`. Returns its last
+/// baseline.
 fn paragraph(picture: &mut Picture, column: usize, mut y: usize, class: &str, text: &str) -> usize {
     for line in wrap(text, COLUMNS - column) {
         y += LINE_HEIGHT;
@@ -128,7 +139,9 @@ fn paragraph(picture: &mut Picture, column: usize, mut y: usize, class: &str, te
 /// Draws the time axis and the bars below `top`. Returns their lower edge.
 fn draw_bars(picture: &mut Picture, why: &Why, top: usize) -> usize {
     let lanes = lanes(why);
-    let Some(names) = lanes.iter().map(|(path, _)| text_width(&name(path))).max() else { return top };
+    let Some(names) = lanes.iter().map(|(path, _)| text_width(&name(path))).max() else {
+        return top;
+    };
     let length = why.facts.iter().map(|step| step.after).max().unwrap_or(0).max(1);
     let left = MARGIN + names + 14;
     let zero = left + LEAD_IN;
@@ -149,7 +162,8 @@ fn draw_bars(picture: &mut Picture, why: &Why, top: usize) -> usize {
         picture.text(MARGIN, y + 15, if *path == why.path { "bold" } else { "ink" }, &name(path));
 
         // A child that stops or fails its health check was running before.
-        let first = why.facts.iter().find(|step| step.fact.path == *path && phase(&step.fact).is_some());
+        let first =
+            why.facts.iter().find(|step| step.fact.path == *path && phase(&step.fact).is_some());
         let was_up = first.is_some_and(|step| {
             matches!(
                 step.fact.event_kind(),
@@ -157,7 +171,8 @@ fn draw_bars(picture: &mut Picture, why: &Why, top: usize) -> usize {
             )
         });
         let ends = phases.iter().map(|(after, _)| x(*after)).chain([RIGHT]);
-        let kinds = [was_up.then_some(UP)].into_iter().chain(phases.iter().map(|(_, phase)| *phase));
+        let kinds =
+            [was_up.then_some(UP)].into_iter().chain(phases.iter().map(|(_, phase)| *phase));
 
         let mut start = left;
         for (phase, end) in kinds.zip(ends) {
@@ -192,7 +207,13 @@ fn draw_steps(picture: &mut Picture, why: &Why, mut y: usize) -> usize {
     let text_column = (times + 4 + names + 2).min(COLUMNS - 20);
     for (n, step) in why.facts.iter().enumerate() {
         if n == FIRST_STEPS && why.left_out > 0 {
-            y = paragraph(picture, text_column, y, "dim", &format!("… {} more events", why.left_out));
+            y = paragraph(
+                picture,
+                text_column,
+                y,
+                "dim",
+                &format!("… {} more events", why.left_out),
+            );
         }
         picture.text(x(times), y + LINE_HEIGHT, "dim end", &offset(step.after));
         picture.dot(

@@ -1,12 +1,14 @@
 //! Draws a plan as a supervision tree that grows from left to right.
 //!
-//! Each depth has a column, and each service has a row. The children of a supervisor are in start order. To
-//! the right of a column are the lanes in which arrows lead from a child to the siblings in its `after` key.
-//! Those of `optional_after` are dashed.
+//! Each depth has a column, and each service has a row. The children of a supervisor are in start
+//! order. To the right of a column are the lanes in which arrows lead from a child to the siblings
+//! in its `after` key. Those of `optional_after` are dashed.
 
 use std::time::Duration;
 
-use woodward_engine::spec::{Child, Exhausted, Kind, Order, Restart, Strategy, Supervisor, predecessors};
+use woodward_engine::spec::{
+    Child, Exhausted, Kind, Order, Restart, Strategy, Supervisor, predecessors,
+};
 
 use super::{MARGIN, Picture, small_width, text_width};
 use crate::plan::{Plan, outline};
@@ -19,10 +21,11 @@ const PADDING: usize = 12;
 const LANE_WIDTH: usize = 14;
 /// The space between the lanes of one column and the boxes of the next.
 const GAP: usize = 44;
-/// Arrows leave a box this far above its middle and arrive this far below, so that a chain needs only one
-/// lane.
+/// Arrows leave a box this far above its middle and arrive this far below, so that a chain needs
+/// only one lane.
 const ARROW_OFFSET: usize = 9;
-/// A supervisor of more rows is drawn beside its first child, so that it is found without scrolling.
+/// A supervisor of more rows is drawn beside its first child, so that it is found without
+/// scrolling.
 const MAX_CENTERED_ROWS: usize = 24;
 const ARROW_COLORS: [&str; 3] = ["purple", "amber", "red"];
 
@@ -33,8 +36,8 @@ struct Node {
     /// The start wave among its siblings, unless it is the root or a template.
     wave: Option<usize>,
     is_supervisor: bool,
-    /// Whether the box stands for something that is not a single process here: a template or an external
-    /// child.
+    /// Whether the box stands for something that is not a single process here: a template or an
+    /// external child.
     is_dashed: bool,
     depth: usize,
     /// The middle of the box.
@@ -87,11 +90,16 @@ pub fn plan(plan: &Plan) -> String {
                 .iter()
                 .map(|&child| format!("M{trunk} {}H{next}", layout.nodes[child].y))
                 .collect();
-            picture.path("line dim", &format!("M{right} {y}H{trunk}M{trunk} {top}V{bottom}{branches}"));
+            picture.path(
+                "line dim",
+                &format!("M{right} {y}H{trunk}M{trunk} {top}V{bottom}{branches}"),
+            );
         }
 
-        let needing = node.dependents.iter().copied().filter(|other| !node.optional.contains(other));
-        for (class, others) in [("line", needing.collect()), ("line dashed", node.optional.clone())] {
+        let needing =
+            node.dependents.iter().copied().filter(|other| !node.optional.contains(other));
+        for (class, others) in [("line", needing.collect()), ("line dashed", node.optional.clone())]
+        {
             let sources: Vec<usize> =
                 others.iter().map(|&other| layout.nodes[other].y - ARROW_OFFSET).collect();
             draw_arrow(&mut picture, class, right, node.lane, y + ARROW_OFFSET, &sources);
@@ -102,12 +110,22 @@ pub fn plan(plan: &Plan) -> String {
     let bottom = MARGIN + layout.rows * ROW_HEIGHT + 22;
     let legend_right = draw_legend(&mut picture, bottom, &layout);
     let right = lefts[layout.columns.len()] - GAP + 4;
-    picture.finish(right.max(legend_right), bottom, &format!("The supervision tree {}", plan.tree.id))
+    picture.finish(
+        right.max(legend_right),
+        bottom,
+        &format!("The supervision tree {}", plan.tree.id),
+    )
 }
 
 impl Layout {
     /// Adds a node and everything below it. Returns its index.
-    fn add(&mut self, name: &str, detail: String, supervisor: Option<&Supervisor>, depth: usize) -> usize {
+    fn add(
+        &mut self,
+        name: &str,
+        detail: String,
+        supervisor: Option<&Supervisor>,
+        depth: usize,
+    ) -> usize {
         if self.columns.len() == depth {
             self.columns.push(Column::default());
         }
@@ -116,8 +134,9 @@ impl Layout {
         self.columns[depth].width = self.columns[depth].width.max(width);
 
         let first_row = self.rows;
-        let children =
-            supervisor.map(|supervisor| self.add_children(supervisor, depth + 1)).unwrap_or_default();
+        let children = supervisor
+            .map(|supervisor| self.add_children(supervisor, depth + 1))
+            .unwrap_or_default();
         let y = match (children.first(), children.last()) {
             (Some(&first), _) if self.rows - first_row > MAX_CENTERED_ROWS => self.nodes[first].y,
             (Some(&first), Some(&last)) => self.nodes[first].y.midpoint(self.nodes[last].y),
@@ -158,7 +177,9 @@ impl Layout {
                 Kind::Supervisor(inner) => {
                     self.add(&child.id, describe_supervisor(inner), Some(inner), depth)
                 }
-                Kind::Worker(_) => self.add(&child.id, describe_service(child, is_template), None, depth),
+                Kind::Worker(_) => {
+                    self.add(&child.id, describe_service(child, is_template), None, depth)
+                }
             };
             let node = &mut self.nodes[indexes[at]];
             node.wave = (!is_template).then_some(waves[at]);
@@ -177,11 +198,12 @@ impl Layout {
         }
         let in_order: Vec<usize> = order.iter().map(|&at| indexes[at]).collect();
 
-        // Going upwards gives the short arrows the inner lanes. Each lane is in use from the stored position
-        // downwards.
+        // Going upwards gives the short arrows the inner lanes. Each lane is in use from the stored
+        // position downwards.
         let mut lanes: Vec<usize> = Vec::new();
         for &index in in_order.iter().rev() {
-            let Some(bottom) = self.nodes[index].dependents.iter().map(|&other| self.nodes[other].y).max()
+            let Some(bottom) =
+                self.nodes[index].dependents.iter().map(|&other| self.nodes[other].y).max()
             else {
                 continue;
             };
@@ -249,7 +271,12 @@ fn draw_box(picture: &mut Picture, node: &Node, left: usize, width: usize) {
     };
     picture.rectangle([left, node.y - BOX_HEIGHT / 2, width, BOX_HEIGHT], radius, class);
     let baseline = if node.detail.is_empty() { node.y + 5 } else { node.y - 3 };
-    picture.text(left + PADDING, baseline, if node.is_supervisor { "bold" } else { "ink" }, &node.name);
+    picture.text(
+        left + PADDING,
+        baseline,
+        if node.is_supervisor { "bold" } else { "ink" },
+        &node.name,
+    );
     if !node.detail.is_empty() {
         let class = if node.is_supervisor { "small blue" } else { "small dim" };
         picture.text(left + PADDING, node.y + 12, class, &node.detail);
@@ -259,7 +286,8 @@ fn draw_box(picture: &mut Picture, node: &Node, left: usize, width: usize) {
     }
 }
 
-/// Draws arrows from the heights in `sources` to the height `target`, at the right `edge` of a column.
+/// Draws arrows from the heights in `sources` to the height `target`, at the right `edge` of a
+/// column.
 fn draw_arrow(
     picture: &mut Picture,
     class: &str,

@@ -1,6 +1,8 @@
 //! Sample cluster statuses for the rendering tests.
 
-use crate::control::cluster::sheet::{Avoided, Candidate, Member, Node, Part, Seen, Sheet, Term, Word};
+use crate::control::cluster::sheet::{
+    Avoided, Candidate, Member, Node, Part, Seen, Sheet, Term, Word,
+};
 
 /// 2026-11-21T03:13:20Z.
 pub const NOW: u64 = 1_795_230_800_000;
@@ -21,7 +23,14 @@ pub fn node(name: &str, state: Seen, silent: Option<u64>, groups: &[&str]) -> No
     }
 }
 
-pub fn part(group: &str, node: Option<&str>, epoch: u64, phase: Option<&str>, ago: u64, why: &str) -> Part {
+pub fn part(
+    group: &str,
+    node: Option<&str>,
+    epoch: u64,
+    phase: Option<&str>,
+    ago: u64,
+    why: &str,
+) -> Part {
     Part {
         group: group.to_owned(),
         node: node.map(str::to_owned),
@@ -42,8 +51,8 @@ pub fn part(group: &str, node: Option<&str>, epoch: u64, phase: Option<&str>, ag
     }
 }
 
-/// Returns a cluster in trouble: gas01 has lost power, acs was taken over, grid is starting, and no node can
-/// run integral.
+/// Returns a cluster in trouble: gas01 has lost power, acs was taken over, grid is starting, and no
+/// node can run integral.
 pub fn degraded_cluster() -> Sheet {
     let candidate = |node: &str, why_not: &[&str]| Candidate {
         node: node.to_owned(),
@@ -51,8 +60,14 @@ pub fn degraded_cluster() -> Sheet {
         avoided: None,
     };
 
-    let mut acs =
-        part("acs", Some("gas02"), 512, Some("active"), 252_000, "its node was dead: no heartbeat for 3s");
+    let mut acs = part(
+        "acs",
+        Some("gas02"),
+        512,
+        Some("active"),
+        252_000,
+        "its node was dead: no heartbeat for 3s",
+    );
     acs.from = Some("gas01".to_owned());
     acs.candidates = vec![candidate("gas01", &["sends no heartbeats"]), candidate("gas02", &[])];
 
@@ -76,7 +91,8 @@ pub fn degraded_cluster() -> Sheet {
         },
     ];
 
-    let grid = part("grid", Some("gas03"), 519, Some("starting"), 2000, "moved by ana: \"disk of gas02\"");
+    let grid =
+        part("grid", Some("gas03"), 519, Some("starting"), 2000, "moved by ana: \"disk of gas02\"");
     let mut third = node("gas03", Seen::Alive, Some(120), &["grid"]);
     third.drained = Some(Word { by: "ana".to_owned(), text: Some("new memory".to_owned()) });
     let member = |n: u8, leads, fault: Option<&str>| Member {

@@ -115,7 +115,8 @@ pub struct Board {
     pub problems_only: bool,
     /// The path whose output was fetched last, with the lines or the error.
     pub output: Option<(String, Result<Vec<Line>, String>)>,
-    /// The index of the first row on the screen. Drawing updates it, because only then is the height known.
+    /// The index of the first row on the screen. Drawing updates it, because only then is the
+    /// height known.
     pub scroll: Cell<usize>,
     shows_output: bool,
     selected: Option<String>,
@@ -148,8 +149,8 @@ impl Board {
         self.mode == Mode::Quit
     }
 
-    /// Replaces the children with the result of a poll. If `away` has the error of a daemon that did not
-    /// respond, the missing trees are kept with an unknown condition.
+    /// Replaces the children with the result of a poll. If `away` has the error of a daemon that
+    /// did not respond, the missing trees are kept with an unknown condition.
     pub fn update(&mut self, mut found: Vec<ChildRow>, away: Option<String>) {
         if away.is_some() {
             let tree = |child: &ChildRow| ChildPath::new(&child.row.path).tree().to_owned();
@@ -189,10 +190,11 @@ impl Board {
         }
     }
 
-    /// Returns the children that need attention, the most urgent first. A supervisor that is only degraded by
-    /// one of them is left out.
+    /// Returns the children that need attention, the most urgent first. A supervisor that is only
+    /// degraded by one of them is left out.
     fn troubled(&self) -> Vec<&ChildRow> {
-        let listed: HashSet<&str> = self.problems.iter().map(|problem| problem.path.as_str()).collect();
+        let listed: HashSet<&str> =
+            self.problems.iter().map(|problem| problem.path.as_str()).collect();
         let is_problem = |child: &&ChildRow| {
             listed.contains(child.row.path.as_str())
                 || matches!(
@@ -201,7 +203,8 @@ impl Board {
                 )
         };
         let mut problems: Vec<&ChildRow> = self.children.iter().filter(is_problem).collect();
-        let ancestors = problems.iter().flat_map(|&child| ChildPath::new(&child.row.path).ancestors());
+        let ancestors =
+            problems.iter().flat_map(|&child| ChildPath::new(&child.row.path).ancestors());
         let explained: HashSet<&str> = ancestors.collect();
         problems.retain(|child| {
             child.verdict.condition == Condition::Failed || !explained.contains(&*child.row.path)
@@ -212,8 +215,10 @@ impl Board {
 
     /// Returns the visible children in display order.
     pub fn visible_children(&self) -> Vec<&ChildRow> {
-        let folded = |path: &str| self.folded.iter().any(|above| above != path && is_within(path, above));
-        let wanted = |child: &&ChildRow| self.filter.is_empty() || child.row.path.contains(&self.filter);
+        let folded =
+            |path: &str| self.folded.iter().any(|above| above != path && is_within(path, above));
+        let wanted =
+            |child: &&ChildRow| self.filter.is_empty() || child.row.path.contains(&self.filter);
         let all = if self.problems_only { self.troubled() } else { self.children.iter().collect() };
         let mut shown: Vec<&ChildRow> = all.into_iter().filter(wanted).collect();
         let by = |shown: &mut Vec<&ChildRow>, value: fn(&ChildRow) -> f64| {
@@ -250,8 +255,8 @@ impl Board {
             .unwrap_or(0)
     }
 
-    /// Handles a key press, and returns the action to perform, if any. In raw mode Ctrl-C arrives as a key,
-    /// so it is handled here and quits.
+    /// Handles a key press, and returns the action to perform, if any. In raw mode Ctrl-C arrives
+    /// as a key, so it is handled here and quits.
     pub fn handle_key(&mut self, key: KeyEvent) -> Option<Action> {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
             self.mode = Mode::Quit;
@@ -301,7 +306,8 @@ impl Board {
             KeyCode::End => last,
             _ => at,
         };
-        self.selected = self.visible_children().get(to.min(last)).map(|child| child.row.path.clone());
+        self.selected =
+            self.visible_children().get(to.min(last)).map(|child| child.row.path.clone());
 
         let path = self.selected.clone();
         let ask = |command| path.clone().map(|path| Mode::Confirming(Action { command, path }));
@@ -329,8 +335,9 @@ impl Board {
             KeyCode::Char('x') | KeyCode::F(9) => ask("stop"),
             KeyCode::Char('r') => ask("restart"),
             KeyCode::Char('h') => {
-                let is_held =
-                    |child: &ChildRow| Some(&child.row.path) == path.as_ref() && child.row.held.is_some();
+                let is_held = |child: &ChildRow| {
+                    Some(&child.row.path) == path.as_ref() && child.row.held.is_some()
+                };
                 ask(if self.children.iter().any(is_held) { "release" } else { "hold" })
             }
             KeyCode::Char('i') => return path.map(|path| Action { command: "incidents", path }),
@@ -483,7 +490,10 @@ mod tests {
         for before in [KeyCode::End, KeyCode::Char('/'), KeyCode::Char('r')] {
             let mut board = board();
             board.press(before);
-            assert_eq!(board.handle_key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)), None);
+            assert_eq!(
+                board.handle_key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)),
+                None
+            );
             assert!(board.should_quit(), "{before:?}");
         }
     }

@@ -1,4 +1,5 @@
-//! Polls the daemons for `top`. Each is queried independently, so a hung daemon does not delay the others.
+//! Polls the daemons for `top`. Each is queried independently, so a hung daemon does not delay the
+//! others.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -28,10 +29,11 @@ pub struct DaemonPoller<'p> {
     runtime: Runtime,
     /// The state of each daemon, by socket.
     by_socket: BTreeMap<PathBuf, DaemonState>,
-    /// The previous CPU time of each path and generation, and when it was sampled. Both are in microseconds.
+    /// The previous CPU time of each path and generation, and when it was sampled. Both are in
+    /// microseconds.
     cpu_samples: HashMap<(String, u64), (u64, u64)>,
-    /// The trees that gave up and whose daemon has exited, with the trees that were running when the history
-    /// was read.
+    /// The trees that gave up and whose daemon has exited, with the trees that were running when
+    /// the history was read.
     failed: Option<(Vec<String>, Vec<ChildRow>)>,
     /// The problems of the trees without a daemon, from the same reading of the history.
     absent_problems: ProblemList,
@@ -50,14 +52,20 @@ struct DaemonState {
 }
 
 impl DaemonState {
-    /// Notes that a query has failed. The problems of a daemon that has exited come from its history.
+    /// Notes that a query has failed. The problems of a daemon that has exited come from its
+    /// history.
     fn fail(&mut self, problem: Problem) {
         if problem.code != Code::TryAgain.number() {
             self.open_problems = ProblemList::default();
         } else if self.problem.is_none() {
-            let trees = self.children.iter().map(|child| &child.row.path).filter(|path| !path.contains('/'));
-            self.open_problems.problems =
-                trees.map(|tree| OpenProblem::of(&RowFault::unsupervised(tree), clock::wall())).collect();
+            let trees = self
+                .children
+                .iter()
+                .map(|child| &child.row.path)
+                .filter(|path| !path.contains('/'));
+            self.open_problems.problems = trees
+                .map(|tree| OpenProblem::of(&RowFault::unsupervised(tree), clock::wall()))
+                .collect();
         }
 
         self.problem = Some(problem);
@@ -77,8 +85,8 @@ impl<'p> DaemonPoller<'p> {
         })
     }
 
-    /// Polls the daemons. Returns all known children with their usage, and the error of a daemon that does
-    /// not respond.
+    /// Polls the daemons. Returns all known children with their usage, and the error of a daemon
+    /// that does not respond.
     pub fn poll(&mut self) -> (Vec<ChildRow>, Option<String>) {
         let sockets = self.locator.sockets();
         self.by_socket.retain(|socket, _| sockets.contains(socket));
@@ -116,8 +124,11 @@ impl<'p> DaemonPoller<'p> {
 
     /// Returns the open problems as of the last poll.
     pub fn problems(&self) -> Vec<OpenProblem> {
-        let lists =
-            self.by_socket.values().map(|daemon| &daemon.open_problems).chain([&self.absent_problems]);
+        let lists = self
+            .by_socket
+            .values()
+            .map(|daemon| &daemon.open_problems)
+            .chain([&self.absent_problems]);
 
         ProblemList::merge(lists.cloned()).problems
     }
@@ -127,9 +138,10 @@ impl<'p> DaemonPoller<'p> {
         let is_silent = |problem: &&Problem| problem.code == Code::TryAgain.number();
         let problems = || daemons().filter_map(|daemon| daemon.problem.as_ref());
 
-        // Hide the children of a daemon that has exited, but keep those of one that is only unresponsive.
-        let there =
-            daemons().filter(|daemon| daemon.problem.as_ref().is_none_or(|problem| is_silent(&problem)));
+        // Hide the children of a daemon that has exited, but keep those of one that is only
+        // unresponsive.
+        let there = daemons()
+            .filter(|daemon| daemon.problem.as_ref().is_none_or(|problem| is_silent(&problem)));
         let shown = |daemon: &DaemonState| -> Vec<ChildRow> {
             let children = daemon.children.iter().cloned();
             if daemon.problem.is_some() {
@@ -155,7 +167,8 @@ impl<'p> DaemonPoller<'p> {
         (found, away)
     }
 
-    /// Returns the rows of the trees that gave up. The history is only read again when a tree comes or goes.
+    /// Returns the rows of the trees that gave up. The history is only read again when a tree comes
+    /// or goes.
     fn failed_trees(&mut self, found: &[ChildRow]) -> Vec<ChildRow> {
         let roots = found.iter().filter(|child| !child.row.path.contains('/'));
         let running: Vec<String> = roots.map(|root| root.row.path.clone()).collect();
@@ -217,9 +230,14 @@ mod tests {
         std::thread::spawn(move || {
             for (n, mut stream) in answers.incoming().flatten().enumerate() {
                 let _ = stream.read(&mut [0; 4096]);
-                // Every request gets a different row. For the usage request this is not a valid response.
+                // Every request gets a different row. For the usage request this is not a valid
+                // response.
                 let body = serde_json::to_string(&[blank(&format!("b/{n}"))]).unwrap();
-                let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                let _ = write!(
+                    stream,
+                    "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+                    body.len()
+                );
             }
         });
         let runtime = vec![dir.path().to_owned()];

@@ -18,20 +18,23 @@ use crate::util::values::durations::compact;
 
 /// The most problems that are listed below the table of all services.
 const MAX_PINNED: usize = 3;
-/// The columns between the name and the reason, each with its width and its rank. A narrow terminal keeps the
-/// low ranks.
+/// The columns between the name and the reason, each with its width and its rank. A narrow terminal
+/// keeps the low ranks.
 const COLUMNS: [(&str, usize, usize); 5] =
     [("pid", 7, 4), ("cpu%", 5, 1), ("memory", 6, 2), ("for", 7, 0), ("restarts", 8, 3)];
-/// The room that the reason gets before any of those columns is shown, if the terminal is at least [`WIDE`]
-/// columns wide.
+/// The room that the reason gets before any of those columns is shown, if the terminal is at least
+/// [`WIDE`] columns wide.
 const REASON_WIDTH: usize = 20;
 const WIDE: usize = 60;
 
 pub fn draw(frame: &mut Frame<'_>, board: &Board) {
     let foot = bottom_lines(board, frame.area().width.into());
-    let [head, body, foot_area] =
-        Layout::vertical([Constraint::Length(1), Constraint::Min(1), Constraint::Length(foot.len() as u16)])
-            .areas(frame.area());
+    let [head, body, foot_area] = Layout::vertical([
+        Constraint::Length(1),
+        Constraint::Min(1),
+        Constraint::Length(foot.len() as u16),
+    ])
+    .areas(frame.area());
     frame.render_widget(Paragraph::new(summary(board)), head);
     frame.render_widget(Paragraph::new(foot), foot_area);
 
@@ -43,7 +46,8 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
 
     let followed = board.followed_path();
     let pane_height = if followed.is_some() { body.height / 2 } else { 0 };
-    let [table, pane] = Layout::vertical([Constraint::Min(1), Constraint::Length(pane_height)]).areas(body);
+    let [table, pane] =
+        Layout::vertical([Constraint::Min(1), Constraint::Length(pane_height)]).areas(body);
     if let Some(path) = followed {
         draw_output(frame, pane, board, &path);
     }
@@ -53,7 +57,8 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
     let room = if board.problems_only { usize::MAX } else { MAX_PINNED };
     let pinned = pinned(board, room.min(usize::from(table.height / 4)), table);
     let [table, strip] =
-        Layout::vertical([Constraint::Min(1), Constraint::Length(pinned.len() as u16)]).areas(table);
+        Layout::vertical([Constraint::Min(1), Constraint::Length(pinned.len() as u16)])
+            .areas(table);
     frame.render_widget(Paragraph::new(pinned), strip);
 
     if shown.is_empty() && board.problems_only && board.problems.is_empty() {
@@ -82,8 +87,8 @@ fn reason(board: &Board, child: &ChildRow) -> String {
     marks(board).for_locale(&printable(&text))
 }
 
-/// Returns a heading and two lines for each of the `most` urgent problems, or nothing if there are none.
-/// Their details are added as long as the lines take at most half of `area`.
+/// Returns a heading and two lines for each of the `most` urgent problems, or nothing if there are
+/// none. Their details are added as long as the lines take at most half of `area`.
 fn pinned(board: &Board, most: usize, area: Rect) -> Vec<Line<'static>> {
     let title = match problems::count_current(&board.problems) {
         _ if board.problems.len().min(most) == 0 => return Vec::new(),
@@ -93,19 +98,25 @@ fn pinned(board: &Board, most: usize, area: Rect) -> Vec<Line<'static>> {
 
     let line = |text: String| Line::from(marks(board).for_locale(&printable(&text)));
     let mut lines = vec![rule(board, &title)];
-    let mut spare = usize::from(area.height / 2).saturating_sub(1 + 2 * most.min(board.problems.len()));
+    let mut spare =
+        usize::from(area.height / 2).saturating_sub(1 + 2 * most.min(board.problems.len()));
     for problem in board.problems.iter().take(most) {
         // With `-H`, a path begins with its host.
-        let host = problem.path.split_once(':').map(|(host, _)| format!("{host}: ")).unwrap_or_default();
-        let headline =
-            format!("{host}{}; next: {}", problems::headline(problem, clock::wall()), problem.next_step);
+        let host =
+            problem.path.split_once(':').map(|(host, _)| format!("{host}: ")).unwrap_or_default();
+        let headline = format!(
+            "{host}{}; next: {}",
+            problems::headline(problem, clock::wall()),
+            problem.next_step
+        );
         lines.push(line(headline).style(paint(problems::colour(problem))));
         if problem.recovering {
             continue;
         }
 
-        let wrap =
-            |text: &str| style::wrap(&printable(text), usize::from(area.width).saturating_sub(2).max(1));
+        let wrap = |text: &str| {
+            style::wrap(&printable(text), usize::from(area.width).saturating_sub(2).max(1))
+        };
         let mut details = wrap(&problem.cause);
         details.extend(problems::escalation(problem).iter().flat_map(|way| wrap(way)));
         let output: Vec<String> =
@@ -120,13 +131,18 @@ fn pinned(board: &Board, most: usize, area: Rect) -> Vec<Line<'static>> {
     lines
 }
 
-/// Draws the last output of `path`. Long lines are wrapped, and lines of a supervisor's services are named.
+/// Draws the last output of `path`. Long lines are wrapped, and lines of a supervisor's services
+/// are named.
 fn draw_output(frame: &mut Frame<'_>, area: Rect, board: &Board, path: &str) {
     let zone = clock::zone(clock::wall());
     let text = |line: &crate::record::Line| {
         let name = line.path.strip_prefix(path).and_then(|below| below.strip_prefix('/'));
         let name = name.map(|name| format!("{name}  ")).unwrap_or_default();
-        format!("{} {name}{}", line_clock(line.at, zone), printable(&line.text).replace('\t', "    "))
+        format!(
+            "{} {name}{}",
+            line_clock(line.at, zone),
+            printable(&line.text).replace('\t', "    ")
+        )
     };
     let texts = match board.output.as_ref().filter(|(of, _)| of == path) {
         None => vec!["waiting for the daemon".to_owned()],
@@ -139,13 +155,14 @@ fn draw_output(frame: &mut Frame<'_>, area: Rect, board: &Board, path: &str) {
     let mut rows: Vec<String> =
         texts.iter().flat_map(|text| split_at_width(text, area.width.into())).collect();
     rows.drain(..rows.len().saturating_sub(area.height.saturating_sub(1).into()));
-    let lines =
-        [rule(board, &format!("output of {path}"))].into_iter().chain(rows.into_iter().map(Line::from));
+    let lines = [rule(board, &format!("output of {path}"))]
+        .into_iter()
+        .chain(rows.into_iter().map(Line::from));
     frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), area);
 }
 
-/// Splits text into rows of at most `width` columns. Unlike wrapping at words, this keeps indentation and
-/// alignment.
+/// Splits text into rows of at most `width` columns. Unlike wrapping at words, this keeps
+/// indentation and alignment.
 fn split_at_width(text: &str, width: usize) -> Vec<String> {
     let mut rows = Vec::new();
     let mut row = String::new();
@@ -171,7 +188,8 @@ fn summary(board: &Board) -> Line<'static> {
     let services = || board.children.iter().filter(|child| child.row.kind != Kind::Supervisor);
     let count = Count::for_rows(board.children.iter().map(|child| &child.row));
     let trees = board.children.iter().filter(|child| !child.row.path.contains('/'));
-    let worst = trees.map(|tree| tree.verdict.condition).max_by_key(|condition| condition.urgency());
+    let worst =
+        trees.map(|tree| tree.verdict.condition).max_by_key(|condition| condition.urgency());
     let condition = worst.unwrap_or(Condition::Unknown);
     // The sum of no values is -0.0, and adding 0.0 removes the sign.
     let cpu = services().filter_map(|child| child.cpu).sum::<f64>() + 0.0;
@@ -186,8 +204,11 @@ fn summary(board: &Board) -> Line<'static> {
         problems += &format!(", {} recovering", board.problems.len() - current);
     }
     let only = if board.problems_only { "   [problems only]" } else { "" };
-    let filter =
-        if board.filter.is_empty() { String::new() } else { format!("   [filter: {}]", board.filter) };
+    let filter = if board.filter.is_empty() {
+        String::new()
+    } else {
+        format!("   [filter: {}]", board.filter)
+    };
     let text = format!(
         "{}, {count}{problems}   {cpu:.0}% CPU   {}{only}{filter}",
         condition.name(),
@@ -206,13 +227,15 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
     let name_width = name_width.min(width.saturating_sub(1));
     let room = (width - name_width).saturating_sub(if width >= WIDE { REASON_WIDTH } else { 1 });
     let fits = COLUMNS.map(|(_, _, rank)| {
-        COLUMNS.iter().filter(|other| other.2 <= rank).map(|(_, width, _)| width + 1).sum::<usize>() <= room
+        COLUMNS.iter().filter(|other| other.2 <= rank).map(|(_, width, _)| width + 1).sum::<usize>()
+            <= room
     });
 
     let row = |child: &&ChildRow| {
         let (mark, colour) = page::styled_mark(child.status(), marks(board));
         let label = shorten(&board.label(child), name_width.saturating_sub(2), marks(board));
-        let name = Line::from(vec![Span::styled(mark, paint(colour)), Span::raw(" "), label.into()]);
+        let name =
+            Line::from(vec![Span::styled(mark, paint(colour)), Span::raw(" "), label.into()]);
         let since = from_rfc3339(&child.row.since).map_or(0, |at| clock::wall().saturating_sub(at));
         let figures = [
             child.row.pid.map(|pid| pid.to_string()),
@@ -232,12 +255,22 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
         Sort::Memory => "memory",
         Sort::Restarts => "restarts",
     };
-    let title = |name: &'static str| if name == sorted { Line::from(name).bold() } else { Line::from(name) };
-    let head =
-        columns(title("name"), COLUMNS.map(|(name, ..)| title(name).right_aligned()), title(" why"), fits);
+    let title = |name: &'static str| {
+        if name == sorted { Line::from(name).bold() } else { Line::from(name) }
+    };
+    let head = columns(
+        title("name"),
+        COLUMNS.map(|(name, ..)| title(name).right_aligned()),
+        title(" why"),
+        fits,
+    );
     let length = |width: usize| Constraint::Length(width as u16);
-    let widths =
-        columns(length(name_width), COLUMNS.map(|(_, width, _)| length(width)), Constraint::Fill(1), fits);
+    let widths = columns(
+        length(name_width),
+        COLUMNS.map(|(_, width, _)| length(width)),
+        Constraint::Fill(1),
+        fits,
+    );
 
     // Only the rows on the screen are formatted, which matters with thousands of services.
     let selected = board.selected_index();
@@ -248,7 +281,11 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
     let table = Table::new(shown.iter().skip(first).take(height).map(row), widths)
         .header(Row::new(head).style(Style::new().add_modifier(Modifier::DIM)))
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
-    frame.render_stateful_widget(table, area, &mut TableState::new().with_selected(Some(selected - first)));
+    frame.render_stateful_widget(
+        table,
+        area,
+        &mut TableState::new().with_selected(Some(selected - first)),
+    );
 }
 
 /// Returns the name, those of the figures that fit, and the reason.
@@ -257,14 +294,15 @@ fn columns<T>(name: T, figures: [T; 5], reason: T, fits: [bool; 5]) -> Vec<T> {
     [name].into_iter().chain(figures).chain([reason]).collect()
 }
 
-/// Cuts a label that is wider than the whole terminal. Its beginning is dropped, because similar names differ
-/// at their ends.
+/// Cuts a label that is wider than the whole terminal. Its beginning is dropped, because similar
+/// names differ at their ends.
 fn shorten(label: &str, width: usize, marks: style::Style) -> String {
     if style::width(label) <= width {
         return label.to_owned();
     }
     let room = width.saturating_sub(style::width(marks.ellipsis()));
-    let end = label.char_indices().map(|(at, _)| &label[at..]).find(|end| style::width(end) <= room);
+    let end =
+        label.char_indices().map(|(at, _)| &label[at..]).find(|end| style::width(end) <= room);
     format!("{}{}", marks.ellipsis(), end.unwrap_or_default())
 }
 
@@ -275,15 +313,21 @@ fn bottom_lines(board: &Board, width: usize) -> Vec<Line<'static>> {
         (Mode::Confirming(action), _) => {
             let consequences =
                 board.consequences.as_deref().unwrap_or("asking the daemon what else would stop");
-            let consequences = board.pending_interruption().map(|_| style::wrap(consequences, width.max(1)));
-            let question = style::wrap(&format!("{} {}? y/n", action.command, action.path), width.max(1));
-            let consequences = consequences.into_iter().flatten().map(|line| Line::from(line).yellow());
-            return consequences.chain(question.into_iter().map(|line| Line::from(line).bold())).collect();
+            let consequences =
+                board.pending_interruption().map(|_| style::wrap(consequences, width.max(1)));
+            let question =
+                style::wrap(&format!("{} {}? y/n", action.command, action.path), width.max(1));
+            let consequences =
+                consequences.into_iter().flatten().map(|line| Line::from(line).yellow());
+            return consequences
+                .chain(question.into_iter().map(|line| Line::from(line).bold()))
+                .collect();
         }
         (Mode::Reading(_), _) => Line::from("Up and Down scroll; any other key goes back").dim(),
         (_, Some(message)) => Line::from(message.clone()).bold(),
         // On a narrow terminal the last entries are cut off.
-        _ => Line::from("q quit  ? help  p problems  l logs  / search  s start  x stop  r restart").dim(),
+        _ => Line::from("q quit  ? help  p problems  l logs  / search  s start  x stop  r restart")
+            .dim(),
     };
     vec![line]
 }
@@ -304,7 +348,11 @@ fn format_size(bytes: u64) -> String {
     let mut value = bytes as f64;
     for unit in ["B", "K", "M", "G"] {
         if value < 1000.0 {
-            return if unit == "B" { format!("{value:.0}{unit}") } else { format!("{value:.1}{unit}") };
+            return if unit == "B" {
+                format!("{value:.0}{unit}")
+            } else {
+                format!("{value:.1}{unit}")
+            };
         }
         value /= 1024.0;
     }
@@ -369,11 +417,17 @@ mod tests {
         let mut board = Board::new(true);
         board.update((0..1000).map(|n| child(&format!("t/s{n}"), condition(n))).collect(), None);
         let parked = |path| {
-            OpenProblem::of(&RowFault::new(path, ProblemKind::Parked, true, "It is parked.".to_owned()), 0)
+            OpenProblem::of(
+                &RowFault::new(path, ProblemKind::Parked, true, "It is parked.".to_owned()),
+                0,
+            )
         };
         board.problems = vec![parked("t/s399"), parked("t/s799")];
         let shown = screen(&board, 80, 24);
-        assert!(["2 problems", "t/s399", "t/s799"].iter().all(|text| shown.contains(text)), "{shown}");
+        assert!(
+            ["2 problems", "t/s399", "t/s799"].iter().all(|text| shown.contains(text)),
+            "{shown}"
+        );
         for (width, height) in [(1, 1), (3, 30), (80, 2)] {
             screen(&board, width, height);
         }
@@ -393,7 +447,10 @@ mod tests {
                 None,
             );
             let screen = screen(&board, width, height);
-            assert!(screen.contains("mount") && screen.contains("q quit"), "{width}x{height}:\n{screen}");
+            assert!(
+                screen.contains("mount") && screen.contains("q quit"),
+                "{width}x{height}:\n{screen}"
+            );
         }
     }
 }

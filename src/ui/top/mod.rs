@@ -5,8 +5,8 @@
 //! keys ─────────────────────────────────────────┘     └─ confirmed command ─► daemon
 //! ```
 //!
-//! Reading keys and querying daemons happen on separate threads, so a hung daemon does not block the
-//! keyboard.
+//! Reading keys and querying daemons happen on separate threads, so a hung daemon does not block
+//! the keyboard.
 
 mod board;
 mod daemons;
@@ -40,8 +40,8 @@ use crate::util::report::{Code, Failure};
 /// The time between two polls of the daemons.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where to find the daemons. The settings are read only once, because their warnings would corrupt the
-/// screen.
+/// Where to find the daemons. The settings are read only once, because their warnings would corrupt
+/// the screen.
 struct DaemonLocator {
     socket: Option<PathBuf>,
     host: Host,
@@ -87,8 +87,8 @@ pub(crate) fn top(target: &Target) -> Result<Code, Failure> {
 
 /// Exits the process when its terminal goes away.
 ///
-/// SIGHUP normally does that, but it may be ignored by inheritance. `crossterm` would then retry reading
-/// forever and use a whole CPU.
+/// SIGHUP normally does that, but it may be ignored by inheritance. `crossterm` would then retry
+/// reading forever and use a whole CPU.
 fn exit_when_terminal_closes() {
     let input = std::io::stdin();
     // Choose the terminal in the same way as `crossterm`.
@@ -111,8 +111,9 @@ fn run_event_loop(
     board: &mut Board,
     terminal: &mut ratatui::DefaultTerminal,
 ) -> Result<(), Failure> {
-    let cannot =
-        |error: std::io::Error| Failure::new(Code::Failed, format!("cannot use this terminal: {error}"));
+    let cannot = |error: std::io::Error| {
+        Failure::new(Code::Failed, format!("cannot use this terminal: {error}"))
+    };
 
     let (news, receiver) = channel();
     let (look_now, wanted) = channel();
@@ -177,7 +178,8 @@ fn run_event_loop(
                     let unicode = board.unicode;
                     std::thread::spawn(move || {
                         // The receivers are gone once the user has quit.
-                        let _ = news.send(Update::Outcome(requests::perform(&place, &action, unicode)));
+                        let _ =
+                            news.send(Update::Outcome(requests::perform(&place, &action, unicode)));
                         let _ = look_now.send(());
                     });
                 }
@@ -215,7 +217,8 @@ fn poll_daemons(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<
     }
 }
 
-/// Fetches the output of the child that `wanted` named last, at every refresh interval. `None` pauses it.
+/// Fetches the output of the child that `wanted` named last, at every refresh interval. `None`
+/// pauses it.
 fn poll_output(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<Option<String>>) {
     let mut path: Option<String> = None;
     loop {

@@ -1,4 +1,5 @@
-//! The requests that `top` makes on behalf of the user. Each blocks, so it runs on a thread of its own.
+//! The requests that `top` makes on behalf of the user. Each blocks, so it runs on a thread of its
+//! own.
 
 use super::DaemonLocator;
 use super::board::Action;
@@ -34,7 +35,8 @@ pub fn perform(place: &DaemonLocator, action: &Action, unicode: bool) -> Vec<Str
     let text = match action.command {
         "why" => {
             let zone = clock::zone(clock::wall());
-            get(place, &action.path, |path| routes::why(path).with("zone", zone)).map(|why| why.text())
+            get(place, &action.path, |path| routes::why(path).with("zone", zone))
+                .map(|why| why.text())
         }
         "incidents" => get(place, &action.path, routes::incidents).map(|mut found| {
             // The text is read from its top, so the newest incident comes first.
@@ -46,8 +48,8 @@ pub fn perform(place: &DaemonLocator, action: &Action, unicode: bool) -> Vec<Str
     text.unwrap_or_else(|problem| problem.error).lines().map(str::to_owned).collect()
 }
 
-/// Returns whether the daemon regards the child as a scheduled job. Fails unless the daemon offers the
-/// action.
+/// Returns whether the daemon regards the child as a scheduled job. Fails unless the daemon offers
+/// the action.
 fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, Problem> {
     let client = place.client()?;
     let (endpoint, path) = client.locate(&action.path)?;
@@ -58,7 +60,8 @@ fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, Problem
     }
     let command = action.command;
     let others = offer.actions.join(", ");
-    let message = format!("cannot {command} {path}: in its present state, the commands are {others}");
+    let message =
+        format!("cannot {command} {path}: in its present state, the commands are {others}");
     Err(Problem::with_code(Code::Failed, message))
 }
 
@@ -66,7 +69,10 @@ fn command(place: &DaemonLocator, action: &Action) -> Result<String, Problem> {
     check_offered(place, action)?;
     let client = place.client()?;
     let (endpoint, path) = client.locate(&action.path)?;
-    match client.steps(endpoint, routes::command(action.command, &path).flag("no_wait", true))?.pop() {
+    match client
+        .steps(endpoint, routes::command(action.command, &path).flag("no_wait", true))?
+        .pop()
+    {
         Some(Step::Outcome { problem: Some(problem), .. }) => Err(problem),
         _ => Ok(format!("{path}: {} requested", action.command)),
     }
@@ -74,7 +80,8 @@ fn command(place: &DaemonLocator, action: &Action) -> Result<String, Problem> {
 
 /// Returns the last output of a child and of everything below it.
 pub fn last_lines(place: &DaemonLocator, path: &str) -> Result<Vec<Line>, String> {
-    get(place, path, |path| routes::logs(path).with("n", LOG_LINES)).map_err(|problem| problem.error)
+    get(place, path, |path| routes::logs(path).with("n", LOG_LINES))
+        .map_err(|problem| problem.error)
 }
 
 /// Describes what a start, a stop or a restart would do, such as interrupting other services.

@@ -13,7 +13,13 @@ pub fn add_description(unit: &mut Unit, text: &str, options: &Options) {
         "shown by systemctl status and in the journal",
     );
     let source = crate::units::escape::specifiers(&options.source.to_string_lossy());
-    unit.set(Section::Unit, "SourcePath", source, "", "the tree file that the unit was generated from");
+    unit.set(
+        Section::Unit,
+        "SourcePath",
+        source,
+        "",
+        "the tree file that the unit was generated from",
+    );
 }
 
 /// The keys that a reader looks for first. The commands are in the order in which they run.
@@ -31,10 +37,11 @@ const LEADING_KEYS: &[&str] = &[
     "ExecStopPost",
 ];
 
-/// Moves the description and the commands to the top of their sections. Lines with the same key keep their
-/// order.
+/// Moves the description and the commands to the top of their sections. Lines with the same key
+/// keep their order.
 pub fn sort_lines(unit: &mut Unit) {
-    let rank = |key: &str| LEADING_KEYS.iter().position(|leading| *leading == key).unwrap_or(usize::MAX);
+    let rank =
+        |key: &str| LEADING_KEYS.iter().position(|leading| *leading == key).unwrap_or(usize::MAX);
 
     unit.lines.stable_sort_by_key(|line| (line.section, rank(line.key)));
 }

@@ -1,5 +1,5 @@
-//! Finds the deviations of native units that arise from supervision, as opposed to a single service's
-//! settings.
+//! Finds the deviations of native units that arise from supervision, as opposed to a single
+//! service's settings.
 
 use woodward_engine::spec::{Exhausted, Order, Restart, Shutdown, Strategy, Supervisor};
 
@@ -33,7 +33,10 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
         );
     }
     if layout.is_template(at) && super::gate::backoff(&layout.nodes[at]).is_some() {
-        says(Deviation::DelayIsFixed, "the instances of this template restart without backoff".to_owned());
+        says(
+            Deviation::DelayIsFixed,
+            "the instances of this template restart without backoff".to_owned(),
+        );
     }
 
     match layout.supervisor_of(at) {
@@ -41,8 +44,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
         None => {
             let text = "a child that was stopped with systemctl starts again with its supervisor, unless it is disabled in an installed tree";
             says(Deviation::StopDoesNotLast, text.to_owned());
-            let text =
-                "systemctl start of a supervisor starts its stopped children, even if it is already running";
+            let text = "systemctl start of a supervisor starts its stopped children, even if it is already running";
             says(Deviation::StartReachesBelow, text.to_owned());
             let text = "a program can open /dev/stdout or /dev/stderr only if its `command` or `environment` names that path";
             says(Deviation::NoDevStdout, text.to_owned());
@@ -53,7 +55,9 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
         Some((parent, supervisor)) => {
             let along = layout.unit_names(layout.also_restarts(at));
             if !along.is_empty() && parks_at_own_limit(layout, at) {
-                let text = format!("the crash that parks this service also restarts {along} one last time");
+                let text = format!(
+                    "the crash that parks this service also restarts {along} one last time"
+                );
                 says(Deviation::ParkingRestartsTheGroup, text);
             }
             if !along.is_empty() {
@@ -64,7 +68,9 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             }
 
             if can_be_parked(layout, at)
-                && layout.supervisor_of(at).is_some_and(|(_, above)| layout.nodes[at].is_significant(above))
+                && layout
+                    .supervisor_of(at)
+                    .is_some_and(|(_, above)| layout.nodes[at].is_significant(above))
             {
                 let text = "parking this child does not trigger its supervisor's `auto_shutdown`";
                 says(Deviation::ParkingIsNoEnd, text.to_owned());
@@ -78,15 +84,16 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             let is_parked_at_once = layout.nodes[at].has_restart_type(Restart::Temporary)
                 && matches!(layout.nodes[at].kind, NodeKind::Worker(worker) if worker.oneshot);
             if is_parked_at_once && !can_be_parked(layout, at) {
-                let text =
-                    "this temporary one-shot runs again after a failure when a supervisor above it restarts";
+                let text = "this temporary one-shot runs again after a failure when a supervisor above it restarts";
                 says(Deviation::FailedOneShotRunsAgain, text.to_owned());
             }
 
-            let is_group = supervisor.order == Order::Listed && supervisor.strategy != Strategy::OneForOne;
+            let is_group =
+                supervisor.order == Order::Listed && supervisor.strategy != Strategy::OneForOne;
             let is_last = layout.nodes[parent].children.last() == Some(&at);
             let is_step = supervisor.order == Order::Listed && super::waits::is_step(layout, at);
-            if (is_group || is_step) && !is_last && (is_parked_at_once || can_be_parked(layout, at)) {
+            if (is_group || is_step) && !is_last && (is_parked_at_once || can_be_parked(layout, at))
+            {
                 let text = "if this child is parked after a failed start, its later siblings stay down until it is up";
                 says(Deviation::WaitsForParked, text.to_owned());
             }
@@ -126,7 +133,8 @@ fn of_supervisor(
     if supervisor.exhausted == Exhausted::Failover {
         says(
             Deviation::NoFailover,
-            "when the supervisor gives up, its services stop and are not moved to another node".to_owned(),
+            "when the supervisor gives up, its services stop and are not moved to another node"
+                .to_owned(),
         );
     } else if place.parent.is_none() && layout.is_clustered {
         let text = "systemd ignores `[failover]`, so the tree can run on several nodes at once if they have its units";

@@ -1,8 +1,9 @@
-//! Implements `auto_shutdown` and `essential`, by which a child's exit also stops its supervisor or the tree.
+//! Implements `auto_shutdown` and `essential`, by which a child's exit also stops its supervisor or
+//! the tree.
 //!
 //! Both apply only when the child exits on its own and is not restarted. `ExecStopPost=` runs
-//! `woodward units ended` after every exit. If the unit has no job at that time, systemd did not stop it. A
-//! failed start has a job, and counts only for an essential service.
+//! `woodward units ended` after every exit. If the unit has no job at that time, systemd did not
+//! stop it. A failed start has a job, and counts only for an essential service.
 //!
 //! The command's arguments are patterns that say which exits are final; the first match decides.
 
@@ -43,8 +44,8 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
     }
 }
 
-/// Adds the line that reports a failure after which systemd does not restart a worker, so that no admission
-/// would notice it.
+/// Adds the line that reports a failure after which systemd does not restart a worker, so that no
+/// admission would notice it.
 pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let node = &layout.nodes[at];
     let (NodeKind::Worker(worker) | NodeKind::Template(worker)) = node.kind else { return };
@@ -55,7 +56,8 @@ pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
         if worker.ends.prevent.is_empty() {
             return;
         }
-        let statuses: Vec<String> = worker.ends.prevent.iter().copied().map(format_status).collect();
+        let statuses: Vec<String> =
+            worker.ends.prevent.iter().copied().map(format_status).collect();
         words += &format!(" --after-status={}", statuses.join(","));
     }
 
@@ -64,10 +66,12 @@ pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
     unit.set(Section::Service, "ExecStopPost", format!("-{command}"), "restart", rule);
 }
 
-/// Adds the line that closes a service's sockets after a stop or a final exit, so that no client starts it again.
+/// Adds the line that closes a service's sockets after a stop or a final exit, so that no client
+/// starts it again.
 pub fn add_socket_closing(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let node = &layout.nodes[at];
-    let (Some(parent), Some(_)) = (node.parent, unit.values(Section::Service, "Sockets").next()) else {
+    let (Some(parent), Some(_)) = (node.parent, unit.values(Section::Service, "Sockets").next())
+    else {
         return;
     };
 
@@ -86,9 +90,9 @@ pub fn add_socket_closing(layout: &Layout<'_>, at: NodeIndex, options: &Options,
     unit.set(Section::Service, "ExecStopPost", format!("-{command}"), "listen", rule);
 }
 
-/// Returns the patterns that classify a child's exits: `final=` for those without a restart, and `lives=` for
-/// the others. A pattern is `SERVICE_RESULT:EXIT_CODE:EXIT_STATUS`. An empty list means that every exit is
-/// final.
+/// Returns the patterns that classify a child's exits: `final=` for those without a restart, and
+/// `lives=` for the others. A pattern is `SERVICE_RESULT:EXIT_CODE:EXIT_STATUS`. An empty list
+/// means that every exit is final.
 fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
     let none = Ends::default();
     let ends = match place.kind {
@@ -97,7 +101,9 @@ fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
     };
     let pattern = |status: &Status| match *status {
         Status::Code(code) => format!("*:exited:{code}"),
-        Status::Signal(_) => format!("*:killed:{}", format_status(*status).trim_start_matches("SIG")),
+        Status::Signal(_) => {
+            format!("*:killed:{}", format_status(*status).trim_start_matches("SIG"))
+        }
     };
 
     let mut words: Vec<String> = Vec::new();
@@ -108,12 +114,15 @@ fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
         Some(Restart::Transient) => {
             // systemd also reports the stop signal as a success, but it is a crash here.
             let ours = [libc::SIGKILL, ends.stop_signal].into_iter().filter(|signal| *signal > 0);
-            let crashes = (CLEAN_SIGNALS.into_iter().chain(ours).map(Status::Signal)).filter(|status| {
-                !ends.success.contains(status) && !matches!(place.kind, NodeKind::Supervisor(_))
-            });
+            let crashes =
+                (CLEAN_SIGNALS.into_iter().chain(ours).map(Status::Signal)).filter(|status| {
+                    !ends.success.contains(status) && !matches!(place.kind, NodeKind::Supervisor(_))
+                });
             words.extend(crashes.map(|status| format!("lives={}", pattern(&status))));
             if let (Some(child), NodeKind::Worker(worker)) = (place.child, place.kind) {
-                words.extend(stop_status(child, worker).map(|status| format!("lives={}", pattern(&status))));
+                words.extend(
+                    stop_status(child, worker).map(|status| format!("lives={}", pattern(&status))),
+                );
             }
             words.push("final=success:*".into());
         }

@@ -1,9 +1,9 @@
 //! Renders an external child as a unit that runs no service.
 //!
-//! `woodward ready --external` waits for the child's probe without a time limit, and then runs its health
-//! check. When the check fails, systemd's watchdog restarts the unit, and its restart group with it. That
-//! restart is not counted. The unit of a device runs `woodward ready --device`, which exits when the device
-//! is gone.
+//! `woodward ready --external` waits for the child's probe without a time limit, and then runs its
+//! health check. When the check fails, systemd's watchdog restarts the unit, and its restart group
+//! with it. That restart is not counted. The unit of a device runs `woodward ready --device`, which
+//! exits when the device is gone.
 
 use std::borrow::Cow;
 
@@ -12,8 +12,8 @@ use crate::plan::{Plan, Probe, WorkerPlan, external};
 use crate::units::readiness::DEVICE;
 use crate::units::{Error, Options};
 
-/// Fails if the tree follows a provider through etcd. In `auto` mode, a daemon then runs that child's
-/// supervisor.
+/// Fails if the tree follows a provider through etcd. In `auto` mode, a daemon then runs that
+/// child's supervisor.
 pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
     plan.workers.iter().find(|worker| external::provider(worker).is_some()).map_or(Ok(()), |worker| {
         let text = "it has `ready.service`, and only a daemon can follow a service through etcd; \
@@ -27,7 +27,11 @@ pub fn with_command<'p>(plan: &'p WorkerPlan, options: &Options) -> Cow<'p, Work
     let Some(external) = &plan.external else { return Cow::Borrowed(plan) };
     let (command, ready) = match &external.device {
         Some(path) => (
-            vec![options.program.display().to_string(), "ready".to_owned(), format!("{DEVICE}{path}")],
+            vec![
+                options.program.display().to_string(),
+                "ready".to_owned(),
+                format!("{DEVICE}{path}"),
+            ],
             Some(Probe::Notify),
         ),
         None => (PLACEHOLDER.split(' ').map(str::to_owned).collect(), plan.ready.clone()),

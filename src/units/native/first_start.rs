@@ -1,9 +1,10 @@
-//! Implements `initial_start = "fail"`: if a child fails during its supervisor's first start, the children
-//! that have already started are stopped.
+//! Implements `initial_start = "fail"`: if a child fails during its supervisor's first start, the
+//! children that have already started are stopped.
 //!
-//! The last `ExecStartPost=` records in the supervisor's restart budget that the child was ready. If a child
-//! fails before that, its supervisor gives up as if it had exceeded its restart limit. If that supervisor was
-//! never fully up, its parent fails too, and so on up to the first supervisor that retries.
+//! The last `ExecStartPost=` records in the supervisor's restart budget that the child was ready.
+//! If a child fails before that, its supervisor gives up as if it had exceeded its restart limit.
+//! If that supervisor was never fully up, its parent fails too, and so on up to the first
+//! supervisor that retries.
 
 use woodward_engine::spec::{InitialStart, Strategy, Supervisor};
 
@@ -40,5 +41,6 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
 
 /// Returns whether a child's failed first start makes this supervisor fail.
 fn fails_on_first_start(supervisor: &Supervisor) -> bool {
-    supervisor.initial_start == InitialStart::Fail && supervisor.strategy != Strategy::SimpleOneForOne
+    supervisor.initial_start == InitialStart::Fail
+        && supervisor.strategy != Strategy::SimpleOneForOne
 }

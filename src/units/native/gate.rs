@@ -1,21 +1,22 @@
 //! Admission: systemd performs the restarts, and asks woodward before each start.
 //!
-//! The `ExecCondition=` of every child runs `woodward units admit`, with the directory of its supervisor's
-//! restart budget and the child's restart settings ([`Terms`]). The engine makes the decisions
-//! (`woodward_engine::account`). As a result:
+//! The `ExecCondition=` of every child runs `woodward units admit`, with the directory of its
+//! supervisor's restart budget and the child's restart settings ([`Terms`]). The engine makes the
+//! decisions (`woodward_engine::account`). As a result:
 //!
 //! * A crash and all the restarts that it causes are counted before anything starts.
 //! * The restart that would exceed the limit does not happen.
 //! * During a backoff the unit is *activating*, and its status shows the delay.
 //!
-//! systemd calls a start a success if it cannot execute `ExecCondition=`, for example for lack of the service's
-//! user. So the unit of a service ignores the status of that command, and its first `ExecStartPre=` *verifies* the
-//! admission. The admission itself cannot be in `ExecStartPre=`, because systemd would run the service's hooks
-//! when a stop ends its wait.
+//! systemd calls a start a success if it cannot execute `ExecCondition=`, for example for lack of
+//! the service's user. So the unit of a service ignores the status of that command, and its first
+//! `ExecStartPre=` *verifies* the admission. The admission itself cannot be in `ExecStartPre=`,
+//! because systemd would run the service's hooks when a stop ends its wait.
 //!
-//! The restart budget is stored in the anchor's runtime directory, so each run of a supervisor starts with an
-//! empty one. When a supervisor gives up, its anchor is killed by a signal and its `ExecStopPost=` stops the
-//! remaining children. Its parent then restarts it and counts the restart, or it stays failed.
+//! The restart budget is stored in the anchor's runtime directory, so each run of a supervisor
+//! starts with an empty one. When a supervisor gives up, its anchor is killed by a signal and its
+//! `ExecStopPost=` stops the remaining children. Its parent then restarts it and counts the
+//! restart, or it stays failed.
 
 use woodward_engine::account::Terms;
 use woodward_engine::spec::{
@@ -30,7 +31,8 @@ use crate::units::{Options, Scope, Section, Unit, escape};
 /// The signal that kills an anchor when its supervisor gives up. No other exit uses it.
 pub const GAVE_UP: &str = "SIGUSR1";
 
-/// The exit status with which the admission command skips a start, unless `--skip-status` gives another.
+/// The exit status with which the admission command skips a start, unless `--skip-status` gives
+/// another.
 const SKIP: u8 = 1;
 
 /// The flag of a child whose restart can take long, and needs no ordering by systemd.
@@ -42,7 +44,8 @@ const MANUAL: &str = "--manual";
 /// The flag of a service whose manual start is on trial only until it is ready, as in OTP.
 const UNTIL_READY: &str = "--trial-until-ready";
 
-/// The flag of an admission whose exit status systemd ignores, and that of the command which verifies it.
+/// The flag of an admission whose exit status systemd ignores, and that of the command which
+/// verifies it.
 const VERIFIED: &str = "--verified-later";
 pub(crate) const VERIFY: &str = "--verify";
 
@@ -50,8 +53,8 @@ pub(crate) const VERIFY: &str = "--verify";
 pub(crate) struct Admission {
     pub terms: Terms,
     pub waits: Vec<Wait>,
-    /// The exit status that skips the start. systemd would start the service after any status that is in
-    /// its `SuccessExitStatus=`.
+    /// The exit status that skips the start. systemd would start the service after any status that
+    /// is in its `SuccessExitStatus=`.
     pub skip: u8,
     pub restarts_in_background: bool,
     pub is_verified_later: bool,
@@ -108,12 +111,13 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
     words.extend((!followers::followed(layout, at).is_empty()).then(|| followers::FLAG.to_owned()));
     if let NodeKind::Worker(worker) | NodeKind::Template(worker) = layout.nodes[at].kind {
         words.extend(skip_option(worker));
-        words.extend((!supervisor.contains_failures || is_instance).then(|| UNTIL_READY.to_owned()));
+        words
+            .extend((!supervisor.contains_failures || is_instance).then(|| UNTIL_READY.to_owned()));
     }
 
     let mut command = verb("admit", above, &words.join(" "), options);
-    // Under `one_for_all`, each failed start restarts the earlier siblings. That can take so long that the start
-    // limit is never reached.
+    // Under `one_for_all`, each failed start restarts the earlier siblings. That can take so long
+    // that the start limit is never reached.
     if layout.strategy(at).is_none() && supervisor.strategy != Strategy::OneForAll {
         command = format!("-{command} {VERIFIED}");
         let verify = verb("admit", above, &format!("%n {VERIFY}"), options);
@@ -130,8 +134,9 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
     }
 }
 
-/// Returns whether a restart of the child must not hold up the units that are ordered after it. An external
-/// child can be down for ever, and a service outside any restart group can be slow to become ready.
+/// Returns whether a restart of the child must not hold up the units that are ordered after it. An
+/// external child can be down for ever, and a service outside any restart group can be slow to
+/// become ready.
 fn restarts_in_background(layout: &Layout<'_>, at: NodeIndex) -> bool {
     let NodeKind::Worker(worker) = layout.nodes[at].kind else { return false };
     let is_alone = layout.also_restarts(at).is_empty() && layout.restarted_by(at).is_empty();
@@ -140,9 +145,11 @@ fn restarts_in_background(layout: &Layout<'_>, at: NodeIndex) -> bool {
     is_restarted && (worker.is_external() || is_alone && (worker.ready.probe || worker.oneshot))
 }
 
-/// Returns the option that selects another status for a skipped start, if the usual one counts as a success.
+/// Returns the option that selects another status for a skipped start, if the usual one counts as a
+/// success.
 pub(super) fn skip_option(worker: &Worker) -> Option<String> {
-    let skip = (SKIP..u8::MAX).find(|code| !worker.ends.success.contains(&Status::Code((*code).into())))?;
+    let skip = (SKIP..u8::MAX)
+        .find(|code| !worker.ends.success.contains(&Status::Code((*code).into())))?;
 
     (skip != SKIP).then(|| format!("--skip-status={skip}"))
 }
@@ -175,8 +182,8 @@ pub fn of_anchor(place: &Node<'_>, supervisor: &Supervisor, options: &Options, u
     }
 }
 
-/// Formats the command line `woodward units COMMAND STATE WORDS`, where `STATE` is this supervisor's state
-/// directory.
+/// Formats the command line `woodward units COMMAND STATE WORDS`, where `STATE` is this
+/// supervisor's state directory.
 pub fn verb(verb: &str, supervisor: &Node<'_>, words: &str, options: &Options) -> String {
     let prefix = if options.scope == Scope::System { "+" } else { "" };
     let program = options.program.display().to_string();

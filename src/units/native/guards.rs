@@ -1,21 +1,23 @@
 //! Keeps `stop.command` and `after_stop` from running when woodward would not run them.
 //!
-//! systemd runs `ExecStop=` also after a clean exit, and `ExecStopPost=` also after a start that the admission
-//! has refused. So a shell checks first, and then replaces itself with the command.
+//! systemd runs `ExecStop=` also after a clean exit, and `ExecStopPost=` also after a start that
+//! the admission has refused. So a shell checks first, and then replaces itself with the command.
 
 use super::layout::{Layout, NodeIndex};
 use super::reserved_variables::split_prefix;
 use crate::units::{Unit, escape};
 
-/// The end of the name of the file that marks a unit as down for good, in its supervisor's state directory.
+/// The end of the name of the file that marks a unit as down for good, in its supervisor's state
+/// directory.
 pub(crate) const PARKED: &str = ".parked";
-/// The end of the name of the file that marks the run of a job as refused, beside the state directories.
+/// The end of the name of the file that marks the run of a job as refused, beside the state
+/// directories.
 pub(crate) const MISSED: &str = ".missed";
 
 const IF_RUNNING: &str = r#"[ -z "$MAINPID" ] || exec "$@""#;
-/// Without an `EXIT_CODE`, a success is a stop during the backoff. `$0` is the file that marks a refused start.
-const IF_ADMITTED: &str =
-    r#"case $SERVICE_RESULT:$EXIT_CODE in exec-condition:*|success:) ;; *) [ -e "$0" ] || exec "$@";; esac"#;
+/// Without an `EXIT_CODE`, a success is a stop during the backoff. `$0` is the file that marks a
+/// refused start.
+const IF_ADMITTED: &str = r#"case $SERVICE_RESULT:$EXIT_CODE in exec-condition:*|success:) ;; *) [ -e "$0" ] || exec "$@";; esac"#;
 
 /// Wraps the stop command and the `after_stop` hooks of a child's unit.
 pub(super) fn add(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {

@@ -1,8 +1,8 @@
-//! A tree flattened into a list of nodes, each with its unit name, ancestors and children. All rules of
-//! native mode read it.
+//! A tree flattened into a list of nodes, each with its unit name, ancestors and children. All
+//! rules of native mode read it.
 //!
-//! Nodes are numbered in start order (an anchor, then everything below it), so each subtree is a contiguous
-//! range.
+//! Nodes are numbered in start order (an anchor, then everything below it), so each subtree is a
+//! contiguous range.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -45,8 +45,8 @@ pub struct Node<'p> {
     pub ancestors: Vec<NodeIndex>,
     /// The node's position among its siblings.
     pub position: usize,
-    /// The siblings that the node depends on, directly or indirectly, in list order. Empty unless the
-    /// supervisor has `order = "dependencies"`.
+    /// The siblings that the node depends on, directly or indirectly, in list order. Empty unless
+    /// the supervisor has `order = "dependencies"`.
     pub needs: Vec<NodeIndex>,
     /// The node's direct children.
     pub children: Vec<NodeIndex>,
@@ -91,12 +91,15 @@ impl<'p> Layout<'p> {
         let names = Names::of(plan, prefix);
         layout.add(&names, None, plan.tree.id.to_string(), None, what);
         let described: HashMap<&str, &str> = (plan.supervisors.iter())
-            .filter_map(|supervisor| Some((supervisor.path.as_str(), supervisor.description.as_deref()?)))
+            .filter_map(|supervisor| {
+                Some((supervisor.path.as_str(), supervisor.description.as_deref()?))
+            })
             .collect();
         for place in &mut layout.nodes {
             place.description = described.get(place.path.as_str()).copied();
             if let NodeKind::Worker(worker) = place.kind {
-                place.lazy = plan.workers.get(worker.key.0 as usize).is_some_and(|worker| worker.lazy);
+                place.lazy =
+                    plan.workers.get(worker.key.0 as usize).is_some_and(|worker| worker.lazy);
             }
         }
         layout.find_externals(plan);
@@ -109,8 +112,9 @@ impl<'p> Layout<'p> {
         let paths: HashSet<&str> =
             externals.flat_map(|worker| ChildPath::new(&worker.path).with_ancestors()).collect();
 
-        let is_external =
-            |node: &Node<'_>| matches!(node.kind, NodeKind::Worker(_)) && paths.contains(&*node.path);
+        let is_external = |node: &Node<'_>| {
+            matches!(node.kind, NodeKind::Worker(_)) && paths.contains(&*node.path)
+        };
         self.externals = (0..self.nodes.len()).filter(|&at| is_external(&self.nodes[at])).collect();
     }
 
@@ -125,7 +129,8 @@ impl<'p> Layout<'p> {
         let at = self.nodes.len();
         let stem = names.stem(&path);
         let ending = if matches!(kind, NodeKind::Template(_)) { "@.service" } else { ".service" };
-        let mut ancestors = parent.map(|parent| self.nodes[parent].ancestors.clone()).unwrap_or_default();
+        let mut ancestors =
+            parent.map(|parent| self.nodes[parent].ancestors.clone()).unwrap_or_default();
         ancestors.extend(parent);
 
         self.nodes.push(Node {
@@ -149,7 +154,9 @@ impl<'p> Layout<'p> {
                 let path = format!("{}/{}", self.nodes[at].path, child.id);
                 let what = match &child.kind {
                     Kind::Supervisor(below) => NodeKind::Supervisor(below),
-                    Kind::Worker(worker) if matches!(supervisor.children, Children::Template(_)) => {
+                    Kind::Worker(worker)
+                        if matches!(supervisor.children, Children::Template(_)) =>
+                    {
                         NodeKind::Template(worker)
                     }
                     Kind::Worker(worker) => NodeKind::Worker(worker),
@@ -201,8 +208,8 @@ impl<'p> Layout<'p> {
         text
     }
 
-    /// Returns the siblings that start before a node: all earlier ones or, with `order = "dependencies"`,
-    /// those that it depends on.
+    /// Returns the siblings that start before a node: all earlier ones or, with
+    /// `order = "dependencies"`, those that it depends on.
     pub fn predecessors(&self, at: NodeIndex) -> Vec<NodeIndex> {
         let Some((parent, supervisor)) = self.supervisor_of(at) else { return Vec::new() };
         let siblings = &self.nodes[parent].children;
@@ -215,8 +222,11 @@ impl<'p> Layout<'p> {
     /// Returns the siblings in the `optional_after` of a node.
     pub fn optional_predecessors(&self, at: NodeIndex) -> Vec<NodeIndex> {
         let named = self.nodes[at].child.map_or(&[][..], |child| child.optional_after());
-        let Some(parent) = self.nodes[at].parent.filter(|_| !named.is_empty()) else { return Vec::new() };
-        let is_named = |other: &NodeIndex| self.nodes[*other].child.is_some_and(|it| named.contains(&it.id));
+        let Some(parent) = self.nodes[at].parent.filter(|_| !named.is_empty()) else {
+            return Vec::new();
+        };
+        let is_named =
+            |other: &NodeIndex| self.nodes[*other].child.is_some_and(|it| named.contains(&it.id));
         self.nodes[parent].children.iter().copied().filter(is_named).collect()
     }
 
@@ -224,8 +234,9 @@ impl<'p> Layout<'p> {
     fn resolve_dependencies(&mut self, supervisor: NodeIndex) {
         let siblings = self.nodes[supervisor].children.clone();
         let child = |at: NodeIndex| self.nodes[at].child;
-        let nth: HashMap<&str, usize> =
-            (siblings.iter().enumerate()).filter_map(|(nth, &at)| Some((&*child(at)?.id, nth))).collect();
+        let nth: HashMap<&str, usize> = (siblings.iter().enumerate())
+            .filter_map(|(nth, &at)| Some((&*child(at)?.id, nth)))
+            .collect();
         let after: Vec<Vec<usize>> = (siblings.iter())
             .map(|&at| child(at).map_or(&[][..], |child| &child.after))
             .map(|after| after.iter().filter_map(|id| nth.get(&**id).copied()).collect())
@@ -238,13 +249,14 @@ impl<'p> Layout<'p> {
                     open.extend(&after[next]);
                 }
             }
-            let needs = siblings.iter().zip(needed).filter(|(_, needed)| *needed).map(|(&at, _)| at);
+            let needs =
+                siblings.iter().zip(needed).filter(|(_, needed)| *needed).map(|(&at, _)| at);
             self.nodes[at].needs = needs.collect();
         }
     }
 
-    /// Returns the siblings whose crash restarts this node under the supervisor's strategy. A temporary
-    /// sibling never causes a restart.
+    /// Returns the siblings whose crash restarts this node under the supervisor's strategy. A
+    /// temporary sibling never causes a restart.
     pub fn restarted_by(&self, at: NodeIndex) -> Vec<NodeIndex> {
         let Some((parent, supervisor)) = self.supervisor_of(at) else { return Vec::new() };
         let mut group = match supervisor.strategy {
@@ -252,13 +264,16 @@ impl<'p> Layout<'p> {
             Strategy::RestForOne => self.predecessors(at),
             Strategy::OneForAll => self.nodes[parent].children.clone(),
         };
-        group.retain(|&sibling| sibling != at && !self.nodes[sibling].has_restart_type(Restart::Temporary));
+        group.retain(|&sibling| {
+            sibling != at && !self.nodes[sibling].has_restart_type(Restart::Temporary)
+        });
         group
     }
 }
 
 impl Layout<'_> {
-    /// Returns the siblings that this node's crash restarts. This is the inverse of [`Layout::restarted_by`].
+    /// Returns the siblings that this node's crash restarts. This is the inverse of
+    /// [`Layout::restarted_by`].
     pub fn also_restarts(&self, at: NodeIndex) -> Vec<NodeIndex> {
         let Some((parent, supervisor)) = self.supervisor_of(at) else { return Vec::new() };
         if self.nodes[at].has_restart_type(Restart::Temporary) {
@@ -298,25 +313,28 @@ impl Node<'_> {
         if self.is_job() { format!("{}.timer", self.stem) } else { self.unit.clone() }
     }
 
-    /// Returns whether the node has this restart type. The root has none, and a job is never restarted.
+    /// Returns whether the node has this restart type. The root has none, and a job is never
+    /// restarted.
     pub fn has_restart_type(&self, restart: Restart) -> bool {
-        self.child
-            .is_some_and(|child| restart == if child.is_job() { Restart::Temporary } else { child.restart })
+        self.child.is_some_and(|child| {
+            restart == if child.is_job() { Restart::Temporary } else { child.restart }
+        })
     }
 
     /// Returns whether the node's exit counts for this supervisor's `auto_shutdown`.
     pub fn is_significant(&self, supervisor: &Supervisor) -> bool {
-        supervisor.auto_shutdown != AutoShutdown::Never && self.child.is_some_and(|child| child.significant)
+        supervisor.auto_shutdown != AutoShutdown::Never
+            && self.child.is_some_and(|child| child.significant)
     }
 
-    /// Returns the name of a supervisor's state directory. Backslashes become `+`, because each kind of value
-    /// would escape them differently.
+    /// Returns the name of a supervisor's state directory. Backslashes become `+`, because each
+    /// kind of value would escape them differently.
     pub fn state_dir_name(&self) -> String {
         self.stem.replace('\\', "+")
     }
 
-    /// Returns the path of a supervisor's state directory, for a value that expands specifiers. systemd
-    /// removes the directory when the anchor stops, which resets the restart budget.
+    /// Returns the path of a supervisor's state directory, for a value that expands specifiers.
+    /// systemd removes the directory when the anchor stops, which resets the restart budget.
     pub fn state_dir(&self) -> String {
         format!("%t/{}", self.relative_state_dir())
     }

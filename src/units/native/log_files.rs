@@ -1,14 +1,16 @@
-//! Renders the unit that creates a service's log files and checks its credentials before each start.
+//! Renders the unit that creates a service's log files and checks its credentials before each
+//! start.
 //!
-//! systemd opens `StandardOutput=append:` before every command of a service, so the service's own unit cannot
-//! create a missing directory. systemd would also create the file readable by all users. It reads
-//! `LoadCredential=` just as early, and follows all links.
+//! systemd opens `StandardOutput=append:` before every command of a service, so the service's own
+//! unit cannot create a missing directory. systemd would also create the file readable by all
+//! users. It reads `LoadCredential=` just as early, and follows all links.
 
 use super::common;
 use crate::plan::WorkerPlan;
 use crate::units::{Options, Scope, Section, Unit, escape, service, slices, template};
 
-/// Returns the unit that prepares the files of `service`, if it has any, and makes `service` require it.
+/// Returns the unit that prepares the files of `service`, if it has any, and makes `service`
+/// require it.
 pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<Unit> {
     let files = service::files_opened_by_systemd(plan);
     let checks_credentials = options.scope == Scope::System && !plan.credentials.is_empty();
@@ -21,19 +23,34 @@ pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<
         None => (format!("{stem}.log.service"), format!("{stem}.log.service")),
     };
     let (key, subject, rule) = if files.is_empty() {
-        ("credentials", "credentials", "the sources of the credentials are checked before each start")
+        (
+            "credentials",
+            "credentials",
+            "the sources of the credentials are checked before each start",
+        )
     } else {
-        ("output.file", "log files", "the log files and their directories are created before each start")
+        (
+            "output.file",
+            "log files",
+            "the log files and their directories are created before each start",
+        )
     };
     service.set(Section::Unit, "Requires", &instance, key, rule);
     service.set(Section::Unit, "After", instance, key, rule);
 
     let mut unit = Unit::new(name, plan.path.clone());
     common::add_description(&mut unit, &format!("{}: {subject}", plan.path), options);
-    unit.set(Section::Unit, "StartLimitIntervalSec", "0", "", "the unit runs as often as its service starts");
+    unit.set(
+        Section::Unit,
+        "StartLimitIntervalSec",
+        "0",
+        "",
+        "the unit runs as often as its service starts",
+    );
     unit.set(Section::Service, "Type", "oneshot", "", "the service starts when the files exist");
     for (file, access) in files {
-        let mut words = vec![options.program.display().to_string(), "units".into(), "log-file".into()];
+        let mut words =
+            vec![options.program.display().to_string(), "units".into(), "log-file".into()];
         let identity = Some(&plan.identity).filter(|_| options.scope == Scope::System);
         let flags = [
             ("user", access.user.clone()),
@@ -42,15 +59,21 @@ pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<
             ("service-user", identity.and_then(|identity| identity.user.clone())),
             ("service-group", identity.and_then(|identity| identity.group.clone())),
         ];
-        words.extend(flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?))));
+        words.extend(
+            flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?))),
+        );
         words.extend(access.preserve.then(|| "--preserve".to_owned()));
         words.extend(["--".to_owned(), file.display().to_string()]);
         let rule = "creates the file with the owner and mode that `woodward run` would give it";
         unit.set(Section::Service, "ExecStart", escape::command("", &words), "output.file", rule);
     }
     if checks_credentials {
-        let mut words =
-            vec![options.program.display().to_string(), "units".into(), "credentials".into(), "--".into()];
+        let mut words = vec![
+            options.program.display().to_string(),
+            "units".into(),
+            "credentials".into(),
+            "--".into(),
+        ];
         words.extend(plan.credentials.iter().map(|(_, source)| source.display().to_string()));
         let rule = "refuses another account's link to a file that the account cannot read";
         unit.set(Section::Service, "ExecStart", escape::command("", &words), "credentials", rule);

@@ -1,5 +1,5 @@
-//! Native mode: renders a service for each worker and an anchor for each supervisor, so that no woodward
-//! daemon is needed.
+//! Native mode: renders a service for each worker and an anchor for each supervisor, so that no
+//! woodward daemon is needed.
 //!
 //! ```text
 //! layout      the flattened tree
@@ -21,8 +21,9 @@
 //! plain                          an export of the same layout, without the helpers
 //! ```
 //!
-//! Each worker and each supervisor has one file, and the tree has a target. systemd cannot count the restarts
-//! of a whole group or compute their backoff, so the units call `woodward units` for that.
+//! Each worker and each supervisor has one file, and the tree has a target. systemd cannot count
+//! the restarts of a whole group or compute their backoff, so the units call `woodward units` for
+//! that.
 //!
 //! The `service` and `readiness` modules write what a service runs and when it is ready.
 
@@ -66,7 +67,11 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
 }
 
 /// Like [`render`], for a `plan` in which workers stand in for some subtrees of `whole`.
-pub(super) fn render_part(plan: &Plan, whole: &Plan, options: &Options) -> Result<Rendering, Error> {
+pub(super) fn render_part(
+    plan: &Plan,
+    whole: &Plan,
+    options: &Options,
+) -> Result<Rendering, Error> {
     let mut layout = Layout::new(plan, options);
     layout.find_externals(whole);
     external::refuse_providers(plan)?;
@@ -87,7 +92,9 @@ pub(super) fn render_part(plan: &Plan, whole: &Plan, options: &Options) -> Resul
             let text = "it is an init step, and native units cannot exit with its status; the modes auto and supervised can";
             return Err(Error::Impossible { path: node.path.clone(), text: text.to_owned() });
         }
-        if let Some(why) = plan.workers.get(worker.key.0 as usize).and_then(super::readiness::needs_daemon) {
+        if let Some(why) =
+            plan.workers.get(worker.key.0 as usize).and_then(super::readiness::needs_daemon)
+        {
             let text = format!("{why}; the modes auto and supervised can");
             return Err(Error::Impossible { path: node.path.clone(), text });
         }
@@ -121,7 +128,8 @@ fn render_node(
         }
         NodeKind::Worker(worker) | NodeKind::Template(worker) => {
             let mut unit = Unit::new(place.unit.clone(), place.path.clone());
-            let (Some(child), Some(described)) = (place.child, plan.workers.get(worker.key.0 as usize))
+            let (Some(child), Some(described)) =
+                (place.child, plan.workers.get(worker.key.0 as usize))
             else {
                 return;
             };
@@ -130,7 +138,13 @@ fn render_node(
             let described = &*super::service::with_pipes(described, options);
             let described = &*super::service::with_variables_in_probes(described);
             if let Some(schedule) = &described.schedule {
-                return timer::render(layout, at, (worker, described, schedule), options, rendering);
+                return timer::render(
+                    layout,
+                    at,
+                    (worker, described, schedule),
+                    options,
+                    rendering,
+                );
             }
 
             let pool = matches!(place.kind, NodeKind::Template(_));
@@ -140,13 +154,24 @@ fn render_node(
             let lazily = sockets::restarted(described, child);
             worker::add_lines(&lazily, worker, &mut unit);
             super::service::lines(&mut unit, described, child, options, &mut rendering.deviations);
-            super::readiness::lines(&mut unit, described, child, options, &mut rendering.deviations);
-            super::readiness::relies(&mut unit, described, &layout.unit_names(order::relied_on(layout, at)));
+            super::readiness::lines(
+                &mut unit,
+                described,
+                child,
+                options,
+                &mut rendering.deviations,
+            );
+            super::readiness::relies(
+                &mut unit,
+                described,
+                &layout.unit_names(order::relied_on(layout, at)),
+            );
             template::fill(&mut unit);
             reserved_variables::rename(&mut unit, described, options);
 
             let root = &layout.nodes[0].unit;
-            let mut beside = sockets::units(&mut unit, described, root, options, &mut rendering.deviations);
+            let mut beside =
+                sockets::units(&mut unit, described, root, options, &mut rendering.deviations);
             if let (true, Some(parent)) = (described.lazy, place.parent) {
                 let parent = &layout.nodes[parent].unit;
                 for anchor in rendering.units.iter_mut().filter(|unit| unit.name == *parent) {
@@ -166,7 +191,8 @@ fn render_node(
     first_start::add_lines(layout, at, options, &mut unit);
     exits::add_socket_closing(layout, at, options, &mut unit);
     exits::add_alert(layout, at, options, &mut unit);
-    // These come last, because the commands above would take the stop of the tree for an operator's.
+    // These come last, because the commands above would take the stop of the tree for an
+    // operator's.
     exits::add_lines(layout, at, options, &mut unit);
 
     rendering.units.push(unit);

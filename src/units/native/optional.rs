@@ -24,7 +24,8 @@ fn waits_for(layout: &Layout<'_>, at: NodeIndex, external: NodeIndex) -> bool {
     let branches = |at: NodeIndex| layout.nodes[at].ancestors.iter().copied().chain([at]);
 
     // The order is decided between the two siblings at which the paths part.
-    let Some((own, other)) = branches(at).zip(branches(external)).find(|(own, other)| own != other) else {
+    let Some((own, other)) = branches(at).zip(branches(external)).find(|(own, other)| own != other)
+    else {
         return at == external;
     };
     match layout.supervisor_of(own) {
@@ -71,7 +72,9 @@ pub(crate) fn supervisors_with_deviation(plan: &Plan) -> Vec<String> {
     }
 
     let layout = Layout::with_prefix(plan, "");
-    let supervisors = layout.nodes.iter().filter(|node| matches!(node.kind, NodeKind::Supervisor(_)));
-    let affected = supervisors.filter(|node| node.children.iter().any(|&child| loses_order(&layout, child)));
+    let supervisors =
+        layout.nodes.iter().filter(|node| matches!(node.kind, NodeKind::Supervisor(_)));
+    let affected =
+        supervisors.filter(|node| node.children.iter().any(|&child| loses_order(&layout, child)));
     affected.map(|node| node.path.clone()).collect()
 }

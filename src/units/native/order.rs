@@ -1,19 +1,20 @@
 //! Expresses start and stop order with `After=`.
 //!
-//! `After=` orders only the jobs of one transaction, and is not transitive through a unit without a job: in a
-//! chain a, b, c, nothing orders a and c while b is down. So a unit lists *every* unit that starts before it:
-//! all anchors above it, and the predecessors of those anchors and of itself. Units stop in reverse order.
+//! `After=` orders only the jobs of one transaction, and is not transitive through a unit without a
+//! job: in a chain a, b, c, nothing orders a and c while b is down. So a unit lists *every* unit
+//! that starts before it: all anchors above it, and the predecessors of those anchors and of
+//! itself. Units stop in reverse order.
 //!
-//! The tree has a target that is ordered after everything in it, so starting the target waits until the whole
-//! tree is up. In large trees, two more kinds of target keep the lists short:
+//! The tree has a target that is ordered after everything in it, so starting the target waits until
+//! the whole tree is up. In large trees, two more kinds of target keep the lists short:
 //!
-//! * A supervisor with more than [`MAX_LISTED_DESCENDANTS`] descendants has a target after all of them. Later
-//!   units list only its anchor and that target.
-//! * A long list of children is split into rows of [`ROW_LENGTH`], with a target after each row. A child
-//!   lists the earlier children of its row and the previous row's target.
+//! * A supervisor with more than [`MAX_LISTED_DESCENDANTS`] descendants has a target after all of
+//!   them. Later units list only its anchor and that target.
+//! * A long list of children is split into rows of [`ROW_LENGTH`], with a target after each row. A
+//!   child lists the earlier children of its row and the previous row's target.
 //!
-//! These targets are active as long as their supervisor. They restart along with the units that they
-//! represent, so that they have a job whenever ordering matters.
+//! These targets are active as long as their supervisor. They restart along with the units that
+//! they represent, so that they have a job whenever ordering matters.
 
 use woodward_engine::spec::{Order, Strategy};
 
@@ -39,9 +40,10 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
     }
     if !before.is_empty() {
         let (key, rule) = match layout.supervisor_of(at).map(|(_, supervisor)| supervisor.order) {
-            Some(Order::Dependencies) => {
-                ("after", "starts after its own direct and indirect dependencies and those of its supervisor")
-            }
+            Some(Order::Dependencies) => (
+                "after",
+                "starts after its own direct and indirect dependencies and those of its supervisor",
+            ),
             _ => ("", "children start in the order of the tree and stop in reverse order"),
         };
         unit.set(Section::Unit, "After", before.join(" "), key, rule);
@@ -50,8 +52,7 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
     if layout.is_template(at) {
         let later = successors(layout, at);
         if !later.is_empty() {
-            let rule =
-                "instance names are not known in advance, so each instance lists the units that follow it";
+            let rule = "instance names are not known in advance, so each instance lists the units that follow it";
             unit.set(Section::Unit, "Before", layout.unit_names(later), "", rule);
         }
     }
@@ -62,7 +63,8 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
 fn add_optional_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
     let steps = layout.nodes[at].ancestors.iter().chain([&at]);
     let elders = steps.flat_map(|&step| layout.optional_predecessors(step));
-    let earlier: Vec<String> = elders.flat_map(|elder| optional::units_before(layout, elder, at)).collect();
+    let earlier: Vec<String> =
+        elders.flat_map(|elder| optional::units_before(layout, elder, at)).collect();
     if !earlier.is_empty() {
         let rule = "starts after these units, but does not need them";
         unit.set(Section::Unit, "After", earlier.join(" "), "optional_after", rule);
@@ -72,7 +74,13 @@ fn add_optional_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
     left_out.retain(|&elder| optional::can_block(layout, elder, at));
     if !left_out.is_empty() {
         let rule = "does not start after these units, because they may wait for an external child for ever";
-        unit.set(Section::Unit, optional::LEFT_OUT, layout.unit_names(left_out), "optional_after", rule);
+        unit.set(
+            Section::Unit,
+            optional::LEFT_OUT,
+            layout.unit_names(left_out),
+            "optional_after",
+            rule,
+        );
     }
 }
 
@@ -128,7 +136,13 @@ pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Uni
         }
         _ => behind.extend(place.children.iter().flat_map(|&child| subtree_units(layout, child))),
     }
-    unit.set(Section::Unit, "After", behind.join(" "), "", "starts after everything below the supervisor");
+    unit.set(
+        Section::Unit,
+        "After",
+        behind.join(" "),
+        "",
+        "starts after everything below the supervisor",
+    );
 
     add_part_of(layout, &above, &[], &mut unit);
     units.push(unit);
@@ -146,7 +160,13 @@ fn add_part_of(layout: &Layout<'_>, above: &[NodeIndex], drags: &[NodeIndex], un
     let rule = "this target stops and restarts with the units that it orders, so that the order also applies to restarts";
     unit.set(Section::Unit, "PartOf", layout.unit_names(above.iter().copied()), "", rule);
     if !drags.is_empty() {
-        unit.set(Section::Unit, "PartOf", layout.unit_names(drags.iter().copied()), "strategy", rule);
+        unit.set(
+            Section::Unit,
+            "PartOf",
+            layout.unit_names(drags.iter().copied()),
+            "strategy",
+            rule,
+        );
     }
 }
 
@@ -154,13 +174,18 @@ fn add_part_of(layout: &Layout<'_>, above: &[NodeIndex], drags: &[NodeIndex], un
 fn predecessor_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
     let Some((parent, supervisor)) = layout.supervisor_of(at) else { return Vec::new() };
     if supervisor.order == Order::Dependencies {
-        return layout.predecessors(at).into_iter().flat_map(|elder| subtree_units(layout, elder)).collect();
+        return layout
+            .predecessors(at)
+            .into_iter()
+            .flat_map(|elder| subtree_units(layout, elder))
+            .collect();
     }
     let siblings = &layout.nodes[parent].children;
     let nth = layout.nodes[at].position;
     let row = nth / ROW_LENGTH;
     let before = (row > 0).then(|| row_name(layout, parent, row - 1));
-    let named = siblings[row * ROW_LENGTH..nth].iter().flat_map(|&elder| subtree_units(layout, elder));
+    let named =
+        siblings[row * ROW_LENGTH..nth].iter().flat_map(|&elder| subtree_units(layout, elder));
     before.into_iter().chain(named).collect()
 }
 
@@ -169,8 +194,8 @@ fn has_target(layout: &Layout<'_>, at: NodeIndex) -> bool {
     layout.nodes[at].parent.is_none() || layout.nodes[at].subtree.len() > MAX_LISTED_DESCENDANTS + 1
 }
 
-/// Returns the units that represent a node and its descendants. Templates are left out, because they cannot
-/// be named in a dependency.
+/// Returns the units that represent a node and its descendants. Templates are left out, because
+/// they cannot be named in a dependency.
 pub fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
     let place = &layout.nodes[at];
     match place.kind {
@@ -191,7 +216,8 @@ pub fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
 /// Splits a supervisor's children into rows. With `order = "dependencies"` there is only one row.
 fn rows<'l>(layout: &'l Layout<'_>, at: NodeIndex) -> impl Iterator<Item = &'l [NodeIndex]> {
     let children = &layout.nodes[at].children;
-    let listed = matches!(layout.nodes[at].kind, NodeKind::Supervisor(s) if s.order == Order::Listed);
+    let listed =
+        matches!(layout.nodes[at].kind, NodeKind::Supervisor(s) if s.order == Order::Listed);
     children.chunks(if listed { ROW_LENGTH } else { children.len().max(1) })
 }
 
@@ -222,7 +248,9 @@ pub fn relied_on(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
             found.extend(layout.nodes[elder].subtree.clone());
         }
     }
-    found.retain(|&at| matches!(layout.nodes[at].kind, NodeKind::Worker(_)) && !layout.nodes[at].is_job());
+    found.retain(|&at| {
+        matches!(layout.nodes[at].kind, NodeKind::Worker(_)) && !layout.nodes[at].is_job()
+    });
     found
 }
 

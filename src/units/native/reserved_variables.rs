@@ -1,10 +1,10 @@
 //! Keeps a service's environment away from the commands that its unit runs as root.
 //!
-//! systemd gives all commands of a unit the same environment, including those with the prefix `+`. These
-//! commands are woodward's helpers, and their first step is to discard it. That is too late for the
-//! *reserved* variables, which the dynamic loader reads before `main`, or which a helper expects from
-//! systemd. The unit therefore has those under other names, and each of the service's own commands runs
-//! through `woodward units service-environment`, which restores the names.
+//! systemd gives all commands of a unit the same environment, including those with the prefix `+`.
+//! These commands are woodward's helpers, and their first step is to discard it. That is too late
+//! for the *reserved* variables, which the dynamic loader reads before `main`, or which a helper
+//! expects from systemd. The unit therefore has those under other names, and each of the service's
+//! own commands runs through `woodward units service-environment`, which restores the names.
 
 use crate::plan::files;
 use crate::plan::{Sandbox, WorkerPlan};
@@ -26,7 +26,8 @@ const COMMAND_PREFIXES: [char; 3] = ['-', ':', '+'];
 
 /// Returns whether a variable has an effect on a helper that discards its environment.
 pub(crate) fn is_reserved(name: &str) -> bool {
-    let is_read_early = ["LD_", "GLIBC_", "MALLOC_", "WOODWARD_"].iter().any(|start| name.starts_with(start));
+    let is_read_early =
+        ["LD_", "GLIBC_", "MALLOC_", "WOODWARD_"].iter().any(|start| name.starts_with(start));
 
     is_read_early && ![DIGEST_VARIABLE, files::DIGEST_VARIABLE].contains(&name)
         || FROM_SYSTEMD.contains(&name)
@@ -38,14 +39,16 @@ pub(super) fn rename(unit: &mut Unit, plan: &WorkerPlan, options: &Options) {
         return;
     }
 
-    let wrapper = format!("{} units {WRAPPER} --", escape::word(&options.program.to_string_lossy()));
+    let wrapper =
+        format!("{} units {WRAPPER} --", escape::word(&options.program.to_string_lossy()));
     for line in &mut unit.lines {
         match (line.key, line.why.key) {
             ("Environment", "environment") => {
                 let assignment = line.value.trim_start_matches('"');
                 if assignment.split_once('=').is_some_and(|(name, _)| is_reserved(name)) {
                     line.value.insert_str(line.value.len() - assignment.len(), PREFIX);
-                    line.why.rule = "Sets this variable for the service, but not for root's commands.";
+                    line.why.rule =
+                        "Sets this variable for the service, but not for root's commands.";
                 }
             }
             ("ExecStartPre", "environment_file") => line.value += &format!(" {RENAME_FLAG}"),
@@ -60,8 +63,8 @@ pub(super) fn rename(unit: &mut Unit, plan: &WorkerPlan, options: &Options) {
     }
 }
 
-/// An environment file can gain a variable at any time. That only matters if the service has fewer privileges
-/// than the helpers.
+/// An environment file can gain a variable at any time. That only matters if the service has fewer
+/// privileges than the helpers.
 fn may_have_reserved(plan: &WorkerPlan) -> bool {
     let is_confined = plan.identity.user.is_some() || plan.sandbox != Sandbox::default();
 

@@ -1,5 +1,5 @@
-//! Writes and reads a child's restart settings as options of `woodward units admit`. Each option is named
-//! after its key in the tree file.
+//! Writes and reads a child's restart settings as options of `woodward units admit`. Each option is
+//! named after its key in the tree file.
 
 use std::time::Duration;
 
@@ -15,12 +15,15 @@ pub(in crate::units) fn format(terms: &Terms) -> Vec<String> {
     let mut options = Vec::new();
 
     if let Some((intensity, period)) = terms.intensity {
-        options.extend([format!("--intensity={intensity}"), format!("--period={}", seconds(period))]);
+        options
+            .extend([format!("--intensity={intensity}"), format!("--period={}", seconds(period))]);
     }
     if let Some(limit) = &terms.limit {
         options.push(format!("--limit-intensity={}", limit.intensity));
         options.push(format!("--limit-period={}", seconds(limit.period)));
-        options.extend((limit.exhausted == Exhausted::Park).then(|| "--limit-exhausted=park".to_owned()));
+        options.extend(
+            (limit.exhausted == Exhausted::Park).then(|| "--limit-exhausted=park".to_owned()),
+        );
         options.extend(limit.retry_after.map(|time| format!("--limit-retry-after={}", show(time))));
     }
     if let Some(backoff) = &terms.backoff {
@@ -99,8 +102,12 @@ mod tests {
 
     #[test]
     fn named_options_mean_the_same_as_the_words_of_installed_units() {
-        let older =
-            ["intensity=3/90s", "backoff=2,150ms,1.5,4000ms,7,0ms", "limit=4/60s,park,300000ms", "retries"];
+        let older = [
+            "intensity=3/90s",
+            "backoff=2,150ms,1.5,4000ms,7,0ms",
+            "limit=4/60s,park,300000ms",
+            "retries",
+        ];
         let terms = parse(&older).unwrap();
         assert_eq!(terms.to_string(), older.join(" "));
 

@@ -1,6 +1,6 @@
-//! Renders the template that retries a service whose processes systemd cannot set up, for example because its
-//! user or working directory is missing, its mount has failed, or the address of its socket is in use.
-//! `tools/systemd/admission/launch.rs` explains how it works.
+//! Renders the template that retries a service whose processes systemd cannot set up, for example
+//! because its user or working directory is missing, its mount has failed, or the address of its
+//! socket is in use. `tools/systemd/admission/launch.rs` explains how it works.
 
 use super::layout::Layout;
 use super::{common, gate};
@@ -31,8 +31,7 @@ const FALLIBLE_KEYS: &[&str] = &[
 pub(super) fn add(layout: &Layout<'_>, options: &Options, units: &mut Vec<Unit>) {
     let root = &layout.nodes[0];
     let name = format!("{}{SUFFIX}", root.stem);
-    let rule =
-        "systemd calls a start skipped if it cannot set up the process, so this unit retries that failure";
+    let rule = "systemd calls a start skipped if it cannot set up the process, so this unit retries that failure";
 
     let mut is_needed = false;
     for unit in units.iter_mut() {
@@ -56,7 +55,12 @@ pub(super) fn add(layout: &Layout<'_>, options: &Options, units: &mut Vec<Unit>)
     let command = gate::verb("retry", root, "%i.service", options);
     let lines = [
         (Section::Unit, "PartOf", "%i.service", "stopping the service cancels the retries"),
-        (Section::Unit, "DefaultDependencies", "no", "the unit is also triggered during a shutdown"),
+        (
+            Section::Unit,
+            "DefaultDependencies",
+            "no",
+            "the unit is also triggered during a shutdown",
+        ),
         (Section::Unit, "StartLimitIntervalSec", "0", "the unit runs whenever its service fails"),
         (
             Section::Service,
@@ -97,6 +101,7 @@ fn trigger_keys(unit: &Unit) -> &'static [&'static str] {
         return &[];
     }
 
-    let can_be_skipped = unit.values(Section::Service, "ExecCondition").any(|line| !line.starts_with('-'));
+    let can_be_skipped =
+        unit.values(Section::Service, "ExecCondition").any(|line| !line.starts_with('-'));
     if can_be_skipped { &["OnSuccess", "OnFailure"] } else { &["OnFailure"] }
 }

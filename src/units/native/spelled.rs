@@ -1,8 +1,9 @@
 //! Expands generated units into the form that the importer reads.
 //!
-//! A generated unit passes its restart settings as arguments to `woodward units admit` and similar commands.
-//! The importer expects them in helper units: a *meter* with the intensity and period, a *delay* with the
-//! backoff, and so on. This module replaces those calls with such helper units. Wrapped lines are joined.
+//! A generated unit passes its restart settings as arguments to `woodward units admit` and similar
+//! commands. The importer expects them in helper units: a *meter* with the intensity and period, a
+//! *delay* with the backoff, and so on. This module replaces those calls with such helper units.
+//! Wrapped lines are joined.
 
 use woodward_engine::spec::Exhausted;
 
@@ -14,8 +15,8 @@ use crate::units::{escape, manifest, wrapping};
 /// The key in `[X-Woodward]` that marks a file as edited since it was generated.
 pub(crate) const EDITED: &str = "Edited";
 
-/// Returns the rewritten unit followed by its helper units, as `(name, text)` pairs. A unit that woodward did
-/// not generate is returned unchanged.
+/// Returns the rewritten unit followed by its helper units, as `(name, text)` pairs. A unit that
+/// woodward did not generate is returned unchanged.
 pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     let Some(path) = text.lines().rev().find_map(|line| line.strip_prefix("Path=")) else {
         return vec![(name.to_owned(), text.to_owned())];
@@ -29,9 +30,12 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     };
 
     let mut lines = Vec::new();
-    let stop_status = text.lines().find_map(|line| line.strip_prefix(STOP_STATUS)?.strip_prefix('='));
+    let stop_status =
+        text.lines().find_map(|line| line.strip_prefix(STOP_STATUS)?.strip_prefix('='));
     let is_stop_status = |line: &str| match line.split_once('=') {
-        Some(("SuccessExitStatus" | "RestartForceExitStatus", status)) => Some(status) == stop_status,
+        Some(("SuccessExitStatus" | "RestartForceExitStatus", status)) => {
+            Some(status) == stop_status
+        }
         _ => false,
     };
 
@@ -48,9 +52,15 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
         lines.push(match verb {
             "admit" => {
                 let words = words.split(' ').skip(1).map(|word| word.trim_matches('"'));
-                let terms = Admission::parse(words).map(|admission| admission.terms).unwrap_or_default();
+                let terms =
+                    Admission::parse(words).map(|admission| admission.terms).unwrap_or_default();
                 if let Some((most, period)) = terms.intensity {
-                    helper(&above, "meter", above_path, helper_service(&format!("{state} {most} {period}")));
+                    helper(
+                        &above,
+                        "meter",
+                        above_path,
+                        helper_service(&format!("{state} {most} {period}")),
+                    );
                 }
 
                 if let Some(limit) = &terms.limit {
@@ -60,21 +70,28 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                     } else {
                         String::new()
                     };
-                    let counts = helper_service(&format!("{state} {} {}", limit.intensity, limit.period));
+                    let counts =
+                        helper_service(&format!("{state} {} {}", limit.intensity, limit.period));
                     helper(stem, "meter", path, then + &counts);
                     if let Some(after) = limit.retry_after {
-                        helper(stem, "retry", path, helper_service(&after.as_secs_f64().to_string()));
+                        helper(
+                            stem,
+                            "retry",
+                            path,
+                            helper_service(&after.as_secs_f64().to_string()),
+                        );
                     }
                 }
 
                 if let Some(backoff) = &terms.backoff {
-                    let [first, max, reset] =
-                        [backoff.first, backoff.max, backoff.reset_after].map(|time| time.as_millis());
+                    let [first, max, reset] = [backoff.first, backoff.max, backoff.reset_after]
+                        .map(|time| time.as_millis());
                     let factor = (backoff.factor.clamp(1.0, 1e6) * 100.0).round();
                     let immediate = backoff.immediate;
                     let jitter = backoff.jitter_percent;
                     let name = escape::word(name);
-                    let waits = format!("{name} {immediate} {first} {factor} {max} {reset} {jitter}");
+                    let waits =
+                        format!("{name} {immediate} {first} {factor} {max} {reset} {jitter}");
                     helper(stem, "delay", path, helper_service(&waits));
                 }
                 String::new()
@@ -95,7 +112,9 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                 )
             }
             "close" => {
-                let retry = words.split(' ').find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
+                let retry = words
+                    .split(' ')
+                    .find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
                 if let Some(time) = retry.and_then(|time| time.parse::<f64>().ok()) {
                     helper(stem, "retry", path, helper_service(&(time / 1000.0).to_string()));
                 }
@@ -122,13 +141,16 @@ fn rewrite_plain_line(line: &str) -> String {
         // These lines follow from other settings, and add nothing to import.
         Some(("PrivateMounts", "yes") | ("StartLimitBurst", _)) => String::new(),
         Some(("StartLimitIntervalSec", _)) => "StartLimitIntervalSec=0".to_owned(),
-        Some(("OnSuccess" | "OnFailure", unit)) if unit.ends_with(".retry@%N.service") => String::new(),
+        Some(("OnSuccess" | "OnFailure", unit)) if unit.ends_with(".retry@%N.service") => {
+            String::new()
+        }
         Some(("EnvironmentFile", file)) if file.starts_with("-%t/woodward-units/") => String::new(),
         _ => line.to_owned(),
     }
 }
 
-/// Splits a line that calls `woodward units` into the command, the state directory and the other arguments.
+/// Splits a line that calls `woodward units` into the command, the state directory and the other
+/// arguments.
 fn parse_units_call(line: &str) -> Option<(&str, &str, &str)> {
     let (key, value) = line.split_once('=')?;
     let (_, words) = value.split_once(" units ").filter(|_| key.starts_with("Exec"))?;

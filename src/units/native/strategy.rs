@@ -1,14 +1,15 @@
 //! Expresses restart strategies with `PartOf=`.
 //!
-//! `PartOf=` propagates stops and automatic restarts within one transaction, but not through an inactive
-//! unit. So a unit lists *every* supervisor above it and every sibling whose crash restarts it: the
-//! predecessors under `rest_for_one`, and all siblings under `one_for_all`. A temporary sibling causes no
-//! restarts.
+//! `PartOf=` propagates stops and automatic restarts within one transaction, but not through an
+//! inactive unit. So a unit lists *every* supervisor above it and every sibling whose crash
+//! restarts it: the predecessors under `rest_for_one`, and all siblings under `one_for_all`. A
+//! temporary sibling causes no restarts.
 //!
-//! `woodward units admit` handles two remaining cases. It starts a transient child that had exited again with
-//! its group, and it keeps a temporary child down after a group restart.
+//! `woodward units admit` handles two remaining cases. It starts a transient child that had exited
+//! again with its group, and it keeps a temporary child down after a group restart.
 //!
-//! The root anchor and its target are `PartOf=` each other, so stopping or restarting either affects both.
+//! The root anchor and its target are `PartOf=` each other, so stopping or restarting either
+//! affects both.
 
 use super::layout::{Layout, Node, NodeIndex};
 use crate::units::{Section, Unit};

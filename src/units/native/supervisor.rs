@@ -1,8 +1,8 @@
 //! Renders a supervisor as an anchor: a unit whose process only sleeps.
 //!
-//! The anchor runs exactly as long as the supervisor does. Its `Restart=` is the supervisor's restart type,
-//! and its restart propagates to everything below it. It has `Wants=` on its children, so that all of them
-//! start with it, including those that had exited.
+//! The anchor runs exactly as long as the supervisor does. Its `Restart=` is the supervisor's
+//! restart type, and its restart propagates to everything below it. It has `Wants=` on its
+//! children, so that all of them start with it, including those that had exited.
 
 use woodward_engine::spec::Supervisor;
 
@@ -13,16 +13,22 @@ use crate::units::{Options, Scope, Section, Unit, slices, supervised};
 /// The command of a unit that has nothing to run.
 pub const PLACEHOLDER: &str = "/usr/bin/sleep infinity";
 /// The system calls that `sleep` needs.
-const SLEEP_SYSCALLS: &str = "@default @basic-io @file-system @signal @io-event madvise mprotect mremap";
+const SLEEP_SYSCALLS: &str =
+    "@default @basic-io @file-system @signal @io-event madvise mprotect mremap";
 
 /// Lets `systemctl disable` apply to those of a child's `units` that its supervisor starts.
 pub(super) fn add_install_sections(layout: &Layout<'_>, at: NodeIndex, units: &mut [Unit]) {
     let node = &layout.nodes[at];
-    let Some(parent) = node.parent.filter(|_| !layout.is_template(at) && !node.is_manual()) else { return };
+    let Some(parent) = node.parent.filter(|_| !layout.is_template(at) && !node.is_manual()) else {
+        return;
+    };
 
     for unit in units {
-        let is_wanted =
-            if node.lazy { unit.name.ends_with(".socket") } else { unit.name == node.wanted_unit() };
+        let is_wanted = if node.lazy {
+            unit.name.ends_with(".socket")
+        } else {
+            unit.name == node.wanted_unit()
+        };
         if is_wanted {
             let rule = "in an installed tree, the supervisor does not start a disabled unit";
             unit.set(Section::Install, "WantedBy", layout.nodes[parent].unit.clone(), "", rule);
@@ -30,9 +36,14 @@ pub(super) fn add_install_sections(layout: &Layout<'_>, at: NodeIndex, units: &m
     }
 }
 
-/// Builds a supervisor's anchor. Other modules add the order, strategy and admission lines that come from its
-/// parent.
-pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, options: &Options) -> Unit {
+/// Builds a supervisor's anchor. Other modules add the order, strategy and admission lines that
+/// come from its parent.
+pub fn anchor(
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    supervisor: &Supervisor,
+    options: &Options,
+) -> Unit {
     let place = &layout.nodes[at];
     let mut unit = Unit::new(place.unit.clone(), place.path.clone());
     common::add_description(&mut unit, place.description.unwrap_or(&place.path), options);
@@ -68,7 +79,13 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         "",
         "This process does nothing. It represents the supervisor, whose children stop and restart with it",
     );
-    unit.set(Section::Service, "Slice", slices::name(&place.path, options), "", "the supervisor's cgroup");
+    unit.set(
+        Section::Service,
+        "Slice",
+        slices::name(&place.path, options),
+        "",
+        "the supervisor's cgroup",
+    );
     unit.set(
         Section::Service,
         "RuntimeDirectory",
@@ -78,9 +95,9 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
     );
 
     if options.scope == Scope::System {
-        // Mounts and long system call lists each add milliseconds to every start, so avoid both. The list
-        // also covers distributions whose `sleep` is written in Rust. Other calls fail with EPERM instead of
-        // killing the process.
+        // Mounts and long system call lists each add milliseconds to every start, so avoid both.
+        // The list also covers distributions whose `sleep` is written in Rust. Other calls
+        // fail with EPERM instead of killing the process.
         for (key, value) in [
             ("NoNewPrivileges", "yes"),
             ("CapabilityBoundingSet", ""),
@@ -112,7 +129,13 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
             Scope::System => "multi-user.target",
             Scope::User => "default.target",
         };
-        unit.set(Section::Install, "WantedBy", target, "", "if the unit is enabled, the tree starts at boot");
+        unit.set(
+            Section::Install,
+            "WantedBy",
+            target,
+            "",
+            "if the unit is enabled, the tree starts at boot",
+        );
     }
     unit
 }

@@ -1,5 +1,5 @@
-//! Tests of the supervision lines generated for small trees. `tests/systemd/units` checks their behaviour on
-//! a real systemd.
+//! Tests of the supervision lines generated for small trees. `tests/systemd/units` checks their
+//! behaviour on a real systemd.
 
 use std::path::PathBuf;
 
@@ -11,8 +11,11 @@ use crate::units::{Mode, Release, Scope, Section};
 fn units(children: &str, release: u32) -> Vec<Unit> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("t.toml");
-    std::fs::write(&file, format!("id = \"t\"\nsemantics = \"otp\"\ninitial_start = \"retry\"\n{children}"))
-        .unwrap();
+    std::fs::write(
+        &file,
+        format!("id = \"t\"\nsemantics = \"otp\"\ninitial_start = \"retry\"\n{children}"),
+    )
+    .unwrap();
     let plan = tree::load(&file, &tree::Options::default()).unwrap().0;
     let options = Options {
         mode: Mode::Native,
@@ -39,7 +42,8 @@ fn abc(strategy: &str, keys: &str) -> Vec<Unit> {
 
 /// Returns the words of all lines with this key, sorted.
 fn words(units: &[Unit], name: &str, section: Section, key: &str) -> Vec<String> {
-    let unit = units.iter().find(|unit| unit.name == name).unwrap_or_else(|| panic!("there is no {name}"));
+    let unit =
+        units.iter().find(|unit| unit.name == name).unwrap_or_else(|| panic!("there is no {name}"));
     let mut words: Vec<String> =
         unit.values(section, key).flat_map(str::split_whitespace).map(str::to_owned).collect();
     words.sort();
@@ -92,7 +96,12 @@ fn every_service_has_a_start_limit_or_a_restart_delay() {
     for unit in services {
         let limit = unit.values(Section::Unit, "StartLimitIntervalSec");
         let brakes: Vec<&str> = limit.chain(unit.values(Section::Service, "RestartSec")).collect();
-        assert_eq!(brakes, if unit.name == "t.service" { ["0", "1s"] } else { ["3s", "0"] }, "{}", unit.name);
+        assert_eq!(
+            brakes,
+            if unit.name == "t.service" { ["0", "1s"] } else { ["3s", "0"] },
+            "{}",
+            unit.name
+        );
     }
 }
 
@@ -103,7 +112,11 @@ fn the_admission_command_carries_the_restart_settings() {
         let unit = units.iter().find(|unit| unit.name == "t-a.service").unwrap();
         let found: Vec<&str> = unit.values(Section::Service, "ExecCondition").collect();
         let asked = "-+/usr/bin/woodward units admit %t/woodward-units/t %n";
-        assert_eq!(found, [format!("{asked}{words} --trial-until-ready --verified-later")], "{keys}");
+        assert_eq!(
+            found,
+            [format!("{asked}{words} --trial-until-ready --verified-later")],
+            "{keys}"
+        );
     };
     check("", " --intensity=1 --period=5s");
     check("restart = \"temporary\"", "");
@@ -115,7 +128,10 @@ fn the_admission_command_carries_the_restart_settings() {
 
 #[test]
 fn each_service_and_supervisor_has_one_file_and_the_tree_a_target() {
-    let below = format!("[[child]]\nid = \"s\"\n{}", child("c", "").replace("[[child]]", "[[child.child]]"));
+    let below = format!(
+        "[[child]]\nid = \"s\"\n{}",
+        child("c", "").replace("[[child]]", "[[child.child]]")
+    );
     let units = units(&format!("{}{below}", child("a", "")), 252);
     let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
     assert_eq!(names, ["t.service", "t.target", "t-a.service", "t-s.service", "t-s-c.service"]);
@@ -143,8 +159,10 @@ fn a_failover_group_is_supervised_regardless_of_exhausted() {
 
 #[test]
 fn colliding_socket_unit_names_make_the_tree_supervised() {
-    let listen = |name: &str, port: u16| format!("{{ stream = \"127.0.0.1:{port}\", name = \"{name}\" }}");
-    let web = child("web", &format!("listen = [{}, {}]", listen("http", 8001), listen("admin", 8002)));
+    let listen =
+        |name: &str, port: u16| format!("{{ stream = \"127.0.0.1:{port}\", name = \"{name}\" }}");
+    let web =
+        child("web", &format!("listen = [{}, {}]", listen("http", 8001), listen("admin", 8002)));
     let check = |other: &str, mode: Mode| {
         let other = child(other, &format!("listen = [{}]", listen("x", 8003)));
         let rendering = render_auto(&format!("id = \"t\"\n{web}{other}"));

@@ -1,7 +1,8 @@
 //! Renders a scheduled job as a service without restarts and a timer that starts it.
 //!
-//! The job takes no part in its supervisor's restart limit or strategy, and no sibling is ordered after it.
-//! The supervisor wants the timer, which stops and restarts with every supervisor above it.
+//! The job takes no part in its supervisor's restart limit or strategy, and no sibling is ordered
+//! after it. The supervisor wants the timer, which stops and restarts with every supervisor above
+//! it.
 
 use std::time::Duration;
 
@@ -25,13 +26,22 @@ pub fn render(
     rendering: &mut Rendering,
 ) {
     let place = &layout.nodes[at];
-    let (Some(child), Some((parent, supervisor))) = (place.child, layout.supervisor_of(at)) else { return };
+    let (Some(child), Some((parent, supervisor))) = (place.child, layout.supervisor_of(at)) else {
+        return;
+    };
 
     let mut service = Unit::new(place.unit.clone(), place.path.clone());
     if !spec.ends.success.is_empty() {
-        let statuses: Vec<String> = spec.ends.success.iter().copied().map(worker::format_status).collect();
+        let statuses: Vec<String> =
+            spec.ends.success.iter().copied().map(worker::format_status).collect();
         let rule = "these statuses count as a successful run, like 0";
-        service.set(Section::Service, "SuccessExitStatus", statuses.join(" "), "success_exit_status", rule);
+        service.set(
+            Section::Service,
+            "SuccessExitStatus",
+            statuses.join(" "),
+            "success_exit_status",
+            rule,
+        );
     }
 
     units::service::lines(&mut service, plan, child, options, &mut rendering.deviations);
@@ -40,7 +50,8 @@ pub fn render(
     super::reserved_variables::rename(&mut service, plan, options);
     order::add_lines(layout, at, &mut service);
 
-    // `Requisite=` and `PartOf=` also propagate restarts, which would run the job twice for one due time.
+    // `Requisite=` and `PartOf=` also propagate restarts, which would run the job twice for one due
+    // time.
     let above = layout.unit_names(place.ancestors.iter().copied());
     service.set(
         Section::Unit,
@@ -108,10 +119,11 @@ pub(super) fn unit(
     timer
 }
 
-/// Returns the command that fails a run while `other` is down. The status of `systemctl is-active` could be
-/// in the job's `SuccessExitStatus=`, which would let it run.
+/// Returns the command that fails a run while `other` is down. The status of `systemctl is-active`
+/// could be in the job's `SuccessExitStatus=`, which would let it run.
 fn active_check(supervisor: &Node<'_>, job: &Worker, other: &str, options: &Options) -> String {
-    let words: Vec<String> = gate::skip_option(job).into_iter().chain([escape::word(other)]).collect();
+    let words: Vec<String> =
+        gate::skip_option(job).into_iter().chain([escape::word(other)]).collect();
 
     gate::verb("needs", supervisor, &words.join(" "), options)
 }
@@ -122,12 +134,14 @@ fn add_timer_lines(
     timer: &mut Unit,
     deviates: &mut impl FnMut(Deviation, &str),
 ) {
-    let mut set = |key, value: &str, tree_key, rule| timer.set(Section::Timer, key, value, tree_key, rule);
+    let mut set =
+        |key, value: &str, tree_key, rule| timer.set(Section::Timer, key, value, tree_key, rule);
     let mut differences = vec!["no event or alert reports a missed run"];
     match &schedule.times {
         Times::At(calendars) => {
             for calendar in calendars {
-                let zone = calendar.zone.name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+                let zone =
+                    calendar.zone.name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
                 for times in calendar.expression.to_systemd() {
                     set("OnCalendar", &format!("{times}{zone}"), "schedule.at", "the due times");
                 }
@@ -135,7 +149,9 @@ fn add_timer_lines(
             differences.push("a time that daylight saving skips is not run");
         }
         Times::Every(seconds) => match interval_as_calendar(*seconds) {
-            Some(times) => set("OnCalendar", &times, "schedule.every", "the multiples of the interval"),
+            Some(times) => {
+                set("OnCalendar", &times, "schedule.every", "the multiples of the interval")
+            }
             None => {
                 let interval = escape::time(Duration::from_secs(seconds.unsigned_abs()));
                 set(
@@ -144,13 +160,23 @@ fn add_timer_lines(
                     "schedule.every",
                     "the first run is one interval after the start",
                 );
-                set("OnUnitActiveSec", &interval, "schedule.every", "later runs are one interval apart");
+                set(
+                    "OnUnitActiveSec",
+                    &interval,
+                    "schedule.every",
+                    "later runs are one interval apart",
+                );
                 differences.push("the interval counts from the start of the timer");
             }
         },
     }
 
-    set("AccuracySec", "100ms", "schedule", "by default, systemd may start a run up to a minute late");
+    set(
+        "AccuracySec",
+        "100ms",
+        "schedule",
+        "by default, systemd may start a run up to a minute late",
+    );
     if schedule.late.is_none_or(|late| late > DEFAULT_LATE) {
         set(
             "Persistent",
@@ -159,16 +185,27 @@ fn add_timer_lines(
             "a run that was missed while the timer was stopped is made up",
         );
     }
-    differences.push("`late` is no time limit, and a run is not retried when a dependency was down");
+    differences
+        .push("`late` is no time limit, and a run is not retried when a dependency was down");
 
     if !schedule.spread.is_zero() {
-        set("RandomizedDelaySec", &escape::time(schedule.spread), "schedule.spread", "the largest offset");
+        set(
+            "RandomizedDelaySec",
+            &escape::time(schedule.spread),
+            "schedule.spread",
+            "the largest offset",
+        );
         set("FixedRandomDelay", "yes", "schedule.spread", "the offset is fixed for each host");
     }
 
     match schedule.overlap {
         Overlap::Skip if options.release.0 >= DEFERS_SINCE => {
-            set("DeferReactivation", "yes", "schedule.overlap", "a due time during a run is skipped");
+            set(
+                "DeferReactivation",
+                "yes",
+                "schedule.overlap",
+                "a due time during a run is skipped",
+            );
         }
         Overlap::Skip => differences.push("a due time during a run waits instead of being skipped"),
         Overlap::Wait => {}
@@ -185,8 +222,9 @@ fn add_timer_lines(
 
 /// Returns the calendar expression for an interval that evenly divides a minute, an hour or a day.
 fn interval_as_calendar(seconds: i64) -> Option<String> {
-    let steps =
-        |unit: i64, whole: i64| (seconds % unit == 0 && whole % seconds == 0).then_some(seconds / unit);
+    let steps = |unit: i64, whole: i64| {
+        (seconds % unit == 0 && whole % seconds == 0).then_some(seconds / unit)
+    };
     let time = match seconds {
         86_400 => "00:00:00".to_owned(),
         3600.. => format!("00/{}:00:00", steps(3600, 86_400)?),

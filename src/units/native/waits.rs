@@ -1,8 +1,8 @@
 //! Finds the siblings that a child must wait for, beyond what `After=` expresses.
 //!
-//! `After=` waits only until a start has finished, whether or not it has succeeded. `Requires=` would also
-//! propagate stops and restarts. So the admission command gets the siblings as arguments, and waits for them
-//! itself (`systemd::waiting`).
+//! `After=` waits only until a start has finished, whether or not it has succeeded. `Requires=`
+//! would also propagate stops and restarts. So the admission command gets the siblings as
+//! arguments, and waits for them itself (`systemd::waiting`).
 
 use std::fmt::{self, Display};
 
@@ -16,16 +16,18 @@ use super::layout::{Layout, NodeIndex, NodeKind};
 pub(crate) enum Rule {
     /// The sibling is in the child's `after` list, and must be up.
     After,
-    /// The sibling is earlier in the child's restart group, or is an earlier one-shot that must succeed. Its
-    /// last start must not have failed.
+    /// The sibling is earlier in the child's restart group, or is an earlier one-shot that must
+    /// succeed. Its last start must not have failed.
     Behind,
-    /// The sibling is an earlier supervisor, which must finish starting before the child's first start.
+    /// The sibling is an earlier supervisor, which must finish starting before the child's first
+    /// start.
     First,
-    /// Like `After`, but the sibling is passed over if it stays down. This applies while the child returns
-    /// with a dependency in its `restart_with`.
+    /// Like `After`, but the sibling is passed over if it stays down. This applies while the child
+    /// returns with a dependency in its `restart_with`.
     UnlessDown,
-    /// The unit is a direct or indirect dependency to which the child's failures are charged. After such a
-    /// failure, the child waits for up to a minute while the unit is down and expected back.
+    /// The unit is a direct or indirect dependency to which the child's failures are charged. After
+    /// such a failure, the child waits for up to a minute while the unit is down and expected
+    /// back.
     Blame,
 }
 
@@ -33,7 +35,8 @@ pub(crate) enum Rule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wait {
     pub rule: Rule,
-    /// With [`Rule::Blame`], this can be several units, separated by commas. One of them is enough.
+    /// With [`Rule::Blame`], this can be several units, separated by commas. One of them is
+    /// enough.
     pub unit: String,
 }
 
@@ -69,8 +72,8 @@ impl Display for Wait {
     }
 }
 
-/// Returns the siblings that a node waits for. Each of those waits for its own predecessors, so the list is
-/// short.
+/// Returns the siblings that a node waits for. Each of those waits for its own predecessors, so the
+/// list is short.
 pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     let node = &layout.nodes[at];
     let (Some(child), Some((parent, supervisor))) = (node.child, layout.supervisor_of(at)) else {
@@ -89,7 +92,9 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
 
     let is_group = matches!(supervisor.strategy, Strategy::RestForOne | Strategy::OneForAll);
     let mut waits = Vec::new();
-    for earlier in layout.nodes[parent].children[..node.position].iter().rev().copied().filter(can_hold_up) {
+    for earlier in
+        layout.nodes[parent].children[..node.position].iter().rev().copied().filter(can_hold_up)
+    {
         let sibling = &layout.nodes[earlier];
         if is_group {
             waits.push(wait(Rule::Behind, earlier));
@@ -106,7 +111,9 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
 
     // The services in between pass nothing on, because a child does not wait for their failures.
     let earlier = layout.nodes[parent].children[..node.position].iter().rev().copied();
-    waits.extend(earlier.filter(|at| !is_group && is_step(layout, *at)).map(|at| wait(Rule::Behind, at)));
+    waits.extend(
+        earlier.filter(|at| !is_group && is_step(layout, *at)).map(|at| wait(Rule::Behind, at)),
+    );
 
     waits.reverse();
     waits
@@ -119,35 +126,48 @@ pub(super) fn is_step(layout: &Layout<'_>, at: NodeIndex) -> bool {
         && !node.has_restart_type(Restart::Temporary)
 }
 
-/// Returns the dependencies to which a node's failures are charged, by the rule of the engine's `suspects`.
+/// Returns the dependencies to which a node's failures are charged, by the rule of the engine's
+/// `suspects`.
 ///
-/// The units cannot tell cause from effect under `one_for_all`, where the failure also stops the dependencies.
-/// Those are left out. The instances of `each` form one dependency, unless the node names them itself.
+/// The units cannot tell cause from effect under `one_for_all`, where the failure also stops the
+/// dependencies. Those are left out. The instances of `each` form one dependency, unless the node
+/// names them itself.
 pub fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     let node = &layout.nodes[at];
     let is_external = matches!(node.kind, NodeKind::Worker(worker) if worker.is_external());
 
     let mut found = Vec::new();
     for &step in std::iter::once(&at).chain(node.ancestors.iter().rev()).filter(|_| !is_external) {
-        let Some((_, above)) = layout.supervisor_of(step).filter(|(_, above)| above.contains_failures) else {
+        let Some((_, above)) =
+            layout.supervisor_of(step).filter(|(_, above)| above.contains_failures)
+        else {
             break;
         };
-        if above.order == Order::Dependencies && (step != at || above.strategy != Strategy::OneForAll) {
-            layout.predecessors(step).into_iter().for_each(|other| add_suspect(layout, other, &mut found));
+        if above.order == Order::Dependencies
+            && (step != at || above.strategy != Strategy::OneForAll)
+        {
+            layout
+                .predecessors(step)
+                .into_iter()
+                .for_each(|other| add_suspect(layout, other, &mut found));
         }
     }
 
     let named = node.child.map_or(&[][..], |child| &child.after);
     let pool_of = |other: NodeIndex| {
         let other = &layout.nodes[other];
-        let is_named = other.parent == node.parent && other.child.is_some_and(|it| named.contains(&it.id));
+        let is_named =
+            other.parent == node.parent && other.child.is_some_and(|it| named.contains(&it.id));
         match other.kind {
-            NodeKind::Worker(worker) if worker.pool != 0 && !is_named => Some((other.parent, worker.pool)),
+            NodeKind::Worker(worker) if worker.pool != 0 && !is_named => {
+                Some((other.parent, worker.pool))
+            }
             _ => None,
         }
     };
 
-    let units = |instances: &[NodeIndex]| layout.unit_names(instances.iter().copied()).replace(' ', ",");
+    let units =
+        |instances: &[NodeIndex]| layout.unit_names(instances.iter().copied()).replace(' ', ",");
     let dependencies = found.chunk_by(|a, b| pool_of(*a).is_some() && pool_of(*a) == pool_of(*b));
     dependencies.map(|instances| Wait { rule: Rule::Blame, unit: units(instances) }).collect()
 }
@@ -161,7 +181,8 @@ fn add_suspect(layout: &Layout<'_>, at: NodeIndex, into: &mut Vec<NodeIndex>) {
     into.push(at);
 
     for &below in &node.children {
-        let is_oneshot = matches!(layout.nodes[below].kind, NodeKind::Worker(worker) if worker.oneshot);
+        let is_oneshot =
+            matches!(layout.nodes[below].kind, NodeKind::Worker(worker) if worker.oneshot);
         if !is_oneshot && !layout.nodes[below].is_manual() {
             add_suspect(layout, below, into);
         }

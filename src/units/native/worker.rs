@@ -1,13 +1,13 @@
 //! Expresses a worker's restart type with `Restart=` and the exit status lists.
 //!
-//! In a tree, a normal exit is status 0 or one of `success_exit_status`, and any signal that woodward did not
-//! send is a crash. Two corrections make systemd agree:
+//! In a tree, a normal exit is status 0 or one of `success_exit_status`, and any signal that
+//! woodward did not send is a crash. Two corrections make systemd agree:
 //!
-//! * systemd treats SIGTERM, SIGHUP, SIGINT and SIGPIPE as clean, so a transient child gets a forced restart
-//!   after them.
-//! * The stop signal must not leave the unit failed, but is a crash if another process sends it. It is
-//!   therefore listed both as a success and as forcing a restart. So is the status 128 plus its number, with
-//!   which Java programs and shells report that signal.
+//! * systemd treats SIGTERM, SIGHUP, SIGINT and SIGPIPE as clean, so a transient child gets a
+//!   forced restart after them.
+//! * The stop signal must not leave the unit failed, but is a crash if another process sends it. It
+//!   is therefore listed both as a success and as forcing a restart. So is the status 128 plus its
+//!   number, with which Java programs and shells report that signal.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ use crate::util::values::quantities;
 pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
 const SIGKILL: i32 = 9;
 
-/// systemd's start limit, which ends the restarts if the admission command cannot run. The interval is short,
-/// because systemd also refuses an operator's start until it has passed.
+/// systemd's start limit, which ends the restarts if the admission command cannot run. The interval
+/// is short, because systemd also refuses an operator's start until it has passed.
 pub(crate) const START_BURST: usize = 8;
 pub(crate) const START_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -44,8 +44,7 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
     add_exit_statuses(child, worker, unit);
 
     if let Some(status) = stop_status(child, worker).map(format_status) {
-        let rule =
-            "a program that reports the stop signal with this status has not failed when it is stopped";
+        let rule = "a program that reports the stop signal with this status has not failed when it is stopped";
         unit.set(Section::Service, "SuccessExitStatus", &status, "stop.signal", rule);
         unit.set(Section::Woodward, STOP_STATUS, &status, "stop.signal", rule);
         if child.restart == Restart::Transient {
@@ -69,11 +68,16 @@ pub(super) fn add_exit_statuses(child: &Child, worker: &Worker, unit: &mut Unit)
 
     let clean = CLEAN_SIGNALS.iter().copied().filter(|_| !worker.oneshot).map(Status::Signal);
     let mut force: Vec<Status> = match child.restart {
-        Restart::Transient => clean.chain(strange).filter(|status| !ends.success.contains(status)).collect(),
+        Restart::Transient => {
+            clean.chain(strange).filter(|status| !ends.success.contains(status)).collect()
+        }
         Restart::Permanent | Restart::Temporary => Vec::new(),
     };
-    // systemd does not allow this for a one-shot, and does not need it: there, every signal is a failure.
-    force.extend(ends.force.iter().filter(|_| child.restart != Restart::Temporary && !worker.oneshot));
+    // systemd does not allow this for a one-shot, and does not need it: there, every signal is a
+    // failure.
+    force.extend(
+        ends.force.iter().filter(|_| child.restart != Restart::Temporary && !worker.oneshot),
+    );
 
     let lists: [(&'static str, &[Status], &'static str, &'static str); 3] = [
         (
@@ -103,34 +107,47 @@ pub(super) fn add_exit_statuses(child: &Child, worker: &Worker, unit: &mut Unit)
     }
 }
 
-/// Returns the exit status that stands for the stop signal, unless the tree gives it a meaning of its own.
+/// Returns the exit status that stands for the stop signal, unless the tree gives it a meaning of
+/// its own.
 pub(super) fn stop_status(child: &Child, worker: &Worker) -> Option<Status> {
     let ends = &worker.ends;
     let status = Status::Code(128 + ends.stop_signal);
-    let is_listed = [&ends.success, &ends.prevent, &ends.force].iter().any(|list| list.contains(&status));
-    let can_handle = child.shutdown != Shutdown::BrutalKill && ![0, SIGKILL].contains(&ends.stop_signal);
+    let is_listed =
+        [&ends.success, &ends.prevent, &ends.force].iter().any(|list| list.contains(&status));
+    let can_handle =
+        child.shutdown != Shutdown::BrutalKill && ![0, SIGKILL].contains(&ends.stop_signal);
 
     (can_handle && !is_listed && !worker.oneshot && !worker.is_external()).then_some(status)
 }
 
-/// Adds the lines for a restart type. `RestartSec=` is 0 so that siblings stop at once; the admission command
-/// waits for the backoff.
+/// Adds the lines for a restart type. `RestartSec=` is 0 so that siblings stop at once; the
+/// admission command waits for the backoff.
 pub fn add_restart_lines(restart: Restart, unit: &mut Unit) {
     let (value, rule) = match restart {
         Restart::Permanent => ("always", "a permanent child is restarted after every exit"),
-        Restart::Transient => ("on-failure", "a transient child is restarted unless it exited normally"),
+        Restart::Transient => {
+            ("on-failure", "a transient child is restarted unless it exited normally")
+        }
         Restart::Temporary => ("no", "a temporary child is never restarted"),
     };
     unit.set(Section::Service, "Restart", value, "restart", rule);
     if restart == Restart::Temporary {
-        unit.set(Section::Unit, "StartLimitIntervalSec", "0", "intensity", "every start is a requested one");
+        unit.set(
+            Section::Unit,
+            "StartLimitIntervalSec",
+            "0",
+            "intensity",
+            "every start is a requested one",
+        );
         return;
     }
 
-    let rule = "systemd begins the restart at once; any backoff is applied by the ExecCondition= command";
+    let rule =
+        "systemd begins the restart at once; any backoff is applied by the ExecCondition= command";
     unit.set(Section::Service, "RestartSec", "0", "", rule);
 
-    let rule = "ends the restarts if the ExecCondition= command cannot run; that command resets the count";
+    let rule =
+        "ends the restarts if the ExecCondition= command cannot run; that command resets the count";
     unit.set(Section::Unit, "StartLimitIntervalSec", escape::time(START_INTERVAL), "", rule);
     unit.set(Section::Unit, "StartLimitBurst", START_BURST.to_string(), "", rule);
 }

@@ -1,5 +1,5 @@
-//! Finds units that never start together. An ordering cycle through two such units is harmless, because one
-//! of the two jobs is a stop, and stops run first.
+//! Finds units that never start together. An ordering cycle through two such units is harmless,
+//! because one of the two jobs is a stop, and stops run first.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use super::graph::Edge;
 
 /// The mutual exclusions among the units of a graph.
 pub struct Exclusion {
-    /// For each unit: itself, the units that it requires, and the unit that pulls it in if there is only one.
+    /// For each unit: itself, the units that it requires, and the unit that pulls it in if there
+    /// is only one.
     companions: Vec<BTreeSet<usize>>,
     conflicts: BTreeSet<(usize, usize)>,
 }
@@ -15,7 +16,8 @@ pub struct Exclusion {
 impl Exclusion {
     /// Computes the exclusions from the dependencies among `units` units.
     pub fn new(units: usize, edges: &[Edge]) -> Exclusion {
-        let mut companions: Vec<BTreeSet<usize>> = (0..units).map(|at| BTreeSet::from([at])).collect();
+        let mut companions: Vec<BTreeSet<usize>> =
+            (0..units).map(|at| BTreeSet::from([at])).collect();
         let mut pulls: Vec<BTreeSet<usize>> = vec![BTreeSet::new(); units];
         let mut conflicts = BTreeSet::new();
         for edge in edges {

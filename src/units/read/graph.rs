@@ -54,16 +54,16 @@ pub struct Edge {
     pub name: String,
     /// The index of the other unit, if it is in the graph.
     pub to: Option<usize>,
-    /// The assignment and byte range that declare the dependency, or `None` if it comes from a link or is
-    /// implicit. A value of more than 1 KiB is reduced to that range.
+    /// The assignment and byte range that declare the dependency, or `None` if it comes from a
+    /// link or is implicit. A value of more than 1 KiB is reduced to that range.
     pub at: Option<(Assignment, Range<usize>)>,
 }
 
 /// An assignment and a byte range in its value, or `None` for a link.
 type Mention = Option<(Assignment, Range<usize>)>;
 
-/// Each name in a value gets a copy of the assignment, so whole copies of a long list would need quadratic
-/// memory.
+/// Each name in a value gets a copy of the assignment, so whole copies of a long list would need
+/// quadratic memory.
 fn mention_of(assignment: &Assignment, range: Range<usize>) -> (Assignment, Range<usize>) {
     const MAX_COPIED: usize = 1 << 10;
 
@@ -95,7 +95,8 @@ pub struct Service {
     pub restart: String,
     /// `RestartSec=`.
     pub delay: Duration,
-    /// Whether `RestartMode=direct` is in effect, so that dependents are not affected by a restart.
+    /// Whether `RestartMode=direct` is in effect, so that dependents are not affected by a
+    /// restart.
     pub direct: bool,
     /// `RemainAfterExit=`.
     pub remains: bool,
@@ -142,8 +143,8 @@ pub const RESTARTS: &[&str] =
     &["no", "on-success", "on-failure", "on-abnormal", "on-watchdog", "on-abort", "always"];
 
 impl UnitGraph {
-    /// Builds the graph of the requested units, all other units on the search path, and every unit that they
-    /// name.
+    /// Builds the graph of the requested units, all other units on the search path, and every unit
+    /// that they name.
     pub fn new(search_path: &SearchPath, asked: &[String], release: Release) -> UnitGraph {
         let mut graph = UnitGraph {
             release,
@@ -176,8 +177,8 @@ impl UnitGraph {
         self.index_by_name.get(name).copied()
     }
 
-    /// Returns whether a unit file with this name exists, even if it is not in the graph, as is usual for
-    /// templates.
+    /// Returns whether a unit file with this name exists, even if it is not in the graph, as is
+    /// usual for templates.
     pub fn has_file(&self, name: &str) -> bool {
         self.files.contains(name)
     }
@@ -188,7 +189,11 @@ impl UnitGraph {
     }
 
     /// Returns the dependencies that a unit declares with one of these keys.
-    pub fn edges_from<'s>(&'s self, from: usize, keys: &'s [&str]) -> impl Iterator<Item = &'s Edge> {
+    pub fn edges_from<'s>(
+        &'s self,
+        from: usize,
+        keys: &'s [&str],
+    ) -> impl Iterator<Item = &'s Edge> {
         let first = self.edges.partition_point(|edge| edge.from < from);
         let own = self.edges[first..].iter().take_while(move |edge| edge.from == from);
         own.filter(move |edge| keys.contains(&edge.key))
@@ -196,7 +201,8 @@ impl UnitGraph {
 
     /// Returns the dependencies on this unit that are declared with one of these keys.
     pub fn naming<'s>(&'s self, to: usize, keys: &'s [&str]) -> impl Iterator<Item = &'s Edge> {
-        let all = self.incoming.get(to).into_iter().flatten().filter_map(|index| self.edges.get(*index));
+        let all =
+            self.incoming.get(to).into_iter().flatten().filter_map(|index| self.edges.get(*index));
         all.filter(move |edge| edge.to == Some(to) && keys.contains(&edge.key))
     }
 
@@ -205,7 +211,8 @@ impl UnitGraph {
         self.after[late].contains_key(&early)
     }
 
-    /// Returns the units that `late` is ordered after, each with its edge if the ordering is explicit.
+    /// Returns the units that `late` is ordered after, each with its edge if the ordering is
+    /// explicit.
     pub fn elders(&self, late: usize) -> impl Iterator<Item = (usize, Option<&Edge>)> {
         self.after[late].iter().map(|(early, edge)| (*early, edge.map(|edge| &self.edges[edge])))
     }
@@ -213,7 +220,9 @@ impl UnitGraph {
     /// Builds a warning located at an edge's declaration.
     pub fn at(&self, edge: &Edge, message: impl Into<String>) -> Diagnostic {
         match &edge.at {
-            Some((assignment, range)) => assignment.at_value(Severity::Warning, range.clone(), message),
+            Some((assignment, range)) => {
+                assignment.at_value(Severity::Warning, range.clone(), message)
+            }
             None => self.about(edge.from, message),
         }
     }
@@ -246,19 +255,21 @@ impl UnitGraph {
             return;
         }
         let at = self.units.len();
-        let names = [name.to_owned(), loaded.name.full.clone()].into_iter().chain(loaded.aliases.clone());
+        let names =
+            [name.to_owned(), loaded.name.full.clone()].into_iter().chain(loaded.aliases.clone());
         names.for_each(|name| {
             self.index_by_name.entry(name).or_insert(at);
         });
-        let service =
-            (loaded.name.kind == "service" && !loaded.masked).then(|| Service::of(&loaded, self.release));
+        let service = (loaded.name.kind == "service" && !loaded.masked)
+            .then(|| Service::of(&loaded, self.release));
         self.units.push(Unit { loaded, asked, service });
     }
 
     /// Loads the units that the loaded ones name.
     ///
-    /// A line such as `OnFailure=mail@%n.service` builds a new name, and may apply to the unit with that name
-    /// too. That would never end, so a unit that was reached through such a line builds no further names.
+    /// A line such as `OnFailure=mail@%n.service` builds a new name, and may apply to the unit with
+    /// that name too. That would never end, so a unit that was reached through such a line
+    /// builds no further names.
     fn add_named_units(&mut self, search_path: &SearchPath) {
         let mut has_built_name = vec![false; self.units.len()];
         let mut next = 0;
@@ -276,7 +287,8 @@ impl UnitGraph {
         }
     }
 
-    /// Registers the `Alias=` names of the requested units, unless another unit already has the name.
+    /// Registers the `Alias=` names of the requested units, unless another unit already has the
+    /// name.
     fn add_aliases(&mut self) {
         for at in (0..self.units.len()).filter(|at| self.units[*at].asked) {
             let loaded = &self.units[at].loaded;
@@ -293,7 +305,9 @@ impl UnitGraph {
         let loaded = &self.units[at].loaded;
         let written = DEPENDENCIES.iter().flat_map(|key| {
             let units = loaded.units(key).into_iter();
-            units.map(|(name, assignment, word)| (*key, name, Some(mention_of(assignment, word.range))))
+            units.map(|(name, assignment, word)| {
+                (*key, name, Some(mention_of(assignment, word.range)))
+            })
         });
         let links = loaded.links.iter().map(|(key, name)| (*key, name.clone(), None));
         written.chain(links).collect()
@@ -304,8 +318,8 @@ impl UnitGraph {
         named.map(|(key, name, at)| Edge { from, key, to: self.find(&name), name, at }).collect()
     }
 
-    /// Computes the ordering from `After=`, `Before=` and systemd's implicit rules: a target starts after the
-    /// units that it pulls in, and a service after its socket.
+    /// Computes the ordering from `After=`, `Before=` and systemd's implicit rules: a target starts
+    /// after the units that it pulls in, and a service after its socket.
     fn compute_order(&mut self) {
         self.after = vec![BTreeMap::new(); self.units.len()];
         for (index, edge) in self.edges.iter().enumerate() {
@@ -323,7 +337,8 @@ impl UnitGraph {
                 let text = self.units[at].loaded.text("Unit", "DefaultDependencies", "yes");
                 values::boolean(&text) != Some(false)
             };
-            let pulls = ["Wants", "Requires", "Requisite", "BindsTo", "Upholds"].contains(&edge.key);
+            let pulls =
+                ["Wants", "Requires", "Requisite", "BindsTo", "Upholds"].contains(&edge.key);
             let target = self.units[edge.from].loaded.name.kind == "target";
             if pulls
                 && target
@@ -381,12 +396,17 @@ impl UnitGraph {
                     }
                     1 => {
                         let from = way.iter().position(|(at, _)| *at == next).unwrap_or_default();
-                        let mut circle: Vec<usize> = way[from..].iter().map(|(at, _)| *at).collect();
-                        let least =
-                            circle.iter().enumerate().min_by_key(|(_, at)| **at).map_or(0, |(n, _)| n);
+                        let mut circle: Vec<usize> =
+                            way[from..].iter().map(|(at, _)| *at).collect();
+                        let least = circle
+                            .iter()
+                            .enumerate()
+                            .min_by_key(|(_, at)| **at)
+                            .map_or(0, |(n, _)| n);
                         circle.rotate_left(least);
-                        let meet =
-                            |at: &usize| !circle.iter().any(|other| exclusion.are_exclusive(*at, *other));
+                        let meet = |at: &usize| {
+                            !circle.iter().any(|other| exclusion.are_exclusive(*at, *other))
+                        };
                         if circle.iter().all(meet) {
                             found.insert(circle);
                         }
@@ -404,7 +424,8 @@ impl Service {
     /// Reads a service's type and restart settings.
     pub fn of(loaded: &Loaded, release: Release) -> Service {
         let text = |key: &str, default: &str| loaded.text("Service", key, default);
-        let known = |kind: &String| TYPES.iter().any(|(name, since)| name == kind && *since <= release.0);
+        let known =
+            |kind: &String| TYPES.iter().any(|(name, since)| name == kind && *since <= release.0);
         let diagnostic = Some(text("Type", "")).filter(known);
         let kind = diagnostic.unwrap_or_else(|| {
             let commands = loaded.commands("Service", "ExecStart");
@@ -424,13 +445,15 @@ impl Service {
         let either = |keys: &[&str]| {
             let diagnostic = |a: &&Assignment| {
                 keys.contains(&&*a.key)
-                    && (a.section == "Unit" || (a.section == "Service" && a.key != "StartLimitIntervalSec"))
+                    && (a.section == "Unit"
+                        || (a.section == "Service" && a.key != "StartLimitIntervalSec"))
             };
             loaded.assignments.iter().rfind(diagnostic)
         };
         let interval = either(&["StartLimitIntervalSec", "StartLimitInterval"]);
         let burst = either(&["StartLimitBurst"]);
-        let seconds = interval.and_then(|a| values::span(&a.value)).unwrap_or(Duration::from_secs(10));
+        let seconds =
+            interval.and_then(|a| values::span(&a.value)).unwrap_or(Duration::from_secs(10));
         let starts = burst.and_then(|a| a.value.parse().ok()).unwrap_or(5);
         // The admission command of a generated unit keeps resetting the count.
         let is_reset = loaded.last("X-Woodward", "Path").is_some();
@@ -486,7 +509,8 @@ mod tests {
 
     #[test]
     fn the_edges_of_a_long_list_keep_their_positions_without_copies_of_the_list() {
-        let text = format!("[Unit]\nWants={}  b.service c.service\n", "b.service \\\n".repeat(2000));
+        let text =
+            format!("[Unit]\nWants={}  b.service c.service\n", "b.service \\\n".repeat(2000));
         let mut search_path = SearchPath::default();
         let directory = search_path.directory("/etc/systemd/system");
         search_path.put(directory, "a.target", Entry::Text(text.as_bytes().into()));

@@ -1,5 +1,5 @@
-//! Expands the specifiers that do not come from a unit's name: the manager's directories and user, the host,
-//! and the unit file's path.
+//! Expands the specifiers that do not come from a unit's name: the manager's directories and user,
+//! the host, and the unit file's path.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,8 @@ pub const OF_ONE_HOST: &str = "aABmMoqvwW";
 
 impl Default for Host {
     fn default() -> Host {
-        let specifiers = SYSTEM_SPECIFIERS.iter().map(|(c, value)| (*c, (*value).to_owned())).collect_map();
+        let specifiers =
+            SYSTEM_SPECIFIERS.iter().map(|(c, value)| (*c, (*value).to_owned())).collect_map();
         // This is systemd's default locale.
         let locale = vec![("LANG".to_owned(), "C.UTF-8".to_owned())];
         Host { program: "/usr/bin/woodward".to_owned(), specifiers, locale }
@@ -80,7 +81,8 @@ impl Host {
         found.ok_or_else(|| match specifier {
             'b' => "%b changes at each boot".to_owned(),
             'd' => {
-                "%d is known only when the service starts; use $CREDENTIALS_DIRECTORY in a shell".to_owned()
+                "%d is known only when the service starts; use $CREDENTIALS_DIRECTORY in a shell"
+                    .to_owned()
             }
             c => format!("the value of %{c} is known only on the target host"),
         })

@@ -1,7 +1,8 @@
-//! systemd's keys: the sections that accept each one, the release that introduced it, and whether its lines
-//! are cumulative.
+//! systemd's keys: the sections that accept each one, the release that introduced it, and whether
+//! its lines are cumulative.
 //!
-//! The `make-keys` script generates the table from systemd.directives(7) and the pages that it refers to.
+//! The `make-keys` script generates the table from systemd.directives(7) and the pages that it
+//! refers to.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -18,30 +19,35 @@ struct KeyInfo {
     since: u32,
     /// Whether every line with this key counts, and not only the last.
     cumulative: bool,
-    /// The value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for any other.
+    /// The value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for any
+    /// other.
     kind: &'static str,
 }
 
 /// The keys, by the group that the table lists them in.
-static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, KeyInfo>>> = LazyLock::new(|| {
-    let mut groups: HashMap<&str, HashMap<&str, KeyInfo>> = HashMap::new();
-    let mut group = "";
-    for word in TABLE.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace) {
-        if let Some(name) = word.strip_suffix(':') {
-            group = name;
-            continue;
+static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, KeyInfo>>> =
+    LazyLock::new(|| {
+        let mut groups: HashMap<&str, HashMap<&str, KeyInfo>> = HashMap::new();
+        let mut group = "";
+        for word in
+            TABLE.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace)
+        {
+            if let Some(name) = word.strip_suffix(':') {
+                group = name;
+                continue;
+            }
+            let (word, kind) = word.split_once('=').unwrap_or((word, ""));
+            let (key, release) = word.split_once(':').unwrap_or((word, "0"));
+            let name = key.strip_suffix('+').unwrap_or(key);
+            let since = if is_misdated(name, release) { 0 } else { release.parse().unwrap_or(0) };
+            let what = KeyInfo { since, cumulative: name != key, kind };
+            groups.entry(group).or_default().insert(name, what);
         }
-        let (word, kind) = word.split_once('=').unwrap_or((word, ""));
-        let (key, release) = word.split_once(':').unwrap_or((word, "0"));
-        let name = key.strip_suffix('+').unwrap_or(key);
-        let since = if is_misdated(name, release) { 0 } else { release.parse().unwrap_or(0) };
-        let what = KeyInfo { since, cumulative: name != key, kind };
-        groups.entry(group).or_default().insert(name, what);
-    }
-    groups
-});
+        groups
+    });
 
-/// Returns whether the manual gives the release that reorganized a key's entry, although 239 has the key.
+/// Returns whether the manual gives the release that reorganized a key's entry, although 239 has
+/// the key.
 fn is_misdated(key: &str, release: &str) -> bool {
     match key.strip_prefix("Condition").or_else(|| key.strip_prefix("Assert")) {
         Some(subject) => release == "244" && !["CPUs", "Memory"].contains(&subject),
@@ -81,7 +87,8 @@ pub fn adds_up(section: &str, key: &str) -> bool {
     find(section, key).is_none_or(|key| key.cumulative)
 }
 
-/// Returns a key's value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for any other.
+/// Returns a key's value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for
+/// any other.
 pub fn kind(section: &str, key: &str) -> &'static str {
     find(section, key).map_or("", |key| key.kind)
 }
@@ -92,15 +99,23 @@ fn find(section: &str, key: &str) -> Option<KeyInfo> {
 
 /// Returns the sections that systemd reads in a unit of this type.
 pub fn sections(kind: &str) -> Vec<&'static str> {
-    let own = UNIT_TYPES.iter().find(|(ending, ..)| *ending == kind).map(|(_, section, _)| *section);
-    ["Unit"].into_iter().chain(own.filter(|own| !groups(own).is_empty())).chain(["Install"]).collect()
+    let own =
+        UNIT_TYPES.iter().find(|(ending, ..)| *ending == kind).map(|(_, section, _)| *section);
+    ["Unit"]
+        .into_iter()
+        .chain(own.filter(|own| !groups(own).is_empty()))
+        .chain(["Install"])
+        .collect()
 }
 
 fn groups(section: &str) -> &'static [&'static str] {
     match section {
         "Unit" => &["Unit"],
         "Install" => &["Install"],
-        _ => UNIT_TYPES.iter().find(|(_, name, _)| *name == section).map_or(&[], |(.., groups)| groups),
+        _ => UNIT_TYPES
+            .iter()
+            .find(|(_, name, _)| *name == section)
+            .map_or(&[], |(.., groups)| groups),
     }
 }
 
@@ -123,7 +138,8 @@ pub enum Wrong {
     Unknown(Option<&'static str>),
 }
 
-/// Returns why a release ignores an assignment in a unit of this type, or `None` if it accepts the key.
+/// Returns why a release ignores an assignment in a unit of this type, or `None` if it accepts the
+/// key.
 pub fn wrong(kind: &str, assignment: &Assignment, release: Release) -> Option<Wrong> {
     let (section, key) = (&*assignment.section, &*assignment.key);
     if section.starts_with("X-") || key.starts_with("X-") {
@@ -136,11 +152,12 @@ pub fn wrong(kind: &str, assignment: &Assignment, release: Release) -> Option<Wr
         Some(since) if since <= release => None,
         Some(since) => Some(Wrong::Younger(since)),
         None => {
-            let elsewhere = sections(kind).into_iter().find(|other| is_known_in(other, key, release));
-            Some(
-                elsewhere
-                    .map_or_else(|| Wrong::Unknown(nearest(key, known(section, release))), Wrong::Elsewhere),
-            )
+            let elsewhere =
+                sections(kind).into_iter().find(|other| is_known_in(other, key, release));
+            Some(elsewhere.map_or_else(
+                || Wrong::Unknown(nearest(key, known(section, release))),
+                Wrong::Elsewhere,
+            ))
         }
     }
 }
@@ -155,14 +172,20 @@ pub fn check(kind: &str, assignment: &Assignment, release: Release) -> Option<Di
 }
 
 /// Describes a result of [`wrong`].
-pub(super) fn warning(wrong: &Wrong, kind: &str, assignment: &Assignment, release: Release) -> Diagnostic {
+pub(super) fn warning(
+    wrong: &Wrong,
+    kind: &str,
+    assignment: &Assignment,
+    release: Release,
+) -> Diagnostic {
     let (section, key) = (&*assignment.section, &*assignment.key);
     let mut diagnostic = assignment.at_key(Severity::Warning, "");
     match wrong {
         Wrong::Section => {
             diagnostic.message = format!("a {kind} has no section [{section}]: `{key}` is ignored");
-            diagnostic.allowed =
-                Some(sections(kind).iter().map(|s| format!("[{s}]")).collect::<Vec<_>>().join(", "));
+            diagnostic.allowed = Some(
+                sections(kind).iter().map(|s| format!("[{s}]")).collect::<Vec<_>>().join(", "),
+            );
         }
         Wrong::Elsewhere(other) => {
             diagnostic.message = format!("`{key}` is ignored in [{section}]");
@@ -186,7 +209,11 @@ mod tests {
 
     fn check(unit: &str, section: &str, key: &str, release: u32, expected: Option<Wrong>) {
         let assignment = Assignment::made("a", section, key, "x");
-        assert_eq!(wrong(unit, &assignment, Release(release)), expected, "{section} {key} {release}");
+        assert_eq!(
+            wrong(unit, &assignment, Release(release)),
+            expected,
+            "{section} {key} {release}"
+        );
     }
 
     #[test]
@@ -208,7 +235,13 @@ mod tests {
 
     #[test]
     fn list_keys_are_cumulative_and_other_keys_are_not() {
-        for key in ["ReadWritePaths", "SystemCallFilter", "Environment", "ExecStartPre", "RuntimeDirectory"] {
+        for key in [
+            "ReadWritePaths",
+            "SystemCallFilter",
+            "Environment",
+            "ExecStartPre",
+            "RuntimeDirectory",
+        ] {
             assert!(adds_up("Service", key), "{key}");
         }
         for key in ["ProtectSystem", "Restart", "User", "MemoryMax"] {

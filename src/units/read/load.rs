@@ -1,8 +1,9 @@
-//! Loads a unit from its file or template, its drop-ins and its links, as described in `systemd.unit(5)`.
+//! Loads a unit from its file or template, its drop-ins and its links, as described in
+//! `systemd.unit(5)`.
 //!
-//! Drop-ins from all directories (`NAME.d`, the template's, `prefix-.service.d`, `service.d`) are read in the
-//! order of their *file names*. If two have the same file name, the one in the more specific directory wins.
-//! The search path is ordered by priority, highest first.
+//! Drop-ins from all directories (`NAME.d`, the template's, `prefix-.service.d`, `service.d`) are
+//! read in the order of their *file names*. If two have the same file name, the one in the more
+//! specific directory wins. The search path is ordered by priority, highest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,8 +54,8 @@ pub struct Loaded {
     pub files: Vec<String>,
     /// The assignments, in the order in which systemd reads them.
     pub assignments: Vec<Assignment>,
-    /// The links in `.wants`, `.requires` and `.upholds`, each as the equivalent key and the other unit's
-    /// name. A link that repeats a line of the unit is left out.
+    /// The links in `.wants`, `.requires` and `.upholds`, each as the equivalent key and the other
+    /// unit's name. A link that repeats a line of the unit is left out.
     pub links: Vec<(&'static str, String)>,
     /// Whether the unit file is empty or a link to `/dev/null`.
     pub masked: bool,
@@ -77,7 +78,10 @@ impl SearchPath {
         if let Entry::Link(target) = &entry
             && !name.contains('/')
         {
-            self.links.entry(file_name(target).to_owned()).or_default().push((directory, name.clone()));
+            self.links
+                .entry(file_name(target).to_owned())
+                .or_default()
+                .push((directory, name.clone()));
         }
         self.directories[directory].files.insert(name, entry);
     }
@@ -90,7 +94,8 @@ impl SearchPath {
 
     /// Returns the names of the units in all directories.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        let names: BTreeSet<&str> = (0..self.directories.len()).flat_map(|at| self.units(at)).collect();
+        let names: BTreeSet<&str> =
+            (0..self.directories.len()).flat_map(|at| self.units(at)).collect();
         names.into_iter()
     }
 
@@ -140,15 +145,18 @@ impl SearchPath {
     fn fragment(&self, name: &str) -> Option<(&str, String, &Entry)> {
         let template = Name::of(name).template();
         [Some(name.to_owned()), template].into_iter().flatten().find_map(|name| {
-            let found =
-                self.directories.iter().find_map(|d| d.files.get(&name).map(|entry| (&*d.path, entry)));
+            let found = self
+                .directories
+                .iter()
+                .find_map(|d| d.files.get(&name).map(|entry| (&*d.path, entry)));
             found.map(|(directory, entry)| (directory, name, entry))
         })
     }
 
     fn drop_ins(&self, unit: &Loaded) -> Vec<(String, &[u8])> {
         let names = std::iter::once(&unit.name.full).chain(&unit.aliases);
-        let mut owners: Vec<String> = names.flat_map(|name| drop_in_owners(&Name::of(name))).collect();
+        let mut owners: Vec<String> =
+            names.flat_map(|name| drop_in_owners(&Name::of(name))).collect();
         owners.push(unit.name.kind.clone());
         let mut found: BTreeMap<&str, (String, &Entry)> = BTreeMap::new();
         for owner in owners {
@@ -175,9 +183,12 @@ impl SearchPath {
         let mut found = Vec::new();
         let mut seen = BTreeSet::new();
         let names = std::iter::once(&unit.name.full).chain(&unit.aliases);
-        let names: Vec<String> =
-            names.flat_map(|name| [Some(name.clone()), Name::of(name).template()]).flatten().collect();
-        for (ending, key) in [("wants", "Wants"), ("requires", "Requires"), ("upholds", "Upholds")] {
+        let names: Vec<String> = names
+            .flat_map(|name| [Some(name.clone()), Name::of(name).template()])
+            .flatten()
+            .collect();
+        for (ending, key) in [("wants", "Wants"), ("requires", "Requires"), ("upholds", "Upholds")]
+        {
             seen.extend(unit.units(key).into_iter().map(|(other, ..)| (key, other)));
             for name in &names {
                 let below = format!("{name}.{ending}/");
@@ -197,8 +208,8 @@ impl SearchPath {
     }
 }
 
-/// Instantiates a template name as seen from the unit `from`. `foo@.service` becomes `foo@x.service` from
-/// `bar@x.service`, and `foo@bar.service` from `bar.service`.
+/// Instantiates a template name as seen from the unit `from`. `foo@.service` becomes
+/// `foo@x.service` from `bar@x.service`, and `foo@bar.service` from `bar.service`.
 fn instance_of(name: &str, from: &Name) -> String {
     let instance = from.instance.as_deref().unwrap_or(&from.prefix);
     if Name::of(name).is_template() && !instance.is_empty() {
@@ -211,8 +222,8 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Returns the names whose drop-ins apply to a unit, most specific first: `a-b@i.service`, `a-.service`,
-/// `a-b@.service`.
+/// Returns the names whose drop-ins apply to a unit, most specific first: `a-b@i.service`,
+/// `a-.service`, `a-b@.service`.
 fn drop_in_owners(name: &Name) -> Vec<String> {
     let mut found = vec![name.full.clone()];
     let stem = name.full.rsplit_once('.').map_or(&*name.full, |(stem, _)| stem);
@@ -234,18 +245,23 @@ impl Loaded {
     }
 
     /// Returns all assignments of a key, in order.
-    pub fn all<'u>(&'u self, section: &'u str, key: &'u str) -> impl Iterator<Item = &'u Assignment> {
+    pub fn all<'u>(
+        &'u self,
+        section: &'u str,
+        key: &'u str,
+    ) -> impl Iterator<Item = &'u Assignment> {
         self.assignments.iter().filter(move |a| a.section == section && a.key == key)
     }
 
-    /// Returns the effective assignment of a single-valued key. An empty value resets the key, which gives
-    /// `None`.
+    /// Returns the effective assignment of a single-valued key. An empty value resets the key,
+    /// which gives `None`.
     pub fn last(&self, section: &str, key: &str) -> Option<&Assignment> {
         let last = self.assignments.iter().rfind(|a| a.section == section && a.key == key);
         last.filter(|assignment| !assignment.value.is_empty())
     }
 
-    /// Returns a key's effective value with the name specifiers expanded, or `default` if it is not set.
+    /// Returns a key's effective value with the name specifiers expanded, or `default` if it is not
+    /// set.
     pub fn text(&self, section: &str, key: &str, default: &str) -> String {
         self.last(section, key).map_or_else(|| default.to_owned(), |a| self.name.expand(&a.value).0)
     }
@@ -258,8 +274,8 @@ impl Loaded {
         all[from..].to_vec()
     }
 
-    /// Returns the units named by a dependency key, with their locations and with specifiers expanded. An
-    /// empty value does not reset dependencies.
+    /// Returns the units named by a dependency key, with their locations and with specifiers
+    /// expanded. An empty value does not reset dependencies.
     pub fn units(&self, key: &str) -> Vec<(String, &Assignment, Word)> {
         let mut found = Vec::new();
         for assignment in self.assignments.iter().filter(|a| a.section == "Unit" && a.key == key) {
@@ -285,7 +301,10 @@ impl Loaded {
         let mut found = Vec::new();
         for assignment in self.many(section, key) {
             found.extend(
-                quoting::commands(&assignment.value).0.into_iter().map(|command| (assignment, command)),
+                quoting::commands(&assignment.value)
+                    .0
+                    .into_iter()
+                    .map(|command| (assignment, command)),
             );
         }
         found
@@ -298,12 +317,15 @@ impl Loaded {
             .is_some_and(|(_, command)| command.program.ends_with("/sleep"))
     }
 
-    /// Returns diagnostics for errors inside values: bad quotes, bad escapes and words that systemd ignores.
+    /// Returns diagnostics for errors inside values: bad quotes, bad escapes and words that systemd
+    /// ignores.
     pub fn problems(&self) -> Vec<Diagnostic> {
         let mut found = Vec::new();
         for assignment in &self.assignments {
             let problems = match &*assignment.key {
-                key if key.starts_with("Exec") && !matches!(key, "ExecPaths" | "ExecSearchPath") => {
+                key if key.starts_with("Exec")
+                    && !matches!(key, "ExecPaths" | "ExecSearchPath") =>
+                {
                     quoting::commands(&assignment.value).1
                 }
                 "Environment" => environment_problems(&assignment.value),
@@ -338,8 +360,9 @@ mod tests {
         let (etc, lib) = (search_path.directory("etc"), search_path.directory("lib"));
         for (path, content) in files {
             let (directory, name) = path.split_once('/').expect("a directory in front");
-            let entry =
-                content.strip_prefix("-> ").map_or_else(|| text(content), |to| Entry::Link(to.into()));
+            let entry = content
+                .strip_prefix("-> ")
+                .map_or_else(|| text(content), |to| Entry::Link(to.into()));
             search_path.put(if directory == "etc" { etc } else { lib }, name, entry);
         }
         search_path
@@ -382,7 +405,10 @@ mod tests {
             ("etc/w@.target.wants/t@.service", "-> /lib/t@.service"),
         ]);
         let unit = search_path.load("t@one.service").expect("it is there");
-        assert_eq!(unit.files, ["lib/t@.service", "lib/t@.service.d/1.conf", "etc/t@one.service.d/2.conf"]);
+        assert_eq!(
+            unit.files,
+            ["lib/t@.service", "lib/t@.service.d/1.conf", "etc/t@one.service.d/2.conf"]
+        );
         assert_eq!(unit.units("After")[0].0, "one.service");
         let alias = search_path.load("other@x.service").expect("it is there");
         assert_eq!(
@@ -400,7 +426,10 @@ mod tests {
     #[test]
     fn an_empty_value_resets_a_key_but_not_a_dependency() {
         let search_path = search_path(&[
-            ("lib/a.service", "[Unit]\nAfter=b.service\nAfter=\n[Service]\nExecStart=/bin/a\nUser=u\nUser="),
+            (
+                "lib/a.service",
+                "[Unit]\nAfter=b.service\nAfter=\n[Service]\nExecStart=/bin/a\nUser=u\nUser=",
+            ),
             ("etc/a.service.d/x.conf", "[Service]\nExecStart=\nExecStart=/bin/b c"),
         ]);
         let unit = search_path.load("a.service").expect("it is there");

@@ -1,5 +1,5 @@
-//! Reads unit files as systemd does: their syntax, their values, and the merging of a unit file with its
-//! drop-ins.
+//! Reads unit files as systemd does: their syntax, their values, and the merging of a unit file
+//! with its drop-ins.
 //!
 //! ```text
 //! bytes ─ text ─ Assignment (with source positions) ─┬─ keys: which keys a release knows
@@ -7,8 +7,8 @@
 //! search path ─ load: unit file + drop-ins ──────────┴─ Loaded ─ lint, import
 //! ```
 //!
-//! The rules come from `systemd.syntax(7)` and `systemd.unit(5)` and, where those are silent, from the
-//! behaviour of systemd 252. This module does no I/O: a [`SearchPath`] holds the file contents.
+//! The rules come from `systemd.syntax(7)` and `systemd.unit(5)` and, where those are silent, from
+//! the behaviour of systemd 252. This module does no I/O: a [`SearchPath`] holds the file contents.
 
 mod compat;
 mod exclusion;

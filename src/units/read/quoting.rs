@@ -1,7 +1,7 @@
 //! Splits values into words: quotes, escapes, command lines and environment assignments.
 //!
-//! The rules come from `systemd.syntax(7)` and, where it is silent, from systemd 252: a quote may open
-//! anywhere in a word, and an unknown escape is kept.
+//! The rules come from `systemd.syntax(7)` and, where it is silent, from systemd 252: a quote may
+//! open anywhere in a word, and an unknown escape is kept.
 
 use std::ops::Range;
 
@@ -150,8 +150,8 @@ pub fn variable(word: &Word) -> Result<(&str, &str), Problem> {
 /// The meaning of a `$` in an argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Dollar {
-    /// The whole word is `$NAME`. It becomes the value split at whitespace, or no word if the value is unset
-    /// or empty.
+    /// The whole word is `$NAME`. It becomes the value split at whitespace, or no word if the value
+    /// is unset or empty.
     Words(String),
     /// `${NAME}`, which is replaced by the value in place.
     Value(String),
@@ -161,7 +161,8 @@ pub enum Dollar {
     Literal,
 }
 
-/// Returns the byte range and meaning of each `$` in an argument. This does not apply to the program itself.
+/// Returns the byte range and meaning of each `$` in an argument. This does not apply to the
+/// program itself.
 pub fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
     let rest = text.strip_prefix('$').filter(|rest| !rest.starts_with(['{', '$']));
     if let Some(name) = rest {
@@ -173,11 +174,13 @@ pub fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
         let behind = &text[dollar + 1..];
         let (length, what) = match behind.chars().next() {
             Some('$') => (2, Dollar::Escaped),
-            Some('{') => match behind.find(['}', ':']).filter(|end| behind[*end..].starts_with('}')) {
-                Some(end) => (end + 2, Dollar::Value(behind[1..end].to_owned())),
-                // `${NAME:-default}` is shell syntax, which systemd leaves unchanged.
-                None => (1, Dollar::Literal),
-            },
+            Some('{') => {
+                match behind.find(['}', ':']).filter(|end| behind[*end..].starts_with('}')) {
+                    Some(end) => (end + 2, Dollar::Value(behind[1..end].to_owned())),
+                    // `${NAME:-default}` is shell syntax, which systemd leaves unchanged.
+                    None => (1, Dollar::Literal),
+                }
+            }
             _ => (1, Dollar::Literal),
         };
         found.push((dollar..dollar + length, what));
@@ -186,9 +189,12 @@ pub fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
     found
 }
 
-/// Expands the variables in an argument, which may give zero, one or several words. `value` looks up a
-/// variable, and fails if its value is not known yet.
-pub fn filled<E>(text: &str, value: impl Fn(&str) -> Result<Option<String>, E>) -> Result<Vec<String>, E> {
+/// Expands the variables in an argument, which may give zero, one or several words. `value` looks
+/// up a variable, and fails if its value is not known yet.
+pub fn filled<E>(
+    text: &str,
+    value: impl Fn(&str) -> Result<Option<String>, E>,
+) -> Result<Vec<String>, E> {
     let mut out = String::new();
     let mut at = 0;
     for (range, dollar) in dollars(text) {
@@ -207,8 +213,8 @@ pub fn filled<E>(text: &str, value: impl Fn(&str) -> Result<Option<String>, E>) 
     Ok(vec![out])
 }
 
-/// Splits a variable's value into words. Quotes group words, a backslash escapes the next character, and an
-/// unclosed quote extends to the end.
+/// Splits a variable's value into words. Quotes group words, a backslash escapes the next
+/// character, and an unclosed quote extends to the end.
 pub fn unquoted(value: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
@@ -296,8 +302,12 @@ impl Splitter<'_> {
         let read = match c {
             _ if simple.is_some() => simple.map(|byte| (1, vec![byte])),
             'x' => number(2, 16, 1).map(|n| (3, vec![n as u8])),
-            'u' => number(4, 16, 1).and_then(char::from_u32).map(|c| (5, c.to_string().into_bytes())),
-            'U' => number(8, 16, 1).and_then(char::from_u32).map(|c| (9, c.to_string().into_bytes())),
+            'u' => {
+                number(4, 16, 1).and_then(char::from_u32).map(|c| (5, c.to_string().into_bytes()))
+            }
+            'U' => {
+                number(8, 16, 1).and_then(char::from_u32).map(|c| (9, c.to_string().into_bytes()))
+            }
             '0'..='7' => number(3, 8, 0).filter(|n| *n < 256).map(|n| (3, vec![n as u8])),
             _ => None,
         };
@@ -346,7 +356,10 @@ mod tests {
         words("a  b\tc", &["a", "b", "c"]);
         words("'a b' \"c d\" e'f g'h", &["a b", "c d", "ef gh"]);
         words("'' \"\"", &["", ""]);
-        words(r#""a\"b" 'a\'b' a\sb a\x41b a\101b a\u00e9b"#, &["a\"b", "a'b", "a b", "aAb", "aAb", "aéb"]);
+        words(
+            r#""a\"b" 'a\'b' a\sb a\x41b a\101b a\u00e9b"#,
+            &["a\"b", "a'b", "a b", "aAb", "aAb", "aéb"],
+        );
         words(r"a\nb a\tb a\\b", &["a\nb", "a\tb", "a\\b"]);
         words(r"a\qb a\x4 \400", &[r"a\qb", r"a\x4", r"\400"]);
         words("a 'b", &["a"]);
@@ -372,7 +385,11 @@ mod tests {
         line("/bin/a 'b", &[("", &["/bin/a"])]);
         let wrong = |value, message| {
             let (_, problems) = commands(value);
-            assert_eq!(problems.iter().map(|p| p.message).collect::<Vec<_>>(), [message], "{value}");
+            assert_eq!(
+                problems.iter().map(|p| p.message).collect::<Vec<_>>(),
+                [message],
+                "{value}"
+            );
         };
         wrong("bin/a", "the path of the program is not absolute");
         wrong("-", "the prefix is not followed by a program");
@@ -406,8 +423,9 @@ mod tests {
             };
             Ok(Some(text.to_owned()))
         };
-        let check =
-            |text: &str, expected: &[&str]| assert_eq!(filled(text, value), Ok(words_of(expected)), "{text}");
+        let check = |text: &str, expected: &[&str]| {
+            assert_eq!(filled(text, value), Ok(words_of(expected)), "{text}")
+        };
         check("$OPTS", &["-a", "b c", "d \"e\"", "f g"]);
         check("x${OPTS}", &[r#"x-a "b c" 'd "e"' f\ g"#]);
         check("$EMPTY", &[]);

@@ -1,5 +1,5 @@
-//! Expands the specifiers that come from a unit's name, such as `%i`. Host specifiers such as `%H` are only
-//! recognized here.
+//! Expands the specifiers that come from a unit's name, such as `%i`. Host specifiers such as `%H`
+//! are only recognized here.
 
 use std::ops::Range;
 
@@ -50,7 +50,10 @@ impl Name {
 
     /// Returns the name of an instance's template, such as `acs-naming@.service`.
     pub fn template(&self) -> Option<String> {
-        self.instance.as_deref().filter(|i| !i.is_empty()).map(|_| format!("{}@.{}", self.prefix, self.kind))
+        self.instance
+            .as_deref()
+            .filter(|i| !i.is_empty())
+            .map(|_| format!("{}@.{}", self.prefix, self.kind))
     }
 
     /// Expands the name specifiers in `text`. Also returns the byte range and meaning of every `%`.
@@ -71,7 +74,9 @@ impl Name {
             let known = match c {
                 '%' => Some("%".to_owned()),
                 'n' => Some(self.full.clone()),
-                'N' => Some(self.full.rsplit_once('.').map_or(&*self.full, |(stem, _)| stem).to_owned()),
+                'N' => Some(
+                    self.full.rsplit_once('.').map_or(&*self.full, |(stem, _)| stem).to_owned(),
+                ),
                 'p' => Some(self.prefix.clone()),
                 'P' => Some(unescape(&self.prefix)),
                 'i' => Some(self.instance.clone().unwrap_or_default()),
@@ -79,7 +84,8 @@ impl Name {
                 'j' => self.prefix.rsplit('-').next().map(str::to_owned),
                 'J' => self.prefix.rsplit('-').next().map(unescape),
                 'f' => {
-                    let name = self.instance.as_deref().filter(|i| !i.is_empty()).unwrap_or(&self.prefix);
+                    let name =
+                        self.instance.as_deref().filter(|i| !i.is_empty()).unwrap_or(&self.prefix);
                     Some(format!("/{}", unescape(name).trim_start_matches('/')))
                 }
                 _ => None,
@@ -146,6 +152,9 @@ mod tests {
         assert!(Name::of("a@.service").is_template());
         let (_, found) = Name::of("a.service").expand("%% %H %z %p");
         let found: Vec<Percent> = found.into_iter().map(|(_, what)| what).collect();
-        assert_eq!(found, [Percent::Escaped, Percent::Host('H'), Percent::Unknown('z'), Percent::Known]);
+        assert_eq!(
+            found,
+            [Percent::Escaped, Percent::Host('H'), Percent::Unknown('z'), Percent::Known]
+        );
     }
 }

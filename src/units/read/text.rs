@@ -1,9 +1,10 @@
 //! Parses a unit file into assignments, keeping the source position of every character of a value.
 //!
-//! A line that ends in a backslash continues on the next line. The backslash becomes a space, the next line's
-//! leading whitespace is kept, and comments in between are skipped.
+//! A line that ends in a backslash continues on the next line. The backslash becomes a space, the
+//! next line's leading whitespace is kept, and comments in between are skipped.
 //!
-//! Lines that systemd ignores produce warnings. Lines that make it reject the whole file produce errors.
+//! Lines that systemd ignores produce warnings. Lines that make it reject the whole file produce
+//! errors.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -162,10 +163,12 @@ fn source_position(text: &str, pieces: &[(usize, u32, u32)], at: usize) -> (u32,
 pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let raw: Vec<&[u8]> = bytes.split(|byte| *byte == b'\n').collect();
-    let lines: Vec<String> = raw.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect();
+    let lines: Vec<String> =
+        raw.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect();
     let file = Arc::new(File { name: name.to_owned(), lines });
 
-    let mut parser = Parser { file: file.clone(), section: None, ignored: false, out: Parsed::default() };
+    let mut parser =
+        Parser { file: file.clone(), section: None, ignored: false, out: Parsed::default() };
     let is_generated = file.lines.iter().any(|line| line == "[X-Woodward]");
     let mut pending: Option<LogicalLine> = None;
     for (index, line) in file.lines.iter().enumerate() {
@@ -174,8 +177,9 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
             continue;
         }
 
-        let mut logical =
-            pending.take().unwrap_or_else(|| LogicalLine { is_utf8: true, ..LogicalLine::default() });
+        let mut logical = pending
+            .take()
+            .unwrap_or_else(|| LogicalLine { is_utf8: true, ..LogicalLine::default() });
         logical.is_utf8 &= std::str::from_utf8(raw[index]).is_ok();
         let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
         let indentation = &line[..line.len() - trimmed.len()];
@@ -187,7 +191,11 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
         }
 
         let column = line.chars().count() - trimmed.chars().count() + 1;
-        logical.segments.push((logical.text.len(), number, u32::try_from(column).unwrap_or(u32::MAX)));
+        logical.segments.push((
+            logical.text.len(),
+            number,
+            u32::try_from(column).unwrap_or(u32::MAX),
+        ));
         let text = trimmed.strip_suffix('\r').unwrap_or(trimmed);
         logical.text.push_str(text);
 
@@ -273,7 +281,8 @@ impl Parser {
             return self.report(Severity::Warning, logical, start, text, message);
         };
 
-        let value_start = start + key.len() + 1 + (value.len() - value.trim_start_matches(BLANKS).len());
+        let value_start =
+            start + key.len() + 1 + (value.len() - value.trim_start_matches(BLANKS).len());
         let key = key.trim_end_matches(BLANKS);
         if key.is_empty() {
             return self.report(
@@ -310,9 +319,17 @@ impl Parser {
         self.report(Severity::Error, logical, start, text, message);
     }
 
-    fn report(&mut self, severity: Severity, logical: &LogicalLine, start: usize, text: &str, message: &str) {
+    fn report(
+        &mut self,
+        severity: Severity,
+        logical: &LogicalLine,
+        start: usize,
+        text: &str,
+        message: &str,
+    ) {
         let (line, column) = source_position(&logical.text, &logical.segments, start);
-        let diagnostic = self.file.diagnostic(severity, line, column, text.chars().count(), message);
+        let diagnostic =
+            self.file.diagnostic(severity, line, column, text.chars().count(), message);
         self.out.diagnostics.push(diagnostic);
     }
 }
@@ -357,7 +374,8 @@ mod tests {
 
     #[test]
     fn every_character_of_a_value_has_its_line_and_column() {
-        let parsed = check("[S]\n A = one \\\n#\n  two\\\nthree", &[("S", "A", "one    two three")]);
+        let parsed =
+            check("[S]\n A = one \\\n#\n  two\\\nthree", &[("S", "A", "one    two three")]);
         let a = &parsed.assignments[0];
         let at = |offset| {
             let place = a.place(offset);

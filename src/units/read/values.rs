@@ -70,7 +70,8 @@ pub fn span(text: &str) -> Option<Duration> {
         let (length, factor) = unit.map_or((0, 1_000_000), |(unit, factor)| (unit.len(), *factor));
         total += thousandths * u128::from(factor) / SCALE;
         let behind = &behind[length..];
-        if unit.is_none() && !behind.is_empty() && !behind.starts_with(|c: char| c.is_ascii_digit()) {
+        if unit.is_none() && !behind.is_empty() && !behind.starts_with(|c: char| c.is_ascii_digit())
+        {
             return None;
         }
         rest = behind.trim_start();
@@ -79,17 +80,29 @@ pub fn span(text: &str) -> Option<Duration> {
 }
 
 /// The shorthands for recurring calendar events.
-const CALENDAR_SHORTHANDS: &[&str] =
-    &["minutely", "hourly", "daily", "weekly", "monthly", "quarterly", "semiannually", "yearly", "annually"];
+const CALENDAR_SHORTHANDS: &[&str] = &[
+    "minutely",
+    "hourly",
+    "daily",
+    "weekly",
+    "monthly",
+    "quarterly",
+    "semiannually",
+    "yearly",
+    "annually",
+];
 
 /// The days of the week. Each may be abbreviated to three letters.
-const DAYS: &[&str] = &["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
+const DAYS: &[&str] =
+    &["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
 /// Returns whether `text` has the shape of a calendar event in `systemd.time(7)`, such as
 /// `Mon,Fri *-*-01/2 12:00:00 Europe/Berlin`.
 pub fn is_calendar(text: &str) -> bool {
     let mut words: Vec<&str> = text.split_whitespace().collect();
-    let zone = |word: &&str| *word == "UTC" || (word.contains('/') && word.starts_with(char::is_alphabetic));
+    let zone = |word: &&str| {
+        *word == "UTC" || (word.contains('/') && word.starts_with(char::is_alphabetic))
+    };
     if words.len() > 1 {
         words.pop_if(|word| zone(&&**word));
     }
@@ -122,7 +135,9 @@ pub fn is_calendar(text: &str) -> bool {
     match rest {
         [] => !words.is_empty(),
         [one] => only(one, "-") && one.contains(['-', '~']) || only(one, ":") && one.contains(':'),
-        [date, time] => only(date, "-") && date.contains(['-', '~']) && only(time, ":") && time.contains(':'),
+        [date, time] => {
+            only(date, "-") && date.contains(['-', '~']) && only(time, ":") && time.contains(':')
+        }
         _ => false,
     }
 }
@@ -183,18 +198,19 @@ pub fn signal(text: &str) -> Option<i32> {
     quantities::signal(&name).ok().or_else(|| name.parse().ok().filter(|n| (1..=64).contains(n)))
 }
 
-/// Parses an entry of `SuccessExitStatus=` or a similar key: a number, a signal, or one of systemd's status
-/// names.
+/// Parses an entry of `SuccessExitStatus=` or a similar key: a number, a signal, or one of
+/// systemd's status names.
 pub fn status(text: &str) -> Option<Status> {
     if let Ok(code) = text.parse::<i32>() {
         return (0..=255).contains(&code).then_some(Status::Code(code));
     }
-    let named = STATUSES.iter().find(|(name, _)| *name == text).map(|(_, code)| Status::Code(*code));
+    let named =
+        STATUSES.iter().find(|(name, _)| *name == text).map(|(_, code)| Status::Code(*code));
     named.or_else(|| signal(text).map(Status::Signal))
 }
 
-/// The exit status names of `systemd.exec(5)`, which come from the C library, `sysexits.h` and systemd
-/// itself.
+/// The exit status names of `systemd.exec(5)`, which come from the C library, `sysexits.h` and
+/// systemd itself.
 const STATUSES: &[(&str, i32)] = &[
     ("SUCCESS", 0),
     ("FAILURE", 1),
@@ -277,7 +293,10 @@ mod tests {
         assert_eq!(size("1.5G"), Some(3 << 29));
         assert_eq!(size("12"), Some(12));
         assert_eq!((size("infinity"), size("x"), size("5X")), (Some(u64::MAX), None, None));
-        assert_eq!((boolean("Yes"), boolean("off"), boolean("maybe")), (Some(true), Some(false), None));
+        assert_eq!(
+            (boolean("Yes"), boolean("off"), boolean("maybe")),
+            (Some(true), Some(false), None)
+        );
         assert_eq!(
             (signal("TERM"), signal("SIGKILL"), signal("2"), signal("NO")),
             (Some(15), Some(9), Some(2), None)

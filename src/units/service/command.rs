@@ -1,7 +1,7 @@
 //! Writes a service's command, its hooks and its stop procedure.
 //!
-//! Most commands become a plain `ExecStart=`. Some need a shell wrapper, which uses `exec` so that the
-//! command is still the main process:
+//! Most commands become a plain `ExecStart=`. Some need a shell wrapper, which uses `exec` so that
+//! the command is still the main process:
 //!
 //! | needed for | script |
 //! |---|---|
@@ -11,8 +11,9 @@
 //! | a variable that `Environment=` rejects (`a.b=1`) | `exec env -- a.b=1 COMMAND` |
 //! | a program that systemd rejects (`./run`, quotes in its name) | `exec COMMAND` |
 //!
-//! The marker file for `command_on_restart` is created when the process exits, in the root anchor's runtime
-//! directory. It survives manual stops and restarts of every kind, and is removed when the tree stops.
+//! The marker file for `command_on_restart` is created when the process exits, in the root anchor's
+//! runtime directory. It survives manual stops and restarts of every kind, and is removed when the
+//! tree stops.
 
 use std::path::Path;
 use std::time::Duration;
@@ -54,7 +55,12 @@ impl Writer<'_> {
         if let Some((rest, key)) = self.wrapper_script() {
             let script = [SHELL.to_owned(), "-c".to_owned(), rest];
             let line = self.main_command_line(&script);
-            self.set("ExecStart", line, key, "A shell wrapper that replaces itself with the command.");
+            self.set(
+                "ExecStart",
+                line,
+                key,
+                "A shell wrapper that replaces itself with the command.",
+            );
         } else {
             let line = self.main_command_line(
                 &self.without_shell(&self.with_stop_timeout(&plan.command)).unwrap_or_default(),
@@ -65,13 +71,17 @@ impl Writer<'_> {
         let is_piped = |command: &Vec<String>| without_pipe(command).len() < command.len();
         let mut commands = std::iter::once(&plan.command).chain(&plan.command_on_restart);
         if commands.any(is_piped) && !self.probes_log() {
-            let line = escape::command("-", &[&*self.options.program.to_string_lossy(), "ready", "--drain"]);
+            let line = escape::command(
+                "-",
+                &[&*self.options.program.to_string_lossy(), "ready", "--drain"],
+            );
             let rule = "Forwards the last output before systemd kills the remaining processes.";
             self.set("ExecStopPost", line, "output", rule);
         }
 
         if plan.apply_first {
-            let text = "`apply_first` has no effect; the one-shot runs at its position in the start order";
+            let text =
+                "`apply_first` has no effect; the one-shot runs at its position in the start order";
             self.add_deviation(Deviation::NoApplyFirst, text);
         }
 
@@ -120,8 +130,16 @@ impl Writer<'_> {
             match reload {
                 Reload::Signal(number) => {
                     let name = systemd_signal_name(*number);
-                    let line = format!("/bin/kill -s {} $MAINPID", name.strip_prefix("SIG").unwrap_or(&name));
-                    self.set("ExecReload", line, "reload.signal", "Sends this signal to the main process.");
+                    let line = format!(
+                        "/bin/kill -s {} $MAINPID",
+                        name.strip_prefix("SIG").unwrap_or(&name)
+                    );
+                    self.set(
+                        "ExecReload",
+                        line,
+                        "reload.signal",
+                        "Sends this signal to the main process.",
+                    );
                 }
                 Reload::Command(command) => {
                     let line = self.hook_command_line("", command);
@@ -158,8 +176,7 @@ impl Writer<'_> {
                 "stop.command",
                 "Processes that remain when the command returns receive the stop signal.",
             );
-            let text =
-                "the `shutdown` timeout applies once to `stop.command` and again to the stop signal after it";
+            let text = "the `shutdown` timeout applies once to `stop.command` and again to the stop signal after it";
             self.add_deviation(Deviation::TimePerCommand, text);
         }
 
@@ -168,11 +185,15 @@ impl Writer<'_> {
                 "mixed",
                 "The main process receives the stop signal, and all remaining processes receive SIGKILL.",
             ),
-            KillMode::Group => ("control-group", "All processes receive the stop signal, then SIGKILL."),
+            KillMode::Group => {
+                ("control-group", "All processes receive the stop signal, then SIGKILL.")
+            }
             KillMode::Process if keeps_daemon => {
                 ("control-group", "The daemon of an imported one-shot runs until the unit stops.")
             }
-            KillMode::Process => ("process", "Only the main process receives the stop signal and SIGKILL."),
+            KillMode::Process => {
+                ("process", "Only the main process receives the stop signal and SIGKILL.")
+            }
         };
         self.set("KillMode", kill, "stop.kill", rule);
         if keeps_daemon {
@@ -193,15 +214,27 @@ impl Writer<'_> {
         }
 
         if brutal {
-            self.set("KillSignal", "SIGKILL", "shutdown", "With brutal_kill, the service is killed at once.");
+            self.set(
+                "KillSignal",
+                "SIGKILL",
+                "shutdown",
+                "With brutal_kill, the service is killed at once.",
+            );
         } else if stop.signal != 15 {
-            self.set("KillSignal", systemd_signal_name(stop.signal), "stop.signal", "The stop signal.");
+            self.set(
+                "KillSignal",
+                systemd_signal_name(stop.signal),
+                "stop.signal",
+                "The stop signal.",
+            );
         }
 
         let rule = "The service is killed if it is still running this long after the stop signal.";
         let (time, rule) = match shutdown {
             Shutdown::Infinity => ("infinity".to_owned(), rule),
-            Shutdown::Time(time) if !self.is_wrapper() || time >= TIDYING => (escape::time(time), rule),
+            Shutdown::Time(time) if !self.is_wrapper() || time >= TIDYING => {
+                (escape::time(time), rule)
+            }
             Shutdown::BrutalKill if !self.is_wrapper() => ("5s".to_owned(), rule),
             _ => (
                 escape::time(TIDYING),
@@ -215,14 +248,14 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns whether the service is a container or another unit. Its main process is then a woodward
-    /// wrapper, and a woodward command cleans up after it.
+    /// Returns whether the service is a container or another unit. Its main process is then a
+    /// woodward wrapper, and a woodward command cleans up after it.
     fn is_wrapper(&self) -> bool {
         self.plan.container.is_some() || self.plan.unit.is_some()
     }
 
-    /// Returns the stop timeout that a wrapper must enforce itself. systemd has one timeout for both the stop
-    /// and the cleanup, and the cleanup needs [`TIDYING`].
+    /// Returns the stop timeout that a wrapper must enforce itself. systemd has one timeout for
+    /// both the stop and the cleanup, and the cleanup needs [`TIDYING`].
     fn wrapper_stop_timeout(&self) -> Option<Duration> {
         let Shutdown::Time(time) = self.child.shutdown else { return None };
         let sick = match &self.child.kind {
@@ -239,14 +272,19 @@ impl Writer<'_> {
         (self.is_wrapper() && time < TIDYING && is_named).then_some(time)
     }
 
-    /// Adds the stop signal and timeout to a wrapper's command, if it must enforce the timeout itself.
+    /// Adds the stop signal and timeout to a wrapper's command, if it must enforce the timeout
+    /// itself.
     fn with_stop_timeout(&self, command: &[String]) -> Vec<String> {
         let mut command = command.to_vec();
         if let Some(time) = self.wrapper_stop_timeout() {
             let asked = Some(self.plan.stop.signal).filter(|number| *number != nix::libc::SIGTERM);
-            let asked = asked.map(|number| format!("--stop-signal={}", systemd_signal_name(number)));
+            let asked =
+                asked.map(|number| format!("--stop-signal={}", systemd_signal_name(number)));
             let at = command.len() - without_pipe(&command).len() + 2;
-            command.splice(at..at, asked.into_iter().chain([format!("--shutdown={}", escape::time(time))]));
+            command.splice(
+                at..at,
+                asked.into_iter().chain([format!("--shutdown={}", escape::time(time))]),
+            );
         }
         command
     }
@@ -268,15 +306,16 @@ impl Writer<'_> {
         matches!(self.plan.ready, Some(Probe::Log(_)))
     }
 
-    /// Formats a hook's command line. It goes through a shell if systemd cannot express its program or its
-    /// environment.
+    /// Formats a hook's command line. It goes through a shell if systemd cannot express its program
+    /// or its environment.
     fn hook_command_line(&mut self, prefix: &str, command: &[String]) -> String {
         let odd = variables_needing_env(self.plan);
         match self.without_shell(command) {
             Some(command) if odd.is_empty() => prefix.to_owned() + &self.escape_command(&command),
             _ => {
                 let script = exec_statement(self.plan, command);
-                prefix.to_owned() + &self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script])
+                prefix.to_owned()
+                    + &self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script])
             }
         }
     }
@@ -285,8 +324,8 @@ impl Writer<'_> {
         escape::command("", command)
     }
 
-    /// Returns the command if systemd accepts its program, with `/usr/bin/env` in front if `PATH` is known
-    /// only at run time.
+    /// Returns the command if systemd accepts its program, with `/usr/bin/env` in front if `PATH`
+    /// is known only at run time.
     fn without_shell(&self, command: &[String]) -> Option<Vec<String>> {
         let program = command.first()?;
         if escape::is_program(program) {
@@ -297,8 +336,8 @@ impl Writer<'_> {
         None
     }
 
-    /// Returns the shell script for the main process, if it needs one, and the tree key that makes it
-    /// necessary.
+    /// Returns the shell script for the main process, if it needs one, and the tree key that makes
+    /// it necessary.
     fn wrapper_script(&self) -> Option<(String, &'static str)> {
         let plan = self.plan;
         let mut steps = Vec::new();
@@ -320,7 +359,10 @@ impl Writer<'_> {
             ));
             key = "command_on_restart";
         }
-        if variables_needing_env(plan).iter().any(|(name, _)| plan.secret_names.iter().any(|it| it == name)) {
+        if variables_needing_env(plan)
+            .iter()
+            .any(|(name, _)| plan.secret_names.iter().any(|it| it == name))
+        {
             key = "environment_file";
         }
 
@@ -364,7 +406,8 @@ impl Writer<'_> {
         self.set("ExecStartPre", line, "stdin", "A pipe that stays open and receives no data.");
     }
 
-    /// systemd 257 cannot execute any command of a unit that has a backslash in its `RuntimeDirectory=`.
+    /// systemd 257 cannot execute any command of a unit that has a backslash in its
+    /// `RuntimeDirectory=`.
     fn pipe_directory(&self) -> String {
         format!("woodward-units/{}.stdin", self.stem().replace('\\', "+"))
     }
@@ -374,8 +417,8 @@ impl Writer<'_> {
         self.runtime_path(&format!("/{}/pipe", self.pipe_directory()))
     }
 
-    /// Returns the path of the file that marks the service as already started in this run of the tree, quoted
-    /// for a script.
+    /// Returns the path of the file that marks the service as already started in this run of the
+    /// tree, quoted for a script.
     fn started_marker(&self) -> String {
         self.runtime_path(&self.started_marker_name())
     }
@@ -387,7 +430,8 @@ impl Writer<'_> {
         format!("/woodward-units/{root}/started-{}", self.stem())
     }
 
-    /// Returns a path below the runtime directory (/run or `$XDG_RUNTIME_DIR`), quoted for a script.
+    /// Returns a path below the runtime directory (/run or `$XDG_RUNTIME_DIR`), quoted for a
+    /// script.
     fn runtime_path(&self, file: &str) -> String {
         match self.options.scope {
             Scope::System => escape::shell(&format!("/run{file}")),
@@ -396,15 +440,16 @@ impl Writer<'_> {
     }
 }
 
-/// Returns the command line that creates `directories`. The `+` prefix runs it with full privileges, outside
-/// the sandbox.
+/// Returns the command line that creates `directories`. The `+` prefix runs it with full
+/// privileges, outside the sandbox.
 pub(in crate::units) fn directories_command(plan: &WorkerPlan, options: &Options) -> String {
     let is_system = options.scope == Scope::System;
     let of = |what: &str, name: &Option<String>| {
         Some(format!("--{what}={}", name.as_ref().filter(|_| is_system)?))
     };
 
-    let mut words = vec![options.program.display().to_string(), "units".to_owned(), "directories".to_owned()];
+    let mut words =
+        vec![options.program.display().to_string(), "units".to_owned(), "directories".to_owned()];
     words.extend(of("user", &plan.identity.user));
     words.extend(of("group", &plan.identity.group));
     words.push("--".to_owned());
@@ -423,13 +468,18 @@ pub(in crate::units) fn exec_statement(plan: &WorkerPlan, command: &[String]) ->
     }
     let variable = |(name, value): &(&str, &str)| escape::shell(&format!("{name}={value}")) + " ";
     let variables: String = odd.iter().map(variable).collect();
-    // `env` would mistake a program with `=` in its name for a variable, so start it through `nice`.
+    // `env` would mistake a program with `=` in its name for a variable, so start it through
+    // `nice`.
     let behind = if program.contains('=') { "/usr/bin/nice -n 0 -- " } else { "" };
     format!("exec /usr/bin/env -- {variables}{behind}{}", escape::shell_words(command))
 }
 
-/// Returns whether `path` is inside, or above, one of the directories that are created before each start.
-pub(in crate::units) fn overlaps_directories(directories: &[std::path::PathBuf], path: &Path) -> bool {
+/// Returns whether `path` is inside, or above, one of the directories that are created before each
+/// start.
+pub(in crate::units) fn overlaps_directories(
+    directories: &[std::path::PathBuf],
+    path: &Path,
+) -> bool {
     directories.iter().any(|made| path.starts_with(made) || made.starts_with(path))
 }
 

@@ -1,11 +1,12 @@
 //! Writes a service's environment.
 //!
-//! Values from an `environment_file` are treated as secrets, and any user can read a unit, both on disk and
-//! over D-Bus. So the values stay in their file, which is read at each start.
+//! Values from an `environment_file` are treated as secrets, and any user can read a unit, both on
+//! disk and over D-Bus. So the values stay in their file, which is read at each start.
 //!
-//! `EnvironmentFile=` does not name that file. systemd would parse it differently and let it override
-//! `Environment=`, and a missing file would fail the start before the restart is counted. Instead,
-//! `woodward units environment` writes a private copy in systemd's syntax, without the tree's own variables.
+//! `EnvironmentFile=` does not name that file. systemd would parse it differently and let it
+//! override `Environment=`, and a missing file would fail the start before the restart is counted.
+//! Instead, `woodward units environment` writes a private copy in systemd's syntax, without the
+//! tree's own variables.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -15,11 +16,12 @@ use super::command::{SHELL, exec_statement};
 use crate::plan::{Check, ChildPath, Passes, Probe, WorkerPlan};
 use crate::units::{Deviation, Scope, Section, Unit, escape, names};
 
-/// The directory of a tree's copies is named like the state directory of its root, with this prefix.
+/// The directory of a tree's copies is named like the state directory of its root, with this
+/// prefix.
 pub(crate) const COPIES_PREFIX: &str = "environment.";
 
-/// Returns whether the unit contains values from an `environment_file`. Only root should be able to read such
-/// a unit.
+/// Returns whether the unit contains values from an `environment_file`. Only root should be able to
+/// read such a unit.
 pub fn holds_secrets(unit: &Unit) -> bool {
     unit.lines.iter().any(|line| line.key == "ExecStart" && line.why.key == "environment_file")
 }
@@ -34,8 +36,10 @@ impl Writer<'_> {
         let mut own_names = Vec::new();
         let mut copied_secrets = Vec::new();
         for pair @ (name, value) in plan.environment.iter() {
-            // A line without a value takes it from `--env`, which is unknown when the service starts.
-            let is_from_file = secret_names.contains(name) && !self.options.environment.contains(pair);
+            // A line without a value takes it from `--env`, which is unknown when the service
+            // starts.
+            let is_from_file =
+                secret_names.contains(name) && !self.options.environment.contains(pair);
             if !escape::is_variable(name, value) {
                 copied_secrets.extend(is_from_file.then_some(name.as_str()));
             } else if !is_from_file {
@@ -67,20 +71,23 @@ impl Writer<'_> {
                 let rule = "Nothing is inherited from the service manager's environment.";
                 let of_manager = ["PATH", "LANG"];
                 let given = |name: &&&str| plan.environment.iter().any(|(given, _)| given == *name);
-                let names: Vec<&str> = of_manager.iter().filter(|name| !given(name)).copied().collect();
+                let names: Vec<&str> =
+                    of_manager.iter().filter(|name| !given(name)).copied().collect();
                 // An environment file may set them at run time.
                 if !names.is_empty() && plan.environment_files.is_empty() {
                     self.set("UnsetEnvironment", names.join(" "), "pass_environment", rule);
                 }
 
-                let text = "systemd still sets its own variables: INVOCATION_ID, JOURNAL_STREAM, ...";
+                let text =
+                    "systemd still sets its own variables: INVOCATION_ID, JOURNAL_STREAM, ...";
                 self.add_deviation(
                     Deviation::OwnVariables,
                     format!("despite `pass_environment = false`, {text}"),
                 );
             }
             Passes::Names(names) => {
-                let fitting = names.iter().map(String::as_str).filter(|name| escape::is_variable(name, ""));
+                let fitting =
+                    names.iter().map(String::as_str).filter(|name| escape::is_variable(name, ""));
                 let fitting = escape::words(fitting);
                 if !fitting.is_empty() {
                     let rule = "These variables are inherited from the service manager.";
@@ -95,7 +102,9 @@ impl Writer<'_> {
             }
         }
 
-        if let Some(path) = plan.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path) {
+        if let Some(path) =
+            plan.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path)
+        {
             let directories = escape::colons(path);
             if !directories.is_empty() && !self.needs_env_lookup() {
                 let rule = "Programs without a slash are searched for in the service's PATH.";
@@ -128,16 +137,24 @@ impl Writer<'_> {
         }
 
         let literal = if arguments.contains('$') { ":" } else { "" };
-        let line = format!("{prefix}{literal}{} units environment {arguments}", self.program_word());
-        let rule = "Reads the files as woodward does, except for the variables that the tree sets itself.";
+        let line =
+            format!("{prefix}{literal}{} units environment {arguments}", self.program_word());
+        let rule =
+            "Reads the files as woodward does, except for the variables that the tree sets itself.";
         self.unit.set_first(Section::Service, "ExecStartPre", line, "environment_file", rule);
 
         let rule = "The values are not in the unit, because every user can read a unit.";
-        self.set("EnvironmentFile", format!("-{}", self.environment_copy()), "environment_file", rule);
+        self.set(
+            "EnvironmentFile",
+            format!("-{}", self.environment_copy()),
+            "environment_file",
+            rule,
+        );
     }
 
-    /// Makes a command line do nothing unless the environment files have been read. systemd also runs
-    /// `ExecStopPost=` after a skipped start, and a cleanup with empty variables could do damage.
+    /// Makes a command line do nothing unless the environment files have been read. systemd also
+    /// runs `ExecStopPost=` after a skipped start, and a cleanup with empty variables could do
+    /// damage.
     pub(super) fn only_with_environment(&self, line: String) -> String {
         if self.plan.environment_files.is_empty() {
             return line;
@@ -145,7 +162,11 @@ impl Writer<'_> {
 
         let command = line.trim_start_matches(['-', ':']);
         let prefix = &line[..line.len() - command.len()];
-        format!("{prefix}{} units if-exists {} -- {command}", self.program_word(), self.environment_copy())
+        format!(
+            "{prefix}{} units if-exists {} -- {command}",
+            self.program_word(),
+            self.environment_copy()
+        )
     }
 
     fn program_word(&self) -> String {
@@ -160,7 +181,8 @@ impl Writer<'_> {
         format!("%t/woodward-units/{COPIES_PREFIX}{root}/%n")
     }
 
-    /// Returns whether `PATH` is known only at run time, so that programs must be looked up with `env`.
+    /// Returns whether `PATH` is known only at run time, so that programs must be looked up with
+    /// `env`.
     pub(super) fn needs_env_lookup(&self) -> bool {
         let plan = self.plan;
         let known = plan.environment.iter().any(|(name, _)| name == "PATH");
@@ -172,12 +194,14 @@ impl Writer<'_> {
 
 /// Returns the variables that must be set with `env`, because systemd rejects them.
 pub(super) fn variables_needing_env(plan: &WorkerPlan) -> Vec<(&str, &str)> {
-    let rejected = plan.environment.iter().filter(|(name, value)| !escape::is_variable(name, value));
+    let rejected =
+        plan.environment.iter().filter(|(name, value)| !escape::is_variable(name, value));
 
     rejected.map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
-/// Returns the plan with its probe commands wrapped, if they need variables that must be set with `env`.
+/// Returns the plan with its probe commands wrapped, if they need variables that must be set with
+/// `env`.
 pub(in crate::units) fn with_variables_in_probes(plan: &WorkerPlan) -> Cow<'_, WorkerPlan> {
     if variables_needing_env(plan).is_empty() {
         return Cow::Borrowed(plan);
@@ -197,6 +221,7 @@ pub(in crate::units) fn with_variables_in_probes(plan: &WorkerPlan) -> Cow<'_, W
 
 fn mentions_generation(plan: &WorkerPlan) -> bool {
     let hooks = plan.before_start.iter().chain(&plan.after_ready).chain(&plan.after_stop);
-    let commands = hooks.chain([&plan.command]).chain(&plan.command_on_restart).chain(&plan.stop.command);
+    let commands =
+        hooks.chain([&plan.command]).chain(&plan.command_on_restart).chain(&plan.stop.command);
     commands.flatten().any(|word| word.contains("WOODWARD_GENERATION"))
 }

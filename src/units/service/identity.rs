@@ -20,7 +20,12 @@ impl Writer<'_> {
             );
         }
         if let Some(group) = identity.group.as_ref().filter(|_| !self.omit_in_user_scope("group")) {
-            self.set("Group", escape::specifiers(group), "group", "Replaces the user's primary group.");
+            self.set(
+                "Group",
+                escape::specifiers(group),
+                "group",
+                "Replaces the user's primary group.",
+            );
         }
         let groups = &identity.supplementary_groups;
         if !groups.is_empty() && !self.omit_in_user_scope("supplementary_groups") {
@@ -31,7 +36,9 @@ impl Writer<'_> {
         if let Some(umask) = identity.umask {
             self.set("UMask", format!("{umask:04o}"), "umask", "The file mode creation mask.");
         }
-        if let Some(nice) = identity.nice.filter(|nice| *nice >= 0 || !self.omit_in_user_scope("nice")) {
+        if let Some(nice) =
+            identity.nice.filter(|nice| *nice >= 0 || !self.omit_in_user_scope("nice"))
+        {
             self.set("Nice", nice.to_string(), "nice", "Scheduling priority.");
         }
         if !identity.cpu_affinity.is_empty() {
@@ -41,7 +48,9 @@ impl Writer<'_> {
         self.add_scheduling();
 
         let oom = identity.oom_score_adjust;
-        if let Some(oom) = oom.filter(|oom| *oom >= 0 || !self.omit_in_user_scope("oom_score_adjust")) {
+        if let Some(oom) =
+            oom.filter(|oom| *oom >= 0 || !self.omit_in_user_scope("oom_score_adjust"))
+        {
             self.set(
                 "OOMScoreAdjust",
                 oom.to_string(),
@@ -51,9 +60,11 @@ impl Writer<'_> {
         }
 
         for (resource, soft, hard) in &identity.limits {
-            let one =
-                |number: u64| if number == u64::MAX { "infinity".to_owned() } else { number.to_string() };
-            let value = if soft == hard { one(*soft) } else { format!("{}:{}", one(*soft), one(*hard)) };
+            let one = |number: u64| {
+                if number == u64::MAX { "infinity".to_owned() } else { number.to_string() }
+            };
+            let value =
+                if soft == hard { one(*soft) } else { format!("{}:{}", one(*soft), one(*hard)) };
             self.set(
                 rlimit_key(*resource),
                 value,
@@ -74,8 +85,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes the CPU and I/O scheduling. A user manager gets these lines too, because it fails the start if
-    /// Linux refuses them.
+    /// Writes the CPU and I/O scheduling. A user manager gets these lines too, because it fails the
+    /// start if Linux refuses them.
     fn add_scheduling(&mut self) {
         let scheduling = self.plan.identity.scheduling;
         if let Some(cpu) = scheduling.cpu {
@@ -87,7 +98,12 @@ impl Writer<'_> {
             );
             if cpu.is_real_time() {
                 let rule = "The real-time priority.";
-                self.set("CPUSchedulingPriority", cpu.priority.to_string(), "cpu_scheduling_priority", rule);
+                self.set(
+                    "CPUSchedulingPriority",
+                    cpu.priority.to_string(),
+                    "cpu_scheduling_priority",
+                    rule,
+                );
             }
             if cpu.reset_on_fork {
                 let rule = "New processes and threads do not inherit a real-time policy.";
@@ -104,13 +120,18 @@ impl Writer<'_> {
             );
             if let Some(priority) = io.priority {
                 let rule = "The I/O priority within the class.";
-                self.set("IOSchedulingPriority", priority.to_string(), "io_scheduling_priority", rule);
+                self.set(
+                    "IOSchedulingPriority",
+                    priority.to_string(),
+                    "io_scheduling_priority",
+                    rule,
+                );
             }
         }
     }
 
-    /// Returns a path as an escaped absolute path. A relative path starts at the manager's working directory:
-    /// `/` for the system, and the home directory for a user.
+    /// Returns a path as an escaped absolute path. A relative path starts at the manager's working
+    /// directory: `/` for the system, and the home directory for a user.
     pub(super) fn absolute(&self, path: &Path) -> String {
         let text = escape::specifiers(&path.display().to_string());
         match self.options.scope {

@@ -4,8 +4,8 @@ use super::Writer;
 use crate::plan::sandbox::CAPABILITIES;
 use crate::units::{Scope, escape};
 
-/// The restrictions of `harden = "strict"` that have no tree key of their own. This list must match the table
-/// in `docs/reference/tree-files.md`.
+/// The restrictions of `harden = "strict"` that have no tree key of their own. This list must match
+/// the table in `docs/reference/tree-files.md`.
 const STRICT: &[(&str, &str, &str)] = &[
     ("ProtectSystem", "strict", "Everything except the service's own directories is read-only."),
     ("ProtectHome", "read-only", "Home directories are read-only."),
@@ -24,8 +24,8 @@ const STRICT: &[(&str, &str, &str)] = &[
     ("SystemCallErrorNumber", "EPERM", "Blocked system calls fail instead of killing the service."),
 ];
 
-/// Further restrictions that only systemd adds. They matter mostly to a service that has capabilities, and are
-/// reported as `harden-extras`.
+/// Further restrictions that only systemd adds. They matter mostly to a service that has
+/// capabilities, and are reported as `harden-extras`.
 const STRICT_EXTRAS: &[(&str, &str, &str)] = &[
     ("PrivateMounts", "yes", "The service's mounts are not visible to other processes."),
     ("ProtectHostname", "yes", "The service cannot change the hostname."),
@@ -68,7 +68,12 @@ impl Writer<'_> {
         }
 
         if let Some(weight) = resources.cpu_weight {
-            self.set("CPUWeight", weight.to_string(), "cpu_weight", "Share of CPU time under load.");
+            self.set(
+                "CPUWeight",
+                weight.to_string(),
+                "cpu_weight",
+                "Share of CPU time under load.",
+            );
         }
         if let Some(percent) = resources.cpu_quota {
             self.set(
@@ -79,7 +84,8 @@ impl Writer<'_> {
             );
         }
 
-        let tasks = resources.tasks_max.map_or_else(|| "infinity".to_owned(), |most| most.to_string());
+        let tasks =
+            resources.tasks_max.map_or_else(|| "infinity".to_owned(), |most| most.to_string());
         self.set(
             "TasksMax",
             tasks,
@@ -92,7 +98,12 @@ impl Writer<'_> {
 
         let rule = "An OOM kill of one process does not stop the service. If it is the main process, the service has crashed.";
         self.set("OOMPolicy", "continue", "", rule);
-        self.set("IgnoreSIGPIPE", "no", "", "SIGPIPE has its default action, as for any other program.");
+        self.set(
+            "IgnoreSIGPIPE",
+            "no",
+            "",
+            "SIGPIPE has its default action, as for any other program.",
+        );
     }
 
     pub(super) fn add_sandbox(&mut self) {
@@ -103,7 +114,9 @@ impl Writer<'_> {
         }
 
         if let Some(numbers) = &sandbox.capabilities
-            && !(self.options.scope == Scope::User && numbers.is_empty() && sandbox.no_new_privileges)
+            && !(self.options.scope == Scope::User
+                && numbers.is_empty()
+                && sandbox.no_new_privileges)
             && !self.omit_in_user_scope("capabilities")
         {
             let known = numbers.iter().filter_map(|number| CAPABILITIES.get(usize::from(*number)));
@@ -122,7 +135,12 @@ impl Writer<'_> {
         }
 
         if sandbox.private_tmp {
-            self.set("PrivateTmp", "yes", "private_tmp", "A private /tmp and /var/tmp, empty at each start.");
+            self.set(
+                "PrivateTmp",
+                "yes",
+                "private_tmp",
+                "A private /tmp and /var/tmp, empty at each start.",
+            );
         }
 
         if let Some(writable) = &sandbox.strict {
@@ -135,9 +153,10 @@ impl Writer<'_> {
                 }
             }
             if !writable.is_empty() {
-                // The `-` prefix is needed because the directory does not exist yet when the command that
-                // creates it runs.
-                let paths: Vec<String> = writable.iter().map(|path| format!("-{}", path.display())).collect();
+                // The `-` prefix is needed because the directory does not exist yet when the
+                // command that creates it runs.
+                let paths: Vec<String> =
+                    writable.iter().map(|path| format!("-{}", path.display())).collect();
                 let words = escape::words(paths.iter().map(String::as_str));
                 self.set("ReadWritePaths", words, "directories", "Paths that remain writable.");
             }
@@ -147,7 +166,12 @@ impl Writer<'_> {
             let paths: Vec<String> =
                 sandbox.read_only_paths.iter().map(|path| path.display().to_string()).collect();
             let words = escape::words(paths.iter().map(String::as_str));
-            self.set("ReadOnlyPaths", words, "read_only_paths", "These paths are read-only and must exist.");
+            self.set(
+                "ReadOnlyPaths",
+                words,
+                "read_only_paths",
+                "These paths are read-only and must exist.",
+            );
         }
     }
 }

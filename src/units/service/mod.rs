@@ -1,5 +1,5 @@
-//! Writes the unit lines that describe a service's process: what it executes, as which user, with which
-//! environment, and how it is stopped.
+//! Writes the unit lines that describe a service's process: what it executes, as which user, with
+//! which environment, and how it is stopped.
 //!
 //! | file | tree keys |
 //! |---|---|
@@ -11,11 +11,11 @@
 //! | `start_script.rs` | the `stop` keys of an imported one-shot |
 //! | `limits.rs` | `memory_max` ... `harden` |
 //!
-//! [`super::native`] writes the supervision lines (`Restart=`, `After=`, ...), and `readiness` writes
-//! readiness and health.
+//! [`super::native`] writes the supervision lines (`Restart=`, `After=`, ...), and `readiness`
+//! writes readiness and health.
 //!
-//! Settings that the tree does not mention keep systemd's defaults, except for four in which woodward's
-//! default differs:
+//! Settings that the tree does not mention keep systemd's defaults, except for four in which
+//! woodward's default differs:
 //!
 //! * SIGPIPE is not ignored.
 //! * The number of tasks is not limited.
@@ -49,7 +49,8 @@ pub(crate) use environment::COPIES_PREFIX;
 pub use environment::holds_secrets;
 pub(crate) use start_script::stop_process_group;
 
-/// The unit of lvm2 whose stop unmounts LVM and LUKS volumes, without waiting for the units that require them.
+/// The unit of lvm2 whose stop unmounts LVM and LUKS volumes, without waiting for the units that
+/// require them.
 pub(super) const BLOCK_DEVICES: &str = "blk-availability.service";
 
 /// Writes the lines of one worker's unit.
@@ -99,8 +100,8 @@ impl Writer<'_> {
         self.deviations.push(Deviates { deviation, path, text: text.into() });
     }
 
-    /// Returns `true` if the key must be omitted because a user manager cannot apply it, and records the
-    /// deviation.
+    /// Returns `true` if the key must be omitted because a user manager cannot apply it, and
+    /// records the deviation.
     fn omit_in_user_scope(&mut self, key: &str) -> bool {
         let user = self.options.scope == Scope::User;
         if user {
@@ -119,13 +120,15 @@ impl Writer<'_> {
     }
 
     fn add_mounts(&mut self) {
-        // systemd would mount a `noauto` file system too, and the hook that is meant to do so would then fail.
+        // systemd would mount a `noauto` file system too, and the hook that is meant to do so would
+        // then fail.
         let mut on_demand = crate::util::fstab::mount_points();
         on_demand.retain(|point| point.is_noauto);
 
         let mut paths: Vec<String> = Vec::new();
         for directory in self.plan.data_directories().map(crate::plan::files::normalize) {
-            // systemd adds this dependency for the working directory by itself, unless that may be missing.
+            // systemd adds this dependency for the working directory by itself, unless that may be
+            // missing.
             let is_implied = self.plan.working_directory.as_ref() == Some(&directory)
                 && !overlaps_directories(&self.plan.directories, &directory);
             let is_needed = directory.is_absolute()
@@ -147,10 +150,12 @@ impl Writer<'_> {
     /// Makes the service stop before the services of the host that it needs.
     fn add_host_order(&mut self) {
         if self.options.scope == Scope::System {
-            let rule = "At a shutdown, that unit unmounts LVM and LUKS volumes even if they are required.";
+            let rule =
+                "At a shutdown, that unit unmounts LVM and LUKS volumes even if they are required.";
             self.unit.set(Section::Unit, "After", BLOCK_DEVICES, "", rule);
         }
-        if self.plan.container.as_ref().is_some_and(|container| container.engine == Engine::Docker) {
+        if self.plan.container.as_ref().is_some_and(|container| container.engine == Engine::Docker)
+        {
             let rule = "The container starts after Docker, and stops before it at a shutdown.";
             self.unit.set(Section::Unit, "After", "docker.service", "container", rule);
         }
@@ -170,8 +175,10 @@ impl Writer<'_> {
 
     fn add_description(&mut self) {
         let plan = self.plan;
-        let text =
-            plan.description.as_ref().map_or_else(|| plan.path.clone(), |d| format!("{}: {d}", plan.path));
+        let text = plan
+            .description
+            .as_ref()
+            .map_or_else(|| plan.path.clone(), |d| format!("{}: {d}", plan.path));
         let rule = "Shown by systemctl and in the journal.";
         self.unit.set(Section::Unit, "Description", escape::text(&text), "description", rule);
         let source = &self.options.source;
@@ -188,6 +195,11 @@ impl Writer<'_> {
             self.unit.set(Section::Woodward, "Runbook", escape::text(link), "runbook", rule);
         }
         let slice = slices::of_worker(&plan.path, self.options);
-        self.set("Slice", escape::specifiers(&slice), "", "The cgroup of the service's supervisor.");
+        self.set(
+            "Slice",
+            escape::specifiers(&slice),
+            "",
+            "The cgroup of the service's supervisor.",
+        );
     }
 }

@@ -1,21 +1,21 @@
-//! Makes an asynchronous stop command wait for the service's exit, because systemd sends the stop signal as
-//! soon as `ExecStop=` returns.
+//! Makes an asynchronous stop command wait for the service's exit, because systemd sends the stop
+//! signal as soon as `ExecStop=` returns.
 
 use std::time::Duration;
 
 use super::command::SHELL;
 use crate::plan::WorkerPlan;
 
-/// Runs its arguments, and then waits up to `$0` seconds. `MAINPID` is unset if the service has already
-/// exited.
+/// Runs its arguments, and then waits up to `$0` seconds. `MAINPID` is unset if the service has
+/// already exited.
 const SCRIPT: &str = r#"[ -n "$MAINPID" ] && "$@" && PATH=/usr/bin:/bin timeout "$0" tail -s 0.1 --pid="$MAINPID" -f /dev/null"#;
 
 /// Returns the stop command of a service, followed by its `stop.wait`.
 pub(in crate::units) fn waiting_stop_command(plan: &WorkerPlan) -> Option<Vec<String>> {
     let command = plan.stop.command.as_ref()?;
-    let wrapper = plan
-        .stop_wait
-        .map(|wait| [SHELL.to_owned(), "-c".to_owned(), SCRIPT.to_owned(), wait.as_secs_f64().to_string()]);
+    let wrapper = plan.stop_wait.map(|wait| {
+        [SHELL.to_owned(), "-c".to_owned(), SCRIPT.to_owned(), wait.as_secs_f64().to_string()]
+    });
     Some(wrapper.into_iter().flatten().chain(command.iter().cloned()).collect())
 }
 

@@ -7,15 +7,17 @@ use super::command::SCRIPT_PATH;
 use crate::plan::{ChildPath, LogFile, Output, Stdin, WorkerPlan};
 use crate::units::{Deviation, escape};
 
-/// An interval too short to hold more than one line, which disables rate limiting. A value of 0 would select
-/// journald's own limit.
+/// An interval too short to hold more than one line, which disables rate limiting. A value of 0
+/// would select journald's own limit.
 pub(in crate::units) const NO_RATE_LIMIT: &str = "1us";
 
-/// Returns the log file of `output` if it is in one of the service's `directories`. systemd would try to open
-/// it before that directory exists.
+/// Returns the log file of `output` if it is in one of the service's `directories`. systemd would
+/// try to open it before that directory exists.
 fn log_in_own_directory<'p>(plan: &WorkerPlan, output: &'p Output) -> Option<&'p PathBuf> {
     match output {
-        Output::File { file, .. } if plan.directories.iter().any(|directory| file.starts_with(directory)) => {
+        Output::File { file, .. }
+            if plan.directories.iter().any(|directory| file.starts_with(directory)) =>
+        {
             Some(file)
         }
         _ => None,
@@ -27,14 +29,16 @@ pub(in crate::units) fn files_opened_by_systemd(plan: &WorkerPlan) -> Vec<(&Path
     let errors = plan.error_output.iter().map(|errors| (&errors.output, &errors.log_file));
     let streams = std::iter::once((&plan.output, &plan.log_file)).chain(errors);
     let files = streams.filter_map(|(output, access)| match output {
-        Output::File { file, .. } if log_in_own_directory(plan, output).is_none() => Some((file, access)),
+        Output::File { file, .. } if log_in_own_directory(plan, output).is_none() => {
+            Some((file, access))
+        }
         _ => None,
     });
     files.collect()
 }
 
-/// Returns the shell statement that creates a missing log file and its directory, with the default modes of
-/// `woodward run`. The subshell keeps the umask and `PATH` from reaching the service.
+/// Returns the shell statement that creates a missing log file and its directory, with the default
+/// modes of `woodward run`. The subshell keeps the umask and `PATH` from reaching the service.
 fn creation(file: &Path) -> String {
     let quoted = |path: &Path| escape::shell(&path.display().to_string());
     let directory = quoted(file.parent().unwrap_or(file));
@@ -42,10 +46,11 @@ fn creation(file: &Path) -> String {
     format!("[ -e {file} ] || (umask 027; {SCRIPT_PATH}; mkdir -p {directory} && : >>{file}); ")
 }
 
-/// Returns the shell statements that create and open the log files that systemd cannot open, and the tree key
-/// that makes them necessary.
+/// Returns the shell statements that create and open the log files that systemd cannot open, and
+/// the tree key that makes them necessary.
 pub(super) fn redirection(plan: &WorkerPlan) -> Option<(String, &'static str)> {
-    let quoted = |output| Some(escape::shell(&log_in_own_directory(plan, output)?.display().to_string()));
+    let quoted =
+        |output| Some(escape::shell(&log_in_own_directory(plan, output)?.display().to_string()));
     let errors = plan.error_output.as_ref().map(|errors| &errors.output);
     let (opening, key) = match (quoted(&plan.output), errors.map(quoted)) {
         (Some(file), None) => (format!("exec >>{file} 2>&1"), "output.file"),
@@ -53,8 +58,9 @@ pub(super) fn redirection(plan: &WorkerPlan) -> Option<(String, &'static str)> {
         (Some(file), Some(Some(errors))) => (format!("exec >>{file} 2>>{errors}"), "output.file"),
         (None, errors) => (format!("exec 2>>{}", errors??), "stderr.file"),
     };
-    let files =
-        std::iter::once(&plan.output).chain(errors).filter_map(|output| log_in_own_directory(plan, output));
+    let files = std::iter::once(&plan.output)
+        .chain(errors)
+        .filter_map(|output| log_in_own_directory(plan, output));
     let creations: String = files.map(|file| creation(file)).collect();
     Some((creations + opening.as_str(), key))
 }
@@ -93,15 +99,26 @@ const ERRORS: StreamKeys = StreamKeys {
 };
 
 impl Writer<'_> {
-    fn add_destination(&mut self, keys: &StreamKeys, output: &Output, log_file: &LogFile, raw: bool) {
-        let StreamKeys { directive, key, file_key, rules: [to_journal, no_inherit, discarded, appended] } =
-            *keys;
+    fn add_destination(
+        &mut self,
+        keys: &StreamKeys,
+        output: &Output,
+        log_file: &LogFile,
+        raw: bool,
+    ) {
+        let StreamKeys {
+            directive,
+            key,
+            file_key,
+            rules: [to_journal, no_inherit, discarded, appended],
+        } = *keys;
         match output {
             Output::Auto | Output::Journal => self.set(directive, "journal", key, to_journal),
             Output::Inherit => {
                 self.set(directive, "journal", key, no_inherit);
                 let value = if raw { "raw" } else { "inherit" };
-                let text = format!("`{key} = \"{value}\"` has no effect; output goes to the journal");
+                let text =
+                    format!("`{key} = \"{value}\"` has no effect; output goes to the journal");
                 self.add_deviation(Deviation::Inherit, text);
             }
             Output::Null => self.set(directive, "null", key, discarded),
@@ -133,7 +150,10 @@ impl Writer<'_> {
                 }
 
                 if max_size.is_some() {
-                    let text = format!("{} is not rotated; use logrotate with copytruncate", file.display());
+                    let text = format!(
+                        "{} is not rotated; use logrotate with copytruncate",
+                        file.display()
+                    );
                     self.add_deviation(Deviation::LogRotation, text);
                 }
             }
@@ -160,7 +180,12 @@ impl Writer<'_> {
             }
             Stdin::Open => {}
             Stdin::Inherit => {
-                self.set("StandardInput", "null", "stdin", "A unit has no standard input to inherit.");
+                self.set(
+                    "StandardInput",
+                    "null",
+                    "stdin",
+                    "A unit has no standard input to inherit.",
+                );
                 self.add_deviation(
                     Deviation::Inherit,
                     "`stdin = \"inherit\"` has no effect; standard input is /dev/null",
@@ -182,7 +207,9 @@ impl Writer<'_> {
                     "Standard error is a separate stream, distinguished by _STREAM_ID.",
                 );
             }
-            (true, Output::File { file, .. }) if log_in_own_directory(plan, &plan.output).is_none() => {
+            (true, Output::File { file, .. })
+                if log_in_own_directory(plan, &plan.output).is_none() =>
+            {
                 let file = escape::specifiers(&file.display().to_string());
                 self.set(
                     "StandardError",
@@ -228,10 +255,17 @@ impl Writer<'_> {
             }
             Some(rate) => {
                 let rule = "Lines above this limit are dropped and counted.";
-                self.set("LogRateLimitIntervalSec", escape::time(rate.per), "log_rate_limit.per", rule);
+                self.set(
+                    "LogRateLimitIntervalSec",
+                    escape::time(rate.per),
+                    "log_rate_limit.per",
+                    rule,
+                );
                 self.set("LogRateLimitBurst", rate.lines.to_string(), "log_rate_limit.lines", rule);
                 let text = match plan.output {
-                    Output::File { .. } => "the rate limit does not apply to output that goes to a file",
+                    Output::File { .. } => {
+                        "the rate limit does not apply to output that goes to a file"
+                    }
                     Output::Null => return,
                     _ => "journald raises the limit when it has plenty of free disk space",
                 };

@@ -7,8 +7,8 @@ use crate::units::{self, Mode, Options};
 /// The digest of `files` is added by the commands that install units.
 /// A unit writes to its destination itself, so it always waits for it.
 /// External children, `health.memory` and `limit.min_uptime` are refused as native units,
-/// the deviations of `max_size` and of a `busy` probe also cover their options, and the other keys are
-/// resolved when the tree is planned.
+/// the deviations of `max_size` and of a `busy` probe also cover their options, and the other keys
+/// are resolved when the tree is planned.
 const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "each",
     "only",
@@ -41,8 +41,10 @@ fn rendered(own: &str) -> String {
         panic!("{own}: {}", errors.iter().map(ToString::to_string).collect::<String>());
     });
     let options = Options { mode: Mode::Native, ..units::tests::options() };
-    let rendering = units::generate(&plan, &options).unwrap_or_else(|error| panic!("{own}: {error}"));
-    let units: Vec<String> = rendering.units.iter().map(|unit| format!("{}\n{unit}", unit.name)).collect();
+    let rendering =
+        units::generate(&plan, &options).unwrap_or_else(|error| panic!("{own}: {error}"));
+    let units: Vec<String> =
+        rendering.units.iter().map(|unit| format!("{}\n{unit}", unit.name)).collect();
     format!("{}{:?}", units.concat(), units::all_deviations::find(&plan, &rendering, |_| true))
         .replace(&*dir.path().to_string_lossy(), "/dir")
 }
@@ -68,9 +70,10 @@ fn container_cleanup_gets_its_time_even_with_a_short_shutdown() {
         let unit = rendered(&format!(
             "container = {{ image = \"x\", engine = \"podman\" }}\nshutdown = {shutdown:?}"
         ));
-        for line in
-            [format!("\nTimeoutStopSec={time}\n"), format!("ExecStart=/usr/bin/woodward contain {called} ")]
-        {
+        for line in [
+            format!("\nTimeoutStopSec={time}\n"),
+            format!("ExecStart=/usr/bin/woodward contain {called} "),
+        ] {
             assert!(unit.contains(&line), "{shutdown}: no {line}\n{unit}");
         }
     };

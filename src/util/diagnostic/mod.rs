@@ -1,5 +1,5 @@
-//! Errors and warnings about input files. A [`Diagnostic`] has a position, a message, an underlined excerpt
-//! and a hint. A [`Report`] collects the diagnostics of one reading.
+//! Errors and warnings about input files. A [`Diagnostic`] has a position, a message, an underlined
+//! excerpt and a hint. A [`Report`] collects the diagnostics of one reading.
 
 pub(crate) mod source;
 
@@ -13,13 +13,14 @@ use crate::util::input::limits::{self, Exceeded};
 use crate::util::sort::StableSort;
 use crate::util::values::{encoding, nearest};
 
-/// The longest line that is quoted in a diagnostic. Every error on a line holds its own copy of that line.
+/// The longest line that is quoted in a diagnostic. Every error on a line holds its own copy of
+/// that line.
 const MAX_EXCERPT: usize = 64 << 10;
 /// The number of names that one reading compares with misspelled ones, in all.
 const MAX_COMPARISONS: usize = 1_000_000;
 
-/// Returns the message of a TOML syntax error, with the parser's recursion limit named like woodward's own
-/// limits.
+/// Returns the message of a TOML syntax error, with the parser's recursion limit named like
+/// woodward's own limits.
 pub(crate) fn toml_message(error: &toml::de::Error) -> String {
     match error.message() {
         message if message.contains("recurs") => Exceeded(limits::TOML_NESTING).to_string(),
@@ -34,12 +35,13 @@ pub enum Severity {
     Error,
     /// The tree can run, but probably does not do what its author intends.
     Warning,
-    /// The tree is valid but cannot run on this host, because a program, user or directory is missing. This
-    /// is a warning in `check` and an error in `run`.
+    /// The tree is valid but cannot run on this host, because a program, user or directory is
+    /// missing. This is a warning in `check` and an error in `run`.
     Host,
 }
 
-/// An error or a warning. Its [`fmt::Display`] form is the text that users see, without a final newline.
+/// An error or a warning. Its [`fmt::Display`] form is the text that users see, without a final
+/// newline.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Diagnostic {
     /// How serious the problem is.
@@ -79,8 +81,8 @@ impl Diagnostic {
         self
     }
 
-    /// Prefixes the message with a child's path. Duplicates are detected before the path is added, so a
-    /// problem is reported for only one item of an `each`.
+    /// Prefixes the message with a child's path. Duplicates are detected before the path is added,
+    /// so a problem is reported for only one item of an `each`.
     pub fn about(&mut self, path: &str) -> &mut Diagnostic {
         self.message = format!("{path} {}", self.message);
         self
@@ -103,12 +105,15 @@ impl Diagnostic {
         };
         // A hint can quote the underlined value without the name that marks it as a secret.
         let before = (place.column as usize).saturating_sub(1);
-        let underlined = |line: &str| line.chars().skip(before).take(*width as usize).collect::<String>();
+        let underlined =
+            |line: &str| line.chars().skip(before).take(*width as usize).collect::<String>();
         let value = underlined(line);
         if value == underlined(&crate::util::secrets::hide_in_place(line)) {
             return Some(hint);
         }
-        Some(hint.replace(&format!("\"{value}\""), &format!("\"{}\"", crate::util::secrets::HIDDEN)))
+        Some(
+            hint.replace(&format!("\"{value}\""), &format!("\"{}\"", crate::util::secrets::HIDDEN)),
+        )
     }
 }
 
@@ -126,9 +131,13 @@ impl fmt::Display for Diagnostic {
         if let Some((line, width)) = &self.excerpt {
             let line = crate::util::secrets::hide_in_place(line);
             let (line, before) = visible_part(&line, place.column as usize - 1);
-            let carets =
-                "^".repeat((*width as usize).min(line.chars().count().saturating_sub(before)).max(1));
-            write!(f, "\n{:>gutter$} | {line}\n{:gutter$} | {:before$}{carets}", place.line, "", "")?;
+            let carets = "^"
+                .repeat((*width as usize).min(line.chars().count().saturating_sub(before)).max(1));
+            write!(
+                f,
+                "\n{:>gutter$} | {line}\n{:gutter$} | {:before$}{carets}",
+                place.line, "", ""
+            )?;
             if let Some(hint) = &hint {
                 write!(f, " {hint}")?;
             }
@@ -142,8 +151,8 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Returns the part of `line` to display, and the new offset of `column` in it. A long line is shown from
-/// shortly before the column. Tabs become spaces so that the carets line up.
+/// Returns the part of `line` to display, and the new offset of `column` in it. A long line is
+/// shown from shortly before the column. Tabs become spaces so that the carets line up.
 fn visible_part(line: &str, column: usize) -> (String, usize) {
     const MAX_WIDTH: usize = 160;
     let clean = |c: char| match c {
@@ -172,11 +181,13 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// Moves a diagnostic to this origin. Its excerpt and its hint are dropped, because they are in the syntax
-    /// of a tree file.
+    /// Moves a diagnostic to this origin. Its excerpt and its hint are dropped, because they are in
+    /// the syntax of a tree file.
     fn relocate(&self, diagnostic: &mut Diagnostic) {
         let message = match &self.service {
-            Some((path, name)) if diagnostic.message.contains(path) => diagnostic.message.replace(path, name),
+            Some((path, name)) if diagnostic.message.contains(path) => {
+                diagnostic.message.replace(path, name)
+            }
             Some((_, name)) => format!("{name}: {}", diagnostic.message),
             None => diagnostic.message.clone(),
         };
@@ -209,8 +220,8 @@ impl Report {
         self.add(Severity::Error, Some(span), message.into())
     }
 
-    /// Reports a configuration that cannot work. It is an error when a tree is checked, but only a warning
-    /// when services may be running from that tree.
+    /// Reports a configuration that cannot work. It is an error when a tree is checked, but only a
+    /// warning when services may be running from that tree.
     pub fn error_if_strict(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
         let severity = if self.strict { Severity::Error } else { Severity::Warning };
         self.add(severity, Some(span), message.into())
@@ -227,12 +238,16 @@ impl Report {
     }
 
     /// Reports a diagnostic that has no position in a file.
-    pub fn without_span(&mut self, severity: Severity, message: impl Into<String>) -> &mut Diagnostic {
+    pub fn without_span(
+        &mut self,
+        severity: Severity,
+        message: impl Into<String>,
+    ) -> &mut Diagnostic {
         self.add(severity, None, message.into())
     }
 
-    /// Reports an input that is over a limit, and stops the reading. Later diagnostics would be mere
-    /// consequences, so they are dropped.
+    /// Reports an input that is over a limit, and stops the reading. Later diagnostics would be
+    /// mere consequences, so they are dropped.
     pub(crate) fn exceeded(&mut self, span: Option<Span>, exceeded: Exceeded) {
         self.add(Severity::Error, span, exceeded.to_string());
         self.stopped = true;
@@ -243,13 +258,14 @@ impl Report {
         self.stopped
     }
 
-    /// Returns whether a diagnostic would be kept. If not, the caller need not work out a hint for it.
+    /// Returns whether a diagnostic would be kept. If not, the caller need not work out a hint for
+    /// it.
     pub(crate) fn would_keep(&self, span: Span, message: &str) -> bool {
         !self.stopped && !self.seen.contains(&(Some(span), message.to_owned()))
     }
 
-    /// Like [`nearest`], for names that the input defines. A file can have very many names and very many
-    /// misspellings, so the suggestions end after [`MAX_COMPARISONS`].
+    /// Like [`nearest`], for names that the input defines. A file can have very many names and very
+    /// many misspellings, so the suggestions end after [`MAX_COMPARISONS`].
     pub(crate) fn suggest<'n>(
         &mut self,
         written: &str,

@@ -33,8 +33,8 @@ pub struct Source {
     pub scope: usize,
 }
 
-/// Maps paths for a tree that is read from one directory but will run from another. The files next to the
-/// tree move with it.
+/// Maps paths for a tree that is read from one directory but will run from another. The files next
+/// to the tree move with it.
 #[derive(Clone, Debug)]
 pub struct Relocation {
     from: PathBuf,
@@ -50,12 +50,15 @@ impl Relocation {
     /// Returns the path that a file will have after the move.
     pub fn destination(&self, path: &Path) -> PathBuf {
         let itself = resolved(path);
-        itself.strip_prefix(&self.from).map_or_else(|_| path.to_path_buf(), |rest| join(&self.to, rest))
+        itself
+            .strip_prefix(&self.from)
+            .map_or_else(|_| path.to_path_buf(), |rest| join(&self.to, rest))
     }
 
     /// Returns the current path of a file, given its path after the move.
     pub fn origin(&self, path: &Path) -> PathBuf {
-        path.strip_prefix(&self.to).map_or_else(|_| path.to_path_buf(), |rest| join(&self.from, rest))
+        path.strip_prefix(&self.to)
+            .map_or_else(|_| path.to_path_buf(), |rest| join(&self.from, rest))
     }
 }
 
@@ -70,8 +73,9 @@ pub fn directory(file: &Path) -> PathBuf {
     std::path::absolute(dir).unwrap_or_else(|_| dir.to_path_buf())
 }
 
-/// Returns whether a shell's `*.toml` would match `file`. Hidden files are excluded because editors create
-/// them: while `site.toml` has unsaved changes, Emacs keeps a dangling link named `.#site.toml` next to it.
+/// Returns whether a shell's `*.toml` would match `file`. Hidden files are excluded because editors
+/// create them: while `site.toml` has unsaved changes, Emacs keeps a dangling link named
+/// `.#site.toml` next to it.
 pub fn is_toml(file: &Path) -> bool {
     let is_hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
     !is_hidden && file.extension().is_some_and(|end| end == "toml")
@@ -81,11 +85,11 @@ pub fn is_toml(file: &Path) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     files: Vec<Source>,
-    /// The offsets of the line starts in each file. A position is looked up for every key, and files can have
-    /// thousands of lines.
+    /// The offsets of the line starts in each file. A position is looked up for every key, and
+    /// files can have thousands of lines.
     line_starts: Vec<Vec<usize>>,
-    /// The number of characters before each [`BLOCK`] of each file, so that finding a column in a very long
-    /// line does not read that line.
+    /// The number of characters before each [`BLOCK`] of each file, so that finding a column in a
+    /// very long line does not read that line.
     characters: Vec<Vec<usize>>,
 }
 
@@ -104,8 +108,8 @@ pub struct Place {
 }
 
 impl Sources {
-    /// Returns a 64-bit FNV-1a hash of the contents of all files. The same files give the same hash on every
-    /// host.
+    /// Returns a 64-bit FNV-1a hash of the contents of all files. The same files give the same hash
+    /// on every host.
     pub fn version(&self) -> u64 {
         fnv1a(self.files.iter().flat_map(|file| file.text.bytes().chain([0])))
     }
@@ -147,7 +151,11 @@ impl Sources {
             self.characters[span.file.0 as usize][at / BLOCK] + count_characters(in_block)
         };
         let column = characters_before(at) - characters_before(lines[line - 1]) + 1;
-        Place { file: file.name.clone(), line: saturating_u32(line), column: saturating_u32(column) }
+        Place {
+            file: file.name.clone(),
+            line: saturating_u32(line),
+            column: saturating_u32(column),
+        }
     }
 
     /// Returns the length in bytes of the line in which a span starts.
@@ -158,8 +166,8 @@ impl Sources {
         lines.get(line).copied().unwrap_or(self.file(span.file).text.len()) - lines[line - 1]
     }
 
-    /// Returns the line in which a span starts, and the number of characters of that line that the span
-    /// covers (at least 1).
+    /// Returns the line in which a span starts, and the number of characters of that line that the
+    /// span covers (at least 1).
     pub fn line(&self, span: Span) -> (String, u32) {
         let text = &self.file(span.file).text;
         let start = floor_char_boundary(text, span.start as usize);
@@ -173,7 +181,11 @@ impl Sources {
 
 /// Returns the number of characters that begin in these bytes of a UTF-8 text.
 fn count_characters(bytes: &[u8]) -> usize {
-    if bytes.is_ascii() { bytes.len() } else { bytes.iter().filter(|byte| **byte & 0xC0 != 0x80).count() }
+    if bytes.is_ascii() {
+        bytes.len()
+    } else {
+        bytes.iter().filter(|byte| **byte & 0xC0 != 0x80).count()
+    }
 }
 
 /// Returns the nearest character boundary at or before `at`.

@@ -1,12 +1,12 @@
-//! File system calls on paths that a user has chosen. Any such call can block for ever, for example on a dead
-//! NFS server.
+//! File system calls on paths that a user has chosen. Any such call can block for ever, for example
+//! on a dead NFS server.
 //!
-//! [`cached_stat`] answers from the kernel's caches without blocking, which covers the restart of an ordinary
-//! service. Every other call runs on a thread of its own: [`within`] waits for that thread up to a timeout,
-//! and [`in_background`] lets the daemon's event loop go on meanwhile.
+//! [`cached_stat`] answers from the kernel's caches without blocking, which covers the restart of
+//! an ordinary service. Every other call runs on a thread of its own: [`within`] waits for that
+//! thread up to a timeout, and [`in_background`] lets the daemon's event loop go on meanwhile.
 //!
-//! The root file system, `/run` and `/dev/shm` are used directly. They hold woodward's program and run state,
-//! so it cannot work without them anyway.
+//! The root file system, `/run` and `/dev/shm` are used directly. They hold woodward's program and
+//! run state, so it cannot work without them anyway.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -28,14 +28,14 @@ use crate::util::sync::Locked;
 
 /// How long a check that can only produce a warning waits for a file system.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the event loop waits for a background call. Calls on a healthy file system thus finish in the
-/// order given.
+/// How long the event loop waits for a background call. Calls on a healthy file system thus finish
+/// in the order given.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// Linux 5.12: fail with `EAGAIN` instead of asking a file system. See openat2(2).
 const RESOLVE_CACHED: ResolveFlag = ResolveFlag::from_bits_retain(0x20);
-/// `AT_STATX_DONT_SYNC`: use the cached attributes of a remote file. Linux accepts it in `fstatat` as in
-/// `statx`.
+/// `AT_STATX_DONT_SYNC`: use the cached attributes of a remote file. Linux accepts it in `fstatat`
+/// as in `statx`.
 const DONT_SYNC: AtFlags = AtFlags::from_bits_retain(0x4000);
 
 /// The file system on which a call for some path would block.
@@ -69,7 +69,8 @@ fn lookup(path: &Path, follow: bool) -> Option<io::Result<FileStat>> {
     }
 }
 
-/// Returns the last cached file on the way to `path`, and the path of the next step if there is one.
+/// Returns the last cached file on the way to `path`, and the path of the next step if there is
+/// one.
 fn last_cached(path: &Path) -> Option<(FileStat, Option<&Path>)> {
     let mut next = None;
     for above in path.ancestors() {
@@ -91,23 +92,28 @@ fn is_essential(device: libc::dev_t) -> bool {
     ["/", "/run", "/dev/shm"].into_iter().any(|path| is_on_device(Path::new(path), device))
 }
 
-/// Returns whether `path` certainly is, or would be created, on a file system that is used directly.
+/// Returns whether `path` certainly is, or would be created, on a file system that is used
+/// directly.
 pub(crate) fn is_safe(path: &Path) -> bool {
     let Some((_, next)) = last_cached(path).filter(|(stat, _)| is_essential(stat.st_dev)) else {
         return false;
     };
-    // Mount points are always cached, so the next step stays on this file system unless it is a symbolic
-    // link.
-    next.is_none_or(|next| match fstatat(AT_FDCWD, next, DONT_SYNC | AtFlags::AT_SYMLINK_NOFOLLOW) {
-        Ok(stat) => next == path && stat.st_mode & libc::S_IFMT != libc::S_IFLNK,
-        Err(_) => true,
+    // Mount points are always cached, so the next step stays on this file system unless it is a
+    // symbolic link.
+    next.is_none_or(|next| {
+        match fstatat(AT_FDCWD, next, DONT_SYNC | AtFlags::AT_SYMLINK_NOFOLLOW) {
+            Ok(stat) => next == path && stat.st_mode & libc::S_IFMT != libc::S_IFLNK,
+            Err(_) => true,
+        }
     })
 }
 
 fn blocker(path: &Path) -> Blocker {
     match last_cached(path) {
         // The step itself is cached, but its target is not: it is a symbolic link.
-        Some((_, Some(next))) if matches!(lookup(next, false), Some(Ok(_))) => Blocker::Behind(next.into()),
+        Some((_, Some(next))) if matches!(lookup(next, false), Some(Ok(_))) => {
+            Blocker::Behind(next.into())
+        }
         Some((stat, _)) if !is_essential(stat.st_dev) => Blocker::Device(stat.st_dev),
         _ => Blocker::Behind(path.into()),
     }
@@ -139,13 +145,16 @@ pub(crate) fn stat(path: &Path) -> io::Result<FileStat> {
 /// Returns the target of a symbolic link, or [`ErrorKind::TimedOut`] after [`CHECK_TIMEOUT`].
 pub(crate) fn read_link(path: &Path) -> io::Result<PathBuf> {
     match lookup(path, false).transpose()? {
-        Some(stat) if stat.st_mode & libc::S_IFMT != libc::S_IFLNK => Err(ErrorKind::InvalidInput.into()),
+        Some(stat) if stat.st_mode & libc::S_IFMT != libc::S_IFLNK => {
+            Err(ErrorKind::InvalidInput.into())
+        }
         Some(stat) if is_essential(stat.st_dev) => path.read_link(),
         _ => within(path, CHECK_TIMEOUT, Path::read_link),
     }
 }
 
-/// Returns whether an error of [`cached_stat`] or [`stat`] means that the file system has not answered.
+/// Returns whether an error of [`cached_stat`] or [`stat`] means that the file system has not
+/// answered.
 pub(crate) fn is_unanswered(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
@@ -162,15 +171,16 @@ pub(crate) fn timed_out() -> io::Error {
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("woodward-files".to_owned()).spawn(|| {
-        // The thread may outlive its caller, and must not take a signal that the process blocks later.
+        // The thread may outlive its caller, and must not take a signal that the process blocks
+        // later.
         let _ = SigSet::all().thread_block();
         work();
     })
 }
 
-/// Makes a call for `path`, and gives up after `timeout`. While one call on a file system has been stuck for
-/// that long, further calls on it fail at once, so a thousand paths on one hung mount cost one timeout and
-/// one thread.
+/// Makes a call for `path`, and gives up after `timeout`. While one call on a file system has been
+/// stuck for that long, further calls on it fail at once, so a thousand paths on one hung mount
+/// cost one timeout and one thread.
 pub(crate) fn within<T: Send + 'static>(
     path: &Path,
     timeout: Duration,
@@ -211,8 +221,8 @@ pub(crate) fn within<T: Send + 'static>(
     }
 }
 
-/// Makes a long series of calls for `path`, and gives up once `calls` has not advanced its counter for
-/// [`READ_TIMEOUT`]. While that thread is stuck, further series for the path fail at once.
+/// Makes a long series of calls for `path`, and gives up once `calls` has not advanced its counter
+/// for [`READ_TIMEOUT`]. While that thread is stuck, further series for the path fail at once.
 pub(crate) fn while_advancing<T: Send + 'static>(
     path: &Path,
     calls: impl FnOnce(&Path, &AtomicUsize) -> io::Result<T> + Send + 'static,
@@ -277,9 +287,9 @@ impl Drop for Overdue {
 
 /// Makes a call on a thread of its own, however long it takes.
 ///
-/// Calls with the same `purpose` and `paths` run one after the other, so retrying a hung call needs no
-/// further thread. Once a path leads to another file system, for example after `umount -l`, new calls no
-/// longer wait for the hung one.
+/// Calls with the same `purpose` and `paths` run one after the other, so retrying a hung call needs
+/// no further thread. Once a path leads to another file system, for example after `umount -l`, new
+/// calls no longer wait for the hung one.
 pub(crate) async fn in_background<T: Send + 'static>(
     purpose: &str,
     paths: &[&Path],
@@ -315,8 +325,11 @@ pub(crate) async fn in_background<T: Send + 'static>(
 /// A future that [`try_now`] has started.
 pub(crate) type Unfinished<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Returns the output of a future if it is ready at once, and otherwise the future, to be awaited in a task.
-pub(crate) fn try_now<T>(future: impl Future<Output = T> + Send + 'static) -> Result<T, Unfinished<T>> {
+/// Returns the output of a future if it is ready at once, and otherwise the future, to be awaited
+/// in a task.
+pub(crate) fn try_now<T>(
+    future: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Unfinished<T>> {
     let mut future: Unfinished<T> = Box::pin(future);
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(value) => Ok(value),

@@ -1,5 +1,5 @@
-//! The limits on all input. `docs/reference/limits.md` lists them, and a test compares that page with this
-//! file.
+//! The limits on all input. `docs/reference/limits.md` lists them, and a test compares that page
+//! with this file.
 
 use std::fmt;
 use std::io;
@@ -27,14 +27,16 @@ pub(crate) const CHILDREN: Limit = Limit::count("children", 100_000);
 pub(crate) const NESTING: Limit = Limit::count("nesting", 100);
 /// The `toml` crate enforces this limit.
 pub(crate) const TOML_NESTING: Limit = Limit::count("TOML nesting", 80);
-/// The parser needs some hundred bytes for each element of a list, so the commas are counted before it runs.
+/// The parser needs some hundred bytes for each element of a list, so the commas are counted before
+/// it runs.
 pub(crate) const TOML_COMMAS: Limit = Limit::count("TOML commas", 4_000_000);
 /// One string or list after its variables are substituted.
 pub(crate) const VALUE_SIZE: Limit = Limit::bytes("value size", MIB);
-/// Everything that `each`, `include`, variables and their equivalents in other formats produce for one tree.
+/// Everything that `each`, `include`, variables and their equivalents in other formats produce for
+/// one tree.
 pub(crate) const EXPANDED_SIZE: Limit = Limit::bytes("expanded size", 256 * MIB);
-/// The values that the services of one tree take from `defaults` and environments, where each service needs a
-/// copy of its own.
+/// The values that the services of one tree take from `defaults` and environments, where each
+/// service needs a copy of its own.
 pub(crate) const INHERITED_VALUES: Limit = Limit::count("inherited values", 10_000_000);
 /// The paths in one key such as `directories`. Each of them is looked up on the disk.
 pub(crate) const LISTED_PATHS: Limit = Limit::count("paths per key", 500_000);
@@ -54,7 +56,8 @@ pub(crate) const ERRORS: Limit = Limit::count("errors", 1000);
 pub(crate) const SMALL_REQUEST: Limit = Limit::bytes("small build request size", 8 * KIB);
 /// The body of an XML-RPC request.
 pub(crate) const RPC_REQUEST: Limit = Limit::bytes("XML-RPC request size", MIB);
-/// The part of a log that one XML-RPC call reads, and the results of one `system.multicall` together.
+/// The part of a log that one XML-RPC call reads, and the results of one `system.multicall`
+/// together.
 pub(crate) const RPC_RESPONSE: Limit = Limit::bytes("XML-RPC response size", 64 * MIB);
 
 /// The path and query of a request. The `http` crate enforces this limit.
@@ -181,7 +184,8 @@ mod tests {
             REQUEST_HEADERS,
             REQUEST_BODY,
         ];
-        let declared = include_str!("limits.rs").lines().filter(|line| line.contains("pub(crate) const "));
+        let declared =
+            include_str!("limits.rs").lines().filter(|line| line.contains("pub(crate) const "));
         assert_eq!(declared.filter(|line| line.contains(": Limit = ")).count(), input.len());
 
         let running = [

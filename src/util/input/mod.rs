@@ -1,5 +1,5 @@
-//! Access to input that woodward does not control: it may be endless, or on a file system that never
-//! responds.
+//! Access to input that woodward does not control: it may be endless, or on a file system that
+//! never responds.
 
 pub(crate) mod hang;
 pub(crate) mod limits;
@@ -37,12 +37,15 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Reads a file that woodward has recorded. These are much larger than configuration files.
 pub(crate) fn read_recording(path: &Path) -> io::Result<String> {
     let bytes = read_with(path, limits::RECORDING_SIZE, READ_TIMEOUT, Silence::Wait)?;
-    String::from_utf8(bytes).map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
+    String::from_utf8(bytes)
+        .map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
 }
 
 /// Returns the paths of the entries of a directory.
 pub(crate) fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    hang::within(directory, READ_TIMEOUT, |path| path.read_dir()?.map(|entry| Ok(entry?.path())).collect())
+    hang::within(directory, READ_TIMEOUT, |path| {
+        path.read_dir()?.map(|entry| Ok(entry?.path())).collect()
+    })
 }
 
 /// Returns `path` with its symbolic links resolved, or as written if that fails.
@@ -50,7 +53,8 @@ pub(crate) fn resolved(path: &Path) -> PathBuf {
     hang::within(path, READ_TIMEOUT, |path| path.canonicalize()).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Reads a regular file for a hint or a warning. It never consumes a pipe, and it waits only briefly.
+/// Reads a regular file for a hint or a warning. It never consumes a pipe, and it waits only
+/// briefly.
 pub(crate) fn peek(path: &Path, length: usize) -> Option<Vec<u8>> {
     let start = hang::within(path, hang::CHECK_TIMEOUT, move |path| {
         let mut start = Vec::new();
@@ -108,10 +112,17 @@ pub(crate) fn read_through(
     }
 }
 
-fn read_stream(mut stream: File, limit: Limit, timeout: Duration, silence: Silence) -> io::Result<Vec<u8>> {
+fn read_stream(
+    mut stream: File,
+    limit: Limit,
+    timeout: Duration,
+    silence: Silence,
+) -> io::Result<Vec<u8>> {
     let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
-    let silent = || io::Error::new(ErrorKind::TimedOut, "it is a pipe, and no process writes to it");
-    // A named pipe that has not had a writer yet reads as empty, but `poll` does not report it as closed.
+    let silent =
+        || io::Error::new(ErrorKind::TimedOut, "it is a pipe, and no process writes to it");
+    // A named pipe that has not had a writer yet reads as empty, but `poll` does not report it as
+    // closed.
     let mut may_lack_writer = stream.metadata()?.file_type().is_fifo();
     let mut bytes = Vec::new();
     let mut part = vec![0; 64 << 10];
@@ -128,7 +139,9 @@ fn read_stream(mut stream: File, limit: Limit, timeout: Duration, silence: Silen
                 (may_lack_writer, timed_out) = (false, false);
                 continue;
             }
-            Err(error) if !matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {
+            Err(error)
+                if !matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) =>
+            {
                 return Err(error);
             }
             Err(_) if timed_out && silence == Silence::Fail => return Err(silent()),

@@ -1,5 +1,5 @@
-//! Writes the daemon's messages to standard error without waiting for the reader. A blocked daemon would stop
-//! supervising, and the keeper would kill it.
+//! Writes the daemon's messages to standard error without waiting for the reader. A blocked daemon
+//! would stop supervising, and the keeper would kill it.
 //!
 //! A thread exists only while there is something to write.
 
@@ -17,7 +17,8 @@ const CAPACITY: usize = 1 << 20;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
-static QUEUE: Mutex<Queue> = Mutex::new(Queue { text: String::new(), dropped: 0, has_thread: false });
+static QUEUE: Mutex<Queue> =
+    Mutex::new(Queue { text: String::new(), dropped: 0, has_thread: false });
 static WRITTEN: Condvar = Condvar::new();
 
 struct Queue {
@@ -42,8 +43,11 @@ pub(crate) fn enable() -> FlushOnDrop {
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
         let trace = Backtrace::capture();
-        let trace =
-            if trace.status() == BacktraceStatus::Captured { trace.to_string() } else { String::new() };
+        let trace = if trace.status() == BacktraceStatus::Captured {
+            trace.to_string()
+        } else {
+            String::new()
+        };
         queue(&format!("thread '{}' {panic}\n{trace}", thread.name().unwrap_or("<unnamed>")));
     }));
     FlushOnDrop
@@ -64,8 +68,8 @@ pub(super) fn queue(text: &str) -> bool {
     true
 }
 
-/// Starts the thread unless it is running. If the host has no thread to spare, the text stays queued for the
-/// next attempt.
+/// Starts the thread unless it is running. If the host has no thread to spare, the text stays
+/// queued for the next attempt.
 fn start_thread(queue: &mut Queue) {
     if !queue.has_thread && !queue.text.is_empty() {
         queue.has_thread =
@@ -93,15 +97,16 @@ fn write_all() {
     }
 }
 
-/// Waits until the queued messages are written, for at most [`FLUSH_TIMEOUT`]. Call this before the process
-/// exits.
+/// Waits until the queued messages are written, for at most [`FLUSH_TIMEOUT`]. Call this before the
+/// process exits.
 pub(crate) fn flush() {
     let mut queue = QUEUE.locked();
     start_thread(&mut queue);
     if queue.has_thread {
         drop(WRITTEN.wait_timeout_while(queue, FLUSH_TIMEOUT, |queue| queue.has_thread));
     } else if !queue.text.is_empty() {
-        // The reason for an exit matters more than the wait, and the keeper kills a daemon that hangs.
+        // The reason for an exit matters more than the wait, and the keeper kills a daemon that
+        // hangs.
         let _ = std::io::stderr().write_all(std::mem::take(&mut queue.text).as_bytes());
     }
 }

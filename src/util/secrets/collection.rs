@@ -1,8 +1,9 @@
-//! The one collection of the secret values that services were given. Every excerpt of their output passes
-//! through [`hide_output`].
+//! The one collection of the secret values that services were given. Every excerpt of their output
+//! passes through [`hide_output`].
 //!
-//! The collection belongs to the process, because a service can print the secret of another service or tree.
-//! It keeps the earlier versions of each source, because a log still has the lines from before a rotation.
+//! The collection belongs to the process, because a service can print the secret of another service
+//! or tree. It keeps the earlier versions of each source, because a log still has the lines from
+//! before a rotation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -44,14 +45,15 @@ pub(crate) fn remember(source: &str, values: &[String]) {
     COLLECTION.locked().add(source, version);
 }
 
-/// Returns output with the remembered secrets and all secrets of a recognised form masked. Call this before
-/// the text is shortened, because a part of a secret is not found.
+/// Returns output with the remembered secrets and all secrets of a recognised form masked. Call
+/// this before the text is shortened, because a part of a secret is not found.
 pub(crate) fn hide_output(text: &str) -> String {
     let known = COLLECTION.locked().occurrences(text);
     replace(text, [known, find(text)].concat(), |_| HIDDEN.to_owned())
 }
 
-/// Takes over the secrets in `file`, and copies all later ones into it. The file must exist only in memory.
+/// Takes over the secrets in `file`, and copies all later ones into it. The file must exist only in
+/// memory.
 pub(crate) fn mirror_in(file: File) -> io::Result<()> {
     COLLECTION.locked().mirror_in(file)
 }

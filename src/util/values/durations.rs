@@ -1,5 +1,5 @@
-//! Formats durations. [`super::quantities::duration`] can parse every result. The last three formats are for
-//! command-line output.
+//! Formats durations. [`super::quantities::duration`] can parse every result. The last three
+//! formats are for command-line output.
 //!
 //! | function | use | 750 ms | 8.25 s | 90 s | 3 d 4 h 5 min |
 //! |---|---|---|---|---|---|
@@ -54,7 +54,9 @@ pub fn span(time: Duration) -> String {
 pub fn about(time: Duration) -> String {
     match time.as_millis() {
         0..1000 => span(time),
-        ms @ 1000..10_000 => span(Duration::from_millis(u64::try_from(ms / 100 * 100).unwrap_or(0))),
+        ms @ 1000..10_000 => {
+            span(Duration::from_millis(u64::try_from(ms / 100 * 100).unwrap_or(0)))
+        }
         _ => span(Duration::from_secs(time.as_secs())),
     }
 }
@@ -74,7 +76,8 @@ pub fn compact(ms: u64) -> String {
     }
 }
 
-/// Formats the milliseconds left until a deadline. From one minute on, it rounds up to whole minutes.
+/// Formats the milliseconds left until a deadline. From one minute on, it rounds up to whole
+/// minutes.
 pub fn remaining(ms: u64) -> String {
     match ms {
         0..10_000 => about(Duration::from_millis(ms)),
@@ -83,8 +86,8 @@ pub fn remaining(ms: u64) -> String {
     }
 }
 
-/// Formats `seconds` in its two largest units. The second unit is omitted if it is shorter than `smallest`
-/// seconds.
+/// Formats `seconds` in its two largest units. The second unit is omitted if it is shorter than
+/// `smallest` seconds.
 fn two_largest(seconds: u64, smallest: u64) -> String {
     let first = UNITS.iter().position(|(unit, _)| seconds >= *unit).unwrap_or(UNITS.len() - 1);
     let (unit, name) = UNITS[first];
@@ -106,7 +109,8 @@ mod tests {
     fn each_format_has_its_own_precision() {
         let check = |ms: u64, texts: [&str; 6]| {
             let time = Duration::from_millis(ms);
-            let formatted = [show(time), span(time), about(time), tenths(ms), compact(ms), remaining(ms)];
+            let formatted =
+                [show(time), span(time), about(time), tenths(ms), compact(ms), remaining(ms)];
             assert_eq!(formatted, texts, "{ms}");
         };
         check(0, ["0s", "0s", "0s", "0.0s", "0s", "0s"]);
@@ -126,12 +130,15 @@ mod tests {
 
     #[test]
     fn formatted_durations_can_be_parsed_again() {
-        for ms in [0, 1, 250, 999, 1_000, 1_500, 1_234, 41_300, 60_000, 90_000, 3_605_000, 277_199_000] {
+        for ms in
+            [0, 1, 250, 999, 1_000, 1_500, 1_234, 41_300, 60_000, 90_000, 3_605_000, 277_199_000]
+        {
             let time = Duration::from_millis(ms);
             assert_eq!(duration(&show(time)), Ok(time));
             for text in [span(time), about(time)] {
                 let read = duration(&text);
-                let near = |read: Duration| read.abs_diff(time) < time / 4 + Duration::from_millis(1);
+                let near =
+                    |read: Duration| read.abs_diff(time) < time / 4 + Duration::from_millis(1);
                 assert!(read.is_ok_and(near), "{text}");
             }
         }

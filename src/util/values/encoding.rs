@@ -1,22 +1,27 @@
-//! Decodes text files that have a byte order mark, are in UTF-16, or contain bytes that are not valid UTF-8.
+//! Decodes text files that have a byte order mark, are in UTF-16, or contain bytes that are not
+//! valid UTF-8.
 //!
-//! Each invalid byte is represented by a character in a private-use plane of Unicode, and is converted back
-//! when the text is passed to a process. For example, a password in Latin-1 reaches the service unchanged.
+//! Each invalid byte is represented by a character in a private-use plane of Unicode, and is
+//! converted back when the text is passed to a process. For example, a password in Latin-1 reaches
+//! the service unchanged.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The code point that would represent byte 0. Only the code points for bytes 0x80 to 0xff are used.
+/// The code point that would represent byte 0. Only the code points for bytes 0x80 to 0xff are
+/// used.
 const RAW_BYTE_BASE: u32 = 0x0010_fe00;
 /// The message for a file that has a UTF-16 byte order mark and other contents.
-pub const NOT_UTF_16: &str = "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16";
+pub const NOT_UTF_16: &str =
+    "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16";
 
 /// The contents of a file after its byte order mark.
 pub enum Marked<'a> {
     /// The bytes after a UTF-8 mark, which have not been validated.
     Utf8(&'a [u8]),
-    /// The decoded text, or `None` if it is not valid UTF-16. An odd last byte is padded with a zero.
+    /// The decoded text, or `None` if it is not valid UTF-16. An odd last byte is padded with a
+    /// zero.
     Utf16(Option<String>),
     /// The file has no byte order mark.
     Unmarked,
@@ -32,7 +37,8 @@ pub fn read_mark(bytes: &[u8]) -> Marked<'_> {
     }
 }
 
-/// Decodes the contents of a file and removes its byte order mark. The error is a message for the user.
+/// Decodes the contents of a file and removes its byte order mark. The error is a message for the
+/// user.
 pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
     let wide = match (read_mark(bytes), bytes) {
         (Marked::Utf16(text), _) => text,
@@ -45,7 +51,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let units: Vec<u16> = bytes.chunks(2).map(|two| unit([two[0], *two.get(1).unwrap_or(&0)])).collect();
+    let units: Vec<u16> =
+        bytes.chunks(2).map(|two| unit([two[0], *two.get(1).unwrap_or(&0)])).collect();
     String::from_utf16(&units).ok()
 }
 
@@ -129,7 +136,8 @@ mod tests {
     #[test]
     fn utf8_and_utf16_are_decoded_with_or_without_a_bom() {
         let text = "id = \"grün\"";
-        let wide = |number: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(number).collect::<Vec<u8>>();
+        let wide =
+            |number: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(number).collect::<Vec<u8>>();
         let (little, big) = (wide(u16::to_le_bytes), wide(u16::to_be_bytes));
         for bytes in [
             text.as_bytes().to_vec(),

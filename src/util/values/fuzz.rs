@@ -1,4 +1,5 @@
-//! The properties that the fuzz target checks for durations, sizes, signals and other single values.
+//! The properties that the fuzz target checks for durations, sizes, signals and other single
+//! values.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -29,10 +30,17 @@ pub(crate) fn value(text: &str) {
     }
 }
 
-/// Checks that a value survives a round trip, and that the suggestion for an invalid value is valid.
-fn check<T: Debug + PartialEq>(text: &str, parse: fn(&str) -> Result<T, Misread>, format: fn(&T) -> String) {
+/// Checks that a value survives a round trip, and that the suggestion for an invalid value is
+/// valid.
+fn check<T: Debug + PartialEq>(
+    text: &str,
+    parse: fn(&str) -> Result<T, Misread>,
+    format: fn(&T) -> String,
+) {
     match parse(text) {
         Ok(value) => assert_eq!(parse(&format(&value)), Ok(value)),
-        Err(error) => assert!(error.instead.as_ref().is_none_or(|instead| parse(instead).is_ok()), "{error}"),
+        Err(error) => {
+            assert!(error.instead.as_ref().is_none_or(|instead| parse(instead).is_ok()), "{error}")
+        }
     }
 }

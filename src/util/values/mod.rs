@@ -1,4 +1,5 @@
-//! Parses and prints the values that files and command lines share: durations, timestamps, sizes and signals.
+//! Parses and prints the values that files and command lines share: durations, timestamps, sizes
+//! and signals.
 
 pub mod durations;
 pub mod encoding;
@@ -14,8 +15,8 @@ use std::borrow::Borrow;
 
 pub(crate) use nearest::nearest;
 
-/// Returns the 64-bit FNV-1a hash of the bytes. It detects accidental changes, not tampering. The hashes are
-/// stored in files and compared between nodes, so the function must never change.
+/// Returns the 64-bit FNV-1a hash of the bytes. It detects accidental changes, not tampering. The
+/// hashes are stored in files and compared between nodes, so the function must never change.
 pub(crate) fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
     bytes.into_iter().fold(FNV_START, fnv_step)
 }
@@ -35,11 +36,12 @@ fn fnv_step(hash: u64, byte: u8) -> u64 {
 /// Quotes a command so that it can be pasted into a shell.
 pub(crate) fn shell_quote(command: &[String]) -> String {
     let plain = |word: &str| {
-        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@,+%".contains(c))
+        !word.is_empty()
+            && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@,+%".contains(c))
     };
-    let words = command
-        .iter()
-        .map(|word| if plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', "'\\''")) });
+    let words = command.iter().map(|word| {
+        if plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+    });
     words.collect::<Vec<_>>().join(" ")
 }
 

@@ -1,16 +1,17 @@
-//! Parses timestamps for `--since`, `--until` and similar options. It accepts common spellings and every form
-//! that woodward prints.
+//! Parses timestamps for `--since`, `--until` and similar options. It accepts common spellings and
+//! every form that woodward prints.
 
 use super::quantities::{self, Misread};
 use super::timestamps;
 
 /// Examples of the accepted forms, for use in hints.
-pub const SUCH_AS: &str = "10m (ago), 03:12, 03:12:40, yesterday, 2026-11-21, \"2026-11-21 03:12:40\"";
+pub const SUCH_AS: &str =
+    "10m (ago), 03:12, 03:12:40, yesterday, 2026-11-21, \"2026-11-21 03:12:40\"";
 
 const DAY_MS: i64 = 86_400_000;
 
-/// Parses a timestamp and returns it in milliseconds since the Unix epoch. `zone` returns the local offset
-/// from UTC in seconds at a given time, which changes with daylight saving time.
+/// Parses a timestamp and returns it in milliseconds since the Unix epoch. `zone` returns the local
+/// offset from UTC in seconds at a given time, which changes with daylight saving time.
 ///
 /// * A duration means that long before `now`.
 /// * A time of day means its most recent occurrence.
@@ -35,16 +36,20 @@ pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Mi
 
     let (date, clock) = match plain.split_once([' ', 't']).filter(|(date, _)| date.contains('-')) {
         Some((date, clock)) => (Some(date), clock.trim()),
-        None => match plain.split_once(' ').filter(|(day, _)| named_day(day, now_local).is_some()) {
-            Some((day, clock)) => (Some(day), clock.trim()),
-            None if plain.contains(':') => (None, plain.as_str()),
-            None => (Some(plain.as_str()), ""),
-        },
+        None => {
+            match plain.split_once(' ').filter(|(day, _)| named_day(day, now_local).is_some()) {
+                Some((day, clock)) => (Some(day), clock.trim()),
+                None if plain.contains(':') => (None, plain.as_str()),
+                None => (Some(plain.as_str()), ""),
+            }
+        }
     };
     let (clock, offset) = split_utc_offset(clock).ok_or_else(wrong)?;
     let time = if clock.is_empty() { 0 } else { time_of_day(clock).ok_or_else(wrong)? };
     let local = match date {
-        Some(date) => named_day(date, now_local).or_else(|| parse_date(date)).ok_or_else(wrong)? + time,
+        Some(date) => {
+            named_day(date, now_local).or_else(|| parse_date(date)).ok_or_else(wrong)? + time
+        }
         None => now_local - (now_local - time).rem_euclid(DAY_MS),
     };
 
@@ -75,7 +80,8 @@ fn time_of_day(text: &str) -> Option<i64> {
     let (text, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let parts: Vec<&str> = text.split(':').collect();
-    if !(2..=3).contains(&parts.len()) || !parts.iter().all(|part| digits(part) && part.len() <= 2) {
+    if !(2..=3).contains(&parts.len()) || !parts.iter().all(|part| digits(part) && part.len() <= 2)
+    {
         return None;
     }
     let number = |at: usize| parts.get(at).map_or(Some(0), |part| part.parse::<i64>().ok());
@@ -87,8 +93,8 @@ fn time_of_day(text: &str) -> Option<i64> {
     Some(((hours * 60 + minutes) * 60 + seconds) * 1000 + thousandths)
 }
 
-/// Splits `Z`, `UTC` or an offset such as `+01:00` off the end of a time of day. The offset is in seconds, or
-/// `None` for local time.
+/// Splits `Z`, `UTC` or an offset such as `+01:00` off the end of a time of day. The offset is in
+/// seconds, or `None` for local time.
 fn split_utc_offset(clock: &str) -> Option<(&str, Option<i32>)> {
     if let Some(clock) = clock.strip_suffix("utc").or_else(|| clock.strip_suffix('z')) {
         return Some((clock.trim_end(), Some(0)));
@@ -99,7 +105,10 @@ fn split_utc_offset(clock: &str) -> Option<(&str, Option<i32>)> {
         return None;
     }
     let seconds = digits[..2].parse::<i32>().ok()? * 3600 + digits[2..].parse::<i32>().ok()? * 60;
-    Some((clock[..at].trim_end(), Some(if clock[at..].starts_with('-') { -seconds } else { seconds })))
+    Some((
+        clock[..at].trim_end(),
+        Some(if clock[at..].starts_with('-') { -seconds } else { seconds }),
+    ))
 }
 
 #[cfg(test)]
@@ -137,9 +146,18 @@ mod tests {
             assert_eq!(at(text).as_deref(), Some(expected), "{text}");
         }
 
-        for text in
-            ["", "25:00", "1:2:3:4", "10", "2026-13-01", "2026-11-20 x", "last week", "3:", "@", "1960-01-01"]
-        {
+        for text in [
+            "",
+            "25:00",
+            "1:2:3:4",
+            "10",
+            "2026-13-01",
+            "2026-11-20 x",
+            "last week",
+            "3:",
+            "@",
+            "1960-01-01",
+        ] {
             assert_eq!(at(text), None, "{text}");
         }
     }

@@ -1,6 +1,6 @@
-//! Parses and formats durations, sizes, percentages, exit statuses and resource limits. Tree files, settings
-//! and flags all use these parsers. They accept everything that woodward prints, and any common spelling that
-//! is unambiguous.
+//! Parses and formats durations, sizes, percentages, exit statuses and resource limits. Tree files,
+//! settings and flags all use these parsers. They accept everything that woodward prints, and any
+//! common spelling that is unambiguous.
 
 use std::fmt;
 use std::time::Duration;
@@ -31,7 +31,8 @@ impl Misread {
         Misread { instead: instead.map(Into::into), ..self }
     }
 
-    /// Records that the suggested value belongs under `key`. Does nothing if there is no suggestion.
+    /// Records that the suggested value belongs under `key`. Does nothing if there is no
+    /// suggestion.
     pub fn under(self, key: &'static str) -> Misread {
         Misread { under: self.instead.as_ref().map(|_| key), ..self }
     }
@@ -61,7 +62,8 @@ impl From<Misread> for String {
     }
 }
 
-/// The names of the time units, each with its length in nanoseconds. As in systemd, `M` means month.
+/// The names of the time units, each with its length in nanoseconds. As in systemd, `M` means
+/// month.
 const TIME_UNITS: &[(&[&str], u128)] = &[
     (&["ns", "nsec", "nanos", "nanosecond", "nanoseconds"], 1),
     (&["us", "\u{b5}s", "\u{3bc}s", "usec", "micros", "microsecond", "microseconds"], 1_000),
@@ -78,7 +80,8 @@ const TIME_UNITS: &[(&[&str], u128)] = &[
 const MILLISECOND: u128 = 1_000_000;
 const DAY: u128 = 86_400_000 * MILLISECOND;
 
-/// Parses a duration such as `"250ms"`, `"10s"`, `"1m30s"`, `"1m 30s"`, `"1.5h"`, `"5min"` or `"2 days"`.
+/// Parses a duration such as `"250ms"`, `"10s"`, `"1m30s"`, `"1m 30s"`, `"1.5h"`, `"5min"` or
+/// `"2 days"`.
 pub fn duration(text: &str) -> Result<Duration, Misread> {
     let wrong = || Misread::new(format!("\"{text}\" is not a duration"));
     let mut rest = text.trim();
@@ -97,7 +100,8 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
         let letters = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
         let (name, behind) = behind.split_at(letters);
         if name.is_empty() && behind.is_empty() {
-            let instead = Some(format!("{}s", text.trim())).filter(|instead| duration(instead).is_ok());
+            let instead =
+                Some(format!("{}s", text.trim())).filter(|instead| duration(instead).is_ok());
             return Err(Misread::new(format!("\"{text}\" has no unit of time")).instead(instead));
         }
 
@@ -114,8 +118,9 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
     }
 
     if total > 36_525 * DAY {
-        let message =
-            format!("\"{text}\" is more than a hundred years; write \"infinity\" where it is allowed");
+        let message = format!(
+            "\"{text}\" is more than a hundred years; write \"infinity\" where it is allowed"
+        );
         return Err(Misread::new(message));
     }
 
@@ -127,7 +132,8 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
 /// The scale of the fixed-point numbers that [`parse_decimal`] returns.
 const DECIMAL_SCALE: u128 = 1_000_000_000;
 
-/// Parses a leading number with an optional fraction. Returns it in billionths, with the rest of the text.
+/// Parses a leading number with an optional fraction. Returns it in billionths, with the rest of
+/// the text.
 fn parse_decimal(text: &str) -> Option<(u128, &str)> {
     let digits = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (whole, rest) = text.split_at(digits(text));
@@ -144,23 +150,28 @@ fn parse_decimal(text: &str) -> Option<(u128, &str)> {
 }
 
 /// Returns `text` with a decimal point instead of a decimal comma, if `read` accepts the result.
-fn suggest_decimal_point<T>(text: &str, read: impl Fn(&str) -> Result<T, Misread>) -> Option<String> {
+fn suggest_decimal_point<T>(
+    text: &str,
+    read: impl Fn(&str) -> Result<T, Misread>,
+) -> Option<String> {
     let instead = text.trim().replacen(',', ".", 1);
     // `read` calls this function again if a comma remains.
     (text.matches(',').count() == 1 && read(&instead).is_ok()).then_some(instead)
 }
 
-/// Parses a size such as `"512K"`, `"10M"`, `"1.5G"`, `"64MB"`, `"1 GiB"` or a number of bytes. As in Docker
-/// and systemd, the units are powers of 1024.
+/// Parses a size such as `"512K"`, `"10M"`, `"1.5G"`, `"64MB"`, `"1 GiB"` or a number of bytes. As
+/// in Docker and systemd, the units are powers of 1024.
 pub fn size(text: &str) -> Result<u64, Misread> {
-    let wrong =
-        || Misread::new(format!("\"{text}\" is not a size")).instead(suggest_decimal_point(text, size));
+    let wrong = || {
+        Misread::new(format!("\"{text}\" is not a size")).instead(suggest_decimal_point(text, size))
+    };
     let (number, unit) = parse_decimal(text.trim()).ok_or_else(wrong)?;
     let unit = unit.to_lowercase();
     let step = match unit.as_str() {
         "" | "b" | "byte" | "bytes" => 0,
         _ => {
-            let letter = unit.strip_suffix("ib").or_else(|| unit.strip_suffix(['b', 'i'])).unwrap_or(&unit);
+            let letter =
+                unit.strip_suffix("ib").or_else(|| unit.strip_suffix(['b', 'i'])).unwrap_or(&unit);
             let steps = ["k", "m", "g", "t", "p", "e"];
             steps.iter().position(|step| *step == letter).map(|at| at + 1).ok_or_else(wrong)?
         }
@@ -176,7 +187,8 @@ pub fn size(text: &str) -> Result<u64, Misread> {
 pub fn show_size(bytes: u64) -> String {
     let unit = [("T", 40), ("G", 30), ("M", 20), ("K", 10)].into_iter();
     let mut fits = unit.filter(|(_, shift)| bytes > 0 && bytes.is_multiple_of(1 << shift));
-    fits.next().map_or_else(|| bytes.to_string(), |(unit, shift)| format!("{}{unit}", bytes >> shift))
+    fits.next()
+        .map_or_else(|| bytes.to_string(), |(unit, shift)| format!("{}{unit}", bytes >> shift))
 }
 
 /// Parses a percentage from 0 to 100, such as `"50%"`.
@@ -186,7 +198,8 @@ pub fn share(text: &str) -> Result<u8, Misread> {
     written.strip_suffix('%').and_then(read).ok_or_else(|| {
         let part = written.parse::<f64>().ok().filter(|part| *part > 0.0 && *part < 1.0);
         let percent = read(written).or(part.map(|part| (part * 100.0).round() as u8));
-        Misread::new(format!("\"{text}\" is not a percentage")).instead(percent.map(|n| format!("{n}%")))
+        Misread::new(format!("\"{text}\" is not a percentage"))
+            .instead(percent.map(|n| format!("{n}%")))
     })
 }
 
@@ -198,7 +211,8 @@ pub fn percent(text: &str) -> Result<u64, Misread> {
     number.filter(fits).ok_or_else(|| {
         // A small number without `%` probably means a number of CPUs, as it does in Docker.
         let bare = written.parse::<f64>().ok().filter(|n| *n > 0.0 && *n < 100_000.0);
-        let meant = bare.map(|n| if n < 10.0 { (n * 100.0).round() as u64 } else { n.round() as u64 });
+        let meant =
+            bare.map(|n| if n < 10.0 { (n * 100.0).round() as u64 } else { n.round() as u64 });
         let instead = meant.filter(fits).map(|n| format!("{n}%"));
         Misread::new(format!("\"{text}\" is not a valid CPU percentage")).instead(instead)
     })
@@ -207,13 +221,15 @@ pub fn percent(text: &str) -> Result<u64, Misread> {
 /// Parses an octal file mode or mask, such as `"0022"`.
 pub fn octal(text: &str) -> Result<u32, Misread> {
     let written = text.trim();
-    let digits = written.strip_prefix("0o").or_else(|| written.strip_prefix("0O")).unwrap_or(written);
-    let number = u32::from_str_radix(digits, 8).ok().filter(|n| *n <= 0o777 && !digits.starts_with('+'));
+    let digits =
+        written.strip_prefix("0o").or_else(|| written.strip_prefix("0O")).unwrap_or(written);
+    let number =
+        u32::from_str_radix(digits, 8).ok().filter(|n| *n <= 0o777 && !digits.starts_with('+'));
     number.ok_or_else(|| Misread::new(format!("\"{text}\" is not a valid umask")))
 }
 
-/// Parses CPU numbers and ranges that are separated by commas or spaces, as in systemd's `CPUAffinity=`.
-/// Returns the CPUs in ascending order.
+/// Parses CPU numbers and ranges that are separated by commas or spaces, as in systemd's
+/// `CPUAffinity=`. Returns the CPUs in ascending order.
 pub(crate) fn cpus(text: &str) -> Result<Vec<usize>, Misread> {
     /// The size of a `cpu_set_t`.
     const LIMIT: usize = 1024;
@@ -221,7 +237,9 @@ pub(crate) fn cpus(text: &str) -> Result<Vec<usize>, Misread> {
     for word in text.split([',', ' ', '\t']).filter(|word| !word.is_empty()) {
         let (first, last) = word.split_once('-').unwrap_or((word, word));
         match (first.parse::<usize>(), last.parse::<usize>()) {
-            (Ok(first), Ok(last)) if first <= last && last < LIMIT => is_chosen[first..=last].fill(true),
+            (Ok(first), Ok(last)) if first <= last && last < LIMIT => {
+                is_chosen[first..=last].fill(true)
+            }
             _ => {
                 return Err(Misread::new(format!(
                     "\"{word}\" is not a CPU or a range of CPUs from 0 to {}",
@@ -252,19 +270,22 @@ pub fn exit_code(number: i64) -> Result<Status, String> {
         .ok_or_else(|| format!("{number} is not an exit code"))
 }
 
-/// Parses a resource limit into its soft and hard values. Accepts `"infinity"`, a number, a size, or
-/// `"soft:hard"`.
+/// Parses a resource limit into its soft and hard values. Accepts `"infinity"`, a number, a size,
+/// or `"soft:hard"`.
 pub fn rlimit(text: &str) -> Result<(u64, u64), Misread> {
     let one = |text: &str| match text.trim() {
         "infinity" | "unlimited" => Ok(u64::MAX),
         text => size(text),
     };
-    let (soft, hard) = text.split_once(':').map_or_else(|| (one(text), one(text)), |(s, h)| (one(s), one(h)));
+    let (soft, hard) =
+        text.split_once(':').map_or_else(|| (one(text), one(text)), |(s, h)| (one(s), one(h)));
     match (soft, hard) {
         (Ok(soft), Ok(hard)) if soft <= hard => Ok((soft, hard)),
         (Ok(_), Ok(_)) => {
-            let instead = text.split_once(':').map(|(soft, hard)| format!("{}:{}", hard.trim(), soft.trim()));
-            Err(Misread::new(format!("\"{text}\": the soft limit is above the hard one")).instead(instead))
+            let instead =
+                text.split_once(':').map(|(soft, hard)| format!("{}:{}", hard.trim(), soft.trim()));
+            Err(Misread::new(format!("\"{text}\": the soft limit is above the hard one"))
+                .instead(instead))
         }
         _ => Err(Misread::new(format!("\"{text}\" is not a resource limit"))),
     }
@@ -299,7 +320,9 @@ mod tests {
         ] {
             assert_eq!(ms(text), Ok(expected), "{text}");
         }
-        for text in ["", "s", "-1s", "1x", "1.s", ".5s", "99999999999999999999s", "101y", "1m30", "1:30"] {
+        for text in
+            ["", "s", "-1s", "1x", "1.s", ".5s", "99999999999999999999s", "101y", "1m30", "1:30"]
+        {
             assert!(duration(text).is_err(), "{text}");
         }
         let instead = |text: &str| duration(text).unwrap_err().instead;
@@ -311,9 +334,18 @@ mod tests {
 
     #[test]
     fn common_size_spellings_are_parsed() {
-        for text in
-            ["64M", "64MB", "64MiB", "64m", "64 mb", "64Mi", "65536K", "0.0625G", "67108864", "67108864B"]
-        {
+        for text in [
+            "64M",
+            "64MB",
+            "64MiB",
+            "64m",
+            "64 mb",
+            "64Mi",
+            "65536K",
+            "0.0625G",
+            "67108864",
+            "67108864B",
+        ] {
             assert_eq!(size(text), Ok(64 << 20), "{text}");
         }
         assert_eq!((size("1g"), size("1.5G")), (Ok(1 << 30), Ok(3 << 29)));

@@ -1,5 +1,5 @@
-//! Parses and formats signal names. It accepts the spellings of shells, systemd, Docker and woodward's own
-//! output.
+//! Parses and formats signal names. It accepts the spellings of shells, systemd, Docker and
+//! woodward's own output.
 
 use std::str::FromStr;
 
@@ -9,20 +9,29 @@ use super::nearest;
 use super::quantities::Misread;
 
 /// Alternative signal names, each with its standard name.
-const ALIASES: &[(&str, &str)] = &[("CLD", "CHLD"), ("IOT", "ABRT"), ("POLL", "IO"), ("UNUSED", "SYS")];
+const ALIASES: &[(&str, &str)] =
+    &[("CLD", "CHLD"), ("IOT", "ABRT"), ("POLL", "IO"), ("UNUSED", "SYS")];
 
-/// The number of SIGRTMIN as shells, systemd and container runtimes define it, regardless of how many signals
-/// this C library reserves.
+/// The number of SIGRTMIN as shells, systemd and container runtimes define it, regardless of how
+/// many signals this C library reserves.
 pub const SIGRTMIN: i32 = 34;
 
-/// Parses a signal such as `"SIGTERM"`, `"term"`, `"15"`, `"SIGRTMIN+3"` or `"signal 40"`, and returns its
-/// number.
+/// Parses a signal such as `"SIGTERM"`, `"term"`, `"15"`, `"SIGRTMIN+3"` or `"signal 40"`, and
+/// returns its number.
 pub fn signal(text: &str) -> Result<i32, Misread> {
     let upper = text.trim().to_uppercase();
-    let number = upper.strip_prefix("SIGNAL ").or_else(|| upper.strip_prefix("SIG")).unwrap_or(&upper).trim();
+    let number = upper
+        .strip_prefix("SIGNAL ")
+        .or_else(|| upper.strip_prefix("SIG"))
+        .unwrap_or(&upper)
+        .trim();
     if let Ok(number) = number.parse::<i32>() {
         let fits = (1..=nix::libc::SIGRTMAX()).contains(&number) && signal_exists(number);
-        return if fits { Ok(number) } else { Err(Misread::new(format!("there is no signal {number}"))) };
+        return if fits {
+            Ok(number)
+        } else {
+            Err(Misread::new(format!("there is no signal {number}")))
+        };
     }
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     if let Some(number) = parse_real_time(name) {
@@ -35,8 +44,8 @@ pub fn signal(text: &str) -> Result<i32, Misread> {
     })
 }
 
-/// Returns `false` for the numbers between the standard and the real-time signals, which the C library
-/// reserves.
+/// Returns `false` for the numbers between the standard and the real-time signals, which the C
+/// library reserves.
 fn signal_exists(number: i32) -> bool {
     Signal::try_from(number).is_ok() || number >= SIGRTMIN
 }

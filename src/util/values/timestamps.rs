@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use jiff::civil::DateTime;
 
-/// The Unix epoch. It is not a `jiff::Timestamp`, because that type cannot hold the last day of the year
-/// 9999.
+/// The Unix epoch. It is not a `jiff::Timestamp`, because that type cannot hold the last day of the
+/// year 9999.
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The last instant of the year 9999.
 const LATEST: Duration = Duration::new(253_402_300_799, 999_999_999);
 
-/// Returns the date and time in UTC. A time after the year 9999 becomes the last instant of that year,
-/// because RFC 3339 cannot express it.
+/// Returns the date and time in UTC. A time after the year 9999 becomes the last instant of that
+/// year, because RFC 3339 cannot express it.
 pub(crate) fn utc(since_epoch: Duration) -> DateTime {
     EPOCH.saturating_add(since_epoch)
 }
@@ -20,8 +20,8 @@ pub(crate) fn utc(since_epoch: Duration) -> DateTime {
 /// Formats a time with this many decimals, such as `2026-11-21T03:12:40.118Z`.
 pub(crate) fn format(since_epoch: Duration, decimals: usize) -> String {
     thread_local! {
-        /// The last two whole seconds that were formatted. The rows of a status mostly share the second of their
-        /// last change, and that of their deadline.
+        /// The last two whole seconds that were formatted. The rows of a status mostly share the
+        /// second of their last change, and that of their deadline.
         static RECENT: RefCell<[Option<(u64, String)>; 2]> = const { RefCell::new([None, None]) };
     }
 
@@ -39,7 +39,11 @@ pub(crate) fn format(since_epoch: Duration, decimals: usize) -> String {
     if decimals > 0 {
         text.push('.');
         let decimals = decimals.min(9) as u32;
-        push_digits(&mut text, since_epoch.subsec_nanos().cast_signed() / 10i32.pow(9 - decimals), decimals);
+        push_digits(
+            &mut text,
+            since_epoch.subsec_nanos().cast_signed() / 10i32.pow(9 - decimals),
+            decimals,
+        );
     }
     text.push('Z');
     text
@@ -71,8 +75,8 @@ fn push_digits(text: &mut String, number: i32, count: u32) {
     text.push(char::from(b'0' + (number % 10) as u8));
 }
 
-/// Parses a timestamp in UTC into milliseconds since the Unix epoch. Returns `None` if it is invalid or
-/// earlier.
+/// Parses a timestamp in UTC into milliseconds since the Unix epoch. Returns `None` if it is
+/// invalid or earlier.
 pub(crate) fn parse(text: &str) -> Option<u64> {
     const SHAPE: &[u8] = b"0000-00-00T00:00:00";
     let text = text.strip_suffix('Z').or_else(|| text.strip_suffix("+00:00"))?;
@@ -82,14 +86,19 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
     if !shape.eq(SHAPE.iter().copied()) || !decimals.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let two = |at: usize| (whole.as_bytes()[at] - b'0') as i8 * 10 + (whole.as_bytes()[at + 1] - b'0') as i8;
+    let two = |at: usize| {
+        (whole.as_bytes()[at] - b'0') as i8 * 10 + (whole.as_bytes()[at + 1] - b'0') as i8
+    };
     let year = i16::from(two(0)) * 100 + i16::from(two(2));
     // A leap second counts as the second before it.
     let second = if two(17) == 60 { 59 } else { two(17) };
     let time = DateTime::new(year, two(5), two(8), two(11), two(14), second, 0).ok()?;
     let seconds = u64::try_from(time.duration_since(EPOCH).as_secs()).ok()?;
-    let millis =
-        decimals.bytes().chain(*b"000").take(3).fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0'));
+    let millis = decimals
+        .bytes()
+        .chain(*b"000")
+        .take(3)
+        .fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0'));
     Some(seconds * 1000 + millis)
 }
 
@@ -109,7 +118,10 @@ mod tests {
     #[test]
     fn a_timestamp_does_not_depend_on_those_before_it() {
         for second in [1, 2, 1, 1, 3, 2, 3, 1] {
-            assert_eq!(format(Duration::from_secs(second), 0), format!("1970-01-01T00:00:0{second}Z"));
+            assert_eq!(
+                format(Duration::from_secs(second), 0),
+                format!("1970-01-01T00:00:0{second}Z")
+            );
         }
     }
 

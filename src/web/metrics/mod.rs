@@ -1,11 +1,11 @@
 //! Exports the status of this host's daemons as OpenMetrics or in the classic Prometheus format.
 //!
-//! No state is kept here. For each scrape, the daemons are queried ([`read`]) and their responses are
-//! formatted ([`text`]). The labels are `tree` and `path`, and a removed child has no series. Counters belong
-//! to the daemon and reset when it restarts.
+//! No state is kept here. For each scrape, the daemons are queried ([`read`]) and their responses
+//! are formatted ([`text`]). The labels are `tree` and `path`, and a removed child has no series.
+//! Counters belong to the daemon and reset when it restarts.
 //!
-//! A daemon from an earlier release or of the small build has no `/v1/usage`, and one outside a cluster has
-//! no `/v1/cluster`. Those metric families are then omitted.
+//! A daemon from an earlier release or of the small build has no `/v1/usage`, and one outside a
+//! cluster has no `/v1/cluster`. Those metric families are then omitted.
 
 mod write;
 
@@ -86,8 +86,8 @@ pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
     })
 }
 
-/// Queries all daemons concurrently. A daemon that hangs or has exited does not affect the results of the
-/// others.
+/// Queries all daemons concurrently. A daemon that hangs or has exited does not affect the results
+/// of the others.
 pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
     let ask = |endpoint: Endpoint| async move {
         match timeout(TIMEOUT, read(&endpoint)).await {
@@ -106,7 +106,8 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
         }
     }
 
-    // The daemon of a subtree also has rows for the supervisors above it, and a series must be unique.
+    // The daemon of a subtree also has rows for the supervisors above it, and a series must be
+    // unique.
     let mut seen = std::collections::HashSet::new();
     for answer in &mut all {
         answer.report.rows.retain(|row| seen.insert(row.path.clone()));
@@ -115,7 +116,10 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
 }
 
 /// Queries an endpoint that not every daemon supports.
-async fn query_optional<T: DeserializeOwned>(endpoint: &Endpoint, uri: &str) -> Result<Option<T>, Problem> {
+async fn query_optional<T: DeserializeOwned>(
+    endpoint: &Endpoint,
+    uri: &str,
+) -> Result<Option<T>, Problem> {
     match client::ask(Method::GET, &endpoint.socket, uri).await {
         Ok(found) => Ok(Some(found)),
         Err(problem) if is_unsupported(&problem) => Ok(None),
@@ -128,8 +132,13 @@ pub fn text(reading: &Told) -> String {
     text_with_absent(reading, &Report::default(), Format::Openmetrics)
 }
 
-/// Like [`text`], and also reports the conditions of the `absent` trees, which no daemon answers for.
-pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, format: Format) -> String {
+/// Like [`text`], and also reports the conditions of the `absent` trees, which no daemon answers
+/// for.
+pub(crate) fn text_with_absent(
+    Told { all, silent }: &Told,
+    absent: &Report,
+    format: Format,
+) -> String {
     let mut page = MetricsWriter::new(format);
     page.family("woodward_up", MetricType::Gauge, "1 if at least one daemon responds.");
     page.sample("", &[], u8::from(!all.is_empty()).into());
@@ -143,7 +152,11 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
     page.sample("", &[], missing as f64);
 
     let daemons = || all.iter().filter(|reading| !reading.daemon.is_for_units());
-    page.family("woodward_daemon", MetricType::Info, "Information about the daemon that runs a tree.");
+    page.family(
+        "woodward_daemon",
+        MetricType::Info,
+        "Information about the daemon that runs a tree.",
+    );
     for reading in daemons() {
         for tree in &reading.daemon.trees {
             page.sample("_info", &[("tree", tree), ("version", &reading.daemon.woodward)], 1.0);
@@ -190,7 +203,10 @@ fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a s
 
 /// Returns the problems of the daemons that have answered, and of the `absent` trees.
 pub(super) fn problems(all: &[DaemonAnswer], absent: &Report) -> AllProblems {
-    all.iter().map(|answer| answer.problems.clone()).chain([AllProblems::of_status(absent)]).collect()
+    all.iter()
+        .map(|answer| answer.problems.clone())
+        .chain([AllProblems::of_status(absent)])
+        .collect()
 }
 
 /// Returns the labels that identify a problem, followed by `more`.
@@ -199,10 +215,12 @@ fn problem_labels<'a>(
     more: &[(&'a str, &'a str)],
 ) -> Vec<(&'a str, &'a str)> {
     let InTree { tree, entry } = problem;
-    [&[("tree", tree.as_str()), ("path", entry.path.as_str()), ("kind", entry.kind.name())], more].concat()
+    [&[("tree", tree.as_str()), ("path", entry.path.as_str()), ("kind", entry.kind.name())], more]
+        .concat()
 }
 
-/// Texts can change while a problem lasts, so they are kept out of the series that alerts are based on.
+/// Texts can change while a problem lasts, so they are kept out of the series that alerts are based
+/// on.
 fn write_problems(page: &mut MetricsWriter, AllProblems { problems, silences }: &AllProblems) {
     page.family("woodward_problem", MetricType::Gauge, "1 for each open problem.");
     for problem in problems {
@@ -218,12 +236,19 @@ fn write_problems(page: &mut MetricsWriter, AllProblems { problems, silences }: 
     );
     for problem in problems {
         let OpenProblem { root, summary, next_step, .. } = &problem.entry;
-        let more =
-            [("root", root.as_str()), ("summary", summary.as_str()), ("next_step", next_step.as_str())];
+        let more = [
+            ("root", root.as_str()),
+            ("summary", summary.as_str()),
+            ("next_step", next_step.as_str()),
+        ];
         page.sample("", &problem_labels(problem, &more), 1.0);
     }
 
-    page.family("woodward_problem_start_time_seconds", MetricType::Gauge, "When an open problem began.");
+    page.family(
+        "woodward_problem_start_time_seconds",
+        MetricType::Gauge,
+        "When an open problem began.",
+    );
     for problem in problems {
         page.sample("", &problem_labels(problem, &[]), problem.entry.since as f64 / 1000.0);
     }
@@ -260,7 +285,11 @@ fn write_alert_channels(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     for reading in all {
         let Some(tree) = reading.daemon.trees.first() else { continue };
         for ChannelStatus { channel, error, .. } in &reading.channels {
-            page.sample("", &[("tree", tree), ("channel", channel)], u8::from(error.is_none()).into());
+            page.sample(
+                "",
+                &[("tree", tree), ("channel", channel)],
+                u8::from(error.is_none()).into(),
+            );
         }
     }
 }
@@ -268,16 +297,26 @@ fn write_alert_channels(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
 fn write_revisions(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let in_effect =
         || all.iter().flat_map(|reading| &reading.revisions).filter(|revision| revision.in_effect);
-    page.family("woodward_revision", MetricType::Gauge, "Number of the revision that is in effect.");
-    in_effect().for_each(|revision| page.sample("", &[("tree", &revision.tree)], revision.number as f64));
-    page.family("woodward_revision_state", MetricType::Gauge, "1 for the state and digest of that revision.");
+    page.family(
+        "woodward_revision",
+        MetricType::Gauge,
+        "Number of the revision that is in effect.",
+    );
+    in_effect()
+        .for_each(|revision| page.sample("", &[("tree", &revision.tree)], revision.number as f64));
+    page.family(
+        "woodward_revision_state",
+        MetricType::Gauge,
+        "1 for the state and digest of that revision.",
+    );
     for Listed { tree, state, digest, .. } in in_effect() {
         page.sample("", &[("tree", tree), ("state", state.name()), ("digest", digest)], 1.0);
     }
 }
 
 fn write_conditions(page: &mut MetricsWriter, all: &[DaemonAnswer], absent: &Report) {
-    let statuses = || all.iter().map(|reading| &reading.report).chain([absent]).flat_map(Report::iter);
+    let statuses =
+        || all.iter().map(|reading| &reading.report).chain([absent]).flat_map(Report::iter);
     page.family(
         "woodward_condition",
         MetricType::Gauge,
@@ -317,7 +356,9 @@ fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     gauge("woodward_child_up", "1 if a service is up or has completed.", &|row| {
         of(row, false).then(|| up(row))
     });
-    gauge("woodward_supervisor_up", "1 if a supervisor is up.", &|row| of(row, true).then(|| up(row)));
+    gauge("woodward_supervisor_up", "1 if a supervisor is up.", &|row| {
+        of(row, true).then(|| up(row))
+    });
     gauge("woodward_held", "1 if automatic restarts are suspended by woodward hold.", &|row| {
         row.held.as_ref().map(|_| 1.0)
     });
@@ -326,11 +367,17 @@ fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         "Restart limit: the most restarts allowed within the limit's time window.",
         &|row| row.limit.map(|limit| limit.intensity.into()),
     );
-    gauge("woodward_restarts_in_period", "Restarts that currently count toward the restart limit.", &|row| {
-        row.limit.map(|limit| limit.used.into())
-    });
+    gauge(
+        "woodward_restarts_in_period",
+        "Restarts that currently count toward the restart limit.",
+        &|row| row.limit.map(|limit| limit.used.into()),
+    );
 
-    page.family("woodward_state", MetricType::Gauge, "1 for the state that a service or supervisor is in.");
+    page.family(
+        "woodward_state",
+        MetricType::Gauge,
+        "1 for the state that a service or supervisor is in.",
+    );
     for row in rows() {
         page.sample("", &labels(&row.path, &[("state", state_label(row.state))]), 1.0);
     }
@@ -341,14 +388,23 @@ fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         "Health checks of a running service, by result.",
     );
     for row in rows() {
-        let Some(Health { good, asked, .. }) = row.health.as_ref().map(|health| health.now()) else {
+        let Some(Health { good, asked, .. }) = row.health.as_ref().map(|health| health.now())
+        else {
             continue;
         };
         page.sample("_total", &labels(&row.path, &[("result", "good")]), good.into());
-        page.sample("_total", &labels(&row.path, &[("result", "missed")]), asked.saturating_sub(good).into());
+        page.sample(
+            "_total",
+            &labels(&row.path, &[("result", "missed")]),
+            asked.saturating_sub(good).into(),
+        );
     }
 
-    page.family("woodward_child_dropped_lines", MetricType::Counter, "Lines of output that were dropped.");
+    page.family(
+        "woodward_child_dropped_lines",
+        MetricType::Counter,
+        "Lines of output that were dropped.",
+    );
     for row in rows().filter(|row| row.kind != Kind::Supervisor) {
         page.sample("_total", &labels(&row.path, &[]), row.dropped_lines as f64);
     }
@@ -369,12 +425,17 @@ fn state_label(state: State) -> &'static str {
 
 fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let children = || all.iter().flat_map(|reading| &reading.usage);
-    page.family("woodward_restarts", MetricType::Counter, "Restarts since the daemon started, by reason.");
+    page.family(
+        "woodward_restarts",
+        MetricType::Counter,
+        "Restarts since the daemon started, by reason.",
+    );
     for child in children() {
-        // Report the common reasons from 0, because `increase()` misses a counter that first appears with the
-        // value 1.
+        // Report the common reasons from 0, because `increase()` misses a counter that first
+        // appears with the value 1.
         let usual = [Restarted::Exit, Restarted::Signal].map(|why| (why, 0));
-        let all: BTreeMap<Restarted, u64> = usual.into_iter().chain(child.restarts.clone()).collect();
+        let all: BTreeMap<Restarted, u64> =
+            usual.into_iter().chain(child.restarts.clone()).collect();
         for (why, times) in all {
             page.sample("_total", &labels(&child.path, &[("reason", why.name())]), times as f64);
         }
@@ -398,10 +459,15 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         "Time from the last start of a service until it was ready.",
         &|child| child.ready_ms.map(|ms| ms as f64 / 1000.0),
     );
-    family("woodward_child_cpu_seconds", counter, "CPU time used by a running service.", &|child| {
-        child.used.as_ref()?.cpu_us.map(seconds)
+    family(
+        "woodward_child_cpu_seconds",
+        counter,
+        "CPU time used by a running service.",
+        &|child| child.used.as_ref()?.cpu_us.map(seconds),
+    );
+    family("woodward_child_cpu_limit", gauge, "CPU limit, in CPUs.", &|child| {
+        child.used.as_ref()?.cpu_max
     });
-    family("woodward_child_cpu_limit", gauge, "CPU limit, in CPUs.", &|child| child.used.as_ref()?.cpu_max);
     family("woodward_child_memory_bytes", gauge, "Memory used by a running service.", &|child| {
         child.used.as_ref()?.memory.map(bytes)
     });
@@ -411,9 +477,12 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     family("woodward_child_tasks", gauge, "Number of processes and threads.", &|child| {
         child.used.as_ref()?.tasks.map(bytes)
     });
-    family("woodward_child_tasks_limit", gauge, "Limit on the number of processes and threads.", &|child| {
-        child.used.as_ref()?.tasks_max.map(bytes)
-    });
+    family(
+        "woodward_child_tasks_limit",
+        gauge,
+        "Limit on the number of processes and threads.",
+        &|child| child.used.as_ref()?.tasks_max.map(bytes),
+    );
 
     page.family(
         "woodward_child_pressure_seconds",
@@ -422,20 +491,26 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     );
     for child in children() {
         let Some(waited) = child.used.as_ref().and_then(|used| used.pressure) else { continue };
-        for (what, us) in [("cpu", waited.cpu_us), ("io", waited.io_us), ("memory", waited.memory_us)] {
+        for (what, us) in
+            [("cpu", waited.cpu_us), ("io", waited.io_us), ("memory", waited.memory_us)]
+        {
             page.sample("_total", &labels(&child.path, &[("resource", what)]), seconds(us));
         }
     }
 }
 
-/// Writes the cluster metrics. They come from the cluster state, so all nodes report the same values except
-/// for their own lease.
+/// Writes the cluster metrics. They come from the cluster state, so all nodes report the same
+/// values except for their own lease.
 fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let Some(report) = all.iter().find_map(|reading| reading.cluster.as_ref()) else { return };
     let sheet = &report.sheet;
     let cluster = ("cluster", sheet.cluster.as_str());
 
-    page.family("woodward_cluster_term", MetricType::Gauge, "Sequence number of a node's current lease.");
+    page.family(
+        "woodward_cluster_term",
+        MetricType::Gauge,
+        "Sequence number of a node's current lease.",
+    );
     for node in &sheet.nodes {
         if let Some(term) = node.term {
             page.sample("", &[cluster, ("node", &node.name)], term as f64);
@@ -450,13 +525,21 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let left = sheet.term.map_or(0, |term| term.left);
     page.sample("", &[cluster, ("node", &sheet.node)], left as f64 / 1000.0);
 
-    page.family("woodward_cluster_node_up", MetricType::Gauge, "1 if heartbeats from a node are arriving.");
+    page.family(
+        "woodward_cluster_node_up",
+        MetricType::Gauge,
+        "1 if heartbeats from a node are arriving.",
+    );
     for node in &sheet.nodes {
         let alive = u8::from(node.state == Seen::Alive);
         page.sample("", &[cluster, ("node", &node.name)], alive.into());
     }
 
-    page.family("woodward_cluster_group_up", MetricType::Gauge, "1 if a failover group is up on some node.");
+    page.family(
+        "woodward_cluster_group_up",
+        MetricType::Gauge,
+        "1 if a failover group is up on some node.",
+    );
     for part in &sheet.groups {
         page.sample("", &[cluster, ("group", &part.group)], u8::from(sheet.is_up(part)).into());
     }
@@ -491,14 +574,19 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "Fencing token of a failover group, on the node that runs it.",
     );
-    let owned = |part: &'_ Part| part.node.clone().map(|node| (part.group.clone(), node, part.epoch));
+    let owned =
+        |part: &'_ Part| part.node.clone().map(|node| (part.group.clone(), node, part.epoch));
     for (group, node, epoch) in sheet.groups.iter().filter_map(owned) {
         page.sample("", &[cluster, ("group", &group), ("node", &node)], epoch as f64);
     }
 
     page.family("woodward_cluster_store_up", MetricType::Gauge, "1 if an etcd member is usable.");
     for member in &sheet.store {
-        page.sample("", &[cluster, ("member", &member.member)], u8::from(member.fault.is_none()).into());
+        page.sample(
+            "",
+            &[cluster, ("member", &member.member)],
+            u8::from(member.fault.is_none()).into(),
+        );
     }
 
     page.family(

@@ -31,7 +31,10 @@ fn responses(path: &str) -> Told {
     };
     Told {
         all: vec![answer],
-        silent: Some(Problem::with_code(Code::TryAgain, "cannot hear from another\nnor from a third")),
+        silent: Some(Problem::with_code(
+            Code::TryAgain,
+            "cannot hear from another\nnor from a third",
+        )),
     }
 }
 
@@ -81,11 +84,14 @@ fn without_a_daemon_woodward_up_is_zero() {
 #[cfg(feature = "web")]
 #[test]
 fn the_accept_header_chooses_the_format() {
-    let prometheus_2 = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
+    let prometheus_2 =
+        "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
     for accept in ["", "*/*", prometheus_2] {
         assert_eq!(Format::accepted_by(accept), Format::Openmetrics, "{accept}");
     }
-    for accept in ["text/plain", "text/plain;version=0.0.4;q=0.7, application/openmetrics-text; q=0.3"] {
+    for accept in
+        ["text/plain", "text/plain;version=0.0.4;q=0.7, application/openmetrics-text; q=0.3"]
+    {
         assert_eq!(Format::accepted_by(accept), Format::Prometheus, "{accept}");
     }
 }

@@ -17,9 +17,12 @@ impl Format {
     #[cfg(feature = "web")]
     pub(crate) fn accepted_by(accept: &str) -> Format {
         let quality = |wanted: &str| {
-            let ranges = accept.split(',').map(|range| range.split(';').map(str::trim).collect::<Vec<_>>());
+            let ranges =
+                accept.split(',').map(|range| range.split(';').map(str::trim).collect::<Vec<_>>());
             let matching = ranges.filter(|parts| parts[0].eq_ignore_ascii_case(wanted));
-            let of = |parts: Vec<&str>| parts.iter().find_map(|part| part.strip_prefix("q=")?.parse().ok());
+            let of = |parts: Vec<&str>| {
+                parts.iter().find_map(|part| part.strip_prefix("q=")?.parse().ok())
+            };
             matching.map(|parts| of(parts).unwrap_or(1.0)).fold(0.0, f32::max)
         };
         if quality("text/plain") > quality("application/openmetrics-text") {
@@ -83,7 +86,8 @@ impl MetricsWriter {
         };
         self.name = name;
         if self.format == Format::Prometheus {
-            // The classic format names a family like its samples, and does not escape quotes in a help text.
+            // The classic format names a family like its samples, and does not escape quotes in a
+            // help text.
             let about = escaped(about).replace("\\\"", "\"");
             self.head = format!("# HELP {name}{suffix} {about}\n# TYPE {name}{suffix} {kind}\n");
             return;
@@ -102,8 +106,10 @@ impl MetricsWriter {
         self.text.push_str(self.name);
         self.text.push_str(suffix);
         if !labels.is_empty() {
-            let labels: Vec<String> =
-                labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
+            let labels: Vec<String> = labels
+                .iter()
+                .map(|(name, value)| format!("{name}=\"{}\"", escaped(value)))
+                .collect();
             let _ = write!(self.text, "{{{}}}", labels.join(","));
         }
         let _ = writeln!(self.text, " {value}");

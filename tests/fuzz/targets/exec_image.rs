@@ -1,3 +1,6 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(woodward_keeper::fuzz::exec_image, data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(
+    woodward_keeper::fuzz::exec_image,
+    data
+));

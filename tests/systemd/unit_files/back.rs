@@ -65,7 +65,11 @@ fn graph_requesting(plan: &Plan, unit: Option<&str>) -> UnitGraph {
     for (n, (name, text)) in
         files.iter().flat_map(|file| spelled::out(&file.name, &file.text).into_iter().enumerate())
     {
-        search_path.put(if n == 0 { directory } else { beside }, name, Entry::Text(text.into_bytes().into()));
+        search_path.put(
+            if n == 0 { directory } else { beside },
+            name,
+            Entry::Text(text.into_bytes().into()),
+        );
     }
     let names = files.into_iter().map(|file| file.name);
     let names: Vec<String> = names.filter(|name| unit.is_none_or(|unit| unit == name)).collect();
@@ -76,18 +80,20 @@ fn graph_requesting(plan: &Plan, unit: Option<&str>) -> UnitGraph {
 fn describe_plan(plan: &Plan) -> String {
     let mut out = String::new();
     describe_supervisor(plan, &plan.tree.id, &plan.tree.root, &mut out);
-    // Ignore `/usr/bin/env`, which either the tree or the generated unit may add to look up a program in
-    // `PATH`.
+    // Ignore `/usr/bin/env`, which either the tree or the generated unit may add to look up a
+    // program in `PATH`.
     out.replace("[\"/usr/bin/env\", ", "[")
 }
 
 fn describe_supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut String) {
     let list = children(spec);
     let names: Vec<&str> = list.iter().map(|child| &*child.id).collect();
-    // A child that is never restarted, or has its own restart limit, does not count toward the supervisor's.
+    // A child that is never restarted, or has its own restart limit, does not count toward the
+    // supervisor's.
     let own = |child: &Child| matches!(&child.kind, Kind::Worker(worker) if worker.limit.is_some());
     let counts = list.iter().any(|child| child.restart != Restart::Temporary && !own(child));
-    let limits = if counts { format!("{} in {}s", spec.intensity, spec.period) } else { "none".into() };
+    let limits =
+        if counts { format!("{} in {}s", spec.intensity, spec.period) } else { "none".into() };
     writeln!(out, "{path}: {names:?}, waves {:?}, {limits}, {:?}", waves(spec), spec.retry_after)
         .expect("text");
     // A temporary child's exit restarts no sibling, so it cannot reveal the strategy.
@@ -102,8 +108,12 @@ fn describe_supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut Str
         }
     }
     let significant = list.iter().filter(|child| child.significant).count();
-    writeln!(out, "  {significant} significant, {:?}", (significant > 1).then_some(spec.auto_shutdown))
-        .expect("text");
+    writeln!(
+        out,
+        "  {significant} significant, {:?}",
+        (significant > 1).then_some(spec.auto_shutdown)
+    )
+    .expect("text");
     // Only a worker can fail its first start.
     let fails = list.iter().any(|child| matches!(child.kind, Kind::Worker(_)));
     writeln!(out, "  {:?}", fails.then_some(spec.initial_start)).expect("text");
@@ -136,8 +146,12 @@ fn describe_child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
     if spec.restart == Restart::Temporary {
         ends.force.clear();
     }
-    writeln!(out, "  {:?} {shutdown} {ends:?} {:?} {:?}", worker.oneshot, worker.limit, worker.essential)
-        .expect("text");
+    writeln!(
+        out,
+        "  {:?} {shutdown} {ends:?} {:?} {:?}",
+        worker.oneshot, worker.limit, worker.essential
+    )
+    .expect("text");
     writeln!(
         out,
         "  {:?} {:?} {:?}",
@@ -146,22 +160,27 @@ fn describe_child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
         made.ready
     )
     .expect("text");
-    writeln!(out, "  {:?} {:?} {:?}", made.command, made.command_on_restart, made.environment).expect("text");
+    writeln!(out, "  {:?} {:?} {:?}", made.command, made.command_on_restart, made.environment)
+        .expect("text");
     writeln!(
         out,
         "  {:?} {:?} {:?} {:?}",
         made.before_start, made.after_ready, made.after_stop, made.directories
     )
     .expect("text");
-    writeln!(out, "  {:?} {:?} {:?} {:?}", made.identity, made.working_directory, made.stop, made.reload)
-        .expect("text");
+    writeln!(
+        out,
+        "  {:?} {:?} {:?} {:?}",
+        made.identity, made.working_directory, made.stop, made.reload
+    )
+    .expect("text");
     writeln!(out, "  {:?}", made.stop_wait).expect("text");
     writeln!(out, "  {:?} {:?} {:?} {:?}", made.health, made.resources, made.listen, made.lazy)
         .expect("text");
 }
 
-/// Returns the lint findings, skipped lines and differences from a plan's round trip, or `None` if there are
-/// none.
+/// Returns the lint findings, skipped lines and differences from a plan's round trip, or `None` if
+/// there are none.
 fn differences(name: &str, plan: &Plan) -> Option<String> {
     let graph = graph(plan);
     // A tree may deliberately ask for these pitfalls.
@@ -169,7 +188,10 @@ fn differences(name: &str, plan: &Plan) -> Option<String> {
     let found = lint(&graph).into_iter().filter(|finding| !asked.contains(&finding.pitfall.name));
     let found: Vec<String> = found.map(|finding| finding.to_string()).collect();
     let imported = import::import(&graph, None).expect("there are services");
-    let left = imported.left.iter().map(|left| format!("left: {}: {}={}", left.unit, left.key, left.value));
+    let left = imported
+        .left
+        .iter()
+        .map(|left| format!("left: {}: {}={}", left.unit, left.key, left.value));
     let (before, after) = (describe_plan(plan), describe_plan(&plan_of(&imported.text)));
     let pairs = before.lines().zip(after.lines()).filter(|(a, b)| a != b);
     let lines = pairs.take(3).map(|(a, b)| format!("- {a}\n+ {b}"));
@@ -195,8 +217,8 @@ fn an_external_child_survives_a_round_trip_through_units() {
 
 #[test]
 fn acs_trees_become_one_unit_for_each_service_by_default() {
-    let imported =
-        ["gas01", "dome01"].map(|host| format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"));
+    let imported = ["gas01", "dome01"]
+        .map(|host| format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"));
     for file in imported.iter().map(String::as_str).chain(["supervisors/acs-real.toml"]) {
         let options = Options { mode: Mode::Auto, ..options() };
         let choices = units::generate(&plan(&repository(file)), &options).expect("units").choices;
@@ -207,7 +229,8 @@ fn acs_trees_become_one_unit_for_each_service_by_default() {
 #[test]
 fn importing_only_the_root_unit_gives_the_whole_tree() {
     let worker = |id: &str| format!("[[child.child]]\nid = {id:?}\ncommand = \"/bin/sleep 1\"\n");
-    let plan = plan_of(&format!("id = \"t\"\n[[child]]\nid = \"s\"\n{}{}", worker("a"), worker("b")));
+    let plan =
+        plan_of(&format!("id = \"t\"\n[[child]]\nid = \"s\"\n{}{}", worker("a"), worker("b")));
     let tree = |unit| import::import(&graph_requesting(&plan, unit), None).expect("a tree").text;
     for unit in ["t.service", "t.target"] {
         assert_eq!(tree(Some(unit)), tree(None), "{unit}");
@@ -228,7 +251,10 @@ stderr = { file = "/var/log/errors.log", user = "games", mode = "0600" }
     );
     for unit in [None, Some("t.target")] {
         let text = import::import(&graph_requesting(&plan, unit), None).expect("a tree").text;
-        assert!(text.contains(r#"output = { file = "/var/log/out.log", group = "adm" }"#), "{text}");
+        assert!(
+            text.contains(r#"output = { file = "/var/log/out.log", group = "adm" }"#),
+            "{text}"
+        );
         let errors = r#"stderr = { file = "/var/log/errors.log", user = "games", mode = "0600" }"#;
         assert!(text.contains(errors), "{text}");
     }
@@ -262,7 +288,8 @@ fn optional_after_survives_a_round_trip_through_units() {
     ] {
         for more in [String::new(), service("c", "after = ['a']\noptional_after = ['b']")] {
             let later = service("b", "optional_after = ['a']");
-            let plan = plan_of(&format!("id = 't'\norder = 'dependencies'\n{earlier}{later}{more}"));
+            let plan =
+                plan_of(&format!("id = 't'\norder = 'dependencies'\n{earlier}{later}{more}"));
 
             let imported = import::import(&graph(&plan), None).expect("a tree");
             assert_eq!(imported.left, []);

@@ -23,14 +23,16 @@ fn a_typical_service_imports_completely_and_keeps_its_protection() {
          [Service]\nType=exec\nRestart=on-abnormal\nProtectSystem=full\nReadWritePaths=/run\nIgnoreSIGPIPE=no\n\
          ExecStart=/bin/sh -c 'echo run >>/run/runs; touch /etc/written /usr/written; exit 3'\n\
          [Install]\nWantedBy=multi-user.target\n";
-    let bed = Systemd::with("", |_, units| fs::write(units.join("a.service"), unit).expect("written"));
+    let bed =
+        Systemd::with("", |_, units| fs::write(units.join("a.service"), unit).expect("written"));
     bed.sh("woodward units import a.service -o /run/t.toml");
     bed.sh("systemd-run woodward run /run/t.toml");
     bed.wait("woodward status | grep -q parked");
     assert_eq!(bed.sh("cat /run/runs; find /etc /usr -maxdepth 1 -name written"), "run");
 }
 
-/// Runs one comparison of `implicit.py`. `files` are further files of the repository, each with its new name.
+/// Runs one comparison of `implicit.py`. `files` are further files of the repository, each with its
+/// new name.
 fn compare_process_environments(manager: &str, files: &[(&str, &str)]) {
     let own = [
         ("tests/systemd/unit_files/implicit.py", "implicit.py"),
@@ -59,7 +61,9 @@ fn imported_jobs_get_the_process_environment_of_cron() {
     let installed = Command::new(repository("tests/imports/install")).status();
     assert!(installed.expect("the script can be started").success(), "cannot unpack cron");
 
-    let files =
-        [("target/imports/cron/usr/sbin/cron", "cron"), ("target/imports/cron/etc/pam.d/cron", "cron.pam")];
+    let files = [
+        ("target/imports/cron/usr/sbin/cron", "cron"),
+        ("target/imports/cron/etc/pam.d/cron", "cron.pam"),
+    ];
     compare_process_environments("cron", &files);
 }

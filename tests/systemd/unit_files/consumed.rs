@@ -1,5 +1,5 @@
-//! Tests that `units import` drops no line in silence: an unknown line is reported, and a changed value changes
-//! the tree or the report.
+//! Tests that `units import` drops no line in silence: an unknown line is reported, and a changed
+//! value changes the tree or the report.
 
 use woodward::units::read::import::{self, Imported};
 use woodward::units::read::load::Entry;
@@ -8,8 +8,8 @@ use woodward::units::{Release, manifest};
 
 const RELEASE: Release = Release(257);
 
-/// Units in which `# NAME` begins each file. A line `KEY=VALUE | OTHER` also gives a value that means something
-/// else.
+/// Units in which `# NAME` begins each file. A line `KEY=VALUE | OTHER` also gives a value that
+/// means something else.
 const SAMPLE: &str = "\
 # shop.target
 [Unit]
@@ -139,15 +139,18 @@ fn import_files(files: impl IntoIterator<Item = (String, String)>) -> Imported {
         names.extend((!name.contains('/')).then(|| name.clone()));
         search_path.put(directory, name, Entry::Text(text.into_bytes().into()));
     }
-    import::import(&UnitGraph::new(&search_path, &names, RELEASE), None).expect("there are services")
+    import::import(&UnitGraph::new(&search_path, &names, RELEASE), None)
+        .expect("there are services")
 }
 
 /// Imports the sample with its line `at` replaced by what `change` makes of it.
 fn import_changed(at: usize, change: impl Fn(&str) -> String) -> Imported {
     let lines = SAMPLE.lines().map(|line| line.split(" | ").next().unwrap_or(line)).enumerate();
-    let text: String =
-        lines.map(|(n, line)| if n == at { change(line) } else { line.to_owned() } + "\n").collect();
-    let files = text.split("# ").skip(1).map(|file| file.split_once('\n').expect("a name and a text"));
+    let text: String = lines
+        .map(|(n, line)| if n == at { change(line) } else { line.to_owned() } + "\n")
+        .collect();
+    let files =
+        text.split("# ").skip(1).map(|file| file.split_once('\n').expect("a name and a text"));
     import_files(files.map(|(name, text)| (name.to_owned(), text.to_owned())))
 }
 
@@ -162,7 +165,10 @@ fn an_unknown_line_is_reported_at_every_position() {
     for (at, before) in SAMPLE.lines().enumerate() {
         for added in ["Unknown=no", "a line without a value"] {
             let left = import_changed(at, |line| format!("{line}\n{added}")).left;
-            assert!(left.iter().any(|left| added.starts_with(&left.key)), "{added} after {before}: {left:?}");
+            assert!(
+                left.iter().any(|left| added.starts_with(&left.key)),
+                "{added} after {before}: {left:?}"
+            );
         }
     }
 }
@@ -198,8 +204,11 @@ fn every_key_that_systemd_knows_is_carried_over_or_reported() {
         };
         let original = with("");
         for section in ["Unit", own, "Install"] {
-            let lines = keys::known(section, RELEASE).map(|key| format!("[{section}]\n{key}=nonsense"));
-            silent.extend(lines.filter(|line| with(line) == original).map(|line| format!("{name}: {line}")));
+            let lines =
+                keys::known(section, RELEASE).map(|key| format!("[{section}]\n{key}=nonsense"));
+            silent.extend(
+                lines.filter(|line| with(line) == original).map(|line| format!("{name}: {line}")),
+            );
         }
     }
     assert!(silent.is_empty(), "{silent:#?}");
@@ -207,9 +216,11 @@ fn every_key_that_systemd_knows_is_carried_over_or_reported() {
 
 #[test]
 fn a_unit_that_a_tree_cannot_represent_is_reported() {
-    for (name, text) in
-        [("srv.mount", "[Mount]\nWhat=x\n"), ("b.socket", "[Socket]\nListenStream=80\n"), ("b.service", "")]
-    {
+    for (name, text) in [
+        ("srv.mount", "[Mount]\nWhat=x\n"),
+        ("b.socket", "[Socket]\nListenStream=80\n"),
+        ("b.service", ""),
+    ] {
         let files = [("a.service", "[Service]\nExecStart=/bin/a\n"), (name, text)];
         let left = import_files(files.map(|(name, text)| (name.to_owned(), text.to_owned()))).left;
         assert!(!left.is_empty() && left.iter().all(|left| left.unit == name), "{name}: {left:?}");
@@ -222,7 +233,11 @@ fn a_drop_in_or_an_edit_of_a_generated_unit_is_reported() {
         "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"/bin/a /dev/stderr\"\noutput = { file = \"/var/log/a\" }\n",
     );
     let options = super::back::options();
-    let files = manifest::files(&plan, &options, &woodward::units::generate(&plan, &options).expect("units"));
+    let files = manifest::files(
+        &plan,
+        &options,
+        &woodward::units::generate(&plan, &options).expect("units"),
+    );
     let import = |edited: &str, drop_in: Option<(String, String)>| {
         let texts = files.iter().flat_map(|file| {
             let edit = if file.name == edited { "[Unit]\nAfter=other.service" } else { "[Unit]" };
@@ -232,12 +247,19 @@ fn a_drop_in_or_an_edit_of_a_generated_unit_is_reported() {
     };
     let unchanged = import("", None);
     assert_eq!(unchanged.left, []);
-    assert!(unchanged.text.contains("command = [\"/bin/a\", \"/dev/stderr\"]"), "{}", unchanged.text);
+    assert!(
+        unchanged.text.contains("command = [\"/bin/a\", \"/dev/stderr\"]"),
+        "{}",
+        unchanged.text
+    );
     for name in files.iter().map(|file| &file.name) {
         assert!(import(name, None).left.iter().any(|left| left.unit == *name), "an edit of {name}");
         for line in ["[Unit]\nRequires=other.service", "[Service]\nSlice=other.slice"] {
             let left = import("", Some((format!("{name}.d/local.conf"), line.to_owned()))).left;
-            assert!(left.iter().any(|left| left.value.starts_with("other.")), "{name}: {line}: {left:?}");
+            assert!(
+                left.iter().any(|left| left.value.starts_with("other.")),
+                "{name}: {line}: {left:?}"
+            );
         }
     }
 }

@@ -28,11 +28,17 @@ struct Case {
 
 /// Returns a service that runs forever.
 fn unit(name: &str, unit: &str, service: &str) -> String {
-    format!("# {name}\n[Unit]\n{unit}\n[Service]\nType=exec\nExecStart=/bin/sleep 1000\n{service}\n")
+    format!(
+        "# {name}\n[Unit]\n{unit}\n[Service]\nType=exec\nExecStart=/bin/sleep 1000\n{service}\n"
+    )
 }
 
 fn provider(more: &str) -> String {
-    unit("p.service", "StartLimitIntervalSec=0", &format!("Restart=always\nRestartSec=200ms\n{more}"))
+    unit(
+        "p.service",
+        "StartLimitIntervalSec=0",
+        &format!("Restart=always\nRestartSec=200ms\n{more}"),
+    )
 }
 
 const CRASH: &str = "systemctl kill --kill-whom=main -s KILL p";
@@ -73,7 +79,11 @@ fn cases() -> Vec<Case> {
                 "p.service",
                 "",
                 "Restart=always\nRestartSec=200ms\nExecStartPre=/bin/sh -c '[ -e /run/second ] || { : >/run/second; exit 1; }'",
-            ) + &unit("d.service", "Requires=p.service\nAfter=p.service\nStartLimitIntervalSec=0", ""),
+            ) + &unit(
+                "d.service",
+                "Requires=p.service\nAfter=p.service\nStartLimitIntervalSec=0",
+                "",
+            ),
             "true",
             "is p active && is d inactive && sleep 0.5 && is d inactive",
         ),
@@ -90,11 +100,17 @@ fn cases() -> Vec<Case> {
         ),
         case(
             "upholds-undoes-stop",
-            unit("p.service", "", "") + &unit("d.service", "Upholds=p.service\nAfter=p.service", ""),
+            unit("p.service", "", "")
+                + &unit("d.service", "Upholds=p.service\nAfter=p.service", ""),
             "systemctl stop p",
             "is p active",
         ),
-        case("stops-unneeded", unit("d.service", "StopWhenUnneeded=yes", ""), "true", "is d inactive"),
+        case(
+            "stops-unneeded",
+            unit("d.service", "StopWhenUnneeded=yes", ""),
+            "true",
+            "is d inactive",
+        ),
         case(
             "order-missing",
             unit(
@@ -193,7 +209,11 @@ fn cases() -> Vec<Case> {
         ),
         case(
             "dollar-taken-from-shell",
-            unit("d.service", "", "ExecStartPost=/bin/sh -c 'for f in a b; do echo x${f} >/run/last; done'"),
+            unit(
+                "d.service",
+                "",
+                "ExecStartPost=/bin/sh -c 'for f in a b; do echo x${f} >/run/last; done'",
+            ),
             "true",
             "[ $(cat /run/last) = x ]",
         ),
@@ -206,7 +226,8 @@ fn cases() -> Vec<Case> {
         ),
         case(
             "refused",
-            "# d.service\n[Service]\nType=oneshot\nRestart=always\nExecStart=/bin/true\n".to_owned(),
+            "# d.service\n[Service]\nType=oneshot\nRestart=always\nExecStart=/bin/true\n"
+                .to_owned(),
             "true",
             "[ $(systemctl show -P LoadState d) = bad-setting ]",
         ),
@@ -252,7 +273,8 @@ fn load(bed: &mut Bed, units: &[(String, String)]) {
 
 fn wait(bed: &mut Bed, condition: &str) -> bool {
     let deadline = wait::Deadline::long();
-    while !bed.sh_unchecked(&format!("{{ {condition}; }} >/dev/null && echo yes")).ends_with("yes") {
+    while !bed.sh_unchecked(&format!("{{ {condition}; }} >/dev/null && echo yes")).ends_with("yes")
+    {
         if deadline.has_passed() {
             return false;
         }
@@ -271,13 +293,17 @@ fn the_effects_that_lint_predicts_really_happen() {
     let mut wrong = Vec::new();
     for case in cases() {
         let units = split(&case.units);
-        let found: Vec<&str> = lint(&graph(&units)).iter().map(|finding| finding.pitfall.name).collect();
+        let found: Vec<&str> =
+            lint(&graph(&units)).iter().map(|finding| finding.pitfall.name).collect();
         if !found.contains(&case.pitfall) {
             wrong.push(format!("{}: found {found:?} only", case.pitfall));
         }
         load(&mut bed, &units);
-        let last =
-            units.iter().map(|(name, _)| &**name).find(|name| *name == "d.service").unwrap_or("p.service");
+        let last = units
+            .iter()
+            .map(|(name, _)| &**name)
+            .find(|name| *name == "d.service")
+            .unwrap_or("p.service");
         // These units are faulty on purpose.
         bed.sh_unchecked(&format!("systemctl start {last}"));
         bed.sh_unchecked(case.event);
@@ -291,8 +317,8 @@ fn the_effects_that_lint_predicts_really_happen() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// For each kind of dependency, with and without a restart delay, checks that a crash has the effect that the
-/// importer predicts.
+/// For each kind of dependency, with and without a restart delay, checks that a crash has the
+/// effect that the importer predicts.
 #[test]
 fn a_crash_restarts_the_units_that_import_predicts() {
     let mut bed = Bed::up();
@@ -309,7 +335,11 @@ fn a_crash_restarts_the_units_that_import_predicts() {
                     &format!("{key}=p.service\nAfter=p.service\nStartLimitIntervalSec=0"),
                     "",
                 )
-                + &unit("e.service", "PartOf=d.service\nAfter=d.service\nStartLimitIntervalSec=0", "")),
+                + &unit(
+                    "e.service",
+                    "PartOf=d.service\nAfter=d.service\nStartLimitIntervalSec=0",
+                    "",
+                )),
         );
         let graph = graph(&units);
         let at = |name: &str| graph.find(name).expect("it is there");
@@ -349,24 +379,31 @@ fn parsed_values_match_what_systemctl_shows() {
     let (mut wrong, mut compared) = (Vec::new(), 0);
     for name in names.iter().filter(|name| !name.contains("@.")) {
         let Some(unit) = search_path.load(name).filter(|unit| !unit.masked) else { continue };
-        let output =
-            bed.sh(&format!("systemctl show -p FragmentPath -p ExecStart -p Environment -p Restart {name}"));
-        if !output.contains(&format!("lib/systemd/system/{name}\n")) && !output.ends_with(&format!("/{name}"))
+        let output = bed.sh(&format!(
+            "systemctl show -p FragmentPath -p ExecStart -p Environment -p Restart {name}"
+        ));
+        if !output.contains(&format!("lib/systemd/system/{name}\n"))
+            && !output.ends_with(&format!("/{name}"))
         {
             continue;
         }
         for line in output.lines().filter_map(|line| line.strip_prefix("ExecStart=")) {
-            let argv = line.split_once("argv[]=").and_then(|(_, rest)| rest.split_once(" ; ignore_errors"));
+            let argv = line
+                .split_once("argv[]=")
+                .and_then(|(_, rest)| rest.split_once(" ; ignore_errors"));
             let Some((argv, _)) = argv else { continue };
             let ours = unit.commands("Service", "ExecStart");
             let shown = |argv: &[woodward::units::read::Word]| {
-                let words: Vec<String> = argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
+                let words: Vec<String> =
+                    argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
                 words.join(" ")
             };
             // Host specifiers are not expanded here, so such lines cannot be compared.
             let unknown = |text: &str| text.contains('%');
             compared += 1;
-            if !ours.iter().any(|(_, command)| shown(&command.argv) == argv || unknown(&shown(&command.argv)))
+            if !ours
+                .iter()
+                .any(|(_, command)| shown(&command.argv) == argv || unknown(&shown(&command.argv)))
             {
                 wrong.push(format!("{name}: {argv}"));
             }

@@ -34,7 +34,11 @@ fn search_path(path: &Path) -> SearchPath {
                 let target = fs::read_link(entry.path()).expect("a link");
                 search_path.put(directory, name, Entry::Link(target.display().to_string()));
             } else {
-                search_path.put(directory, name, Entry::Text(fs::read(entry.path()).expect("read").into()));
+                search_path.put(
+                    directory,
+                    name,
+                    Entry::Text(fs::read(entry.path()).expect("read").into()),
+                );
             }
         }
     }
@@ -55,7 +59,8 @@ fn every_unit_of_this_machine_is_read_without_an_error() {
     for unit in &units {
         output.extend(unit.diagnostics.iter().chain(&unit.problems()).map(ToString::to_string));
         assert!(!unit.refused, "{output:?}");
-        let unknown = unit.assignments.iter().filter_map(|a| keys::check(&unit.name.kind, a, release()));
+        let unknown =
+            unit.assignments.iter().filter_map(|a| keys::check(&unit.name.kind, a, release()));
         output.extend(unknown.filter(|d| d.severity != Severity::Host).map(|d| d.to_string()));
     }
     output.sort();
@@ -68,9 +73,10 @@ fn lint_has_no_false_findings_in_the_units_of_this_machine() {
     let search_path = search_path(Path::new(STOCK));
     let names: Vec<String> = search_path.units(0).map(str::to_owned).collect();
     let found = lint(&UnitGraph::new(&search_path, &names, release()));
-    // Each of these was confirmed: the units have no stop timeout, leave processes behind, give up after five
-    // quick failures, start without a network (rc-local), have their start limit where systemd before 229 read
-    // it (docker), stay down after the first failure of a required unit (rescue-ssh), or do not wait for one (cockpit).
+    // Each of these was confirmed: the units have no stop timeout, leave processes behind, give up
+    // after five quick failures, start without a network (rc-local), have their start limit
+    // where systemd before 229 read it (docker), stay down after the first failure of a
+    // required unit (rescue-ssh), or do not wait for one (cockpit).
     let true_ones = [
         "kill-mode-process",
         "limit-at-once",
@@ -101,7 +107,8 @@ fn every_pitfall_is_documented() {
     }
 }
 
-/// Imports the manually written units of a real deployment, and checks the tree and the strategies found.
+/// Imports the manually written units of a real deployment, and checks the tree and the strategies
+/// found.
 #[test]
 fn a_deployment_becomes_a_tree_that_can_be_run() {
     let search_path = search_path(&crate::support::bed::repository("tests/systemd/unit_files/acs"));

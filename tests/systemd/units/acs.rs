@@ -1,7 +1,8 @@
-//! Runs the mini-ACS, fourteen real CORBA processes, under a real systemd: as native or plain units, and as one
-//! supervised unit.
+//! Runs the mini-ACS, fourteen real CORBA processes, under a real systemd: as native or plain
+//! units, and as one supervised unit.
 //!
-//! These tests need what `examples/mini-acs/install` installs. Without it they fail instead of being skipped.
+//! These tests need what `examples/mini-acs/install` installs. Without it they fail instead of
+//! being skipped.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -102,8 +103,10 @@ impl Acs {
     /// Returns the number of containers that are logged in at the manager.
     fn logged_in(&mut self) -> usize {
         let miniacs = repository("examples/mini-acs/miniacs.py");
-        let output =
-            self.0.sh(&format!("ACS_INSTANCE=2 python3 {} ctl containers 2>/dev/null", miniacs.display()));
+        let output = self.0.sh(&format!(
+            "ACS_INSTANCE=2 python3 {} ctl containers 2>/dev/null",
+            miniacs.display()
+        ));
         output.lines().filter(|line| line.contains("Container")).count()
     }
 
@@ -114,11 +117,12 @@ impl Acs {
         }
     }
 
-    /// Waits until no process of the mini-ACS is left. systemd considers a unit stopped once its cgroup is
-    /// empty, which is slightly before the last process disappears.
+    /// Waits until no process of the mini-ACS is left. systemd considers a unit stopped once its
+    /// cgroup is empty, which is slightly before the last process disappears.
     fn wait_until_nothing_is_left(&mut self) {
         self.wait("nothing to be left", |bed| {
-            bed.sh_unchecked("ps -eo comm=,args= | grep -E '^(omni|miniC|python3|woodward)'").is_empty()
+            bed.sh_unchecked("ps -eo comm=,args= | grep -E '^(omni|miniC|python3|woodward)'")
+                .is_empty()
         });
     }
 }
@@ -153,7 +157,8 @@ fn check_units_of_services(flag: &str, top: &str) {
     acs.wait_until_all_have_logged_in();
 
     for (part, _) in SERVICES {
-        let expected = if part == "logging/channel" { vec![part, "logging/logger"] } else { vec![part] };
+        let expected =
+            if part == "logging/channel" { vec![part, "logging/logger"] } else { vec![part] };
         assert_eq!(acs.restarted_by_kill_of(part), expected, "{part} was killed");
     }
     acs.wait_until_all_have_logged_in();
@@ -178,16 +183,21 @@ fn generations(bed: &mut Bed) -> BTreeMap<String, u64> {
     let rows: Vec<serde_json::Value> =
         serde_json::from_str(&output).unwrap_or_else(|e| panic!("{e}: {output}"));
     let rows = rows.into_iter().filter(|row| row["kind"] == "service");
-    let named = |row: &serde_json::Value| row["path"].as_str().map(|path| path.replacen("acs/", "", 1));
-    rows.map(|row| (named(&row).expect("a path"), row["generation"].as_u64().expect("a generation")))
-        .collect()
+    let named =
+        |row: &serde_json::Value| row["path"].as_str().map(|path| path.replacen("acs/", "", 1));
+    rows.map(|row| {
+        (named(&row).expect("a path"), row["generation"].as_u64().expect("a generation"))
+    })
+    .collect()
 }
 
 #[test]
 fn the_mini_acs_runs_as_one_supervised_unit() {
     let mut acs = Acs::rendered("--mode=supervised");
     acs.0.sh("systemctl start acs.service");
-    acs.wait("woodward to be up", |bed| bed.sh_unchecked("woodward is-up > /dev/null && echo up") == "up");
+    acs.wait("woodward to be up", |bed| {
+        bed.sh_unchecked("woodward is-up > /dev/null && echo up") == "up"
+    });
     let before = generations(&mut acs.0);
     assert!(SERVICES.iter().all(|(part, _)| before.contains_key(*part)), "{before:?}");
     acs.wait_until_all_have_logged_in();
@@ -202,7 +212,11 @@ fn the_mini_acs_runs_as_one_supervised_unit() {
     let new: Vec<&str> =
         before.keys().map(String::as_str).filter(|part| now[*part] != before[*part]).collect();
     assert_eq!(new, ["logging/channel", "logging/logger"]);
-    assert_eq!(acs.0.sh("systemctl show -P MainPID acs.service"), unit_before, "it is the same woodward");
+    assert_eq!(
+        acs.0.sh("systemctl show -P MainPID acs.service"),
+        unit_before,
+        "it is the same woodward"
+    );
 
     acs.0.sh("systemctl stop acs.service");
     acs.wait_until_nothing_is_left();

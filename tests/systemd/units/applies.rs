@@ -1,5 +1,6 @@
-//! Deploys the same random releases with `woodward apply` and with `units apply`. The services record what
-//! they run, and both sides are judged by the first three rules of `tests/operator/witness`:
+//! Deploys the same random releases with `woodward apply` and with `units apply`. The services
+//! record what they run, and both sides are judged by the first three rules of
+//! `tests/operator/witness`:
 //!
 //! * **result**: After exit 0, the services run the requested release.
 //! * **isolation**: A good release succeeds, whatever is wrong elsewhere in the tree.
@@ -31,10 +32,12 @@ enum Fault {
     NoEnvironmentFile,
 }
 
-const FAULTS: [Fault; 4] = [Fault::Exits, Fault::NoDirectory, Fault::NoUser, Fault::NoEnvironmentFile];
+const FAULTS: [Fault; 4] =
+    [Fault::Exits, Fault::NoDirectory, Fault::NoUser, Fault::NoEnvironmentFile];
 
 impl Fault {
-    /// Returns the keys of a release with this fault, and the script that repairs it. `name` is unique.
+    /// Returns the keys of a release with this fault, and the script that repairs it. `name` is
+    /// unique.
     fn keys_and_repair(self, name: &str) -> (String, String) {
         match self {
             Fault::Exits => (String::new(), format!("rm /run/broken-{name}")),
@@ -51,7 +54,8 @@ impl Fault {
 
 #[derive(Clone)]
 struct Child {
-    /// The text that precedes its command, including the table of its supervisor if it is the first child.
+    /// The text that precedes its command, including the table of its supervisor if it is the
+    /// first child.
     head: String,
     /// The names of its instances below the root, such as `g0-c1`.
     names: Vec<String>,
@@ -66,7 +70,8 @@ fn random_children(random: &mut Random) -> Vec<Child> {
     for group in 0..2 {
         let strategy = random.pick(&["one_for_one", "one_for_one", "rest_for_one", "one_for_all"]);
         let order = random.pick(&["listed", "dependencies"]);
-        let mut head = format!("[[child]]\nid = 'g{group}'\nstrategy = '{strategy}'\norder = '{order}'\n");
+        let mut head =
+            format!("[[child]]\nid = 'g{group}'\nstrategy = '{strategy}'\norder = '{order}'\n");
 
         let count = 1 + random.below(3);
         for n in 0..count {
@@ -109,8 +114,9 @@ struct Side<'b> {
 
 impl Side<'_> {
     fn write_tree(&mut self) {
-        let command =
-            |release: u64, kind: &str| format!("command = 'sh /opt/program ${{path}} r{release} {kind}'\n");
+        let command = |release: u64, kind: &str| {
+            format!("command = 'sh /opt/program ${{path}} r{release} {kind}'\n")
+        };
         let mut text = format!("id = '{}'\norder = 'dependencies'\n", self.id);
 
         text += "[[child]]\nid = 'bystander'\nready.log = 'ready'\nlimit = { intensity = 0, period = '1h', exhausted = 'park' }\n";
@@ -118,14 +124,17 @@ impl Side<'_> {
         text += "[[child]]\nid = 'job'\nkind = 'oneshot'\nschedule = '2099-01-01 00:00'\n";
         text += &command(self.job, "job");
         for child in &self.children {
-            text += &format!("{}{}{}\n", child.head, command(child.release, child.kind), child.keys);
+            text +=
+                &format!("{}{}{}\n", child.head, command(child.release, child.kind), child.keys);
         }
 
-        fs::write(self.bed.path().join(format!("{}.toml", self.id)), &text).expect("the tree can be written");
+        fs::write(self.bed.path().join(format!("{}.toml", self.id)), &text)
+            .expect("the tree can be written");
         self.story += &text;
     }
 
-    /// Runs this side's variant of a command, in which `ID` is the tree. Returns its success and its output.
+    /// Runs this side's variant of a command, in which `ID` is the tree. Returns its success and
+    /// its output.
     fn run(&mut self, native: &str, supervised: &str) -> (bool, String) {
         let command = if self.is_native { native } else { supervised }.replace("ID", &self.id);
         let output = self.bed.sh(&format!("{command} </dev/null; status=$?; echo; echo $status"));
@@ -146,7 +155,8 @@ impl Side<'_> {
         lines.map(|(name, process)| (name.to_owned(), process.to_owned())).collect()
     }
 
-    /// Applies the tree and checks the three rules. Returns the names of the children with a new process.
+    /// Applies the tree and checks the three rules. Returns the names of the children with a new
+    /// process.
     fn apply(&mut self, is_good: bool) -> BTreeSet<String> {
         self.write_tree();
         let before = self.processes();
@@ -159,7 +169,8 @@ impl Side<'_> {
             collect_launched(&value, &mut named);
         }
 
-        let (succeeded, _) = self.run("woodward units apply /proof/ID.toml", "woodward apply /proof/ID.toml");
+        let (succeeded, _) =
+            self.run("woodward units apply /proof/ID.toml", "woodward apply /proof/ID.toml");
         assert_eq!(succeeded, is_good, "result or isolation\n{}", self.story);
         if !succeeded {
             self.wait_until_settled();
@@ -167,10 +178,18 @@ impl Side<'_> {
 
         let after = self.processes();
         for child in self.children.iter().filter(|_| succeeded) {
-            let wanted =
-                format!(" r{} {}", child.release, if child.kind == "oneshot" { "gone" } else { "runs" });
+            let wanted = format!(
+                " r{} {}",
+                child.release,
+                if child.kind == "oneshot" { "gone" } else { "runs" }
+            );
             for name in &child.names {
-                assert!(after[name].ends_with(&wanted), "result: {name} is {}\n{}", after[name], self.story);
+                assert!(
+                    after[name].ends_with(&wanted),
+                    "result: {name} is {}\n{}",
+                    after[name],
+                    self.story
+                );
             }
         }
 
@@ -179,7 +198,8 @@ impl Side<'_> {
         for name in &touched {
             let is_named = name != "job" && named.contains(&format!("{}-{name}", self.id));
             // This is the deviation `parking-restarts-the-group`.
-            let follows_failure = self.is_native && !succeeded && self.restarts_with_any(name, &named);
+            let follows_failure =
+                self.is_native && !succeeded && self.restarts_with_any(name, &named);
             assert!(
                 is_named || follows_failure,
                 "forecast: {name} was {:?}, is {}\n{}",
@@ -191,7 +211,8 @@ impl Side<'_> {
         touched
     }
 
-    /// Returns whether a child's supervisor has one of the `named` children, and restarts its children together.
+    /// Returns whether a child's supervisor has one of the `named` children, and restarts its
+    /// children together.
     fn restarts_with_any(&self, name: &str, named: &BTreeSet<String>) -> bool {
         let Some((group, _)) = name.split_once('-') else { return false };
         let table = self.children.iter().map(|child| &child.head).find(|head| head.contains(group));
@@ -210,9 +231,12 @@ impl Side<'_> {
         });
     }
 
-    /// Ends the job's run, and starts one of the current release that outlasts the following applies.
+    /// Ends the job's run, and starts one of the current release that outlasts the following
+    /// applies.
     fn run_job(&mut self) {
-        if let Some((pid, _)) = self.processes().get("job").and_then(|process| process.split_once(' ')) {
+        if let Some((pid, _)) =
+            self.processes().get("job").and_then(|process| process.split_once(' '))
+        {
             self.bed.sh(&format!("rm /run/seen/{}-job.txt; kill {pid}", self.id));
         }
 
@@ -222,8 +246,13 @@ impl Side<'_> {
         } else {
             format!("woodward start --no-wait {id}/job")
         };
-        self.bed.wait(&format!("[ -e /run/seen/{id}-job.txt ] || {{ {start}; sleep 0.5; false; }}"));
-        assert!(self.processes()["job"].ends_with(&format!(" r{} runs", self.job)), "{}", self.story);
+        self.bed
+            .wait(&format!("[ -e /run/seen/{id}-job.txt ] || {{ {start}; sleep 0.5; false; }}"));
+        assert!(
+            self.processes()["job"].ends_with(&format!(" r{} runs", self.job)),
+            "{}",
+            self.story
+        );
     }
 
     /// Plays the story of a seed. Returns what each good release has restarted.
@@ -276,15 +305,20 @@ impl Side<'_> {
     }
 }
 
-/// Collects the children that a dry run of either side starts or restarts, by the stems of their units.
+/// Collects the children that a dry run of either side starts or restarts, by the stems of their
+/// units.
 fn collect_launched(value: &Value, into: &mut BTreeSet<String>) {
     let name = value["unit"].as_str().or(value["path"].as_str());
-    if let Some(name) = name.filter(|_| value["what"].as_str().is_some_and(|what| what.contains("start"))) {
+    if let Some(name) =
+        name.filter(|_| value["what"].as_str().is_some_and(|what| what.contains("start")))
+    {
         into.insert(name.trim_end_matches(".service").replace('/', "-"));
     }
 
     let members = value.as_object().into_iter().flat_map(|object| object.values());
-    members.chain(value.as_array().into_iter().flatten()).for_each(|inner| collect_launched(inner, into));
+    members
+        .chain(value.as_array().into_iter().flatten())
+        .for_each(|inner| collect_launched(inner, into));
 }
 
 fn compare(seeds: impl Iterator<Item = u64>) {

@@ -125,7 +125,8 @@ fn the_marks_of_other_units_neither_change_the_order_nor_get_lost() {
     let failing = "#!/bin/sh\ncase $* in *--marked*) exit 1 ;; esac\nexec /bin/systemctl \"$@\"\n";
     bed.write(&[("systemctl".to_owned(), failing.to_owned())], "/opt/failing");
     bed.sh("chmod +x /opt/failing/systemctl");
-    let output = bed.sh("! PATH=/opt/failing:$PATH woodward units apply /proof/t.toml --var release=3");
+    let output =
+        bed.sh("! PATH=/opt/failing:$PATH woodward units apply /proof/t.toml --var release=3");
     assert!(output.contains("--marked"), "{output}");
     assert_eq!(bed.sh(others), before);
 }
@@ -150,14 +151,17 @@ struct Child {
 impl Child {
     fn instances(&self) -> Vec<String> {
         match self.kind {
-            Kind::PoolInGroup | Kind::Pool => vec![format!("{}x0", self.id), format!("{}x1", self.id)],
+            Kind::PoolInGroup | Kind::Pool => {
+                vec![format!("{}x0", self.id), format!("{}x1", self.id)]
+            }
             Kind::Oneshot | Kind::Service => vec![self.id.clone()],
         }
     }
 
     fn text(&self, all: &[Child]) -> String {
-        let names =
-            |other: &Child| if other.kind == Kind::Pool { other.instances() } else { vec![other.id.clone()] };
+        let names = |other: &Child| {
+            if other.kind == Kind::Pool { other.instances() } else { vec![other.id.clone()] }
+        };
         let after: Vec<String> = self.after.iter().flat_map(|&at| names(&all[at])).collect();
 
         let (id, release) = (&self.id, &self.release.to_string());
@@ -204,24 +208,36 @@ fn check_order(children: &[Child], release: u64, is_native: bool, trace: &str, t
         let found = events.iter().position(|event| *event == format!("{sign}{name}"));
         found.unwrap_or_else(|| panic!("no {sign}{name} in {trace}\n{tree}"))
     };
-    let starts = |child: &Child| Vec::from_iter(child.instances().iter().map(|name| position('+', name)));
+    let starts =
+        |child: &Child| Vec::from_iter(child.instances().iter().map(|name| position('+', name)));
 
     let changed: Vec<&Child> = children.iter().filter(|child| child.release == release).collect();
     let count: usize = changed.iter().map(|child| child.instances().len()).sum();
-    assert_eq!(trace.matches('+').count(), count, "each changed child starts once: {trace}\n{tree}");
+    assert_eq!(
+        trace.matches('+').count(),
+        count,
+        "each changed child starts once: {trace}\n{tree}"
+    );
 
     for child in changed {
-        for other in child.after.iter().map(|&at| &children[at]).filter(|other| other.release == release) {
+        for other in
+            child.after.iter().map(|&at| &children[at]).filter(|other| other.release == release)
+        {
             let is_ordered = starts(other).iter().max() < starts(child).iter().min();
             let has_oneshot = child.kind == Kind::Oneshot || other.kind == Kind::Oneshot;
-            assert!(is_ordered || !has_oneshot, "{} is before {}: {trace}\n{tree}", child.id, other.id);
+            assert!(
+                is_ordered || !has_oneshot,
+                "{} is before {}: {trace}\n{tree}",
+                child.id,
+                other.id
+            );
         }
 
         if let [first, second] = &child.instances()[..]
             && (is_native || child.after.is_empty())
         {
-            let is_in_turn =
-                position('+', first) < position('-', second) || position('+', second) < position('-', first);
+            let is_in_turn = position('+', first) < position('-', second)
+                || position('+', second) < position('-', first);
             assert!(is_in_turn, "all of {} is down: {trace}\n{tree}", child.id);
         }
     }
@@ -240,7 +256,10 @@ fn compare(seeds: std::ops::Range<u64>) {
                 ["run -d FILE", "apply FILE", "shutdown"]
             }
             .map(|command| {
-                format!("woodward {} </dev/null", command.replace("FILE", &format!("/proof/{id}.toml")))
+                format!(
+                    "woodward {} </dev/null",
+                    command.replace("FILE", &format!("/proof/{id}.toml"))
+                )
             });
 
             for release in 0..3 {
@@ -252,9 +271,13 @@ fn compare(seeds: std::ops::Range<u64>) {
                 }
                 let texts: String = children.iter().map(|child| child.text(&children)).collect();
                 let tree = format!("id = '{id}'\norder = 'dependencies'\n{texts}");
-                fs::write(bed.path().join(format!("{id}.toml")), &tree).expect("the tree can be written");
+                fs::write(bed.path().join(format!("{id}.toml")), &tree)
+                    .expect("the tree can be written");
 
-                bed.sh(&format!(": >/run/trace-{id}; {}", if release == 0 { &start } else { &apply }));
+                bed.sh(&format!(
+                    ": >/run/trace-{id}; {}",
+                    if release == 0 { &start } else { &apply }
+                ));
                 if release > 0 {
                     let trace = bed.sh(&format!("xargs </run/trace-{id}"));
                     check_order(&children, release, is_native, &trace, &tree);

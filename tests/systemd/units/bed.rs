@@ -1,5 +1,5 @@
-//! The test harness: a booted systemd with a shell inside, and a shared directory that is `path()` outside
-//! and `/proof` inside.
+//! The test harness: a booted systemd with a shell inside, and a shared directory that is `path()`
+//! outside and `/proof` inside.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -15,8 +15,9 @@ use crate::support::wait;
 /// Marks the end of a script's output, and is followed by its exit status.
 const END_MARKER: &str = "@end@";
 
-/// A script that succeeds if no service is starting or stopping, except for those that wait for a sibling that is down.
-/// It lists the jobs twice, because a unit whose restart is queued in between can be inactive.
+/// A script that succeeds if no service is starting or stopping, except for those that wait for a
+/// sibling that is down. It lists the jobs twice, because a unit whose restart is queued in between
+/// can be inactive.
 pub const AT_REST: &str = r#"[ -z "$(systemctl list-jobs --no-legend | grep -F .service
     systemctl list-units --no-legend --plain --type=service --state=activating,deactivating | while read -r unit _ state _; do
         [ "$state" = activating ] && ls /run/woodward-units/*/"$unit.lingering" >/dev/null 2>&1 || echo "$unit"
@@ -29,8 +30,14 @@ fn install_worker(file: &Path) {
     let plain = file.with_extension("plain");
     let worker = WORKER.get_or_init(|| {
         let mut compiler = Command::new("cc");
-        compiler.args(["-static", "-Os", "-o"]).arg(&plain).arg(repository("tests/systemd/units/worker.c"));
-        assert!(compiler.status().expect("cc is there").success(), "the services' program does not build");
+        compiler
+            .args(["-static", "-Os", "-o"])
+            .arg(&plain)
+            .arg(repository("tests/systemd/units/worker.c"));
+        assert!(
+            compiler.status().expect("cc is there").success(),
+            "the services' program does not build"
+        );
         fs::read(&plain).expect("the program can be read")
     });
 
@@ -41,8 +48,8 @@ fn install_worker(file: &Path) {
     fs::remove_file(&plain).expect("the copy can be removed");
 }
 
-/// A systemd with `woodward` in `/usr/bin` and the test service in `/opt/proof`. Dropping it shuts everything
-/// down.
+/// A systemd with `woodward` in `/usr/bin` and the test service in `/opt/proof`. Dropping it shuts
+/// everything down.
 pub struct Bed {
     name: String,
     dir: tempfile::TempDir,
@@ -65,9 +72,12 @@ impl Bed {
     /// Like [`Bed::with_mounts`], with more options for `systemd-bed up`.
     pub fn with_options(directories: &[&Path], options: &[&str]) -> Bed {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("proof-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let dir =
-            tempfile::Builder::new().prefix("proof").tempdir().expect("a temporary directory can be made");
+        let name =
+            format!("proof-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let dir = tempfile::Builder::new()
+            .prefix("proof")
+            .tempdir()
+            .expect("a temporary directory can be made");
         let tools = dir.path().join("tools");
         fs::create_dir(&tools).expect("a directory can be made");
         install_worker(&tools.join("worker"));
@@ -89,7 +99,9 @@ impl Bed {
         let input = shell.stdin.take().expect("it was asked for");
         let lines = BufReader::new(shell.stdout.take().expect("it was asked for")).lines();
         let (sender, output) = channel();
-        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        std::thread::spawn(move || {
+            lines.map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
         let mut bed = Bed { name, dir, shell, input, output };
         bed.sh("exec 2>&1; export SYSTEMD_COLORS=0 SYSTEMD_PAGER=");
         bed
@@ -103,7 +115,8 @@ impl Bed {
     /// Boots, runs `preparation`, and installs the tree `t` with these keys, without starting it.
     pub fn with_tree(preparation: &str, keys: &str, flags: &str) -> Bed {
         let mut bed = Bed::up();
-        fs::write(bed.path().join("t.toml"), format!("id = \"t\"\n{keys}")).expect("a tree can be written");
+        fs::write(bed.path().join("t.toml"), format!("id = \"t\"\n{keys}"))
+            .expect("a tree can be written");
 
         bed.sh(&format!("{preparation}\nwoodward units install /proof/t.toml {flags}"));
         bed
@@ -131,7 +144,10 @@ impl Bed {
         let deadline = wait::Deadline::long();
         while self.run(script).0 != 0 {
             deadline.pause(|| {
-                format!("waiting for {script}\n{}", self.sh("systemctl status 't*'; journalctl -n 50"))
+                format!(
+                    "waiting for {script}\n{}",
+                    self.sh("systemctl status 't*'; journalctl -n 50")
+                )
             });
         }
     }
@@ -144,13 +160,15 @@ impl Bed {
         output
     }
 
-    /// Like [`Bed::sh`], for a script that may fail, such as a query or the start of a broken service.
+    /// Like [`Bed::sh`], for a script that may fail, such as a query or the start of a broken
+    /// service.
     pub fn sh_unchecked(&mut self, script: &str) -> String {
         self.run(script).1
     }
 
     fn run(&mut self, script: &str) -> (u8, String) {
-        writeln!(self.input, "{script}\nprintf '\\n{END_MARKER}%s\\n' $?").expect("the shell listens");
+        writeln!(self.input, "{script}\nprintf '\\n{END_MARKER}%s\\n' $?")
+            .expect("the shell listens");
         let mut output = String::new();
         loop {
             let line = self
@@ -158,7 +176,10 @@ impl Bed {
                 .recv_timeout(wait::long_timeout())
                 .unwrap_or_else(|_| panic!("no end of: {script}\n{output}"));
             if let Some(status) = line.strip_prefix(END_MARKER) {
-                return (status.parse().expect("the shell prints a status"), output.trim().to_owned());
+                return (
+                    status.parse().expect("the shell prints a status"),
+                    output.trim().to_owned(),
+                );
             }
             output += &line;
             output.push('\n');

@@ -1,5 +1,5 @@
-//! Tests of `initial_start = "fail"`, under which a failed first start stops the services that have already
-//! started.
+//! Tests of `initial_start = "fail"`, under which a failed first start stops the services that have
+//! already started.
 
 use super::bed::Bed;
 
@@ -29,10 +29,14 @@ const STARTS: &str = "wc -l </proof/starts";
 fn a_failed_first_start_stops_the_services_already_started() {
     let (a, b) = (child("child", "a", GOOD, ""), child("child", "b", BAD, ""));
     let c = child("child", "c", "touch /proof/c; exec sleep infinity", "");
-    let mut bed =
-        started(&format!("id = \"t\"\nsemantics = \"otp\"\nintensity = 5\nperiod = \"1h\"\n{a}{b}{c}"));
+    let mut bed = started(&format!(
+        "id = \"t\"\nsemantics = \"otp\"\nintensity = 5\nperiod = \"1h\"\n{a}{b}{c}"
+    ));
     bed.wait("[ -e /proof/starts ] && [ -z \"$(systemctl list-jobs --no-legend)\" ] && ! systemctl -q is-active t t-a t-b t-c");
-    assert_eq!((bed.sh(STARTS).trim(), bed.sh_unchecked("ls /proof/c 2>/dev/null")), ("1", String::new()));
+    assert_eq!(
+        (bed.sh(STARTS).trim(), bed.sh_unchecked("ls /proof/c 2>/dev/null")),
+        ("1", String::new())
+    );
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! Tests of containers and existing units as native units. However short the stop timeout is, a stopped
-//! container is removed completely, so its name is free for the next start.
+//! Tests of containers and existing units as native units. However short the stop timeout is, a
+//! stopped container is removed completely, so its name is free for the next start.
 
 use crate::systemd::Systemd;
 
-/// All three services ignore the stop signal. The stop timeout of `own.service` is much longer than the
-/// tree's.
+/// All three services ignore the stop signal. The stop timeout of `own.service` is much longer than
+/// the tree's.
 const TREE: &str = r#"id = "t"
 [[child]]
 id        = "short"
@@ -24,7 +24,8 @@ shutdown = "1s"
 unit     = "own.service"
 "#;
 
-/// Installs a container runtime that takes longer to remove a container than the container has to stop.
+/// Installs a container runtime that takes longer to remove a container than the container has to
+/// stop.
 const SLOW_RUNTIME_SETUP: &str = r#"
 mkdir -p /srv/root/bin && cp /bin/busybox /srv/root/bin && ln -s busybox /srv/root/bin/sh
 cat >/usr/local/bin/runc <<END
@@ -49,10 +50,18 @@ fn a_container_with_a_short_stop_timeout_is_removed_completely() {
         "woodward units install /etc/woodward/trees/t.toml --mode native --now && systemctl start t.target",
     );
     for (child, result) in [("short", "signal"), ("brutal", "success")] {
-        assert!(bed.succeeds(&format!("runc list -q | grep -qx t.{child}")), "{}", bed.journal_of("t*"));
+        assert!(
+            bed.succeeds(&format!("runc list -q | grep -qx t.{child}")),
+            "{}",
+            bed.journal_of("t*")
+        );
         bed.sh(&format!("systemctl stop t-{child}"));
         assert_eq!(bed.sh(&format!("systemctl show -P Result t-{child}")), result);
-        assert!(!bed.succeeds(&format!("runc list -q | grep -qx t.{child}")), "{}", bed.journal_of("t*"));
+        assert!(
+            !bed.succeeds(&format!("runc list -q | grep -qx t.{child}")),
+            "{}",
+            bed.journal_of("t*")
+        );
         bed.sh(&format!("systemctl start t-{child}"));
     }
     let journal = bed.journal_of("t*");

@@ -1,5 +1,5 @@
-//! One test for each named deviation: the rendering reports it at the right path, and a real systemd behaves
-//! as described.
+//! One test for each named deviation: the rendering reports it at the right path, and a real
+//! systemd behaves as described.
 
 use std::fs;
 use std::path::Path;
@@ -33,11 +33,13 @@ fn render_with_deviation(
 
 /// Returns a child that only sleeps, with these extra keys.
 fn sleeper(id: &str, keys: &str) -> String {
-    format!("[[child]]\nid = {id:?}\ncommand = [\"sleep\", \"infinity\"]\nbackoff = false\n{keys}\n")
+    format!(
+        "[[child]]\nid = {id:?}\ncommand = [\"sleep\", \"infinity\"]\nbackoff = false\n{keys}\n"
+    )
 }
 
-/// Returns a tree `t` with one service that runs a script. Its restart limit is so high that a crash loop
-/// does not end the test.
+/// Returns a tree `t` with one service that runs a script. Its restart limit is so high that a
+/// crash loop does not end the test.
 fn script(text: &str, keys: &str) -> String {
     format!(
         "id = \"t\"\nintensity = 1000\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {text:?}]\nbackoff = false\n{keys}\n"
@@ -46,8 +48,10 @@ fn script(text: &str, keys: &str) -> String {
 
 #[test]
 fn every_deviation_has_a_row_and_a_test() {
-    let readme = fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there");
-    let tests = fs::read_to_string(repository("tests/systemd/units/deviations.rs")).expect("it is there");
+    let readme =
+        fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there");
+    let tests =
+        fs::read_to_string(repository("tests/systemd/units/deviations.rs")).expect("it is there");
     let current = Deviation::ALL.iter().filter(|deviation| **deviation != Deviation::FileWins);
     for deviation in current.clone() {
         let test = format!("deviation_{}", deviation.name().replace('-', "_"));
@@ -100,13 +104,23 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
     let reported = |tree: &str, mode: &str| {
         bed.write("t.toml", tree);
         let accept = "--accept=stop-does-not-last,start-reaches-below,no-generation,own-variables,leftovers-asked,stop-takes-along";
-        let args =
-            ["units", "generate", "t.toml", "--json", "--systemd=252", "--strict", accept, "--mode", mode];
+        let args = [
+            "units",
+            "generate",
+            "t.toml",
+            "--json",
+            "--systemd=252",
+            "--strict",
+            accept,
+            "--mode",
+            mode,
+        ];
         let report: serde_json::Value =
             serde_json::from_str(&bed.client_ok(&args)).expect("the report is JSON");
         let deviations = report["deviations"].as_array().expect("an array");
-        WITHOUT_VARIANT
-            .map(|name| deviations.iter().any(|found| found["name"] == name && found["path"] == "t"))
+        WITHOUT_VARIANT.map(|name| {
+            deviations.iter().any(|found| found["name"] == name && found["path"] == "t")
+        })
     };
     assert_eq!(reported(&without_restarts(), "auto"), [false, true, true]);
 
@@ -127,8 +141,9 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
 #[test]
 fn deviation_dependents_count() {
     let (a, b) = (sleeper("a", "restart = \"transient\""), sleeper("b", "after = [\"a\"]"));
-    let tree =
-        format!("id = \"t\"\norder = \"dependencies\"\nstrategy = \"one_for_all\"\nintensity = 0\n{a}{b}");
+    let tree = format!(
+        "id = \"t\"\norder = \"dependencies\"\nstrategy = \"one_for_all\"\nintensity = 0\n{a}{b}"
+    );
     let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &tree);
     bed.wait("systemctl -q is-active t-b");
     bed.sh("systemctl stop --job-mode=ignore-dependencies t-a; systemctl kill -s KILL t-b");
@@ -152,12 +167,15 @@ fn deviation_restart_stops_first() {
 
 #[test]
 fn deviation_leftovers_killed() {
-    // The trap uses a builtin, because systemd also signals processes that appear while it goes through the cgroup.
+    // The trap uses a builtin, because systemd also signals processes that appear while it goes
+    // through the cgroup.
     let launched = |mode: &str| {
         let script = format!(
             "(trap ': >/run/term-{mode}; exit' TERM; touch /run/up-{mode}; while :; do sleep 0.1; done) & wait"
         );
-        format!("[[child]]\nid = {mode:?}\nstop.kill = {mode:?}\ncommand = [\"sh\", \"-c\", {script:?}]\n")
+        format!(
+            "[[child]]\nid = {mode:?}\nstop.kill = {mode:?}\ncommand = [\"sh\", \"-c\", {script:?}]\n"
+        )
     };
     let tree = format!("id = \"t\"\n{}{}", launched("mixed"), launched("group"));
     let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &tree);
@@ -172,7 +190,11 @@ const RUNS: &str = "systemctl -q is-active t-a";
 
 #[test]
 fn deviation_stop_takes_along() {
-    let tree = format!("id = \"t\"\nstrategy = \"rest_for_one\"\n{}{}", sleeper("a", ""), sleeper("b", ""));
+    let tree = format!(
+        "id = \"t\"\nstrategy = \"rest_for_one\"\n{}{}",
+        sleeper("a", ""),
+        sleeper("b", "")
+    );
     let mut bed = start_with_deviation(Deviation::StopTakesAlong, "t/a", &tree);
     bed.wait("systemctl -q is-active t-b");
     bed.sh("systemctl stop t-a");
@@ -181,8 +203,11 @@ fn deviation_stop_takes_along() {
 
 #[test]
 fn deviation_stop_does_not_last() {
-    let mut bed =
-        start_with_deviation(Deviation::StopDoesNotLast, "t", &format!("id = \"t\"\n{}", sleeper("a", "")));
+    let mut bed = start_with_deviation(
+        Deviation::StopDoesNotLast,
+        "t",
+        &format!("id = \"t\"\n{}", sleeper("a", "")),
+    );
     bed.sh("systemctl stop t-a");
     bed.wait(STOPPED);
     bed.sh("systemctl restart t");
@@ -220,12 +245,18 @@ fn deviation_parking_does_not_last() {
 #[test]
 fn deviation_parking_restarts_the_group() {
     let limit = "limit = { intensity = 0, period = \"1h\", exhausted = \"park\" }";
-    let tree = format!("id = \"t\"\nstrategy = \"one_for_all\"\n{}{}", sleeper("a", limit), sleeper("b", ""));
+    let tree = format!(
+        "id = \"t\"\nstrategy = \"one_for_all\"\n{}{}",
+        sleeper("a", limit),
+        sleeper("b", "")
+    );
     let mut bed = start_with_deviation(Deviation::ParkingRestartsTheGroup, "t/a", &tree);
     bed.wait("systemctl -q is-active t-b");
     let before = bed.sh("systemctl show -P InvocationID t-b");
     bed.sh("systemctl kill -s KILL t-a");
-    bed.wait(&format!("systemctl -q is-active t-b && [ $(systemctl show -P InvocationID t-b) != {before} ]"));
+    bed.wait(&format!(
+        "systemctl -q is-active t-b && [ $(systemctl show -P InvocationID t-b) != {before} ]"
+    ));
     bed.wait(STOPPED);
 }
 
@@ -246,8 +277,8 @@ fn deviation_time_per_command() {
     let sleeps = ["[\"sleep\", \"2\"]"; 6].join(", ");
     let keys = format!("before_start = [{sleeps}]\nready = {{ notify = true, within = \"10s\" }}");
     let tree = script("systemd-notify --ready; exec sleep infinity", &keys);
-    // The hooks together take longer than `within`, so the service could never start under a total timeout.
-    // Retries are allowed, because a single hook may time out on a busy machine.
+    // The hooks together take longer than `within`, so the service could never start under a total
+    // timeout. Retries are allowed, because a single hook may time out on a busy machine.
     let mut bed = start_with_deviation(Deviation::TimePerCommand, "t/a", &tree);
     bed.wait(RUNS);
 }
@@ -263,8 +294,11 @@ fn deviation_ready_by_its_own_word() {
 #[test]
 fn deviation_no_stop_command_when_sick() {
     let keys = "health = { watchdog = \"3s\" }\nstop = { command = [\"touch\", \"/run/asked\"] }";
-    let mut bed =
-        start_with_deviation(Deviation::NoStopCommandWhenSick, "t/a", &script("exec sleep infinity", keys));
+    let mut bed = start_with_deviation(
+        Deviation::NoStopCommandWhenSick,
+        "t/a",
+        &script("exec sleep infinity", keys),
+    );
     bed.wait("journalctl -u t-a | grep -q 'Watchdog timeout'");
     assert_eq!(bed.sh_unchecked("ls /run/asked >/dev/null 2>&1 || echo not asked"), "not asked");
     bed.wait(RUNS);
@@ -279,7 +313,9 @@ fn deviation_inherit() {
         "output = \"inherit\"\nstdin = \"inherit\"",
     );
     let mut bed = start_with_deviation(Deviation::Inherit, "t/a", &tree);
-    bed.wait("journalctl -o cat -u t-a | grep -qx here && journalctl -o cat -u t-a | grep -qx /dev/null");
+    bed.wait(
+        "journalctl -o cat -u t-a | grep -qx here && journalctl -o cat -u t-a | grep -qx /dev/null",
+    );
 }
 
 #[test]
@@ -294,8 +330,10 @@ fn deviation_log_rotation() {
 
 #[test]
 fn deviation_log_file() {
-    let tree =
-        script("echo here; exec sleep infinity", "output = { file = \"/run/a.log\", stamp = \"time\" }");
+    let tree = script(
+        "echo here; exec sleep infinity",
+        "output = { file = \"/run/a.log\", stamp = \"time\" }",
+    );
     let mut bed = start_with_deviation(Deviation::LogFile, "t/a", &tree);
     bed.wait("grep -qx here /run/a.log");
 }
@@ -331,7 +369,8 @@ fn environment_file(dir: &Path, text: &str) -> String {
 #[test]
 fn deviation_secret_in_unit() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let tree = script("exec sleep infinity", &environment_file(dir.path(), "db.secret=hush\0OTHER=x\0"));
+    let tree =
+        script("exec sleep infinity", &environment_file(dir.path(), "db.secret=hush\0OTHER=x\0"));
     let mut bed = start_with_deviation(Deviation::SecretInUnit, "t/a", &tree);
     assert!(bed.sh("systemctl show -P ExecStart t-a").contains("db.secret=hush"));
 }
@@ -344,7 +383,8 @@ fn start_without_deviation(deviation: Deviation, tree: &str, preparation: &str) 
         "{:?}",
         rendering.deviations
     );
-    let units: Vec<_> = rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
+    let units: Vec<_> =
+        rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
     let mut bed = Bed::up();
     bed.load(&units);
     bed.sh(&format!("{preparation}; systemctl start t.service"));
@@ -372,9 +412,9 @@ fn an_unhealthy_service_gets_its_stop_command_before_its_stop_signal_and_restart
 shutdown = "5m"
 health   = { exec = "test ! -e /run/hung", every = "200ms", timeout = "1m", misses = 1 }
 stop     = { command = ["sh", "-c", "kill -0 $MAINPID && rm /run/hung && echo command >>/run/steps"], signal = "SIGUSR2" }"#;
-    let service =
-        "trap 'echo signal >>/run/steps; exit 0' USR2; echo start >>/run/steps; while :; do sleep 0.05; done";
-    let mut bed = start_without_deviation(Deviation::NoStopCommandWhenSick, &script(service, keys), ":");
+    let service = "trap 'echo signal >>/run/steps; exit 0' USR2; echo start >>/run/steps; while :; do sleep 0.05; done";
+    let mut bed =
+        start_without_deviation(Deviation::NoStopCommandWhenSick, &script(service, keys), ":");
     bed.wait("grep -q start /run/steps");
     bed.sh("touch /run/hung");
     bed.wait("[ $(wc -l </run/steps) -ge 4 ]");
@@ -388,7 +428,8 @@ health   = { exec = "test ! -e /run/hung", every = "200ms", timeout = "1m", miss
 stop     = { command = "touch /run/quit", wait = "5m" }"#;
     let service = "rm -f /run/quit; echo start >>/run/steps; until [ -e /run/quit ]; do sleep 0.05; done; \
                    sleep 0.3; rm -f /run/hung; echo cleaned >>/run/steps";
-    let mut bed = start_without_deviation(Deviation::NoStopCommandWhenSick, &script(service, keys), ":");
+    let mut bed =
+        start_without_deviation(Deviation::NoStopCommandWhenSick, &script(service, keys), ":");
     bed.wait("grep -q start /run/steps");
 
     bed.sh("touch /run/hung");
@@ -415,9 +456,14 @@ fn a_running_job_is_not_repeated_when_its_dependency_or_its_supervisor_restarts(
     bed.sh("systemctl kill -s KILL t.service");
     // The job stops first, so the old run of its dependency could satisfy the next wait.
     bed.wait(&format!("[ $({active_since}) -gt {old_run} ]"));
-    bed.wait(&format!("[ $({pid}) = 0 ] && {RUNS} && [ -z \"$(systemctl list-jobs --no-legend)\" ]"));
+    bed.wait(&format!(
+        "[ $({pid}) = 0 ] && {RUNS} && [ -z \"$(systemctl list-jobs --no-legend)\" ]"
+    ));
     // A run is skipped while the dependency is down.
-    assert_eq!(bed.sh("{ systemctl stop t-a; systemctl start t-job; } 2>/dev/null; wc -l </run/runs"), "1");
+    assert_eq!(
+        bed.sh("{ systemctl stop t-a; systemctl start t-job; } 2>/dev/null; wc -l </run/runs"),
+        "1"
+    );
 }
 
 #[test]
@@ -476,7 +522,10 @@ fn deviation_socket_order() {
 
 #[test]
 fn deviation_socket_starts() {
-    let tree = script("exec sleep infinity", "listen = [{ name = \"a\", unix = \"/run/a\", lazy = true }]");
+    let tree = script(
+        "exec sleep infinity",
+        "listen = [{ name = \"a\", unix = \"/run/a\", lazy = true }]",
+    );
     let mut bed = start_with_deviation(Deviation::SocketStarts, "t/a", &tree);
     bed.wait("systemctl -q is-active t-a.socket");
     bed.sh("systemctl stop t-a.service");
@@ -498,7 +547,8 @@ fn deviation_one_argument() {
 fn deviation_leftovers_asked() {
     let text = "sh -c 'trap \": >/run/asked; exit\" TERM; touch /run/listens; while :; do sleep 0.05; done' & \
                 until [ -e /run/listens ]; do sleep 0.05; done; kill -KILL $$";
-    let tree = script(text, "stop = { kill = \"group\" }\nshutdown = \"5m\"\nrestart = \"temporary\"");
+    let tree =
+        script(text, "stop = { kill = \"group\" }\nshutdown = \"5m\"\nrestart = \"temporary\"");
     let mut bed = start_with_deviation(Deviation::LeftoversAsked, "t/a", &tree);
     bed.wait("[ -e /run/asked ]");
 }
@@ -540,7 +590,9 @@ fn deviation_no_failover() {
     let mut plan = super::plan("t", &format!("id = \"t\"\n{}", sleeper("a", "")));
     plan.tree.root.exhausted = woodward_engine::spec::Exhausted::Failover;
     let rendering = super::render_with(&plan, &super::options());
-    assert!(rendering.deviations.iter().any(|d| d.deviation == Deviation::NoFailover && d.path == "t"));
+    assert!(
+        rendering.deviations.iter().any(|d| d.deviation == Deviation::NoFailover && d.path == "t")
+    );
 }
 
 #[test]
@@ -552,7 +604,8 @@ fn deviation_timer_cannot_replace() {
     );
     let clock = "[[child]]\nid = \"clock\"\nkind = \"oneshot\"\nschedule = \"*:*:*\"\n\
                  command = [\"sh\", \"-c\", \"test -e /run/runs && echo >>/run/ticks\"]\n";
-    let mut bed = start_with_deviation(Deviation::TimerCannotReplace, "t/a", &format!("{job}{clock}"));
+    let mut bed =
+        start_with_deviation(Deviation::TimerCannotReplace, "t/a", &format!("{job}{clock}"));
     bed.wait("test $(cat /run/ticks | wc -l) -ge 2");
     bed.sh("test $(wc -l </run/runs) = 1 && touch /run/go");
     bed.wait("test \"$(head -3 /run/runs | xargs)\" = 'start end start'");
@@ -563,15 +616,22 @@ fn deviation_timer_cannot_replace() {
 
 #[test]
 fn deviation_timer_rules() {
-    let job = sleeper("a", "kind = \"oneshot\"\nschedule = { at = \"00:30\", zone = \"America/Santiago\" }");
-    let units =
-        render_with_deviation(Deviation::TimerRules, "t/a", &format!("id = \"t\"\n{job}"), super::options());
+    let job = sleeper(
+        "a",
+        "kind = \"oneshot\"\nschedule = { at = \"00:30\", zone = \"America/Santiago\" }",
+    );
+    let units = render_with_deviation(
+        Deviation::TimerRules,
+        "t/a",
+        &format!("id = \"t\"\n{job}"),
+        super::options(),
+    );
     let (_, timer) = units.iter().find(|(name, _)| name == "t-a.timer").expect("it has a timer");
     let times = timer.lines().find_map(|line| line.strip_prefix("OnCalendar=")).expect(timer);
     let mut analyze = std::process::Command::new("systemd-analyze");
     analyze.env("TZ", "UTC").args(["calendar", "--base-time=2024-09-07 12:00:00 UTC", times]);
-    let output =
-        String::from_utf8(analyze.output().expect("systemd is installed").stdout).expect("it is text");
+    let output = String::from_utf8(analyze.output().expect("systemd is installed").stdout)
+        .expect("it is text");
     // Chile skipped the first hour of September 8, and systemd skips that day's run with it.
     assert!(output.contains("Next elapse: Mon 2024-09-09 03:30:00 UTC"), "{output}");
 }
@@ -585,10 +645,16 @@ fn deviation_no_dev_stdout() {
 
 #[test]
 fn deviation_failed_after_stop() {
-    let tree = script("trap 'exit 1' TERM; touch /run/up; while :; do sleep 0.05; done", "shutdown = \"5m\"");
+    let tree = script(
+        "trap 'exit 1' TERM; touch /run/up; while :; do sleep 0.05; done",
+        "shutdown = \"5m\"",
+    );
     let mut bed = start_with_deviation(Deviation::FailedAfterStop, "t", &tree);
     bed.wait("systemctl -q is-active t-a && [ -e /run/up ]");
-    assert_eq!(bed.sh_unchecked("systemctl stop t-a 2>/dev/null; systemctl is-failed t-a"), "failed");
+    assert_eq!(
+        bed.sh_unchecked("systemctl stop t-a 2>/dev/null; systemctl is-failed t-a"),
+        "failed"
+    );
 }
 
 #[test]
@@ -603,8 +669,11 @@ fn deviation_failed_oneshot_runs_again() {
 #[test]
 fn deviation_waits_for_parked() {
     let fails = "[[child]]\nid = \"f\"\nkind = \"oneshot\"\nrestart = \"temporary\"\ncommand = \"test -e /run/fixed\"\n";
-    let tree =
-        format!("id = \"t\"\nstrategy = \"rest_for_one\"\n{}{fails}{}", sleeper("a", ""), sleeper("b", ""));
+    let tree = format!(
+        "id = \"t\"\nstrategy = \"rest_for_one\"\n{}{fails}{}",
+        sleeper("a", ""),
+        sleeper("b", "")
+    );
     let mut bed = start_with_deviation(Deviation::WaitsForParked, "t/f", &tree);
     // Both commands can return before `b` has given up its job and only waits.
     for command in ["systemctl start t.target", "systemctl restart t-a"] {

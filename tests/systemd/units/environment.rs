@@ -51,7 +51,9 @@ fn a_missing_file_counts_toward_the_restart_limit_and_runs_no_hook() {
     bed.wait("journalctl -o cat | grep -q 't-a.service stays down' && systemctl -q is-failed t-a");
     bed.wait("[ $(journalctl -o cat | grep -c 'cannot read the environment file') -ge 3 ]");
     assert_eq!(
-        bed.sh_unchecked("journalctl -o cat | grep -c 'cannot read the environment file /run/a.env'"),
+        bed.sh_unchecked(
+            "journalctl -o cat | grep -c 'cannot read the environment file /run/a.env'"
+        ),
         "3"
     );
     assert_eq!(bed.sh("test -e /tmp/stopped || echo none"), "none");
@@ -59,13 +61,15 @@ fn a_missing_file_counts_toward_the_restart_limit_and_runs_no_hook() {
 
 #[test]
 fn the_hooks_of_a_running_service_get_a_file_that_an_apply_adds() {
-    let mut bed = Bed::with_tree(WRITE_FILE, &TREE.replace("environment_file", "#environment_file"), "--now");
+    let mut bed =
+        Bed::with_tree(WRITE_FILE, &TREE.replace("environment_file", "#environment_file"), "--now");
     let output = bed.sh("sed -i 's/^#//' /proof/t.toml; woodward units apply /proof/t.toml");
 
     assert_eq!(bed.sh("cat /tmp/stopped"), "two words", "{output}");
 }
 
-/// The loader of every process that gets these variables writes a file to `/run/loader`, as that process's user.
+/// The loader of every process that gets these variables writes a file to `/run/loader`, as that
+/// process's user.
 const LOADER_TREE: &str = r#"
 [defaults]
 user = "games"
@@ -109,8 +113,7 @@ fn the_loader_variables_reach_the_service_and_its_hooks_but_no_command_of_root()
 #[test]
 fn an_apply_corrects_the_units_of_an_earlier_release() {
     let mut bed = Bed::with_tree(&format!("{PREPARE_LOADER}; {FILL_FILE}"), LOADER_TREE, "");
-    let as_before =
-        r"s/WOODWARD_SERVICE_//; s/--rename-reserved//; s,/usr/bin/woodward units service-environment --,,";
+    let as_before = r"s/WOODWARD_SERVICE_//; s/--rename-reserved//; s,/usr/bin/woodward units service-environment --,,";
     bed.sh(&format!("sed -i '{as_before}' /etc/systemd/system/t-[ab].service"));
     bed.sh("systemctl daemon-reload; systemctl start t.target");
     assert!(bed.sh(LOADER_FILES).contains("/run/loader/b root"), "the old units have the fault");
@@ -121,12 +124,13 @@ fn an_apply_corrects_the_units_of_an_earlier_release() {
 
 #[test]
 fn only_a_value_that_other_users_cannot_read_makes_a_unit_private() {
-    let tree =
-        "environment_file = '/run/site/env'\n[[child]]\nid = 'a'\ncommand = ['/bin/echo', '${env.SITE}']";
+    let tree = "environment_file = '/run/site/env'\n[[child]]\nid = 'a'\ncommand = ['/bin/echo', '${env.SITE}']";
     let write = r"mkdir /run/site; printf 'GNU_ROOT=/usr\nSITE=x7Kq\n' >/run/site/env";
     let mut bed = Bed::with_tree(write, tree, "--mode native");
 
-    for (directory, file, modes) in [(755, 644, "644 644"), (755, 640, "644 600"), (750, 644, "644 600")] {
+    for (directory, file, modes) in
+        [(755, 644, "644 644"), (755, 640, "644 600"), (750, 644, "644 600")]
+    {
         let script = format!(
             "chmod {directory} /run/site; chmod {file} /run/site/env
             woodward units generate /proof/t.toml --mode native -o /run/out >/dev/null 2>&1
@@ -147,7 +151,9 @@ fn another_user_sees_why_and_since_when_a_check_fails_but_no_secret() {
     let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups env HOME=/nonexistent";
 
     let broken_at = bed.sh("date +%s%3N; touch /run/broken");
-    bed.wait(&format!("{as_nobody} woodward status t | grep -q 'cause: .*CAMERA1 rejects (not shown)'"));
+    bed.wait(&format!(
+        "{as_nobody} woodward status t | grep -q 'cause: .*CAMERA1 rejects (not shown)'"
+    ));
     bed.wait("journalctl -u t-a -o cat | grep -qx details");
 
     let since = "date +%s%3N -d $(systemctl show -P StatusText t-a | sed 's/.*failing since //')";
@@ -159,7 +165,8 @@ fn another_user_sees_why_and_since_when_a_check_fails_but_no_secret() {
 
 #[test]
 fn an_apply_notices_the_removal_of_a_variable_that_systemd_could_have_set() {
-    let mut bed = Bed::with_tree(&format!("{WRITE_FILE}; echo LC_ALL=C >>/run/a.env"), TREE, "--now");
+    let mut bed =
+        Bed::with_tree(&format!("{WRITE_FILE}; echo LC_ALL=C >>/run/a.env"), TREE, "--now");
     let output = bed.sh("sed -i /LC_ALL/d /run/a.env; woodward units apply /proof/t.toml");
 
     let variables = bed.sh("tr '\\0' '\\n' </proc/$(systemctl show -P MainPID t-a)/environ");

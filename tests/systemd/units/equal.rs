@@ -24,16 +24,21 @@ pub struct Difference {
 /// * every worker saw the same events in the same order: start, stop signal, exit;
 /// * so did every pair of workers that the tree orders ([`Shape::in_order`]).
 ///
-/// If several processes are killed at once, only outcomes are compared, because the order in which the exits
-/// are noticed is random. A stop signal is ignored if the worker is killed soon after it and logged it on
-/// only one side.
+/// If several processes are killed at once, only outcomes are compared, because the order in which
+/// the exits are noticed is random. A stop signal is ignored if the worker is killed soon after it
+/// and logged it on only one side.
 ///
-/// After an exit, only the order of the starts is compared for two workers that [`Shape::follow_separately`],
-/// because systemd stops them in separate transactions.
+/// After an exit, only the order of the starts is compared for two workers that
+/// [`Shape::follow_separately`], because systemd stops them in separate transactions.
 ///
-/// After a failed start, the retry races with the siblings that do not wait for it. So besides the outcomes, only
-/// the siblings that must wait are compared.
-pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward: &Trace) -> Vec<Difference> {
+/// After a failed start, the retry races with the siblings that do not wait for it. So besides the
+/// outcomes, only the siblings that must wait are compared.
+pub fn differences(
+    shape: &Shape,
+    incident: &Incident,
+    native: &Trace,
+    woodward: &Trace,
+) -> Vec<Difference> {
     let workers: Vec<&str> = shape.workers().map(|worker| worker.path.as_str()).collect();
     let mut found = Vec::new();
     for path in &workers {
@@ -66,7 +71,8 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
     let unsure: Vec<&str> = workers.iter().copied().filter(unsure).collect();
     for (n, a) in workers.iter().enumerate() {
         for b in workers[n..].iter().filter(|b| *b == a || shape.in_order(a, b)) {
-            let only_starts = matches!(incident, Incident::End(..)) && shape.follow_separately(a, b);
+            let only_starts =
+                matches!(incident, Incident::End(..)) && shape.follow_separately(a, b);
             let [one, other] = [native, woodward].map(|trace| {
                 let mut events = trace.events_of(&[a, b], &unsure);
                 events.retain(|event| !only_starts || event.what == EventKind::Start);
@@ -75,8 +81,11 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
             // Skip a pair if one of the two already has a difference of its own.
             let known = found.iter().any(|d| d.paths.iter().all(|path| path == a || path == b));
             if one != other && !known {
-                let paths =
-                    if a == b { vec![(*a).to_owned()] } else { vec![(*a).to_owned(), (*b).to_owned()] };
+                let paths = if a == b {
+                    vec![(*a).to_owned()]
+                } else {
+                    vec![(*a).to_owned(), (*b).to_owned()]
+                };
                 let text = format!("native {}, woodward {}", line(&one), line(&other));
                 found.push(Difference { paths, in_outcome: false, text });
             }
@@ -128,8 +137,12 @@ pub fn allows(
             };
 
             match incident {
-                Incident::Stop(path) => *path == deviates.path && difference.paths.iter().any(taken),
-                Incident::Start(path) => *path == deviates.path && difference.paths.iter().any(runs_again),
+                Incident::Stop(path) => {
+                    *path == deviates.path && difference.paths.iter().any(taken)
+                }
+                Incident::Start(path) => {
+                    *path == deviates.path && difference.paths.iter().any(runs_again)
+                }
                 Incident::Begin | Incident::End(..) => false,
             }
         }
@@ -163,14 +176,20 @@ pub fn allows(
                 && difference.paths.iter().any(goes)
         }
         Deviation::ParkingIsNoEnd => {
-            let lives = |path: &String| native.fate(path) == Fate::Kept && woodward.fate(path) != Fate::Kept;
+            let lives = |path: &String| {
+                native.fate(path) == Fate::Kept && woodward.fate(path) != Fate::Kept
+            };
             incident.victims() == [deviates.path.clone()]
                 && native.fate(&deviates.path) == Fate::Gone
                 && !native.has_started(&deviates.path)
                 && difference.paths.iter().any(lives)
         }
         Deviation::ParkingDoesNotLast => {
-            fails_again || difference.paths.iter().any(|path| is_within(path, &deviates.path) && starts(path))
+            fails_again
+                || difference
+                    .paths
+                    .iter()
+                    .any(|path| is_within(path, &deviates.path) && starts(path))
         }
         Deviation::FailedOneShotRunsAgain => fails_again,
         Deviation::WaitsForParked => {

@@ -1,5 +1,5 @@
-//! Tests of escaping: random commands and environments go through unit files and a real systemd, and each
-//! process reports what it received.
+//! Tests of escaping: random commands and environments go through unit files and a real systemd,
+//! and each process reports what it received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -111,9 +111,11 @@ fn random_text(random: &mut Random) -> String {
     }
 }
 
-/// Returns a command with random arguments that writes its own command line and environment to `file`.
+/// Returns a command with random arguments that writes its own command line and environment to
+/// `file`.
 fn reporting_command(program: &str, file: &str, random: &mut Random) -> Vec<String> {
-    let script = format!("cat /proc/$$/cmdline /proof/between /proc/$$/environ > /proof/told/{file}");
+    let script =
+        format!("cat /proc/$$/cmdline /proof/between /proc/$$/environ > /proof/told/{file}");
     let fixed = [program, "-c", &script, "sh"].map(str::to_owned);
     fixed.into_iter().chain((0..random.below(8)).map(|_| random_text(random))).collect()
 }
@@ -133,7 +135,8 @@ fn program(bin: &Path, n: u64, random: &mut Random) -> String {
     if random.chance(70) {
         return random.pick(&["/bin/sh", "sh", "dash"]).to_owned();
     }
-    let name: String = format!("{n}") + &(0..random.below(4)).map(|_| random.pick(NASTY)).collect::<String>();
+    let name: String =
+        format!("{n}") + &(0..random.below(4)).map(|_| random.pick(NASTY)).collect::<String>();
     let name = name.replace('/', "_");
     std::os::unix::fs::symlink("/bin/sh", bin.join(&name)).expect("a link can be made");
     format!("/proof/bin/{name}")
@@ -163,7 +166,9 @@ fn case(n: u64, bin: &Path, random: &mut Random) -> Case {
         oneshot: true,
         environment: Arc::new(environment(random)),
         stdin: if random.chance(10) { Stdin::Open } else { Stdin::Null },
-        command_on_restart: random.chance(10).then(|| vec!["/bin/false".to_owned(), random_text(random)]),
+        command_on_restart: random
+            .chance(10)
+            .then(|| vec!["/bin/false".to_owned(), random_text(random)]),
         description: Some(random_text(random)),
         before_start: before,
         command,
@@ -185,7 +190,8 @@ fn child(id: &str) -> spec::Child {
 }
 
 fn unit(case: &Case, options: &Options) -> Unit {
-    let mut unit = Unit::new(format!("{}.service", names::stem("", &case.plan.path)), case.plan.path.clone());
+    let mut unit =
+        Unit::new(format!("{}.service", names::stem("", &case.plan.path)), case.plan.path.clone());
     let (child, mut deviations) = (child(&case.id), Vec::new());
     service::lines(&mut unit, &case.plan, &child, options, &mut deviations);
     readiness::lines(&mut unit, &case.plan, &child, options, &mut deviations);
@@ -195,20 +201,26 @@ fn unit(case: &Case, options: &Options) -> Unit {
 
 fn zero_separated(bytes: &[u8]) -> Vec<String> {
     let bytes = bytes.strip_suffix(b"\0").unwrap_or(bytes);
-    bytes.split(|byte| *byte == 0).map(|word| String::from_utf8(word.to_vec()).expect("UTF-8")).collect()
+    bytes
+        .split(|byte| *byte == 0)
+        .map(|word| String::from_utf8(word.to_vec()).expect("UTF-8"))
+        .collect()
 }
 
-/// Describes how a process's report differs from what was configured, or returns `None` if it matches.
+/// Describes how a process's report differs from what was configured, or returns `None` if it
+/// matches.
 fn difference(case: &Case, command: &[String], bytes: &[u8]) -> Option<String> {
     let between = b"\0--between--\0";
     let Some(at) = bytes.windows(between.len()).position(|window| window == between) else {
         return Some("it has told nothing".to_owned());
     };
-    let (output, environ) = (zero_separated(&bytes[..at]), zero_separated(&bytes[at + between.len()..]));
+    let (output, environ) =
+        (zero_separated(&bytes[..at]), zero_separated(&bytes[at + between.len()..]));
     if output != command {
         return Some(format!("{command:?}\narrived as {output:?}"));
     }
-    let found: BTreeMap<&str, &str> = environ.iter().filter_map(|pair| pair.split_once('=')).collect();
+    let found: BTreeMap<&str, &str> =
+        environ.iter().filter_map(|pair| pair.split_once('=')).collect();
     for (name, value) in case.plan.environment.iter() {
         if found.get(name.as_str()) != Some(&value.as_str()) {
             return Some(format!("{name}={value:?}\narrived as {:?}", found.get(name.as_str())));
@@ -217,9 +229,12 @@ fn difference(case: &Case, command: &[String], bytes: &[u8]) -> Option<String> {
     if found.get("WOODWARD_PATH") != Some(&case.plan.path.as_str()) {
         return Some(format!("WOODWARD_PATH is {:?}", found.get("WOODWARD_PATH")));
     }
-    let ours: BTreeSet<&str> = case.plan.environment.iter().map(|(name, _)| name.as_str()).collect();
-    let strange: Vec<_> =
-        found.keys().filter(|name| !ours.contains(*name) && !ADDED_VARIABLES.contains(name)).collect();
+    let ours: BTreeSet<&str> =
+        case.plan.environment.iter().map(|(name, _)| name.as_str()).collect();
+    let strange: Vec<_> = found
+        .keys()
+        .filter(|name| !ours.contains(*name) && !ADDED_VARIABLES.contains(name))
+        .collect();
     (!strange.is_empty()).then(|| format!("unexpected variables: {strange:?}"))
 }
 
@@ -247,9 +262,15 @@ fn commands_and_environments_arrive_as_they_were_written() {
     assert_eq!(output, "");
     let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
     fs::write(bed.path().join("names"), names.join("\n")).expect("written");
-    let output =
-        bed.sh("tr '\\n' '\\0' < /proof/names | xargs -0 systemctl start --no-block -- 2>&1 | head -5");
-    assert_eq!(output, "", "{}", bed.sh("journalctl -o cat --no-pager -p warning _PID=1 | head -20"));
+    let output = bed.sh(
+        "tr '\\n' '\\0' < /proof/names | xargs -0 systemctl start --no-block -- 2>&1 | head -5",
+    );
+    assert_eq!(
+        output,
+        "",
+        "{}",
+        bed.sh("journalctl -o cat --no-pager -p warning _PID=1 | head -20")
+    );
     let total: usize = cases.iter().map(|case| case.expected.len()).sum();
     wait("all jobs to be done", || {
         let jobs = bed.sh("systemctl list-jobs --no-legend | head -3");

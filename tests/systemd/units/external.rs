@@ -2,14 +2,16 @@
 
 use super::bed::Bed;
 
-/// Starts a tree in which `app` restarts with the external child `db`, and in which a single counted restart is too many.
+/// Starts a tree in which `app` restarts with the external child `db`, and in which a single
+/// counted restart is too many.
 fn start(keys: &str) -> Bed {
     let tree = format!(
         "id = \"t\"\nstrategy = \"rest_for_one\"\nintensity = 0\n[[child]]\nid = \"db\"\nkind = \"external\"\n{keys}\n\
          [[child]]\nid = \"app\"\ncommand = [\"sh\", \"-c\", \"echo >>/run/starts; exec sleep infinity\"]\n"
     );
     let rendering = super::render(&super::plan("t", &tree));
-    let units: Vec<_> = rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
+    let units: Vec<_> =
+        rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
     let mut bed = Bed::up();
     bed.load(&units);
     bed.sh_unchecked("systemctl start t.service");
@@ -77,7 +79,8 @@ fn optional_after_does_not_wait_for_an_absent_external_child() {
     for flag in ["--mode=native", "--mode=auto", "--plain"] {
         let mut bed = Bed::up();
         bed.write(&[("t.toml".to_owned(), CAMERAS.to_owned())], "/srv");
-        let report = bed.sh(&format!("woodward units generate /srv/t.toml {flag} -o /run/systemd/system"));
+        let report =
+            bed.sh(&format!("woodward units generate /srv/t.toml {flag} -o /run/systemd/system"));
         assert!(report.contains("optional-unordered: `optional_after`"), "{report}");
         assert!(!report.contains("t: supervised"), "{report}");
 
@@ -87,8 +90,15 @@ fn optional_after_does_not_wait_for_an_absent_external_child() {
         let mut is_after = |later: &str, earlier: &str| {
             bed.sh(&format!("systemctl show -P After {later}")).contains(earlier)
         };
-        assert!(is_after("t-viewer", "t-setup.service") && is_after("t-web", "t-cache.service"), "{flag}");
-        assert_eq!(is_after("t-archiver", "t-cameras-red6.service"), flag != "--mode=auto", "{flag}");
+        assert!(
+            is_after("t-viewer", "t-setup.service") && is_after("t-web", "t-cache.service"),
+            "{flag}"
+        );
+        assert_eq!(
+            is_after("t-archiver", "t-cameras-red6.service"),
+            flag != "--mode=auto",
+            "{flag}"
+        );
     }
 }
 
@@ -101,7 +111,9 @@ fn a_unit_that_has_never_started_waits_no_longer_than_its_dependency() {
     bed.wait(WAITS);
 
     let rows: Vec<serde_json::Value> =
-        serde_json::from_str(&bed.sh_unchecked("woodward status --json")).expect("the status is JSON");
-    let [db, app] = ["t/db", "t/app"].map(|path| rows.iter().find(|row| row["path"] == path).expect(path));
+        serde_json::from_str(&bed.sh_unchecked("woodward status --json"))
+            .expect("the status is JSON");
+    let [db, app] =
+        ["t/db", "t/app"].map(|path| rows.iter().find(|row| row["path"] == path).expect(path));
     assert_eq!((&app["state"], &app["since"]), (&"waiting".into(), &db["since"]));
 }

@@ -1,5 +1,5 @@
-//! Drives the differential test: runs many trees at once on both sides, and applies their incidents in
-//! lockstep.
+//! Drives the differential test: runs many trees at once on both sides, and applies their incidents
+//! in lockstep.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -68,7 +68,8 @@ struct TreeUnderTest {
     /// A log of the incidents and their effects, for the failure report.
     transcript: String,
     verdict: Verdict,
-    /// Whether a deviation has left the sides in different states. Stopping the whole tree resets this.
+    /// Whether a deviation has left the sides in different states. Stopping the whole tree resets
+    /// this.
     diverged: bool,
     /// Whether the comparison has failed.
     failed: bool,
@@ -77,7 +78,8 @@ struct TreeUnderTest {
 /// What woodward is compared with.
 #[derive(Clone, Copy, Debug)]
 pub enum Against {
-    /// The units of the same tree. The function receives each unit's name and text, and may modify the text.
+    /// The units of the same tree. The function receives each unit's name and text, and may modify
+    /// the text.
     Units(fn(&str, String) -> String),
     /// A second instance of woodward.
     Itself,
@@ -86,7 +88,8 @@ pub enum Against {
 /// Runs the cases through their incidents, and returns a verdict for each.
 pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
     // Some services run as other users.
-    std::fs::set_permissions(bed.path(), PermissionsExt::from_mode(0o755)).expect("a mode can be set");
+    std::fs::set_permissions(bed.path(), PermissionsExt::from_mode(0o755))
+        .expect("a mode can be set");
     let mut subjects: Vec<TreeUnderTest> =
         cases.into_iter().map(|case| TreeUnderTest::new(bed, case)).collect();
     let ids: Vec<String> = subjects.iter().map(|s| s.case.id.clone()).collect();
@@ -114,15 +117,22 @@ pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
         let incidents = subjects.iter_mut().map(next).collect();
         step(bed, &sides, &mut subjects, incidents);
     }
-    let last = subjects.iter().map(|s| (!s.failed).then(|| Incident::Stop(s.case.id.clone()))).collect();
+    let last =
+        subjects.iter().map(|s| (!s.failed).then(|| Incident::Stop(s.case.id.clone()))).collect();
     step(bed, &sides, &mut subjects, last);
     sides.iter().for_each(|side| side.down(bed));
     subjects.iter_mut().for_each(TreeUnderTest::compare_log_files);
     subjects.into_iter().map(|s| s.verdict).collect()
 }
 
-/// Applies one incident to each tree that has one, waits until both sides settle, and compares them.
-fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [TreeUnderTest], incidents: Vec<Option<Incident>>) {
+/// Applies one incident to each tree that has one, waits until both sides settle, and compares
+/// them.
+fn step(
+    bed: &mut Bed,
+    sides: &Sides,
+    subjects: &mut [TreeUnderTest],
+    incidents: Vec<Option<Incident>>,
+) {
     let mut kill = String::new();
     for (subject, incident) in subjects.iter().zip(&incidents) {
         // The trees are already starting when the first incident is applied.
@@ -134,7 +144,8 @@ fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [TreeUnderTest], incidents:
             for path in victims {
                 for alive in [subject.native.alive(), subject.woodward.alive()] {
                     let pid = alive.get(path).expect("a victim lives on both sides");
-                    write!(kill, "kill -{} {pid};", how.signal()).expect("a string takes everything");
+                    write!(kill, "kill -{} {pid};", how.signal())
+                        .expect("a string takes everything");
                 }
             }
         }
@@ -142,7 +153,8 @@ fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [TreeUnderTest], incidents:
     if !kill.is_empty() {
         // The first crash may already have made a supervisor stop the other victims.
         bed.sh_unchecked(&kill);
-        for (subject, incident) in subjects.iter().zip(&incidents).filter_map(|(s, i)| Some((s, i.as_ref()?)))
+        for (subject, incident) in
+            subjects.iter().zip(&incidents).filter_map(|(s, i)| Some((s, i.as_ref()?)))
         {
             super::wait("the victims to end", || subject.have_ended(incident.victims()));
         }
@@ -165,8 +177,8 @@ fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [TreeUnderTest], incidents:
     }
 }
 
-/// Waits until every tree with an incident has settled. Returns the current activity of each one that has
-/// not.
+/// Waits until every tree with an incident has settled. Returns the current activity of each one
+/// that has not.
 fn wait_until_settled(
     bed: &mut Bed,
     sides: &Sides,
@@ -205,10 +217,12 @@ impl TreeUnderTest {
             std::fs::remove_dir_all(dir).ok();
             Reader::new(dir)
         });
-        let texts = ["n", "w"].map(|side| case.text.replace(RUN, &format!("/proof/{side}/{}", case.id)));
+        let texts =
+            ["n", "w"].map(|side| case.text.replace(RUN, &format!("/proof/{side}/{}", case.id)));
         let plan = super::plan(&case.id, &texts[0]);
         let rendering = super::render(&plan);
-        let units = rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
+        let units =
+            rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
         let [native, woodward] = readers;
         let verdict = Verdict { id: case.id.clone(), ..Verdict::default() };
         TreeUnderTest {
@@ -238,8 +252,8 @@ impl TreeUnderTest {
         })
     }
 
-    /// Returns a snapshot of the tree if both sides are idle and agree with the live processes. Otherwise
-    /// returns what is still going on.
+    /// Returns a snapshot of the tree if both sides are idle and agree with the live processes.
+    /// Otherwise returns what is still going on.
     fn state(&self, looks: &[Snapshot; 2]) -> Result<String, String> {
         let mut state = String::new();
         for (look, (reader, name)) in
@@ -267,14 +281,16 @@ impl TreeUnderTest {
             let Some(woodward) = woodward.get(&name) else { continue };
             self.verdict.log_files += 1;
             if native != *woodward {
-                self.verdict.wrong += &format!("\nlog file {name:?}: native {native}, woodward {woodward}");
+                self.verdict.wrong +=
+                    &format!("\nlog file {name:?}: native {native}, woodward {woodward}");
             }
         }
     }
 
     fn compare(&mut self, incident: &Incident, restless: Option<String>, looks: &[Snapshot; 2]) {
         let (native, woodward) = (self.native.take(), self.woodward.take());
-        self.verdict.failed_starts += usize::from(native.failed().is_some() && woodward.failed().is_some());
+        self.verdict.failed_starts +=
+            usize::from(native.failed().is_some() && woodward.failed().is_some());
         writeln!(
             self.transcript,
             "{incident}\n  native   {}\n  woodward {}",
@@ -287,13 +303,17 @@ impl TreeUnderTest {
             // A difference of two workers is one of their order.
             found.retain(|difference| difference.paths.len() == 1);
         }
-        // A start of the root unit begins a new run of the tree, but `woodward start` continues the daemon's run.
-        if matches!(incident, Incident::Start(path) if *path == self.case.id) && woodward.failed().is_some() {
+        // A start of the root unit begins a new run of the tree, but `woodward start` continues the
+        // daemon's run.
+        if matches!(incident, Incident::Start(path) if *path == self.case.id)
+            && woodward.failed().is_some()
+        {
             self.diverged = true;
             self.story.require_reset();
         }
-        // Both sides park a service whose manual start fails. The units restart its group once more, and they do not
-        // keep it parked when a supervisor restarts, so the next incidents reset the tree.
+        // Both sides park a service whose manual start fails. The units restart its group once
+        // more, and they do not keep it parked when a supervisor restarts, so the next
+        // incidents reset the tree.
         let parked = woodward.failed().filter(|_| matches!(incident, Incident::Start(_)));
         if parked.is_some_and(|path| !self.shape.restarts_with(path).is_empty()) {
             *self.verdict.deviations.entry("parking-restarts-the-group").or_default() += 1;
@@ -301,34 +321,46 @@ impl TreeUnderTest {
         }
         let ends_comparison = parked.is_some();
         // woodward retries a transient supervisor whose start has failed, and its unit stays down.
-        if !found.is_empty() && woodward.failed().is_some_and(|path| self.shape.is_below_transient(path)) {
+        if !found.is_empty()
+            && woodward.failed().is_some_and(|path| self.shape.is_below_transient(path))
+        {
             *self.verdict.deviations.entry("transient-stays-down").or_default() += 1;
             self.diverged = true;
             self.story.require_reset();
         }
         let at_root = matches!(incident, Incident::Stop(path) if *path == self.case.id);
         if self.diverged {
-            // The sides have diverged, so only check that stopping the whole tree makes them the same again.
+            // The sides have diverged, so only check that stopping the whole tree makes them the
+            // same again.
             found.retain(|difference| at_root && difference.in_outcome);
         }
-        let mut wrong: Vec<String> = restless.map(|why| format!("no rest: {why}")).into_iter().collect();
+        let mut wrong: Vec<String> =
+            restless.map(|why| format!("no rest: {why}")).into_iter().collect();
         for difference in &found {
-            let allows =
-                |d: &&Deviates| allows(d, &self.shape, &self.story, incident, difference, &native, &woodward);
+            let allows = |d: &&Deviates| {
+                allows(d, &self.shape, &self.story, incident, difference, &native, &woodward)
+            };
             match self.deviates.iter().find(allows) {
-                Some(deviates) => *self.verdict.deviations.entry(deviates.deviation.name()).or_default() += 1,
+                Some(deviates) => {
+                    *self.verdict.deviations.entry(deviates.deviation.name()).or_default() += 1
+                }
                 None => wrong.push(difference.text.clone()),
             }
         }
         for job in self.shape.workers().filter(|worker| worker.is_job) {
-            let [as_timer, in_tree] = looks.each_ref().map(|look| look.scheduled.contains(&job.path));
+            let [as_timer, in_tree] =
+                looks.each_ref().map(|look| look.scheduled.contains(&job.path));
             if at_root && as_timer || in_tree && !as_timer && found.is_empty() && !self.diverged {
-                wrong.push(format!("{} is scheduled: native {as_timer}, woodward {in_tree}", job.path));
+                wrong.push(format!(
+                    "{} is scheduled: native {as_timer}, woodward {in_tree}",
+                    job.path
+                ));
             }
         }
         if !wrong.is_empty() {
             self.failed = true;
-            self.verdict.wrong = format!("{}{}\n{}", self.describe(), self.transcript, wrong.join("\n"));
+            self.verdict.wrong =
+                format!("{}{}\n{}", self.describe(), self.transcript, wrong.join("\n"));
         } else if found.is_empty() && !ends_comparison {
             self.verdict.same += usize::from(!self.diverged);
             self.diverged &= !at_root;

@@ -2,8 +2,8 @@
 
 use super::bed::Bed;
 
-/// Installs a service that logs `+ID` when it is ready and `-ID` when it has cleaned up. It waits with its start
-/// while `/run/ID.slow` exists, and exits normally at SIGUSR1.
+/// Installs a service that logs `+ID` when it is ready and `-ID` when it has cleaned up. It waits
+/// with its start while `/run/ID.slow` exists, and exits normally at SIGUSR1.
 const SERVICE: &str = r#"cat >/run/service <<'END'
 trap 'sleep 0.2; echo -$1 >>/run/trace; exit 0' TERM
 trap 'exit 0' USR1
@@ -12,16 +12,21 @@ echo +$1 >>/run/trace; echo ready
 sleep infinity & wait
 END"#;
 
-const FOLLOWS: &str = "after = ['manager', 'notify', 'alarm']\nrestart_with = ['manager', 'notify']";
+const FOLLOWS: &str =
+    "after = ['manager', 'notify', 'alarm']\nrestart_with = ['manager', 'notify']";
 
 fn service(table: &str, id: &str, keys: &str) -> String {
-    format!("[[{table}]]\nid = '{id}'\ncommand = 'sh /run/service {id}'\nready.log = 'ready'\n{keys}\n")
+    format!(
+        "[[{table}]]\nid = '{id}'\ncommand = 'sh /run/service {id}'\nready.log = 'ready'\n{keys}\n"
+    )
 }
 
-/// Starts a tree with three dependencies and these further children. Any counted restart of them stops the tree.
+/// Starts a tree with three dependencies and these further children. Any counted restart of them
+/// stops the tree.
 fn start(children: &str) -> Bed {
     let limit = "restart = 'transient'\nbackoff = false\nlimit = { intensity = 2, period = '1h' }";
-    let dependencies = ["manager", "notify", "alarm"].map(|id| service("child", id, limit)).concat();
+    let dependencies =
+        ["manager", "notify", "alarm"].map(|id| service("child", id, limit)).concat();
     let mut bed = Bed::with_tree(
         SERVICE,
         &format!("order = 'dependencies'\nintensity = 0\n{dependencies}{children}"),
@@ -76,7 +81,10 @@ fn a_follower_stops_before_a_planned_stop_and_returns_with_its_dependency() {
 
     // So does one that is stopped while it waits.
     assert_eq!(trace_of(&mut bed, "systemctl stop t-notify", "-notify"), "-gui -app -notify");
-    assert_eq!(trace_of(&mut bed, "systemctl stop t-app; systemctl start t-notify", "+notify"), "+notify");
+    assert_eq!(
+        trace_of(&mut bed, "systemctl stop t-app; systemctl start t-notify", "+notify"),
+        "+notify"
+    );
     assert_eq!(trace_of(&mut bed, "systemctl start t-app", "+gui"), "+app +gui");
 
     assert!(trace_of(&mut bed, "systemctl stop t", "-manager").starts_with("-gui -app "));
@@ -114,7 +122,8 @@ fn after_a_crash_a_follower_restarts_when_its_dependencies_are_back_and_stops_if
 
 #[test]
 fn a_chain_of_followers_of_the_same_dependency_restarts_once_and_in_order() {
-    let follower = |id, names| service("child", id, &format!("after = {names}\nrestart_with = {names}"));
+    let follower =
+        |id, names| service("child", id, &format!("after = {names}\nrestart_with = {names}"));
     let chain = [
         follower("app", "['manager']"),
         follower("proxy", "['app']"),
@@ -138,12 +147,16 @@ fn a_chain_of_followers_of_the_same_dependency_restarts_once_and_in_order() {
     }
 
     assert_eq!(trace_of(&mut bed, &signal("USR1", "manager"), "-app"), "-gui -proxy -app");
-    assert_eq!(trace_of(&mut bed, "systemctl start t-manager", "+gui"), "+manager +app +proxy +gui");
+    assert_eq!(
+        trace_of(&mut bed, "systemctl start t-manager", "+gui"),
+        "+manager +app +proxy +gui"
+    );
 }
 
 #[test]
 fn a_following_supervisor_leaves_finished_and_stopped_services_down_and_a_one_shot_runs_again() {
-    let below = ["a", "finished", "stopped"].map(|id| service("child.child", id, "restart = 'transient'"));
+    let below =
+        ["a", "finished", "stopped"].map(|id| service("child.child", id, "restart = 'transient'"));
     let once = "[[child]]\nid = 'once'\nkind = 'oneshot'\ncommand = ['sh', '-c', 'echo once >>/run/trace']\n\
                 after = ['all']\nrestart_with = ['all']";
     let mut bed = start(&format!("[[child]]\nid = 'all'\n{FOLLOWS}\n{}{once}", below.concat()));
@@ -152,7 +165,10 @@ fn a_following_supervisor_leaves_finished_and_stopped_services_down_and_a_one_sh
     bed.wait("! systemctl -q is-active t-all-finished");
     assert_eq!(trace_of(&mut bed, "systemctl stop t-all-stopped", "-stopped"), "-stopped");
 
-    assert_eq!(trace_of(&mut bed, "systemctl restart t-manager", "once"), "-a -manager +manager +a once");
+    assert_eq!(
+        trace_of(&mut bed, "systemctl restart t-manager", "once"),
+        "-a -manager +manager +a once"
+    );
     assert_eq!(trace_of(&mut bed, &signal("KILL", "notify"), "once"), "+notify -a +a once");
 
     assert_eq!(trace_of(&mut bed, "systemctl start t-all-stopped", "+stopped"), "+stopped");
@@ -163,11 +179,11 @@ fn a_following_supervisor_leaves_finished_and_stopped_services_down_and_a_one_sh
         bed.sh_unchecked("woodward status")
     );
 
-    // The services are down long before their supervisor, and the apply must not take that for a failure.
+    // The services are down long before their supervisor, and the apply must not take that for a
+    // failure.
     let slow = ("slow.conf".to_owned(), "[Service]\nExecStopPost=sleep 2\n".to_owned());
     bed.write(&[slow], "/run/systemd/system/t-all.service.d");
-    let change =
-        "sed -i 's/service manager/& new/' /proof/t.toml; woodward units apply /proof/t.toml; echo status $?";
+    let change = "sed -i 's/service manager/& new/' /proof/t.toml; woodward units apply /proof/t.toml; echo status $?";
     let output = bed.sh(change);
     assert!(output.contains("t-all-a.service") && output.ends_with("status 0"), "{output}");
     assert_eq!(trace_of(&mut bed, "", "once"), "-stopped -a -manager +manager +a +stopped once");
@@ -175,14 +191,18 @@ fn a_following_supervisor_leaves_finished_and_stopped_services_down_and_a_one_sh
 
 #[test]
 fn a_follower_that_has_crashed_before_its_dependency_still_follows_it() {
-    let keys = "backoff = { immediate = 0, first = '3s' }\nlimit = { intensity = 1, period = '1h' }";
+    let keys =
+        "backoff = { immediate = 0, first = '3s' }\nlimit = { intensity = 1, period = '1h' }";
     let mut bed = start(&service("child", "app", &format!("{FOLLOWS}\n{keys}")));
 
     bed.sh(&signal("KILL", "app"));
     bed.wait("[ $(systemctl show -P NRestarts t-app) = 1 ]");
     assert!(trace_of(&mut bed, &signal("KILL", "manager"), "+manager").ends_with("+app"));
 
-    assert_eq!(trace_of(&mut bed, "systemctl restart t-manager", "+app"), "-app -manager +manager +app");
+    assert_eq!(
+        trace_of(&mut bed, "systemctl restart t-manager", "+app"),
+        "-app -manager +manager +app"
+    );
 }
 
 #[test]
@@ -191,7 +211,10 @@ fn a_follower_of_a_supervisor_stops_before_all_of_its_services() {
     let app = service("child", "app", "after = ['logging']\nrestart_with = ['logging']");
     let mut bed = start(&(logging + &app));
 
-    assert_eq!(trace_of(&mut bed, "systemctl restart t-logging", "+app"), "-app -channel +channel +app");
+    assert_eq!(
+        trace_of(&mut bed, "systemctl restart t-logging", "+app"),
+        "-app -channel +channel +app"
+    );
     assert_eq!(trace_of(&mut bed, &signal("KILL", "logging-channel"), "+channel"), "+channel");
 }
 
@@ -219,8 +242,10 @@ fn an_apply_adds_and_removes_the_key_and_an_import_reads_it_back() {
 #[test]
 fn an_apply_that_adds_the_key_to_many_services_restarts_each_once_and_in_order() {
     // These services stop at once, so each would start too early in a transaction of its own.
-    let command = "command = 'sleep infinity'\nbefore_start = ['sh', '-c', 'echo +app >>/run/trace']";
-    let apps = (1..=8).map(|n| format!("[[child]]\nid = 'app{n}'\n{command}\nafter = ['manager']\n"));
+    let command =
+        "command = 'sleep infinity'\nbefore_start = ['sh', '-c', 'echo +app >>/run/trace']";
+    let apps =
+        (1..=8).map(|n| format!("[[child]]\nid = 'app{n}'\n{command}\nafter = ['manager']\n"));
     let mut bed = start(&apps.collect::<String>());
 
     bed.sh("sed -i \"s/service manager/& 2/; /^after/a restart_with = ['manager']\" /proof/t.toml");
@@ -253,6 +278,9 @@ fn the_instances_of_a_template_follow_their_own_dependencies() {
          systemctl daemon-reload; systemctl start t@1.target t@2.target; : >/run/trace"
     ));
 
-    assert_eq!(trace_of(&mut bed, "systemctl restart t-manager@1", "+app1"), "-app1 -manager +manager +app1");
+    assert_eq!(
+        trace_of(&mut bed, "systemctl restart t-manager@1", "+app1"),
+        "-app1 -manager +manager +app1"
+    );
     assert_eq!(trace_of(&mut bed, &signal("KILL", "manager@2"), "+app2"), "+manager -app2 +app2");
 }

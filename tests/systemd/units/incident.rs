@@ -50,7 +50,8 @@ pub struct IncidentHistory {
     stopped: BTreeSet<String>,
     /// The worker that exited last.
     last_victim: Option<String>,
-    /// Whether the restart counts may differ between the sides. Only a restart of the whole tree resets them.
+    /// Whether the restart counts may differ between the sides. Only a restart of the whole tree
+    /// resets them.
     needs_reset: bool,
     /// Whether the last manual start followed a manual stop of the same path.
     start_followed_stop: bool,
@@ -62,7 +63,8 @@ impl IncidentHistory {
         self.stopped.iter().any(|top| is_within(path, top))
     }
 
-    /// Returns whether an incident may have started a supervisor that was running. Its children then start side by side.
+    /// Returns whether an incident may have started a supervisor that was running. Its children
+    /// then start side by side.
     pub fn starts_running_supervisor(&self, incident: &Incident) -> bool {
         matches!(incident, Incident::Start(_)) && !self.start_followed_stop
     }
@@ -80,9 +82,13 @@ impl IncidentHistory {
         if living.is_empty() || self.stopped.contains(&root) {
             return self.start(root);
         }
-        // Start the earliest first: woodward makes a child wait for its dependencies, but systemd does not.
-        if let Some(top) =
-            shape.nodes.iter().map(|node| node.path.clone()).find(|path| self.stopped.contains(path))
+        // Start the earliest first: woodward makes a child wait for its dependencies, but systemd
+        // does not.
+        if let Some(top) = shape
+            .nodes
+            .iter()
+            .map(|node| node.path.clone())
+            .find(|path| self.stopped.contains(path))
             && (self.needs_reset || random.chance(50))
         {
             return self.start(top);
@@ -101,8 +107,10 @@ impl IncidentHistory {
                 self.kill_several(shape, &living, random)
             }
             n => {
-                let again =
-                    self.last_victim.clone().filter(|last| living.contains(last) && random.chance(60));
+                let again = self
+                    .last_victim
+                    .clone()
+                    .filter(|last| living.contains(last) && random.chance(60));
                 let victim = again.unwrap_or_else(|| random.pick(&living));
                 self.last_victim = Some(victim.clone());
                 let how = match n % 10 {
@@ -115,17 +123,23 @@ impl IncidentHistory {
         }
     }
 
-    /// Kills several workers at once, but so few that no supervisor gives up in any order of the exits.
+    /// Kills several workers at once, but so few that no supervisor gives up in any order of the
+    /// exits.
     ///
-    /// A significant temporary worker is spared. As in OTP, its exit shuts its supervisor down only if no restart
-    /// group is stopping it yet, so the outcome would depend on which exit is noticed first.
+    /// A significant temporary worker is spared. As in OTP, its exit shuts its supervisor down only
+    /// if no restart group is stopping it yet, so the outcome would depend on which exit is
+    /// noticed first.
     fn kill_several(&mut self, shape: &Shape, living: &[String], random: &mut Random) -> Incident {
         let mut victims: Vec<String> = Vec::new();
-        for path in living.iter().filter(|path| !shape.node(path).has_own_limit && random.chance(60)) {
+        for path in
+            living.iter().filter(|path| !shape.node(path).has_own_limit && random.chance(60))
+        {
             let parent = path.rsplit_once('/').expect("a worker is below a supervisor").0;
-            let siblings =
-                victims.iter().filter(|victim| victim.rsplit_once('/').is_some_and(|(p, _)| p == parent));
-            let is_spared = shape.node(path).is_significant && shape.node(path).restart == Restart::Temporary;
+            let siblings = victims
+                .iter()
+                .filter(|victim| victim.rsplit_once('/').is_some_and(|(p, _)| p == parent));
+            let is_spared =
+                shape.node(path).is_significant && shape.node(path).restart == Restart::Temporary;
             if !is_spared && (siblings.count() as u32) < shape.node(parent).intensity {
                 victims.push(path.clone());
             }

@@ -1,4 +1,5 @@
-//! Tests the column of the table of keys that says what is proved under systemd, and the choice of `auto`.
+//! Tests the column of the table of keys that says what is proved under systemd, and the choice of
+//! `auto`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,7 +12,8 @@ use crate::config::key_table::{self, Key, Keys, Kind, Proof};
 use crate::support::bed::{Bed, repository};
 use crate::support::random::Random;
 
-/// The keywords that each key is used with. A key is identified by its dotted name and its description.
+/// The keywords that each key is used with. A key is identified by its dotted name and its
+/// description.
 type Used = BTreeMap<(String, &'static str), BTreeSet<String>>;
 
 /// The keys that become one directive, and what systemd shows for them.
@@ -57,9 +59,11 @@ fn random_trees() -> Vec<String> {
         .arg(repository("tests/systemd/units/ordinary/random_trees.py"))
         .arg(dir.path())
         .arg("150");
-    let files = String::from_utf8(python.output().expect("Python is installed").stdout).expect("it is text");
+    let files = String::from_utf8(python.output().expect("Python is installed").stdout)
+        .expect("it is text");
 
-    let mut texts: Vec<String> = files.lines().map(|file| fs::read_to_string(file).expect(file)).collect();
+    let mut texts: Vec<String> =
+        files.lines().map(|file| fs::read_to_string(file).expect(file)).collect();
     for tree in [random_tree::tree, random_tree::realistic_tree, random_tree::tree_with_followers] {
         texts.extend((1..=50).map(|seed| tree("t", &mut Random::new(seed))));
     }
@@ -68,7 +72,8 @@ fn random_trees() -> Vec<String> {
 
 fn collect(table: &toml::Table, at: Keys, prefix: &str, used: &mut Used) {
     for (name, value) in table {
-        let key = key_table::find(at, name).unwrap_or_else(|| panic!("{prefix}{name} is not a key"));
+        let key =
+            key_table::find(at, name).unwrap_or_else(|| panic!("{prefix}{name} is not a key"));
         let words = used.entry((format!("{prefix}{name}"), key.about)).or_default();
         words.extend(value.as_str().map(str::to_owned));
 
@@ -90,7 +95,9 @@ fn collect(table: &toml::Table, at: Keys, prefix: &str, used: &mut Used) {
 /// Returns what is wrong with the proof of a key, if anything is.
 fn complaint(key: &Key, words: Option<&BTreeSet<String>>) -> Option<String> {
     let is_table = matches!(key.kind, Kind::Table(_) | Kind::Tables(_));
-    let page = || fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there");
+    let page = || {
+        fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there")
+    };
 
     match (key.proof, words) {
         (Proof::Equal | Proof::EqualFor(_), None) => {
@@ -101,9 +108,12 @@ fn complaint(key: &Key, words: Option<&BTreeSet<String>>) -> Option<String> {
         {
             Some("is marked as a directive, but is not in DIRECTIVES".to_owned())
         }
-        (Proof::None, Some(_)) if !is_table => Some("is exercised, so mark it as proved".to_owned()),
+        (Proof::None, Some(_)) if !is_table => {
+            Some("is exercised, so mark it as proved".to_owned())
+        }
         (Proof::EqualFor(proved), Some(words)) => {
-            let unused = proved.iter().find(|word| **word != key.default && !words.contains(**word))?;
+            let unused =
+                proved.iter().find(|word| **word != key.default && !words.contains(**word))?;
             Some(format!("is marked as proved for {unused}, but no tree has that value"))
         }
         (Proof::Differs(name), _) if !page().contains(&format!("| `{name}` |")) => {
@@ -121,7 +131,10 @@ fn the_random_trees_have_exactly_the_keys_that_are_marked_as_proved() {
     }
 
     let mut wrong = BTreeSet::new();
-    for key in [key_table::AT_ROOT, key_table::AT_INNER, key_table::AT_WORKER].concat().into_iter().flatten()
+    for key in [key_table::AT_ROOT, key_table::AT_INNER, key_table::AT_WORKER]
+        .concat()
+        .into_iter()
+        .flatten()
     {
         // Standard error has no proof of its own, so the keys in its table do not matter.
         let is_excluded = matches!(key.proof, Proof::Differs(_)) || key.name == "stderr";
@@ -130,7 +143,8 @@ fn the_random_trees_have_exactly_the_keys_that_are_marked_as_proved() {
 
         for (name, key) in inner.chain([(key.name.to_owned(), key)]) {
             wrong.extend(
-                complaint(key, used.get(&(name.clone(), key.about))).map(|why| format!("{name} {why}")),
+                complaint(key, used.get(&(name.clone(), key.about)))
+                    .map(|why| format!("{name} {why}")),
             );
         }
     }
@@ -144,12 +158,15 @@ fn supervised(bed: &Bed, file: &str, flags: &[&str]) -> Vec<String> {
 
     let choices = report["choices"].as_array().expect("an array").iter();
     let text = |value: &Value| value.as_str().expect("a string").to_owned();
-    let describe = |choice: &Value| format!("{}: {}", text(&choice["path"]), text(&choice["reason"]));
+    let describe =
+        |choice: &Value| format!("{}: {}", text(&choice["path"]), text(&choice["reason"]));
     choices.filter(|choice| choice["mode"] == "supervised").map(describe).collect()
 }
 
 fn nested(keys: &str) -> String {
-    format!("id = 't'\n[[child]]\nid = 's'\n[[child.child]]\nid = 'a'\ncommand = 'sleep infinity'\n{keys}\n")
+    format!(
+        "id = 't'\n[[child]]\nid = 's'\n[[child.child]]\nid = 'a'\ncommand = 'sleep infinity'\n{keys}\n"
+    )
 }
 
 #[test]
@@ -166,7 +183,11 @@ fn auto_supervises_the_smallest_subtree_with_a_key_that_is_not_proved() {
     check("stdin = 'open'", &[], &[reason]);
     check("stdin = 'open'\nready.fd = 3", &[], &[&format!("{reason}; further keys: ready.fd")]);
     check("stdin = 'open'", &["--mode=native"], &[]);
-    check("output = 'raw'", &[], &["t/s: `output = \"raw\"` of t/s/a is not proved to work in native units"]);
+    check(
+        "output = 'raw'",
+        &[],
+        &["t/s: `output = \"raw\"` of t/s/a is not proved to work in native units"],
+    );
 
     let limited = "log_rate_limit.lines = 9";
     check(
@@ -185,11 +206,13 @@ fn auto_supervises_the_parent_of_a_transient_supervisor() {
                  [[child.child.child]]\nid = 'b'\ncommand = 'sleep infinity'";
     bed.write("t.toml", &nested(inner));
 
-    let reason = "t/s: with native units, `restart` of t/s/u would have the deviation transient-stays-down";
+    let reason =
+        "t/s: with native units, `restart` of t/s/u would have the deviation transient-stays-down";
     assert_eq!(supervised(&bed, "t.toml", &[]), [reason]);
     assert_eq!(supervised(&bed, "t.toml", &["--accept=transient-stays-down"]), [""; 0]);
 
-    let report = bed.client_ok(&["units", "generate", "t.toml", "--json", "--systemd=252", "--mode=native"]);
+    let report =
+        bed.client_ok(&["units", "generate", "t.toml", "--json", "--systemd=252", "--mode=native"]);
     assert!(report.contains("transient-stays-down"), "{report}");
 
     bed.write("t.toml", &nested("restart = 'transient'"));
@@ -199,11 +222,13 @@ fn auto_supervises_the_parent_of_a_transient_supervisor() {
 #[test]
 fn the_acs_trees_stay_native() {
     let bed = Bed::new();
-    let imported =
-        ["gas01", "dome01"].map(|host| format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"));
+    let imported = ["gas01", "dome01"]
+        .map(|host| format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"));
 
-    for file in
-        imported.iter().map(String::as_str).chain(["supervisors/acs.toml", "supervisors/acs-real.toml"])
+    for file in imported
+        .iter()
+        .map(String::as_str)
+        .chain(["supervisors/acs.toml", "supervisors/acs-real.toml"])
     {
         assert_eq!(supervised(&bed, &repository(file).to_string_lossy(), &[]), [""; 0], "{file}");
     }
@@ -212,25 +237,29 @@ fn the_acs_trees_stay_native() {
 #[test]
 fn a_key_that_becomes_one_directive_works_in_native_units() {
     let keys: Vec<&str> = DIRECTIVES.iter().map(|(keys, _)| *keys).collect();
-    let script =
-        "cmp $CREDENTIALS_DIRECTORY/key /etc/passwd && ! touch /srv/a && echo ready; exec sleep infinity";
+    let script = "cmp $CREDENTIALS_DIRECTORY/key /etc/passwd && ! touch /srv/a && echo ready; exec sleep infinity";
     let tree = format!(
         "order = 'dependencies'\n[[child]]\nid = 'a'\ncommand = ['sh', '-c', '{script}']\nready.log = 'ready'\n{}",
         keys.join("\n")
     );
-    // systemd mounts the credentials from another mount namespace, which relies on shared propagation.
+    // systemd mounts the credentials from another mount namespace, which relies on shared
+    // propagation.
     let mut bed = super::bed::Bed::with_tree("mount --make-shared /run", &tree, "--now");
 
     let shown = bed.sh("systemctl show t-a t-b");
     for (keys, property) in DIRECTIVES {
         assert!(shown.lines().any(|line| line == *property), "{keys}: {shown}");
     }
-    let relations = bed.sh("systemctl show -p After,Wants,Requires,BindsTo,PartOf t-b | grep t-a.service");
+    let relations =
+        bed.sh("systemctl show -p After,Wants,Requires,BindsTo,PartOf t-b | grep t-a.service");
     assert!(relations.starts_with("After=") && relations.lines().count() == 1, "{relations}");
 
-    let kernel =
-        bed.sh("pid=$(systemctl show -P MainPID t-a); cat /proc/$pid/limits; chrt -p $pid; ionice -p $pid");
-    for text in ["4000000001", "4000000003", "SCHED_BATCH|SCHED_RESET_ON_FORK", "best-effort: prio 6"] {
+    let kernel = bed.sh(
+        "pid=$(systemctl show -P MainPID t-a); cat /proc/$pid/limits; chrt -p $pid; ionice -p $pid",
+    );
+    for text in
+        ["4000000001", "4000000003", "SCHED_BATCH|SCHED_RESET_ON_FORK", "best-effort: prio 6"]
+    {
         assert!(kernel.contains(text), "{text}: {kernel}");
     }
 }
@@ -249,7 +278,14 @@ fn units_in_a_directory_keep_their_mode() {
 
     bed.write("t.toml", &nested("console = true"));
     let mut refused = Command::new(crate::support::bed::program());
-    refused.current_dir(bed.path()).args(["units", "generate", "t.toml", "--systemd=252", "-o", "units"]);
+    refused.current_dir(bed.path()).args([
+        "units",
+        "generate",
+        "t.toml",
+        "--systemd=252",
+        "-o",
+        "units",
+    ]);
     let refused = refused.output().expect("the program starts");
     assert_eq!(refused.status.code(), Some(78));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--mode"), "{refused:?}");

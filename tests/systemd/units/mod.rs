@@ -1,13 +1,14 @@
-//! The differential test: runs the same trees with the same incidents under woodward and as native units on a
-//! real systemd, and compares what the processes observed.
+//! The differential test: runs the same trees with the same incidents under woodward and as native
+//! units on a real systemd, and compares what the processes observed.
 //!
 //! ```text
 //! tree ─┬─ woodward run ──── processes ── log ─┐
 //!       └─ units ─ systemd ─ processes ── log ─┴─ equal, or a named deviation
 //! ```
 //!
-//! The trees in `random_tree` have OTP's semantics, and the order of their events is compared. Those in `ordinary`
-//! have the default semantics and the keys of real sites, and an administrator works on them.
+//! The trees in `random_tree` have OTP's semantics, and the order of their events is compared.
+//! Those in `ordinary` have the default semantics and the keys of real sites, and an administrator
+//! works on them.
 
 mod acs;
 mod applies;
@@ -78,7 +79,8 @@ fn load(file: &Path) -> Plan {
 
 /// Returns the release of the systemd under test.
 pub(super) fn release() -> Release {
-    std::env::var("UNITS_RELEASE").map_or_else(|_| Release::default(), |r| r.parse().expect("a release"))
+    std::env::var("UNITS_RELEASE")
+        .map_or_else(|_| Release::default(), |r| r.parse().expect("a release"))
 }
 
 fn options() -> Options {
@@ -143,10 +145,12 @@ fn random_trees_behave_the_same_as_units() {
 #[test]
 fn realistic_random_trees_behave_the_same_as_units() {
     let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 24));
-    let verdicts = random_trees(random_tree::realistic_tree, seed, count, Against::Units(|_, text| text));
+    let verdicts =
+        random_trees(random_tree::realistic_tree, seed, count, Against::Units(|_, text| text));
     check(&verdicts);
     let total = |count: fn(&Verdict) -> usize| verdicts.iter().map(count).sum::<usize>();
-    let (failures, log_files) = (total(|verdict| verdict.failed_starts), total(|verdict| verdict.log_files));
+    let (failures, log_files) =
+        (total(|verdict| verdict.failed_starts), total(|verdict| verdict.log_files));
     println!("{failures} incidents had a failed start, and {log_files} log files were compared");
     assert!(failures > 0 && log_files > 0);
 }
@@ -154,25 +158,39 @@ fn realistic_random_trees_behave_the_same_as_units() {
 #[test]
 fn random_trees_with_followers_behave_the_same_as_units() {
     let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 24));
-    check(&random_trees(random_tree::tree_with_followers, seed, count, Against::Units(|_, text| text)));
+    check(&random_trees(
+        random_tree::tree_with_followers,
+        seed,
+        count,
+        Against::Units(|_, text| text),
+    ));
 }
 
 #[test]
 fn ordinary_random_trees_behave_the_same_as_units() {
     let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 24));
     let scripts = format!("{}:/opt/compare", repository("tests/systemd/units/ordinary").display());
-    let scale =
-        format!("WOODWARD_TEST_SCALE={}", crate::support::wait::scaled(Duration::from_secs(1)).as_secs_f64());
+    let scale = format!(
+        "WOODWARD_TEST_SCALE={}",
+        crate::support::wait::scaled(Duration::from_secs(1)).as_secs_f64()
+    );
 
     for first in (seed..seed + count).step_by(12) {
         let mut bed = Command::new(repository("tests/beds/systemd/systemd-bed"));
-        bed.args(["run", "-n", &format!("ordinary-{}-{first}", std::process::id()), "--bind-ro", &scripts]);
+        bed.args([
+            "run",
+            "-n",
+            &format!("ordinary-{}-{first}", std::process::id()),
+            "--bind-ro",
+            &scripts,
+        ]);
         bed.args(["-b", &format!("{}:/usr/bin/woodward", program().display())]);
         bed.args(["--", "env", &scale, "python3", "-B", "/opt/compare/compare.py"]);
         bed.args([first, (seed + count - first).min(12)].map(|number| number.to_string()));
 
         let output = bed.output().expect("the bed can be started");
-        let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        let text =
+            String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{text}");
         println!("{text}");
     }

@@ -1,4 +1,5 @@
-//! Tests that `systemctl start`, `stop` and `restart` have the effect of woodward's commands when something is wrong.
+//! Tests that `systemctl start`, `stop` and `restart` have the effect of woodward's commands when
+//! something is wrong.
 
 use super::bed::{AT_REST, Bed};
 
@@ -61,7 +62,10 @@ fn a_start_without_its_dependency_fails_and_a_stop_ends_the_wait() {
     assert_eq!(status_of(&mut bed, "start t-web"), "1");
     wait_for_rest(&mut bed);
     // Ansible stops only a unit that is active or activating.
-    assert_eq!(bed.sh("systemctl is-active t-web t-mail t.target | xargs"), "activating activating inactive");
+    assert_eq!(
+        bed.sh("systemctl is-active t-web t-mail t.target | xargs"),
+        "activating activating inactive"
+    );
     bed.wait("woodward status | grep -q 'web .*because t/db has failed'");
 
     assert_eq!(status_of(&mut bed, "stop t-mail; rm /run/db.typo; systemctl start t-db"), "0");
@@ -95,7 +99,8 @@ fn a_stopped_service_has_no_retry_and_no_socket() {
 #[test]
 fn a_stop_while_the_service_is_being_parked_cancels_its_retry() {
     let keys = "after = ['db']\nlimit = { intensity = 0, retry_after = '1h' }\nshutdown = '5m'";
-    let tree = ["order = 'dependencies'\n", &service("child", "db", ""), &service("child", "web", keys)];
+    let tree =
+        ["order = 'dependencies'\n", &service("child", "db", ""), &service("child", "web", keys)];
     let mut bed = Bed::with_tree("", &tree.concat(), "");
 
     // The admission waits a second for an exit of the dependency before it parks the service.
@@ -113,8 +118,11 @@ fn a_retry_that_is_due_before_the_service_is_parked_starts_it() {
     bed.sh("cd /etc/systemd/system; mkdir t-a.service.d");
     bed.sh("printf '[Service]\\nExecStopPost=sleep 2\\n' >t-a.service.d/slow.conf; systemctl daemon-reload");
 
-    let first = bed.sh("systemctl start t.target; systemctl show -P MainPID t-a; systemctl kill -s KILL t-a");
-    bed.wait(&format!("systemctl -q is-active t-a && [ $(systemctl show -P MainPID t-a) != {first} ]"));
+    let first = bed
+        .sh("systemctl start t.target; systemctl show -P MainPID t-a; systemctl kill -s KILL t-a");
+    bed.wait(&format!(
+        "systemctl -q is-active t-a && [ $(systemctl show -P MainPID t-a) != {first} ]"
+    ));
 }
 
 #[test]
@@ -136,7 +144,8 @@ fn an_apply_runs_a_one_shot_again_only_if_its_environment_file_has_other_values(
     let mut bed = Bed::with_tree("echo X=1 >/run/a.env", tree, "--now");
 
     for (value, runs) in [(1, "1"), (2, "1 2"), (2, "1 2")] {
-        let output = bed.sh(&format!("echo X={value} >/run/a.env; woodward units apply /proof/t.toml"));
+        let output =
+            bed.sh(&format!("echo X={value} >/run/a.env; woodward units apply /proof/t.toml"));
         assert_eq!(bed.sh("echo $(cat /run/runs)"), runs, "{output}");
     }
 }
@@ -161,7 +170,10 @@ fn a_disabled_child_stays_down_until_it_is_enabled() {
     let import = bed.sh("woodward units import t.service");
     assert!(import.contains("id = \"inner\"") && !import.contains("left:"), "{import}");
 
-    assert_eq!(states_after(&mut bed, "systemctl disable --now t-a t-job.timer t-s-inner"), disabled);
+    assert_eq!(
+        states_after(&mut bed, "systemctl disable --now t-a t-job.timer t-s-inner"),
+        disabled
+    );
     assert_eq!(states_after(&mut bed, boot), disabled);
     bed.wait("woodward is-up t");
     assert_eq!(
@@ -169,7 +181,8 @@ fn a_disabled_child_stays_down_until_it_is_enabled() {
         disabled
     );
 
-    let swap = format!("systemctl enable t-a t-job.timer t-s-inner && systemctl disable t-s && {boot}");
+    let swap =
+        format!("systemctl enable t-a t-job.timer t-s-inner && systemctl disable t-s && {boot}");
     assert_eq!(states_after(&mut bed, &swap), "active active active inactive inactive");
 }
 
@@ -185,10 +198,11 @@ fn a_start_ends_a_backoff() {
 
 #[test]
 fn a_service_whose_check_only_reports_a_failure_is_degraded() {
-    let health =
-        "health = { exec = 'test ! -e /run/away', every = '200ms', timeout = '1m', action = 'report' }";
+    let health = "health = { exec = 'test ! -e /run/away', every = '200ms', timeout = '1m', action = 'report' }";
     let mut bed = Bed::with_tree("", &service("child", "a", health), "");
-    let is = |condition| format!("woodward metrics | grep -q 'path=\"t/a\".*condition=\"{condition}\"}} 1'");
+    let is = |condition| {
+        format!("woodward metrics | grep -q 'path=\"t/a\".*condition=\"{condition}\"}} 1'")
+    };
 
     bed.sh("systemctl start t.target; touch /run/away");
     bed.wait(&is("degraded"));

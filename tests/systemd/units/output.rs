@@ -1,4 +1,5 @@
-//! Checks where the output of native units goes, and that a start is skipped whatever counts as success.
+//! Checks where the output of native units goes, and that a start is skipped whatever counts as
+//! success.
 
 use super::bed::Bed;
 

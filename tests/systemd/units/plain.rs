@@ -71,7 +71,8 @@ fn a_web_stack_runs_without_woodward() {
         "{report}"
     );
 
-    let install = "umount /usr/bin/woodward; rm /usr/bin/woodward; cp /run/units/* /etc/systemd/system";
+    let install =
+        "umount /usr/bin/woodward; rm /usr/bin/woodward; cp /run/units/* /etc/systemd/system";
     assert_eq!(bed.sh(&format!("{install}; systemd-analyze verify /etc/systemd/system/site*")), "");
     bed.sh_unchecked("systemctl enable --now site.target");
     assert_eq!(
@@ -88,13 +89,16 @@ fn a_web_stack_runs_without_woodward() {
     assert_eq!(bed.sh("systemctl start site-backup; stat -c %U /srv/cache/data/dump.rdb"), "games");
 
     for _ in 0..2 {
-        let before = bed.sh("systemctl show -P MainPID site-web; systemctl kill -s KILL site-cache");
+        let before =
+            bed.sh("systemctl show -P MainPID site-web; systemctl kill -s KILL site-cache");
         bed.wait(&format!("[ $(systemctl show -P MainPID site-web) != {before} ] && {SERVES}"));
     }
     bed.sh("systemctl kill -s KILL site-cache");
     bed.wait("systemctl -q is-failed site-cache");
     assert_eq!(
-        bed.sh_unchecked("systemctl start site-backup 2>/dev/null; systemctl is-active site-backup"),
+        bed.sh_unchecked(
+            "systemctl start site-backup 2>/dev/null; systemctl is-active site-backup"
+        ),
         "failed"
     );
 
@@ -104,17 +108,24 @@ fn a_web_stack_runs_without_woodward() {
 
 #[test]
 fn the_guide_shows_a_real_unit() {
-    let guide = fs::read_to_string(repository("docs/guides/systemd-units.md")).expect("the guide is there");
+    let guide =
+        fs::read_to_string(repository("docs/guides/systemd-units.md")).expect("the guide is there");
     let section = guide.split("\n## Plain units").nth(1).expect("the section is there");
-    let block = |kind: &str| section.split("```").find_map(|text| text.strip_prefix(kind)).expect("a block");
+    let block = |kind: &str| {
+        section.split("```").find_map(|text| text.strip_prefix(kind)).expect("a block")
+    };
 
     let directory = Directory::new();
     directory.write(
         "site.toml",
-        &format!("id = 'site'\n[[child]]\nid = 'cache'\ncommand = 'redis-server'\n{}", block("toml\n")),
+        &format!(
+            "id = 'site'\n[[child]]\nid = 'cache'\ncommand = 'redis-server'\n{}",
+            block("toml\n")
+        ),
     );
-    let units =
-        |release| directory.client_ok(&["units", "generate", "--plain", "site.toml", "--systemd", release]);
+    let units = |release| {
+        directory.client_ok(&["units", "generate", "--plain", "site.toml", "--systemd", release])
+    };
 
     assert!(units("257").trim_end().ends_with(block("ini\n").trim_end()), "{}", units("257"));
     assert!(!units("252").contains("RestartSteps"));
@@ -124,14 +135,17 @@ fn the_guide_shows_a_real_unit() {
 fn an_export_begins_with_its_major_deviations_and_their_remedy_works() {
     let shell = "[[child]]\nid = 'ioc'\ncommand = ['sh', '-c', 'timeout 1 cat; echo $? >/run/status; exec sleep infinity']";
     let directory = Directory::new();
-    directory
-        .write("t.toml", &format!("id = 't'\ndefaults.limit.retry_after = '1m'\n{shell}\nconsole = true"));
+    directory.write(
+        "t.toml",
+        &format!("id = 't'\ndefaults.limit.retry_after = '1m'\n{shell}\nconsole = true"),
+    );
     let output = directory.client(&["units", "generate", "--plain", "--systemd=252", "t.toml"]);
     let report = String::from_utf8_lossy(&output.stderr);
 
     assert!(report.contains(", plain\n  no-console: ") && report.contains("`stdin"), "{report}");
     assert!(report.contains("/docs/reference/plain-units.md\n"), "{report}");
-    let json = directory.client_ok(&["units", "generate", "--plain", "--systemd=252", "t.toml", "--json"]);
+    let json =
+        directory.client_ok(&["units", "generate", "--plain", "--systemd=252", "t.toml", "--json"]);
     for name in ["not-inherited", "systemd-defaults", "backoff-rules"] {
         assert!(!report.contains(name) && json.contains(name), "{name}: {report}");
     }
@@ -146,10 +160,13 @@ fn an_export_refuses_to_lose_behaviour_or_files() {
     let export = |keys: &str, flags: &[&str]| {
         directory.write(
             "t.toml",
-            &format!("id = 't'\n{keys}\n[[child]]\neach.n = 2\nid = 'a${{n}}'\ncommand = 'sleep 9'\n"),
+            &format!(
+                "id = 't'\n{keys}\n[[child]]\neach.n = 2\nid = 'a${{n}}'\ncommand = 'sleep 9'\n"
+            ),
         );
         let output = directory.client(
-            &[&["units", "generate", "--plain", "--systemd=252", "t.toml", "-o", "out"], flags].concat(),
+            &[&["units", "generate", "--plain", "--systemd=252", "t.toml", "-o", "out"], flags]
+                .concat(),
         );
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
@@ -272,13 +289,15 @@ fn an_export_names_leftover_units_and_hides_no_others() {
 
     let output = bed.sh(&format!("sed -i s/old/new/ /proof/t.toml; {EXPORT} --force"));
     assert!(
-        output.contains("/t-old.service is not in this export") && !output.contains("t-new.service"),
+        output.contains("/t-old.service is not in this export")
+            && !output.contains("t-new.service"),
         "{output}"
     );
 
     let output = bed.sh(&format!("sed -i s/new/taken/ /proof/t.toml; {EXPORT}; echo $?"));
     assert!(
-        output.contains("would hide /usr/lib/systemd/system/t-taken.service") && output.ends_with("\n1"),
+        output.contains("would hide /usr/lib/systemd/system/t-taken.service")
+            && output.ends_with("\n1"),
         "{output}"
     );
 }
@@ -296,8 +315,12 @@ fn values_are_written_as_an_administrator_would() {
     );
 
     let units = directory.client_ok(&["units", "generate", "--plain", "--systemd=252", "t.toml"]);
-    for text in ["TasksMax=infinity", "MemoryMax=512M", "Documentation=https://example.org/%%C3%%A4", &script]
-    {
+    for text in [
+        "TasksMax=infinity",
+        "MemoryMax=512M",
+        "Documentation=https://example.org/%%C3%%A4",
+        &script,
+    ] {
         assert!(units.contains(text), "{text}: {units}");
     }
     assert!(!units.contains("Persistent"), "{units}");
@@ -308,8 +331,10 @@ fn the_exports_of_the_examples_have_no_lint_warning() {
     let directory = Directory::new();
     let mut count = 0;
 
-    for entry in fs::read_dir(repository("supervisors")).expect("the examples are there").flatten() {
-        let (file, name) = (entry.path().display().to_string(), entry.file_name().display().to_string());
+    for entry in fs::read_dir(repository("supervisors")).expect("the examples are there").flatten()
+    {
+        let (file, name) =
+            (entry.path().display().to_string(), entry.file_name().display().to_string());
         let Some(name) = name.strip_suffix(".toml") else { continue };
 
         let output = directory.client(&["units", "generate", "--plain", &file, "-o", name]);
@@ -353,11 +378,15 @@ fn a_service_starts_a_one_shot_that_has_not_run_but_not_one_that_was_stopped_mea
     let stop = "systemctl stop 't-*'; ! systemctl -q is-active t.start@t-build";
 
     bed.wait(stop);
-    assert_eq!(bed.sh("systemctl start t-web-app && systemctl restart t-web-app && wc -l </run/runs"), "2");
+    assert_eq!(
+        bed.sh("systemctl start t-web-app && systemctl restart t-web-app && wc -l </run/runs"),
+        "2"
+    );
 
     bed.wait(stop);
     bed.sh("touch /run/broken; ! systemctl start t-web-app");
-    let before = bed.sh("systemctl stop t-build; journalctl -u t-web-app | grep status=255 | wc -l");
+    let before =
+        bed.sh("systemctl stop t-build; journalctl -u t-web-app | grep status=255 | wc -l");
     bed.wait(&format!("[ $(journalctl -u t-web-app | grep -c status=255) -gt $(({before} + 2)) ]"));
     assert_eq!(bed.sh("wc -l </run/runs"), "3");
 }
@@ -413,7 +442,10 @@ fn a_service_waits_for_a_one_shot_without_a_shell_and_keeps_its_start_limit() {
         environment.LD_LIBRARY_PATH = '/run/lib'
         [[child]]\nid = 'lenient'\ncommand = 'sleep infinity'\nsuccess_exit_status = [3]",
     );
-    assert_eq!(bed.sh("grep -c '^ExecStart.*/bin/sh' /etc/systemd/system/t-app.service; true"), "0");
+    assert_eq!(
+        bed.sh("grep -c '^ExecStart.*/bin/sh' /etc/systemd/system/t-app.service; true"),
+        "0"
+    );
     bed.sh("! LD_LIBRARY_PATH=/run/lib systemctl --version");
 
     bed.wait("[ $(journalctl -u t-app | grep -c status=3/) -gt 2 ]");

@@ -221,13 +221,19 @@ const CHECKS: &[(&str, &str)] = &[
         "cat /proof/mine/can; tr '\\n' ' ' < /proof/mine/dev; grep -E '^(CapBnd|Seccomp:)' /proc/$(pid strict)/status | tr -s '\\t \\n' ' '",
         "/proof/mine/x\n/tmp/x\nchar fd full hugepages log mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero CapBnd: 0000000000000000 Seccomp: 2",
     ),
-    ("systemctl reload p-reload; until [ -s /proof/reload ]; do sleep 0.05; done; cat /proof/reload", "hup"),
+    (
+        "systemctl reload p-reload; until [ -s /proof/reload ]; do sleep 0.05; done; cat /proof/reload",
+        "hup",
+    ),
     (
         "systemctl reload p-reload-command; [ $(cat /proof/reload-command) = $(pid reload-command) ] && echo same",
         "same",
     ),
     ("tr '\\0' ' ' < /proc/$(pid relative)/cmdline", "/bin/sh ./prog x"),
-    ("ignored=0x$(sed -n 's/SigIgn:.//p' /proc/$(pid sigpipe)/status); echo $((ignored & 0x1000))", "0"),
+    (
+        "ignored=0x$(sed -n 's/SigIgn:.//p' /proc/$(pid sigpipe)/status); echo $((ignored & 0x1000))",
+        "0",
+    ),
     ("stat -c '%a %G %F' /proof/web.sock; cat /proof/socket", "640 adm socket\n1 web mine"),
     (
         "old=$(pid socket); kill -KILL $old; until [ $(pid socket) != 0 ] && [ $(pid socket) != $old ]; do sleep 0.05; done; \
@@ -239,7 +245,10 @@ const CHECKS: &[(&str, &str)] = &[
       until [ -e /proof/lazy ] && systemctl -q is-active p-lazy; do sleep 0.05; done; systemctl is-active p-lazy",
         "inactive\nactive",
     ),
-    ("systemctl start \"p-pool-w@$(systemd-escape \"a b/c's\").service\"; cat /proof/pool", "a b/c's"),
+    (
+        "systemctl start \"p-pool-w@$(systemd-escape \"a b/c's\").service\"; cat /proof/pool",
+        "a b/c's",
+    ),
 ];
 
 /// The steps of the `command_on_restart` test, in order, each with the starts recorded so far.
@@ -311,7 +320,9 @@ fn each_process_gets_the_settings_from_its_tree() {
         wait(script, || {
             let seen = bed.sh("tr '\\n' ' ' < /proof/again");
             seen.len() >= expected.len()
-                && bed.sh_unchecked("systemctl list-jobs --no-legend | grep -v '^No jobs'").is_empty()
+                && bed
+                    .sh_unchecked("systemctl list-jobs --no-legend | grep -v '^No jobs'")
+                    .is_empty()
         });
         let seen = bed.sh("tr '\\n' ' ' < /proof/again");
         if seen != *expected {
@@ -372,14 +383,16 @@ fn instances_of_one_template_run_and_restart_independently() {
     let up = "systemctl is-active i-group-b@0 i-group-b@2 i-group-b@3 | sort -u";
     let deadline = crate::support::wait::Deadline::after(crate::support::wait::long_timeout() / 2);
     wait("three instances to be up", || deadline.has_passed() || bed.sh_unchecked(up) == "active");
-    let late =
-        format!("[ \"$({up})\" = active ] || {{ systemctl list-jobs; journalctl -o cat | tail -40; }}");
+    let late = format!(
+        "[ \"$({up})\" = active ] || {{ systemctl list-jobs; journalctl -o cat | tail -40; }}"
+    );
     assert_eq!(bed.sh(&late), "");
     // A unit is active before the shell that chooses its command has executed it.
     bed.wait("[ $(for n in 0 2 3; do words i-group-a@$n; done | grep -c '^--port=') = 3 ]");
     let seen = bed.sh("words i-group-a@0; words i-group-a@2; words i-group-a@3").replace('\n', " ");
     assert_eq!(seen, "--port=4001 --port=3201 --port=3301");
-    let data = "tr '\\0' '\\n' < /proc/$(systemctl show -P MainPID i-group-b@3)/environ | grep DATA";
+    let data =
+        "tr '\\0' '\\n' < /proc/$(systemctl show -P MainPID i-group-b@3)/environ | grep DATA";
     assert_eq!(bed.sh(data), "DATA=/data/3");
     let pids = "systemctl show -P MainPID i-group-a@2 i-group-b@2 i-group-a@0";
     let before = bed.sh(pids);
@@ -389,6 +402,9 @@ fn instances_of_one_template_run_and_restart_independently() {
     });
     assert_eq!(bed.sh(pids), before);
     bed.sh("systemctl stop i@3");
-    assert_eq!(bed.sh("systemctl is-active i-group-a@3 i-group-b@3 i-group@3 | sort -u"), "inactive");
+    assert_eq!(
+        bed.sh("systemctl is-active i-group-a@3 i-group-b@3 i-group@3 | sort -u"),
+        "inactive"
+    );
     assert_eq!(bed.sh(pids), before);
 }

@@ -1,11 +1,12 @@
-//! Generates random trees. They vary in how their children start, stop and restart together, and optionally in
-//! what their processes do.
+//! Generates random trees. They vary in how their children start, stop and restart together, and
+//! optionally in what their processes do.
 
 use std::fmt::Write as _;
 
 use crate::support::random::Random;
 
-/// The placeholder for the tree's working directory in a service's command. Each side has its own directory.
+/// The placeholder for the tree's working directory in a service's command. Each side has its own
+/// directory.
 pub const RUN: &str = "@RUN@";
 
 /// Returns the `command` line of a test service. `how` selects a special behaviour.
@@ -19,13 +20,15 @@ pub fn tree(id: &str, random: &mut Random) -> String {
     tree_with(id, random, &mut Extras::default())
 }
 
-/// Like [`tree`], but the tree also has a one-shot that fails, scheduled jobs, users, log files in new
-/// directories, services that open `/dev/stdout` or `/dev/stderr`, and error statuses after a stop.
+/// Like [`tree`], but the tree also has a one-shot that fails, scheduled jobs, users, log files in
+/// new directories, services that open `/dev/stdout` or `/dev/stderr`, and error statuses after a
+/// stop.
 pub fn realistic_tree(id: &str, random: &mut Random) -> String {
     tree_with(id, random, &mut Extras { is_realistic: true, may_fail: true, ..Extras::default() })
 }
 
-/// Like [`tree`], but the root starts its children in dependency order, and some of them have `restart_with`.
+/// Like [`tree`], but the root starts its children in dependency order, and some of them have
+/// `restart_with`.
 pub fn tree_with_followers(id: &str, random: &mut Random) -> String {
     tree_with(id, random, &mut Extras { has_followers: true, ..Extras::default() })
 }
@@ -35,7 +38,8 @@ pub fn tree_with_followers(id: &str, random: &mut Random) -> String {
 struct Extras {
     is_realistic: bool,
     has_followers: bool,
-    /// Whether a failing one-shot may still be added. Two of them would race for the restart limit.
+    /// Whether a failing one-shot may still be added. Two of them would race for the restart
+    /// limit.
     may_fail: bool,
     log_files: usize,
 }
@@ -47,15 +51,22 @@ fn tree_with(id: &str, random: &mut Random, extras: &mut Extras) -> String {
     text
 }
 
-/// Writes the keys of a supervisor and its children. `table` is the name of its TOML table, which is empty
-/// for the root.
-fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Random, extras: &mut Extras) {
+/// Writes the keys of a supervisor and its children. `table` is the name of its TOML table, which
+/// is empty for the root.
+fn supervisor(
+    text: &mut String,
+    table: &str,
+    services: usize,
+    random: &mut Random,
+    extras: &mut Extras,
+) {
     let levels = table.matches("child").count();
     let word = |random: &mut Random, likely: &str, others: &[&str], percent: u64| {
         if random.chance(percent) { random.pick(others).to_owned() } else { likely.to_owned() }
     };
     let strategy = random.pick(&["one_for_one", "one_for_all", "rest_for_one"]);
-    let order = word(random, "listed", &["dependencies"], if extras.is_realistic { 50 } else { 20 });
+    let order =
+        word(random, "listed", &["dependencies"], if extras.is_realistic { 50 } else { 20 });
     let (strategy, order) = match table {
         "" if extras.has_followers => ("one_for_one", "dependencies".to_owned()),
         _ => (strategy, order),
@@ -81,7 +92,8 @@ fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Rand
         }
         if extras.may_fail && random.chance(35) {
             extras.may_fail = false;
-            let after = (order == "dependencies").then(|| elders.last().into_iter().collect::<Vec<_>>());
+            let after =
+                (order == "dependencies").then(|| elders.last().into_iter().collect::<Vec<_>>());
             text.push_str(&format!("[[{below}]]\nid = \"f\"\n"));
             text.extend(after.map(|after| format!("after = {after:?}\n")));
             failing_oneshot(text, random);
@@ -139,7 +151,11 @@ fn realistic_process(how: &str, random: &mut Random, extras: &mut Extras) -> Str
     let how = if how.is_empty() { random.pick(&["0", "1", "143"]) } else { how };
     let output = random.pick(&["-", "-", "/dev/stdout", "/dev/stderr"]);
     let mut lines = command(how).replace("]\n", &format!(", {output:?}]\n"));
-    lines.push_str(random.pick(&["", "user = \"games\"\n", "user = \"nobody\"\ngroup = \"daemon\"\n"]));
+    lines.push_str(random.pick(&[
+        "",
+        "user = \"games\"\n",
+        "user = \"nobody\"\ngroup = \"daemon\"\n",
+    ]));
     if random.chance(40) {
         extras.log_files += 1;
         lines += &format!("output = {{ file = \"{RUN}/logs/{}/out.log\" }}\n", extras.log_files);
@@ -163,7 +179,11 @@ fn worker(text: &mut String, oneshot: bool, random: &mut Random, extras: &mut Ex
         n if n < 25 => ("", "shutdown = \"infinity\"\n"),
         _ => ("", "shutdown = \"1m\"\n"),
     };
-    text.push_str(&if extras.is_realistic { realistic_process(how, random, extras) } else { command(how) });
+    text.push_str(&if extras.is_realistic {
+        realistic_process(how, random, extras)
+    } else {
+        command(how)
+    });
     text.push_str(shutdown);
     text.push_str("ready = { notify = true }\n");
     if random.chance(8) {

@@ -1,5 +1,5 @@
-//! Tests of `woodward ready` under a real systemd: probes after the start and around the command, lossless
-//! output, and health checks through the watchdog.
+//! Tests of `woodward ready` under a real systemd: probes after the start and around the command,
+//! lossless output, and health checks through the watchdog.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
@@ -8,9 +8,9 @@ use super::bed::Bed;
 use crate::support::bed::program;
 use crate::support::wait;
 
-/// The test service. `serve PORT` listens until SIGUSR1; after SIGTERM it closes its socket and exits a
-/// little later. `crash` and `stop` write 3000 lines and exit, once /run/crash exists and on SIGTERM
-/// respectively.
+/// The test service. `serve PORT` listens until SIGUSR1; after SIGTERM it closes its socket and
+/// exits a little later. `crash` and `stop` write 3000 lines and exit, once /run/crash exists and
+/// on SIGTERM respectively.
 const PROGRAM: &str = r#"
 import os, signal, socket, sys, time
 def lines():
@@ -49,8 +49,12 @@ impl Units {
         let mut bed = Bed::up();
         std::fs::write(bed.path().join("program.py"), PROGRAM).expect("written");
         for (name, lines) in units {
-            let common = "KillMode=mixed\nNotifyAccess=all\nIgnoreSIGPIPE=no\nTimeoutStartSec=5min\n";
-            let text = format!("[Service]\n{common}{}\n", lines.replace("READY", "/usr/bin/woodward ready"));
+            let common =
+                "KillMode=mixed\nNotifyAccess=all\nIgnoreSIGPIPE=no\nTimeoutStartSec=5min\n";
+            let text = format!(
+                "[Service]\n{common}{}\n",
+                lines.replace("READY", "/usr/bin/woodward ready")
+            );
             std::fs::write(bed.path().join(format!("{name}.service")), text).expect("written");
         }
         bed.sh("cp /proof/*.service /run/systemd/system && systemctl daemon-reload");
@@ -74,7 +78,9 @@ impl Units {
     fn wait(&mut self, script: &str) {
         let deadline = wait::Deadline::long();
         while self.sh(&format!("if {script}; then echo holds; fi")) != "holds" {
-            deadline.pause(|| format!("waiting for {script}\n{}", self.sh("journalctl --no-pager -n 40")));
+            deadline.pause(|| {
+                format!("waiting for {script}\n{}", self.sh("journalctl --no-pager -n 40"))
+            });
         }
     }
 
@@ -99,7 +105,8 @@ const WAITS: &str = "ExecStart=sh -c 'while [ ! -e /run/go-%N ]; do sleep 0.02; 
 
 #[test]
 fn woodward_ready_adds_the_probes_that_systemd_lacks() {
-    let asked = |then: &str, ask: &str| format!("Type=exec\n{WAITS}{then}'\nExecStartPost=READY {ask}");
+    let asked =
+        |then: &str, ask: &str| format!("Type=exec\n{WAITS}{then}'\nExecStartPost=READY {ask}");
     let around = |ask: &str, then: &str| {
         let command = WAITS.replace("ExecStart=", "");
         format!("Type=notify\nExecStart=READY {ask} -- {command}{then}; exec sleep 1000'")
@@ -107,9 +114,18 @@ fn woodward_ready_adds_the_probes_that_systemd_lacks() {
     let serve = "exec python3 /proof/program.py serve 4001";
     let mut bed = Units::up(&[
         ("tcp", &asked(serve, "--tcp=127.0.0.1:4001 --within 2m")),
-        ("exec", &asked("echo x > /run/made; exec sleep 1000", "--exec test -e /run/made \\; --within 2m")),
+        (
+            "exec",
+            &asked(
+                "echo x > /run/made; exec sleep 1000",
+                "--exec test -e /run/made \\; --within 2m",
+            ),
+        ),
         ("settled", &asked("exec sleep 1000", "--exec test -e /run/go-settled \\; --settle 300ms")),
-        ("behind", &asked("echo x > /run/behind; exec sleep 1000", "--file=/run/behind --contains=x")),
+        (
+            "behind",
+            &asked("echo x > /run/behind; exec sleep 1000", "--file=/run/behind --contains=x"),
+        ),
         ("log", &around("--log=all.up", "printf all.; echo up")),
         ("fd", &around("--fd=7", "echo up >&7")),
         ("file", &around("--file=/run/old", "echo x > /run/old")),
@@ -120,7 +136,10 @@ fn woodward_ready_adds_the_probes_that_systemd_lacks() {
             "Type=exec\nExecStart=sh -c 'until systemctl show -P StatusText ended | grep -q refused; do sleep 0.1; done; exit 3'\n\
              ExecStartPost=READY --tcp=127.0.0.1:1 --within 2m",
         ),
-        ("late", "Type=exec\nExecStart=sleep 1000\nExecStartPost=READY --tcp=127.0.0.1:1 --within 10s"),
+        (
+            "late",
+            "Type=exec\nExecStart=sleep 1000\nExecStartPost=READY --tcp=127.0.0.1:1 --within 10s",
+        ),
         ("nothing", "Type=notify\nExecStart=READY --log=x -- /no/such/program"),
     ]);
     bed.sh("echo old > /run/old; echo old > /run/behind; sleep 0.1");
@@ -133,9 +152,12 @@ fn woodward_ready_adds_the_probes_that_systemd_lacks() {
     bed.wait(&format!("[ $(cat /proc/{main}/comm) = sleep ]"));
 
     bed.sh("! systemctl start ended late nothing");
-    assert!(bed.journal("ended").contains("has exited; last result: 127.0.0.1:1: connection refused"));
     assert!(
-        bed.journal("late").contains("not ready within 10s; last result: 127.0.0.1:1: connection refused")
+        bed.journal("ended").contains("has exited; last result: 127.0.0.1:1: connection refused")
+    );
+    assert!(
+        bed.journal("late")
+            .contains("not ready within 10s; last result: 127.0.0.1:1: connection refused")
     );
     assert!(bed.journal("nothing").contains("cannot execute /no/such/program: No such file"));
     assert_eq!(bed.show("ExecMainStatus", "nothing"), "203", "systemd's own code for that");
@@ -148,11 +170,14 @@ fn woodward_ready_adds_the_probes_that_systemd_lacks() {
 fn no_line_is_lost_on_its_way_through_woodward_ready() {
     let unit = |which: &str, more: &str| {
         let drain = "ExecStopPost=-READY --drain";
-        format!("Type=notify\nExecStart=READY --log=up -- python3 /proof/program.py {which}\n{drain}\n{more}")
+        format!(
+            "Type=notify\nExecStart=READY --log=up -- python3 /proof/program.py {which}\n{drain}\n{more}"
+        )
     };
     let talks = "Type=notify\nRestart=always\nRestartSec=0\nExecStart=READY --log=up -- sh -c 'while echo up; do sleep 0.05; done'";
     let mut bed = Units::up(&[
-        // With `mixed`, systemd kills the forwarder right after a crash, and the last lines could be lost.
+        // With `mixed`, systemd kills the forwarder right after a crash, and the last lines could
+        // be lost.
         ("crash", &unit("crash", "KillMode=control-group")),
         ("stop", &unit("stop", "")),
         ("group", &unit("stop", "KillMode=control-group")),
@@ -194,7 +219,10 @@ fn an_unhealthy_service_is_killed_by_the_watchdog() {
     };
     let mut bed = Units::up(&[
         ("hangs", &unit(4001, "")),
-        ("silent", "Type=exec\nExecStart=sleep 1000\nExecStartPost=READY --watchdog=300ms --start-after=5s"),
+        (
+            "silent",
+            "Type=exec\nExecStart=sleep 1000\nExecStartPost=READY --watchdog=300ms --start-after=5s",
+        ),
         ("stops", &unit(4002, "")),
         ("relies", &unit(4003, "Environment=\"WOODWARD_RELIES_ON=hangs.service other.service\"")),
         ("other", "Type=exec\nExecStart=sleep 1000"),
@@ -221,7 +249,8 @@ fn an_unhealthy_service_is_killed_by_the_watchdog() {
     bed.sh("systemctl stop stops");
     assert_eq!(bed.show("Result", "stops"), "success");
 
-    // Failed checks are excused while a service that it relies on is down, and count again afterwards.
+    // Failed checks are excused while a service that it relies on is down, and count again
+    // afterwards.
     let main = bed.show("MainPID", "relies");
     bed.sh(&format!("systemctl stop other; kill -USR1 {main}"));
     bed.wait(
@@ -252,12 +281,15 @@ fn secrets_in_a_probe_are_masked_in_the_status_text() {
         let mut ready = Command::new(program());
         ready.arg("ready").args(words).stderr(Stdio::null());
         ready.env("NOTIFY_SOCKET", &socket).env("MAINPID", main.id().to_string());
-        let mut ready = ready.env("TOKEN", "hush").env("SITE", "hash").spawn().expect("it can be started");
+        let mut ready =
+            ready.env("TOKEN", "hush").env("SITE", "hash").spawn().expect("it can be started");
         let mut message = [0; 4096];
         let text = loop {
             let length = systemd.recv(&mut message).expect("it tells something");
             let text = String::from_utf8_lossy(&message[..length]).into_owned();
-            if let Some((_, status)) = text.split_once("STATUS=").filter(|(_, status)| !status.is_empty()) {
+            if let Some((_, status)) =
+                text.split_once("STATUS=").filter(|(_, status)| !status.is_empty())
+            {
                 break status.to_owned();
             }
         };
@@ -267,8 +299,18 @@ fn secrets_in_a_probe_are_masked_in_the_status_text() {
         assert!(text.starts_with(expected), "{text}");
     };
     let (url, status) = ("http://127.0.0.1:1/?key=", "connection refused");
-    check(&["--http", &format!("{url}hush")], &format!("not ready yet: {url}(not shown): {status}"));
-    let asked =
-        ["--secret=SITE", "--health-exec", "false", "hash", "http://ana:hish@h/", ";", "--every=10ms"];
+    check(
+        &["--http", &format!("{url}hush")],
+        &format!("not ready yet: {url}(not shown): {status}"),
+    );
+    let asked = [
+        "--secret=SITE",
+        "--health-exec",
+        "false",
+        "hash",
+        "http://ana:hish@h/",
+        ";",
+        "--every=10ms",
+    ];
     check(&asked, "not well: exec false (not shown) http://ana:(not shown)@h/: ");
 }

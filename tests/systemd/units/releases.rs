@@ -30,7 +30,9 @@ fn an_older_systemd_gets_a_supervised_unit_without_newer_syntax() {
     bed.wait("[ $(wc -l </run/starts) = 2 ]");
     assert_eq!(bed.sh("systemctl stop t; pgrep -x sleep; cat /run/starts"), "5$$\n5$$");
 
-    for (release, mode, reason) in [(247, "native", "need systemd 252"), (219, "auto", "219 is too old")] {
+    for (release, mode, reason) in
+        [(247, "native", "need systemd 252"), (219, "auto", "219 is too old")]
+    {
         let generate = format!("woodward units generate /proof/t.toml --mode {mode}");
         let output = bed.sh(&format!("echo {release} >/run/release; {generate}; echo $?"));
         assert!(output.contains(reason) && output.ends_with("78"), "{output}");

@@ -10,8 +10,8 @@ fn service(table: &str, id: &str, keys: &str) -> String {
 
 /// Kills the service `web`, and waits until it is back.
 fn crash_web(bed: &mut Bed) {
-    let before =
-        bed.sh("systemctl show -P InvocationID t-web; systemctl kill --kill-whom=main -s KILL t-web");
+    let before = bed
+        .sh("systemctl show -P InvocationID t-web; systemctl kill --kill-whom=main -s KILL t-web");
     bed.wait(&format!(
         "[ $(systemctl show -P InvocationID t-web) != {before} ] && systemctl -q is-active t-web"
     ));
@@ -150,7 +150,8 @@ fn the_stop_command_and_after_stop_need_a_process_and_status_143_is_an_orderly_s
 
     bed.sh("systemctl start t.target");
     bed.wait("[ -s /run/steps ]");
-    let after_stop = bed.sh("systemctl stop t-a; systemctl is-failed t-a; xargs </run/steps; rm /run/steps");
+    let after_stop =
+        bed.sh("systemctl stop t-a; systemctl is-failed t-a; xargs </run/steps; rm /run/steps");
     assert_eq!(after_stop, "inactive\nstart command after");
 
     bed.sh("systemctl start t-a");
@@ -209,7 +210,9 @@ fn a_start_ends_the_wait_for_an_indirect_dependency_and_a_kill_ends_no_wait() {
         )
     };
 
-    bed.sh("systemctl start t.target; rm /run/hook; systemctl stop t-db; systemctl kill -s KILL t-web");
+    bed.sh(
+        "systemctl start t.target; rm /run/hook; systemctl stop t-db; systemctl kill -s KILL t-web",
+    );
     bed.wait(&waits("t-web", 1));
     assert_eq!(bed.sh("systemctl start t-web; systemctl is-active t-web"), "active");
 

@@ -1,9 +1,12 @@
-//! The structure of a tree as the comparison needs it: its hierarchy, and which workers' events are ordered.
+//! The structure of a tree as the comparison needs it: its hierarchy, and which workers' events are
+//! ordered.
 
 use std::time::Duration;
 
 use woodward::tree::Plan;
-use woodward_engine::spec::{Child, Children, Kind, Order, Restart, Shutdown, Strategy, Supervisor};
+use woodward_engine::spec::{
+    Child, Children, Kind, Order, Restart, Shutdown, Strategy, Supervisor,
+};
 
 /// A supervisor or worker in the tree.
 #[derive(Clone, Debug)]
@@ -20,7 +23,8 @@ pub struct Node {
     pub has_own_limit: bool,
     /// Whether the worker's final exit can shut its supervisor down.
     pub is_significant: bool,
-    /// Whether the stop timeout is so short that, on a busy machine, the worker may not log its stop signal.
+    /// Whether the stop timeout is so short that, on a busy machine, the worker may not log its
+    /// stop signal.
     pub short_shutdown: bool,
     /// The ids of the siblings in its `after` list.
     after: Vec<String>,
@@ -127,11 +131,12 @@ impl Shape {
         }
     }
 
-    /// Returns whether two workers belong to children of the root that both have `restart_with`, but neither of
-    /// which follows the other. Each of them survives a restart of the other.
+    /// Returns whether two workers belong to children of the root that both have `restart_with`,
+    /// but neither of which follows the other. Each of them survives a restart of the other.
     pub fn follow_separately(&self, a: &str, b: &str) -> bool {
         let (Some(one), Some(other)) = (ids(a).next(), ids(b).next()) else { return false };
-        let is_separate = |child, other| !self.followed_by(child).is_empty() && !self.follows(child, other);
+        let is_separate =
+            |child, other| !self.followed_by(child).is_empty() && !self.follows(child, other);
 
         one != other && is_separate(one, other) && is_separate(other, one)
     }
@@ -145,7 +150,8 @@ impl Shape {
         &self.node(&format!("{}/{child}", self.id)).followed
     }
 
-    /// Returns whether a worker must not start after a failed start of `failed`, until that has succeeded.
+    /// Returns whether a worker must not start after a failed start of `failed`, until that has
+    /// succeeded.
     pub fn waits_for(&self, path: &str, failed: &str) -> bool {
         let Some((parent, id)) = failed.rsplit_once('/') else { return false };
         let below = path.strip_prefix(parent).and_then(|rest| rest.strip_prefix('/'));
@@ -172,7 +178,8 @@ impl Shape {
         });
         let siblings: Vec<&str> = siblings.collect();
         let of = self.node(parent);
-        let place = |id: &str| self.nodes.iter().position(|node| node.path == format!("{parent}/{id}"));
+        let place =
+            |id: &str| self.nodes.iter().position(|node| node.path == format!("{parent}/{id}"));
         let goes = |sibling: &&str| match (of.strategy, of.order) {
             (Strategy::OneForAll, _) => true,
             (Strategy::RestForOne, Order::Listed) => place(sibling) > place(id),

@@ -108,8 +108,7 @@ fn shutdown_is_refused_if_the_daemon_cannot_stop_its_unit() {
 #[test]
 fn shutting_down_one_woodward_leaves_other_units_running() {
     let bed = start_custom_unit(&format!("{RUN}\nExecStop=/usr/bin/woodward shutdown"));
-    let other =
-        "sed s/t.toml/other.toml/ /etc/systemd/system/site.service > /etc/systemd/system/other.service";
+    let other = "sed s/t.toml/other.toml/ /etc/systemd/system/site.service > /etc/systemd/system/other.service";
     bed.sh("sed 's/id = \"t\"/id = \"other\"/' /etc/woodward/trees/t.toml > /etc/woodward/trees/other.toml");
     bed.sh(&format!("{other}; systemctl daemon-reload; systemctl start other"));
     bed.wait("woodward is-up t && woodward is-up other");

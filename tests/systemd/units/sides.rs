@@ -1,5 +1,5 @@
-//! The two sides of the differential test. Each runs the same trees, receives the same commands and reports
-//! when it is idle.
+//! The two sides of the differential test. Each runs the same trees, receives the same commands and
+//! reports when it is idle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -24,9 +24,11 @@ pub enum ManualCommand {
 pub struct Snapshot {
     /// The ids of the trees with a start, stop or backoff in progress.
     pub busy: BTreeSet<String>,
-    /// Each worker's state in this side's terms, and whether that state means that its process is running.
+    /// Each worker's state in this side's terms, and whether that state means that its process is
+    /// running.
     pub workers: BTreeMap<String, (String, bool)>,
-    /// The paths of the jobs that wait for their due time. The paths of finished one-shots may be included.
+    /// The paths of the jobs that wait for their due time. The paths of finished one-shots may be
+    /// included.
     pub scheduled: BTreeSet<String>,
 }
 
@@ -57,7 +59,8 @@ impl Woodward {
         for (id, text) in &files {
             fs::write(dir.join(format!("{id}.toml")), text).expect("a tree can be written");
         }
-        let names: Vec<String> = files.iter().map(|(id, _)| format!("/proof/{name}/{id}.toml")).collect();
+        let names: Vec<String> =
+            files.iter().map(|(id, _)| format!("/proof/{name}/{id}.toml")).collect();
         bed.sh(&format!(
             "systemd-run -q --collect --unit={name} -p Delegate=yes -p LimitNOFILE=20000 \
              -E WOODWARD_SETTINGS=/dev/null woodward run --socket /proof/{name}.sock --state /run/{name} {}",
@@ -94,7 +97,8 @@ impl Side for Woodward {
 
     fn snapshot(&self, _: &mut Bed) -> Snapshot {
         let text = self.http("GET", "/v1/status");
-        let rows: Value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
+        let rows: Value =
+            serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
         let mut look = Snapshot::default();
         for row in rows.as_array().or_else(|| rows["rows"].as_array()).expect("rows") {
             let (path, state) =
@@ -127,7 +131,12 @@ pub struct Native {
 
 impl Native {
     /// Installs the units and starts the trees `ids`. `workers` holds the paths of all workers.
-    pub fn up(bed: &mut Bed, units: &[(String, String)], ids: &[String], workers: &[String]) -> Native {
+    pub fn up(
+        bed: &mut Bed,
+        units: &[(String, String)],
+        ids: &[String],
+        workers: &[String],
+    ) -> Native {
         bed.load(units);
         let unit = |path: &String| (format!("{}.service", names::stem("", path)), path.clone());
         let side = Native { ids: ids.to_vec(), units: workers.iter().map(unit).collect() };
@@ -140,8 +149,9 @@ impl Native {
     }
 
     fn tree_of(&self, unit: &str) -> Option<String> {
-        let of =
-            |id: &&String| unit.strip_prefix(id.as_str()).is_some_and(|rest| rest.starts_with(['.', '-']));
+        let of = |id: &&String| {
+            unit.strip_prefix(id.as_str()).is_some_and(|rest| rest.starts_with(['.', '-']))
+        };
         self.ids.iter().find(of).cloned()
     }
 }
@@ -167,17 +177,22 @@ impl Side for Native {
         ));
         let (jobs, units) = text.split_once("units").expect("two lists");
         let mut look = Snapshot::default();
-        look.busy.extend(jobs.lines().filter_map(|job| self.tree_of(job.split_whitespace().nth(1)?)));
+        look.busy
+            .extend(jobs.lines().filter_map(|job| self.tree_of(job.split_whitespace().nth(1)?)));
         // A unit that is not loaded has no process.
-        look.workers.extend(self.units.values().map(|path| (path.clone(), ("unloaded".to_owned(), false))));
+        look.workers
+            .extend(self.units.values().map(|path| (path.clone(), ("unloaded".to_owned(), false))));
         for unit in units.lines() {
             let mut words = unit.split_whitespace();
-            let (Some(name), Some(active), Some(sub)) = (words.next(), words.nth(1), words.next()) else {
+            let (Some(name), Some(active), Some(sub)) = (words.next(), words.nth(1), words.next())
+            else {
                 continue;
             };
             let is_following = name.ends_with(".follow.service") && active == "active";
             let lingers = active == "activating" && units.contains(&format!("\n{name}.lingering"));
-            if is_following || ["activating", "deactivating", "reloading"].contains(&active) && !lingers {
+            if is_following
+                || ["activating", "deactivating", "reloading"].contains(&active) && !lingers
+            {
                 look.busy.extend(self.tree_of(name));
             }
             if let Some(stem) = name.strip_suffix(".timer").filter(|_| active == "active") {

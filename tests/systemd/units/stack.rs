@@ -79,8 +79,7 @@ http {
 }
 "#;
 
-const PHP: &str =
-    r#"<?php echo shell_exec("/usr/local/postgres/psql -h 127.0.0.1 -U postgres -Atc 'table items'");"#;
+const PHP: &str = r#"<?php echo shell_exec("/usr/local/postgres/psql -h 127.0.0.1 -U postgres -Atc 'table items'");"#;
 
 const JAVA: &str = r#"
 import com.sun.net.httpserver.HttpServer;
@@ -115,7 +114,8 @@ fn a_real_stack_runs_as_units_and_waits_for_its_migration() {
         ("secret", "42"),
     ];
     bed.write(&files.map(|(name, text)| (name.to_owned(), text.to_owned())), "/srv/shop");
-    // systemd mounts the credentials from another mount namespace, which relies on shared propagation.
+    // systemd mounts the credentials from another mount namespace, which relies on shared
+    // propagation.
     bed.sh("mount --make-shared /run");
     bed.sh("chmod -R a+rX /srv/shop; chmod 600 /srv/shop/secret; mkdir -p /usr/local/sbin
             ln -s $(ls -d /usr/lib/postgresql/*/bin | tail -n 1) /usr/local/postgres
@@ -138,7 +138,11 @@ fn a_real_stack_runs_as_units_and_waits_for_its_migration() {
     bed.wait("systemctl -q is-failed shop-migrate");
     until_idle(&mut bed);
     check(&mut bed, states, "active failed activating active activating");
-    check(&mut bed, "systemctl show -P ExecMainStartTimestampMonotonic shop-php shop-web | xargs", "0 0");
+    check(
+        &mut bed,
+        "systemctl show -P ExecMainStartTimestampMonotonic shop-php shop-web | xargs",
+        "0 0",
+    );
     bed.wait(
         "journalctl -o cat | grep -q 'shop-php.service does not start until shop-migrate.service is up'",
     );

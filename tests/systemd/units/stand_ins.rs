@@ -3,15 +3,16 @@
 use std::fmt::Write as _;
 
 use woodward_engine::spec::{
-    AutoShutdown, Child, Children, Exhausted, InitialStart, Kind, Order, Restart, Shutdown, Strategy,
-    Supervisor, Tree,
+    AutoShutdown, Child, Children, Exhausted, InitialStart, Kind, Order, Restart, Shutdown,
+    Strategy, Supervisor, Tree,
 };
 
 use super::random_tree::command;
 
 /// Returns the text of the rewritten tree.
 pub fn text(tree: &Tree, id: &str) -> String {
-    // The trees in `ordinary` cover the default semantics, whose outcomes depend on the time between incidents.
+    // The trees in `ordinary` cover the default semantics, whose outcomes depend on the time
+    // between incidents.
     let mut text = format!("id = {id:?}\nsemantics = \"otp\"\n");
     supervisor(&mut text, &tree.root, "child");
     text
@@ -32,7 +33,11 @@ fn supervisor(text: &mut String, of: &Supervisor, table: &str) {
     key(text, "intensity", of.intensity);
     // On a slow machine, a shorter period could expire between two incidents on only one side.
     key(text, "period", "\"1h\"");
-    key(text, "initial_start", if of.initial_start == InitialStart::Fail { "\"fail\"" } else { "\"retry\"" });
+    key(
+        text,
+        "initial_start",
+        if of.initial_start == InitialStart::Fail { "\"fail\"" } else { "\"retry\"" },
+    );
     let auto_shutdown = match of.auto_shutdown {
         AutoShutdown::Never => "never",
         AutoShutdown::AnySignificant => "any_significant",
@@ -87,10 +92,12 @@ fn child(text: &mut String, of: &Child, table: &str) {
             // A backoff would only slow the test down, and does not affect ordering.
             key(text, "backoff", "false");
             if let Some(limit) = &worker.limit {
-                let exhausted = if limit.exhausted == Exhausted::Park { "park" } else { "escalate" };
+                let exhausted =
+                    if limit.exhausted == Exhausted::Park { "park" } else { "escalate" };
                 let intensity = limit.intensity;
-                let limit =
-                    format!("{{ intensity = {intensity}, period = \"1h\", exhausted = {exhausted:?} }}");
+                let limit = format!(
+                    "{{ intensity = {intensity}, period = \"1h\", exhausted = {exhausted:?} }}"
+                );
                 key(text, "limit", limit);
             }
         }

@@ -31,8 +31,9 @@ fn an_imported_daemon_runs_until_its_unit_stops() {
     bed.sh("systemctl stop 'cron-plain*' unit-native");
     assert_eq!(bed.sh_unchecked(daemons), "0");
 
-    let tree =
-        bed.sh("woodward units import unit-native.service -o back.toml >/dev/null 2>&1; cat back.toml");
+    let tree = bed.sh(
+        "woodward units import unit-native.service -o back.toml >/dev/null 2>&1; cat back.toml",
+    );
     assert!(tree.contains(IMPORTED), "{tree}");
 }
 
@@ -48,13 +49,18 @@ fn only_the_keys_of_an_import_change_the_kill_mode() {
         ("kind = 'oneshot'\nstop.kill = 'process'".to_owned(), "process"),
         (IMPORTED.to_owned(), "process"),
     ] {
-        directory.write("t.toml", &format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'\n{keys}"));
+        directory
+            .write("t.toml", &format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'\n{keys}"));
         for flag in ["--plain", "--mode=native"] {
-            let units = directory.client_ok(&["units", "generate", "--systemd=252", flag, "t.toml"]);
+            let units =
+                directory.client_ok(&["units", "generate", "--systemd=252", flag, "t.toml"]);
             let unit = units.split("# t-a.service\n").nth(1).expect("the unit is there");
 
             assert!(unit.contains(&format!("\nKillMode={mode}\n")), "{keys}: {unit}");
-            assert!(mode == "process" || unit.contains("\nRemainAfterExit=yes\n"), "{keys}: {unit}");
+            assert!(
+                mode == "process" || unit.contains("\nRemainAfterExit=yes\n"),
+                "{keys}: {unit}"
+            );
         }
     }
 }

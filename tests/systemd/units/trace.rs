@@ -76,9 +76,12 @@ impl Trace {
 
     /// Returns whether `path` started while the latest start of `failed` was a failure.
     pub fn starts_despite(&self, path: &str, failed: &str) -> bool {
-        let starts =
-            self.events.iter().filter(|event| matches!(event.what, EventKind::Start | EventKind::Refuse));
-        let starts: Vec<&Event> = starts.filter(|event| event.path == path || event.path == failed).collect();
+        let starts = self
+            .events
+            .iter()
+            .filter(|event| matches!(event.what, EventKind::Start | EventKind::Refuse));
+        let starts: Vec<&Event> =
+            starts.filter(|event| event.path == path || event.path == failed).collect();
         starts.windows(2).any(|pair| pair[0].what == EventKind::Refuse && pair[1].path == path)
     }
 
@@ -87,13 +90,15 @@ impl Trace {
         self.events.iter().filter(|event| event.what == what && event.path == path).count()
     }
 
-    /// Returns the events of these services in order. Consecutive exits have no defined order, so they are
-    /// sorted. Stop signals to the services in `unsure` are left out.
+    /// Returns the events of these services in order. Consecutive exits have no defined order, so
+    /// they are sorted. Stop signals to the services in `unsure` are left out.
     pub fn events_of(&self, paths: &[&str], unsure: &[&str]) -> Vec<Event> {
-        let counts = |event: &&Event| event.what != EventKind::Term || !unsure.contains(&&*event.path);
+        let counts =
+            |event: &&Event| event.what != EventKind::Term || !unsure.contains(&&*event.path);
         let events = self.events.iter().filter(|event| paths.contains(&&*event.path));
         let mut events: Vec<Event> = events.filter(counts).cloned().collect();
-        for ends in events.chunk_by_mut(|a, b| a.what == EventKind::End && b.what == EventKind::End) {
+        for ends in events.chunk_by_mut(|a, b| a.what == EventKind::End && b.what == EventKind::End)
+        {
             ends.sort();
         }
         events
@@ -112,7 +117,8 @@ impl Reader {
     pub fn new(dir: &Path) -> Reader {
         fs::create_dir_all(dir.join("alive")).expect("a directory can be made");
         for shared in [dir, &dir.join("alive")] {
-            fs::set_permissions(shared, fs::Permissions::from_mode(0o777)).expect("a mode can be set");
+            fs::set_permissions(shared, fs::Permissions::from_mode(0o777))
+                .expect("a mode can be set");
         }
         Reader { dir: dir.to_owned(), lines: 0, alive: Alive::new() }
     }
@@ -132,11 +138,17 @@ impl Reader {
             let file = entry.path().join("out.log");
             let (text, about) = (fs::read_to_string(&file).ok()?, fs::metadata(&file).ok()?);
             // A unit's log file also gets the messages of its admission command.
-            let lines: BTreeSet<&str> = text.lines().filter(|line| line.starts_with("user ")).collect();
+            let lines: BTreeSet<&str> =
+                text.lines().filter(|line| line.starts_with("user ")).collect();
             let text = format!("{:o} {}:{} {lines:?}", about.mode(), about.uid(), about.gid());
             (!lines.is_empty()).then(|| (entry.file_name(), text))
         };
-        fs::read_dir(self.dir.join("logs")).into_iter().flatten().flatten().filter_map(describe).collect()
+        fs::read_dir(self.dir.join("logs"))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(describe)
+            .collect()
     }
 
     /// Returns the services that were alive at the last settled state.
@@ -144,8 +156,8 @@ impl Reader {
         &self.alive
     }
 
-    /// Returns the services whose process has survived since the last settled state, or `None` if anything
-    /// has started since.
+    /// Returns the services whose process has survived since the last settled state, or `None` if
+    /// anything has started since.
     pub fn unchanged(&self) -> Option<BTreeSet<String>> {
         let started = self.log().lines().skip(self.lines).any(|line| line.starts_with("start"));
         (!started).then(|| self.living())
@@ -160,10 +172,18 @@ impl Reader {
     pub fn living(&self) -> BTreeSet<String> {
         let entries = fs::read_dir(self.dir.join("alive")).into_iter().flatten().flatten();
         let held = entries.filter(|entry| {
-            let Ok(file) = File::options().read(true).write(true).open(entry.path()) else { return false };
-            let mut lock =
-                libc::flock { l_type: libc::F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
-            fcntl(&file, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok() && lock.l_type != libc::F_UNLCK as i16
+            let Ok(file) = File::options().read(true).write(true).open(entry.path()) else {
+                return false;
+            };
+            let mut lock = libc::flock {
+                l_type: libc::F_WRLCK as i16,
+                l_whence: 0,
+                l_start: 0,
+                l_len: 0,
+                l_pid: 0,
+            };
+            fcntl(&file, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok()
+                && lock.l_type != libc::F_UNLCK as i16
         });
         held.map(|entry| path(&entry.file_name().to_string_lossy())).collect()
     }

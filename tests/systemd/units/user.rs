@@ -7,7 +7,9 @@ use super::bed::Bed;
 #[test]
 fn native_units_restart_and_give_up_under_a_user_manager() {
     let child = |id: &str, script: &str, ready: &str| {
-        format!("[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", {script:?}]\nready = {{ {ready} }}\n")
+        format!(
+            "[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", {script:?}]\nready = {{ {ready} }}\n"
+        )
     };
     let tree = format!(
         "id = \"t\"\nstrategy = \"rest_for_one\"\nintensity = 1\nperiod = \"1h\"\n\

@@ -1,4 +1,5 @@
-//! Tests of each `systemctl` command on native units, following the table in `docs/guides/systemd-units.md`.
+//! Tests of each `systemctl` command on native units, following the table in
+//! `docs/guides/systemd-units.md`.
 
 use super::bed::Bed;
 
@@ -37,7 +38,10 @@ fn up() -> Bed {
     let rendering = super::render(&super::plan("t", TREE));
     let mut units: Vec<(String, String)> =
         rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
-    units.push(("alarm@.service".into(), "[Service]\nType=oneshot\nExecStart=touch /run/alarm-%i\n".into()));
+    units.push((
+        "alarm@.service".into(),
+        "[Service]\nType=oneshot\nExecStart=touch /run/alarm-%i\n".into(),
+    ));
     // systemd compares the units' age with this `SourcePath=` file.
     bed.sh("touch -d 2020-01-01 /proof/tree.toml");
     bed.load(&units);
@@ -81,10 +85,15 @@ fn systemctl_commands_on_a_healthy_tree() {
     let before = main_pids(&mut bed);
     check(&mut bed, "systemctl restart t-s", "exit 0");
     bed.wait("systemctl -q is-active t-s-b");
-    let changed: Vec<bool> = main_pids(&mut bed).iter().zip(&before).map(|(new, old)| new != old).collect();
+    let changed: Vec<bool> =
+        main_pids(&mut bed).iter().zip(&before).map(|(new, old)| new != old).collect();
     assert_eq!(changed, [false, true, true, true, false]);
     // Stopping or starting a service also affects the services that restart with it.
-    check(&mut bed, "systemctl stop t-s-a; systemctl is-active t-s-a t-s-b", "inactive\ninactive\nexit 3");
+    check(
+        &mut bed,
+        "systemctl stop t-s-a; systemctl is-active t-s-a t-s-b",
+        "inactive\ninactive\nexit 3",
+    );
     check(&mut bed, "systemctl start t-s-a", "exit 0");
     bed.wait("systemctl -q is-active t-s-b");
     let masked = run_with_status(&mut bed, "systemctl mask t-c");
@@ -106,7 +115,8 @@ fn systemctl_commands_during_a_backoff() {
     bed.wait("systemctl -q is-active t-s-b");
     // A crash within a second after a manual start would park the service.
     bed.sh("sleep 1; systemctl kill -s KILL t-s-a");
-    // Wait for the status first: a stop before woodward has blocked its signals would fail the unit.
+    // Wait for the status first: a stop before woodward has blocked its signals would fail the
+    // unit.
     bed.wait("systemctl status t-s-a | grep -q 'Status: \"restart 1 in '");
     check(&mut bed, "systemctl stop t-s-a; systemctl is-active t-s-a", "inactive\nexit 3");
     check(&mut bed, "systemctl start t-s-a; systemctl is-active t-s-a", "active\nexit 0");
@@ -159,7 +169,11 @@ fn systemctl_commands_after_the_tree_gave_up() {
     let output = run_with_status(&mut bed, "systemctl start t-c");
     assert!(output.contains("dependency") && output.ends_with("exit 1"), "{output}");
     bed.wait("journalctl -o cat | grep -qx 't.service - t is inactive.'");
-    check(&mut bed, "systemctl reset-failed t t-c; systemctl is-failed t t-c", "inactive\ninactive\nexit 1");
+    check(
+        &mut bed,
+        "systemctl reset-failed t t-c; systemctl is-failed t t-c",
+        "inactive\ninactive\nexit 1",
+    );
     check(&mut bed, &format!("systemctl start t.target && systemctl is-active -q {ALL}"), "exit 0");
 }
 

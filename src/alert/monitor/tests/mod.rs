@@ -71,12 +71,16 @@ impl Night {
     /// Lets one second pass. Returns the problems of the message that was delivered, if any.
     fn tick(&mut self, faults: &[RowFault]) -> Option<Vec<Item>> {
         self.now += SECOND;
-        let mut survey =
-            Survey { faults: faults.iter().cloned().map(Finding::from).collect(), ..Survey::default() };
+        let mut survey = Survey {
+            faults: faults.iter().cloned().map(Finding::from).collect(),
+            ..Survey::default()
+        };
+        survey.conditions.extend(
+            self.state.tracker.problems.keys().map(|path| (path.clone(), Condition::Healthy)),
+        );
         survey
             .conditions
-            .extend(self.state.tracker.problems.keys().map(|path| (path.clone(), Condition::Healthy)));
-        survey.conditions.extend(self.stopped.iter().map(|path| (path.to_string(), Condition::Stopped)));
+            .extend(self.stopped.iter().map(|path| (path.to_string(), Condition::Stopped)));
         survey.given_up.clone_from(&self.given_up);
         survey.elsewhere.clone_from(&self.elsewhere);
         survey.unproven = self.unproven.iter().map(|path| path.to_string()).collect();
@@ -118,8 +122,11 @@ impl Night {
     fn event(&mut self, path: &str, kind: &str, fields: Value) {
         self.seq += 1;
         let fields = fields.as_object().cloned().unwrap_or_default();
-        let event =
-            FactLine { seq: self.seq, fields, ..FactLine::note(0, 0, path, 1, kind, kind.to_owned()) };
+        let event = FactLine {
+            seq: self.seq,
+            fields,
+            ..FactLine::note(0, 0, path, 1, kind, kind.to_owned())
+        };
         self.reader.read(&event, self.now, &mut self.state.tracker);
     }
 
@@ -133,8 +140,12 @@ impl Night {
     }
 
     fn silence(&mut self, path: &str, time: u64) {
-        let silence =
-            Silence { path: path.to_owned(), since: self.now, until: self.now + time, ..Silence::default() };
+        let silence = Silence {
+            path: path.to_owned(),
+            since: self.now,
+            until: self.now + time,
+            ..Silence::default()
+        };
         self.state.silences.add(self.now, silence, &self.state.tracker);
     }
 
@@ -175,7 +186,10 @@ impl Night {
     }
 
     fn subjects(&self) -> Vec<&str> {
-        self.sent.iter().map(|message| message.subject.trim_start_matches("[woodward h] ")).collect()
+        self.sent
+            .iter()
+            .map(|message| message.subject.trim_start_matches("[woodward h] "))
+            .collect()
     }
 }
 
@@ -184,7 +198,8 @@ struct Random(pub u64);
 
 impl Random {
     fn within(&mut self, range: Range<u64>) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         range.start + (self.0 >> 33) % (range.end - range.start)
     }
 
@@ -205,7 +220,8 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
         let mut night = Night::default();
 
         // Each service has its fault, the time when that began, and the time of its next change.
-        let mut services: Vec<(Option<RowFault>, u64, u64)> = (0..SERVICES).map(|_| (None, 0, 0)).collect();
+        let mut services: Vec<(Option<RowFault>, u64, u64)> =
+            (0..SERVICES).map(|_| (None, 0, 0)).collect();
         let mut channel_changes = random.duration();
         let mut works_since = 0;
         let mut known: BTreeMap<String, Severity> = BTreeMap::new();
@@ -239,12 +255,19 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                     .for_each(|service| service.1 = now);
             }
 
-            let faults: Vec<RowFault> = services.iter().filter_map(|(fault, ..)| fault.clone()).collect();
+            let faults: Vec<RowFault> =
+                services.iter().filter_map(|(fault, ..)| fault.clone()).collect();
             let present = |path: &str| faults.iter().find(|fault| fault.path == path);
             if let Some(items) = night.tick(&faults) {
-                assert_eq!(items.iter().map(|item| &item.key).collect::<BTreeSet<_>>().len(), items.len());
+                assert_eq!(
+                    items.iter().map(|item| &item.key).collect::<BTreeSet<_>>().len(),
+                    items.len()
+                );
                 assert!(
-                    items.is_sorted_by_key(|item| std::cmp::Reverse((item.is_news(), item.severity()))),
+                    items.is_sorted_by_key(|item| std::cmp::Reverse((
+                        item.is_news(),
+                        item.severity()
+                    ))),
                     "seed {seed}"
                 );
 
@@ -254,12 +277,19 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                         Phase::Resolved(..) => drop(known.remove(&item.key)),
                         Phase::Active => {
                             assert!(present(&item.key).is_some(), "seed {seed}: {item:?} is over");
-                            assert_eq!(item.severity() == Severity::Critical, is_critical, "seed {seed}");
+                            assert_eq!(
+                                item.severity() == Severity::Critical,
+                                is_critical,
+                                "seed {seed}"
+                            );
                             let worst = known.entry(item.key.clone()).or_insert(Severity::Info);
                             *worst = item.severity().max(*worst);
                         }
                         _ => {
-                            assert!(known.contains_key(&item.key), "seed {seed}: {item:?} is announced late")
+                            assert!(
+                                known.contains_key(&item.key),
+                                "seed {seed}: {item:?} is announced late"
+                            )
                         }
                     }
                 }
@@ -283,7 +313,11 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
         assert_eq!(known, BTreeMap::new(), "seed {seed}: a recovery is missing");
         // A flapping problem takes at least one window to open, get worse and be resolved.
         let bound = 3 * SERVICES * (LENGTH / FLAP_WINDOW) / 2;
-        assert!((1..bound).contains(&(night.sent.len() as u64)), "seed {seed}: {}", night.sent.len());
+        assert!(
+            (1..bound).contains(&(night.sent.len() as u64)),
+            "seed {seed}: {}",
+            night.sent.len()
+        );
     }
 }
 
@@ -305,7 +339,10 @@ fn a_new_failure_leads_the_message_however_many_are_known() {
     night.pass(5 * SECOND, &faults);
     faults.push(parked("t/db"));
     night.pass(15 * MINUTE, &faults);
-    assert_eq!(night.subjects(), ["t/a0 is parked (99 more open)", "t/db is parked (100 more open)"]);
+    assert_eq!(
+        night.subjects(),
+        ["t/a0 is parked (99 more open)", "t/db is parked (100 more open)"]
+    );
 }
 
 #[test]
@@ -368,7 +405,11 @@ fn a_message_has_the_subject_and_the_severity_of_its_news() {
 
     assert_eq!(
         night.subjects(),
-        ["t/old is parked", "t/new is degraded (1 more open)", "t/new has recovered (1 still open)"]
+        [
+            "t/old is parked",
+            "t/new is degraded (1 more open)",
+            "t/new has recovered (1 still open)"
+        ]
     );
     assert_eq!(night.severities(), ["critical", "warning", "info"]);
 }
@@ -413,7 +454,10 @@ fn a_silence_covers_what_is_rooted_in_its_path_until_it_expires() {
     night.pass(58 * MINUTE, &faults);
 
     assert_eq!(night.subjects(), ["t/s/db2 is parked"]);
-    assert_eq!(night.list().iter().map(|it| it.silence.is_some()).collect::<Vec<_>>(), [false, true]);
+    assert_eq!(
+        night.list().iter().map(|it| it.silence.is_some()).collect::<Vec<_>>(),
+        [false, true]
+    );
 
     night.pass(2 * MINUTE, &faults);
     assert_eq!(night.subjects()[1..], ["t/s is parked (1 more open)"]);
@@ -460,14 +504,20 @@ fn an_acknowledgement_ends_with_its_problem_and_covers_only_what_was_down() {
     night.pass(MINUTE, &keeps_down(&["t/b", "t/c"]));
     night.pass(MINUTE, &[]);
     night.pass(MINUTE, &keeps_down(&[]));
-    assert_eq!(night.subjects()[1..], ["Still open: t/a is parked", "t/a is up again", "t/a is parked"]);
+    assert_eq!(
+        night.subjects()[1..],
+        ["Still open: t/a is parked", "t/a is up again", "t/a is parked"]
+    );
 }
 
 #[test]
 fn a_silence_hides_neither_a_failure_that_spreads_nor_the_exit_of_the_daemon() {
-    let gave_up = RowFault { kind: ProblemKind::TreeEnded, culprit: "t/a".to_owned(), ..parked("t") };
+    let gave_up =
+        RowFault { kind: ProblemKind::TreeEnded, culprit: "t/a".to_owned(), ..parked("t") };
 
-    for (silenced, is_last, count) in [("t/a", false, 1), ("t", false, 0), ("t", true, 1), ("", true, 1)] {
+    for (silenced, is_last, count) in
+        [("t/a", false, 1), ("t", false, 0), ("t", true, 1), ("", true, 1)]
+    {
         let mut night = Night { is_last, ..Night::default() };
         night.ledger();
         night.silence(silenced, HOUR);
@@ -537,8 +587,15 @@ fn each_alert_has_its_own_advice_and_its_end_is_repeated_for_five_minutes() {
     );
     night.pass(HOUR, &[]);
 
-    assert!(night.alerts().all(|alert| alert.description.contains(&format!("woodward why {}", alert.path))));
-    assert_eq!(night.alerts().filter(|alert| alert.path == "t/a" && alert.course == Course::Over).count(), 6);
+    assert!(
+        night
+            .alerts()
+            .all(|alert| alert.description.contains(&format!("woodward why {}", alert.path)))
+    );
+    assert_eq!(
+        night.alerts().filter(|alert| alert.path == "t/a" && alert.course == Course::Over).count(),
+        6
+    );
     assert!(night.ledger().is_idle());
 }
 
@@ -547,7 +604,10 @@ fn the_end_of_a_problem_gives_no_all_clear_during_an_outage() {
     let mut night = Night::default();
     night.pass(MINUTE, &[parked("g/a"), parked("t/b")]);
     night.pass(MINUTE, &[parked("g/a")]);
-    assert_eq!(night.sent[1].to_json()["do"], "Other problems are still open. Run: woodward status");
+    assert_eq!(
+        night.sent[1].to_json()["do"],
+        "Other problems are still open. Run: woodward status"
+    );
 
     night.stopped.push("g/a");
     night.given_up.push("g".to_owned());
@@ -618,7 +678,11 @@ fn failures_during_the_outage_of_a_dependency_are_a_problem_only_if_they_are_the
             night.event("t/a", "ready", json!({}));
             night.pass(MINUTE, &[]);
             night.event("t/a", "ended", json!({ "exit_code": 1 }));
-            night.event("t/a", "dependency_down", json!({ "dependency": "t/lamp", "own_failure": is_own }));
+            night.event(
+                "t/a",
+                "dependency_down",
+                json!({ "dependency": "t/lamp", "own_failure": is_own }),
+            );
         }
         assert_eq!(night.subjects(), expected);
     }
@@ -705,8 +769,10 @@ fn a_node_that_gets_a_group_does_not_repeat_the_warning_of_its_previous_node() {
         let mut ledger = AlertLedger::default();
 
         (0..120).map(|second| second * SECOND).any(|now| {
-            let cluster = Some(ClusterDetails { is_delegated: now < moves_at, ..ClusterDetails::default() });
-            let finding = Finding { cluster, opens_after: Some(15 * SECOND), ..fault.clone().into() };
+            let cluster =
+                Some(ClusterDetails { is_delegated: now < moves_at, ..ClusterDetails::default() });
+            let finding =
+                Finding { cluster, opens_after: Some(15 * SECOND), ..fault.clone().into() };
             state.observe(now, &Survey { faults: vec![finding], ..Survey::default() }, false);
             ledger.begin(now, &state.tracker, &state.silences, false).is_some()
         })
@@ -752,12 +818,18 @@ fn a_problem_keeps_its_name_and_is_announced_again_only_if_it_gets_worse() {
 #[test]
 fn programs_get_the_kind_of_a_give_up_once_and_people_get_no_further_message() {
     let looping = [RowFault { kind: ProblemKind::CrashLoop, ..parked("t/s/a") }];
-    let above =
-        |path| RowFault { culprit: "t/s/a".to_owned(), affected: vec!["t/s/a".to_owned()], ..parked(path) };
+    let above = |path| RowFault {
+        culprit: "t/s/a".to_owned(),
+        affected: vec!["t/s/a".to_owned()],
+        ..parked(path)
+    };
 
-    for give_up in
-        [parked("t/s/a"), above("t/s"), above("t"), RowFault { kind: ProblemKind::Ended, ..above("t/s") }]
-    {
+    for give_up in [
+        parked("t/s/a"),
+        above("t/s"),
+        above("t"),
+        RowFault { kind: ProblemKind::Ended, ..above("t/s") },
+    ] {
         let [mut program, mut email] = [Night::default(), Night::with_email()];
         for night in [&mut program, &mut email] {
             night.unproven.push("t/s/a");
@@ -781,7 +853,8 @@ fn programs_get_the_kind_of_a_give_up_once_and_people_get_no_further_message() {
 #[test]
 fn the_alert_of_a_crash_loop_keeps_firing_beside_that_of_the_parking() {
     let courses = |night: &Night| -> Vec<(String, Course)> {
-        let latest: BTreeMap<_, _> = night.alerts().map(|alert| (alert.kind.clone(), alert.course)).collect();
+        let latest: BTreeMap<_, _> =
+            night.alerts().map(|alert| (alert.kind.clone(), alert.course)).collect();
         latest.into_iter().collect()
     };
     let both = |course| ["parked", "restart"].map(|kind| (kind.to_owned(), course));
@@ -812,7 +885,11 @@ fn a_crash_loop_that_parks_its_supervisor_is_one_alert_and_one_recovery() {
     night.pass(MINUTE, &[RowFault { kind: ProblemKind::CrashLoop, ..parked("t/s/a") }]);
     night.pass(
         5 * MINUTE,
-        &[RowFault { culprit: "t/s/a".to_owned(), affected: vec!["t/s/a".to_owned()], ..parked("t/s") }],
+        &[RowFault {
+            culprit: "t/s/a".to_owned(),
+            affected: vec!["t/s/a".to_owned()],
+            ..parked("t/s")
+        }],
     );
     night.pass(2 * MINUTE, &[]);
 
@@ -822,7 +899,9 @@ fn a_crash_loop_that_parks_its_supervisor_is_one_alert_and_one_recovery() {
 #[test]
 fn a_full_disk_is_one_alert_and_one_recovery() {
     let mut night = Night::default();
-    for kind in ["output_lost", "history_lost", "not_kept", "history_back", "kept_again", "output_back"] {
+    for kind in
+        ["output_lost", "history_lost", "not_kept", "history_back", "kept_again", "output_back"]
+    {
         night.event("", kind, json!({}));
         night.pass(90 * SECOND, &[]);
     }
@@ -835,8 +914,12 @@ fn a_full_disk_is_one_alert_and_one_recovery() {
 fn a_service_that_shows_work_does_not_have_to_outlive_its_hangs() {
     for needs_work in [true, false] {
         let restarts = degraded("t/a", ProblemKind::CrashLoop);
-        let faults =
-            [RowFault { needs_work, is_failure: true, uptime_needed: 10 * SECOND, ..restarts.clone() }];
+        let faults = [RowFault {
+            needs_work,
+            is_failure: true,
+            uptime_needed: 10 * SECOND,
+            ..restarts.clone()
+        }];
         let mut night = Night { unproven: vec!["t/a"], ..Night::default() };
         for _ in 0..4 {
             night.pass(2 * MINUTE, &faults);
@@ -871,7 +954,8 @@ fn services_that_crash_on_a_full_disk_share_its_alert_and_its_recovery() {
 }
 
 fn of_cluster(fault: RowFault) -> Finding {
-    let details = ClusterDetails { recovery_kind: "group_active".to_owned(), ..ClusterDetails::default() };
+    let details =
+        ClusterDetails { recovery_kind: "group_active".to_owned(), ..ClusterDetails::default() };
     Finding { cluster: Some(details), opens_after: Some(3 * SECOND), ..fault.into() }
 }
 
@@ -890,8 +974,10 @@ fn a_failover_group_that_gives_up_is_one_alert_and_one_recovery() {
 
 #[test]
 fn an_outage_of_etcd_is_announced_again_only_when_a_group_is_down() {
-    let mut night =
-        Night { cluster: vec![of_cluster(degraded("", ProblemKind::StoreAway))], ..Night::default() };
+    let mut night = Night {
+        cluster: vec![of_cluster(degraded("", ProblemKind::StoreAway))],
+        ..Night::default()
+    };
     night.pass(15 * SECOND, &[]);
     night.state.add_event(night.now, of_cluster(degraded("", ProblemKind::TermOver)));
     night.pass(7 * SECOND, &[]);
@@ -908,8 +994,10 @@ fn an_outage_of_etcd_is_announced_again_only_when_a_group_is_down() {
 fn an_outage_of_etcd_that_kills_a_group_at_once_is_one_alert_and_one_recovery() {
     for (lasts, expected) in [(HOUR, &["critical", "info"][..]), (2 * SECOND, &["warning"])] {
         let away = of_cluster(degraded("", ProblemKind::StoreAway));
-        let mut night =
-            Night { cluster: vec![Finding { opens_after: Some(5 * SECOND), ..away }], ..Night::default() };
+        let mut night = Night {
+            cluster: vec![Finding { opens_after: Some(5 * SECOND), ..away }],
+            ..Night::default()
+        };
         night.pass(SECOND, &[]);
 
         night.state.add_event(night.now, of_cluster(degraded("", ProblemKind::TermOver)));
@@ -1052,7 +1140,11 @@ fn a_service_that_is_parked_during_a_silence_is_announced_once_at_its_end() {
 
 /// Returns the fault of `t/b`, which was stopped when `t/a` failed.
 fn stopped_sibling(certainty: Certainty) -> RowFault {
-    RowFault { certainty, stopped_for: Some("t/a".to_owned()), ..degraded("t/b", ProblemKind::Down) }
+    RowFault {
+        certainty,
+        stopped_for: Some("t/a".to_owned()),
+        ..degraded("t/b", ProblemKind::Down)
+    }
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! The witness's rule for excuses, on the pure machines with a virtual clock: a wanted service that does no
-//! work is a problem within its bound, unless an excuse names it, and no excuse outlasts its end. Its converse
-//! is that no recovery is announced for a service that does no work.
+//! The witness's rule for excuses, on the pure machines with a virtual clock: a wanted service that
+//! does no work is a problem within its bound, unless an excuse names it, and no excuse outlasts
+//! its end. Its converse is that no recovery is announced for a service that does no work.
 //!
-//! A seed combines stops, restarts, holds and silences with hangs. The health watches, the rules for problems and the
-//! monitor see only check results and records. The judge knows what each service really does.
+//! A seed combines stops, restarts, holds and silences with hangs. The health watches, the rules
+//! for problems and the monitor see only check results and records. The judge knows what each
+//! service really does.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -31,7 +32,8 @@ const CHECK_EVERY: u64 = 5 * SECOND;
 /// The first check of a run comes long after a problem could otherwise be resolved.
 const START_AFTER: u64 = 30 * SECOND;
 const BUSY_BOUND: u64 = 2 * MINUTE;
-/// The times after which a service without work and excuse must have been announced, and be critical.
+/// The times after which a service without work and excuse must have been announced, and be
+/// critical.
 const ANNOUNCED_WITHIN: u64 = BUSY_BOUND + 3 * MINUTE;
 const CRITICAL_WITHIN: u64 = BUSY_BOUND + 6 * MINUTE;
 
@@ -143,7 +145,9 @@ impl Service {
                     self.record.excuse_misses();
                 }
                 WatchAction::Uncounted(_) => self.record.count_excused(),
-                WatchAction::Suspended => self.record.change(|it| it.waits_for = Some(LAMP.to_owned())),
+                WatchAction::Suspended => {
+                    self.record.change(|it| it.waits_for = Some(LAMP.to_owned()))
+                }
                 WatchAction::Resumed => self.record.change(|it| it.waits_for = None),
                 _ => {}
             }
@@ -160,8 +164,10 @@ impl Service {
         child.health = Some(self.record.clone());
         child.proof = Some(Proof { needs_check: self.sign != Sign::StaysBusy, ..Proof::default() });
         child.held = self.is_held.then(|| Held { by: "ana".to_owned(), text: None, until: None });
-        child.overdue_from =
-            self.hangs_since.filter(|_| self.sign == Sign::StaysBusy).map(|at| Time(at + BUSY_BOUND));
+        child.overdue_from = self
+            .hangs_since
+            .filter(|_| self.sign == Sign::StaysBusy)
+            .map(|at| Time(at + BUSY_BOUND));
         child
     }
 }
@@ -192,15 +198,21 @@ impl World {
         let service = &mut self.services[self.random.within(0..5) as usize];
 
         match self.random.within(0..9) {
-            8 if service.sign != Sign::StaysBusy && self.lamp_stopped.is_none() => service.restart(now),
+            8 if service.sign != Sign::StaysBusy && self.lamp_stopped.is_none() => {
+                service.restart(now)
+            }
             0..=2 => service.hangs_since = service.hangs_since.xor(Some(now)),
             3 => service.is_held = !service.is_held,
             4 => service.is_held = false,
             5 => {
                 service.silenced_until = now + self.random.duration();
                 let path = service.path.to_owned();
-                let silence =
-                    Silence { path, since: now, until: service.silenced_until, ..Silence::default() };
+                let silence = Silence {
+                    path,
+                    since: now,
+                    until: service.silenced_until,
+                    ..Silence::default()
+                };
                 self.state.silences.add(now, silence, &self.state.tracker);
 
                 let problem = self.state.tracker.problems.get(service.path);
@@ -218,8 +230,9 @@ impl World {
             lamp.set_cause(Some(Cause::Stopped { operator: None, saved: true }));
         }
 
-        let rows =
-            [running("t", Kind::Supervisor), lamp].into_iter().chain(self.services.iter().map(Service::row));
+        let rows = [running("t", Kind::Supervisor), lamp]
+            .into_iter()
+            .chain(self.services.iter().map(Service::row));
         let now = Moment { monotonic: Time(self.now), wall: self.now };
         let (conditions, faults) = Conditions::with_faults(rows.map(Cow::Owned), now);
 
@@ -229,8 +242,12 @@ impl World {
             let path = service.path;
             survey.unproven.extend((!service.row().works(now)).then(|| path.to_owned()));
             let verdict = conditions.at(path);
-            survey.conditions.insert(path.to_owned(), verdict.map_or(Condition::Healthy, |it| it.condition));
-            if let Some(root) = verdict.filter(|it| it.is_held(path)).and_then(|it| it.root.as_deref()) {
+            survey
+                .conditions
+                .insert(path.to_owned(), verdict.map_or(Condition::Healthy, |it| it.condition));
+            if let Some(root) =
+                verdict.filter(|it| it.is_held(path)).and_then(|it| it.root.as_deref())
+            {
                 survey.planned_roots.insert(path.to_owned(), root.clone());
             }
         }
@@ -246,13 +263,16 @@ impl World {
         self.state.observe(now, &survey, false);
         self.state.silences.follow(&self.state.tracker);
 
-        let Some(items) = self.ledger.begin(now, &self.state.tracker, &self.state.silences, false) else {
+        let Some(items) = self.ledger.begin(now, &self.state.tracker, &self.state.silences, false)
+        else {
             return;
         };
         for item in items.iter().filter(|item| item.is_news()) {
             // The judge has not seen this moment yet.
-            let is_broken = |it: &Service| it.hangs_since.is_some() && !it.is_held && !it.may_have_recovered;
-            let is_false = |it: &Service| it.path == item.key && item.after.is_none() && is_broken(it);
+            let is_broken =
+                |it: &Service| it.hangs_since.is_some() && !it.is_held && !it.may_have_recovered;
+            let is_false =
+                |it: &Service| it.path == item.key && item.after.is_none() && is_broken(it);
             assert!(
                 !self.services.iter().any(is_false),
                 "seed {} at {now}: {} does no work",
@@ -285,9 +305,11 @@ impl World {
             let hang = service.hangs_since;
             let first_check = service.started + START_AFTER;
             let is_ambiguous = |stop: u64| {
-                service.needs_lamp || hang.is_some_and(|at| at <= stop.max(first_check) + CHECK_EVERY)
+                service.needs_lamp
+                    || hang.is_some_and(|at| at <= stop.max(first_check) + CHECK_EVERY)
             };
-            let is_stop_excuse = service.sign == Sign::FailedCheck && lamp_stopped.is_some_and(is_ambiguous);
+            let is_stop_excuse =
+                service.sign == Sign::FailedCheck && lamp_stopped.is_some_and(is_ambiguous);
             if hang.is_none() || service.is_held || is_stop_excuse {
                 service.last_fine = now;
             }

@@ -1,5 +1,5 @@
-//! The commands that change a cluster. Each writes a request to the cluster state, and some then poll until
-//! it has taken effect.
+//! The commands that change a cluster. Each writes a request to the cluster state, and some then
+//! poll until it has taken effect.
 //!
 //! Progress is polled from a single daemon, so all reported durations are measured by one clock.
 
@@ -24,8 +24,9 @@ use crate::util::values::quantities;
 /// The interval between two polls of the cluster status.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// If a request has not appeared in the status after this time, it came and went between two polls. A current
-/// daemon responds only when it has seen the request, but one of the first release sees it a moment later.
+/// If a request has not appeared in the status after this time, it came and went between two polls.
+/// A current daemon responds only when it has seen the request, but one of the first release sees
+/// it a moment later.
 pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(3);
 
 /// The options of a command that can record a reason.
@@ -60,12 +61,15 @@ pub struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker
-    /// blocks it.
+    /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or
+    /// Pacemaker blocks it.
     pub(super) fn start_wait(&self, action: &str) -> WaitMonitor {
         let timeout = Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) };
-        let watch =
-            WaitMonitor::start_with_hint(action, &timeout, "check the progress with woodward cluster status");
+        let watch = WaitMonitor::start_with_hint(
+            action,
+            &timeout,
+            "check the progress with woodward cluster status",
+        );
         watch.waiting_for("the cluster to act on the request");
         watch
     }
@@ -122,8 +126,9 @@ pub struct MaintenanceArgs {
 
 /// Clear the record that a group gave up or failed to clean up
 ///
-/// After a failed cleanup, you vouch that the node has released the group's disk and whatever else its hooks release.
-/// A disk that a live node reports as mounted still keeps the group from starting elsewhere.
+/// After a failed cleanup, you vouch that the node has released the group's disk and whatever else
+/// its hooks release. A disk that a live node reports as mounted still keeps the group from
+/// starting elsewhere.
 #[derive(clap::Args)]
 pub struct ForgiveArgs {
     /// The failover group
@@ -158,10 +163,14 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
 
     let before = member.status.group(&group).cloned();
     let verdicts = member.report();
-    let query = [("group", Some(&*group)), ("node", node.as_deref()), ("now", args.now.then_some("true"))];
+    let query =
+        [("group", Some(&*group)), ("node", node.as_deref()), ("now", args.now.then_some("true"))];
     expect_handover(&member, std::slice::from_ref(&group));
     submit(&member, "move", &query, &args.request.message)?;
-    if before.as_ref().is_some_and(|part| part.wish.is_some() && node.is_some() && part.node == node) {
+    if before
+        .as_ref()
+        .is_some_and(|part| part.wish.is_some() && node.is_some() && part.node == node)
+    {
         let text = format!("{group}: the earlier move request is withdrawn");
         return print_result(&mut member, &args.request.output, &text);
     }
@@ -176,8 +185,8 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     };
 
     let mut progress = Progress::new(args.request.output.json);
-    // The request appears in the status after a short delay. Once it has appeared and gone, it has been
-    // carried out or refused.
+    // The request appears in the status after a short delay. Once it has appeared and gone, it has
+    // been carried out or refused.
     let asked = clock::now();
     let mut was_requested = false;
     let after = follow_handover(
@@ -192,9 +201,11 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
 
             let moved = part.epoch > before.epoch && is_settled(part);
             was_requested |= part.wish.is_some();
-            let gone = part.wish.is_none() && (was_requested || clock::now() > asked + PROPAGATION_TIME);
+            let gone =
+                part.wish.is_none() && (was_requested || clock::now() > asked + PROPAGATION_TIME);
             // A group without a node is still moving: its node is being fenced.
-            let given_up = gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
+            let given_up =
+                gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
             (moved || given_up).then(|| part.clone())
         },
     )?;
@@ -203,8 +214,11 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let Some(part) = after else { return timed_out(&group, "move", args.wait.timeout) };
     if part.epoch == before.epoch {
         let on = part.node.unwrap_or_default();
-        let message = format!("cannot move {group}: the move did not happen, and it is still on {on}");
-        return Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")));
+        let message =
+            format!("cannot move {group}: the move did not happen, and it is still on {on}");
+        return Err(
+            Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}"))
+        );
     }
 
     let action = format!("move {group}");
@@ -213,12 +227,21 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     warn_about_release(&part);
     warn_about_obstacle(verdicts.as_ref(), &part);
     let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
-    let gap = progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
+    let gap =
+        progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
     if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
-        await_services(&member, std::slice::from_ref(&part), &action, asked + args.wait.timeout, &watch)?;
+        await_services(
+            &member,
+            std::slice::from_ref(&part),
+            &action,
+            asked + args.wait.timeout,
+            &watch,
+        )?;
         member.warn_if_worse(verdicts.as_ref());
-        if let Some(preferred) =
-            part.candidates.first().filter(|first| first.node != *on && member.status.engine.is_none())
+        if let Some(preferred) = part
+            .candidates
+            .first()
+            .filter(|first| first.node != *on && member.status.engine.is_none())
         {
             report::print_stderr(format_args!(
                 "note: no failback to {} follows a manual move",
@@ -244,7 +267,8 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     refuse_while_unfenced(&member.status, &format!("drain {}", args.node))?;
 
     let node = member.resolve_node(&args.node)?;
-    let moved: Vec<String> = member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
+    let moved: Vec<String> =
+        member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
     let before = member.status.clone();
     let verdicts = member.report();
     expect_handover(&member, &moved);
@@ -268,39 +292,44 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let quiet = args.request.output.json;
     let asked = clock::now();
     let mut was_drained = false;
-    let done = follow_handover(&mut member, &moved, Requested::ForNode, args.wait.timeout, |sheet| {
-        let mut all = sheet.node(&node)?.drained.is_some();
-        let is_overdue = sheet.engine.is_none() && clock::now() > asked + PROPAGATION_TIME;
-        if !all && (was_drained || is_overdue) {
-            return Some(sheet.clone());
-        }
-        was_drained = all;
-
-        for name in &moved {
-            let part = sheet.group(name)?;
-            progresses
-                .entry(name.clone())
-                .or_insert_with(|| Progress::new(quiet).with_line_per_step())
-                .update(part);
-            let leaves = part.node.as_deref() == Some(&node)
-                && why_nowhere_to_go(sheet, part).is_none()
-                && !before.group(name).is_some_and(|before| has_returned(before, part));
-            if leaves || !is_settled(part) {
-                all = false;
-                watch.waiting_for(describe_next_step(part));
+    let done =
+        follow_handover(&mut member, &moved, Requested::ForNode, args.wait.timeout, |sheet| {
+            let mut all = sheet.node(&node)?.drained.is_some();
+            let is_overdue = sheet.engine.is_none() && clock::now() > asked + PROPAGATION_TIME;
+            if !all && (was_drained || is_overdue) {
+                return Some(sheet.clone());
             }
-        }
-        all.then(|| sheet.clone())
-    })?;
+            was_drained = all;
+
+            for name in &moved {
+                let part = sheet.group(name)?;
+                progresses
+                    .entry(name.clone())
+                    .or_insert_with(|| Progress::new(quiet).with_line_per_step())
+                    .update(part);
+                let leaves = part.node.as_deref() == Some(&node)
+                    && why_nowhere_to_go(sheet, part).is_none()
+                    && !before.group(name).is_some_and(|before| has_returned(before, part));
+                if leaves || !is_settled(part) {
+                    all = false;
+                    watch.waiting_for(describe_next_step(part));
+                }
+            }
+            all.then(|| sheet.clone())
+        })?;
 
     let Some(sheet) = done else { return timed_out(&node, "drain", args.wait.timeout) };
     if sheet.node(&node).is_some_and(|node| node.drained.is_none()) {
-        return Err(Failure::new(Code::Failed, format!("cannot drain {node}: the drain was cancelled"))
-            .hint("woodward cluster status"));
+        return Err(Failure::new(
+            Code::Failed,
+            format!("cannot drain {node}: the drain was cancelled"),
+        )
+        .hint("woodward cluster status"));
     }
 
     let action = format!("drain {node}");
-    for (before, part) in moved.iter().filter_map(|name| before.group(name).zip(sheet.group(name))) {
+    for (before, part) in moved.iter().filter_map(|name| before.group(name).zip(sheet.group(name)))
+    {
         if part.from != part.node || why_nowhere_to_go(&sheet, part).is_none() {
             check_not_returned(&action, before, part)?;
         }
@@ -310,8 +339,9 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     if let Some(part) = sheet.groups.iter().filter(|part| moved.contains(&part.group)).find(stays) {
         let group = &part.group;
         let why = why_nowhere_to_go(&sheet, part).unwrap_or_default();
-        let message =
-            format!("cannot drain {node}: {group} keeps running there, because it has nowhere to go ({why})");
+        let message = format!(
+            "cannot drain {node}: {group} keeps running there, because it has nowhere to go ({why})"
+        );
         return Err(Failure::new(Code::Failed, message).hint(format!(
             "it moves as soon as another node can run it; to stop it instead, run `woodward cluster stop {group}`, or cancel with `woodward cluster undrain {node}`"
         )));
@@ -330,10 +360,15 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         .filter(|part| part.node.is_none())
         .map(|part| part.group.as_str())
         .collect();
-    let rest =
-        if down.is_empty() { String::new() } else { format!("; no node could take {}", down.join(", ")) };
+    let rest = if down.is_empty() {
+        String::new()
+    } else {
+        format!("; no node could take {}", down.join(", "))
+    };
 
-    let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
+    let text = format!(
+        "{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}"
+    );
     let code = print_result(&mut member, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })
 }
@@ -352,7 +387,10 @@ fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Fa
             );
             Err(Failure::new(
                 Code::Failed,
-                format!("cannot {action}: {} has started again on {node} ({})", part.group, part.why),
+                format!(
+                    "cannot {action}: {} has started again on {node} ({})",
+                    part.group, part.why
+                ),
             )
             .hint(hint))
         }
@@ -363,11 +401,15 @@ fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Fa
 
 /// Warns if a group has moved to a node that had a known obstacle `before`.
 fn warn_about_obstacle(before: Option<&ClusterReport>, part: &Part) {
-    let survival = before.and_then(|report| Some(report.survival(report.sheet.group(&part.group)?)?.0));
-    let obstacle = survival.zip(part.node.as_ref()).and_then(|(it, node)| it.standby_obstacles.get(node));
+    let survival =
+        before.and_then(|report| Some(report.survival(report.sheet.group(&part.group)?)?.0));
+    let obstacle =
+        survival.zip(part.node.as_ref()).and_then(|(it, node)| it.standby_obstacles.get(node));
 
     if let Some(obstacle) = obstacle {
-        report::print_stderr(format_args!("warning: the checks before this move found that {obstacle}"));
+        report::print_stderr(format_args!(
+            "warning: the checks before this move found that {obstacle}"
+        ));
     }
 }
 
@@ -377,15 +419,20 @@ fn warn_about_release(part: &Part) {
         && part.differ.contains(from) != part.differ.contains(to)
     {
         let group = &part.group;
-        report::print_stderr(format_args!("warning: {to} has a different release of {group} than {from}"));
+        report::print_stderr(format_args!(
+            "warning: {to} has a different release of {group} than {from}"
+        ));
     }
 }
 
 /// Fails if Pacemaker has lost a node and not fenced it. It then stops resources but starts none.
 pub(super) fn refuse_while_unfenced(sheet: &Sheet, action: &str) -> Result<(), Failure> {
-    let Some(lost) = unfenced_node(&sheet.nodes).filter(|_| sheet.engine.is_some()) else { return Ok(()) };
-    let message =
-        format!("cannot {action}: Pacemaker starts nothing until {lost} is known to be powered off");
+    let Some(lost) = unfenced_node(&sheet.nodes).filter(|_| sheet.engine.is_some()) else {
+        return Ok(());
+    };
+    let message = format!(
+        "cannot {action}: Pacemaker starts nothing until {lost} is known to be powered off"
+    );
     Err(Failure::new(Code::Failed, message).hint(advice_on_lost_node(lost, sheet.term.is_some())))
 }
 
@@ -463,8 +510,8 @@ pub(super) fn is_settled(part: &Part) -> bool {
     }
 }
 
-/// Sends a command to the backend. Parameters without a value are left out, and `message` is the operator's
-/// reason.
+/// Sends a command to the backend. Parameters without a value are left out, and `message` is the
+/// operator's reason.
 pub fn submit(
     member: &Connection,
     verb: &str,
@@ -497,7 +544,11 @@ pub(super) fn timed_out(what: &str, verb: &str, within: Duration) -> Result<Code
 }
 
 /// Prints the final message, or with `--json` the whole cluster status.
-pub fn print_result(member: &mut Connection, output: &OutputArgs, text: &str) -> Result<Code, Failure> {
+pub fn print_result(
+    member: &mut Connection,
+    output: &OutputArgs,
+    text: &str,
+) -> Result<Code, Failure> {
     if output.json {
         report::print(&as_json(member.refresh()?)?);
     } else {
@@ -539,7 +590,9 @@ impl Progress {
         let up = part.phase.as_deref() == Some("active");
         match (up, self.down_since) {
             (false, None) => self.down_since = Some(now),
-            (true, Some(since)) if self.downtime.is_none() => self.downtime = Some(now.since(since)),
+            (true, Some(since)) if self.downtime.is_none() => {
+                self.downtime = Some(now.since(since))
+            }
             _ => {}
         }
         let node = part.node.as_deref().unwrap_or("no node");

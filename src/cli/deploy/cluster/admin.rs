@@ -80,11 +80,12 @@ pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
     print_result(&mut member, &args.request.output, &text)
 }
 
-/// Returns the live nodes that run groups and whose lease time is shorter than `lasts`, so the pause does not
-/// cover them.
+/// Returns the live nodes that run groups and whose lease time is shorter than `lasts`, so the
+/// pause does not cover them.
 fn unpaused_nodes(sheet: &Sheet, lasts: Duration) -> Vec<String> {
     let short = |hold: u64| Duration::from_millis(hold) < lasts;
-    let nodes = sheet.nodes.iter().filter(|node| node.state == Seen::Alive && !node.groups.is_empty());
+    let nodes =
+        sheet.nodes.iter().filter(|node| node.state == Seen::Alive && !node.groups.is_empty());
     let nodes = nodes.filter(|node| node.timing.is_none_or(|[_, hold, _]| short(hold)));
     nodes.map(|node| node.name.clone()).collect()
 }
@@ -95,7 +96,8 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
     let node = member.resolve_node(&args.node)?;
     submit(&member, "remove", &[("node", Some(&node))], &None)?;
     let gone = poll_until(&mut member, PROPAGATION_TIME, |sheet| {
-        let known = sheet.node(&node).is_some_and(|node| node.term.is_some() || node.drained.is_some());
+        let known =
+            sheet.node(&node).is_some_and(|node| node.term.is_some() || node.drained.is_some());
         (!known).then(|| sheet.node(&node).is_some())
     })?;
     let rest = match gone {
@@ -119,9 +121,8 @@ pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
             "cannot fence {node} from {}: no tree there names a fence agent for it",
             member.status.node
         );
-        return Err(
-            Failure::new(Code::Failed, message).hint("add fencing = { command = [...] } to [failover]")
-        );
+        return Err(Failure::new(Code::Failed, message)
+            .hint("add fencing = { command = [...] } to [failover]"));
     }
     report::print(&if args.json { as_json(&looks)? } else { render(&looks, Style::for_stdout()) });
     Ok(if can_fence(&looks) { Code::Done } else { Code::Failed })

@@ -1,4 +1,5 @@
-//! Waits for the verdict on the services of a group that a command has started or moved, on whichever node.
+//! Waits for the verdict on the services of a group that a command has started or moved, on
+//! whichever node.
 
 use woodward_engine::Time;
 
@@ -14,8 +15,8 @@ use crate::tools::operations::wait::{WaitMonitor, attempts};
 use crate::ui::page::clause;
 use crate::util::report::{Code, Failure};
 
-/// Waits until the services of each group have stayed up on the node that it has `arrived` at, or until `end`.
-/// `action` completes the words "cannot".
+/// Waits until the services of each group have stayed up on the node that it has `arrived` at, or
+/// until `end`. `action` completes the words "cannot".
 pub(super) fn await_services(
     member: &Connection,
     arrived: &[Part],
@@ -41,7 +42,12 @@ pub(super) fn await_services(
                 Some(Ok(())) => {}
                 Some(Err(why)) => {
                     let now = report.sheet.group(&part.group).unwrap_or(part);
-                    return Err(failure_on(action, now, part.node.as_deref().unwrap_or_default(), &why));
+                    return Err(failure_on(
+                        action,
+                        now,
+                        part.node.as_deref().unwrap_or_default(),
+                        &why,
+                    ));
                 }
                 None => pending.push(part),
             }
@@ -53,8 +59,10 @@ pub(super) fn await_services(
         }
     }
 
-    let message = format!("cannot {action} yet: timed out waiting for the services of {}", open[0].group);
-    Err(Failure::new(Code::TryAgain, message).hint("check their progress with woodward cluster status"))
+    let message =
+        format!("cannot {action} yet: timed out waiting for the services of {}", open[0].group);
+    Err(Failure::new(Code::TryAgain, message)
+        .hint("check their progress with woodward cluster status"))
 }
 
 /// Returns the verdict on a group, or `None` while it is pending.
@@ -81,8 +89,8 @@ fn judge(
     Some(result.map_err(|why| format!("{group} is on {node}, but {why}")))
 }
 
-/// Returns the verdict that the node of a group has published on its start, or `None` while that is pending.
-/// If a missing verdict `is_overdue`, the condition of the group decides.
+/// Returns the verdict that the node of a group has published on its start, or `None` while that is
+/// pending. If a missing verdict `is_overdue`, the condition of the group decides.
 pub(in crate::cli) fn judge_start(
     report: &ClusterReport,
     part: &Part,
@@ -91,7 +99,9 @@ pub(in crate::cli) fn judge_start(
     let verdict = report.verdict(part);
     let failure = match report.start(part) {
         Some(start) if !start.is_pending => start.failure.clone(),
-        None if is_overdue => (verdict.condition == Condition::Failed).then(|| clause(&verdict.reason)),
+        None if is_overdue => {
+            (verdict.condition == Condition::Failed).then(|| clause(&verdict.reason))
+        }
         _ => return None,
     };
 
@@ -103,7 +113,8 @@ pub(super) fn describe_departure(part: &Part) -> String {
     format!("{} is now on {} ({})", part.group, part.node.as_deref().unwrap_or("no node"), part.why)
 }
 
-/// Returns the failure of a command whose group has not stayed up on `node`, and is now as in `part`.
+/// Returns the failure of a command whose group has not stayed up on `node`, and is now as in
+/// `part`.
 pub(super) fn failure_on(action: &str, part: &Part, node: &str, why: &str) -> Failure {
     let group = &part.group;
     let is_avoided = part.candidates.iter().any(|one| one.node == node && one.avoided.is_some());

@@ -1,4 +1,5 @@
-//! `woodward cluster audit`: proves from the nodes' event logs that no two epochs of a group overlapped.
+//! `woodward cluster audit`: proves from the nodes' event logs that no two epochs of a group
+//! overlapped.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -55,14 +56,17 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         found.retain(|audit| audit.group == *group);
     }
     if found.is_empty() {
-        let message =
-            format!("cannot audit: the event logs of {} mention no failover group", nodes.join(", "));
+        let message = format!(
+            "cannot audit: the event logs of {} mention no failover group",
+            nodes.join(", ")
+        );
         return Err(Failure::new(Code::Failed, message));
     }
     if args.json {
         report::print(&as_json(&found)?);
     } else {
-        let pages: Vec<String> = found.iter().map(|audit| render(audit, error, clock::zone)).collect();
+        let pages: Vec<String> =
+            found.iter().map(|audit| render(audit, error, clock::zone)).collect();
         report::print(&Style::for_stdout().for_locale(&pages.join("\n")));
     }
     Ok(match () {
@@ -103,7 +107,8 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
         return Ok(facts);
     }
 
-    let cannot = |why: String| Failure::new(Code::Config, format!("cannot audit {}: {why}", file.display()));
+    let cannot =
+        |why: String| Failure::new(Code::Config, format!("cannot audit {}: {why}", file.display()));
     let text = crate::util::input::read_recording(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
         _ => cannot(error.to_string()),
@@ -124,14 +129,16 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
     let mut lines = lines.map(|(n, line)| (n, serde_json::from_str::<Line>(line))).peekable();
     if matches!(lines.peek(), Some((_, Ok(Line::Kept { .. })))) {
         if file.ends_with(HISTORY_FILE) {
-            // Read the whole directory, because this file may correct the timestamps in the older files.
+            // Read the whole directory, because this file may correct the timestamps in the older
+            // files.
             let directory = file.parent().filter(|above| !above.as_os_str().is_empty());
             if let Some(facts) = story::read_history(directory.unwrap_or(Path::new(".")), None)? {
                 return Ok(facts);
             }
         }
 
-        // Lines that a power failure has corrupted are skipped, as they are when a directory is read.
+        // Lines that a power failure has corrupted are skipped, as they are when a directory is
+        // read.
         let facts = lines.filter_map(|(_, line)| match line.ok()? {
             Line::Kept { fact } | Line::Bare(fact) => Some(fact),
         });
@@ -141,8 +148,9 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
     lines
         .map(|(n, line)| match line {
             Ok(Line::Kept { fact } | Line::Bare(fact)) => Ok(fact),
-            Err(_) => Err(cannot(format!("line {} is not an event", n + 1))
-                .hint("pass a history directory, or the output of `woodward events --since 30d --json`")),
+            Err(_) => Err(cannot(format!("line {} is not an event", n + 1)).hint(
+                "pass a history directory, or the output of `woodward events --since 30d --json`",
+            )),
         })
         .collect()
 }
@@ -157,7 +165,8 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
         }
     };
 
-    let nodes: std::collections::BTreeSet<&str> = audit.lives.iter().map(|life| life.node.as_str()).collect();
+    let nodes: std::collections::BTreeSet<&str> =
+        audit.lives.iter().map(|life| life.node.as_str()).collect();
     let epochs = pluralize(audit.lives.len(), "epoch");
     let verdict = match (audit.overlaps.len(), audit.unproved.len()) {
         (0, 0) => "no two overlapped".to_owned(),
@@ -165,12 +174,16 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
         (n, _) => format!("{n} OVERLAPPED"),
     };
     let nodes: Vec<&str> = nodes.into_iter().collect();
-    let place =
-        if nodes.is_empty() { "in these logs".to_owned() } else { format!("on {}", nodes.join(", ")) };
+    let place = if nodes.is_empty() {
+        "in these logs".to_owned()
+    } else {
+        format!("on {}", nodes.join(", "))
+    };
     say(&format!("{}: {epochs} {place}: {verdict}", audit.group), 2);
 
     if let (Some(first), Some(last)) = (audit.lives.first(), audit.lives.last()) {
-        let when = |at: u64| format!("{} {}", format::day(at, zone(at)), format::clock(at, zone(at)));
+        let when =
+            |at: u64| format!("{} {}", format::day(at, zone(at)), format::clock(at, zone(at)));
         say(&format!("from {} to {}", when(first.from), when(last.until.unwrap_or(last.from))), 4);
     }
 

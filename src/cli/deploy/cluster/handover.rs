@@ -14,12 +14,14 @@ use crate::tools::operations::wait::attempts;
 use crate::ui::waits;
 use crate::util::report::{Failure, print_stderr};
 
-/// How long the command waits for the next daemon. The request is in etcd, so that daemon continues it.
+/// How long the command waits for the next daemon. The request is in etcd, so that daemon continues
+/// it.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A group that another node has not begun to stop after this time is probably delayed there.
 const REMOTE_HINT_DELAY: Duration = Duration::from_secs(5);
 
-/// What a command has stored. A request for a group replaces an earlier one, and takes precedence over a drain.
+/// What a command has stored. A request for a group replaces an earlier one, and takes precedence
+/// over a drain.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Requested {
     ForGroup,
@@ -32,7 +34,8 @@ fn own_groups(sheet: &Sheet, groups: &[String], own: Option<&Wish>) -> Vec<Strin
     groups.iter().filter(is_own).cloned().collect()
 }
 
-/// Makes Ctrl-C cancel a handover of `groups` from the moment that it waits. Call this before the request.
+/// Makes Ctrl-C cancel a handover of `groups` from the moment that it waits. Call this before the
+/// request.
 pub(super) fn expect_handover(member: &Connection, groups: &[String]) {
     cancel_on_interrupt(member, &own_groups(&member.status, groups, None));
 }
@@ -43,8 +46,8 @@ fn cancel_on_interrupt(member: &Connection, groups: &[String]) {
     }
 }
 
-/// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover of
-/// `groups` unless another operator has requested it. Returns `None` if `within` passes first.
+/// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover
+/// of `groups` unless another operator has requested it. Returns `None` if `within` passes first.
 pub(super) fn follow_handover<T>(
     member: &mut Connection,
     groups: &[String],
@@ -96,9 +99,13 @@ fn follow_wait(member: &Connection, groups: &[String], known: &mut Option<OpenWa
     let Backend::Woodward { client, endpoint } = &member.backend else { return };
     // An older daemon has no such list.
     let Ok(waits) = client.call(endpoint, routes::waits()) else { return };
-    let own = waits.into_iter().find(|wait| wait.kind == WaitKind::Handover && groups.contains(&wait.path));
+    let own = waits
+        .into_iter()
+        .find(|wait| wait.kind == WaitKind::Handover && groups.contains(&wait.path));
 
-    if let Some(wait) = own.as_ref().filter(|wait| known.as_ref().is_none_or(|known| known.id != wait.id)) {
+    if let Some(wait) =
+        own.as_ref().filter(|wait| known.as_ref().is_none_or(|known| known.id != wait.id))
+    {
         own_wait::cancel_on_interrupt(&endpoint.socket, Cancellable::Reported(wait.id.clone()));
         print_stderr(waits::describe(wait, "").trim_end());
     }
@@ -124,7 +131,8 @@ fn report_expired(before: Option<&OpenWait>, now: Option<&OpenWait>) {
 /// Names the other node on which a group is still active, because only that node knows of its wait.
 fn point_to_owner(sheet: &Sheet, groups: &[String]) {
     let parts = groups.iter().filter_map(|group| sheet.group(group));
-    let mut owners = parts.filter(|part| part.phase.as_deref() == Some("active")).flat_map(|part| &part.node);
+    let mut owners =
+        parts.filter(|part| part.phase.as_deref() == Some("active")).flat_map(|part| &part.node);
 
     if let Some(owner) = owners.find(|owner| **owner != sheet.node) {
         print_stderr(format_args!(

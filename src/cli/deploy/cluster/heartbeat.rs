@@ -22,8 +22,8 @@ impl Membership {
         cluster_report(client, endpoint).map(Membership)
     }
 
-    /// Waits until etcd has confirmed a heartbeat of the new daemon. That is required only of a node that
-    /// had a connection before, so that an outage does not prevent upgrades.
+    /// Waits until etcd has confirmed a heartbeat of the new daemon. That is required only of a
+    /// node that had a connection before, so that an outage does not prevent upgrades.
     pub fn await_heartbeat(
         &self,
         client: &Client,
@@ -48,9 +48,12 @@ impl Membership {
             }
         }
 
-        let fault = last.iter().flat_map(|report| &report.sheet.store).find_map(|it| it.fault.as_deref());
-        let why =
-            format!("etcd has confirmed no heartbeat of {node}: {}", fault.unwrap_or("it does not respond"));
+        let fault =
+            last.iter().flat_map(|report| &report.sheet.store).find_map(|it| it.fault.as_deref());
+        let why = format!(
+            "etcd has confirmed no heartbeat of {node}: {}",
+            fault.unwrap_or("it does not respond")
+        );
         if !was_connected {
             print_stderr(format_args!("warning: as before the upgrade, {why}"));
             return Ok(());
@@ -61,19 +64,23 @@ impl Membership {
     fn check_groups(&self, now: &ClusterReport) -> Result<(), Failure> {
         let before = &self.0.sheet;
         let term = |report: &ClusterReport| report.sheet.term.map(|term| term.number);
-        let own =
-            before.groups.iter().find(|part| part.node.as_ref() == Some(&before.node) && before.is_up(part));
+        let own = before
+            .groups
+            .iter()
+            .find(|part| part.node.as_ref() == Some(&before.node) && before.is_up(part));
 
         match own.filter(|_| term(now) != term(&self.0)) {
-            Some(part) => {
-                Err(failure(&format!("{} has lost its lease, which killed {}", before.node, part.group)))
-            }
+            Some(part) => Err(failure(&format!(
+                "{} has lost its lease, which killed {}",
+                before.node, part.group
+            ))),
             None => Ok(()),
         }
     }
 }
 
-/// Returns whether a heartbeat was confirmed between two reports. A lease does not grow during a pause.
+/// Returns whether a heartbeat was confirmed between two reports. A lease does not grow during a
+/// pause.
 fn has_renewed(earlier: &ClusterReport, later: &ClusterReport) -> bool {
     let left = |report: &ClusterReport| report.sheet.term.map(|term| term.left);
     let is_paused = later.sheet.pause.is_some() && later.sheet.revision > earlier.sheet.revision;

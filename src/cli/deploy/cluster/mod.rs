@@ -1,8 +1,10 @@
-//! `woodward cluster`: shows which node runs which failover group, and passes on operators' requests.
+//! `woodward cluster`: shows which node runs which failover group, and passes on operators'
+//! requests.
 //!
-//! Each command queries the one daemon on this host that is a cluster member. That daemon knows the whole
-//! cluster state as of its last update from etcd. If Pacemaker places the groups, Pacemaker is queried
-//! instead. `audit` is the exception: it reads event logs, including those of nodes that no longer exist.
+//! Each command queries the one daemon on this host that is a cluster member. That daemon knows the
+//! whole cluster state as of its last update from etcd. If Pacemaker places the groups, Pacemaker
+//! is queried instead. `audit` is the exception: it reads event logs, including those of nodes that
+//! no longer exist.
 
 mod act;
 mod admin;
@@ -104,7 +106,8 @@ enum Backend {
 }
 
 impl Connection {
-    /// Connects to the one daemon on this host that is a cluster member, or to Pacemaker if there is none.
+    /// Connects to the one daemon on this host that is a cluster member, or to Pacemaker if there
+    /// is none.
     fn find(target: &Target) -> Result<Connection, Failure> {
         Connection::find_daemon(target).or_else(|failure| {
             let pacemaker = || {
@@ -136,24 +139,27 @@ impl Connection {
             }
         }
         match (found.pop(), found.is_empty()) {
-            (Some((endpoint, status)), true) => {
-                Ok(Connection { backend: Backend::Woodward { client: Box::new(client), endpoint }, status })
-            }
+            (Some((endpoint, status)), true) => Ok(Connection {
+                backend: Backend::Woodward { client: Box::new(client), endpoint },
+                status,
+            }),
             (Some(_), false) => Err(Failure::usage(
                 "cannot choose a cluster: several daemons on this host are cluster members",
             )
             .hint("--socket PATH, or WOODWARD_SOCKET")),
-            (None, _) => {
-                Err(without
-                    .map_or_else(|| Failure::new(Code::NoDaemon, "cannot reach a daemon"), Failure::from))
-            }
+            (None, _) => Err(without.map_or_else(
+                || Failure::new(Code::NoDaemon, "cannot reach a daemon"),
+                Failure::from,
+            )),
         }
     }
 
     /// Fetches the current cluster status.
     fn refresh(&mut self) -> Result<&Sheet, Failure> {
         self.status = match &self.backend {
-            Backend::Woodward { client, endpoint } => client.call(endpoint, routes::cluster_sheet())?,
+            Backend::Woodward { client, endpoint } => {
+                client.call(endpoint, routes::cluster_sheet())?
+            }
             Backend::Pacemaker { .. } => pacemaker::status::query().ok_or_else(|| {
                 Failure::new(Code::NoDaemon, "cannot reach Pacemaker: crm_mon does not respond")
             })?,
@@ -184,7 +190,8 @@ impl Connection {
         }
     }
 
-    /// Returns the cluster status with its verdicts, or `None` if the backend is Pacemaker or does not respond.
+    /// Returns the cluster status with its verdicts, or `None` if the backend is Pacemaker or does
+    /// not respond.
     fn report(&self) -> Option<ClusterReport> {
         self.get(routes::cluster()).ok().flatten()
     }
@@ -219,7 +226,8 @@ impl Connection {
         if names.contains(&asked) {
             return Ok(asked.to_owned());
         }
-        let failure = Failure::usage(format!("cannot find {asked}: there is no {what} with that name"));
+        let failure =
+            Failure::usage(format!("cannot find {asked}: there is no {what} with that name"));
         Err(match crate::util::values::nearest(asked, names.iter().copied()) {
             Some(near) => failure.hint(format!("did you mean {near}?")),
             None => failure.hint(match names {
@@ -230,22 +238,24 @@ impl Connection {
     }
 }
 
-/// Converts a daemon's refusal into a failure. A daemon that is older than this program may not know the
-/// command, and then the hint is to upgrade.
+/// Converts a daemon's refusal into a failure. A daemon that is older than this program may not
+/// know the command, and then the hint is to upgrade.
 fn explain_refusal(problem: Problem) -> Failure {
     let is_new = compat::lacks_cluster_command(&problem);
     let failure = Failure::from(problem);
     if !is_new {
         return failure;
     }
-    let message = "cannot run this command: the running daemon is older than this program".to_owned();
+    let message =
+        "cannot run this command: the running daemon is older than this program".to_owned();
     Failure { message, ..failure }.hint("run `woodward upgrade`")
 }
 
 /// Formats `value` as JSON with a trailing newline.
 fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
-    text.map(|text| text + "\n").map_err(|error| crate::control::target::invalid_response(&error).into())
+    text.map(|text| text + "\n")
+        .map_err(|error| crate::control::target::invalid_response(&error).into())
 }
 
 #[cfg(test)]

@@ -9,31 +9,40 @@ use crate::control::cluster::condition::{Failsafe, is_stopped};
 use crate::record::format::about;
 use crate::util::report::{self, Code, Failure, print_stderr};
 
-/// Refuses to stop a whole group if the stop would not last, and warns if it cannot be undone without etcd.
+/// Refuses to stop a whole group if the stop would not last, and warns if it cannot be undone
+/// without etcd.
 pub fn check_group_stop(client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
     let report = (!path.contains('/')).then(|| cluster_report(client, endpoint)).flatten();
     let Some(report) = report.filter(|report| report.is_cut_off) else { return Ok(()) };
-    let Some(part) = report.sheet.group(path).filter(|part| !is_stopped(part)) else { return Ok(()) };
+    let Some(part) = report.sheet.group(path).filter(|part| !is_stopped(part)) else {
+        return Ok(());
+    };
     let me = &report.sheet.node;
 
     if report.sheet.term.is_none() && part.node.as_ref() == Some(me) {
         let message = format!(
             "cannot stop {path}: it is not running on {me}, and keeping it stopped needs etcd, which does not respond"
         );
-        return Err(Failure::new(Code::TryAgain, message)
-            .hint("to keep it from starting when etcd is back, shut woodward down on all its nodes"));
+        return Err(Failure::new(Code::TryAgain, message).hint(
+            "to keep it from starting when etcd is back, shut woodward down on all its nodes",
+        ));
     }
 
     if part.node.as_ref() == Some(me)
         && !matches!(report.failsafe(part), Some(Failsafe::Active | Failsafe::Ready))
     {
-        print_stderr(format_args!("warning: {path} cannot be started again until {me} reaches etcd"));
-        print_stderr(format_args!("warning: a standby starts {path} if only the standby reaches etcd again"));
+        print_stderr(format_args!(
+            "warning: {path} cannot be started again until {me} reaches etcd"
+        ));
+        print_stderr(format_args!(
+            "warning: a standby starts {path} if only the standby reaches etcd again"
+        ));
     }
     Ok(())
 }
 
-/// Warns about the groups that a shutdown stops instead of handing them over. Returns whether there are any.
+/// Warns about the groups that a shutdown stops instead of handing them over. Returns whether there
+/// are any.
 pub fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
     let Some(report) = cluster_report(client, endpoint) else { return false };
     let me = &report.sheet.node;
@@ -46,7 +55,9 @@ pub fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
         let effect = if owner == me && report.is_cut_off && report.sheet.is_up(part) {
             format!("{me} cannot hand it over without etcd")
         } else if report.groups_at_risk().any(|one| one.group == *group) {
-            format!("{owner} cannot reach etcd, and runs it in failsafe mode only as long as {me} answers")
+            format!(
+                "{owner} cannot reach etcd, and runs it in failsafe mode only as long as {me} answers"
+            )
         } else {
             continue;
         };
@@ -79,6 +90,9 @@ pub fn confirm_shutdown() -> Result<(), Failure> {
     if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
         Ok(())
     } else {
-        Err(Failure::new(Code::Failed, "cannot shut down: it was not confirmed; nothing was stopped"))
+        Err(Failure::new(
+            Code::Failed,
+            "cannot shut down: it was not confirmed; nothing was stopped",
+        ))
     }
 }

@@ -13,7 +13,8 @@ use crate::util::values::durations::compact;
 /// The options that select a daemon, which the command for another node must not repeat.
 const TARGET_OPTIONS: [&str; 3] = ["--socket", "--host", "-H"];
 
-/// Returns the cluster status, or `None` if the daemon is not in a cluster or is too old to report it.
+/// Returns the cluster status, or `None` if the daemon is not in a cluster or is too old to report
+/// it.
 fn cluster_status(client: &Client, endpoint: &Endpoint) -> Option<Sheet> {
     cluster_report(client, endpoint).map(|report| report.sheet)
 }
@@ -26,8 +27,13 @@ pub(super) fn cluster_report(client: &Client, endpoint: &Endpoint) -> Option<Clu
 }
 
 /// Returns whether the full path `path` is in a failover group of the daemon's cluster.
-pub(in crate::cli) fn is_in_failover_group(client: &Client, endpoint: &Endpoint, path: &str) -> bool {
-    cluster_status(client, endpoint).is_some_and(|sheet| sheet.group(ChildPath::new(path).tree()).is_some())
+pub(in crate::cli) fn is_in_failover_group(
+    client: &Client,
+    endpoint: &Endpoint,
+    path: &str,
+) -> bool {
+    cluster_status(client, endpoint)
+        .is_some_and(|sheet| sheet.group(ChildPath::new(path).tree()).is_some())
 }
 
 /// Returns the groups that run on another node or on none.
@@ -40,14 +46,18 @@ fn remote_group_of<'s>(sheet: &'s Sheet, path: &str) -> Option<&'s Part> {
     remote_groups(sheet).find(|part| part.group == group)
 }
 
-/// Returns a status line for each group that this node stands by for, and one line for all other groups.
+/// Returns a status line for each group that this node stands by for, and one line for all other
+/// groups.
 pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
     let Some(report) = cluster_report(client, endpoint) else { return Vec::new() };
     let mut lines = summarize(&report.sheet);
-    let own = report.sheet.groups.iter().filter(|part| part.node.as_ref() == Some(&report.sheet.node));
+    let own =
+        report.sheet.groups.iter().filter(|part| part.node.as_ref() == Some(&report.sheet.node));
     lines.extend(own.filter(|part| is_retained(part)).map(|part| describe(&report.sheet, part)));
     lines.extend(report.sheet.groups.iter().filter_map(|part| {
-        report.survival(part).map(|(survival, host)| format!("{} {}", part.group, survival.describe(host)))
+        report
+            .survival(part)
+            .map(|(survival, host)| format!("{} {}", part.group, survival.describe(host)))
     }));
     lines.extend(report.groups_at_risk().map(|part| {
         format!(
@@ -61,7 +71,8 @@ pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
 
 fn summarize(sheet: &Sheet) -> Vec<String> {
     let groups = remote_groups(sheet).filter(|part| !is_retired(sheet, part));
-    let (own, others): (Vec<&Part>, Vec<&Part>) = groups.partition(|part| !part.candidates.is_empty());
+    let (own, others): (Vec<&Part>, Vec<&Part>) =
+        groups.partition(|part| !part.candidates.is_empty());
     let mut lines: Vec<String> = own.iter().map(|part| describe(sheet, part)).collect();
     if !others.is_empty() {
         let up = others.iter().filter(|part| sheet.is_up(part)).count();
@@ -71,19 +82,21 @@ fn summarize(sheet: &Sheet) -> Vec<String> {
     lines
 }
 
-/// Returns the name and status line of the group that contains `path`, if that group runs on another node or
-/// on none.
+/// Returns the name and status line of the group that contains `path`, if that group runs on
+/// another node or on none.
 pub fn locate_remote(client: &Client, endpoint: &Endpoint, path: &str) -> Option<(String, String)> {
     let sheet = cluster_status(client, endpoint)?;
     remote_group_of(&sheet, path).map(|part| (part.group.clone(), describe(&sheet, part)))
 }
 
-/// Like [`locate_remote`], but queries every daemon on this host. It is for a path that none of them runs.
+/// Like [`locate_remote`], but queries every daemon on this host. It is for a path that none of
+/// them runs.
 pub fn locate_remote_in_any(client: &Client, path: &str) -> Option<(String, String)> {
     client.endpoints().iter().find_map(|endpoint| locate_remote(client, endpoint, path))
 }
 
-/// Converts a "not found" problem into a failure that says where the path's group runs, if it runs elsewhere.
+/// Converts a "not found" problem into a failure that says where the path's group runs, if it runs
+/// elsewhere.
 pub fn explain_not_found(client: &Client, asked: &str, problem: Problem) -> Failure {
     let failure = Failure::from(problem);
     match refuse_on_standby(client, &[asked], |path| format!("cannot find {path} here")) {
@@ -93,8 +106,8 @@ pub fn explain_not_found(client: &Client, asked: &str, problem: Problem) -> Fail
     }
 }
 
-/// Fails if one of `paths` is in a group that does not run on this node. `lead` words the start of the
-/// message.
+/// Fails if one of `paths` is in a group that does not run on this node. `lead` words the start of
+/// the message.
 pub fn refuse_on_standby(
     client: &Client,
     paths: &[&str],
@@ -105,13 +118,14 @@ pub fn refuse_on_standby(
         let found = paths.iter().find_map(|path| Some((path, remote_group_of(&sheet, path)?)));
         let Some((path, part)) = found else { continue };
         if sheet.is_unread() && part.epoch == 0 {
-            let message = format!("{}: this node has not read the cluster state from etcd yet", lead(path));
-            return Err(
-                Failure::new(Code::TryAgain, message).hint("try again, or run woodward cluster status")
-            );
+            let message =
+                format!("{}: this node has not read the cluster state from etcd yet", lead(path));
+            return Err(Failure::new(Code::TryAgain, message)
+                .hint("try again, or run woodward cluster status"));
         }
         let message = format!("{}: {}", lead(path), describe(&sheet, part));
-        let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+        let arguments =
+            std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
         return Err(Failure::new(Code::Failed, message).hint(match &part.node {
             Some(node) => command_for_node(arguments, node),
             None => format!("woodward cluster why {}", part.group),
@@ -132,7 +146,8 @@ fn command_for_node(mut arguments: impl Iterator<Item = String>, node: &str) -> 
     }
     let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
     words.splice(end..end, ["-H".to_owned(), node.to_owned()]);
-    let quoted = words.iter().map(|word| shlex::try_quote(word).map(Cow::into_owned).unwrap_or_default());
+    let quoted =
+        words.iter().map(|word| shlex::try_quote(word).map(Cow::into_owned).unwrap_or_default());
     quoted.collect::<Vec<_>>().join(" ")
 }
 
@@ -167,7 +182,8 @@ mod tests {
 
     #[test]
     fn the_hint_repeats_the_command_for_the_other_node() {
-        let typed = ["restart", "--socket", "/s", "web", "-m", "new key", "-Hgas02"].map(str::to_owned);
+        let typed =
+            ["restart", "--socket", "/s", "web", "-m", "new key", "-Hgas02"].map(str::to_owned);
         assert_eq!(
             command_for_node(typed.into_iter(), "gas01"),
             "woodward restart web -m 'new key' -H gas01"

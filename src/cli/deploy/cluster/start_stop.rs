@@ -1,5 +1,5 @@
-//! `woodward cluster stop` and `woodward cluster start`: take a failover group down on all nodes, and bring
-//! it back.
+//! `woodward cluster stop` and `woodward cluster start`: take a failover group down on all nodes,
+//! and bring it back.
 
 use std::time::Duration;
 
@@ -17,7 +17,9 @@ use super::{Backend, Connection};
 use crate::cli::control::act as local;
 use crate::cli::control::selection::Selection;
 use crate::control::client::routes;
-use crate::control::cluster::condition::{ClusterReport, is_retained, is_stopped, why_nowhere_to_go};
+use crate::control::cluster::condition::{
+    ClusterReport, is_retained, is_stopped, why_nowhere_to_go,
+};
 use crate::control::cluster::sheet::{Part, Wish};
 use crate::os::clock;
 use crate::runtime::verdict::Proof;
@@ -60,7 +62,8 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     if member.status.engine.is_none() && member.status.group(&group).is_some_and(is_retained) {
         return print_result(&mut member, output, &format!("{group} is stopped already"));
     }
-    if member.get(routes::cluster())?.is_some_and(|report| runs_here_without_etcd(&report, &group)) {
+    if member.get(routes::cluster())?.is_some_and(|report| runs_here_without_etcd(&report, &group))
+    {
         drop(watch);
         return stop_here(args, group);
     }
@@ -74,7 +77,11 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     )?;
     member.report_busy_services(&watch);
     if args.wait.no_wait {
-        return print_result(&mut member, output, &format!("{group}: stop requested; not waiting for it"));
+        return print_result(
+            &mut member,
+            output,
+            &format!("{group}: stop requested; not waiting for it"),
+        );
     }
 
     let part = follow_handover(
@@ -93,8 +100,10 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
                 None => format!("{group} to stop on {node}"),
             });
 
-            // The daemon responds only when it has seen the request, so a missing one has been handled.
-            let is_pending = sheet.engine.is_some() || part.wish.as_ref().is_some_and(Wish::is_stop);
+            // The daemon responds only when it has seen the request, so a missing one has been
+            // handled.
+            let is_pending =
+                sheet.engine.is_some() || part.wish.as_ref().is_some_and(Wish::is_stop);
             (is_stopped(part) || !is_pending).then(|| part.clone())
         },
     )?;
@@ -110,7 +119,8 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
         )));
     }
     if is_stopped(&part) {
-        let text = format!("{group} is stopped on all nodes until `woodward cluster start {group}`");
+        let text =
+            format!("{group} is stopped on all nodes until `woodward cluster start {group}`");
         return print_result(&mut member, output, &text);
     }
 
@@ -122,7 +132,8 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
         return Err(Failure::new(Code::Failed, message).hint("run this command again"));
     };
 
-    let message = format!("cannot stop {group}: the stop request was dropped, and the group is on {node}");
+    let message =
+        format!("cannot stop {group}: the stop request was dropped, and the group is on {node}");
     Err(Failure::new(Code::Failed, message).hint(format!(
         "either an operator cancelled the stop or started the group again, or {node} runs an older woodward; run `woodward stop {group}` on {node}"
     )))
@@ -146,11 +157,14 @@ fn stop_here(args: &StopArgs, group: String) -> Result<Code, Failure> {
 
     let selection = Selection::from_paths(vec![group]);
     let query = local::flags([("now", args.now)]);
-    local::send_all(&options, &local::ChildRequest { command: "stop", selection: &selection, query })
+    local::send_all(
+        &options,
+        &local::ChildRequest { command: "stop", selection: &selection, query },
+    )
 }
 
-/// Runs `cluster start` for `woodward start`. Returns `None` unless `group` is a failover group that is on no
-/// node.
+/// Runs `cluster start` for `woodward start`. Returns `None` unless `group` is a failover group
+/// that is on no node.
 pub(in crate::cli) fn start_unplaced_group(
     group: &str,
     request: local::RequestArgs,
@@ -169,9 +183,14 @@ pub(in crate::cli) fn start_unplaced_group(
     Some(start(&StartArgs { group, wait, output }))
 }
 
-/// Waits for the verdict on the services of a group that is active. This node judges its own, which needs no
-/// etcd.
-fn check_services(member: &Connection, group: &str, end: Time, watch: &WaitMonitor) -> Result<(), Failure> {
+/// Waits for the verdict on the services of a group that is active. This node judges its own, which
+/// needs no etcd.
+fn check_services(
+    member: &Connection,
+    group: &str,
+    end: Time,
+    watch: &WaitMonitor,
+) -> Result<(), Failure> {
     let Backend::Woodward { client, endpoint } = &member.backend else { return Ok(()) };
     let Some(part) = member.status.group(group) else { return Ok(()) };
     let action = format!("start {group}");
@@ -188,7 +207,9 @@ fn check_services(member: &Connection, group: &str, end: Time, watch: &WaitMonit
         clock::now() >= end || has_left()
     })? {
         Waited::Failed(_, problem) => Err(problem.into()),
-        Waited::Interrupted => await_services(member, std::slice::from_ref(part), &action, end, watch),
+        Waited::Interrupted => {
+            await_services(member, std::slice::from_ref(part), &action, end, watch)
+        }
         Waited::Met => Ok(()),
     }
 }
@@ -201,7 +222,8 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     refuse_while_unfenced(&member.status, &format!("start {group}"))?;
 
     // A group that was stopped without etcd starts again in the same epoch.
-    let before = member.status.group(&group).filter(|part| !is_retained(part)).map_or(0, |part| part.epoch);
+    let before =
+        member.status.group(&group).filter(|part| !is_retained(part)).map_or(0, |part| part.epoch);
     submit(&member, "start", &[("group", Some(&group))], &None)?;
     if args.wait.no_wait {
         let text = format!("{group}: start requested; not waiting for it");
@@ -218,18 +240,20 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
             _ => describe_next_step(part),
         });
 
-        // Pacemaker has already finished its actions, and raises the epoch only if it has tried a start.
+        // Pacemaker has already finished its actions, and raises the epoch only if it has tried a
+        // start.
         let is_new = part.epoch > before || sheet.engine.is_some();
         match part {
             // A group that was already running keeps its epoch.
-            Part { node: Some(node), phase: Some(phase), epoch, .. } if phase == "active" => (is_new
-                || clock::now() > asked + PROPAGATION_TIME)
-                .then(|| Ok(format!("{group} is on {node}, epoch {epoch}"))),
-            Part { node: None, .. } if is_new && is_stopped(part) => Some(Err(part.why.clone())),
-            // The request first leaves the group without a node. That is final only if no node can take it.
-            Part { node: None, .. } if is_new => {
-                why_nowhere_to_go(sheet, part).map(|why| Err(format!("no node is able to run it: {why}")))
+            Part { node: Some(node), phase: Some(phase), epoch, .. } if phase == "active" => {
+                (is_new || clock::now() > asked + PROPAGATION_TIME)
+                    .then(|| Ok(format!("{group} is on {node}, epoch {epoch}")))
             }
+            Part { node: None, .. } if is_new && is_stopped(part) => Some(Err(part.why.clone())),
+            // The request first leaves the group without a node. That is final only if no node can
+            // take it.
+            Part { node: None, .. } if is_new => why_nowhere_to_go(sheet, part)
+                .map(|why| Err(format!("no node is able to run it: {why}"))),
             _ => None,
         }
     })?;

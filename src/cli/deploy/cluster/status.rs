@@ -26,7 +26,8 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let show = || {
         let member = Connection::find(&args.target)?;
-        let report = member.get(routes::cluster())?.unwrap_or_else(|| ClusterReport::from(member.status));
+        let report =
+            member.get(routes::cluster())?.unwrap_or_else(|| ClusterReport::from(member.status));
         if args.json { as_json(&report) } else { Ok(page(&report, Style::for_stdout())) }
     };
     if args.watch {

@@ -8,19 +8,26 @@ use crate::control::cluster::condition::ClusterReport;
 use crate::tools::operations::wait::attempts;
 use crate::util::report::print_stderr;
 
-/// The nodes need up to this long to repeat their checks after a change, and to publish the results.
+/// The nodes need up to this long to repeat their checks after a change, and to publish the
+/// results.
 pub(in crate::cli) const CHECK_TIME: Duration = Duration::from_secs(4);
 
-/// Returns the warning for a group on `host`, if it would have survived `before` and no longer would. Planned
-/// work, such as a drain, gives no warning.
-pub(in crate::cli) fn warning(group: &str, host: &str, before: &Survival, now: &Survival) -> Option<String> {
+/// Returns the warning for a group on `host`, if it would have survived `before` and no longer
+/// would. Planned work, such as a drain, gives no warning.
+pub(in crate::cli) fn warning(
+    group: &str,
+    host: &str,
+    before: &Survival,
+    now: &Survival,
+) -> Option<String> {
     let is_worse = before.verdict == Answer::Yes && now.verdict != Answer::Yes && !now.planned;
     let hint = now.advice.as_ref().map(|advice| format!("\nhint: {advice}")).unwrap_or_default();
 
     is_worse.then(|| format!("warning: {group} {}{hint}", now.describe(host)))
 }
 
-/// Prints the warnings that still apply to the `current` report after the nodes have repeated their checks.
+/// Prints the warnings that still apply to the `current` report after the nodes have repeated their
+/// checks.
 pub(super) fn warn_if_worse(before: &ClusterReport, current: impl Fn() -> Option<ClusterReport>) {
     let mut warnings = Vec::new();
 

@@ -1,5 +1,5 @@
-//! `woodward cluster what-if kill NODE`: previews what would happen to a node's groups. The preview uses the
-//! same placement code as a real failover.
+//! `woodward cluster what-if kill NODE`: previews what would happen to a node's groups. The preview
+//! uses the same placement code as a real failover.
 
 use super::{Connection, as_json};
 use crate::control::client::routes;
@@ -35,11 +35,15 @@ enum Scenario {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let Scenario::Kill { nodes, json, target } = &args.what;
     let member = Connection::find(target)?;
-    let nodes = nodes.iter().map(|node| member.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
+    let nodes =
+        nodes.iter().map(|node| member.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
     let forecasts = match member.get(routes::foresee(&nodes))? {
         Some(forecasts) => forecasts,
-        None => crate::tools::pacemaker::status::preview(&member.status, &nodes)
-            .map_err(|why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")))?,
+        None => {
+            crate::tools::pacemaker::status::preview(&member.status, &nodes).map_err(|why| {
+                Failure::new(Code::Failed, format!("cannot predict the outcome: {why}"))
+            })?
+        }
     };
     let text = if *json {
         as_json(&forecasts)?
@@ -50,11 +54,15 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Renders the groups of the `dead` nodes in start order, followed by the groups that are not affected.
+/// Renders the groups of the `dead` nodes in start order, followed by the groups that are not
+/// affected.
 pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style) -> String {
     let s = if dead.len() == 1 { "s" } else { "" };
-    let mut out =
-        format!("if {} die{s} now, as seen from {} (preview only)\n\n", dead.join(", "), sheet.node);
+    let mut out = format!(
+        "if {} die{s} now, as seen from {} (preview only)\n\n",
+        dead.join(", "),
+        sheet.node
+    );
     if forecasts.is_empty() {
         out.push_str("nothing changes: no group runs there\n");
     }
@@ -64,9 +72,10 @@ pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style
     for one in forecasts {
         let front = format!("{:<name$}  {}", one.group, one.from);
         let (place, text) = match (&one.to, &one.why) {
-            (Some(node), note) => {
-                (format!("to {node:<to$}"), note.clone().unwrap_or_else(|| describe_takeover(sheet, one)))
-            }
+            (Some(node), note) => (
+                format!("to {node:<to$}"),
+                note.clone().unwrap_or_else(|| describe_takeover(sheet, one)),
+            ),
             (None, why) => (
                 "stays down".to_owned(),
                 why.clone().unwrap_or_else(|| "no node is able to run it".to_owned()),
@@ -93,7 +102,9 @@ pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
     if sheet.engine.is_some() && !forecasts.is_empty() {
-        out.push_str("\nThis is the result of crm_simulate, which assumes the tree file on each node.\n");
+        out.push_str(
+            "\nThis is the result of crm_simulate, which assumes the tree file on each node.\n",
+        );
     }
 
     style.for_locale(&out)
@@ -107,7 +118,9 @@ fn describe_takeover(sheet: &Sheet, one: &Foretold) -> String {
             format!("up after {}: {} wait + {} start", tenths(all), tenths(wait), tenths(start))
         }
         (Some(all), ..) => format!("up after {}", tenths(all)),
-        (None, Some(wait), None) => format!("up after {} + its start time (not measured yet)", tenths(wait)),
+        (None, Some(wait), None) => {
+            format!("up after {} + its start time (not measured yet)", tenths(wait))
+        }
         (None, Some(wait), Some(start)) => {
             format!("up after {} + fencing + {} start", tenths(wait), tenths(start))
         }
@@ -126,15 +139,18 @@ mod tests {
 
     #[test]
     fn the_preview_shows_destinations_start_order_and_groups_that_stay_down() {
-        let one = |group: &str, to: Option<&str>, why: Option<&str>, order, predicted, start_took| Foretold {
-            group: group.to_owned(),
-            from: "gas02".to_owned(),
-            to: to.map(str::to_owned),
-            why: why.map(str::to_owned),
-            order,
-            predicted,
-            start_took,
-        };
+        let one =
+            |group: &str, to: Option<&str>, why: Option<&str>, order, predicted, start_took| {
+                Foretold {
+                    group: group.to_owned(),
+                    from: "gas02".to_owned(),
+                    to: to.map(str::to_owned),
+                    why: why.map(str::to_owned),
+                    order,
+                    predicted,
+                    start_took,
+                }
+            };
         let forecasts = [
             one("acs", Some("gas03"), None, 1, Some(4200), Some(1200)),
             one("naming-service", Some("gas01"), None, 2, None, None),

@@ -1,5 +1,5 @@
-//! `woodward units apply`: updates a tree's installed units and restarts as few of them as possible.
-//! [`super::change`] has the steps.
+//! `woodward units apply`: updates a tree's installed units and restarts as few of them as
+//! possible. [`super::change`] has the steps.
 
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
@@ -52,7 +52,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let wait = WaitMonitor::for_systemd("apply the units", &args.timeout);
     let manager = Manager::new(args.asked.scope(), None);
     let dir = args.output.clone().map_or_else(|| manager.unit_directory(), Ok)?;
-    let mut place = if args.dry_run { UnitDir::open_read_only(&dir)? } else { UnitDir::open(&dir)? };
+    let mut place =
+        if args.dry_run { UnitDir::open_read_only(&dir)? } else { UnitDir::open(&dir)? };
 
     let update = Update::prepare(&args.asked, &args.dropped, &mut place, false)?;
     let Update { rendered, files, steps, .. } = &update;
@@ -89,9 +90,11 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         return Ok(Code::Done);
     }
 
-    // Units in a directory given with `--output` were never enabled, so there is nothing to disable.
+    // Units in a directory given with `--output` were never enabled, so there is nothing to
+    // disable.
     let renamed = if args.output.is_none() { units_to_disable(&place, steps) } else { Vec::new() };
-    let was_enabled = renamed.iter().any(|unit| manager.systemctl(&["is-enabled"], [*unit]).is_ok());
+    let was_enabled =
+        renamed.iter().any(|unit| manager.systemctl(&["is-enabled"], [*unit]).is_ok());
 
     let tree = &rendered.plan.tree.id;
     let after = place.manifest().clone().with(tree, &rendered.options, files);
@@ -110,8 +113,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(if heard { Code::Done } else { Code::Failed })
 }
 
-/// Prints the plan. A closed pipe (`| head -1`) is ignored, so that the apply still runs. Returns `false`
-/// after any other write error.
+/// Prints the plan. A closed pipe (`| head -1`) is ignored, so that the apply still runs. Returns
+/// `false` after any other write error.
 pub(super) fn print_plan(text: &str) -> bool {
     let mut out = std::io::stdout().lock();
     match out.write_all(report::for_stdout(text).as_bytes()).and_then(|()| out.flush()) {

@@ -1,4 +1,5 @@
-//! `woodward units check`: checks that a directory contains a tree's current units and no stale ones.
+//! `woodward units check`: checks that a directory contains a tree's current units and no stale
+//! ones.
 
 use std::path::{Path, PathBuf};
 
@@ -69,8 +70,10 @@ fn format_differences(dir: &Path, steps: &[Step], listed: bool) -> String {
             What::Removed => "it is no longer in the tree",
             What::Same => continue,
         };
-        let whose = step.hands_off.as_ref().map(|hands_off| format!("; {}", describe_conflict(hands_off)));
-        out += &format!("{}: {what}{}\n", dir.join(&step.name).display(), whose.unwrap_or_default());
+        let whose =
+            step.hands_off.as_ref().map(|hands_off| format!("; {}", describe_conflict(hands_off)));
+        out +=
+            &format!("{}: {what}{}\n", dir.join(&step.name).display(), whose.unwrap_or_default());
     }
     let different = out.lines().count();
     let units = steps.iter().filter(|step| step.what != What::Removed).count();

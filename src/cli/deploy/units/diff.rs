@@ -1,4 +1,5 @@
-//! `woodward units diff`: shows what `units generate` would change in a directory, as a unified diff.
+//! `woodward units diff`: shows what `units generate` would change in a directory, as a unified
+//! diff.
 
 use std::path::{Path, PathBuf};
 

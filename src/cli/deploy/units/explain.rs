@@ -1,7 +1,7 @@
 //! `woodward units explain`: shows the tree key and the rule behind each line of a unit.
 //!
-//! The tree file is found through the unit's `SourcePath=` and `[X-Woodward]` section. The rendering options
-//! are recovered from the manifest and the tree's other units.
+//! The tree file is found through the unit's `SourcePath=` and `[X-Woodward]` section. The
+//! rendering options are recovered from the manifest and the tree's other units.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -86,8 +86,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     if args.json {
         let rows: Vec<Row<'_>> = lines.iter().map(|line| row(line, &unit.tree_keys)).collect();
-        let text = serde_json::to_string_pretty(&rows)
-            .map_err(|error| Failure::new(Code::Failed, format!("cannot write the lines: {error}")))?;
+        let text = serde_json::to_string_pretty(&rows).map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot write the lines: {error}"))
+        })?;
         report::print(&(text + "\n"));
         return Ok(Code::Done);
     }
@@ -119,7 +120,8 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
 
     let fragment = loaded.files.first().map(PathBuf::from).unwrap_or_default();
     let dir = fragment.parent().unwrap_or(Path::new("."));
-    let file = fragment.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let file =
+        fragment.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let place = UnitDir::open_read_only(dir)?;
     let owned = place.manifest().trees.get(&id);
 
@@ -130,13 +132,16 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
         .map(PathBuf::from)
         .or_else(|| args.tree.clone());
     let Some(source) = source else {
-        return Err(cannot("it does not name its tree file").hint("give the tree file with --tree TREE"));
+        return Err(
+            cannot("it does not name its tree file").hint("give the tree file with --tree TREE")
+        );
     };
     let tree = args.tree.clone().unwrap_or_else(|| source.clone());
 
     let marks_of = |file: &str| GenerationHints::read(&place.read_text(file));
     let others = owned.into_iter().flat_map(|owned| owned.files.keys());
-    let marked: Vec<GenerationHints> = others.map(|file| marks_of(file)).chain([marks_of(&file)]).collect();
+    let marked: Vec<GenerationHints> =
+        others.map(|file| marks_of(file)).chain([marks_of(&file)]).collect();
     let started = marked.iter().find_map(|marked| marked.program.clone());
 
     let stem = file.split_once('.').map_or(&*file, |(stem, _)| stem).trim_end_matches('@');
@@ -180,12 +185,13 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
     })
 }
 
-/// Recovers the `--prefix` from a unit's name and its child's path. The name of an auxiliary unit also has a
-/// suffix.
+/// Recovers the `--prefix` from a unit's name and its child's path. The name of an auxiliary unit
+/// also has a suffix.
 fn recover_prefix(stem: &str, path: &str) -> String {
     let own = names::stem("", path);
     // Use the last match, because the prefix may contain the tree's name, as in `acs2-acs`.
-    let before = stem.strip_suffix(&*own).or_else(|| Some(&stem[..stem.rfind(&format!("{own}-"))?]));
+    let before =
+        stem.strip_suffix(&*own).or_else(|| Some(&stem[..stem.rfind(&format!("{own}-"))?]));
     before.unwrap_or_default().to_owned()
 }
 
@@ -201,16 +207,21 @@ impl GenerationHints {
     fn read(text: &str) -> GenerationHints {
         let started = text.lines().filter(|line| line.starts_with("Exec"));
         let words = started.flat_map(str::split_whitespace);
-        let mut programs =
-            words.filter_map(|word| word.get(word.find('/')?..).filter(|p| p.ends_with("/woodward")));
-        GenerationHints { supervised: supervised_subtree(text), program: programs.next().map(PathBuf::from) }
+        let mut programs = words
+            .filter_map(|word| word.get(word.find('/')?..).filter(|p| p.ends_with("/woodward")));
+        GenerationHints {
+            supervised: supervised_subtree(text),
+            program: programs.next().map(PathBuf::from),
+        }
     }
 }
 
-/// Returns the `file:line` of the tree key behind a unit line, or `default` if the key has its default value.
+/// Returns the `file:line` of the tree key behind a unit line, or `default` if the key has its
+/// default value.
 fn key_location(why: &Why, written: &[WrittenKey]) -> Option<String> {
     let below = format!("{}.", why.key);
-    let mut of_it = written.iter().filter(|written| written.path == why.path && !why.key.is_empty());
+    let mut of_it =
+        written.iter().filter(|written| written.path == why.path && !why.key.is_empty());
     let found = of_it.find(|written| written.key == why.key || written.key.starts_with(&below))?;
     Some(match &found.place {
         Some(place) => format!("{}:{}", place.file, place.line),
@@ -232,7 +243,12 @@ fn format_lines(lines: &[Explained], written: &[WrittenKey]) -> String {
             last = head;
         }
         let missing = matches!(line.origin, Origin::Missing(_));
-        out += &format!("{}{}={}\n", if missing { "# " } else { "" }, line.key, hide(&[], &line.value));
+        out += &format!(
+            "{}{}={}\n",
+            if missing { "# " } else { "" },
+            line.key,
+            hide(&[], &line.value)
+        );
         for text in wrap(&describe_origin(line, written), WIDTH - 4) {
             out += &format!("{}{text}\n", blanks(4));
         }
@@ -243,19 +259,29 @@ fn format_lines(lines: &[Explained], written: &[WrittenKey]) -> String {
 /// Describes where a line comes from.
 fn describe_origin(line: &Explained, written: &[WrittenKey]) -> String {
     let of = |why: &Why| {
-        let key = if why.key.is_empty() { why.path.clone() } else { format!("{} of {}", why.key, why.path) };
-        let place = key_location(why, written).map(|place| format!(" ({place})")).unwrap_or_default();
+        let key = if why.key.is_empty() {
+            why.path.clone()
+        } else {
+            format!("{} of {}", why.key, why.path)
+        };
+        let place =
+            key_location(why, written).map(|place| format!(" ({place})")).unwrap_or_default();
         format!("{key}{place}: {}", why.rule)
     };
     match &line.origin {
         Origin::Tree(why) => of(why),
         Origin::Mark => "identifies the tree that owns this file".to_owned(),
         Origin::DropIn => format!("set manually in line {} of a drop-in", line.line),
-        Origin::Hand => format!("line {} was edited manually after the file was generated", line.line),
-        Origin::Former => {
-            "out of date: the tree file or the flags have changed since this line was generated".to_owned()
+        Origin::Hand => {
+            format!("line {} was edited manually after the file was generated", line.line)
         }
-        Origin::Missing(why) => format!("missing from the file, but the tree generates it; {}", of(why)),
+        Origin::Former => {
+            "out of date: the tree file or the flags have changed since this line was generated"
+                .to_owned()
+        }
+        Origin::Missing(why) => {
+            format!("missing from the file, but the tree generates it; {}", of(why))
+        }
     }
 }
 

@@ -1,5 +1,5 @@
-//! `woodward units install`: writes a tree's units to systemd's unit directory and enables them according to
-//! the host's presets.
+//! `woodward units install`: writes a tree's units to systemd's unit directory and enables them
+//! according to the host's presets.
 
 use std::path::{Path, PathBuf};
 
@@ -65,15 +65,18 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         return Err(refused);
     }
 
-    let entries = files.iter().filter(|file| enablement::is_entry(&file.text)).map(|file| file.name.as_str());
-    let (templates, entries): (Vec<&str>, Vec<&str>) = entries.partition(|name| name.contains("@."));
+    let entries =
+        files.iter().filter(|file| enablement::is_entry(&file.text)).map(|file| file.name.as_str());
+    let (templates, entries): (Vec<&str>, Vec<&str>) =
+        entries.partition(|name| name.contains("@."));
     let tree = &rendered.plan.tree.id;
     check_name_conflicts(rendered, args.root.as_deref(), &dir, steps)?;
     check_ownership(&dir, steps, args.force)?;
     report.add_file_changes(&dir, steps);
 
     let extent = if args.now { Extent::StoppedServices } else { Extent::FilesOnly };
-    let mut change = manager.is_running().then(|| Change::predict(update.request(extent))).transpose()?;
+    let mut change =
+        manager.is_running().then(|| Change::predict(update.request(extent))).transpose()?;
     let plan = change.as_ref().filter(|change| change.affects_running_tree());
     let plan = plan.map(|change| change.format(false)).transpose()?;
 
@@ -92,7 +95,11 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     update.link_children(&manager);
     preset(&manager, &[], &fresh)?;
     // A unit that an operator has enabled since the interrupted install stays enabled.
-    preset(&manager, &["--preset-mode=enable-only"], &unset.iter().map(String::as_str).collect::<Vec<_>>())?;
+    preset(
+        &manager,
+        &["--preset-mode=enable-only"],
+        &unset.iter().map(String::as_str).collect::<Vec<_>>(),
+    )?;
     place.save_manifest(place.manifest().clone().with_unset(tree, Vec::new()))?;
 
     if !args.json {
@@ -101,15 +108,15 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     match plan {
         Some(plan) if args.now => print_stderr_raw(plan),
-        Some(_) => {
-            print_stderr("the running services are not updated yet; run woodward units apply, or add --now")
-        }
+        Some(_) => print_stderr(
+            "the running services are not updated yet; run woodward units apply, or add --now",
+        ),
         None => {}
     }
 
     let started = change.iter_mut().try_for_each(|change| change.finish(&wait));
-    // The JSON report follows the start, because it goes to standard output, and a closed pipe ends the
-    // program.
+    // The JSON report follows the start, because it goes to standard output, and a closed pipe ends
+    // the program.
     if args.json {
         report.print(rendered, true)?;
     }
@@ -118,14 +125,16 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         report::print(&format_unit_states(&manager, &entries));
         templates.iter().for_each(|template| {
             let instance = template.replace("@.", "@INSTANCE.");
-            report::print(&format!("{template} is a template; run systemctl enable --now {instance}\n"));
+            report::print(&format!(
+                "{template} is a template; run systemctl enable --now {instance}\n"
+            ));
         });
     }
     Ok(Code::Done)
 }
 
-/// Fails if a new unit would shadow another unit of the same name, usually one from a package. That unit
-/// would be ignored, and its process would be mistaken for a service of the tree.
+/// Fails if a new unit would shadow another unit of the same name, usually one from a package. That
+/// unit would be ignored, and its process would be mistaken for a service of the tree.
 pub fn check_name_conflicts(
     rendered: &Rendered,
     root: Option<&Path>,
@@ -134,7 +143,8 @@ pub fn check_name_conflicts(
 ) -> Result<(), Failure> {
     let new = steps.iter().filter(|step| step.what == What::New).map(|step| step.name.as_str());
     let tree = &rendered.plan.tree.id;
-    let taken = shadowed_units(rendered.options.scope, root.unwrap_or(Path::new("/")), dir, tree, new);
+    let taken =
+        shadowed_units(rendered.options.scope, root.unwrap_or(Path::new("/")), dir, tree, new);
     if taken.is_empty() {
         return Ok(());
     }
@@ -142,14 +152,17 @@ pub fn check_name_conflicts(
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         format!("cannot install {name}: a unit with this name already exists at {}", path.display())
     };
-    let hint = format!("nothing was written; use --prefix NAME- to name the units NAME-{tree} and so on");
+    let hint =
+        format!("nothing was written; use --prefix NAME- to name the units NAME-{tree} and so on");
     let lines: Vec<String> = taken.iter().map(one).collect();
     Err(Failure::new(Code::Failed, lines.join("\n")).hint(hint))
 }
 
-/// Returns the removed units that start a tree at boot. They must be disabled, or their links would remain.
+/// Returns the removed units that start a tree at boot. They must be disabled, or their links would
+/// remain.
 pub fn units_to_disable<'s>(place: &UnitDir, steps: &'s [Step]) -> Vec<&'s str> {
-    let going = steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
+    let going =
+        steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
     going.filter(|name| place.is_entry(name)).collect()
 }
 
@@ -157,7 +170,11 @@ pub fn units_to_disable<'s>(place: &UnitDir, steps: &'s [Step]) -> Vec<&'s str> 
 fn preset(manager: &Manager, how: &[&str], units: &[&str]) -> Result<(), Failure> {
     let no_reload: &[&str] = if manager.is_running() { &["--no-reload"] } else { &[] };
     let words = [&["preset"], how, no_reload].concat();
-    if units.is_empty() { Ok(()) } else { manager.systemctl(&words, units.iter().copied()).map(drop) }
+    if units.is_empty() {
+        Ok(())
+    } else {
+        manager.systemctl(&words, units.iter().copied()).map(drop)
+    }
 }
 
 fn is_new(steps: &[Step], name: &str) -> bool {
@@ -170,7 +187,8 @@ fn format_unit_states(manager: &Manager, entries: &[&str]) -> String {
     for unit in entries {
         // Both `is-enabled` and `is-active` answer "no" with a nonzero exit status.
         let enabled = manager.systemctl(&["is-enabled"], [*unit]).is_ok();
-        let enabled = if enabled { "enabled" } else { "not enabled; use systemctl enable or a preset" };
+        let enabled =
+            if enabled { "enabled" } else { "not enabled; use systemctl enable or a preset" };
         let active = manager.is_running() && manager.systemctl(&["is-active"], [*unit]).is_ok();
         out += &format!("{unit}: {enabled}{}\n", if active { "; running" } else { "" });
     }

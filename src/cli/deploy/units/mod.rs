@@ -1,7 +1,7 @@
 //! The `woodward units` commands, which convert trees to systemd units and back.
 //!
-//! [`crate::units`] renders a plan as unit text. This module writes the files, calls `systemctl` and prints
-//! the reports.
+//! [`crate::units`] renders a plan as unit text. This module writes the files, calls `systemctl`
+//! and prints the reports.
 //!
 //! ```text
 //! TREE, flags ─ Plan, Options ─ units::generate ─ unit text ─┬─ a directory: generate, check, diff
@@ -31,8 +31,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::tools::systemd::{
-    admission, credentials, directories, environment, exec, generator, log_file, pipe, root_environment,
-    started,
+    admission, credentials, directories, environment, exec, generator, log_file, pipe,
+    root_environment, started,
 };
 use crate::util::report;
 
@@ -125,7 +125,8 @@ impl UnitsCommand {
     /// Returns whether a service's unit runs this command with the prefix `+`.
     fn runs_as_root_beside_service(&self) -> bool {
         use UnitsCommand::{
-            Admit, Close, Directories, Ended, Environment, Failed, Needs, Parked, Ran, Started, Unlisten, Up,
+            Admit, Close, Directories, Ended, Environment, Failed, Needs, Parked, Ran, Started,
+            Unlisten, Up,
         };
 
         matches!(

@@ -24,8 +24,8 @@ pub(super) struct Dropped {
 }
 
 impl RenderArgs {
-    /// Adds the options that the tree was installed with. If `may_be_new` is false, the tree is also
-    /// recognized by its file, because its id may depend on one of those options.
+    /// Adds the options that the tree was installed with. If `may_be_new` is false, the tree is
+    /// also recognized by its file, because its id may depend on one of those options.
     pub(super) fn with_kept_options(
         &self,
         place: &UnitDir,
@@ -60,7 +60,9 @@ impl RenderArgs {
         for (id, owned) in &place.manifest().trees {
             let is_same_file = Path::new(&owned.source).file_name() == self.tree.file_name();
             let kept = place.options(id).filter(|_| is_same_file);
-            found.extend(kept.and_then(|kept| self.merged_with(kept).tree_id()).filter(|found| found == id));
+            found.extend(
+                kept.and_then(|kept| self.merged_with(kept).tree_id()).filter(|found| found == id),
+            );
         }
 
         if found.len() > 1 {
@@ -74,14 +76,20 @@ impl RenderArgs {
         Ok(found.pop())
     }
 
-    /// Returns what the units show of options that were not recorded, as those of earlier releases are not.
+    /// Returns what the units show of options that were not recorded, as those of earlier releases
+    /// are not.
     fn recover(&self, place: &UnitDir, tree: &str) -> KeptOptions {
         let texts = place.texts(tree);
-        let header = texts.values().flat_map(|text| text.lines().take_while(|line| line.starts_with('#')));
-        let prefix = header.filter_map(|line| line.split_once(" --prefix ")).map(|(_, prefix)| prefix).next();
+        let header =
+            texts.values().flat_map(|text| text.lines().take_while(|line| line.starts_with('#')));
+        let prefix = header
+            .filter_map(|line| line.split_once(" --prefix "))
+            .map(|(_, prefix)| prefix)
+            .next();
 
         let installed = Installed::new(self.scope(), &texts, &Default::default());
-        let by_name = installed.root_unit().strip_suffix(&format!("{}.service", names::stem("", tree)));
+        let by_name =
+            installed.root_unit().strip_suffix(&format!("{}.service", names::stem("", tree)));
         let supervised = installed.nodes.iter().find(|node| node.role == Role::Supervised);
         let command = supervised.and_then(|node| RunCommand::of(installed.model.unit(&node.unit)?));
         let variables = command.into_iter().flat_map(|command| command.variables);
@@ -175,7 +183,9 @@ impl RenderArgs {
         vars.map(|(name, _)| format!("--var {name}"))
             .chain(env.map(|name| format!("--env {name}")))
             .chain(accept.map(|name| format!("--accept {name}")))
-            .chain(others.into_iter().filter(|(_, is_kept)| *is_kept).map(|(flag, _)| flag.to_owned()))
+            .chain(
+                others.into_iter().filter(|(_, is_kept)| *is_kept).map(|(flag, _)| flag.to_owned()),
+            )
             .collect()
     }
 }

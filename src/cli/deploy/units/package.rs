@@ -75,7 +75,8 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
     };
     let there = PathBuf::from(PACKAGES).join(&name);
     if args.asked.dir.replace(there.clone()).is_some() {
-        let message = format!("cannot use --dir: the package installs its files in {}", there.display());
+        let message =
+            format!("cannot use --dir: the package installs its files in {}", there.display());
         return Err(Failure::usage(message).hint("use --name NAME to change the directory"));
     }
     args.asked.program.get_or_insert_with(|| PROGRAM.into());

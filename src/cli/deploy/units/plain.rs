@@ -1,5 +1,5 @@
-//! `woodward units generate --plain`: exports a tree as units that belong to the user. No manifest lists them, so
-//! no file is ever removed, and none is replaced without `--force`.
+//! `woodward units generate --plain`: exports a tree as units that belong to the user. No manifest
+//! lists them, so no file is ever removed, and none is replaced without `--force`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,15 +35,25 @@ pub(super) fn run(args: &Args) -> Result<Code, Failure> {
         if fails_strict && !args.asked.accept.iter().any(|accepted| accepted == name) {
             refused.insert(name);
         }
-        report.deviations.push(Deviation { path, name, text, accepted: false, common: is_common, weight });
+        report.deviations.push(Deviation {
+            path,
+            name,
+            text,
+            accepted: false,
+            common: is_common,
+            weight,
+        });
     }
     report.mark_accepted(&args.asked.accept);
 
     if args.asked.strict && !refused.is_empty() {
         report.print(&rendered, args.json)?;
-        let error =
-            format!("cannot export {}: plain units would not behave exactly like the tree", plan.tree.id);
-        let hint = format!("nothing was written; use --accept {}", Vec::from_iter(refused).join(","));
+        let error = format!(
+            "cannot export {}: plain units would not behave exactly like the tree",
+            plan.tree.id
+        );
+        let hint =
+            format!("nothing was written; use --accept {}", Vec::from_iter(refused).join(","));
         return Err(Failure::new(Code::Config, error).hint(hint));
     }
 
@@ -54,15 +64,22 @@ pub(super) fn run(args: &Args) -> Result<Code, Failure> {
 
     if let Some(dir) = args.output.as_ref().filter(|_| !args.dry_run) {
         if let Some(hidden) = hidden_units(&rendered, dir).first().filter(|_| !args.force) {
-            let error = format!("cannot export {}: its units would hide {}", plan.tree.id, hidden.display());
+            let error = format!(
+                "cannot export {}: its units would hide {}",
+                plan.tree.id,
+                hidden.display()
+            );
             let hint = "nothing was written; use --prefix NAME- to rename the units, or --force";
             return Err(Failure::new(Code::Failed, error).hint(hint));
         }
 
-        // Without the id of a tree, the files of its native units are protected like those of any other tree.
+        // Without the id of a tree, the files of its native units are protected like those of any
+        // other tree.
         let mut place = UnitDir::open(dir)?;
         let mut steps = place.steps("", &files)?;
-        for conflict in steps.iter_mut().filter_map(|step| step.hands_off.as_mut()).filter(|it| it.yields()) {
+        for conflict in
+            steps.iter_mut().filter_map(|step| step.hands_off.as_mut()).filter(|it| it.yields())
+        {
             *conflict = HandsOff::Stranger("it has other contents".to_owned());
         }
 
@@ -80,7 +97,8 @@ pub(super) fn run(args: &Args) -> Result<Code, Failure> {
 
     let probe = format!("{} ready ", escape::word(&options.program.to_string_lossy()));
     let has_probe = |unit: &&Unit| unit.lines.iter().any(|line| line.value.contains(&probe));
-    let probed: Vec<&str> = rendering.units.iter().filter(has_probe).map(|unit| &*unit.path).collect();
+    let probed: Vec<&str> =
+        rendering.units.iter().filter(has_probe).map(|unit| &*unit.path).collect();
     if !probed.is_empty() {
         print_stderr(format_args!(
             "note: the probes of {} need {}",
@@ -91,7 +109,8 @@ pub(super) fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Names the units that conflict with the export, in its directory and in the one to which it will be copied.
+/// Names the units that conflict with the export, in its directory and in the one to which it will
+/// be copied.
 fn warn_about_other_units(args: &Args, rendered: &Rendered) {
     let mut directories = BTreeSet::new();
     directories.extend(args.output.iter().filter_map(|dir| dir.canonicalize().ok()));
@@ -119,7 +138,11 @@ fn warn_about_other_units(args: &Args, rendered: &Rendered) {
 /// Returns the files that systemd would no longer read once the new units are in `dir`.
 fn hidden_units(Rendered { options, rendering, .. }: &Rendered, dir: &Path) -> Vec<PathBuf> {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    let new = rendering.units.iter().map(|unit| unit.name.as_str()).filter(|name| !dir.join(name).exists());
+    let new = rendering
+        .units
+        .iter()
+        .map(|unit| unit.name.as_str())
+        .filter(|name| !dir.join(name).exists());
 
     shadowed_units(options.scope, Path::new("/"), &dir, "", new)
 }
@@ -133,7 +156,8 @@ fn leftovers(rendering: &Rendering, dir: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_candidate = name.starts_with(target.trim_end_matches(".target")) && !exported.contains(&*name);
+        let is_candidate =
+            name.starts_with(target.trim_end_matches(".target")) && !exported.contains(&*name);
         if !is_candidate || !entry.file_type().is_ok_and(|kind| kind.is_file()) {
             continue;
         }

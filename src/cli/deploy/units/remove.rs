@@ -65,8 +65,11 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         if !there.is_empty() {
             manager.systemctl(&["stop"], unit_patterns(&there).iter().map(String::as_str))?;
         }
-        // A unit whose file is missing may still be running. If it is not, the stop fails, which is harmless.
-        unit_patterns(&gone).iter().for_each(|name| drop(manager.systemctl(&["stop"], [name.as_str()])));
+        // A unit whose file is missing may still be running. If it is not, the stop fails, which is
+        // harmless.
+        unit_patterns(&gone)
+            .iter()
+            .for_each(|name| drop(manager.systemctl(&["stop"], [name.as_str()])));
     }
     manager.disable(names.iter().copied().filter(|name| place.is_entry(name)))?;
     enablement::update(&manager, &place.texts(&id), &Default::default(), &dir);
@@ -85,7 +88,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         forget_units(scope, &names);
         claim::forget(scope, &id);
         for slice in &slices {
-            if manager.systemctl(&["show", "--value", "--property=RequiredBy"], [slice.as_str()])?.is_empty()
+            if manager
+                .systemctl(&["show", "--value", "--property=RequiredBy"], [slice.as_str()])?
+                .is_empty()
             {
                 manager.systemctl(&["stop"], [slice.as_str()])?;
             }
@@ -101,7 +106,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 }
 
 fn unknown_tree_error(place: &UnitDir, id: &str, dir: &Path) -> Failure {
-    let failure = Failure::usage(format!("cannot remove {id}: it has no units in {}", dir.display()));
+    let failure =
+        Failure::usage(format!("cannot remove {id}: it has no units in {}", dir.display()));
     if let Some(unit) = place.find_unit_of_tree(id) {
         let hint = format!(
             "{unit} belongs to the tree, but {} does not list it; {LOST_MANIFEST_HINT}",
@@ -110,5 +116,9 @@ fn unknown_tree_error(place: &UnitDir, id: &str, dir: &Path) -> Failure {
         return failure.hint(hint);
     }
     let trees: Vec<&str> = place.manifest().trees.keys().map(String::as_str).collect();
-    if trees.is_empty() { failure } else { failure.hint(format!("installed trees: {}", trees.join(", "))) }
+    if trees.is_empty() {
+        failure
+    } else {
+        failure.hint(format!("installed trees: {}", trees.join(", ")))
+    }
 }

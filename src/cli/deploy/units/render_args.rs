@@ -29,9 +29,9 @@ pub struct RenderArgs {
     pub tree: PathBuf,
     /// Kind of units: native, supervised or auto
     ///
-    /// native generates a unit for each service, and needs no woodward daemon. supervised generates one
-    /// unit that runs `woodward run`. auto uses native for each subtree whose keys are all proved to
-    /// work in native units, and supervised for the others.
+    /// native generates a unit for each service, and needs no woodward daemon. supervised
+    /// generates one unit that runs `woodward run`. auto uses native for each subtree whose
+    /// keys are all proved to work in native units, and supervised for the others.
     ///
     /// The default is auto. Existing units keep their mode unless this option is given.
     #[arg(long, value_name = "MODE", value_parser = mode)]
@@ -89,13 +89,14 @@ impl RenderArgs {
         self.render_all(None, packaged)
     }
 
-    /// Like [`RenderArgs::render`], but without `--mode` the tree keeps the mode of its units in `place`.
+    /// Like [`RenderArgs::render`], but without `--mode` the tree keeps the mode of its units in
+    /// `place`.
     pub fn render_as_installed(&self, place: &UnitDir) -> Result<Rendered, Failure> {
         self.render_all(self.mode.is_none().then_some(place), &Packaged::default())
     }
 
-    /// Renders the tree for a comparison with `dir`: as `units apply` would if that is systemd's directory,
-    /// and otherwise as `units generate` would.
+    /// Renders the tree for a comparison with `dir`: as `units apply` would if that is systemd's
+    /// directory, and otherwise as `units generate` would.
     pub fn render_for_comparison(&self, dir: &Path) -> Result<Rendered, Failure> {
         let place = UnitDir::open_read_only(dir)?;
         if !self.is_systemds(dir) {
@@ -114,7 +115,11 @@ impl RenderArgs {
         if self.user_scope { Scope::User } else { Scope::System }
     }
 
-    fn render_all(&self, installed: Option<&UnitDir>, packaged: &Packaged) -> Result<Rendered, Failure> {
+    fn render_all(
+        &self,
+        installed: Option<&UnitDir>,
+        packaged: &Packaged,
+    ) -> Result<Rendered, Failure> {
         let Some((name, values)) = &self.template else {
             return self.render_with_vars(&self.vars, installed, packaged);
         };
@@ -122,15 +127,21 @@ impl RenderArgs {
         let mut renderings = Vec::new();
         for value in values {
             let given = [(name.clone(), value.clone())];
-            let vars: Vec<_> =
-                self.vars.iter().filter(|(other, _)| other != name).chain(&given).cloned().collect();
+            let vars: Vec<_> = self
+                .vars
+                .iter()
+                .filter(|(other, _)| other != name)
+                .chain(&given)
+                .cloned()
+                .collect();
             let mut rendered = self.render_with_vars(&vars, installed, packaged)?;
             renderings.push((value.clone(), std::mem::take(&mut rendered.rendering)));
             first.get_or_insert(rendered);
         }
         let Instances { rendering, misfits } = template::instances(&renderings);
-        let mut first = first
-            .ok_or_else(|| Failure::new(Code::Usage, "no instance values were given for the template"))?;
+        let mut first = first.ok_or_else(|| {
+            Failure::new(Code::Usage, "no instance values were given for the template")
+        })?;
         (first.rendering, first.misfits) = (rendering, misfits);
         Ok(first)
     }
@@ -158,7 +169,8 @@ impl RenderArgs {
             let mut texts = place.texts(tree);
             if texts.is_empty() && self.is_systemds(place.dir()) {
                 let root = format!("{}.service", names::stem(&options.prefix, tree));
-                texts = overridden_units(self.scope(), place.dir(), tree, &root).unwrap_or_default().1;
+                texts =
+                    overridden_units(self.scope(), place.dir(), tree, &root).unwrap_or_default().1;
             }
 
             modes = Modes::of(texts.values().map(String::as_str));
@@ -191,13 +203,16 @@ impl RenderArgs {
         Ok(Rendered { plan, options, rendering, misfits: Vec::new(), warnings })
     }
 
-    /// Returns the options for reading the tree as on the target host. The caller's environment is left out,
-    /// except for the variables named with `--env`.
+    /// Returns the options for reading the tree as on the target host. The caller's environment is
+    /// left out, except for the variables named with `--env`.
     pub fn tree_options(&self, vars: &[(String, String)]) -> tree::Options {
         let here = tree::Options::of_this_process();
         let given = |given: &String| match given.split_once('=') {
             Some((name, value)) => Some((name.to_owned(), value.to_owned())),
-            None => here.environment.get_key_value(given).map(|(name, value)| (name.clone(), value.clone())),
+            None => here
+                .environment
+                .get_key_value(given)
+                .map(|(name, value)| (name.clone(), value.clone())),
         };
         tree::Options {
             vars: vars.to_vec(),
@@ -252,8 +267,8 @@ fn one_of<'a>(names: impl Iterator<Item = &'a str>) -> String {
 
 /// Validates a prefix for unit names.
 fn prefix(text: &str) -> Result<String, String> {
-    let fits =
-        text.chars().all(|c| c.is_ascii_alphanumeric() || "_.:-".contains(c)) && !text.starts_with('.');
+    let fits = text.chars().all(|c| c.is_ascii_alphanumeric() || "_.:-".contains(c))
+        && !text.starts_with('.');
     if fits {
         Ok(text.to_owned())
     } else {

@@ -1,7 +1,8 @@
-//! The report of a rendering: its units, the mode chosen for each subtree, and the deviations from the tree.
+//! The report of a rendering: its units, the mode chosen for each subtree, and the deviations from
+//! the tree.
 //!
-//! The text form goes to standard error, so that the units can go to standard output. With `--json`, the
-//! report is an object on standard output.
+//! The text form goes to standard error, so that the units can go to standard output. With
+//! `--json`, the report is an object on standard output.
 
 use std::path::Path;
 
@@ -123,7 +124,10 @@ impl Report {
         let Rendered { plan, options, rendering, .. } = rendered;
         let is_native = |path: &str| {
             options.mode == Mode::Native
-                || rendering.choices.iter().any(|choice| choice.path == path && choice.mode == Mode::Native)
+                || rendering
+                    .choices
+                    .iter()
+                    .any(|choice| choice.path == path && choice.mode == Mode::Native)
         };
 
         Report {
@@ -191,7 +195,8 @@ impl Report {
             steps.map(|step| step.name.clone()).collect::<Vec<_>>()
         };
         let removed = names(What::Removed);
-        let drop_ins = removed.iter().map(|name| format!("{name}.d")).filter(|name| dir.join(name).is_dir());
+        let drop_ins =
+            removed.iter().map(|name| format!("{name}.d")).filter(|name| dir.join(name).is_dir());
         self.files = Some(Files {
             directory: dir.display().to_string(),
             written: false,
@@ -215,8 +220,9 @@ impl Report {
             print_stderr_raw(self.text());
             return Ok(());
         }
-        let text = serde_json::to_string_pretty(self)
-            .map_err(|error| Failure::new(Code::Failed, format!("cannot write the report: {error}")))?;
+        let text = serde_json::to_string_pretty(self).map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot write the report: {error}"))
+        })?;
         report::print(&(text + "\n"));
         Ok(())
     }
@@ -241,7 +247,8 @@ impl Report {
     /// Formats the report as text.
     pub(super) fn text(&self) -> String {
         let units = pluralize(self.units.len(), "unit");
-        let how = if self.mode == Mode::Auto.name() { String::new() } else { format!(", {}", self.mode) };
+        let how =
+            if self.mode == Mode::Auto.name() { String::new() } else { format!(", {}", self.mode) };
         let mut out = format!("{}: {units} for systemd {}{how}\n", self.tree, self.release);
         for Choice { path, mode, reason } in &self.choices {
             if self.lists_common || *mode != Mode::Native.name() {
@@ -276,8 +283,9 @@ impl Report {
         if let Some(files) = self.files.as_ref().filter(|files| files.written) {
             let Files { directory, new, changed, removed, same, drop_ins, .. } = files;
             let [new, changed, removed] = [new, changed, removed].map(Vec::len);
-            out +=
-                &format!("{directory}: {new} new, {changed} changed, {removed} removed, {same} unchanged\n");
+            out += &format!(
+                "{directory}: {new} new, {changed} changed, {removed} removed, {same} unchanged\n"
+            );
             for name in drop_ins {
                 out += &format!("{directory}/{name} was kept: woodward does not remove drop-ins\n");
             }
@@ -288,5 +296,8 @@ impl Report {
 
 /// Wraps text and indents each line.
 fn wrap_indented(text: &str, indent: usize) -> String {
-    wrap(text, WIDTH - indent).into_iter().map(|line| format!("{}{line}\n", blanks(indent))).collect()
+    wrap(text, WIDTH - indent)
+        .into_iter()
+        .map(|line| format!("{}{line}\n", blanks(indent)))
+        .collect()
 }

@@ -1,7 +1,7 @@
 //! `woodward units switch` (hidden): applies the units of a package that was installed or upgraded.
 //!
-//! It performs the same [`Change`] as [`super::apply`], but the package manager has already replaced the
-//! files.
+//! It performs the same [`Change`] as [`super::apply`], but the package manager has already
+//! replaced the files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -64,7 +64,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     })?;
     print_plan(&change.format(false)?);
 
-    // A repetition must compare with what runs by then, and not with the copies that `preinst` has made.
+    // A repetition must compare with what runs by then, and not with the copies that `preinst` has
+    // made.
     change.record()?;
     if args.before.extension().is_some_and(|end| end == "before") {
         for copy in previous.iter().map(|name| args.before.join(name)) {
@@ -77,20 +78,23 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Fails if `units install` or `units apply` has written units that systemd prefers to the package's units.
+/// Fails if `units install` or `units apply` has written units that systemd prefers to the
+/// package's units.
 fn check_not_overridden(packaged: &Installed) -> Result<(), Failure> {
     let tree = &packaged.tree;
     let root = packaged.root_unit();
     let directory = packaged.manager().unit_directory()?;
 
-    let is_installed =
-        UnitDir::open_read_only(&directory).is_ok_and(|place| place.manifest().trees.contains_key(tree));
+    let is_installed = UnitDir::open_read_only(&directory)
+        .is_ok_and(|place| place.manifest().trees.contains_key(tree));
     if !is_installed || !directory.join(root).exists() {
         return Ok(());
     }
 
-    let error =
-        format!("cannot deploy the package of {tree}: the units in {} override it", directory.display());
+    let error = format!(
+        "cannot deploy the package of {tree}: the units in {} override it",
+        directory.display()
+    );
     Err(Failure::new(Code::Failed, error).hint(format!(
         "run woodward units remove {tree}, which stops the services; then install the package again, and run systemctl enable --now {root}"
     )))

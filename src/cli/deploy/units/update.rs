@@ -41,7 +41,8 @@ impl Update {
             if failure.hint.is_some() || asked.vars.len() == given.vars.len() {
                 return failure;
             }
-            failure.hint("if the tree no longer has a variable of the installation, add --unset NAME")
+            failure
+                .hint("if the tree no longer has a variable of the installation, add --unset NAME")
         })?;
         place.keep_options(asked.to_keep());
 
@@ -51,11 +52,13 @@ impl Update {
         let mut old: UnitTexts =
             existing.map(|step| (step.name.clone(), place.read_text(&step.name))).collect_map();
 
-        // Without files in this directory, the services may run from the units of a package or the generator.
+        // Without files in this directory, the services may run from the units of a package or the
+        // generator.
         let tree = &rendered.plan.tree.id;
         if old.is_empty()
             && let Some(root) = files.first()
-            && let Some((directory, texts)) = overridden_units(asked.scope(), place.dir(), tree, &root.name)
+            && let Some((directory, texts)) =
+                overridden_units(asked.scope(), place.dir(), tree, &root.name)
         {
             print_stderr(format_args!(
                 "warning: these units override the units in {} until you run woodward units remove {tree}",
@@ -82,7 +85,8 @@ impl Update {
         })
     }
 
-    /// Fails if the tree file is installed under another id, whose services would keep running beside the new ones.
+    /// Fails if the tree file is installed under another id, whose services would keep running
+    /// beside the new ones.
     pub(super) fn check_id(&self, place: &UnitDir) -> Result<(), Failure> {
         let trees = &place.manifest().trees;
         let tree = &*self.rendered.plan.tree.id;
@@ -91,7 +95,8 @@ impl Update {
         }
 
         let source = &self.rendered.options.source;
-        let Some((old, _)) = trees.iter().find(|(_, owned)| Path::new(&owned.source) == source) else {
+        let Some((old, _)) = trees.iter().find(|(_, owned)| Path::new(&owned.source) == source)
+        else {
             return Ok(());
         };
         let scope = if self.asked.user_scope { " --user-scope" } else { "" };
@@ -127,22 +132,27 @@ impl Update {
         self.files.first().map_or("", |file| &file.name)
     }
 
-    /// Fails if the tree cannot be started although the command `starts` it, or if the update would stop
-    /// running services as a side effect of new names.
+    /// Fails if the tree cannot be started although the command `starts` it, or if the update would
+    /// stop running services as a side effect of new names.
     pub(super) fn check(&self, manager: &Manager, starts: bool) -> Result<(), Failure> {
         let tree = &self.rendered.plan.tree.id;
         let root = self.root();
         if starts && !manager.is_running() {
-            return Err(Failure::new(Code::Failed, format!("cannot start {tree}: systemd is not running"))
-                .hint("nothing was written; omit --now to only install the units"));
+            return Err(Failure::new(
+                Code::Failed,
+                format!("cannot start {tree}: systemd is not running"),
+            )
+            .hint("nothing was written; omit --now to only install the units"));
         }
         if starts && root.contains("@.") {
             let instance = root.replace("@.", "@INSTANCE.");
-            return Err(Failure::usage(format!("cannot start {root}: it is a template"))
-                .hint(format!("nothing was written; omit --now, then run systemctl start {instance}")));
+            return Err(Failure::usage(format!("cannot start {root}: it is a template")).hint(
+                format!("nothing was written; omit --now, then run systemctl start {instance}"),
+            ));
         }
 
-        let installed = Installed::new(self.asked.scope(), &self.old, &instances(manager, self.old.keys())?);
+        let installed =
+            Installed::new(self.asked.scope(), &self.old, &instances(manager, self.old.keys())?);
         if !manager.is_running() || !installed.is_running() {
             return Ok(());
         }

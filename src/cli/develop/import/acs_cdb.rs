@@ -1,5 +1,5 @@
-//! `woodward import acs-cdb`: the file handling and output. The conversion is in [`crate::import::acs`].
-//! Existing files are treated as follows:
+//! `woodward import acs-cdb`: the file handling and output. The conversion is in
+//! [`crate::import::acs`]. Existing files are treated as follows:
 //!
 //! | Existing file | Result |
 //! |---|---|
@@ -75,7 +75,11 @@ fn parse_host(text: &str) -> Result<(Option<String>, String), String> {
         Some((container, host)) => (Some(container.to_owned()), host),
         None => (None, text),
     };
-    if host.is_empty() { Err("the host is empty".to_owned()) } else { Ok((container, host.to_owned())) }
+    if host.is_empty() {
+        Err("the host is empty".to_owned())
+    } else {
+        Ok((container, host.to_owned()))
+    }
 }
 
 pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
@@ -94,10 +98,16 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         there: there.clone(),
     };
     let import = acs::import(&input, &options).map_err(|diagnostics| {
-        report::print(&diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>());
+        report::print(
+            &diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>(),
+        );
         Failure::new(
             Code::Config,
-            format!("cannot import {}: {}; nothing was written", args.cdb.display(), summary(&diagnostics)),
+            format!(
+                "cannot import {}: {}; nothing was written",
+                args.cdb.display(),
+                summary(&diagnostics)
+            ),
         )
     })?;
 
@@ -119,7 +129,8 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
 
     if let Some(file) = changes.edited_manually.first().filter(|_| !args.force) {
         report::print(&text);
-        let message = format!("cannot write {}: it was edited manually; nothing was written", file.display());
+        let message =
+            format!("cannot write {}: it was edited manually; nothing was written", file.display());
         let layers = file.with_extension("d");
         let hint = format!(
             "move your manual edits to {}/site.toml, or overwrite them with --force",
@@ -130,15 +141,20 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
 
     let trees = import.trees.iter().filter(|(host, text)| there.get(*host) != Some(*text));
     // Write the files before printing, because a closed output pipe terminates the program.
-    let written = write_scripts(&changes.scripts).and_then(|()| write_trees(dir, &trees.collect::<Vec<_>>()));
+    let written =
+        write_scripts(&changes.scripts).and_then(|()| write_trees(dir, &trees.collect::<Vec<_>>()));
     report::print(&text);
     written?;
 
     check_with_layers(dir, import.trees.keys())
 }
 
-/// Checks each written tree together with its local layers, which may refer to children that no longer exist.
-fn check_with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) -> Result<Code, Failure> {
+/// Checks each written tree together with its local layers, which may refer to children that no
+/// longer exist.
+fn check_with_layers<'a>(
+    dir: &Path,
+    hosts: impl Iterator<Item = &'a String>,
+) -> Result<Code, Failure> {
     for host in hosts {
         let file = dir.join(host).join(TREE_FILE);
         if file.with_extension("d").is_dir()
@@ -147,10 +163,14 @@ fn check_with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) ->
             report::print(
                 &diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>(),
             );
-            let message =
-                format!("cannot load {} with its layers: {}", file.display(), summary(&diagnostics));
-            return Err(Failure::new(Code::Config, message)
-                .hint("the tree file was written; update the override files in acs.d/ to match it"));
+            let message = format!(
+                "cannot load {} with its layers: {}",
+                file.display(),
+                summary(&diagnostics)
+            );
+            return Err(Failure::new(Code::Config, message).hint(
+                "the tree file was written; update the override files in acs.d/ to match it",
+            ));
         }
     }
     Ok(Code::Done)
@@ -167,7 +187,11 @@ struct Changes {
 }
 
 impl Changes {
-    fn compare(dir: &Path, trees: &BTreeMap<String, String>, there: &BTreeMap<String, String>) -> Changes {
+    fn compare(
+        dir: &Path,
+        trees: &BTreeMap<String, String>,
+        there: &BTreeMap<String, String>,
+    ) -> Changes {
         let mut changes = Changes::default();
         for (host, new) in trees {
             changes.compare_scripts(&dir.join(host).join(scripts::DIRECTORY));
@@ -188,8 +212,11 @@ impl Changes {
                 Hand::Foreign => "was not written by an import, and differs",
             };
             changes.lines.push(format!("{name}: {whose}"));
-            changes.lines.extend(acs::changes(old, new).into_iter().map(|line| format!("  {line}")));
-            changes.diffs += &unified(&name.to_string(), &name.to_string(), old, new, Style::for_stdout());
+            changes
+                .lines
+                .extend(acs::changes(old, new).into_iter().map(|line| format!("  {line}")));
+            changes.diffs +=
+                &unified(&name.to_string(), &name.to_string(), old, new, Style::for_stdout());
             if acs::hand(old) != Hand::Import {
                 changes.edited_manually.push(file);
             }
@@ -201,7 +228,9 @@ impl Changes {
         for (host, old) in there.iter().filter(|(host, _)| !trees.contains_key(*host)) {
             if acs::hand(old) != Hand::Foreign && !in_use.contains(&resolved(host)) {
                 let file = dir.join(host).join(TREE_FILE);
-                changes.lines.push(format!("{}: nothing runs on {host} now; remove it", file.display()));
+                changes
+                    .lines
+                    .push(format!("{}: nothing runs on {host} now; remove it", file.display()));
             }
         }
 
@@ -217,14 +246,23 @@ impl Changes {
                     continue;
                 }
                 let name = file.display().to_string();
-                self.diffs +=
-                    &unified(&name, &name, &String::from_utf8_lossy(&old), new, Style::for_stdout());
+                self.diffs += &unified(
+                    &name,
+                    &name,
+                    &String::from_utf8_lossy(&old),
+                    new,
+                    Style::for_stdout(),
+                );
             }
             self.scripts.push((file, new));
         }
 
         if self.scripts.len() > before {
-            self.lines.push(format!("{}: {}", dir.display(), if dir.exists() { "differs" } else { "new" }));
+            self.lines.push(format!(
+                "{}: {}",
+                dir.display(),
+                if dir.exists() { "differs" } else { "new" }
+            ));
         }
     }
 
@@ -257,23 +295,28 @@ fn read_existing_trees(dir: &Path) -> Result<BTreeMap<String, String>, Failure> 
                 let text = String::from_utf8_lossy(&bytes).into_owned();
                 there.insert(host.to_string_lossy().into_owned(), text);
             }
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) => {}
             Err(error) => return Err(io_failure("read", &file, &error)),
         }
     }
     Ok(there)
 }
 
-/// Writes all trees to temporary files, then renames them into place. So a reader never sees a partial tree,
-/// and a full disk changes nothing.
+/// Writes all trees to temporary files, then renames them into place. So a reader never sees a
+/// partial tree, and a full disk changes nothing.
 fn write_trees(dir: &Path, trees: &[(&String, &String)]) -> Result<(), Failure> {
     let mut ready = Vec::new();
     for (host, text) in trees {
         let file = dir.join(host).join(TREE_FILE);
-        // Replace the target of a symbolic link, not the link. The owner and mode are copied below, so that
-        // the tree stays readable whatever the umask.
+        // Replace the target of a symbolic link, not the link. The owner and mode are copied below,
+        // so that the tree stays readable whatever the umask.
         let file = fs::canonicalize(&file).unwrap_or(file);
-        // The name includes the host, because the links of several hosts may point into one directory.
+        // The name includes the host, because the links of several hosts may point into one
+        // directory.
         let fresh = file.with_file_name(format!(".{host}.{TREE_FILE}.new"));
         let access = Access::Masked(atomic_file::ORDINARY).unless_existing(&file);
         let staged = atomic_file::create_directory(&dir.join(host), 0o777)
@@ -286,8 +329,8 @@ fn write_trees(dir: &Path, trees: &[(&String, &String)]) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Replaces each script by a rename, because a tree may be running it. The ACS user must be able to read the
-/// scripts whatever the umask.
+/// Replaces each script by a rename, because a tree may be running it. The ACS user must be able to
+/// read the scripts whatever the umask.
 fn write_scripts(scripts: &[(PathBuf, &str)]) -> Result<(), Failure> {
     let write = |file: &Path, text: &str| -> io::Result<()> {
         if let Some(dir) = file.parent().filter(|dir| !dir.exists()) {
@@ -297,9 +340,9 @@ fn write_scripts(scripts: &[(PathBuf, &str)]) -> Result<(), Failure> {
         let access = Access::Exact(if text.starts_with("#!") { 0o755 } else { 0o644 });
         Staged::write(&file.with_extension("new"), file, text.as_bytes(), &access)?.commit()
     };
-    scripts
-        .iter()
-        .try_for_each(|(file, text)| write(file, text).map_err(|error| io_failure("write", file, &error)))
+    scripts.iter().try_for_each(|(file, text)| {
+        write(file, text).map_err(|error| io_failure("write", file, &error))
+    })
 }
 
 fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
@@ -370,7 +413,8 @@ impl Database {
             if file.is_dir() {
                 self.collect(&file, &path)?;
             } else if name.ends_with(".xml") {
-                let bytes = input::read(&file).map_err(|error| io_failure("read", &file, &error))?;
+                let bytes =
+                    input::read(&file).map_err(|error| io_failure("read", &file, &error))?;
                 limits::TOTAL_FILE_SIZE.add(&mut self.bytes, bytes.len()).map_err(too_much)?;
                 self.records.push(acs::File { path, shown: file.display().to_string(), bytes });
             }
@@ -394,7 +438,8 @@ mod tests {
             fs::create_dir(dir.path().join(host)).expect("a directory can be made");
             fs::write(real(host), "old").expect("written");
             fs::set_permissions(real(host), fs::Permissions::from_mode(0o664)).expect("its own");
-            std::os::unix::fs::symlink(real(host), dir.path().join(host).join(TREE_FILE)).expect("a link");
+            std::os::unix::fs::symlink(real(host), dir.path().join(host).join(TREE_FILE))
+                .expect("a link");
         }
         let trees = hosts.each_ref().map(|host| (host, host));
         write_trees(dir.path(), &trees).unwrap_or_else(|failure| panic!("{failure}"));
@@ -411,7 +456,10 @@ mod tests {
     #[test]
     fn the_host_option_may_name_a_container() {
         assert_eq!(parse_host("gas01"), Ok((None, "gas01".to_owned())));
-        assert_eq!(parse_host("CAMERA/Sim=gas02"), Ok((Some("CAMERA/Sim".to_owned()), "gas02".to_owned())));
+        assert_eq!(
+            parse_host("CAMERA/Sim=gas02"),
+            Ok((Some("CAMERA/Sim".to_owned()), "gas02".to_owned()))
+        );
         assert!(parse_host("X=").is_err());
     }
 }

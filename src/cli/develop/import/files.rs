@@ -1,5 +1,5 @@
-//! `woodward import supervisord`, `procfile`, `compose` and `crontab`: convert another supervisor's file to a
-//! tree file. The conversion is in [`crate::import`].
+//! `woodward import supervisord`, `procfile`, `compose` and `crontab`: convert another supervisor's
+//! file to a tree file. The conversion is in [`crate::import`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -122,8 +122,11 @@ pub fn supervisord(args: &Supervisord) -> Result<Code, Failure> {
 
 /// Runs `import procfile`.
 pub fn procfile(args: &Procfile) -> Result<Code, Failure> {
-    let foreman =
-        procfile::Foreman { formation: args.formation.clone(), port: args.port, env: args.env.clone() };
+    let foreman = procfile::Foreman {
+        formation: args.formation.clone(),
+        port: args.port,
+        env: args.env.clone(),
+    };
     let asked = import_request(&args.file, &args.common);
     write_and_report(&args.file, &args.common, procfile::import(&asked, &foreman))
 }
@@ -132,7 +135,8 @@ pub fn procfile(args: &Procfile) -> Result<Code, Failure> {
 pub fn compose(args: &Compose) -> Result<Code, Failure> {
     let asked = import_request(&args.file, &args.common);
     let path = asked.environment.get("PATH").cloned().unwrap_or_default();
-    let is_here = |program: &&&str| std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
+    let is_here =
+        |program: &&&str| std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
     let here = ["docker", "podman"].iter().find(is_here).copied().unwrap_or("docker");
     let engine = args.engine.as_deref().unwrap_or(here);
     let read_image = crate::tools::container::image_health_checks(engine);
@@ -204,8 +208,10 @@ fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<Obst
     }
     let mut seen = Files::of(place, &imported.text).seen();
     seen.go_on(disk.seen());
-    let mut options = tree::Options { files: Files::as_seen(seen), ..tree::Options::of_this_process() };
-    // The report names these variables. The stand-in is valid as a switch, a number, a user and a path.
+    let mut options =
+        tree::Options { files: Files::as_seen(seen), ..tree::Options::of_this_process() };
+    // The report names these variables. The stand-in is valid as a switch, a number, a user and a
+    // path.
     options.environment.extend(imported.unset.iter().map(|name| (name.clone(), "1".to_owned())));
     let mut diagnostics = match tree::load(place, &options) {
         Ok((plan, diagnostics)) if imported.unset.is_empty() => {
@@ -228,16 +234,21 @@ fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<Obst
     Err(Failure::new(Code::Config, message))
 }
 
-/// Writes the tree. Without `force`, refuses to overwrite different content, which may be manual edits since
-/// an earlier import.
+/// Writes the tree. Without `force`, refuses to overwrite different content, which may be manual
+/// edits since an earlier import.
 fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
     let cannot = |why: &dyn std::fmt::Display| format!("cannot write {}: {why}", output.display());
     // A pipe or a device has no content to lose, and reading from it could block.
-    let old =
-        fs::metadata(output).is_ok_and(|there| there.is_file()).then(|| fs::read(output).ok()).flatten();
+    let old = fs::metadata(output)
+        .is_ok_and(|there| there.is_file())
+        .then(|| fs::read(output).ok())
+        .flatten();
     if old.is_some_and(|old| old != text.as_bytes()) && !force {
-        return Err(Failure::new(Code::Failed, cannot(&"it already exists with different content"))
-            .hint("choose another --output, or use --force"));
+        return Err(Failure::new(
+            Code::Failed,
+            cannot(&"it already exists with different content"),
+        )
+        .hint("choose another --output, or use --force"));
     }
     // The environment may contain passwords, so the file must not be world-readable.
     let mode = if text.contains("environment = {") { 0o640 } else { 0o644 };
@@ -245,10 +256,11 @@ fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
         .map_err(|error| Failure::new(Code::Failed, cannot(&tree::describe_io_error(&error))))
 }
 
-/// Writes a file atomically, so that a full disk does not destroy the existing tree. An existing file keeps
-/// its owner and mode, and symbolic links to it stay valid.
+/// Writes a file atomically, so that a full disk does not destroy the existing tree. An existing
+/// file keeps its owner and mode, and symbolic links to it stay valid.
 pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let open = |path: &Path| File::options().write(true).create(true).truncate(true).mode(mode).open(path);
+    let open =
+        |path: &Path| File::options().write(true).create(true).truncate(true).mode(mode).open(path);
     let file = fs::canonicalize(output).unwrap_or_else(|_| output.to_owned());
     let new = atomic_file::hidden_temporary(&file);
     let access = Access::Masked(mode).unless_existing(&file);
@@ -256,7 +268,8 @@ pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> 
     match is_regular.then(|| Staged::write(&new, &file, text.as_bytes(), &access)) {
         Some(Ok(staged)) => staged.commit(),
         Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
-        // Write in place to a pipe, a device, or a file in a directory that this user cannot write to.
+        // Write in place to a pipe, a device, or a file in a directory that this user cannot write
+        // to.
         _ => open(&file)?.write_all(text.as_bytes()),
     }
 }
@@ -274,8 +287,10 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory can be made");
         let pipe = directory.path().join("pipe");
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe can be made");
-        // Opening both ends keeps `open` from blocking. An attempt to read the pipe would block forever.
-        let mut ours = File::options().read(true).write(true).open(&pipe).expect("it can be opened");
+        // Opening both ends keeps `open` from blocking. An attempt to read the pipe would block
+        // forever.
+        let mut ours =
+            File::options().read(true).write(true).open(&pipe).expect("it can be opened");
         write(&pipe, "a tree", false).unwrap_or_else(|_| panic!("it goes into the pipe"));
         let mut text = [0; 6];
         ours.read_exact(&mut text).expect("it is in the pipe");
@@ -293,7 +308,10 @@ mod tests {
         write_atomically(&link, "new", 0o644).expect("written");
         assert!(link.is_symlink());
         let mode = fs::metadata(&file).expect("there").permissions().mode();
-        assert_eq!((fs::read_to_string(&file).expect("readable").as_str(), mode & 0o777), ("new", 0o600));
+        assert_eq!(
+            (fs::read_to_string(&file).expect("readable").as_str(), mode & 0o777),
+            ("new", 0o600)
+        );
         // Simulate a full disk by making the temporary file impossible to create.
         fs::create_dir(directory.path().join(".site.toml.new")).expect("a directory can be made");
         assert!(write_atomically(&file, "newer", 0o644).is_err());

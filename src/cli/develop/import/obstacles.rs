@@ -13,7 +13,8 @@ use crate::util::values::pluralize;
 
 /// The reasons why a valid tree would not start completely.
 pub struct Obstacles {
-    /// What this host lacks. The tree may be meant for another host, so these do not change the exit status.
+    /// What this host lacks. The tree may be meant for another host, so these do not change the
+    /// exit status.
     on_this_host: BTreeSet<String>,
     /// A description of each child that waits for a sibling that only an operator starts.
     blocked: Vec<String>,
@@ -26,7 +27,8 @@ impl Obstacles {
         let mut on_this_host: BTreeSet<String> = of_host.map(|it| it.message.clone()).collect();
         for program in plan.workers.iter().filter_map(|worker| wrapped_program(&worker.command)) {
             if program.is_absolute() && !program.exists() {
-                on_this_host.insert(format!("program {} was not found on this host", program.display()));
+                on_this_host
+                    .insert(format!("program {} was not found on this host", program.display()));
             }
         }
 
@@ -35,11 +37,13 @@ impl Obstacles {
         Obstacles { on_this_host, blocked }
     }
 
-    /// Leaves out the missing directories that docker creates when it mounts them. It cannot create `files`.
+    /// Leaves out the missing directories that docker creates when it mounts them. It cannot create
+    /// `files`.
     pub fn without_created_directories(mut self, plan: &Plan, files: &[PathBuf]) -> Obstacles {
         let files: BTreeSet<&Path> = files.iter().map(PathBuf::as_path).collect();
         let by_docker = plan.workers.iter().filter(|worker| worker.is_docker_container());
-        let mounts = by_docker.flat_map(|worker| &worker.container).flat_map(|container| &container.mounts);
+        let mounts =
+            by_docker.flat_map(|worker| &worker.container).flat_map(|container| &container.mounts);
 
         for source in mounts.filter_map(|mount| mount.split(':').next()) {
             if !files.contains(Path::new(source)) {
@@ -49,7 +53,8 @@ impl Obstacles {
         self
     }
 
-    /// Prints the obstacles and the last line of a report, which begins with `summary`. Returns the exit status.
+    /// Prints the obstacles and the last line of a report, which begins with `summary`. Returns the
+    /// exit status.
     pub fn finish_report(&self, summary: &str, is_complete: bool) -> Code {
         for text in self.on_this_host.iter().chain(&self.blocked) {
             print_stderr(format_args!("problem: {text}"));

@@ -16,8 +16,8 @@ use crate::util::secrets::{hide_key, hide_value};
 
 /// Prints the tree with one entry for each child. A supervisor precedes its children.
 ///
-/// Each entry lists its whole restart group, so the output can be far larger than the plan. It is therefore
-/// printed entry by entry.
+/// Each entry lists its whole restart group, so the output can be far larger than the plan. It is
+/// therefore printed entry by entry.
 pub fn print_tree(plan: &Plan) -> Result<(), Failure> {
     if let Err(exceeded) = RESTART_ENTRIES.check(count_restart_entries(&plan.tree.root)) {
         let message = format!("cannot print the plan of {} as JSON: {exceeded}", plan.tree.id);
@@ -28,7 +28,8 @@ pub fn print_tree(plan: &Plan) -> Result<(), Failure> {
     report::print("{\"children\":[");
     print_children(plan, &plan.tree.root, &plan.tree.id, &mut "");
 
-    let left_out = plan.left_out.iter().map(|left| json!({"path": left.path, "reason": left.reason}));
+    let left_out =
+        plan.left_out.iter().map(|left| json!({"path": left.path, "reason": left.reason}));
     let rest = json!({
         "tree": plan.tree.id.to_string(),
         "supervisor": supervisor_json(&plan.tree.root),
@@ -53,7 +54,12 @@ fn count_restart_entries(supervisor: &Supervisor) -> usize {
             Kind::Worker(_) => own,
         }
     };
-    supervisor.list().iter().zip(outline::group_sizes(supervisor)).map(count).fold(0, usize::saturating_add)
+    supervisor
+        .list()
+        .iter()
+        .zip(outline::group_sizes(supervisor))
+        .map(count)
+        .fold(0, usize::saturating_add)
 }
 
 fn milliseconds(time: Duration) -> u64 {
@@ -75,15 +81,18 @@ fn print_children(plan: &Plan, supervisor: &Supervisor, path: &str, separator: &
     let waves = outline::waves(supervisor);
     let effect_of = crash_effects(supervisor);
     let paths: Vec<String> = children.iter().map(|child| format!("{path}/{}", child.id)).collect();
-    let quoted: Vec<String> =
-        paths.iter().map(|path| report::for_stdout(&format!(",{}", json!(path))).into_owned()).collect();
+    let quoted: Vec<String> = paths
+        .iter()
+        .map(|path| report::for_stdout(&format!(",{}", json!(path))).into_owned())
+        .collect();
     let list = |members: &[usize]| members.iter().map(|&at| &*quoted[at]).collect::<String>();
 
     for (at, child) in children.iter().enumerate().take_while(|_| !report::is_output_closed()) {
         let effect = effect_of(at);
         let mut entry = describe(plan, child);
         entry["path"] = json!(paths[at]);
-        entry["wave"] = json!((supervisor.strategy != Strategy::SimpleOneForOne).then(|| waves[at]));
+        entry["wave"] =
+            json!((supervisor.strategy != Strategy::SimpleOneForOne).then(|| waves[at]));
         report::print_unfiltered(&format!(
             "{}{{\"crash_restarts\":[{}],\"crash_stops\":[{}],{}",
             std::mem::replace(separator, ","),
@@ -102,7 +111,9 @@ fn print_children(plan: &Plan, supervisor: &Supervisor, path: &str, separator: &
 fn describe(plan: &Plan, child: &Child) -> Value {
     let worker = match &child.kind {
         Kind::Worker(worker) => worker,
-        Kind::Supervisor(inner) => return json!({"kind": "supervisor", "supervisor": supervisor_json(inner)}),
+        Kind::Supervisor(inner) => {
+            return json!({"kind": "supervisor", "supervisor": supervisor_json(inner)});
+        }
     };
 
     let planned = plan.workers.get(worker.key.0 as usize);

@@ -1,5 +1,5 @@
-//! `woodward plan`: shows a tree's start order, what each crash restarts, and how long a stop may take. With
-//! a path, it shows every key of that child and the line that sets it.
+//! `woodward plan`: shows a tree's start order, what each crash restarts, and how long a stop may
+//! take. With a path, it shows every key of that child and the line that sets it.
 
 mod json;
 
@@ -67,7 +67,9 @@ fn show(args: Args) -> Result<Code, Failure> {
         (true, false) => json::print_tree(&plan)?,
         (false, true) => report::print(&style.for_locale(&format_variables(&reading))),
         (false, false) if args.svg => report::print(&svg::plan(&plan)),
-        (false, false) => report::print(&style.for_locale(&ui::plan::tree(&plan, &reading.variables, style))),
+        (false, false) => {
+            report::print(&style.for_locale(&ui::plan::tree(&plan, &reading.variables, style)))
+        }
     }
     Ok(Code::Done)
 }
@@ -80,11 +82,15 @@ fn resolve_path<'k>(keys: &'k TreeKeys, asked: &str) -> Result<&'k str, Failure>
         [] => {
             let failure = Failure::usage(format!("cannot show {asked}: the tree has no such path"));
             let near = resolve::nearest(asked, keys.paths());
-            Err(near.map(|near| failure.clone().hint(format!("did you mean {near}?"))).unwrap_or(failure))
+            Err(near
+                .map(|near| failure.clone().hint(format!("did you mean {near}?")))
+                .unwrap_or(failure))
         }
         _ => {
-            let message =
-                format!("cannot show {asked}: it matches several paths:{}", resolve::listed(&found));
+            let message = format!(
+                "cannot show {asked}: it matches several paths:{}",
+                resolve::listed(&found)
+            );
             Err(Failure::usage(message).hint("use a longer path"))
         }
     }
@@ -92,8 +98,9 @@ fn resolve_path<'k>(keys: &'k TreeKeys, asked: &str) -> Result<&'k str, Failure>
 
 /// Formats every key of one child.
 fn format_child_keys(path: &str, all: &[WrittenKey]) -> String {
-    let origin =
-        |written: &WrittenKey| written.place.as_ref().map(|place| format!("{}:{}", place.file, place.line));
+    let origin = |written: &WrittenKey| {
+        written.place.as_ref().map(|place| format!("{}:{}", place.file, place.line))
+    };
     let rows = all.iter().filter_map(|written| {
         Some([written.key.clone(), hide_key(&written.key, &written.value), origin(written)?])
     });
@@ -118,7 +125,8 @@ fn format_variables(reading: &Reading) -> String {
     )
 }
 
-/// Formats three columns: name, value and origin. After a long value, the origin goes on the next line.
+/// Formats three columns: name, value and origin. After a long value, the origin goes on the next
+/// line.
 fn table(rows: Vec<[String; 3]>) -> String {
     let name = rows.iter().map(|[name, ..]| width(name)).max().unwrap_or(0);
     let origin = rows.iter().map(|[.., origin]| width(origin)).max().unwrap_or(0);

@@ -1,8 +1,8 @@
 //! Decides which revisions of several hosts are one release, and how each tree leaves it.
 //!
-//! A release can have several rollout IDs, because a command that selects only a canary or a late host does
-//! not see the ID that the other hosts have. A *ledger* is the revisions of one tree on one host, newest
-//! first.
+//! A release can have several rollout IDs, because a command that selects only a canary or a late
+//! host does not see the ID that the other hosts have. A *ledger* is the revisions of one tree on
+//! one host, newest first.
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +30,8 @@ type Changes<'l> = BTreeMap<(&'l str, &'l str), Vec<Option<&'l str>>>;
 pub(super) struct Release<'l> {
     newest: &'l str,
     ids: BTreeSet<&'l str>,
-    /// If this is a return to an earlier release, the time of the rollout in between, and otherwise 0.
+    /// If this is a return to an earlier release, the time of the rollout in between, and
+    /// otherwise 0.
     since: u64,
     /// The configurations that no host may keep, however it got them.
     changes: Changes<'l>,
@@ -39,12 +40,14 @@ pub(super) struct Release<'l> {
 impl<'l> Release<'l> {
     /// Returns the rollout `id` together with those that were given the same files and variables.
     pub(super) fn by_source(ledgers: &[&'l [Revision]], id: &'l str) -> Release<'l> {
-        let since = ledgers.iter().filter_map(|ledger| returned_from(ledger, id)).max().unwrap_or(0);
-        Release { newest: id, ids: BTreeSet::new(), since, changes: Changes::new() }.with(ledgers, id)
+        let since =
+            ledgers.iter().filter_map(|ledger| returned_from(ledger, id)).max().unwrap_or(0);
+        Release { newest: id, ids: BTreeSet::new(), since, changes: Changes::new() }
+            .with(ledgers, id)
     }
 
-    /// Like [`Release::by_source`], but also compares digests. That finds hosts that got the release from
-    /// another copy of the files, or without `-H`.
+    /// Like [`Release::by_source`], but also compares digests. That finds hosts that got the
+    /// release from another copy of the files, or without `-H`.
     pub(super) fn by_content(ledgers: &[&'l [Revision]], id: &'l str) -> Release<'l> {
         let mut release = Release::by_source(ledgers, id);
         release.changes = release.find_changes(ledgers);
@@ -64,15 +67,21 @@ impl<'l> Release<'l> {
 
     fn with(mut self, ledgers: &[&'l [Revision]], id: &'l str) -> Release<'l> {
         let since = self.since;
-        let all = ledgers.iter().copied().flatten().filter_map(|revision| revision.rollout.as_deref());
+        let all =
+            ledgers.iter().copied().flatten().filter_map(|revision| revision.rollout.as_deref());
 
         self.ids.extend(all.filter(|other| have_same_source(id, other) && time_of(other) > since));
         self.ids.insert(id);
         self
     }
 
-    /// Returns the newest unseen rollout that was the last to change a tree, and gave it one of our digests.
-    fn next_overlapping(&self, ledgers: &[&'l [Revision]], seen: &BTreeSet<&'l str>) -> Option<&'l str> {
+    /// Returns the newest unseen rollout that was the last to change a tree, and gave it one of our
+    /// digests.
+    fn next_overlapping(
+        &self,
+        ledgers: &[&'l [Revision]],
+        seen: &BTreeSet<&'l str>,
+    ) -> Option<&'l str> {
         ledgers
             .iter()
             .filter_map(|&ledger| ledger.iter().find(|it| it.cause == "apply" && it.took_effect()))
@@ -108,14 +117,16 @@ impl<'l> Release<'l> {
         let before = effective.find(|revision| !self.has_applied(revision));
 
         // An apply that only starts a parked service again has a revision too.
-        let is_retry = applied.fallback.is_some() && before.is_some_and(|it| it.digest == applied.digest);
+        let is_retry =
+            applied.fallback.is_some() && before.is_some_and(|it| it.digest == applied.digest);
         (!is_retry).then_some(applied)
     }
 
     /// Returns how a tree leaves the release, or `None` if the release has not reached it.
     pub(super) fn undo(&self, ledger: &[Revision]) -> Option<Way> {
         let refused = |code, why: String| {
-            let problem = Problem::with_code(code, format!("cannot roll back {}: {why}", ledger[0].tree));
+            let problem =
+                Problem::with_code(code, format!("cannot roll back {}: {why}", ledger[0].tree));
             Way::Refused(problem.hint("woodward revisions"))
         };
         if ledger.iter().any(|revision| self.owns(revision) && revision.state == "preparing") {
@@ -137,8 +148,12 @@ impl<'l> Release<'l> {
             Some(now) if target.is_some_and(|target| target.digest == now.digest) => {
                 Way::Back(applied.fallback)
             }
-            Some(now) if self.is_before_newest(now) => Way::Stay("another rollout has replaced this release"),
-            Some(now) => refused(Code::Failed, format!("revision {} has replaced the rollout", now.number)),
+            Some(now) if self.is_before_newest(now) => {
+                Way::Stay("another rollout has replaced this release")
+            }
+            Some(now) => {
+                refused(Code::Failed, format!("revision {} has replaced the rollout", now.number))
+            }
         })
     }
 
@@ -162,30 +177,35 @@ impl<'l> Release<'l> {
             None => "it has no earlier revision",
         };
 
-        let error = format!("cannot roll back {}: this host runs the same release, but {why}", now.tree);
+        let error =
+            format!("cannot roll back {}: this host runs the same release, but {why}", now.tree);
         let hint = "apply the previous files to all hosts, or add --keep-going to roll back only the others";
         Some(Way::Refused(Problem::with_code(Code::Failed, error).hint(hint)))
     }
 }
 
-/// Returns whether two rollouts with a common digest are one release. They are not if a host has merely
-/// caught up with the earlier one while the later one changed something else.
+/// Returns whether two rollouts with a common digest are one release. They are not if a host has
+/// merely caught up with the earlier one while the later one changed something else.
 fn is_continuation<'l>(earlier: &Changes<'l>, later: &Changes<'l>) -> bool {
     let is_late = later.keys().all(|change| earlier.contains_key(change));
-    let was_canary =
-        earlier.iter().all(|(change, hosts)| later.get(change).is_some_and(|rest| rest.len() >= hosts.len()));
+    let was_canary = earlier
+        .iter()
+        .all(|(change, hosts)| later.get(change).is_some_and(|rest| rest.len() >= hosts.len()));
     is_late || was_canary
 }
 
-/// If the rollout `id` has given a tree a release that it had before, returns the time of the one it
-/// replaced.
+/// If the rollout `id` has given a tree a release that it had before, returns the time of the one
+/// it replaced.
 fn returned_from(ledger: &[Revision], id: &str) -> Option<u64> {
-    let applied = ledger.iter().find(|it| it.cause == "apply" && it.rollout.as_deref() == Some(id))?;
+    let applied =
+        ledger.iter().find(|it| it.cause == "apply" && it.rollout.as_deref() == Some(id))?;
     let replaced = fallback(ledger, applied).filter(|it| it.cause == "apply")?;
 
-    let had_it = ledger.iter().filter(|it| it.number <= replaced.number && it.was_live()).any(|it| {
-        it.digest == applied.digest || it.rollout.as_deref().is_some_and(|other| have_same_source(id, other))
-    });
+    let had_it =
+        ledger.iter().filter(|it| it.number <= replaced.number && it.was_live()).any(|it| {
+            it.digest == applied.digest
+                || it.rollout.as_deref().is_some_and(|other| have_same_source(id, other))
+        });
     had_it.then(|| time_of(replaced.rollout.as_deref().unwrap_or(id)))
 }
 
@@ -206,6 +226,8 @@ pub(super) fn way_back(ledger: &[Revision]) -> Option<&Revision> {
     let current = current(ledger)?;
     match current.rollback_to {
         Some(source) => ledger.iter().find(|revision| revision.number == source).or(Some(current)),
-        None => ledger.iter().find(|revision| revision.was_live() && revision.digest != current.digest),
+        None => {
+            ledger.iter().find(|revision| revision.was_live() && revision.digest != current.digest)
+        }
     }
 }

@@ -1,6 +1,7 @@
 use super::*;
 
-/// Reads a history, oldest first. `v2@ID` was applied by a rollout, and `<v1@ID` restored by its rollback.
+/// Reads a history, oldest first. `v2@ID` was applied by a rollout, and `<v1@ID` restored by its
+/// rollback.
 fn ledger(history: &str) -> Vec<Revision> {
     let mut all = Vec::new();
     for (number, entry) in (1_u64..).zip(history.split(' ')) {
@@ -34,7 +35,9 @@ fn undone(histories: &[&str]) -> String {
     let release = Release::by_content(&ledgers, newest);
 
     let outcomes = owned.iter().map(|ledger| match release.undo(ledger) {
-        Some(Way::Back(to)) => ledger.iter().find(|it| Some(it.number) == to).unwrap().digest.as_str(),
+        Some(Way::Back(to)) => {
+            ledger.iter().find(|it| Some(it.number) == to).unwrap().digest.as_str()
+        }
         Some(Way::Refused(_)) => "refused",
         Some(Way::Stay(_)) | None => "stays",
     });
@@ -65,7 +68,10 @@ fn a_host_that_cannot_leave_the_release_fails_the_rollback() {
 
 #[test]
 fn a_host_that_has_caught_up_does_not_undo_the_release_before() {
-    assert_eq!(undone(&["a1 a2@1-x", "a1 a2@1-x", "a1 a2@2-y", "b1 b2@2-y"]), "refused refused a1 b1");
+    assert_eq!(
+        undone(&["a1 a2@1-x", "a1 a2@1-x", "a1 a2@2-y", "b1 b2@2-y"]),
+        "refused refused a1 b1"
+    );
 }
 
 #[test]

@@ -39,7 +39,8 @@ pub(super) fn check(args: &Args) -> Result<UpCheck, Failure> {
     Ok(found)
 }
 
-/// Waits until something that the arguments select has been started, by systemd or by `woodward run`.
+/// Waits until something that the arguments select has been started, by systemd or by
+/// `woodward run`.
 fn divide(args: &Args, end: Time) -> Result<Option<Division>, Failure> {
     loop {
         let mut division = match Division::of(&args.paths, &args.target, args.state.as_deref()) {
@@ -54,7 +55,8 @@ fn divide(args: &Args, end: Time) -> Result<Option<Division>, Failure> {
         };
 
         // A tree that an operator has stopped does not count, like one whose daemon was shut down.
-        let has_started = division.has_other_daemons() || !division.trees.iter().all(Selected::is_stopped);
+        let has_started =
+            division.has_other_daemons() || !division.trees.iter().all(Selected::is_stopped);
         if args.paths.is_empty() && has_started {
             division.trees.retain(|tree| !tree.is_stopped());
             return Ok(Some(division).filter(|division| !division.trees.is_empty()));
@@ -100,14 +102,19 @@ fn check_tree(tree: &Selected, end: Time) -> Result<UpCheck, Failure> {
 /// Returns what is up at this moment.
 fn snapshot(tree: &Selected, records: Vec<ChildState>, now: Moment) -> UpCheck {
     let uptimes = Uptimes::new(Proof::Readiness, []);
-    let missing: Vec<&ChildState> =
-        records.iter().filter(|child| tree.contains(&child.path) && !is_up(child, &uptimes, now)).collect();
+    let missing: Vec<&ChildState> = records
+        .iter()
+        .filter(|child| tree.contains(&child.path) && !is_up(child, &uptimes, now))
+        .collect();
 
     // Children follow their supervisors, so the last one that is in trouble is the most specific.
-    let troubled = missing.iter().rfind(|child| !matches!(child.state, State::Stopped | State::Waiting));
+    let troubled =
+        missing.iter().rfind(|child| !matches!(child.state, State::Stopped | State::Waiting));
     let is_stopped_at_or_above = |child: &&ChildState| {
         child.state == State::Stopped
-            && missing.iter().any(|below| crate::record::format::is_within(&below.path, &child.path))
+            && missing
+                .iter()
+                .any(|below| crate::record::format::is_within(&below.path, &child.path))
     };
     let command = match (troubled, records.iter().find(is_stopped_at_or_above)) {
         (Some(child), _) => Some(tree.journalctl([child.path.as_str()])),

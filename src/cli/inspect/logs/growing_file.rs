@@ -1,6 +1,9 @@
-//! Reads what is appended to a log file, through rotations. The service may own the file's directory, so a
-//! program such as `tail`, which follows every link, must not read it for root.
-#![allow(clippy::disallowed_methods, reason = "a foreground command polls a file that may not exist yet")]
+//! Reads what is appended to a log file, through rotations. The service may own the file's
+//! directory, so a program such as `tail`, which follows every link, must not read it for root.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a foreground command polls a file that may not exist yet"
+)]
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -41,7 +44,9 @@ impl GrowingFile {
                 Some(file)
             }
             Err(error) => {
-                if error.kind() != io::ErrorKind::NotFound && !std::mem::replace(&mut self.has_warned, true) {
+                if error.kind() != io::ErrorKind::NotFound
+                    && !std::mem::replace(&mut self.has_warned, true)
+                {
                     report::print_stderr(format!("cannot follow {}: {error}", self.path.display()));
                 }
                 None
@@ -66,7 +71,8 @@ impl GrowingFile {
             }
         }
 
-        let identity = |file: &File| file.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
+        let identity =
+            |file: &File| file.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
         match named.filter(|named| identity(named) != self.file.as_ref().and_then(identity)) {
             Some(successor) => self.file.insert(successor).read(buffer),
             None => Ok(0),
@@ -126,7 +132,8 @@ mod tests {
 
         // Only root can give the link to another account.
         symlink(&private, &log).unwrap();
-        let is_foreign = lchown(&log, Some(65534), None).is_ok() && nix::unistd::geteuid().is_root();
+        let is_foreign =
+            lchown(&log, Some(65534), None).is_ok() && nix::unistd::geteuid().is_root();
 
         assert_eq!(available(&mut growing), if is_foreign { "" } else { "secret\n" });
     }

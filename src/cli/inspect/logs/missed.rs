@@ -29,13 +29,16 @@ pub(super) fn missed_lines<'l>(
 
     let is_missed = move |(at, line): &(usize, &Line)| {
         let key = key(line);
-        first_by_number.get(&key).or_else(|| first_by_time.get(&key)).is_none_or(|first| at >= first)
+        first_by_number
+            .get(&key)
+            .or_else(|| first_by_time.get(&key))
+            .is_none_or(|first| at >= first)
     };
     lines.iter().enumerate().filter(is_missed).map(|(_, line)| line)
 }
 
-/// Recognizes a line by its number. Its time says nothing after a crash, because the new daemon reads the
-/// lines again that had not reached their destination, and gives them the current time.
+/// Recognizes a line by its number. Its time says nothing after a crash, because the new daemon
+/// reads the lines again that had not reached their destination, and gives them the current time.
 fn is_same_line(line: &Line, last: &Line) -> bool {
     line.seq == last.seq && line.generation <= last.generation && line.text.starts_with(&last.text)
 }
@@ -77,6 +80,9 @@ mod tests {
     fn lines_with_new_numbers_are_recognized_by_time_and_text() {
         assert_eq!(missed(line(7, 50, "two"), &[line(1, 0, "two"), line(2, 60, "three")]), [2]);
         assert_eq!(missed(line(7, 50, "two"), &[line(1, 40, "one"), line(2, 60, "two")]), [2]);
-        assert_eq!(missed(line(1, 50, "one"), &[Line { generation: 2, ..line(1, 60, "one") }]), [1]);
+        assert_eq!(
+            missed(line(1, 50, "one"), &[Line { generation: 2, ..line(1, 60, "one") }]),
+            [1]
+        );
     }
 }

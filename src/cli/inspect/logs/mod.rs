@@ -36,14 +36,18 @@ use printer::Printer;
 /// Show service output
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
-    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'
+    /// [default: all]
     #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
     pub(in crate::cli) paths: Vec<String>,
     /// Keep printing new lines until interrupted, or until the time of --until
     #[cfg_attr(feature = "full", arg(short, long))]
     pub(in crate::cli) follow: bool,
     /// Show only the last N lines [default: 50, or all lines with --since or --until]
-    #[cfg_attr(feature = "full", arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N"))]
+    #[cfg_attr(
+        feature = "full",
+        arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")
+    )]
     pub(in crate::cli) lines: Option<usize>,
     #[cfg_attr(feature = "full", command(flatten))]
     pub(in crate::cli) filter: filter::Options,
@@ -61,7 +65,8 @@ pub struct Args {
 pub(in crate::cli) const DEFAULT_LINES: usize = 50;
 /// A line count that exceeds what any daemon has in memory.
 const ALL_LINES: usize = 1_000_000_000;
-/// The maximum length of the path list in a request. With a longer list, the client does the filtering.
+/// The maximum length of the path list in a request. With a longer list, the client does the
+/// filtering.
 const MAX_PATH_LIST_BYTES: usize = 8 << 10;
 /// Ends the warning about a daemon that does not respond.
 const NO_RESPONSE_NOTE: &str = "its lines are missing";
@@ -75,8 +80,13 @@ fn logs(args: &Args) -> Result<(), Failure> {
     let filter = Filter::new(&args.filter)?;
     let state = args.state.as_deref();
     let target = &args.target;
-    let scope =
-        Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
+    let scope = Scope {
+        paths: &args.paths,
+        state,
+        target,
+        follow: args.follow,
+        no_response_note: NO_RESPONSE_NOTE,
+    };
     // A search keeps all log files open, so that rotation cannot hide one.
     let _ = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
@@ -98,7 +108,9 @@ fn logs(args: &Args) -> Result<(), Failure> {
             from_histories(args, &filter, known, &paths);
             // The output of a service that an apply has removed is complete.
             let is_removed = |path: &String| {
-                client.as_ref().is_ok_and(|it| crate::control::offline::is_in_running_tree(it, path))
+                client
+                    .as_ref()
+                    .is_ok_and(|it| crate::control::offline::is_in_running_tree(it, path))
             };
             if !paths.is_empty() && paths.iter().all(is_removed) { Ok(()) } else { Err(failure) }
         }
@@ -128,36 +140,44 @@ fn from_daemons(
     let most = args.lines.unwrap_or(DEFAULT_LINES);
 
     // Filters apply before the limit, and a follower must know which lines are old.
-    let needs_all =
-        filter.is_set() || args.follow || queries.iter().any(|(_, paths)| path_list(paths).is_none());
-    let lines =
-        |paths: &[String], count| routes::logs(&path_list(paths).unwrap_or_default()).with("n", count);
+    let needs_all = filter.is_set()
+        || args.follow
+        || queries.iter().any(|(_, paths)| path_list(paths).is_none());
+    let lines = |paths: &[String], count| {
+        routes::logs(&path_list(paths).unwrap_or_default()).with("n", count)
+    };
     let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
         client.call(endpoint, lines(paths, if needs_all { ALL_LINES } else { most }))
     })?;
 
     let mut memory: Vec<Line> =
         answers.into_iter().flatten().filter(|line| paths::contains(&paths, &line.path)).collect();
-    let mut seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
+    let mut seen: HashMap<StreamKey, Line> =
+        memory.iter().map(|line| (key(line), line.clone())).collect();
     // The lines of each daemon are in order already.
     memory.stable_sort_by_key(|line| line.at);
 
     if has_others || filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
         let mut stores = others.stores;
         for (endpoint, selected) in queries {
-            match client.call(endpoint, routes::log_stores(&path_list(selected).unwrap_or_default())) {
-                Ok(more) => {
-                    stores.extend(more.into_iter().filter(|store| paths::contains(selected, &store.path)))
-                }
-                Err(problem) => {
-                    print_stderr(format_args!("warning: only recent lines are searched: {}", problem.error))
-                }
+            match client
+                .call(endpoint, routes::log_stores(&path_list(selected).unwrap_or_default()))
+            {
+                Ok(more) => stores.extend(
+                    more.into_iter().filter(|store| paths::contains(selected, &store.path)),
+                ),
+                Err(problem) => print_stderr(format_args!(
+                    "warning: only recent lines are searched: {}",
+                    problem.error
+                )),
             }
         }
 
-        // Only the history knows the services that an apply has removed from a supervisor, or renamed.
-        let read_histories =
-            || queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect::<Vec<_>>();
+        // Only the history knows the services that an apply has removed from a supervisor, or
+        // renamed.
+        let read_histories = || {
+            queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect::<Vec<_>>()
+        };
         let has_supervisor =
             paths.is_empty() || paths.iter().any(|path| stores.iter().all(|it| it.path != *path));
         let known = (has_supervisor && filter.is_set()).then(read_histories);
@@ -190,9 +210,11 @@ fn from_daemons(
     };
 
     loop {
-        // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
-        let requests =
-            queries.iter().map(|(endpoint, paths)| (*endpoint, lines(paths, ALL_LINES).following()));
+        // The stream begins with the lines in memory, so nothing that arrived in the meantime is
+        // missed.
+        let requests = queries
+            .iter()
+            .map(|(endpoint, paths)| (*endpoint, lines(paths, ALL_LINES).following()));
         let mut latest = seen.clone();
         let closed = client.stream_for(filter.time_to_follow(), requests.collect(), &mut |text| {
             match serde_json::from_str::<Line>(text) {
@@ -221,8 +243,9 @@ fn from_daemons(
             if !followed.await_successor(client) {
                 return Err(connection_closed("logs", last_error));
             }
-            let answers =
-                queries.iter().map(|(endpoint, selected)| client.call(endpoint, lines(selected, ALL_LINES)));
+            let answers = queries
+                .iter()
+                .map(|(endpoint, selected)| client.call(endpoint, lines(selected, ALL_LINES)));
             match answers.collect() {
                 Ok(answers) => break answers,
                 Err(problem) => last_error = Some(problem),
@@ -246,14 +269,22 @@ fn path_list(paths: &[String]) -> Option<String> {
 fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[String]) {
     let host = crate::control::target::host();
     let (stores, lines) = stored_output::find(&host, args.state.as_deref(), &known, paths);
-    let search =
-        Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all_events).collect());
+    let search = Search::new(filter, &stores, lines, || {
+        known.into_iter().map(|last| last.all_events).collect()
+    });
     print(args, filter, search, &mut Printer::new(args.json, paths), false);
 }
 
-/// Prints the result of a search, or its last lines, followed by its warnings. If the command `succeeds`
-/// whatever the search finds, a closed pipe ends it, because the rest of the search may take minutes.
-fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Printer, succeeds: bool) {
+/// Prints the result of a search, or its last lines, followed by its warnings. If the command
+/// `succeeds` whatever the search finds, a closed pipe ends it, because the rest of the search may
+/// take minutes.
+fn print(
+    args: &Args,
+    filter: &Filter,
+    mut search: Search<'_>,
+    printer: &mut Printer,
+    succeeds: bool,
+) {
     let Some(most) = args.lines.or((!filter.has_range()).then_some(DEFAULT_LINES)) else {
         let warnings = search.run(|entry| {
             printer.line(&entry.line);

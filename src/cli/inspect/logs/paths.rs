@@ -1,4 +1,5 @@
-//! Resolves the paths and patterns that `logs` and `events` take, in running daemons or in the histories.
+//! Resolves the paths and patterns that `logs` and `events` take, in running daemons or in the
+//! histories.
 
 use std::path::Path;
 
@@ -16,7 +17,8 @@ pub type Query<'c> = (&'c Endpoint, Vec<String>);
 pub enum ResolvedScope<'c> {
     /// Services of running daemons.
     Running(&'c Client, Vec<Query<'c>>),
-    /// Services that only the histories know. The command shows what is stored and then reports `failure`.
+    /// Services that only the histories know. The command shows what is stored and then reports
+    /// `failure`.
     Stored {
         /// The trees that have a history.
         known: Vec<LastKnown>,
@@ -43,7 +45,10 @@ pub struct Scope<'a> {
 
 impl Scope<'_> {
     /// Resolves the paths. `client` is the result of looking for daemons.
-    pub fn select<'c>(&self, client: Result<&'c Client, Failure>) -> Result<ResolvedScope<'c>, Failure> {
+    pub fn select<'c>(
+        &self,
+        client: Result<&'c Client, Failure>,
+    ) -> Result<ResolvedScope<'c>, Failure> {
         let known = || offline::known_trees(self.state, self.target.has_explicit_socket());
         let client = match client {
             Ok(client) => client,
@@ -56,7 +61,11 @@ impl Scope<'_> {
                         self.target.has_explicit_socket(),
                     ));
                 }
-                return Ok(ResolvedScope::Stored { paths: self.in_histories(&known)?, known, failure });
+                return Ok(ResolvedScope::Stored {
+                    paths: self.in_histories(&known)?,
+                    known,
+                    failure,
+                });
             }
             Err(failure) => return Err(failure),
         };
@@ -67,10 +76,15 @@ impl Scope<'_> {
             Err(unknown) if unknown.code == Code::Usage && !self.follow => {
                 let known = known();
                 let Ok(paths) = self.in_histories(&known) else { return Err(unknown) };
-                let Some(gone) = paths.iter().find(|path| client.locate_recorded(path).is_err()) else {
+                let Some(gone) = paths.iter().find(|path| client.locate_recorded(path).is_err())
+                else {
                     return Err(unknown);
                 };
-                Ok(ResolvedScope::Stored { failure: offline::path_not_running(client, gone), known, paths })
+                Ok(ResolvedScope::Stored {
+                    failure: offline::path_not_running(client, gone),
+                    known,
+                    paths,
+                })
             }
             Err(failure) => Err(failure),
         }
@@ -100,7 +114,8 @@ impl Scope<'_> {
                 let (owner, path) = client.locate_recorded(asked).map_err(|problem| {
                     explain_not_found(client, asked, suggest_replicas(client, asked, problem))
                 })?;
-                let query = queries.iter_mut().find(|(endpoint, _)| endpoint.socket == owner.socket);
+                let query =
+                    queries.iter_mut().find(|(endpoint, _)| endpoint.socket == owner.socket);
                 found = query.map(|(_, paths)| paths.push(path)).is_some();
             }
 

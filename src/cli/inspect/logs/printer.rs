@@ -26,7 +26,14 @@ impl Printer {
     /// Creates a printer for the selected paths.
     pub fn new(json: bool, paths: &[String]) -> Printer {
         let single = if let [path] = paths { Some(path.clone()) } else { None };
-        Printer { json, single, now: clock::wall, zone: clock::zone, time: None, buffer: String::new() }
+        Printer {
+            json,
+            single,
+            now: clock::wall,
+            zone: clock::zone,
+            time: None,
+            buffer: String::new(),
+        }
     }
 
     /// Prints a line.
@@ -74,7 +81,11 @@ impl Printer {
         let zone = (self.zone)(at);
         let clock = format::line_clock(at, zone);
         let day = format::day(at, zone);
-        if at == 0 || day == format::day(now, (self.zone)(now)) { clock } else { format!("{day} {clock}") }
+        if at == 0 || day == format::day(now, (self.zone)(now)) {
+            clock
+        } else {
+            format!("{day} {clock}")
+        }
     }
 }
 
@@ -109,7 +120,8 @@ mod tests {
             "1970-01-01 03:12:40 hello?\n"
         );
 
-        let summer = Printer { zone: |at| if at < 11_560_200 { 3600 } else { 0 }, ..printer("t/a") };
+        let summer =
+            Printer { zone: |at| if at < 11_560_200 { 3600 } else { 0 }, ..printer("t/a") };
         assert_eq!(shown(summer, &line), "04:12:40 hello?\n");
 
         let errors = Line { stream: Some("stderr".to_owned()), ..line.clone() };

@@ -1,5 +1,5 @@
-//! `woodward logs` for trees that are installed as systemd units. Their output is in the journal or in log
-//! files. That of a supervised unit comes from its daemon.
+//! `woodward logs` for trees that are installed as systemd units. Their output is in the journal or
+//! in log files. That of a supervised unit comes from its daemon.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, BufRead, BufReader};
@@ -54,7 +54,11 @@ impl Sources {
 
     fn add(&mut self, tree: &Selected) {
         let mut paths = HashMap::new();
-        for node in tree.units.nodes.iter().filter(|node| !node.is_supervisor() && tree.contains(&node.path))
+        for node in tree
+            .units
+            .nodes
+            .iter()
+            .filter(|node| !node.is_supervisor() && tree.contains(&node.path))
         {
             paths.insert(node.unit.clone(), node.path.clone());
             for file in tree.units.model.unit(&node.unit).map(log_files).unwrap_or_default() {
@@ -63,7 +67,8 @@ impl Sources {
         }
 
         if !paths.is_empty() {
-            let user = (tree.units.scope == units::Scope::User).then(|| nix::unistd::geteuid().as_raw());
+            let user =
+                (tree.units.scope == units::Scope::User).then(|| nix::unistd::geteuid().as_raw());
             self.journals.push(UnitJournal { paths, user });
         }
     }
@@ -72,8 +77,12 @@ impl Sources {
         let mut stores = Vec::new();
         for (name, paths) in &self.files {
             let stamp = "none".to_owned();
-            let file =
-                StoredFile { name: name.clone(), stamp, writers: paths.len(), ..StoredFile::default() };
+            let file = StoredFile {
+                name: name.clone(),
+                stamp,
+                writers: paths.len(),
+                ..StoredFile::default()
+            };
             let store = Store { file: Some(file), opened: u64::MAX, ..Store::default() };
             stores.extend(paths.iter().map(|path| Store { path: path.clone(), ..store.clone() }));
         }
@@ -87,7 +96,8 @@ impl Sources {
             forward(journal.follow(begin)?, sender.clone())?;
         }
         for (file, paths) in &self.files {
-            let label = if let [only] = &paths[..] { only.clone() } else { file.display().to_string() };
+            let label =
+                if let [only] = &paths[..] { only.clone() } else { file.display().to_string() };
             forward(follow_file(file, label)?, sender.clone())?;
         }
         Ok(lines)
@@ -97,13 +107,19 @@ impl Sources {
 /// Returns the files that a unit's output is appended to.
 fn log_files(unit: &Loaded) -> BTreeSet<PathBuf> {
     let targets = ["StandardOutput", "StandardError"].map(|key| unit.text("Service", key, ""));
-    let mut files: BTreeSet<PathBuf> =
-        targets.iter().filter_map(|target| target.strip_prefix("append:")).map(PathBuf::from).collect();
+    let mut files: BTreeSet<PathBuf> = targets
+        .iter()
+        .filter_map(|target| target.strip_prefix("append:"))
+        .map(PathBuf::from)
+        .collect();
 
     // A file in one of the service's own directories is opened by a script, which first creates it.
-    for argument in unit.commands("Service", "ExecStart").into_iter().flat_map(|(_, command)| command.argv) {
+    for argument in
+        unit.commands("Service", "ExecStart").into_iter().flat_map(|(_, command)| command.argv)
+    {
         let script = shlex::split(&unit.name.expand(&argument.text).0).unwrap_or_default();
-        let is_creation = |words: &&[String]| words[0] == "-e" && words[2..] == ["]", "||", "(umask"];
+        let is_creation =
+            |words: &&[String]| words[0] == "-e" && words[2..] == ["]", "||", "(umask"];
         files.extend(script.windows(5).filter(is_creation).map(|words| PathBuf::from(&words[1])));
     }
     files
@@ -130,7 +146,8 @@ pub(super) fn logs(
     let cursors = sources.journals.iter().map(|journal| journal.before(end)).collect();
     if for_daemons.is_empty() {
         let mut printer = Printer::new(args.json, &tops);
-        let search = Search::new(filter, &sources.stores(), Vec::new(), Vec::new).with_cursors(cursors);
+        let search =
+            Search::new(filter, &sources.stores(), Vec::new(), Vec::new).with_cursors(cursors);
         print(args, filter, search, &mut printer, true);
         return new_lines.map_or(Ok(()), |lines| print_new(&lines, filter, printer));
     }
@@ -146,7 +163,9 @@ pub(super) fn logs(
 
     let scope = Scope { paths: &for_daemons, ..scope };
     match scope.select(division.client.as_ref().map_err(Failure::clone))? {
-        ResolvedScope::Running(client, queries) => from_daemons(args, filter, client, &queries, others),
+        ResolvedScope::Running(client, queries) => {
+            from_daemons(args, filter, client, &queries, others)
+        }
         ResolvedScope::Stored { failure, .. } => Err(failure),
     }
 }
@@ -181,12 +200,22 @@ fn forward(
 }
 
 /// Returns the lines that are appended to a file from now on.
-fn follow_file(file: &Path, label: String) -> io::Result<impl Iterator<Item = io::Result<Line>> + use<>> {
+fn follow_file(
+    file: &Path,
+    label: String,
+) -> io::Result<impl Iterator<Item = io::Result<Line>> + use<>> {
     let output = BufReader::new(GrowingFile::from_end(file)?);
 
     Ok(output.split(b'\n').map(move |bytes| {
         let text = String::from_utf8_lossy(&bytes?).into_owned();
-        Ok(Line { seq: 0, at: clock::wall(), path: label.clone(), generation: 0, text, stream: None })
+        Ok(Line {
+            seq: 0,
+            at: clock::wall(),
+            path: label.clone(),
+            generation: 0,
+            text,
+            stream: None,
+        })
     }))
 }
 

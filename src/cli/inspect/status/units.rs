@@ -69,7 +69,9 @@ fn show_daemons(args: &Args, division: &Division) -> Result<StatusOutput, Failur
             absent.retain(|last| !last.rows.iter().any(|row| division.covers(&row.path)));
 
             let text = if args.json {
-                json(&super::merged(absent.iter().filter(|last| last.is_lost()).map(|last| last.report())))?
+                json(&super::merged(
+                    absent.iter().filter(|last| last.is_lost()).map(|last| last.report()),
+                ))?
             } else {
                 absent.iter().filter_map(|last| absent_tree_note(args, last, false)).collect()
             };
@@ -98,15 +100,21 @@ fn draw(args: &Args, tree: &Selected, top: &str, report: &Report, has_other_tree
         ..bare_page(args, report, has_other_trees)
     });
 
-    if args.paths.is_empty() { text } else { format!("{text}details: {}\n", tree.systemctl("status", [top])) }
+    if args.paths.is_empty() {
+        text
+    } else {
+        format!("{text}details: {}\n", tree.systemctl("status", [top]))
+    }
 }
 
-/// Joins JSON arrays of rows. A pattern can select a row both through a unit and through its daemon.
+/// Joins JSON arrays of rows. A pattern can select a row both through a unit and through its
+/// daemon.
 fn join_arrays(parts: &[String]) -> Result<String, Failure> {
     let mut seen = HashSet::new();
     let mut rows = Vec::new();
     for part in parts {
-        let more: Vec<Value> = serde_json::from_str(part).map_err(|error| invalid_response(&error))?;
+        let more: Vec<Value> =
+            serde_json::from_str(part).map_err(|error| invalid_response(&error))?;
         rows.extend(more.into_iter().filter(|row| seen.insert(row["path"].to_string())));
     }
     Ok(format!("{:#}\n", Value::Array(rows)))

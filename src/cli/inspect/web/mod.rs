@@ -76,10 +76,9 @@ fn web(mut args: Args) -> Result<Code, Failure> {
         return users::manage(&args, &file);
     }
     let entry = if named || file.exists() {
-        Entry::Accounts(Arc::new(
-            Accounts::open(&file)
-                .map_err(|error| users::failure(error).hint("woodward web --add-user NAME --role admin"))?,
-        ))
+        Entry::Accounts(Arc::new(Accounts::open(&file).map_err(|error| {
+            users::failure(error).hint("woodward web --add-user NAME --role admin")
+        })?))
     } else {
         Entry::Link { key: new_key(), name: current_user_name() }
     };
@@ -94,23 +93,27 @@ fn serve(
     state: Option<PathBuf>,
 ) -> Result<Code, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime
-        .map_err(|error| Failure::new(Code::Failed, format!("cannot start the web console: {error}")))?;
+    let runtime = runtime.map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot start the web console: {error}"))
+    })?;
 
     let listen = settings.web_listen;
     let certificate = certificate(settings)?;
     if !is_loopback(listen) && certificate.is_none() {
-        let message = format!("cannot listen on {listen} without HTTPS: passwords would be sent unencrypted");
-        return Err(Failure::new(Code::Config, message)
-            .hint("set web_certificate and web_key, or listen on loopback behind a proxy on this host"));
+        let message =
+            format!("cannot listen on {listen} without HTTPS: passwords would be sent unencrypted");
+        return Err(Failure::new(Code::Config, message).hint(
+            "set web_certificate and web_key, or listen on loopback behind a proxy on this host",
+        ));
     }
 
     let proxy = proxy(settings)?;
     let host = target::redirection().unwrap_or_else(|| Host::here(settings));
-    // An explicit socket may belong to any daemon, so its history can only be found through `--state`.
+    // An explicit socket may belong to any daemon, so its history can only be found through
+    // `--state`.
     let has_history = socket.is_none() || state.is_some();
-    let history =
-        has_history.then(|| Arc::new(Histories { host: host.clone(), state, socket: socket.clone() }));
+    let history = has_history
+        .then(|| Arc::new(Histories { host: host.clone(), state, socket: socket.clone() }));
 
     let is_local = socket.is_none() && target::redirection().is_none();
     let units = if is_local { UnitServer::start(&host, true) } else { Ok(None) };
@@ -122,7 +125,8 @@ fn serve(
     let host = units.as_ref().map(|units| units.add_to(&host)).unwrap_or(host);
 
     runtime.block_on(async {
-        // The limits on connections are fractions of this limit. If it cannot be raised, they are lower.
+        // The limits on connections are fractions of this limit. If it cannot be raised, they are
+        // lower.
         let _ = woodward_keeper::raise_descriptors();
         let connections = Connections::open(listen, certificate.as_ref()).await?;
         let own = connections.address();
@@ -142,8 +146,11 @@ fn serve(
         // There may be no service manager to notify.
         let _ = sd_notify::notify(&[NotifyState::Ready]);
 
-        let served = server::serve(connections, access, Live::with_history(socket, host, history)).await;
-        served.map_err(|error| Failure::new(Code::Failed, format!("cannot continue serving: {error}")))?;
+        let served =
+            server::serve(connections, access, Live::with_history(socket, host, history)).await;
+        served.map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot continue serving: {error}"))
+        })?;
         Ok(Code::Done)
     })
 }
@@ -194,8 +201,10 @@ fn read_proxy_secret(file: &Path) -> Result<String, Failure> {
     })?;
     let secret = text.lines().next().unwrap_or_default().trim().to_owned();
     if secret.len() < 16 {
-        let message =
-            format!("cannot use the secret in {}: it is shorter than 16 characters", file.display());
+        let message = format!(
+            "cannot use the secret in {}: it is shorter than 16 characters",
+            file.display()
+        );
         return Err(config(message).hint("generate one with `openssl rand -hex 32`"));
     }
     Ok(secret)

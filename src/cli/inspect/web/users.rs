@@ -28,11 +28,18 @@ pub(super) fn manage(args: &Args, file: &Path) -> Result<Code, Failure> {
     } else if let (Some(name), Some(role)) = (&args.add_user, args.role) {
         let password = if args.no_password { None } else { Some(read_password(name)?) };
         accounts::add(file, name, role, password.as_deref()).map_err(failure)?;
-        report::print(&format!("saved account {name} with role {} in {}\n", role.name(), file.display()));
+        report::print(&format!(
+            "saved account {name} with role {} in {}\n",
+            role.name(),
+            file.display()
+        ));
     } else if let Some(name) = &args.remove_user
         && !accounts::remove(file, name).map_err(failure)?
     {
-        return Err(Failure::usage(format!("cannot remove {name}: no such account in {}", file.display())));
+        return Err(Failure::usage(format!(
+            "cannot remove {name}: no such account in {}",
+            file.display()
+        )));
     }
     Ok(Code::Done)
 }
@@ -41,14 +48,18 @@ pub(super) fn failure(error: accounts::AccountsError) -> Failure {
     Failure::new(Code::Config, error.to_string())
 }
 
-/// Reads a password from the first line of standard input. On a terminal, prompts for it and turns off the
-/// echo.
+/// Reads a password from the first line of standard input. On a terminal, prompts for it and turns
+/// off the echo.
 fn read_password(name: &str) -> Result<String, Failure> {
     let input = std::io::stdin();
     let cannot = |why: &dyn std::fmt::Display| {
         Failure::new(Code::Failed, format!("cannot read the password of {name}: {why}"))
     };
-    let shown = input.is_terminal().then(|| tcgetattr(&input)).transpose().map_err(|error| cannot(&error))?;
+    let shown = input
+        .is_terminal()
+        .then(|| tcgetattr(&input))
+        .transpose()
+        .map_err(|error| cannot(&error))?;
     if let Some(shown) = &shown {
         print_stderr_raw(format_args!("password for {name}: "));
         let mut hidden = shown.clone();

@@ -1,12 +1,13 @@
-//! Hedged heartbeats. A proposal that a member has forwarded to a dead leader hangs for seconds, which is
-//! longer than a lease. So a heartbeat never waits for an earlier one, and never relies on a single member.
+//! Hedged heartbeats. A proposal that a member has forwarded to a dead leader hangs for seconds,
+//! which is longer than a lease. So a heartbeat never waits for an earlier one, and never relies on
+//! a single member.
 //!
-//! * Normally each heartbeat goes to one member, in rotation, so that every connection stays in use and is
-//!   known to work. That costs one small write per heartbeat.
-//! * A member that fails, or does not respond within a quarter of the interval, is marked unhealthy. The
-//!   heartbeat then goes to all other members at once.
-//! * Until that member responds again, every heartbeat goes to it *and* to a healthy member. If no member is
-//!   healthy, it goes to all of them.
+//! * Normally each heartbeat goes to one member, in rotation, so that every connection stays in use
+//!   and is known to work. That costs one small write per heartbeat.
+//! * A member that fails, or does not respond within a quarter of the interval, is marked
+//!   unhealthy. The heartbeat then goes to all other members at once.
+//! * Until that member responds again, every heartbeat goes to it *and* to a healthy member. If no
+//!   member is healthy, it goes to all of them.
 //! * The first definite response is the result.
 
 use std::sync::Arc;
@@ -30,11 +31,13 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
     let until = now + shared.beat() * 2;
 
     let (Some(_), Some(base)) = (shared.common.cluster(), shared.common.base()) else {
-        // A node reads the cluster state before its first heartbeat, and that read determines both values.
+        // A node reads the cluster state before its first heartbeat, and that read determines both
+        // values.
         return Answer::Unknown;
     };
     let witness = shared.last_beat.witness(&shared.prefix, base, transaction);
-    let Some(body) = gateway::transaction(&shared.prefix, base, witness.as_ref(), transaction, codec::value)
+    let Some(body) =
+        gateway::transaction(&shared.prefix, base, witness.as_ref(), transaction, codec::value)
     else {
         return Answer::Refused;
     };
@@ -44,16 +47,18 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
         let member = member.clone();
         let body = body.clone();
         let answers = answers.clone();
-        // Each request has its own task, so that the first response does not cancel the others and close
-        // connections that the next heartbeat needs.
+        // Each request has its own task, so that the first response does not cancel the others and
+        // close connections that the next heartbeat needs.
         spawn(async move {
-            let answer = member.request::<TxnResponse>(Pool::Heartbeat, gateway::TXN, body, until).await;
+            let answer =
+                member.request::<TxnResponse>(Pool::Heartbeat, gateway::TXN, body, until).await;
             // The receiver is gone if another member has responded first.
             let _ = answers.send(answer);
         });
     };
 
-    let (good, doubtful): (Vec<_>, Vec<_>) = shared.members.iter().partition(|member| member.is_healthy());
+    let (good, doubtful): (Vec<_>, Vec<_>) =
+        shared.members.iter().partition(|member| member.is_healthy());
     let turn = shared.heartbeat_rotation.fetch_add(1, Ordering::Relaxed);
     let first = if good.is_empty() { None } else { Some(turn % good.len()) };
     let mut out = 0;
@@ -69,7 +74,12 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
         match timeout_at(bound, heard.recv()).await {
             Ok(Some(Ok(answer))) => {
                 if answer.succeeded {
-                    shared.last_beat.note(&shared.prefix, base, transaction, answer.header.revision);
+                    shared.last_beat.note(
+                        &shared.prefix,
+                        base,
+                        transaction,
+                        answer.header.revision,
+                    );
                 }
                 return shared.interpret_txn_response(&answer, base, witness.as_ref());
             }

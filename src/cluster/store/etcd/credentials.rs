@@ -1,12 +1,14 @@
-//! The credentials for etcd, which can be rotated at run time. Requests never wait for the periodic check.
+//! The credentials for etcd, which can be rotated at run time. Requests never wait for the periodic
+//! check.
 //!
 //! | credential | takes effect |
 //! |---|---|
 //! | certificates | when more members accept them than reject them while still accepting the old ones |
 //! | password | at the next login; if it is rejected, the last accepted password is tried |
 //!
-//! So a botched rotation, or one that etcd does not know about yet, does not cut the node off. Existing
-//! connections stay in use, because etcd checks certificates only when a connection is made.
+//! So a botched rotation, or one that etcd does not know about yet, does not cut the node off.
+//! Existing connections stay in use, because etcd checks certificates only when a connection is
+//! made.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -63,8 +65,8 @@ fn warn(text: &str) {
 }
 
 impl Credentials {
-    /// Loads the credentials. `files` are the certificates, if any are needed. `password_file` is checked for
-    /// a new password.
+    /// Loads the credentials. `files` are the certificates, if any are needed. `password_file` is
+    /// checked for a new password.
     pub(super) fn open(
         user: Option<User>,
         password_file: Option<PathBuf>,
@@ -73,11 +75,13 @@ impl Credentials {
         let login = user.map(|User { name, password }| {
             let renewed = password_file.iter().cloned().collect();
             let file = password_file.unwrap_or_default();
-            let password = Reloadable::with_initial(password, renewed, warn, move || first_line(&file));
+            let password =
+                Reloadable::with_initial(password, renewed, warn, move || first_line(&file));
             Arc::new(Login { name, password, history: Mutex::default() })
         });
-        let tls =
-            files.map(|files| Reloadable::open(files.all(), warn, move || Tls::open(&files))).transpose()?;
+        let tls = files
+            .map(|files| Reloadable::open(files.all(), warn, move || Tls::open(&files)))
+            .transpose()?;
         let renewable = login.is_some() || tls.is_some();
         Ok(Credentials { login, tls, next_check: Mutex::new(renewable.then(Instant::now)) })
     }
@@ -87,8 +91,8 @@ impl Credentials {
         self.tls.as_ref().map(|tls| tls.current())
     }
 
-    /// Brings the next check of the files forward, because a member has failed and the credentials may be the
-    /// cause.
+    /// Brings the next check of the files forward, because a member has failed and the credentials
+    /// may be the cause.
     pub(super) fn check_soon(&self) {
         if let Some(again) = self.next_check.locked().as_mut() {
             *again = (*again).min(Instant::now() + RETRY_DELAY);
@@ -114,12 +118,15 @@ impl Login {
         (now, before)
     }
 
-    /// Records that etcd accepted `password`, and warns once if that is not the password in the file.
+    /// Records that etcd accepted `password`, and warns once if that is not the password in the
+    /// file.
     pub(super) fn record_accepted(&self, password: Arc<String>) {
         let now = self.password.current();
         let mut logins = self.history.locked();
         if password != now && logins.refused.replace(now.clone()) != Some(now) {
-            warn("etcd refuses the new password in etcd_password_file; the previous password stays in use");
+            warn(
+                "etcd refuses the new password in etcd_password_file; the previous password stays in use",
+            );
         }
         logins.accepted = Some(password);
     }
@@ -140,7 +147,8 @@ pub(super) fn check_if_due(shared: &Arc<Shared>) {
 pub(super) async fn renew(shared: &Arc<Shared>) {
     let Credentials { login, tls, .. } = &shared.common.credentials;
     if let Some(login) = login {
-        // A login rereads the file too, but an unreadable file should be reported before a login is needed.
+        // A login rereads the file too, but an unreadable file should be reported before a login is
+        // needed.
         login.password.latest().await;
     }
 

@@ -1,8 +1,9 @@
 //! The saved stops and variables of failover groups, in keys like
 //! `/woodward/CLUSTER/saved/site/stop/site/motor`.
 //!
-//! The keys are not part of the cluster state, whose reader ignores them. They share its prefix so that an
-//! etcd user who is restricted to that prefix can read them, without which no group could start.
+//! The keys are not part of the cluster state, whose reader ignores them. They share its prefix so
+//! that an etcd user who is restricted to that prefix can read them, without which no group could
+//! start.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -27,7 +28,8 @@ fn text(bytes: &[u8]) -> String {
 impl Known {
     pub(super) fn replace(&self, prefix: &Prefix, entries: &[KeyValue]) {
         let decisions = entries.iter().filter(|entry| prefix.is_decision(&entry.key));
-        *self.0.locked() = decisions.map(|entry| (text(&entry.key), text(&entry.value))).collect_map();
+        *self.0.locked() =
+            decisions.map(|entry| (text(&entry.key), text(&entry.value))).collect_map();
     }
 
     /// Records that a key has a new value, or was deleted.
@@ -57,13 +59,17 @@ impl Etcd {
     }
 
     /// Returns the keys of a group, without their prefix, and their values.
-    pub(crate) async fn read_decisions(&self, group: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+    pub(crate) async fn read_decisions(
+        &self,
+        group: &str,
+    ) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
         let prefix = self.decisions_prefix(group);
         let (first, end) = (format!("{prefix}/"), format!("{prefix}0"));
         let range = json!({ "key": base64(first.as_bytes()), "range_end": base64(end.as_bytes()) });
         let listed: RangeResponse = self.request_in_turn(gateway::RANGE, &range).await?;
-        let name =
-            |key: &[u8]| String::from_utf8_lossy(key.get(first.len()..).unwrap_or_default()).into_owned();
+        let name = |key: &[u8]| {
+            String::from_utf8_lossy(key.get(first.len()..).unwrap_or_default()).into_owned()
+        };
         Ok(listed.kvs.into_iter().map(|entry| (name(&entry.key), entry.value)).collect())
     }
 
@@ -77,12 +83,15 @@ impl Etcd {
         let operation = |(key, value): &(String, Option<String>)| {
             let key = base64(format!("{prefix}/{key}").as_bytes());
             match value {
-                Some(value) => json!({ "request_put": { "key": key, "value": base64(value.as_bytes()) } }),
+                Some(value) => {
+                    json!({ "request_put": { "key": key, "value": base64(value.as_bytes()) } })
+                }
                 None => json!({ "request_delete_range": { "key": key } }),
             }
         };
         let operations: Vec<Value> = changes.iter().map(operation).collect();
-        self.request_in_turn::<TxnResponse>(gateway::TXN, &json!({ "success": operations })).await?;
+        self.request_in_turn::<TxnResponse>(gateway::TXN, &json!({ "success": operations }))
+            .await?;
 
         // The watch of a large cluster does not cover these keys.
         for (key, value) in changes {

@@ -1,4 +1,5 @@
-//! The ways in which a request to an etcd member fails, and whether it may have been applied anyway.
+//! The ways in which a request to an etcd member fails, and whether it may have been applied
+//! anyway.
 
 use hyper::StatusCode;
 
@@ -26,17 +27,23 @@ impl MemberFault {
         MemberFault { maybe_applied, refused: true, why: why.into() }
     }
 
-    /// Returns whether this fault is worth logging after `before`. An unreachable member alternates between
-    /// several errors, which count as one.
+    /// Returns whether this fault is worth logging after `before`. An unreachable member alternates
+    /// between several errors, which count as one.
     pub(super) fn differs_from(&self, before: Option<&MemberFault>) -> bool {
-        before.is_none_or(|before| before.refused != self.refused || (self.refused && before.why != self.why))
+        before.is_none_or(|before| {
+            before.refused != self.refused || (self.refused && before.why != self.why)
+        })
     }
 
     /// Converts the fault into the error that the caller sees.
     pub(super) fn into_store_error(self, member: &Member) -> StoreError {
         let member = member.name.clone();
         let why = self.why;
-        if self.refused { StoreError::Refused { member, why } } else { StoreError::Away { member, why } }
+        if self.refused {
+            StoreError::Refused { member, why }
+        } else {
+            StoreError::Away { member, why }
+        }
     }
 }
 
@@ -77,11 +84,12 @@ pub(super) fn classify_error(status: StatusCode, body: &[u8]) -> RequestError {
     }
 }
 
-/// Formats the first line of a response that is not JSON, with advice if a remedy is known. Such responses
-/// come from etcd's HTTP server or from a proxy in front of it.
+/// Formats the first line of a response that is not JSON, with advice if a remedy is known. Such
+/// responses come from etcd's HTTP server or from a proxy in front of it.
 fn describe_plain_body(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
-    let Some(line) = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('<'))
+    let Some(line) =
+        text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('<'))
     else {
         return String::new();
     };

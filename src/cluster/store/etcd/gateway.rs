@@ -1,5 +1,5 @@
-//! The requests and responses of the JSON gateway of etcd 3.4, 3.5 and 3.6. Keys and values are base64,
-//! 64-bit numbers are strings, and fields with default values are omitted.
+//! The requests and responses of the JSON gateway of etcd 3.4, 3.5 and 3.6. Keys and values are
+//! base64, 64-bit numbers are strings, and fields with default values are omitted.
 
 use base64ct::{Base64, Encoding};
 use hyper::body::Bytes;
@@ -12,8 +12,8 @@ use crate::cluster::store::codec::Prefix;
 
 /// The offset that is added to etcd's own revisions.
 ///
-/// A restored etcd continues from the revision of its backup. Once an operator has confirmed the restore,
-/// this offset lifts its revisions above all that were seen before.
+/// A restored etcd continues from the revision of its backup. Once an operator has confirmed the
+/// restore, this offset lifts its revisions above all that were seen before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RevisionOffset {
     /// The number that is added to each of etcd's revisions.
@@ -28,8 +28,8 @@ impl RevisionOffset {
         own.saturating_add(self.add)
     }
 
-    /// Converts a cluster revision to etcd's own. 0, which stands for a missing key, stays 0. Returns `None`
-    /// for a revision from before the offset.
+    /// Converts a cluster revision to etcd's own. 0, which stands for a missing key, stays 0.
+    /// Returns `None` for a revision from before the offset.
     pub fn to_etcd(self, revision: u64) -> Option<u64> {
         if revision == 0 { Some(0) } else { revision.checked_sub(self.add).filter(|own| *own > 0) }
     }
@@ -44,11 +44,12 @@ pub struct StoredOffset {
     pub cluster: u64,
 }
 
-/// Builds a transaction request, which etcd refuses if the revision offset has changed. Returns `None` if a
-/// condition names an impossible revision. It also requires `witness`, and `encode` turns values into text.
+/// Builds a transaction request, which etcd refuses if the revision offset has changed. Returns
+/// `None` if a condition names an impossible revision. It also requires `witness`, and `encode`
+/// turns values into text.
 ///
-/// A transaction without writes gets a read, because etcd would otherwise answer it without consulting the
-/// other members.
+/// A transaction without writes gets a read, because etcd would otherwise answer it without
+/// consulting the other members.
 pub(super) fn transaction(
     prefix: &Prefix,
     base: RevisionOffset,
@@ -95,9 +96,14 @@ pub(super) fn transaction(
     Some(json!({ "compare": compare, "success": success, "failure": [failure] }).to_string().into())
 }
 
-/// Builds a request that stores a new revision offset, unless the offset has been changed since revision
-/// `at`. It also writes the keys and values in `carried`.
-pub fn put_offset(prefix: &Prefix, counts: StoredOffset, at: u64, carried: &[(String, String)]) -> Bytes {
+/// Builds a request that stores a new revision offset, unless the offset has been changed since
+/// revision `at`. It also writes the keys and values in `carried`.
+pub fn put_offset(
+    prefix: &Prefix,
+    counts: StoredOffset,
+    at: u64,
+    carried: &[(String, String)],
+) -> Bytes {
     let key = base64(prefix.base().as_bytes());
     let offset = (prefix.base(), serde_json::to_string(&counts).unwrap_or_default());
     let put = |(key, value): &(String, String)| json!({ "request_put": { "key": base64(key.as_bytes()), "value": base64(value.as_bytes()) } });
@@ -115,8 +121,8 @@ pub fn get_offset(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.base().as_bytes()) }).to_string().into()
 }
 
-/// Builds a request that a member answers by itself, to learn its IDs. Any user with access to the cluster
-/// state may send it.
+/// Builds a request that a member answers by itself, to learn its IDs. Any user with access to the
+/// cluster state may send it.
 pub fn identify(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.base().as_bytes()), "count_only": true, "serializable": true })
         .to_string()
@@ -176,8 +182,8 @@ pub struct Header {
     pub raft_term: u64,
 }
 
-/// The status endpoint. Some releases restrict it to administrators (3.4.42 to 3.4.45, 3.5.28 to 3.5.31,
-/// 3.6.0 to 3.6.11).
+/// The status endpoint. Some releases restrict it to administrators (3.4.42 to 3.4.45, 3.5.28 to
+/// 3.5.31, 3.6.0 to 3.6.11).
 pub const STATUS: &str = "/v3/maintenance/status";
 /// The endpoint that lists the members.
 pub const MEMBERS: &str = "/v3/cluster/member/list";
@@ -199,8 +205,8 @@ pub(crate) fn is_separate(message: &str) -> bool {
     message.contains(SEPARATE)
 }
 
-/// Returns whether this error message means that etcd rejects the login or denies access to the cluster
-/// state.
+/// Returns whether this error message means that etcd rejects the login or denies access to the
+/// cluster state.
 pub fn is_locked(words: &str) -> bool {
     let refusals = ["cannot log in", "permission denied"];
     refusals.iter().chain(&STALE_LOGIN_MESSAGES).any(|refusal| words.contains(refusal))
@@ -209,8 +215,8 @@ pub fn is_locked(words: &str) -> bool {
 /// The advice that follows etcd's "permission denied".
 pub const ACCESS_ADVICE: &str = " (its user needs read and write below /woodward/)";
 
-/// Gives access to a response's header. A response that returns `None` is exempt from the check of the
-/// cluster ID.
+/// Gives access to a response's header. A response that returns `None` is exempt from the check of
+/// the cluster ID.
 pub trait HasHeader {
     fn header(&self) -> Option<&Header>;
 }
@@ -321,8 +327,9 @@ pub struct ErrorResponse {
     pub message: String,
 }
 
-/// The messages with which etcd releases reject an auth token that has expired or predates a change of users
-/// or roles. The last one is for a client without a token after authentication was enabled.
+/// The messages with which etcd releases reject an auth token that has expired or predates a change
+/// of users or roles. The last one is for a client without a token after authentication was
+/// enabled.
 const STALE_LOGIN_MESSAGES: [&str; 4] = [
     "invalid auth token",
     "revision in header is old",
@@ -345,7 +352,8 @@ impl ErrorResponse {
         Some(ErrorResponse { code: answer.code, message: answer.message.or(answer.error)? })
     }
 
-    /// Returns whether the auth token is stale. The request was not applied, and a new login may help.
+    /// Returns whether the auth token is stale. The request was not applied, and a new login may
+    /// help.
     pub fn needs_login(&self) -> bool {
         self.code == 16 || STALE_LOGIN_MESSAGES.iter().any(|words| self.message.contains(words))
     }
@@ -355,20 +363,21 @@ impl ErrorResponse {
         self.message.contains("authentication is not enabled")
     }
 
-    /// Returns whether the request was certainly not applied: invalid argument (3), permission denied (7),
-    /// quota exceeded (8) or unauthenticated (16).
+    /// Returns whether the request was certainly not applied: invalid argument (3), permission
+    /// denied (7), quota exceeded (8) or unauthenticated (16).
     pub fn is_definite(&self) -> bool {
         matches!(self.code, 3 | 7 | 8 | 16) || self.needs_login()
     }
 
-    /// Returns whether the error is temporary: deadline exceeded (4), or unavailable (14) because there is no
-    /// leader or etcd is stopping.
+    /// Returns whether the error is temporary: deadline exceeded (4), or unavailable (14) because
+    /// there is no leader or etcd is stopping.
     pub fn is_transient(&self) -> bool {
         matches!(self.code, 4 | 14)
     }
 
-    /// Returns whether the JSON gateway could not reach its own member. Over TLS it presents the server's
-    /// certificate as a client, and the member hangs up if that certificate is only for servers.
+    /// Returns whether the JSON gateway could not reach its own member. Over TLS it presents the
+    /// server's certificate as a client, and the member hangs up if that certificate is only
+    /// for servers.
     fn is_gateway_cut_off(&self) -> bool {
         let signs = [
             "broken pipe",
@@ -459,7 +468,10 @@ mod tests {
             r#"{"code":3,"message":"etcdserver: revision of auth store is old"}"#,
             r#"{"code":3,"message":"etcdserver: user name is empty"}"#,
         ] {
-            assert!(ErrorResponse::parse(body.as_bytes()).expect("it is read").needs_login(), "{body}");
+            assert!(
+                ErrorResponse::parse(body.as_bytes()).expect("it is read").needs_login(),
+                "{body}"
+            );
         }
         let wrong = br#"{"code":3,"message":"etcdserver: duplicate key given in txn request"}"#;
         assert!(!ErrorResponse::parse(wrong).expect("it is read").needs_login());
@@ -468,7 +480,10 @@ mod tests {
     #[test]
     fn revisions_are_converted_with_the_offset() {
         let base = RevisionOffset { add: 1000, at: 7 };
-        assert_eq!((base.to_cluster(9), base.to_etcd(1009), base.to_etcd(0)), (1009, Some(9), Some(0)));
+        assert_eq!(
+            (base.to_cluster(9), base.to_etcd(1009), base.to_etcd(0)),
+            (1009, Some(9), Some(0))
+        );
         assert_eq!((base.to_etcd(900), base.to_etcd(1000)), (None, None), "of before");
         let prefix = Prefix::of("c");
         let at = |revision| Transaction {
@@ -478,16 +493,23 @@ mod tests {
         assert!(transaction(&prefix, base, None, &at(900), codec::value).is_none());
         let body = transaction(&prefix, base, None, &at(1009), codec::value).expect("it can be");
         let body = String::from_utf8_lossy(&body).into_owned();
-        assert!(body.contains("\"mod_revision\":\"7\"") && body.contains("\"mod_revision\":\"9\""), "{body}");
+        assert!(
+            body.contains("\"mod_revision\":\"7\"") && body.contains("\"mod_revision\":\"9\""),
+            "{body}"
+        );
     }
 
     #[test]
     fn responses_with_string_numbers_and_omitted_defaults_are_parsed() {
         let line = r#"{"result":{"header":{"cluster_id":"1","member_id":18446744073709551615,"revision":"7"},
             "events":[{"kv":{"key":"YQ==","mod_revision":"7","value":"MQ=="}},{"type":"DELETE","kv":{"key":"Yg=="}}]}}"#;
-        let batch = serde_json::from_str::<WatchLine>(line).expect("it is read").result.expect("a result");
+        let batch =
+            serde_json::from_str::<WatchLine>(line).expect("it is read").result.expect("a result");
         assert_eq!((batch.header.member_id, batch.header.revision), (u64::MAX, 7));
-        assert_eq!((batch.events[0].kind, &batch.events[0].kv.key[..]), (ChangeKind::Put, &b"a"[..]));
+        assert_eq!(
+            (batch.events[0].kind, &batch.events[0].kv.key[..]),
+            (ChangeKind::Put, &b"a"[..])
+        );
         assert_eq!(batch.events[1].kind, ChangeKind::Delete);
         let full = br#"{"error":"etcdserver: mvcc: database space exceeded","code":8}"#;
         let problem = ErrorResponse::parse(full).expect("it is read");

@@ -1,5 +1,6 @@
-//! Finds out what etcd consists of, and what is about to run out: its members and their hosts, its quota and
-//! the certificates. The result serves only the verdict on a failover, and no decision depends on it.
+//! Finds out what etcd consists of, and what is about to run out: its members and their hosts, its
+//! quota and the certificates. The result serves only the verdict on a failover, and no decision
+//! depends on it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,7 +51,8 @@ pub(crate) struct Inventory {
     /// Two addresses from the settings that disagree about the members.
     pub disagreeing: Option<[String; 2]>,
     pub usage: Vec<Usage>,
-    /// The certificate that expires first: what it belongs to, and the time in milliseconds since 1970.
+    /// The certificate that expires first: what it belongs to, and the time in milliseconds since
+    /// 1970.
     pub certificate: Option<(String, u64)>,
 }
 
@@ -58,13 +60,14 @@ pub(crate) struct Inventory {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Contact {
     pub seats: Vec<Seat>,
-    /// The IDs of the members whose last request has succeeded, and of those whose last request has failed.
+    /// The IDs of the members whose last request has succeeded, and of those whose last request
+    /// has failed.
     pub working: BTreeSet<u64>,
     pub failing: BTreeSet<u64>,
     /// Whether the hosts of too many members are silent. etcd may then work for the other nodes.
     pub is_isolated: bool,
-    /// Whether every member fails although its host answers. etcd then fails for the other nodes too, and no
-    /// host is known to have died with it.
+    /// Whether every member fails although its host answers. etcd then fails for the other nodes
+    /// too, and no host is known to have died with it.
     pub is_down: bool,
 }
 
@@ -114,18 +117,22 @@ impl Etcd {
         let other = lists.find(|(_, voters)| first.is_some_and(|(_, first)| first != *voters));
         let voters = match first {
             Some((_, voters)) => voters.clone(),
-            None if shared.members.iter().any(|member| member.hides_members()) => shared.configured_voters(),
+            None if shared.members.iter().any(|member| member.hides_members()) => {
+                shared.configured_voters()
+            }
             None => return None,
         };
 
-        let of_members = readings
-            .iter()
-            .filter_map(|it| Some((format!("the certificate chain of {}", it.address), it.certificate?)));
+        let of_members = readings.iter().filter_map(|it| {
+            Some((format!("the certificate chain of {}", it.address), it.certificate?))
+        });
         let own = shared.common.credentials.tls().map(|tls| tls.expiries()).unwrap_or_default();
 
         Some(Inventory {
             voters: shared.locate(voters).await,
-            disagreeing: first.zip(other).map(|((one, _), (other, _))| [one.clone(), other.clone()]),
+            disagreeing: first
+                .zip(other)
+                .map(|((one, _), (other, _))| [one.clone(), other.clone()]),
             usage: readings.iter().filter_map(|it| it.usage.clone()).collect(),
             certificate: own.into_iter().chain(of_members).min_by_key(|(_, at)| *at),
         })
@@ -138,8 +145,11 @@ async fn read_member(member: Arc<Member>, until: Instant) -> Reading {
     let size = status.and_then(|Unchecked(status)| number(&status["dbSize"]));
 
     let (size, quota) = member.size_and_quota(size, until).await;
-    let usage =
-        size.map(|size| Usage { member: member.name.clone(), size, quota: quota.unwrap_or(DEFAULT_QUOTA) });
+    let usage = size.map(|size| Usage {
+        member: member.name.clone(),
+        size,
+        quota: quota.unwrap_or(DEFAULT_QUOTA),
+    });
 
     Reading {
         address: member.name.clone(),
@@ -159,8 +169,10 @@ async fn list_voters(member: &Arc<Member>, until: Instant) -> Option<Vec<Voter>>
     member.set_hides_members(response.as_ref().is_err_and(|fault| fault.refused));
 
     let voter = |entry: &Json| {
-        let urls =
-            ["clientURLs", "peerURLs"].into_iter().filter_map(|field| entry[field].as_array()).flatten();
+        let urls = ["clientURLs", "peerURLs"]
+            .into_iter()
+            .filter_map(|field| entry[field].as_array())
+            .flatten();
         let urls: Vec<String> = urls.filter_map(Json::as_str).map(str::to_owned).collect();
         let places = urls.iter().filter_map(|url| Place::read(url, Some(DEFAULT_PORT)).ok());
         let hosts = places.map(|place| place.host).collect();
@@ -173,7 +185,8 @@ async fn list_voters(member: &Arc<Member>, until: Instant) -> Option<Vec<Voter>>
 
     let Unchecked(response) = response.ok()?;
     let entries = response["members"].as_array()?.iter();
-    let mut voters: Vec<Voter> = entries.filter(|entry| entry["isLearner"] != true).map(voter).collect();
+    let mut voters: Vec<Voter> =
+        entries.filter(|entry| entry["isLearner"] != true).map(voter).collect();
     voters.stable_sort_by_key(|voter| voter.id);
     Some(voters)
 }
@@ -200,11 +213,15 @@ impl Shared {
             let configured = self.members.iter().filter(|member| member.id() == Some(voter.id));
             voter.hosts.extend(configured.map(|member| member.host().to_owned()));
             // Every host has the loopback addresses, so they do not identify one.
-            voter.hosts.retain(|host| !is_loopback(host) && !["0.0.0.0", "::"].contains(&host.as_str()));
+            voter
+                .hosts
+                .retain(|host| !is_loopback(host) && !["0.0.0.0", "::"].contains(&host.as_str()));
             voter.hosts.dedup();
 
             for host in &voter.hosts {
-                if let Ok(Ok(mut addresses)) = timeout_at(until, lookup_host((host.as_str(), 0))).await {
+                if let Ok(Ok(mut addresses)) =
+                    timeout_at(until, lookup_host((host.as_str(), 0))).await
+                {
                     voter.is_local |= addresses.any(|address| is_own_address(address.ip()));
                 }
             }
@@ -213,21 +230,26 @@ impl Shared {
         voters
     }
 
-    /// Fails if two members with the same IDs are different programs. etcd derives both IDs from its first
-    /// configuration, so all etcds that were first started with the defaults have the same ones.
+    /// Fails if two members with the same IDs are different programs. etcd derives both IDs from
+    /// its first configuration, so all etcds that were first started with the defaults have the
+    /// same ones.
     pub(super) async fn require_one_etcd(
         &self,
         members: &[Arc<Member>],
         until: Instant,
     ) -> Result<(), MemberFault> {
         for (at, member) in members.iter().enumerate() {
-            let Some(twin) = members[..at].iter().find(|other| other.id() == member.id()) else { continue };
+            let Some(twin) = members[..at].iter().find(|other| other.id() == member.id()) else {
+                continue;
+            };
 
             let lists = tokio::join!(list_voters(member, until), list_voters(twin, until));
             match lists {
                 (Some(one), Some(other)) if one != other => {
-                    let fault =
-                        MemberFault::refused(false, format!("{SEPARATE}: each was first started alone"));
+                    let fault = MemberFault::refused(
+                        false,
+                        format!("{SEPARATE}: each was first started alone"),
+                    );
                     self.members.iter().for_each(|member| member.note_fault(&fault));
                     return Err(fault);
                 }

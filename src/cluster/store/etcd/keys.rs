@@ -1,6 +1,8 @@
-//! Plain keys outside the cluster state: writing them, with or without an expiry, and following a prefix.
+//! Plain keys outside the cluster state: writing them, with or without an expiry, and following a
+//! prefix.
 //!
-//! No decision about where a group runs depends on these keys, so revisions and their offset play no part.
+//! No decision about where a group runs depends on these keys, so revisions and their offset play
+//! no part.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use crate::cluster::store::StoreError;
 
 /// The most writes in one transaction. etcd's default limit is 128.
 const MAX_WRITES: usize = 100;
-/// etcd reports progress on an idle watch every ten minutes, so a longer silence means that it hangs.
+/// etcd reports progress on an idle watch every ten minutes, so a longer silence means that it
+/// hangs.
 const MAX_SILENCE: Duration = Duration::from_secs(25 * 60);
 /// The maximum length of a line of a watch in bytes.
 const MAX_LINE: usize = 64 << 20;
@@ -37,8 +40,8 @@ pub(crate) struct TimeLeft {
 }
 
 impl TimeLeft {
-    /// Returns whether the holder has renewed the expiry since `earlier`. A new leader of etcd also gives
-    /// every lease its full time, which says nothing about the holder.
+    /// Returns whether the holder has renewed the expiry since `earlier`. A new leader of etcd also
+    /// gives every lease its full time, which says nothing about the holder.
     pub(crate) fn is_renewed_since(self, earlier: TimeLeft) -> bool {
         self.raft_term == earlier.raft_term && earlier.seconds > 0 && self.seconds > earlier.seconds
     }
@@ -67,8 +70,8 @@ pub(crate) enum KeyEvent {
 }
 
 impl Etcd {
-    /// Declares that this client is used only for plain keys below `root`. If etcd denies access to them, the
-    /// error names `root`, and the caller has to log it.
+    /// Declares that this client is used only for plain keys below `root`. If etcd denies access to
+    /// them, the error names `root`, and the caller has to log it.
     pub(crate) fn use_for_keys_below(&self, root: &str) {
         self.0.common.key_root.get_or_init(|| root.to_owned());
     }
@@ -81,7 +84,9 @@ impl Etcd {
                 "value": base64(value.as_bytes()),
                 "lease": expiry.as_ref().map_or("0", |expiry| &expiry.0),
             } }),
-            KeyWrite::Delete { key } => json!({ "request_delete_range": { "key": base64(key.as_bytes()) } }),
+            KeyWrite::Delete { key } => {
+                json!({ "request_delete_range": { "key": base64(key.as_bytes()) } })
+            }
         };
         for part in writes.chunks(MAX_WRITES) {
             let body = json!({ "success": part.iter().map(operation).collect::<Vec<_>>() });
@@ -90,13 +95,18 @@ impl Etcd {
         Ok(())
     }
 
-    /// Keeps the login valid at the member that the next write goes to. It does nothing without a user.
+    /// Keeps the login valid at the member that the next write goes to. It does nothing without a
+    /// user.
     pub(crate) async fn keep_logged_in(&self) {
         let common = &self.0.common;
-        let Some(root) = common.key_root.get().filter(|_| common.credentials.login.is_some()) else { return };
+        let Some(root) = common.key_root.get().filter(|_| common.credentials.login.is_some())
+        else {
+            return;
+        };
 
         self.0.members.iter().for_each(|member| member.forget_expiring_login());
-        let body = json!({ "key": base64(root.as_bytes()), "count_only": true, "serializable": true });
+        let body =
+            json!({ "key": base64(root.as_bytes()), "count_only": true, "serializable": true });
         // After a failure, the next write logs in.
         let _ = self.request_in_turn::<RangeResponse>(gateway::RANGE, &body).await;
     }
@@ -115,7 +125,8 @@ impl Etcd {
     /// Renews an expiry. Returns `false` if it has passed, so that its keys are gone.
     pub(crate) async fn renew_expiry(&self, expiry: &Expiry) -> Result<bool, StoreError> {
         let body = json!({ "ID": expiry.0 });
-        let Unchecked::<Value>(response) = self.request_from_any("/v3/lease/keepalive", &body).await?;
+        let Unchecked::<Value>(response) =
+            self.request_from_any("/v3/lease/keepalive", &body).await?;
         Ok(response["result"]["TTL"]
             .as_str()
             .and_then(|left| left.parse::<i64>().ok())
@@ -125,7 +136,8 @@ impl Etcd {
     /// Returns how much is left of an expiry, without renewing it.
     pub(crate) async fn time_left(&self, expiry: &Expiry) -> Result<TimeLeft, StoreError> {
         let body = json!({ "ID": expiry.0 });
-        let Unchecked::<Value>(response) = self.request_from_any("/v3/lease/timetolive", &body).await?;
+        let Unchecked::<Value>(response) =
+            self.request_from_any("/v3/lease/timetolive", &body).await?;
 
         Ok(TimeLeft {
             seconds: response["TTL"].as_str().and_then(|left| left.parse().ok()).unwrap_or(0),
@@ -136,13 +148,18 @@ impl Etcd {
         })
     }
 
-    /// Reports the keys below `prefix`, which must end with a slash, and then every change to them. It sends
-    /// no further requests, and returns only with the error that ended the watch.
-    pub(crate) async fn follow_prefix(&self, prefix: &str, mut report: impl FnMut(KeyEvent)) -> StoreError {
+    /// Reports the keys below `prefix`, which must end with a slash, and then every change to them.
+    /// It sends no further requests, and returns only with the error that ended the watch.
+    pub(crate) async fn follow_prefix(
+        &self,
+        prefix: &str,
+        mut report: impl FnMut(KeyEvent),
+    ) -> StoreError {
         let first = base64(prefix.as_bytes());
         let end = base64(format!("{}0", prefix.strip_suffix('/').unwrap_or(prefix)).as_bytes());
-        let name =
-            |key: &[u8]| String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned();
+        let name = |key: &[u8]| {
+            String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned()
+        };
         let stored = |entry: KeyValue| StoredKey {
             key: name(&entry.key),
             value: entry.value,
@@ -163,18 +180,22 @@ impl Etcd {
             "progress_notify": true,
         } });
         // Dropping `_connection` would end the stream.
-        let (_connection, mut lines) =
-            match member.stream("/v3/watch", watch.to_string().into(), self.0.request_timeout()).await {
-                Ok(stream) => stream,
-                Err(fault) => return fault.into_store_error(&member),
-            };
+        let (_connection, mut lines) = match member
+            .stream("/v3/watch", watch.to_string().into(), self.0.request_timeout())
+            .await
+        {
+            Ok(stream) => stream,
+            Err(fault) => return fault.into_store_error(&member),
+        };
 
         report(KeyEvent::Listed(listed.kvs.into_iter().map(stored).collect()));
 
         let mut rest = Vec::new();
         let why = 'watch: loop {
             match timeout(MAX_SILENCE, lines.frame()).await {
-                Ok(Some(Ok(frame))) => rest.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                Ok(Some(Ok(frame))) => {
+                    rest.extend_from_slice(&frame.into_data().unwrap_or_default())
+                }
                 Ok(Some(Err(_)) | None) => break "the connection was lost".to_owned(),
                 Err(_) => break "its watch stream timed out without data".to_owned(),
             }
@@ -221,8 +242,8 @@ impl Etcd {
         {
             *why = format!("{refusal} (its user needs read and write below {root})");
         } else if matches!(response, Err(StoreError::Refused { .. })) {
-            // etcd may have been replaced. Their owners write these keys again, so no operator has to confirm
-            // it.
+            // etcd may have been replaced. Their owners write these keys again, so no operator has
+            // to confirm it.
             self.0.common.cluster.store(0, Ordering::Release);
         }
         response
@@ -236,8 +257,10 @@ impl Etcd {
     ) -> Result<T, StoreError> {
         let shared = &self.0;
         shared.ensure_identified().await?;
-        let mut last =
-            StoreError::Away { member: "any member".to_owned(), why: "no member responds".to_owned() };
+        let mut last = StoreError::Away {
+            member: "any member".to_owned(),
+            why: "no member responds".to_owned(),
+        };
         for (at, member) in shared.members_by_preference() {
             let until = Instant::now() + shared.request_timeout();
             match member.request(Pool::General, path, body.to_string().into(), until).await {

@@ -1,5 +1,6 @@
-//! Stores the cluster state in etcd 3.4, 3.5 or 3.6, through its JSON gateway. This needs plain HTTP and no
-//! generated gRPC code. The main requests are transaction, range, watch, login and status.
+//! Stores the cluster state in etcd 3.4, 3.5 or 3.6, through its JSON gateway. This needs plain
+//! HTTP and no generated gRPC code. The main requests are transaction, range, watch, login and
+//! status.
 //!
 //! | operation | how it is sent |
 //! |---|---|
@@ -8,18 +9,19 @@
 //! | reading the state | to one member after another |
 //! | a watch | [`watch`]: a stream from one member; from another if it ends or misses changes |
 //!
-//! [`member`] manages the addresses, connections and login of one member. [`credentials`] handles rotated
-//! certificates and passwords.
+//! [`member`] manages the addresses, connections and login of one member. [`credentials`] handles
+//! rotated certificates and passwords.
 //!
-//! Only the members in the settings are used, because etcd may advertise addresses that this host cannot
-//! reach. The **cluster ID** is fixed once more than half of the members report the same one. From then on,
-//! responses with another ID are rejected, so that a reinstalled member cannot give a node a separate cluster
-//! state.
+//! Only the members in the settings are used, because etcd may advertise addresses that this host
+//! cannot reach. The **cluster ID** is fixed once more than half of the members report the same
+//! one. From then on, responses with another ID are rejected, so that a reinstalled member cannot
+//! give a node a separate cluster state.
 //!
-//! An etcd that was restored from a backup or replaced has lower revisions than the nodes have seen. It is
-//! used again once an operator confirms it on one node ([`Store::raise`]). The confirmation is stored in etcd
-//! with the cluster ID ([`gateway::StoredOffset`]), where the other nodes read it. It adds an offset to all
-//! revisions, so that fencing tokens never decrease. [`restore`] keeps the evidence of a restore intact.
+//! An etcd that was restored from a backup or replaced has lower revisions than the nodes have
+//! seen. It is used again once an operator confirms it on one node ([`Store::raise`]). The
+//! confirmation is stored in etcd with the cluster ID ([`gateway::StoredOffset`]), where the other
+//! nodes read it. It adds an offset to all revisions, so that fencing tokens never decrease.
+//! [`restore`] keeps the evidence of a restore intact.
 
 mod beats;
 mod credentials;
@@ -51,7 +53,8 @@ use woodward_engine::cluster::{Answer, Condition, Key, Name, Transaction};
 use self::credentials::Credentials;
 pub(crate) use self::gateway::is_separate;
 use self::gateway::{
-    Header, RangeResponse, RevisionOffset, Status, StoredOffset, TransferResponse, TxnResponse, Unchecked,
+    Header, RangeResponse, RevisionOffset, Status, StoredOffset, TransferResponse, TxnResponse,
+    Unchecked,
 };
 pub use self::gateway::{is_full, is_locked};
 use self::member::{Member, Pool};
@@ -63,11 +66,12 @@ use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn};
 
-/// After a confirmed restore, revisions continue this far above the highest one that the confirming node has
-/// seen. No other node can be that far ahead.
+/// After a confirmed restore, revisions continue this far above the highest one that the confirming
+/// node has seen. No other node can be that far ahead.
 const REVISION_GAP: u64 = 1_000_000_000;
 
-/// The shortest silence after which a member is probed for being dead. A busy member is not probed sooner.
+/// The shortest silence after which a member is probed for being dead. A busy member is not probed
+/// sooner.
 const MIN_SILENCE: Duration = Duration::from_millis(250);
 
 /// etcd's default client port.
@@ -84,8 +88,8 @@ pub struct Settings {
     pub beat: Duration,
     /// The etcd user, or `None` to connect without logging in.
     pub user: Option<User>,
-    /// The certificates for https. With `None`, the system's CAs are trusted and no client certificate is
-    /// sent.
+    /// The certificates for https. With `None`, the system's CAs are trusted and no client
+    /// certificate is sent.
     pub tls: Option<tls::Files>,
 }
 
@@ -199,9 +203,10 @@ impl Common {
         self.raft_term.fetch_max(header.raft_term, Ordering::Relaxed);
         match self.cluster() {
             _ if header.cluster_id == 0 => Err("invalid response: no cluster ID".to_owned()),
-            Some(cluster) if cluster != header.cluster_id => {
-                Err(format!("it belongs to another etcd cluster ({:x}, not {cluster:x})", header.cluster_id))
-            }
+            Some(cluster) if cluster != header.cluster_id => Err(format!(
+                "it belongs to another etcd cluster ({:x}, not {cluster:x})",
+                header.cluster_id
+            )),
             _ => Ok(()),
         }
     }
@@ -217,14 +222,14 @@ impl Common {
 }
 
 impl Etcd {
-    /// Creates the client without sending a request, so an unreachable etcd is not an error here. Must be
-    /// called within a tokio runtime.
+    /// Creates the client without sending a request, so an unreachable etcd is not an error here.
+    /// Must be called within a tokio runtime.
     pub fn open(settings: Settings) -> Result<Etcd, OpenError> {
         Etcd::open_with_password_file(settings, None)
     }
 
-    /// Like [`Etcd::open`], but rereads the user's password from the first line of `password_file` when that
-    /// file changes.
+    /// Like [`Etcd::open`], but rereads the user's password from the first line of `password_file`
+    /// when that file changes.
     pub fn open_with_password_file(
         settings: Settings,
         password_file: Option<PathBuf>,
@@ -240,7 +245,10 @@ impl Etcd {
                 }
                 Err(why) if why == Place::HAS_LOGIN => {
                     let why = format!("{why}; set etcd_user and etcd_password_file instead");
-                    return Err(OpenError::Member { member: crate::util::secrets::hide_login(&member), why });
+                    return Err(OpenError::Member {
+                        member: crate::util::secrets::hide_login(&member),
+                        why,
+                    });
                 }
                 Err(why) => return Err(OpenError::Member { member, why }),
             }
@@ -249,9 +257,11 @@ impl Etcd {
         if places.is_empty() {
             return Err(OpenError::Nobody);
         }
-        // This is only a warning, because clusters that were set up this way must keep working after an
-        // upgrade.
-        if let Some((member, _)) = places.iter().find(|(_, place)| user.is_some() && place.is_exposed()) {
+        // This is only a warning, because clusters that were set up this way must keep working
+        // after an upgrade.
+        if let Some((member, _)) =
+            places.iter().find(|(_, place)| user.is_some() && place.is_exposed())
+        {
             tracing::warn!(
                 "the etcd password is sent unencrypted to {member}; use https:// in the `etcd` setting"
             );
@@ -272,8 +282,9 @@ impl Etcd {
             others: AtomicU64::new(0),
         });
 
-        let members =
-            places.into_iter().map(|(name, place)| Arc::new(Member::new(name, place, common.clone())));
+        let members = places
+            .into_iter()
+            .map(|(name, place)| Arc::new(Member::new(name, place, common.clone())));
         Ok(Etcd(Arc::new(Shared {
             members: members.collect(),
             common,
@@ -304,14 +315,15 @@ impl Shared {
         **self.beat.load()
     }
 
-    /// Returns the timeout for requests other than heartbeats. It is four heartbeat intervals, but never so
-    /// short that a slow disk looks like a dead member, or so long that a takeover has to wait for one.
+    /// Returns the timeout for requests other than heartbeats. It is four heartbeat intervals, but
+    /// never so short that a slow disk looks like a dead member, or so long that a takeover has
+    /// to wait for one.
     fn request_timeout(&self) -> Duration {
         (self.beat() * 4).clamp(Duration::from_secs(1), Duration::from_secs(10))
     }
 
-    /// Returns all members with their indices: the healthy ones first, and among those the one that answered
-    /// last.
+    /// Returns all members with their indices: the healthy ones first, and among those the one that
+    /// answered last.
     fn members_by_preference(&self) -> Vec<(usize, Arc<Member>)> {
         let last = self.preferred_member.load(Ordering::Relaxed);
         let mut all: Vec<_> = self.members.iter().cloned().enumerate().collect();
@@ -337,8 +349,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Extracts the revision offset from a response, with the ID of the etcd cluster for which it was
-    /// confirmed.
+    /// Extracts the revision offset from a response, with the ID of the etcd cluster for which it
+    /// was confirmed.
     fn offset_from_response(&self, answer: &RangeResponse) -> (RevisionOffset, Option<u64>) {
         let key = self.prefix.base();
         let Some(entry) = answer.kvs.iter().find(|entry| entry.key == key.as_bytes()) else {
@@ -377,7 +389,8 @@ impl Shared {
             let members: Vec<Arc<Member>> = alike.map(|(_, member)| member.clone()).collect();
             if members.len() * 2 > self.members.len() {
                 asked.detach_all();
-                let is_one = self.require_one_etcd(&members, Instant::now() + self.request_timeout()).await;
+                let is_one =
+                    self.require_one_etcd(&members, Instant::now() + self.request_timeout()).await;
                 is_one.map_err(|fault| fault.into_store_error(&members[0]))?;
                 return Ok((last, members));
             }
@@ -391,21 +404,24 @@ impl Shared {
         Err(match faults.into_iter().next() {
             _ if clusters.len() > 1 => StoreError::Refused {
                 member: "all its members".to_owned(),
-                why: "they belong to different etcd clusters, and no cluster has a majority of them"
-                    .to_owned(),
+                why:
+                    "they belong to different etcd clusters, and no cluster has a majority of them"
+                        .to_owned(),
             },
             Some(StoreError::Away { member, why }) if !answers.is_empty() => StoreError::Away {
                 member,
                 why: format!("{why}; more than half of the {of} {members} must respond at startup"),
             },
             Some(error) => error,
-            None => {
-                StoreError::Away { member: "any member".to_owned(), why: "no member responds".to_owned() }
-            }
+            None => StoreError::Away {
+                member: "any member".to_owned(),
+                why: "no member responds".to_owned(),
+            },
         })
     }
 
-    /// Finds etcd's leader in the background, if the Raft term has changed since the leader was last known.
+    /// Finds etcd's leader in the background, if the Raft term has changed since the leader was
+    /// last known.
     fn refresh_leader(self: &Arc<Self>) {
         let term = self.common.raft_term.load(Ordering::Relaxed);
         if term <= self.leader_term.load(Ordering::Relaxed)
@@ -448,9 +464,13 @@ impl Shared {
         });
     }
 
-    /// Sends a transaction to one member. It tries another member only if the transaction was certainly not
-    /// applied.
-    async fn commit(self: &Arc<Self>, transaction: &Transaction, note: &serde_json::Value) -> Answer {
+    /// Sends a transaction to one member. It tries another member only if the transaction was
+    /// certainly not applied.
+    async fn commit(
+        self: &Arc<Self>,
+        transaction: &Transaction,
+        note: &serde_json::Value,
+    ) -> Answer {
         if self.ensure_identified().await.is_err() {
             return Answer::Unknown;
         }
@@ -458,13 +478,14 @@ impl Shared {
         let base = self.common.base().unwrap_or_default();
         let encode = |value: &_| notes::encode(value, note);
         let witness = self.last_beat.witness(&self.prefix, base, transaction);
-        let Some(body) = gateway::transaction(&self.prefix, base, witness.as_ref(), transaction, encode)
+        let Some(body) =
+            gateway::transaction(&self.prefix, base, witness.as_ref(), transaction, encode)
         else {
             return Answer::Refused;
         };
 
-        // The engine repeats its own transactions, which all depend on a term. An operator's request is sent
-        // only once, so it waits for a member that is slow.
+        // The engine repeats its own transactions, which all depend on a term. An operator's
+        // request is sent only once, so it waits for a member that is slow.
         let is_repeated =
             transaction.conditions.iter().any(|Condition::At(key, _)| matches!(key, Key::Epoch(_)));
 
@@ -473,8 +494,8 @@ impl Shared {
             let answer = tokio::select! {
                 biased;
                 answer = member.request::<TxnResponse>(Pool::General, gateway::TXN, body.clone(), until) => answer,
-                // The member's host may have just lost power, and a takeover must not wait for the full
-                // timeout.
+                // The member's host may have just lost power, and a takeover must not wait for the
+                // full timeout.
                 () = member.wait_until_unresponsive((self.beat() / 2).max(MIN_SILENCE)), if is_repeated => return Answer::Unknown,
             };
             match answer {
@@ -497,7 +518,8 @@ impl Shared {
         witness: Option<&restore::Witness>,
     ) -> Answer {
         self.refresh_leader();
-        // A refusal would mean that another node has ended this node's term. The next read shows the cause.
+        // A refusal would mean that another node has ended this node's term. The next read shows
+        // the cause.
         if self.last_beat.explains(witness, answer) {
             return Answer::Unknown;
         }
@@ -509,18 +531,27 @@ impl Shared {
         Answer::Done(base.to_cluster(revision))
     }
 
-    /// Sends a range request once the cluster is identified. Reads are safe to repeat, so each member is
-    /// tried in turn.
-    async fn range(self: &Arc<Self>, body: hyper::body::Bytes) -> Result<RangeResponse, StoreError> {
+    /// Sends a range request once the cluster is identified. Reads are safe to repeat, so each
+    /// member is tried in turn.
+    async fn range(
+        self: &Arc<Self>,
+        body: hyper::body::Bytes,
+    ) -> Result<RangeResponse, StoreError> {
         self.ensure_identified().await?;
         self.range_from_any(body).await
     }
 
-    async fn range_from_any(self: &Arc<Self>, body: hyper::body::Bytes) -> Result<RangeResponse, StoreError> {
+    async fn range_from_any(
+        self: &Arc<Self>,
+        body: hyper::body::Bytes,
+    ) -> Result<RangeResponse, StoreError> {
         let mut last = None;
         for (at, member) in self.members_by_preference() {
             let until = Instant::now() + self.request_timeout();
-            match member.request::<RangeResponse>(Pool::General, gateway::RANGE, body.clone(), until).await {
+            match member
+                .request::<RangeResponse>(Pool::General, gateway::RANGE, body.clone(), until)
+                .await
+            {
                 Ok(answer) => {
                     self.preferred_member.store(at, Ordering::Relaxed);
                     self.refresh_leader();
@@ -549,7 +580,8 @@ impl Shared {
         let (base, _) = self.offset_from_response(&answer);
         self.common.set_base(base);
 
-        let revision_of = |key: &[u8]| answer.kvs.iter().find(|it| it.key == key).map(|it| it.mod_revision);
+        let revision_of =
+            |key: &[u8]| answer.kvs.iter().find(|it| it.key == key).map(|it| it.mod_revision);
         if !self.last_beat.end_with_read(revision_of) {
             self.decisions.replace(&self.prefix, &answer.kvs);
         }
@@ -569,15 +601,19 @@ impl Shared {
         Ok(Snapshot { revision: base.to_cluster(answer.header.revision), entries })
     }
 
-    /// Returns `None` unless the members now belong to another etcd cluster. Otherwise returns whether an
-    /// operator has confirmed the new cluster, and if so switches to it.
+    /// Returns `None` unless the members now belong to another etcd cluster. Otherwise returns
+    /// whether an operator has confirmed the new cluster, and if so switches to it.
     async fn check_replacement(self: &Arc<Self>) -> Option<bool> {
         let (cluster, members) = self.majority().await.ok()?;
         if Some(cluster) == self.common.cluster() {
             return None;
         }
         let answer = self
-            .request_unchecked::<RangeResponse>(&members, gateway::RANGE, gateway::get_offset(&self.prefix))
+            .request_unchecked::<RangeResponse>(
+                &members,
+                gateway::RANGE,
+                gateway::get_offset(&self.prefix),
+            )
             .await?;
         let (base, of) = self.offset_from_response(&answer);
         if of != Some(cluster) {
@@ -589,7 +625,9 @@ impl Shared {
 
     fn adopt_cluster(&self, cluster: u64, base: RevisionOffset) {
         if self.common.cluster.swap(cluster, Ordering::AcqRel) != cluster {
-            tracing::warn!("using the etcd cluster {cluster:x} from now on, as confirmed by an operator");
+            tracing::warn!(
+                "using the etcd cluster {cluster:x} from now on, as confirmed by an operator"
+            );
         }
         self.common.set_base(base);
         self.members.iter().for_each(|member| member.close_idle_connections());
@@ -614,17 +652,24 @@ impl Shared {
         None
     }
 
-    /// Makes revisions continue above `beyond`, in whichever etcd cluster the members now belong to.
+    /// Makes revisions continue above `beyond`, in whichever etcd cluster the members now belong
+    /// to.
     async fn raise(self: &Arc<Self>, beyond: u64) -> Option<Answer> {
         let (cluster, members) = self.majority().await.ok()?;
         let answer = self
-            .request_unchecked::<RangeResponse>(&members, gateway::RANGE, gateway::get_offset(&self.prefix))
+            .request_unchecked::<RangeResponse>(
+                &members,
+                gateway::RANGE,
+                gateway::get_offset(&self.prefix),
+            )
             .await?;
         let (before, _) = self.offset_from_response(&answer);
-        // The offset lifts even the oldest key, because a restore may have raised only etcd's own revision.
+        // The offset lifts even the oldest key, because a restore may have raised only etcd's own
+        // revision.
         let add = beyond.saturating_add(REVISION_GAP).max(before.add);
         let carried = self.carried.locked().clone();
-        let body = gateway::put_offset(&self.prefix, StoredOffset { add, cluster }, before.at, &carried);
+        let body =
+            gateway::put_offset(&self.prefix, StoredOffset { add, cluster }, before.at, &carried);
         let done = self.request_unchecked::<TxnResponse>(&members, gateway::TXN, body).await?;
         if !done.succeeded {
             return Some(Answer::Refused);
@@ -635,7 +680,8 @@ impl Shared {
     }
 
     async fn lead(self: &Arc<Self>, wanted: &str) -> Result<(), StoreError> {
-        let refused = |why: &str| Err(StoreError::Refused { member: wanted.to_owned(), why: why.to_owned() });
+        let refused =
+            |why: &str| Err(StoreError::Refused { member: wanted.to_owned(), why: why.to_owned() });
         self.ensure_identified().await?;
 
         let until = Instant::now() + self.request_timeout();
@@ -654,7 +700,8 @@ impl Shared {
                 let _ = member.status(until).await;
             }
         }
-        let Some(leader) = self.members.iter().find(|member| member.id() == Some(status.leader)) else {
+        let Some(leader) = self.members.iter().find(|member| member.id() == Some(status.leader))
+        else {
             return refused("its leader is not among the configured members");
         };
 
@@ -709,8 +756,8 @@ impl Store for Etcd {
 
     fn watch_nodes(&self, after: u64, nodes: &BTreeSet<Name>) -> UnboundedReceiver<Watched> {
         let (news, receiver) = unbounded_channel();
-        // Each range has its own stream, because the gateway does not reliably read a second request from
-        // one.
+        // Each range has its own stream, because the gateway does not reliably read a second
+        // request from one.
         for range in self.0.prefix.ranges(nodes.iter()) {
             spawn(watch::run(self.0.clone(), after, Some(range), news.clone()));
         }

@@ -1,7 +1,7 @@
 //! Notes in the `note` field of a group's state, for display only.
 //!
-//! A field is used instead of a separate key because earlier releases ignore unknown fields but warn about
-//! unknown keys.
+//! A field is used instead of a separate key because earlier releases ignore unknown fields but
+//! warn about unknown keys.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -22,7 +22,8 @@ impl Notes {
     /// Records the note of a value that was read from the store.
     pub(super) fn update(&self, key: &Key, value: &[u8]) {
         let Key::State(group) = key else { return };
-        let note = serde_json::from_slice::<Json>(value).ok().and_then(|state| state.get(FIELD).cloned());
+        let note =
+            serde_json::from_slice::<Json>(value).ok().and_then(|state| state.get(FIELD).cloned());
         let mut notes = self.0.locked();
         match note {
             Some(note) => notes.insert(group.clone(), note),

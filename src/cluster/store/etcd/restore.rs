@@ -1,7 +1,8 @@
 //! Keeps a restore of etcd from going unnoticed, even if it has raised etcd's revision.
 //!
-//! A backup lacks this node's latest heartbeats. Every transaction therefore requires the last confirmed
-//! heartbeat to be there, so that nothing overwrites the evidence before the engine has read it.
+//! A backup lacks this node's latest heartbeats. Every transaction therefore requires the last
+//! confirmed heartbeat to be there, so that nothing overwrites the evidence before the engine has
+//! read it.
 
 use std::sync::Mutex;
 
@@ -26,11 +27,13 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    /// Returns the condition that etcd still has this heartbeat or a later one, and a request for its key.
+    /// Returns the condition that etcd still has this heartbeat or a later one, and a request for
+    /// its key.
     pub(super) fn condition(&self) -> (Json, Json) {
         let key = base64(self.key.as_bytes());
         let before = self.revision.saturating_sub(1).to_string();
-        let condition = json!({ "key": key, "target": "MOD", "result": "GREATER", "mod_revision": before });
+        let condition =
+            json!({ "key": key, "target": "MOD", "result": "GREATER", "mod_revision": before });
 
         (condition, json!({ "request_range": { "key": key } }))
     }
@@ -50,7 +53,8 @@ impl LastBeat {
     ) -> Option<Witness> {
         let deletes = |witness: &Witness| {
             let mut writes = transaction.writes.iter();
-            writes.any(|write| matches!(write, Write::Delete(key) if prefix.key(key) == witness.key))
+            writes
+                .any(|write| matches!(write, Write::Delete(key) if prefix.key(key) == witness.key))
         };
 
         let mut last = self.0.locked();
@@ -59,7 +63,13 @@ impl LastBeat {
     }
 
     /// Notes that a heartbeat was written at etcd's own `revision`.
-    pub(super) fn note(&self, prefix: &Prefix, offset: RevisionOffset, beat: &Transaction, revision: u64) {
+    pub(super) fn note(
+        &self,
+        prefix: &Prefix,
+        offset: RevisionOffset,
+        beat: &Transaction,
+        revision: u64,
+    ) {
         let Some(Write::Put(key @ Key::Beat(_), _)) = beat.writes.first() else { return };
 
         let mut last = self.0.locked();
@@ -70,7 +80,9 @@ impl LastBeat {
 
     /// Returns whether a transaction failed because etcd lacks the heartbeat that it required.
     pub(super) fn explains(&self, witness: Option<&Witness>, response: &TxnResponse) -> bool {
-        let (Some(witness), Some(found)) = (witness, response.responses.first()) else { return false };
+        let (Some(witness), Some(found)) = (witness, response.responses.first()) else {
+            return false;
+        };
         if response.succeeded {
             return false;
         }
@@ -78,7 +90,8 @@ impl LastBeat {
         let revision = found["response_range"]["kvs"][0]["mod_revision"].as_str();
         match revision.and_then(|revision| revision.parse::<u64>().ok()) {
             Some(revision) => revision < witness.revision,
-            // An operator has deleted the key, so the transaction's own conditions decide from now on.
+            // An operator has deleted the key, so the transaction's own conditions decide from now
+            // on.
             None => {
                 self.0.locked().take();
                 true
@@ -86,11 +99,13 @@ impl LastBeat {
         }
     }
 
-    /// Hands the question over to the engine, which judges every read. Returns whether the heartbeat is
-    /// older in that read, where `revision_of` looks it up.
+    /// Hands the question over to the engine, which judges every read. Returns whether the
+    /// heartbeat is older in that read, where `revision_of` looks it up.
     pub(super) fn end_with_read(&self, revision_of: impl Fn(&[u8]) -> Option<u64>) -> bool {
         let witness = self.0.locked().take();
-        witness.is_some_and(|it| revision_of(it.key.as_bytes()).is_some_and(|found| found < it.revision))
+        witness.is_some_and(|it| {
+            revision_of(it.key.as_bytes()).is_some_and(|found| found < it.revision)
+        })
     }
 }
 
@@ -105,8 +120,8 @@ impl Etcd {
         self.0.common.base().unwrap_or_default().add
     }
 
-    /// Sets the keys and values that the next confirmation of a restore writes. No node can act on the
-    /// restored state before they are there.
+    /// Sets the keys and values that the next confirmation of a restore writes. No node can act on
+    /// the restored state before they are there.
     pub(crate) fn carry_over(&self, mut entries: Vec<(String, String)>) {
         entries.truncate(MAX_CARRIED);
         *self.0.carried.locked() = entries;

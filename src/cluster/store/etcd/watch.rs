@@ -1,5 +1,5 @@
-//! Watches the cluster state through a stream from one member, and switches to another member when that one
-//! fails.
+//! Watches the cluster state through a stream from one member, and switches to another member when
+//! that one fails.
 //!
 //! A member that is cut off from the others keeps the stream open but sends nothing, so silence is
 //! investigated. The watch resumes on the next member in two cases:
@@ -7,8 +7,9 @@
 //! * A write of this client is not reported within two heartbeat intervals.
 //! * The store's revision, queried through any member, has advanced.
 //!
-//! If the revision has gone *backward* (a restore from a backup), the watch reports a gap. So it does if the
-//! [`RevisionOffset`] has changed, because all earlier revisions then have different numbers.
+//! If the revision has gone *backward* (a restore from a backup), the watch reports a gap. So it
+//! does if the [`RevisionOffset`] has changed, because all earlier revisions then have different
+//! numbers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,8 +27,8 @@ use super::member::Member;
 use crate::cluster::store::Watched;
 use crate::util::sort::StableSort;
 
-/// The first delay before another member is tried. It doubles up to [`MAX_RETRY_DELAY`] as long as no change
-/// arrives.
+/// The first delay before another member is tried. It doubles up to [`MAX_RETRY_DELAY`] as long as
+/// no change arrives.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The longest delay between two attempts.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -47,8 +48,8 @@ enum StreamEnd {
     Fault(MemberFault),
 }
 
-/// Sends all changes after the revision `after` to `news`, until the receiver is dropped or changes are
-/// missed. With `part`, only that range of keys is watched, and silence is normal.
+/// Sends all changes after the revision `after` to `news`, until the receiver is dropped or changes
+/// are missed. With `part`, only that range of keys is watched, and silence is normal.
 pub(super) async fn run(
     shared: Arc<Shared>,
     after: u64,
@@ -94,7 +95,11 @@ pub(super) async fn run(
             }
         }
 
-        pause = if last_forwarded > before { MIN_RETRY_DELAY } else { (pause * 2).min(MAX_RETRY_DELAY) };
+        pause = if last_forwarded > before {
+            MIN_RETRY_DELAY
+        } else {
+            (pause * 2).min(MAX_RETRY_DELAY)
+        };
         tokio::select! {
             () = sleep(pause) => {}
             () = news.closed() => return,
@@ -102,8 +107,8 @@ pub(super) async fn run(
     }
 }
 
-/// Forwards the watch stream of one member until it ends. `last_forwarded` is the last etcd revision that was
-/// delivered.
+/// Forwards the watch stream of one member until it ends. `last_forwarded` is the last etcd
+/// revision that was delivered.
 async fn follow(
     shared: &Arc<Shared>,
     member: &Arc<Member>,
@@ -129,8 +134,8 @@ async fn follow(
     let mut heard = Instant::now();
     let mut look = heard + lag;
     let mut asked = heard;
-    // The highest revision that this client had written at the previous check. It must have been delivered by
-    // the next one.
+    // The highest revision that this client had written at the previous check. It must have been
+    // delivered by the next one.
     let mut owed = 0;
 
     loop {
@@ -152,7 +157,8 @@ async fn follow(
                         Ok(now) if now.header.revision > *last_forwarded => {
                             return StreamEnd::Fault(MemberFault::unreachable(false, "its watch is silent although the revision has advanced"));
                         }
-                        // There is no change, or no member responds, so switching members would not help.
+                        // There is no change, or no member responds, so switching members would not
+                        // help.
                         Ok(_) | Err(_) => {}
                     }
                 }
@@ -168,7 +174,9 @@ async fn follow(
                     format!("its watch was interrupted: {error}"),
                 ));
             }
-            None => return StreamEnd::Fault(MemberFault::unreachable(false, "its watch was closed")),
+            None => {
+                return StreamEnd::Fault(MemberFault::unreachable(false, "its watch was closed"));
+            }
         };
         rest.extend_from_slice(&data);
 
@@ -179,9 +187,14 @@ async fn follow(
                     return StreamEnd::Fault(MemberFault::refused(false, problem.describe()));
                 }
                 Ok(WatchLine { result: Some(batch), .. }) => {
-                    if let Some(end) =
-                        deliver_batch(shared, member, batch, &mut split, (base, &mut *last_forwarded), news)
-                    {
+                    if let Some(end) = deliver_batch(
+                        shared,
+                        member,
+                        batch,
+                        &mut split,
+                        (base, &mut *last_forwarded),
+                        news,
+                    ) {
                         return end;
                     }
                 }
@@ -206,8 +219,8 @@ async fn follow(
     }
 }
 
-/// Delivers one batch, a complete revision at a time. `split` collects the changes of a revision that the
-/// server sent in fragments.
+/// Delivers one batch, a complete revision at a time. `split` collects the changes of a revision
+/// that the server sent in fragments.
 fn deliver_batch(
     shared: &Shared,
     member: &Member,
@@ -224,8 +237,12 @@ fn deliver_batch(
     }
     if batch.canceled {
         member.forget_login();
-        let why = if batch.cancel_reason.is_empty() { "no reason given" } else { &batch.cancel_reason };
-        return Some(StreamEnd::Fault(MemberFault::refused(false, format!("it cancelled the watch: {why}"))));
+        let why =
+            if batch.cancel_reason.is_empty() { "no reason given" } else { &batch.cancel_reason };
+        return Some(StreamEnd::Fault(MemberFault::refused(
+            false,
+            format!("it cancelled the watch: {why}"),
+        )));
     }
 
     split.extend(batch.events);

@@ -30,8 +30,8 @@ const MAX_SYNCED_SINGLY: usize = 200;
 /// It makes the hidden names of this process unique.
 static NEXT_NUMBER: AtomicUsize = AtomicUsize::new(0);
 
-/// The files that have been put in place. The replaced ones stay under hidden names until this is dropped, so
-/// that they can be brought back.
+/// The files that have been put in place. The replaced ones stay under hidden names until this is
+/// dropped, so that they can be brought back.
 #[derive(Default)]
 pub(in crate::control::hosts) struct Exchanged {
     /// They are opened for each use, because there may be more of them than descriptors.
@@ -59,7 +59,11 @@ impl Exchanged {
 
             let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
             let hidden = OsString::from(format!("{STAGING_PREFIX}{}-{number}", std::process::id()));
-            self.pairs.push(Pair { directory: above.into(), name: own_name.into(), hidden: hidden.clone() });
+            self.pairs.push(Pair {
+                directory: above.into(),
+                name: own_name.into(),
+                hidden: hidden.clone(),
+            });
 
             let writer = Writer { replacement, above: directory.metadata() };
             if replacement.wanted.directories.contains_key(name) {
@@ -84,8 +88,9 @@ impl Exchanged {
         directory.require_changeable()?;
 
         let is_abandoned = |name: &&OsString| {
-            let pid =
-                name.to_str().and_then(|it| it.strip_prefix(STAGING_PREFIX)?.split_once('-')?.0.parse().ok());
+            let pid = name
+                .to_str()
+                .and_then(|it| it.strip_prefix(STAGING_PREFIX)?.split_once('-')?.0.parse().ok());
             pid.is_some_and(|pid| kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH))
         };
         if self.directories.insert(path.to_owned()) {
@@ -103,9 +108,11 @@ impl Exchanged {
             }
         }
 
-        // Some network file systems cannot sync a directory, because their server makes each change itself.
+        // Some network file systems cannot sync a directory, because their server makes each change
+        // itself.
         for directory in self.directories.iter().filter_map(|path| open_changeable(path).ok()) {
-            let _ = open_directory(directory.as_fd(), Path::new(".")).and_then(|file| file.sync_all());
+            let _ =
+                open_directory(directory.as_fd(), Path::new(".")).and_then(|file| file.sync_all());
         }
         Ok(())
     }
@@ -156,8 +163,8 @@ fn open_changeable(path: &Path) -> io::Result<Directory> {
     directory.require_changeable().map(|()| directory)
 }
 
-/// Renames a file or a directory. overlayfs cannot rename a directory of a lower layer, so such a directory is
-/// created again and its entries are moved. After a failure, they are moved back.
+/// Renames a file or a directory. overlayfs cannot rename a directory of a lower layer, so such a
+/// directory is created again and its entries are moved. After a failure, they are moved back.
 fn move_entry(from: &impl AsFd, name: &OsStr, to: &impl AsFd, new_name: &OsStr) -> io::Result<()> {
     let (from, to) = (from.as_fd(), to.as_fd());
     match renameat(from, name, to, new_name) {
@@ -203,7 +210,8 @@ fn require_private(directory: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file or a directory without following a link. After a failure, a later copy tries again.
+/// Removes a file or a directory without following a link. After a failure, a later copy tries
+/// again.
 fn remove(directory: &Directory, name: &OsStr) {
     let path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_fd().as_raw_fd())).join(name);
     let _ = directory.remove(name).or_else(|_| fs::remove_dir_all(path));
@@ -222,8 +230,8 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Writes the directory `name` of the listing as `hidden`. No other account can enter it until it is
-    /// complete, so the paths inside it are safe.
+    /// Writes the directory `name` of the listing as `hidden`. No other account can enter it until
+    /// it is complete, so the paths inside it are safe.
     fn directory(&self, above: &Directory, hidden: &OsStr, name: &Path) -> io::Result<()> {
         mkdirat(above, hidden, Mode::S_IRWXU)?;
         let top = open_directory(above.as_fd(), hidden.as_ref())?;
@@ -231,7 +239,8 @@ impl Writer<'_> {
 
         let wanted = &self.replacement.wanted;
         let from_here = (Bound::Included(name), Bound::Unbounded);
-        let inside = |full: &Path| full.strip_prefix(name).ok().map(|rest| Path::new(".").join(rest));
+        let inside =
+            |full: &Path| full.strip_prefix(name).ok().map(|rest| Path::new(".").join(rest));
         let directories = wanted.directories.range::<Path, _>(from_here);
         let directories: Vec<_> =
             directories.map_while(|(it, mode)| Some((inside(it)?, it, *mode))).collect();
@@ -265,8 +274,8 @@ impl Writer<'_> {
         self.hand_over(&file, name, mode).map(|()| file)
     }
 
-    /// Sets the mode, and the owner of what is replaced or else of the nearest directory. A kept file gets
-    /// its own attributes back.
+    /// Sets the mode, and the owner of what is replaced or else of the nearest directory. A kept
+    /// file gets its own attributes back.
     fn hand_over(&self, file: &File, name: &Path, mode: u32) -> io::Result<()> {
         if let Some(attributes) = self.replacement.wanted.attributes.get(name) {
             return attributes.restore(file);

@@ -25,7 +25,8 @@ use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::fnv1a;
 
-/// How many states of a path are kept. A copy adds one, or two if the files have changed on this host.
+/// How many states of a path are kept. A copy adds one, or two if the files have changed on this
+/// host.
 const COUNT: usize = 10;
 
 /// The earlier states of one named path.
@@ -71,8 +72,8 @@ impl Kept {
         Some((stored.listing, stored.left_out.iter().map(|path| to_path(path)).collect()))
     }
 
-    /// Returns those of a revision's `files` that a kept state has, if they include all `needed` ones. The state
-    /// with the revision's `digest` is tried first.
+    /// Returns those of a revision's `files` that a kept state has, if they include all `needed`
+    /// ones. The state with the revision's `digest` is tried first.
     pub(in crate::control::hosts) fn find(
         &self,
         digest: u64,
@@ -82,18 +83,22 @@ impl Kept {
         let mut states = [self.file(digest)].into_iter().chain(self.states().ok()?);
         let mut found = states.find_map(|state| {
             let mut listing = Stored::read(&state)?.listing;
-            listing.files.retain(|name, (mode, hash)| files.get(name) == Some(&Checksum::new(*mode, *hash)));
+            listing
+                .files
+                .retain(|name, (mode, hash)| files.get(name) == Some(&Checksum::new(*mode, *hash)));
             needed.iter().all(|name| listing.files.contains_key(*name)).then_some(listing)
         })?;
 
-        // A state as it was sent has no attributes. They are in the state that the next copy has replaced.
+        // A state as it was sent has no attributes. They are in the state that the next copy has
+        // replaced.
         for state in self.states().ok()? {
             if needed.iter().all(|name| found.attributes.contains_key(*name)) {
                 break;
             }
             let Some(Stored { listing, .. }) = Stored::read(&state) else { continue };
             for (name, attributes) in listing.attributes {
-                let checksum = listing.files.get(&name).map(|(mode, hash)| Checksum::new(*mode, *hash));
+                let checksum =
+                    listing.files.get(&name).map(|(mode, hash)| Checksum::new(*mode, *hash));
                 if checksum.as_ref() == files.get(&name) {
                     found.attributes.entry(name).or_insert(attributes);
                 }
@@ -118,8 +123,11 @@ impl Kept {
         left_out: &BTreeSet<PathBuf>,
     ) -> io::Result<()> {
         let attributes = std::mem::take(&mut listing.attributes);
-        let stored =
-            Stored { listing, attributes, left_out: left_out.iter().map(|path| from_path(path)).collect() };
+        let stored = Stored {
+            listing,
+            attributes,
+            left_out: left_out.iter().map(|path| from_path(path)).collect(),
+        };
         atomic_file::create_directory(&self.0, 0o700)?;
         atomic_file::replace(&self.file(digest), serde_json::to_vec(&stored)?, PRIVATE)?;
 
@@ -140,7 +148,8 @@ impl Kept {
         names.extend(listing.names().cloned());
         atomic_file::replace(&self.0.join("copied"), serde_json::to_vec(&names)?, PRIVATE)?;
 
-        let modes: BTreeMap<_, _> = listing.files.iter().map(|(name, (mode, _))| (name, mode)).collect_map();
+        let modes: BTreeMap<_, _> =
+            listing.files.iter().map(|(name, (mode, _))| (name, mode)).collect_map();
         atomic_file::replace(&self.0.join("modes"), serde_json::to_vec(&modes)?, PRIVATE)
     }
 }

@@ -1,9 +1,11 @@
 //! Takes the paths in the key `files` to another host.
 //!
 //! 1. The operator's machine reads each path into a [`Listing`], which travels in the bundle.
-//! 2. The host compares the listing with its disk (`replacement.rs`). Its own data is never touched.
+//! 2. The host compares the listing with its disk (`replacement.rs`). Its own data is never
+//!    touched.
 //! 3. It keeps the present and the new files for a rollback (`kept.rs`).
-//! 4. It writes all new files under hidden names, and only then renames them into place (`exchange.rs`).
+//! 4. It writes all new files under hidden names, and only then renames them into place
+//!    (`exchange.rs`).
 
 mod exchange;
 mod kept;
@@ -68,7 +70,8 @@ struct Scan {
 }
 
 impl Scan {
-    /// Lists `root`, with the contents of the files that `is_loaded` accepts. `total` adds up their sizes.
+    /// Lists `root`, with the contents of the files that `is_loaded` accepts. `total` adds up their
+    /// sizes.
     fn of(
         root: &Path,
         left_out: &LeftOut,
@@ -82,7 +85,11 @@ impl Scan {
             match found {
                 Found::File(entry, about) => {
                     let size = usize::try_from(about.len()).unwrap_or(usize::MAX);
-                    if is_loaded(name) { COPY_SIZE.add(total, size) } else { COPY_SIZE.check(size) }?;
+                    if is_loaded(name) {
+                        COPY_SIZE.add(total, size)
+                    } else {
+                        COPY_SIZE.check(size)
+                    }?;
 
                     let mut bytes = Vec::with_capacity(size.min(FILE_SIZE.max));
                     let file = entry.open_to_read(Accept::Regular)?;
@@ -90,9 +97,13 @@ impl Scan {
                         scan.listing.attributes.insert(name.into(), Attributes::of(&file)?);
                     }
                     file.take(about.len()).read_to_end(&mut bytes)?;
-                    scan.listing.files.insert(name.into(), (about.mode() & 0o777, hash_contents(&bytes)));
+                    scan.listing
+                        .files
+                        .insert(name.into(), (about.mode() & 0o777, hash_contents(&bytes)));
                     scan.about.insert(name.into(), about.clone());
-                    contents.extend(is_loaded(name).then(|| (name.into(), Base64::encode_string(&bytes))));
+                    contents.extend(
+                        is_loaded(name).then(|| (name.into(), Base64::encode_string(&bytes))),
+                    );
                 }
                 Found::Directory { about, is_link } => {
                     // Its owner must be able to replace it later.
@@ -111,8 +122,13 @@ impl Scan {
 }
 
 impl Listing {
-    /// Reads a named path. Returns `None` if it does not exist. `total` adds up the sizes of a tree's files.
-    pub(super) fn read(root: &Path, left_out: &LeftOut, total: &mut usize) -> io::Result<Option<Listing>> {
+    /// Reads a named path. Returns `None` if it does not exist. `total` adds up the sizes of a
+    /// tree's files.
+    pub(super) fn read(
+        root: &Path,
+        left_out: &LeftOut,
+        total: &mut usize,
+    ) -> io::Result<Option<Listing>> {
         let mut listing = Scan::of(root, left_out, &|_| true, total)?.listing;
         listing.attributes.clear();
         listing.check_names()?;
@@ -147,7 +163,9 @@ impl Listing {
                 && name.parent().is_none_or(|above| self.directories.contains_key(above))
         };
         match self.names().find(|name| !is_valid(name)) {
-            Some(name) => Err(io::Error::other(format!("{} is not a plain name in UTF-8", name.display()))),
+            Some(name) => {
+                Err(io::Error::other(format!("{} is not a plain name in UTF-8", name.display())))
+            }
             None => Ok(()),
         }
     }

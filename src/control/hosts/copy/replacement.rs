@@ -1,7 +1,7 @@
 //! Decides how a named path on this host becomes what a listing says.
 //!
-//! Only the files that differ are replaced. The others, and the directories that stay, are not touched, so
-//! they keep their owners, modes, capabilities and other attributes.
+//! Only the files that differ are replaced. The others, and the directories that stay, are not
+//! touched, so they keep their owners, modes, capabilities and other attributes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
@@ -52,10 +52,11 @@ fn within<'s>(paths: &'s BTreeSet<PathBuf>, top: &'s Path) -> impl Iterator<Item
     from_top.take_while(move |path| path.starts_with(top))
 }
 
-/// Returns `path` without symbolic links. Fails if another account's link leads to a place where that account
-/// may not write.
+/// Returns `path` without symbolic links. Fails if another account's link leads to a place where
+/// that account may not write.
 fn resolve_for_writing(path: &Path) -> io::Result<PathBuf> {
-    if let Some(file) = safe_path::resolve(path).ok().filter(|it| it.metadata().is_ok_and(Metadata::is_file))
+    if let Some(file) =
+        safe_path::resolve(path).ok().filter(|it| it.metadata().is_ok_and(Metadata::is_file))
     {
         return file.directory().require_changeable().map(|()| file.path());
     }
@@ -87,7 +88,8 @@ impl Replacement {
         let mut present = Scan::of(named, left_out, &|_| false, &mut 0)?;
 
         // Data that does not exist yet may appear at any time.
-        let expected = within(&left_out.paths, &root).filter_map(|path| path.strip_prefix(&root).ok());
+        let expected =
+            within(&left_out.paths, &root).filter_map(|path| path.strip_prefix(&root).ok());
         present.others.extend(expected.filter(|name| name.parent().is_some()).map(Path::to_owned));
         let mut wanted = listing.clone();
         wanted.retain(&|name| !name.ancestors().any(|above| present.others.contains(above)));
@@ -100,31 +102,37 @@ impl Replacement {
                 && removable.is_none_or(|removable| within(removable, name).next().is_some());
             !wanted.has(name) && !is_own
         };
-        let foreign: BTreeSet<PathBuf> = present.listing.names().filter(is_foreign).cloned().collect();
+        let foreign: BTreeSet<PathBuf> =
+            present.listing.names().filter(is_foreign).cloned().collect();
         present.others.extend(foreign.iter().cloned());
 
         let mut result = wanted.clone();
         let staying = present.listing.files.iter().filter(|(name, _)| foreign.contains(*name));
         result.files.extend(staying.map(|(name, file)| (name.clone(), *file)));
 
-        // A mode that differs is this host's choice, unless the sender has changed it since the last copy.
+        // A mode that differs is this host's choice, unless the sender has changed it since the
+        // last copy.
         let sent_modes = if removable.is_none() { kept.sent_modes() } else { BTreeMap::new() };
-        let differs = |name: &&PathBuf| match (present.listing.files.get(*name), wanted.files.get(*name)) {
-            _ if foreign.contains(*name) => false,
-            (Some(&(old_mode, old)), Some(&(mode, new))) => {
-                let has_new_mode =
-                    old_mode != mode && sent_modes.get(*name).is_some_and(|sent| *sent != mode);
-                old != new || (old_mode ^ mode) & 0o100 != 0 || has_new_mode
-            }
-            (None, None) if present.listing.has(name) => {
-                !wanted.has(name) && within(&present.others, name).next().is_none()
-            }
-            _ => true,
-        };
+        let differs =
+            |name: &&PathBuf| match (present.listing.files.get(*name), wanted.files.get(*name)) {
+                _ if foreign.contains(*name) => false,
+                (Some(&(old_mode, old)), Some(&(mode, new))) => {
+                    let has_new_mode =
+                        old_mode != mode && sent_modes.get(*name).is_some_and(|sent| *sent != mode);
+                    old != new || (old_mode ^ mode) & 0o100 != 0 || has_new_mode
+                }
+                (None, None) if present.listing.has(name) => {
+                    !wanted.has(name) && within(&present.others, name).next().is_none()
+                }
+                _ => true,
+            };
         let changed: BTreeSet<PathBuf> =
             present.listing.names().chain(wanted.names()).filter(differs).cloned().collect();
 
-        let own = present.about.iter().filter(|(name, about)| about.is_file() && !foreign.contains(*name));
+        let own = present
+            .about
+            .iter()
+            .filter(|(name, about)| about.is_file() && !foreign.contains(*name));
         let size: u64 = own.filter(|_| !changed.is_empty()).map(|(_, about)| about.len()).sum();
         COPY_SIZE.check(usize::try_from(size).unwrap_or(usize::MAX))?;
 
@@ -154,7 +162,10 @@ impl Replacement {
         if !has_directory || !stays_directory || self.present.links.contains(name) {
             if has_directory && is_occupied {
                 let path = below(&self.root, name);
-                return Err(io::Error::other(format!("{} would be replaced, but has data", path.display())));
+                return Err(io::Error::other(format!(
+                    "{} would be replaced, but has data",
+                    path.display()
+                )));
             }
             steps.push(name.to_owned());
             return Ok(());
@@ -188,15 +199,19 @@ impl Replacement {
             }
         };
 
-        let replaced_links = links.iter().filter(|link| within(&self.changed, link).next().is_some());
+        let replaced_links =
+            links.iter().filter(|link| within(&self.changed, link).next().is_some());
         let names: BTreeSet<&PathBuf> = self.changed.iter().chain(replaced_links).collect();
         let mut lines: Vec<String> = names.into_iter().filter_map(line).collect();
         let more = lines.split_off(lines.len().min(MAX_LISTED)).len();
-        lines.extend((more > 0).then(|| format!("change {more} more files in {}", self.root.display())));
+        lines.extend(
+            (more > 0).then(|| format!("change {more} more files in {}", self.root.display())),
+        );
         lines
     }
 
-    /// Keeps the present files for a rollback. The new ones are kept too, because a service may alter them.
+    /// Keeps the present files for a rollback. The new ones are kept too, because a service may
+    /// alter them.
     fn keep(&self) -> io::Result<()> {
         let is_own = |name: &Path| !self.foreign.contains(name);
         let mut listing = Scan::of(&self.named, &self.left_out, &is_own, &mut 0)?.listing;
@@ -222,7 +237,9 @@ pub(in crate::control::hosts) struct Replacements(Vec<(Replacement, Vec<PathBuf>
 
 impl Replacements {
     /// Plans the steps.
-    pub(in crate::control::hosts) fn plan(mut all: Vec<Replacement>) -> Result<Replacements, Problem> {
+    pub(in crate::control::hosts) fn plan(
+        mut all: Vec<Replacement>,
+    ) -> Result<Replacements, Problem> {
         let mut planned: Vec<(Replacement, Vec<PathBuf>)> = Vec::new();
         while let Some(outermost) = (0..all.len()).min_by_key(|at| all[*at].root.iter().count()) {
             let next = all.swap_remove(outermost);
@@ -235,7 +252,8 @@ impl Replacements {
 
             let mut steps = Vec::new();
             if !next.changed.is_empty() {
-                next.add_steps(Path::new(""), &mut steps).map_err(|it| cannot_write(&next.root, &it))?;
+                next.add_steps(Path::new(""), &mut steps)
+                    .map_err(|it| cannot_write(&next.root, &it))?;
             }
             planned.push((next, steps));
         }
@@ -248,7 +266,9 @@ impl Replacements {
 
     /// Returns the paths without symbolic links that are each renamed.
     pub(in crate::control::hosts) fn targets(&self) -> Vec<PathBuf> {
-        self.changing().flat_map(|(one, steps)| steps.iter().map(|name| below(&one.root, name))).collect()
+        self.changing()
+            .flat_map(|(one, steps)| steps.iter().map(|name| below(&one.root, name)))
+            .collect()
     }
 
     pub(in crate::control::hosts) fn describe(&self) -> Vec<String> {
@@ -285,9 +305,16 @@ impl Replacements {
         let mut all = Vec::new();
         for (named, digest) in digests {
             // Nothing is kept of files that were never replaced.
-            let Some((listing, left_out)) = Kept::of(tree_file, named).read(*digest) else { continue };
-            let compared =
-                Replacement::compare(tree_file, named, &listing, &Arc::new(LeftOut::new(left_out)), None);
+            let Some((listing, left_out)) = Kept::of(tree_file, named).read(*digest) else {
+                continue;
+            };
+            let compared = Replacement::compare(
+                tree_file,
+                named,
+                &listing,
+                &Arc::new(LeftOut::new(left_out)),
+                None,
+            );
             all.push(compared.map_err(|error| cannot_write(named, &error))?);
         }
         Replacements::plan(all)?.carry_out().map(drop)

@@ -10,7 +10,8 @@ impl Engine {
         let keys = ApplyToken::default();
         let order = self.plan_round(root, &keys, None);
 
-        // Only a supervisor with an outdated process has got its part, and a one-shot has no process.
+        // Only a supervisor with an outdated process has got its part, and a one-shot has no
+        // process.
         for member in order.members.iter().filter(|it| it.is_oneshot && it.was_queued) {
             let supervisor = self.paths[member.path].parent;
             if self.must_hold_part(&order, supervisor)

@@ -42,16 +42,19 @@ struct Search<'a> {
     rolls: BTreeSet<usize>,
     /// The instances in a rolling restart that a one-shot waits for.
     awaited_rolls: BTreeSet<usize>,
-    /// The supervisors with an instance that can be busy, which also holds up their later rolling restarts.
+    /// The supervisors with an instance that can be busy, which also holds up their later rolling
+    /// restarts.
     guarded_supervisors: BTreeSet<PathId>,
-    /// Whether a one-shot waits for the rolling restarts of those if they are only listed before it.
+    /// Whether a one-shot waits for the rolling restarts of those if they are only listed before
+    /// it.
     awaits_guarded_rolls: bool,
     /// Whether a service follows a one-shot that waits for a rolling restart.
     has_service_behind_roll: bool,
 }
 
 impl Engine {
-    /// Orders the work that brings a running tree to its new plan. It replaces the order of an earlier apply.
+    /// Orders the work that brings a running tree to its new plan. It replaces the order of an
+    /// earlier apply.
     pub(crate) fn order_apply(&mut self, root: ChildIndex, keys: &ApplyToken) {
         self.take_apply_order(self.child[root].path);
         let order = self.plan_round(root, keys, None);
@@ -62,7 +65,9 @@ impl Engine {
 
     /// Puts the order of a round into effect.
     pub(super) fn follow_order(&mut self, mut order: ApplyOrder) {
-        order.ever_awaited.extend(order.awaited.iter().map(|&position| order.members[position].path));
+        order
+            .ever_awaited
+            .extend(order.awaited.iter().map(|&position| order.members[position].path));
         self.apply_orders.push(order);
     }
 
@@ -137,7 +142,8 @@ impl Search<'_> {
     /// is behind a rolling restart, as `is_behind` says of the supervisor.
     fn add_below(&mut self, supervisor: ChildIndex, item: &ChildSpec, is_behind: bool) -> bool {
         let engine = self.engine;
-        let (Some(node_index), Some(new)) = (engine.child[supervisor].sub, item.supervisor()) else {
+        let (Some(node_index), Some(new)) = (engine.child[supervisor].sub, item.supervisor())
+        else {
             return false;
         };
         if !matches!(engine.nodes[node_index].phase, Phase::Starting | Phase::Running) {
@@ -157,7 +163,8 @@ impl Search<'_> {
         let left_over: Vec<ChildIndex> = engine.children(node_index).filter(is_left_over).collect();
         for child_index in left_over.into_iter().chain(difference.changed) {
             let reason = work.get(&child_index).copied();
-            let Some(reason) = reason.or_else(|| self.other_work_of(child_index, &new.items[0])) else {
+            let Some(reason) = reason.or_else(|| self.other_work_of(child_index, &new.items[0]))
+            else {
                 continue;
             };
             let old = &engine.nodes[node_index].sup.items[0];
@@ -184,7 +191,8 @@ impl Search<'_> {
                 engine.children_to_roll(node_index, new, &difference.changed)
             };
 
-        let earlier = engine.nodes[node_index].pending_swap().into_iter().flat_map(|swap| &swap.to_start);
+        let earlier =
+            engine.nodes[node_index].pending_swap().into_iter().flat_map(|swap| &swap.to_start);
         let mut work: HashMap<ChildIndex, Work> = earlier.map(|&it| (it, Work::Due)).collect();
         work.extend(difference.along.iter().map(|&(it, with)| (it, Work::Along(with))));
 
@@ -193,28 +201,33 @@ impl Search<'_> {
         let followed: HashSet<&str> =
             new.items.iter().flat_map(|it| it.restart_with()).map(|id| &**id).collect();
         for &child_index in &difference.changed {
-            let has_siblings =
-                causes.contains(&child_index) || followed.contains(&*engine.child[child_index].item.id);
+            let has_siblings = causes.contains(&child_index)
+                || followed.contains(&*engine.child[child_index].item.id);
             work.insert(child_index, if has_siblings { Work::WithSiblings } else { Work::Changed });
         }
 
-        // A service that can be busy is known to be idle only now, so its stop must not be postponed.
+        // A service that can be busy is known to be idle only now, so its stop must not be
+        // postponed.
         let alone = difference.changed.iter().map(|&it| (it, it));
-        let guarded = difference.along.iter().copied().chain(alone).filter(|&(it, _)| self.is_guarded(it));
+        let guarded =
+            difference.along.iter().copied().chain(alone).filter(|&(it, _)| self.is_guarded(it));
         work.extend(guarded.map(|(_, changed)| (changed, Work::Due)));
 
         work.extend(rolling.into_iter().map(|it| (it, Work::Rolling)));
         work
     }
 
-    /// Returns whether the embedder guards this child, or a service below it, because it can be busy.
+    /// Returns whether the embedder guards this child, or a service below it, because it can be
+    /// busy.
     fn is_guarded(&self, child_index: ChildIndex) -> bool {
         let child = &self.engine.child[child_index];
-        let mut below = child.sub.into_iter().flat_map(|node_index| self.engine.children(node_index));
+        let mut below =
+            child.sub.into_iter().flat_map(|node_index| self.engine.children(node_index));
         self.engine.roll_guards.contains(&child.generation) || below.any(|it| self.is_guarded(it))
     }
 
-    /// Adds the members in and below the planned children of a supervisor, each after those that it follows.
+    /// Adds the members in and below the planned children of a supervisor, each after those that it
+    /// follows.
     fn add_children(
         &mut self,
         node_index: NodeIndex,
@@ -226,12 +239,15 @@ impl Search<'_> {
         let engine = self.engine;
         let node = &engine.nodes[node_index];
         let removed: HashSet<&ChildIndex> = removed.iter().collect();
-        let known: HashMap<&str, &ChildSpec> = node.sup.items.iter().map(|it| (&*it.id, &**it)).collect();
+        let known: HashMap<&str, &ChildSpec> =
+            node.sup.items.iter().map(|it| (&*it.id, &**it)).collect();
 
         let is_listed = new.order == Order::Listed;
-        let listed = if new.strategy == Strategy::OneForOne { Relation::Listed } else { Relation::Needs };
+        let listed =
+            if new.strategy == Strategy::OneForOne { Relation::Listed } else { Relation::Needs };
         let span = |positions, relation| Span { positions, supervisor: node.path, relation };
-        let sequence = if is_listed { (0..new.items.len()).collect() } else { start_order(&new.items) };
+        let sequence =
+            if is_listed { (0..new.items.len()).collect() } else { start_order(&new.items) };
         let first = self.order.members.len();
         let mut has_any_behind = false;
         // For each child so far: its path, its members, and whether it is behind a rolling restart.
@@ -250,7 +266,9 @@ impl Search<'_> {
                 for (ids, relation) in
                     [(&*item.after, Relation::Needs), (item.optional_after(), Relation::Optional)]
                 {
-                    for (other, positions, is_other_behind) in ids.iter().filter_map(|id| added.get(&**id)) {
+                    for (other, positions, is_other_behind) in
+                        ids.iter().filter_map(|id| added.get(&**id))
+                    {
                         earlier.push(span(positions.clone(), relation));
                         is_behind |= is_other_behind;
                         if relation == Relation::Needs {
@@ -268,7 +286,8 @@ impl Search<'_> {
                 Some(it) => work.get(&it).copied().or_else(|| self.other_work_of(it, item)),
                 None => {
                     let old = known.get(&*item.id);
-                    let stays_dropped = old.is_some_and(|old| engine.stays_dropped(node_index, old, item));
+                    let stays_dropped =
+                        old.is_some_and(|old| engine.stays_dropped(node_index, old, item));
                     (!stays_dropped && !engine.paths.is_held(path)).then_some(Work::Due)
                 }
             };
@@ -282,7 +301,11 @@ impl Search<'_> {
             let own = begin..self.order.members.len();
             if !own.is_empty() {
                 for other in needed {
-                    self.order.later.entry(other).or_default().push(span(own.clone(), Relation::Needs));
+                    self.order
+                        .later
+                        .entry(other)
+                        .or_default()
+                        .push(span(own.clone(), Relation::Needs));
                 }
                 if !earlier.is_empty() {
                     self.order.earlier.insert(path, earlier);
@@ -303,15 +326,17 @@ impl Search<'_> {
         has_any_behind
     }
 
-    /// Returns whether the previous round has ended before its start at this path was ready or had failed. The
-    /// trials do not show all such starts: a supervisor that restarts as a whole has none.
+    /// Returns whether the previous round has ended before its start at this path was ready or had
+    /// failed. The trials do not show all such starts: a supervisor that restarts as a whole
+    /// has none.
     fn is_left_over(&self, path: PathId) -> bool {
-        self.previous_round
-            .is_some_and(|round| round.positions.get(&path).is_some_and(|it| round.starts.all.contains(it)))
+        self.previous_round.is_some_and(|round| {
+            round.positions.get(&path).is_some_and(|it| round.starts.all.contains(it))
+        })
     }
 
-    /// Returns whether the supervisor of a child is already going to start it. A new daemon restores
-    /// such starts, but not the swap that would have put them on trial.
+    /// Returns whether the supervisor of a child is already going to start it. A new daemon
+    /// restores such starts, but not the swap that would have put them on trial.
     fn is_queued(&self, child_index: ChildIndex) -> bool {
         let child = &self.engine.child[child_index];
         child.state == ChildStatus::Waiting
@@ -324,7 +349,9 @@ impl Search<'_> {
         let is_unfinished = self.engine.is_unfinished(child.path) || self.is_left_over(child.path);
         match child.state {
             _ if self.is_queued(child_index) => Some(Work::Due),
-            ChildStatus::Starting | ChildStatus::Up { ready: false } if is_unfinished => Some(Work::UnderWay),
+            ChildStatus::Starting | ChildStatus::Up { ready: false } if is_unfinished => {
+                Some(Work::UnderWay)
+            }
             _ => self.engine.gains_autostart(child_index, item).then_some(Work::Due),
         }
     }
@@ -352,7 +379,14 @@ impl Search<'_> {
     }
 
     /// Adds a child that the apply starts. Returns whether it is behind a rolling restart.
-    fn add(&mut self, path: PathId, item: &ChildSpec, key: Key, work: Work, is_behind: bool) -> bool {
+    fn add(
+        &mut self,
+        path: PathId,
+        item: &ChildSpec,
+        key: Key,
+        work: Work,
+        is_behind: bool,
+    ) -> bool {
         let engine = self.engine;
         let history = engine.history_of(path);
         let is_job = item.worker().is_some_and(|worker| worker.job);
@@ -369,7 +403,8 @@ impl Search<'_> {
         };
         let is_under_way = work == Work::UnderWay;
         let is_behind_roll = !is_under_way && (is_oneshot && self.await_rolls() || is_behind);
-        self.has_service_behind_roll |= is_behind_roll && item.worker().is_none_or(|worker| !worker.oneshot);
+        self.has_service_behind_roll |=
+            is_behind_roll && item.worker().is_none_or(|worker| !worker.oneshot);
 
         let can_stay = state.is_ready_or_done() && self.can_stay(path, key, work, is_oneshot);
         let can_wait = match work {
@@ -398,8 +433,8 @@ impl Search<'_> {
             if is_guarded {
                 self.guarded_supervisors.insert(engine.paths[path].parent);
             }
-            let is_spared =
-                !self.awaits_guarded_rolls && self.guarded_supervisors.contains(&engine.paths[path].parent);
+            let is_spared = !self.awaits_guarded_rolls
+                && self.guarded_supervisors.contains(&engine.paths[path].parent);
             let rolls = if is_spared { &mut order.spared_rolls } else { &mut self.rolls };
             rolls.insert(position);
         }
@@ -452,11 +487,12 @@ impl Search<'_> {
         has_any
     }
 
-    /// Notes the rolling restarts that the current one-shot waits for. Returns whether it follows any
-    /// that a one-shot waits for.
+    /// Notes the rolling restarts that the current one-shot waits for. Returns whether it follows
+    /// any that a one-shot waits for.
     fn await_rolls(&mut self) -> bool {
         for span in &self.followed {
-            let spared = (span.relation != Relation::Listed).then_some(&mut self.order.spared_rolls);
+            let spared =
+                (span.relation != Relation::Listed).then_some(&mut self.order.spared_rolls);
             for rolls in spared.into_iter().chain([&mut self.rolls]) {
                 while let Some(&position) = rolls.range(span.positions.clone()).next() {
                     rolls.remove(&position);
@@ -464,10 +500,13 @@ impl Search<'_> {
                 }
             }
         }
-        self.followed.iter().any(|span| self.awaited_rolls.range(span.positions.clone()).next().is_some())
+        self.followed
+            .iter()
+            .any(|span| self.awaited_rolls.range(span.positions.clone()).next().is_some())
     }
 
-    /// Returns whether the current child has to stop for a member that stops or starts in this round.
+    /// Returns whether the current child has to stop for a member that stops or starts in this
+    /// round.
     fn must_stop(&self, path: PathId, is_oneshot: bool) -> bool {
         let order = &self.order;
         self.followed.iter().any(|span| {

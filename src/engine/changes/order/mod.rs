@@ -38,8 +38,8 @@ use std::ops::Range;
 pub(crate) struct ApplyOrder {
     root: PathId,
     incident: Incident,
-    /// Each member comes after those that it follows, and the members below a supervisor are adjacent. The other
-    /// fields refer to members by their position here.
+    /// Each member comes after those that it follows, and the members below a supervisor are
+    /// adjacent. The other fields refer to members by their position here.
     members: Vec<Member>,
     positions: HashMap<PathId, usize>,
     /// For each path, the members that it follows among its siblings.
@@ -50,16 +50,19 @@ pub(crate) struct ApplyOrder {
     parts: HashSet<PathId>,
     /// The members that have yet to stop.
     stops: Pending,
-    /// The members of this round that are not ready yet and have not failed, apart from rolling restarts.
+    /// The members of this round that are not ready yet and have not failed, apart from rolling
+    /// restarts.
     starts: Pending,
     second_tries: BTreeSet<usize>,
     /// The instances that take turns in this round.
     rolling: BTreeSet<usize>,
-    /// Those of them that no one-shot waits for, because they can be busy and are only listed earlier.
+    /// Those of them that no one-shot waits for, because they can be busy and are only listed
+    /// earlier.
     spared_rolls: BTreeSet<usize>,
     /// The members whose start, or else whose rolling restart, ends this round.
     awaited: BTreeSet<usize>,
-    /// The members that this round or an earlier one has waited for. No later round waits for them again.
+    /// The members that this round or an earlier one has waited for. No later round waits for them
+    /// again.
     ever_awaited: HashSet<PathId>,
     has_next_round: bool,
     waiting: BTreeMap<Obstacle, BTreeSet<usize>>,
@@ -68,7 +71,8 @@ pub(crate) struct ApplyOrder {
     held_parts: BTreeSet<PathId>,
 }
 
-/// A child that the apply starts, restarts or removes. A supervisor that starts as a whole is one member.
+/// A child that the apply starts, restarts or removes. A supervisor that starts as a whole is one
+/// member.
 #[derive(Clone, Debug)]
 struct Member {
     path: PathId,
@@ -140,7 +144,11 @@ impl Pending {
 
     /// Returns the members of a span that are ordered against a child on the other side of it.
     fn within(&self, span: &Span, is_oneshot: bool) -> impl DoubleEndedIterator<Item = usize> + '_ {
-        let set = if span.relation == Relation::Listed && !is_oneshot { &self.oneshots } else { &self.all };
+        let set = if span.relation == Relation::Listed && !is_oneshot {
+            &self.oneshots
+        } else {
+            &self.all
+        };
         set.range(span.positions.clone()).copied()
     }
 }
@@ -181,7 +189,8 @@ impl ApplyOrder {
 }
 
 impl Engine {
-    /// Returns the index of the order that has a member at this path, and the position of that member.
+    /// Returns the index of the order that has a member at this path, and the position of that
+    /// member.
     fn find_member(&self, path: PathId) -> Option<(usize, usize)> {
         let mut orders = self.apply_orders.iter().enumerate();
         orders.find_map(|(at, order)| Some((at, *order.positions.get(&path)?)))
@@ -196,8 +205,9 @@ impl Engine {
     }
 
     fn has_started(&self, member: &Member) -> bool {
-        let has_key =
-            |child_index: ChildIndex| member.key.is_none_or(|key| self.child[child_index].key == key);
+        let has_key = |child_index: ChildIndex| {
+            member.key.is_none_or(|key| self.child[child_index].key == key)
+        };
         !self.paths.contains(member.path)
             || self.history_of(member.path).generation > member.replaces
                 && self.child_of_member(member).is_none_or(has_key)
@@ -207,20 +217,25 @@ impl Engine {
     fn awaits_swap(&self, path: PathId) -> bool {
         let is_due = |node_index: NodeIndex| {
             let node = &self.nodes[node_index];
-            node.pending_swap().is_some() || node.mail.iter().any(|msg| matches!(msg, Msg::Apply(_)))
+            node.pending_swap().is_some()
+                || node.mail.iter().any(|msg| matches!(msg, Msg::Apply(_)))
         };
         self.paths.contains(path)
             && self.path_and_ancestors(path).filter_map(|at| self.node_at(at)).any(is_due)
     }
 
-    /// Returns whether the apply is going to start the child at this path once its stops have finished.
+    /// Returns whether the apply is going to start the child at this path once its stops have
+    /// finished.
     pub(crate) fn is_due_in_apply(&self, path: PathId) -> bool {
         self.member_at(path).is_some_and(|member| {
-            !member.is_behind && !self.has_started(member) && self.awaits_swap(self.paths[path].parent)
+            !member.is_behind
+                && !self.has_started(member)
+                && self.awaits_swap(self.paths[path].parent)
         })
     }
 
-    /// Returns whether the apply that starts this child also has a start at `path` left in this round.
+    /// Returns whether the apply that starts this child also has a start at `path` left in this
+    /// round.
     pub(crate) fn starts_in_apply_with(&self, path: PathId, child_index: ChildIndex) -> bool {
         self.find_member(path).is_some_and(|(at, position)| {
             let order = &self.apply_orders[at];
@@ -228,7 +243,10 @@ impl Engine {
             // The starts that a new daemon has restored keep their earlier incident.
             let is_queued = |member: &Member| member.was_queued && !self.has_started(member);
             let is_together = order.incident == child.incident
-                || order.positions.get(&child.path).is_some_and(|&own| is_queued(&order.members[own]));
+                || order
+                    .positions
+                    .get(&child.path)
+                    .is_some_and(|&own| is_queued(&order.members[own]));
             is_together && order.starts.all.contains(&position)
         })
     }
@@ -251,25 +269,32 @@ impl Engine {
     }
 
     /// Returns what the child at this path and the supervisors above it follow.
-    fn spans_before<'a>(&'a self, order: &'a ApplyOrder, path: PathId) -> impl Iterator<Item = &'a Span> {
+    fn spans_before<'a>(
+        &'a self,
+        order: &'a ApplyOrder,
+        path: PathId,
+    ) -> impl Iterator<Item = &'a Span> {
         self.path_and_ancestors(path).filter_map(|at| order.earlier.get(&at)).flatten()
     }
 
     /// Returns whether a running `follower` has to stop before this member of a span starts.
     /// Otherwise the member only postpones its restart.
     fn stops_follower(&self, member: &Member, span: &Span, follower: PathId) -> bool {
-        let is_own_worker = !member.is_supervisor && self.paths[member.path].parent == span.supervisor;
+        let is_own_worker =
+            !member.is_supervisor && self.paths[member.path].parent == span.supervisor;
         match span.relation {
             Relation::Needs => true,
             Relation::Listed => {
-                is_own_worker && (member.is_oneshot || self.paths[follower].parent == span.supervisor)
+                is_own_worker
+                    && (member.is_oneshot || self.paths[follower].parent == span.supervisor)
             }
             Relation::Optional => is_own_worker && member.is_oneshot,
         }
     }
 
     fn is_serving(&self, member: &Member) -> bool {
-        self.child_of_member(member).is_some_and(|it| self.child[it].state == ChildStatus::Up { ready: true })
+        self.child_of_member(member)
+            .is_some_and(|it| self.child[it].state == ChildStatus::Up { ready: true })
     }
 
     fn obstacle_of(&self, order: &ApplyOrder, position: usize) -> Option<Obstacle> {
@@ -279,8 +304,9 @@ impl Engine {
         }
         // A round ends between two instances, because the next round would make services wait for
         // an instance that it finds down.
-        let is_paused =
-            order.is_next_round_due() && order.rolling.contains(&position) && self.is_serving(member);
+        let is_paused = order.is_next_round_due()
+            && order.rolling.contains(&position)
+            && self.is_serving(member);
         if member.is_behind || is_paused {
             return Some(Obstacle::NextRound);
         }
@@ -295,25 +321,29 @@ impl Engine {
             let start = order.starts.within(span, member.is_oneshot).next_back();
             if member.is_oneshot { start.or(second_try) } else { start }
         };
-        let spans = self.spans_before(order, member.path).filter(|span| span.relation != Relation::Optional);
+        let spans = self
+            .spans_before(order, member.path)
+            .filter(|span| span.relation != Relation::Optional);
         spans.filter_map(last_in).max().map(Obstacle::Member)
     }
 
     /// Returns whether the apply would hold back a start of this child now.
     pub(super) fn has_obstacle_in_apply(&self, child_index: ChildIndex) -> bool {
-        self.find_member(self.child[child_index].path)
-            .is_some_and(|(at, position)| self.obstacle_of(&self.apply_orders[at], position).is_some())
+        self.find_member(self.child[child_index].path).is_some_and(|(at, position)| {
+            self.obstacle_of(&self.apply_orders[at], position).is_some()
+        })
     }
 
-    /// Makes a start or a rolling restart of this child wait, if its turn in the apply has not come. Returns
-    /// whether it did.
+    /// Makes a start or a rolling restart of this child wait, if its turn in the apply has not
+    /// come. Returns whether it did.
     pub(crate) fn await_turn_in_apply(&mut self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         let Some((at, position)) = self.find_member(child.path) else { return false };
         let order = &self.apply_orders[at];
 
         // A child that crashes before the apply has reached its supervisor is restarted as usual.
-        let is_start_of_apply = child.history.trial == Trial::Next || order.members[position].was_queued;
+        let is_start_of_apply =
+            child.history.trial == Trial::Next || order.members[position].was_queued;
         if !is_start_of_apply || self.has_start_request(child_index) {
             return false;
         }
@@ -341,10 +371,11 @@ impl Engine {
         Some(order.members[awaited].path).filter(|&it| self.paths.contains(it))
     }
 
-    /// Returns the child that a row waits for only because of the order. Until a swap, the old plan may order the two
-    /// the other way round, and rows must not wait for each other.
+    /// Returns the child that a row waits for only because of the order. Until a swap, the old plan
+    /// may order the two the other way round, and rows must not wait for each other.
     pub(crate) fn awaited_in_row(&self, child_index: ChildIndex) -> Option<PathId> {
-        let awaited = self.awaited_in_apply(child_index).or_else(|| self.awaited_attempt(child_index))?;
+        let awaited =
+            self.awaited_in_apply(child_index).or_else(|| self.awaited_attempt(child_index))?;
         (!self.awaits_swap(self.node_of(child_index).path)).then_some(awaited)
     }
 
@@ -390,7 +421,8 @@ impl Engine {
     fn has_yet_to_stop(&self, member: &Member) -> bool {
         let Some(child_index) = self.child_of_member(member) else { return false };
         let child = &self.child[child_index];
-        let is_due = self.is_leaving(child_index) || self.awaits_swap(self.node_of(child_index).path);
+        let is_due =
+            self.is_leaving(child_index) || self.awaits_swap(self.node_of(child_index).path);
 
         child.state.is_live() && is_due && !self.has_started(member)
     }
@@ -399,9 +431,14 @@ impl Engine {
         // A supervisor that restarts as a whole would otherwise restart its children twice.
         let restarts_whole = |&position: &usize| {
             let member = &order.members[position];
-            member.is_postponed || order.stops.all.contains(&position) && self.has_yet_to_stop(member)
+            member.is_postponed
+                || order.stops.all.contains(&position) && self.has_yet_to_stop(member)
         };
-        if self.path_and_ancestors(supervisor).filter_map(|at| order.positions.get(&at)).any(restarts_whole) {
+        if self
+            .path_and_ancestors(supervisor)
+            .filter_map(|at| order.positions.get(&at))
+            .any(restarts_whole)
+        {
             return true;
         }
 
@@ -409,20 +446,23 @@ impl Engine {
             return false;
         }
         let spans = self.path_and_ancestors(supervisor).filter_map(|at| order.later.get(&at));
-        let mut followers = spans.flatten().flat_map(|span| order.stops.all.range(span.positions.clone()));
+        let mut followers =
+            spans.flatten().flat_map(|span| order.stops.all.range(span.positions.clone()));
 
         followers.any(|&position| self.has_yet_to_stop(&order.members[position]))
     }
 
-    /// Leaves the part of a supervisor in its mailbox while children that follow it have to stop. Returns whether
-    /// it did.
+    /// Leaves the part of a supervisor in its mailbox while children that follow it have to stop.
+    /// Returns whether it did.
     pub(crate) fn hold_part(&mut self, node_index: NodeIndex) -> bool {
         let node = &self.nodes[node_index];
-        if self.apply_orders.is_empty() || !node.mail.iter().any(|msg| matches!(msg, Msg::Apply(_))) {
+        if self.apply_orders.is_empty() || !node.mail.iter().any(|msg| matches!(msg, Msg::Apply(_)))
+        {
             return false;
         }
 
-        let holder = self.apply_orders.iter().position(|order| self.must_hold_part(order, node.path));
+        let holder =
+            self.apply_orders.iter().position(|order| self.must_hold_part(order, node.path));
         if let Some(at) = holder {
             self.apply_orders[at].held_parts.insert(node.path);
         }
@@ -431,7 +471,9 @@ impl Engine {
 
     /// Returns whether the apply of this tree has starts left that only its order holds back.
     pub(super) fn is_delayed_by_order(&self, root: ChildIndex) -> bool {
-        self.apply_orders.iter().any(|order| order.root == self.child[root].path && order.is_delaying())
+        self.apply_orders
+            .iter()
+            .any(|order| order.root == self.child[root].path && order.is_delaying())
     }
 
     /// Ends the order of a tree, and gives all that has waited another turn.
@@ -451,7 +493,8 @@ impl Engine {
         Some(order)
     }
 
-    /// Drops the next round, which would otherwise continue the rolling restart that this child has cancelled.
+    /// Drops the next round, which would otherwise continue the rolling restart that this child has
+    /// cancelled.
     pub(super) fn cancel_next_round(&mut self, child_index: ChildIndex) {
         let Some((at, _)) = self.find_member(self.child[child_index].path) else { return };
         if self.apply_orders[at].has_next_round {
@@ -473,7 +516,8 @@ impl Engine {
         }
     }
 
-    /// Lets go ahead whatever has nothing left to wait for. Returns whether a supervisor has work to do.
+    /// Lets go ahead whatever has nothing left to wait for. Returns whether a supervisor has work
+    /// to do.
     pub(crate) fn advance_apply_orders(&mut self) -> bool {
         for at in (0..self.apply_orders.len()).rev() {
             let root = self.apply_orders[at].root;
@@ -491,7 +535,9 @@ impl Engine {
             let order = &self.apply_orders[at];
             let is_pending = !order.starts.all.is_empty() || !order.second_tries.is_empty();
             // A new part would cancel the stops that have not begun.
-            if order.is_next_round_due() && !self.has_stops_left(order) && !self.is_replacing_instance(order)
+            if order.is_next_round_due()
+                && !self.has_stops_left(order)
+                && !self.is_replacing_instance(order)
             {
                 self.begin_next_round(root);
             } else if !is_pending && !order.is_delaying() && !self.has_stops_left(order) {
@@ -514,7 +560,9 @@ impl Engine {
 
     fn release_parts(&mut self, at: usize) {
         for supervisor in std::mem::take(&mut self.apply_orders[at].held_parts) {
-            if self.paths.contains(supervisor) && self.must_hold_part(&self.apply_orders[at], supervisor) {
+            if self.paths.contains(supervisor)
+                && self.must_hold_part(&self.apply_orders[at], supervisor)
+            {
                 self.apply_orders[at].held_parts.insert(supervisor);
             } else {
                 self.wake_at(supervisor);
@@ -544,7 +592,8 @@ impl Engine {
     }
 
     fn release_starts(&mut self, at: usize) {
-        let mut obstacles: BTreeSet<Obstacle> = self.apply_orders[at].waiting.keys().copied().collect();
+        let mut obstacles: BTreeSet<Obstacle> =
+            self.apply_orders[at].waiting.keys().copied().collect();
         while let Some(obstacle) = obstacles.pop_first() {
             let remains = match obstacle {
                 Obstacle::Swap(supervisor) => self.awaits_swap(supervisor),

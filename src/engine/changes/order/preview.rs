@@ -68,18 +68,32 @@ impl Engine {
     /// Returns the running services that an apply would postpone, or keep down for more than their
     /// own restart. `already_run` has the one-shots that the embedder will run before the apply.
     #[doc(hidden)]
-    pub fn foresee_waits(&self, path: &str, apply: &Apply, already_run: &[String]) -> Vec<ApplyWaits> {
+    pub fn foresee_waits(
+        &self,
+        path: &str,
+        apply: &Apply,
+        already_run: &[String],
+    ) -> Vec<ApplyWaits> {
         let Ok(root) = self.validate_apply(path, apply) else { return Vec::new() };
         let mut engine = self.clone();
-        engine.expected_trials = already_run.iter().map(|it| (it.clone(), Trial::AlreadyRun)).collect();
+        engine.expected_trials =
+            already_run.iter().map(|it| (it.clone(), Trial::AlreadyRun)).collect();
         engine.replace_root_spec(root, apply.tree.clone());
         let order = engine.plan_round(root, &Arc::new(apply.instances.clone()), None);
 
-        let mut preview =
-            Preview { engine: &engine, order: &order, starts: Pending::default(), siblings: HashMap::new() };
+        let mut preview = Preview {
+            engine: &engine,
+            order: &order,
+            starts: Pending::default(),
+            siblings: HashMap::new(),
+        };
         for (position, member) in order.members.iter().enumerate() {
             if !order.rolling.contains(&position) {
-                preview.siblings.entry(engine.paths[member.path].parent).or_default().push(position);
+                preview
+                    .siblings
+                    .entry(engine.paths[member.path].parent)
+                    .or_default()
+                    .push(position);
                 if member.key.is_some() {
                     preview.starts.insert(position, member.is_oneshot);
                 }
@@ -119,7 +133,8 @@ impl Preview<'_> {
         }
         while_running.0.retain(|it| !while_down.0.contains(it));
 
-        let stops = if is_rolling { Found::default() } else { self.stops_before(position, &while_down) };
+        let stops =
+            if is_rolling { Found::default() } else { self.stops_before(position, &while_down) };
         let has_any = [&while_running, &while_down, &stops].iter().any(|found| !found.0.is_empty());
         has_any.then(|| ApplyWaits {
             path: self.engine.path(member.path),
@@ -133,26 +148,34 @@ impl Preview<'_> {
     fn starts_before(&self, waiter: usize, span: &Span) -> Vec<usize> {
         let member = &self.order.members[waiter];
         let most = MAX_AWAITED + 1;
-        let mut found: Vec<usize> = self.starts.within(span, member.is_oneshot).rev().take(most).collect();
+        let mut found: Vec<usize> =
+            self.starts.within(span, member.is_oneshot).rev().take(most).collect();
 
         // A supervisor in listed order starts its own children one at a time.
-        if span.relation == Relation::Listed && self.engine.paths[member.path].parent == span.supervisor {
+        if span.relation == Relation::Listed
+            && self.engine.paths[member.path].parent == span.supervisor
+        {
             let siblings = self.siblings.get(&span.supervisor).map_or(&[][..], Vec::as_slice);
-            let earlier = siblings[..siblings.partition_point(|&it| it < waiter)].iter().rev().take(most);
+            let earlier =
+                siblings[..siblings.partition_point(|&it| it < waiter)].iter().rev().take(most);
             found.extend(earlier.filter(|&&it| {
-                self.starts.all.contains(&it) && self.order.members[it].is_behind == member.is_behind
+                self.starts.all.contains(&it)
+                    && self.order.members[it].is_behind == member.is_behind
             }));
         }
         if member.is_oneshot && member.is_behind {
             let rolling = self.order.rolling.range(span.positions.clone());
-            found.extend(rolling.rev().take(most).filter(|it| !self.order.spared_rolls.contains(it)));
+            found.extend(
+                rolling.rev().take(most).filter(|it| !self.order.spared_rolls.contains(it)),
+            );
         }
 
         found.sort_unstable_by(|a, b| b.cmp(a));
         found
     }
 
-    /// Returns the siblings whose stop holds up the start of a member, or one of the `starts` before it.
+    /// Returns the siblings whose stop holds up the start of a member, or one of the `starts`
+    /// before it.
     fn stops_before(&self, position: usize, starts: &Found) -> Found {
         let own = &self.order.members[position];
         let mut found = Found::default();
@@ -161,7 +184,8 @@ impl Preview<'_> {
             let supervisor = self.engine.paths[member.path].parent;
             let item = self.engine.spec_at(supervisor);
             let Some(sup) = item.as_ref().and_then(|it| it.supervisor()) else { continue };
-            // In listed order the stops take turns, so a service is up until the later ones are over.
+            // In listed order the stops take turns, so a service is up until the later ones are
+            // over.
             if sup.order == Order::Listed || self.order.rolling.contains(&waiter) {
                 continue;
             }

@@ -1,21 +1,23 @@
-//! Failsafe mode: extends a lease without the store, while every node that could take over promises not to.
+//! Failsafe mode: extends a lease without the store, while every node that could take over promises
+//! not to.
 //!
-//! * A node publishes, in its epoch key, its address and the list of nodes of each failsafe group. Only the
-//!   nodes on the owner's published list may claim that group, unless an operator has confirmed that the
-//!   owner is off.
-//! * While its heartbeats are not confirmed, the owner asks every other node on the list of every group that
-//!   it runs. A promise counts for `hold` from when the question was *sent*, and the lease ends with the
-//!   earliest one.
-//! * A node that promises does not claim the group, end the owner's term or fence the owner for `wait`,
-//!   counted **on its own clock** from when it answered. A new daemon has forgotten its promises, so it also
-//!   waits.
+//! * A node publishes, in its epoch key, its address and the list of nodes of each failsafe group.
+//!   Only the nodes on the owner's published list may claim that group, unless an operator has
+//!   confirmed that the owner is off.
+//! * While its heartbeats are not confirmed, the owner asks every other node on the list of every
+//!   group that it runs. A promise counts for `hold` from when the question was *sent*, and the
+//!   lease ends with the earliest one.
+//! * A node that promises does not claim the group, end the owner's term or fence the owner for
+//!   `wait`, counted **on its own clock** from when it answered. A new daemon has forgotten its
+//!   promises, so it also waits.
 //! * A node that does not want to promise does not answer.
 //!
-//! A listed node whose promises have run out therefore knows that they no longer extend the owner's lease.
-//! The conditions of its takeover prove the same for heartbeats, and a lease that has expired is never
-//! revived.
+//! A listed node whose promises have run out therefore knows that they no longer extend the owner's
+//! lease. The conditions of its takeover prove the same for heartbeats, and a lease that has
+//! expired is never revived.
 //!
-//! The released types of events and effects cannot grow, so messages pass through methods of their own.
+//! The released types of events and effects cannot grow, so messages pass through methods of their
+//! own.
 //!
 //! | topic | module |
 //! |---|---|
@@ -34,9 +36,9 @@ use crate::interface::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The name of the entry in [`Member::versions`] that has a node's address. With the name of a group
-/// appended, the entry lists that group's nodes. No tree has a slash in its name, and earlier releases
-/// preserve such entries.
+/// The name of the entry in [`Member::versions`] that has a node's address. With the name of a
+/// group appended, the entry lists that group's nodes. No tree has a slash in its name, and earlier
+/// releases preserve such entries.
 const ENTRY: &str = "failsafe/";
 
 /// The failsafe configuration of this node.
@@ -81,14 +83,16 @@ pub struct Message {
     pub is_leaving: bool,
 }
 
-/// The state that the next daemon needs to stay in failsafe mode. It is saved together with [`super::Saved`].
+/// The state that the next daemon needs to stay in failsafe mode. It is saved together with
+/// [`super::Saved`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Saved {
-    /// For each group that may run on promises, the nodes that must give them, each with its address.
+    /// For each group that may run on promises, the nodes that must give them, each with its
+    /// address.
     pub standbys: BTreeMap<Name, Vec<(Name, Name)>>,
-    /// A write that changes the published lists may be in flight, so it is not known who may claim the
-    /// groups.
+    /// A write that changes the published lists may be in flight, so it is not known who may claim
+    /// the groups.
     pub is_changing: bool,
     /// The deadline may rest on promises.
     pub is_extended: bool,
@@ -133,8 +137,8 @@ pub(super) struct Failsafe {
     received: BTreeMap<(Name, Name), Promise>,
     /// The latest promise of this node, by group and owner.
     given: BTreeMap<(Name, Name), Promise>,
-    /// The revisions of the epoch key and the heartbeat key with which this node last tried to end a node's
-    /// term.
+    /// The revisions of the epoch key and the heartbeat key with which this node last tried to end
+    /// a node's term.
     claims: BTreeMap<Name, [u64; 2]>,
     /// When the last message from each node arrived.
     contacts: BTreeMap<Name, Time>,
@@ -144,11 +148,16 @@ pub(super) struct Failsafe {
 
 /// Returns a node's published entry for a group, or its address if `group` is empty.
 fn entry<'m>(member: &'m Member, group: &str) -> Option<&'m Name> {
-    member.versions.iter().find(|(name, _)| name.strip_prefix(ENTRY) == Some(group)).map(|(_, value)| value)
+    member
+        .versions
+        .iter()
+        .find(|(name, _)| name.strip_prefix(ENTRY) == Some(group))
+        .map(|(_, value)| value)
 }
 
 impl Cluster {
-    /// Sets the failsafe configuration. Call it before the first [`Cluster::handle`], and after each change.
+    /// Sets the failsafe configuration. Call it before the first [`Cluster::handle`], and after
+    /// each change.
     pub fn configure_failsafe(&mut self, config: Config) {
         self.failsafe.config = config;
         self.dirty = true;
@@ -157,7 +166,8 @@ impl Cluster {
     /// Continues with the state of the previous daemon, directly after [`Cluster::resume`].
     pub fn resume_failsafe(&mut self, saved: Saved) {
         let Some(deadline) = self.active_term().map(|standing| standing.deadline) else { return };
-        self.failsafe.extended = saved.is_extended.then(|| deadline.min(self.now + self.config.timing.hold));
+        self.failsafe.extended =
+            saved.is_extended.then(|| deadline.min(self.now + self.config.timing.hold));
         self.failsafe.saved = saved;
 
         let retained = std::mem::take(&mut self.failsafe.saved.retained);
@@ -178,8 +188,8 @@ impl Cluster {
         self.failsafe.inbox.push(message);
     }
 
-    /// Returns the messages to send after a call of [`Cluster::handle`], each with its address. They may be
-    /// lost, delayed or repeated.
+    /// Returns the messages to send after a call of [`Cluster::handle`], each with its address.
+    /// They may be lost, delayed or repeated.
     pub fn take_failsafe_messages(&mut self) -> Vec<(Name, Message)> {
         std::mem::take(&mut self.failsafe.outbox)
     }
@@ -189,7 +199,8 @@ impl Cluster {
         let status = |group: &Name| {
             let is_here = self.running_groups().any(|(running, _)| running == group);
             let mut given = self.failsafe.given.iter();
-            let is_promised = given.any(|((of, _), promise)| of == group && promise.until > self.now);
+            let is_promised =
+                given.any(|((of, _), promise)| of == group && promise.until > self.now);
             let is_active = if is_here {
                 self.failsafe.extended.is_some()
             } else {
@@ -201,7 +212,8 @@ impl Cluster {
             let owner = self.register.owner(group)?.1.node.as_ref()?;
             Some((
                 group.clone(),
-                self.check_failsafe(owner, group).map_or_else(Status::Unavailable, |()| Status::Ready),
+                self.check_failsafe(owner, group)
+                    .map_or_else(Status::Unavailable, |()| Status::Ready),
             ))
         };
         self.failsafe.config.groups.iter().filter_map(status).collect()
@@ -211,7 +223,9 @@ impl Cluster {
     fn check_failsafe(&self, owner: &Name, group: &Name) -> Result<(), String> {
         let mut standbys = self.standbys_of(owner, group)?;
         // All groups of a node share one lease.
-        for (other, _) in self.owned_groups().filter(|(other, node)| *node == owner && *other != group) {
+        for (other, _) in
+            self.owned_groups().filter(|(other, node)| *node == owner && *other != group)
+        {
             let more = self.standbys_of(owner, other);
             standbys.extend(more.map_err(|why| format!("{owner} also runs {other}, and {why}"))?);
         }

@@ -1,4 +1,5 @@
-//! The owner's side of failsafe mode: publishes who may claim its groups, and asks those nodes for promises.
+//! The owner's side of failsafe mode: publishes who may claim its groups, and asks those nodes for
+//! promises.
 
 use super::{ENTRY, Message, Promise, Saved, entry};
 use crate::cluster::groups::{GroupState, Handover};
@@ -8,7 +9,8 @@ use crate::cluster::{Effect, Epoch, Name};
 use crate::interface::time::Time;
 use std::time::Duration;
 
-/// The number of questions within `hold`. They begin after half of it, so a few of them may be lost.
+/// The number of questions within `hold`. They begin after half of it, so a few of them may be
+/// lost.
 const QUESTIONS_PER_LEASE: u32 = 10;
 
 impl Cluster {
@@ -16,34 +18,47 @@ impl Cluster {
     pub(in crate::cluster) fn failsafe_entries(&self) -> Vec<(Name, Name)> {
         let Some(address) = &self.failsafe.config.address else { return Vec::new() };
         let groups = self.config.groups.iter().filter(|group| {
-            self.failsafe.config.groups.contains(&group.name) && group.nodes.contains(&self.config.me)
+            self.failsafe.config.groups.contains(&group.name)
+                && group.nodes.contains(&self.config.me)
         });
-        let lists =
-            groups.map(|group| (format!("{ENTRY}{}", group.name).into(), group.nodes.join(" ").into()));
+        let lists = groups
+            .map(|group| (format!("{ENTRY}{}", group.name).into(), group.nodes.join(" ").into()));
         lists.chain([(ENTRY.into(), address.clone())]).collect()
     }
 
-    /// Returns the nodes whose promises `owner` needs for a group, each with its address, or why it cannot
-    /// get them.
-    pub(super) fn standbys_of(&self, owner: &Name, group: &Name) -> Result<Vec<(Name, Name)>, String> {
+    /// Returns the nodes whose promises `owner` needs for a group, each with its address, or why it
+    /// cannot get them.
+    pub(super) fn standbys_of(
+        &self,
+        owner: &Name,
+        group: &Name,
+    ) -> Result<Vec<(Name, Name)>, String> {
         let address_of = |node: &Name| {
-            let member =
-                self.register.member(node).ok_or_else(|| format!("{node} has not joined the cluster"))?;
-            let address = entry(member, "")
-                .ok_or_else(|| format!("{node} has no `failsafe_address` or runs an earlier release"))?;
+            let member = self
+                .register
+                .member(node)
+                .ok_or_else(|| format!("{node} has not joined the cluster"))?;
+            let address = entry(member, "").ok_or_else(|| {
+                format!("{node} has no `failsafe_address` or runs an earlier release")
+            })?;
             Ok::<_, String>((node.clone(), address.clone()))
         };
         address_of(owner)?;
         let list = self.register.member(owner).and_then(|member| entry(member, group));
         let list = list.ok_or_else(|| format!("`failsafe` is off for {group} on {owner}"))?;
         // An earlier release would claim the group even if it is not on the list.
-        let has_group =
-            |node: &&Name| self.register.member(node).is_some_and(|member| member.groups.contains(group));
+        let has_group = |node: &&Name| {
+            self.register.member(node).is_some_and(|member| member.groups.contains(group))
+        };
         self.nodes().filter(has_group).try_for_each(|node| address_of(node).map(drop))?;
-        list.split(' ').filter(|node| *node != &**owner).map(|node| address_of(&node.into())).collect()
+        list.split(' ')
+            .filter(|node| *node != &**owner)
+            .map(|node| address_of(&node.into()))
+            .collect()
     }
 
-    /// Derives the nodes to ask from the published lists. While those are unknown, the saved result applies.
+    /// Derives the nodes to ask from the published lists. While those are unknown, the saved result
+    /// applies.
     pub(in crate::cluster) fn update_standbys(&mut self) {
         let published = self.register.revision_of(&self.own_epoch_key());
         if self.failsafe.saved.is_changing
@@ -58,9 +73,9 @@ impl Cluster {
         self.failsafe.saved.standbys = standbys.collect();
     }
 
-    /// Returns whether this node may now replace its membership record with `new`, and prepares for that.
-    /// Promises do not count while a change of the lists is in flight, so such a change waits until the store
-    /// responds.
+    /// Returns whether this node may now replace its membership record with `new`, and prepares for
+    /// that. Promises do not count while a change of the lists is in flight, so such a change
+    /// waits until the store responds.
     pub(in crate::cluster) fn begin_announcement(&mut self, new: &Member) -> bool {
         let lists = |member: &Member| -> Vec<(Name, Name)> {
             member.versions.iter().filter(|(name, _)| name.starts_with(ENTRY)).cloned().collect()
@@ -79,8 +94,8 @@ impl Cluster {
         self.failsafe.saved.is_changing
     }
 
-    /// Records that this node's epoch key has a new revision, which voids every write that is still in
-    /// flight.
+    /// Records that this node's epoch key has a new revision, which voids every write that is still
+    /// in flight.
     pub(in crate::cluster) fn settle_lists(&mut self) {
         self.failsafe.saved.is_changing = false;
     }
@@ -112,18 +127,19 @@ impl Cluster {
         valid.map(|((_, standby), _)| standby)
     }
 
-    /// Makes the next questions due. They need a later time than the last ones, or they would count as
-    /// replays.
+    /// Makes the next questions due. They need a later time than the last ones, or they would count
+    /// as replays.
     pub(in crate::cluster) fn notify_standbys(&mut self) {
         self.failsafe.notify_at = Some(self.now + Duration::from_millis(1));
     }
 
     fn needs_promises(&self) -> bool {
-        self.active_term().is_some_and(|standing| !standing.is_heard(self.now, self.config.timing.hold))
+        self.active_term()
+            .is_some_and(|standing| !standing.is_heard(self.now, self.config.timing.hold))
     }
 
-    /// Returns whether promises could extend the lease. One lease covers all groups, so each of them must
-    /// allow it.
+    /// Returns whether promises could extend the lease. One lease covers all groups, so each of
+    /// them must allow it.
     fn may_ask(&self) -> bool {
         let standbys = &self.failsafe.saved.standbys;
         !standbys.is_empty()
@@ -131,7 +147,8 @@ impl Cluster {
             && self.running_groups().all(|(group, _)| standbys.contains_key(group))
     }
 
-    /// Returns when the next questions are due. While the store responds, they only test the connections.
+    /// Returns when the next questions are due. While the store responds, they only test the
+    /// connections.
     pub(in crate::cluster) fn failsafe_deadline(&self) -> Option<Time> {
         self.active_term().filter(|_| self.may_ask())?;
         let timing = self.config.timing;
@@ -167,7 +184,8 @@ impl Cluster {
 
         let mut questions = Vec::new();
         for (group, epoch) in self.running_groups() {
-            for (standby, address) in self.failsafe.saved.standbys.get(group).into_iter().flatten() {
+            for (standby, address) in self.failsafe.saved.standbys.get(group).into_iter().flatten()
+            {
                 let message = Message {
                     standby: standby.clone(),
                     group: group.clone(),
@@ -184,8 +202,8 @@ impl Cluster {
         self.extend_lease_by_promises(effects);
     }
 
-    /// Stops the groups of a node that is shutting down. It cannot hand them over, but its lease then
-    /// expires.
+    /// Stops the groups of a node that is shutting down. It cannot hand them over, but its lease
+    /// then expires.
     fn stop_groups_to_leave(&mut self, effects: &mut Vec<Effect>) {
         if self.leaving.is_some() {
             self.release_retained_groups(self.now);
@@ -196,15 +214,21 @@ impl Cluster {
 
     pub(super) fn handle_promise(&mut self, message: Message, effects: &mut Vec<Effect>) {
         let Message { owner, standby, group, epoch, term, sent, hold, is_leaving, .. } = message;
-        let is_own =
-            owner == self.config.me && self.active_term().is_some_and(|standing| standing.term == term);
-        if !is_own || sent > self.now || !self.running_groups().any(|running| running == (&group, epoch)) {
+        let is_own = owner == self.config.me
+            && self.active_term().is_some_and(|standing| standing.term == term);
+        if !is_own
+            || sent > self.now
+            || !self.running_groups().any(|running| running == (&group, epoch))
+        {
             return;
         }
         self.failsafe.contacts.insert(standby.clone(), self.now);
         let key = (group, standby);
-        let is_newer =
-            self.failsafe.received.get(&key).is_none_or(|last| (last.epoch, last.sent) < (epoch, sent));
+        let is_newer = self
+            .failsafe
+            .received
+            .get(&key)
+            .is_none_or(|last| (last.epoch, last.sent) < (epoch, sent));
         if is_newer && !hold.is_zero() {
             if is_leaving {
                 self.note_departing_standby(&key.1);
@@ -230,7 +254,8 @@ impl Cluster {
 
     fn extend_lease_by_promises(&mut self, effects: &mut Vec<Effect>) {
         let Some(until) = self.promised_until() else { return };
-        let Some(standing) = self.active_term_mut().filter(|standing| standing.deadline < until) else {
+        let Some(standing) = self.active_term_mut().filter(|standing| standing.deadline < until)
+        else {
             return;
         };
         standing.deadline = until;
@@ -243,8 +268,8 @@ impl Cluster {
         self.failsafe.extended.and_then(|_| self.promised_until())
     }
 
-    /// Returns whether the deadline rests on promises. No group may start then, because they were given for
-    /// others.
+    /// Returns whether the deadline rests on promises. No group may start then, because they were
+    /// given for others.
     pub(in crate::cluster) fn is_lease_promised(&self) -> bool {
         self.failsafe.extended.is_some()
     }
@@ -260,7 +285,9 @@ impl Cluster {
         for (group, _) in self.running_groups().filter(|_| self.failsafe.asked.is_some()) {
             for (standby, _) in self.failsafe.saved.standbys.get(group).into_iter().flatten() {
                 let promise = self.failsafe.received.get(&(group.clone(), standby.clone()));
-                if promise.is_none_or(|promise| promise.until <= self.now) && !missing.contains(&&**standby) {
+                if promise.is_none_or(|promise| promise.until <= self.now)
+                    && !missing.contains(&&**standby)
+                {
                     missing.push(standby);
                 }
             }

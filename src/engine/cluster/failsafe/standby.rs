@@ -18,8 +18,8 @@ impl Cluster {
             let epoch = question.epoch;
             let sent = question.sent;
             let last = self.failsafe.given.get(&key);
-            // A replayed question must not renew the promise, or it could block the takeover from a dead
-            // owner.
+            // A replayed question must not renew the promise, or it could block the takeover from a
+            // dead owner.
             if last.is_some_and(|last| last.epoch == epoch && last.sent >= sent)
                 || !self.may_promise(&question)
             {
@@ -27,22 +27,25 @@ impl Cluster {
             }
             let until = last.map_or(self.now, |last| last.until).max(self.now + question.wait);
             self.failsafe.given.insert(key, Promise { epoch, sent, until });
-            // A store that has not reached this token has lost data, which a new daemon could not know
-            // otherwise.
+            // A store that has not reached this token has lost data, which a new daemon could not
+            // know otherwise.
             self.observe_revision(epoch.0);
         }
-        let promise = Message { is_promise: true, is_leaving: self.announces_departure(), ..question };
+        let promise =
+            Message { is_promise: true, is_leaving: self.announces_departure(), ..question };
         self.failsafe.outbox.push((promise.address.clone(), promise));
     }
 
     /// Returns whether the owner of a group is running it on the promises of this node.
     pub(in crate::cluster) fn is_asked_for_promises(&self, group: &Name) -> bool {
         let silence = self.config.timing.hold / 2;
-        let is_asking = |owner| self.failsafe.contacts.get(owner).is_some_and(|at| self.now < *at + silence);
+        let is_asking =
+            |owner| self.failsafe.contacts.get(owner).is_some_and(|at| self.now < *at + silence);
         let mut given = self.failsafe.given.iter();
 
-        given.any(|((of, owner), promise)| of == group && promise.until > self.now && is_asking(owner))
-            && !self.owner_has_store(group)
+        given.any(|((of, owner), promise)| {
+            of == group && promise.until > self.now && is_asking(owner)
+        }) && !self.owner_has_store(group)
     }
 
     fn may_promise(&self, question: &Message) -> bool {
@@ -55,8 +58,10 @@ impl Cluster {
             && !self.register.is_off(owner);
         // A takeover can succeed for as long as the keys that it requires are unchanged.
         let is_claimed = self.failsafe.claims.get(owner) == Some(&self.liveness_revisions(owner));
-        let is_fenced =
-            self.fences.get(owner).is_some_and(|fence| matches!(fence.state, FenceState::Running { .. }));
+        let is_fenced = self
+            .fences
+            .get(owner)
+            .is_some_and(|fence| matches!(fence.state, FenceState::Running { .. }));
         (is_still_owner || self.register.revision < epoch.0)
             && !is_claimed
             && !is_fenced
@@ -82,15 +87,17 @@ impl Cluster {
         given.map(|(_, promise)| promise.until).max().unwrap_or_default()
     }
 
-    /// Returns from when this node may take a group without its owner's consent, or `None` if it never may.
+    /// Returns from when this node may take a group without its owner's consent, or `None` if it
+    /// never may.
     pub(in crate::cluster) fn claim_time(&self, group: &Name) -> Option<Time> {
         let me = &self.config.me;
         let assignment = self.register.owner(group).map(|(_, owner)| owner);
         let owner = assignment.and_then(|owner| owner.node.as_ref()).filter(|node| *node != me);
         let last_owner = owner.or(assignment.and_then(|owner| owner.from.as_ref()));
         // A node that has left cleanly runs nothing.
-        let member = last_owner
-            .and_then(|node| self.register.member(node).filter(|one| one.fenced.as_ref() != Some(node)));
+        let member = last_owner.and_then(|node| {
+            self.register.member(node).filter(|one| one.fenced.as_ref() != Some(node))
+        });
         let list = member.and_then(|member| entry(member, group));
         if let (Some(owner), Some(list)) = (owner, list)
             && !list.split(' ').any(|node| node == &**me)
@@ -100,25 +107,32 @@ impl Cluster {
         }
         let promised = self.promises_end(|of, _| of == group);
         let is_failsafe = list.is_some() || self.failsafe.config.groups.contains(group);
-        let wait = list.and(last_owner).and_then(|node| self.register.wait_for(node)).unwrap_or_default();
+        let wait =
+            list.and(last_owner).and_then(|node| self.register.wait_for(node)).unwrap_or_default();
         let started = self.failsafe.config.started.filter(|_| is_failsafe);
-        Some(started.map_or(promised, |started| promised.max(started + wait.max(self.config.timing.wait))))
+        Some(
+            started.map_or(promised, |started| {
+                promised.max(started + wait.max(self.config.timing.wait))
+            }),
+        )
     }
 
-    /// Returns whether this node may take a group now. If it may do so later, that time is added to `wake`.
+    /// Returns whether this node may take a group now. If it may do so later, that time is added to
+    /// `wake`.
     pub(in crate::cluster) fn may_claim(&self, group: &Name, wake: &mut Vec<Time>) -> bool {
         let at = self.claim_time(group);
         wake.extend(at.filter(|at| *at > self.now));
         at.is_some_and(|at| at <= self.now)
     }
 
-    /// Returns from when this node may end the term of `node` or fence it, or `None` if it never may. A node
-    /// that can claim none of the groups has not been asked, so it cannot tell whether `node` runs on
-    /// promises.
+    /// Returns from when this node may end the term of `node` or fence it, or `None` if it never
+    /// may. A node that can claim none of the groups has not been asked, so it cannot tell
+    /// whether `node` runs on promises.
     pub(in crate::cluster) fn takeover_time(&self, node: &Name) -> Option<Time> {
         let promised = self.promises_end(|_, owner| owner == node);
         let member = self.register.member(node);
-        let owned = || self.owned_groups().filter(|(_, owner)| *owner == node).map(|(group, _)| group);
+        let owned =
+            || self.owned_groups().filter(|(_, owner)| *owner == node).map(|(group, _)| group);
         if owned().all(|group| member.and_then(|member| entry(member, group)).is_none()) {
             return Some(promised);
         }
@@ -126,14 +140,13 @@ impl Cluster {
         known.filter_map(|group| self.claim_time(group)).min().map(|at| at.max(promised))
     }
 
-    /// Returns whether a group that is assigned to this node may start now. The node that assigned it may be
-    /// of an earlier release, which knows nothing about this node's promises.
+    /// Returns whether a group that is assigned to this node may start now. The node that assigned
+    /// it may be of an earlier release, which knows nothing about this node's promises.
     pub(in crate::cluster) fn may_start(&mut self, i: usize) -> bool {
         let group = &self.config.groups[i].name;
-        let is_checked = self
-            .register
-            .owner(group)
-            .is_some_and(|(_, owner)| owner.by == self.config.me || owner.from.as_ref() == Some(&owner.by));
+        let is_checked = self.register.owner(group).is_some_and(|(_, owner)| {
+            owner.by == self.config.me || owner.from.as_ref() == Some(&owner.by)
+        });
         if let Some(at) = self.claim_time(group).filter(|at| !is_checked && *at > self.now) {
             self.wake_at(at);
             return false;

@@ -1,9 +1,9 @@
 //! The restart budget of a supervisor whose tree was converted to systemd units.
 //!
-//! systemd restarts a crashed child and its restart group, but asks for permission before each start.
-//! [`Account::notice`] records the restarts since the last call, and [`Account::answer`] decides whether a
-//! start may proceed. The first member of a restart group asks before any member starts, so a restart that
-//! exceeds the limit never happens.
+//! systemd restarts a crashed child and its restart group, but asks for permission before each
+//! start. [`Account::notice`] records the restarts since the last call, and [`Account::answer`]
+//! decides whether a start may proceed. The first member of a restart group asks before any member
+//! starts, so a restart that exceeds the limit never happens.
 //!
 //! An [`Account`] lasts as long as its supervisor runs, and is stored as text between calls.
 
@@ -64,8 +64,8 @@ struct ChildRecord {
 /// The restart policy of a child.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Terms {
-    /// The supervisor's restart limit, as a number of restarts and a period in seconds. `None` means that
-    /// restarts are not counted.
+    /// The supervisor's restart limit, as a number of restarts and a period in seconds. `None`
+    /// means that restarts are not counted.
     pub intensity: Option<(u32, u32)>,
     /// The delay between restarts.
     pub backoff: Option<Backoff>,
@@ -133,13 +133,15 @@ pub enum Origin {
 }
 
 impl Look {
-    /// Returns the time until which the exit of a dependency can still turn out to be the cause of the last crash.
+    /// Returns the time until which the exit of a dependency can still turn out to be the cause of
+    /// the last crash.
     #[doc(hidden)]
     pub fn blame_deadline(&self) -> Time {
         self.down + GRACE
     }
 
-    /// Returns whether the last run has lasted so long without a missing dependency that it may not need it.
+    /// Returns whether the last run has lasted so long without a missing dependency that it may not
+    /// need it.
     #[doc(hidden)]
     pub fn is_independent_of(&self, dependency: Dependency, started_at: Time) -> bool {
         let has_lasted = |since: Time| self.left.since(since.max(self.ready)) >= INDEPENDENCE;
@@ -182,8 +184,9 @@ impl Account {
         self.members.entry(name.to_owned()).or_default().terms = terms;
     }
 
-    /// Makes the next [`Account::notice`] count a child's restart among those of its supervisor, although the
-    /// child has a limit in its terms. That limit stands for the supervisor's while the child is on trial.
+    /// Makes the next [`Account::notice`] count a child's restart among those of its supervisor,
+    /// although the child has a limit in its terms. That limit stands for the supervisor's
+    /// while the child is on trial.
     #[doc(hidden)]
     pub fn share_limit(&mut self, name: &str) {
         self.members.entry(name.to_owned()).or_default().shares_limit = true;
@@ -191,12 +194,19 @@ impl Account {
 
     /// Records the restarts since the last call. `asked` is the child that is asking to start.
     ///
-    /// Returns the transient children that had exited normally and must now restart with a crashed sibling.
-    pub fn notice(&mut self, asked: &str, looks: &BTreeMap<String, Look>, now: Time) -> Vec<String> {
+    /// Returns the transient children that had exited normally and must now restart with a crashed
+    /// sibling.
+    pub fn notice(
+        &mut self,
+        asked: &str,
+        looks: &BTreeMap<String, Look>,
+        now: Time,
+    ) -> Vec<String> {
         self.notice_excusing(asked, looks, &[], now)
     }
 
-    /// Like [`Account::notice`], but the restarts of the children in `excused` count toward no limit or backoff.
+    /// Like [`Account::notice`], but the restarts of the children in `excused` count toward no
+    /// limit or backoff.
     #[doc(hidden)]
     pub fn notice_excusing(
         &mut self,
@@ -248,7 +258,8 @@ impl Account {
         self.members.iter().filter(has_crashed).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns whether [`Account::notice_excusing`] would park a child or make the supervisor give up.
+    /// Returns whether [`Account::notice_excusing`] would park a child or make the supervisor give
+    /// up.
     #[doc(hidden)]
     pub fn would_exceed(
         &self,
@@ -257,14 +268,16 @@ impl Account {
         excused: &[String],
         now: Time,
     ) -> bool {
-        let parked = |account: &Account| account.members.values().filter(|member| member.parked).count();
+        let parked =
+            |account: &Account| account.members.values().filter(|member| member.parked).count();
         let mut next = self.clone();
         next.notice_excusing(asked, looks, excused, now);
 
         next.over != self.over || parked(&next) > parked(self)
     }
 
-    /// Returns whether the crash of a child is charged to a dependency that is down, or has restarted under it.
+    /// Returns whether the crash of a child is charged to a dependency that is down, or has
+    /// restarted under it.
     #[doc(hidden)]
     pub fn is_blameless(
         &self,
@@ -297,11 +310,12 @@ impl Account {
         }
     }
 
-    /// Returns the members of a child's restart group that have crashed since it last asked to start. A crash
-    /// does not concern a child that was already parked.
+    /// Returns the members of a child's restart group that have crashed since it last asked to
+    /// start. A crash does not concern a child that was already parked.
     fn crashed_siblings(&self, member: &ChildRecord, look: &Look) -> Vec<&ChildRecord> {
         let concerns = |other: &&ChildRecord| {
-            other.last_crash > member.crashes_seen && (!member.parked || look.down >= other.crashed_at)
+            other.last_crash > member.crashes_seen
+                && (!member.parked || look.down >= other.crashed_at)
         };
 
         look.with.iter().filter_map(|with| self.members.get(with)).filter(concerns).collect()
@@ -315,9 +329,14 @@ impl Account {
         }
     }
 
-    /// Decides whether a child may start. For a manual start, also returns the siblings that were stopped
-    /// with the child and must start with it.
-    pub fn answer(&mut self, name: &str, looks: &BTreeMap<String, Look>, now: Time) -> (Answer, Vec<String>) {
+    /// Decides whether a child may start. For a manual start, also returns the siblings that were
+    /// stopped with the child and must start with it.
+    pub fn answer(
+        &mut self,
+        name: &str,
+        looks: &BTreeMap<String, Look>,
+        now: Time,
+    ) -> (Answer, Vec<String>) {
         let (Some(member), Some(look)) = (self.members.get(name), looks.get(name)) else {
             return (Answer::Start(now), Vec::new());
         };
@@ -326,26 +345,35 @@ impl Account {
         let others = self.crashed_siblings(member, look);
         // A child that was already down was not stopped by this crash.
         let along = others.iter().any(|other| look.down >= other.crashed_at);
-        let waits =
-            others.iter().copied().chain(own.then_some(member)).map(|member| member.backoff_until).max();
+        let waits = others
+            .iter()
+            .copied()
+            .chain(own.then_some(member))
+            .map(|member| member.backoff_until)
+            .max();
         let by_hand = !own && others.is_empty();
         let parked = member.parked;
         let over = self.over;
 
         let stopped = |(other, look): (&String, &Look)| {
             let member = self.members.get(other)?;
-            let goes = !look.lives && !look.ended && !member.parked && look.restart != Restart::Temporary;
+            let goes =
+                !look.lives && !look.ended && !member.parked && look.restart != Restart::Temporary;
             (goes && look.with.iter().any(|with| with == name)).then(|| other.clone())
         };
-        let with: Vec<String> =
-            looks.iter().filter(|_| by_hand && !over).filter_map(stopped).filter(|o| o != name).collect();
+        let with: Vec<String> = looks
+            .iter()
+            .filter(|_| by_hand && !over)
+            .filter_map(stopped)
+            .filter(|o| o != name)
+            .collect();
 
         let answered = self.crashes;
         let Some(member) = self.members.get_mut(name) else { return (Answer::Skip, Vec::new()) };
         member.crashes_seen = answered;
         if by_hand {
-            // A manual start unparks the child and resets its backoff, which also releases siblings that wait
-            // for that backoff.
+            // A manual start unparks the child and resets its backoff, which also releases siblings
+            // that wait for that backoff.
             (member.parked, member.tries, member.backoff_until) = (false, 0, now);
             if parked {
                 member.restarts.clear();
@@ -376,11 +404,12 @@ impl Account {
         self.members.get(name).is_some_and(|member| member.was_ready)
     }
 
-    /// Returns whether all of these children have been ready at least once. A supervisor that retries its
-    /// initial start only needs to have been started.
+    /// Returns whether all of these children have been ready at least once. A supervisor that
+    /// retries its initial start only needs to have been started.
     pub fn were_all_up<'n>(&self, mut names: impl Iterator<Item = &'n str>) -> bool {
-        names
-            .all(|name| self.members.get(name).is_some_and(|member| member.was_ready || member.terms.retries))
+        names.all(|name| {
+            self.members.get(name).is_some_and(|member| member.was_ready || member.terms.retries)
+        })
     }
 
     /// Returns when a child was last allowed to start, or `None` if it has not been started.
@@ -389,10 +418,14 @@ impl Account {
         self.members.get(name).map(|member| member.started_at)
     }
 
-    /// Returns whether the backoff of one of these children still lasts. A manual start ends it early.
+    /// Returns whether the backoff of one of these children still lasts. A manual start ends it
+    /// early.
     #[doc(hidden)]
     pub fn is_in_backoff(&self, names: &[String], now: Time) -> bool {
-        names.iter().filter_map(|name| self.members.get(name)).any(|member| member.backoff_until > now)
+        names
+            .iter()
+            .filter_map(|name| self.members.get(name))
+            .any(|member| member.backoff_until > now)
     }
 
     /// Returns how often a child has been restarted since its backoff was last reset.
@@ -404,11 +437,11 @@ impl Account {
 impl ChildRecord {
     /// Returns whether the child has crashed since its restarts were last recorded.
     ///
-    /// A child asks before each start, so it crashes at most once in between. systemd's counter can advance further,
-    /// because a `daemon-reload` counts a pending restart again.
+    /// A child asks before each start, so it crashes at most once in between. systemd's counter can
+    /// advance further, because a `daemon-reload` counts a pending restart again.
     fn has_new_crash(&self, look: &Look, is_asking: bool) -> bool {
-        // The counter may have been reset in between. If it is not zero when the child asks to start, this
-        // start is an automatic restart.
+        // The counter may have been reset in between. If it is not zero when the child asks to
+        // start, this start is an automatic restart.
         self.last_crash <= self.crashes_seen
             && look.restarts > 0
             && (is_asking || look.restarts != self.counted)
@@ -427,7 +460,10 @@ impl ChildRecord {
         self.backoff_until = now;
 
         if let Some(backoff) = &self.terms.backoff {
-            if ran && look.ready >= self.started_at && look.left.since(look.ready) >= backoff.reset_after {
+            if ran
+                && look.ready >= self.started_at
+                && look.left.since(look.ready) >= backoff.reset_after
+            {
                 self.tries = 0;
             }
             let from = if ran { look.left } else { now };
@@ -440,26 +476,29 @@ impl ChildRecord {
             Some(limit) if self.shares_limit => {
                 if count_exceeds_limit(supervisor_restarts, (limit.intensity, limit.period), now) {
                     self.parked = true;
-                    // Otherwise the next crash of any sibling would end the supervisor because of this release.
+                    // Otherwise the next crash of any sibling would end the supervisor because of
+                    // this release.
                     supervisor_restarts.clear();
                 }
                 false
             }
             Some(limit) => {
-                let many = count_exceeds_limit(&mut self.restarts, (limit.intensity, limit.period), now);
+                let many =
+                    count_exceeds_limit(&mut self.restarts, (limit.intensity, limit.period), now);
                 self.parked |= many && limit.exhausted == Exhausted::Park;
                 many && limit.exhausted != Exhausted::Park
             }
-            None => {
-                self.terms.intensity.is_some_and(|most| count_exceeds_limit(supervisor_restarts, most, now))
-            }
+            None => self
+                .terms
+                .intensity
+                .is_some_and(|most| count_exceeds_limit(supervisor_restarts, most, now)),
         }
     }
 }
 
 impl Terms {
-    /// Returns the delay before a restart that is not tracked by an [`Account`]. No restart limit applies in
-    /// that case, so the delay is at least one second.
+    /// Returns the delay before a restart that is not tracked by an [`Account`]. No restart limit
+    /// applies in that case, so the delay is at least one second.
     pub fn pause(&self, name: &str, restarts: u32) -> Duration {
         let n = restarts.saturating_sub(1);
         let delay = self
@@ -471,7 +510,11 @@ impl Terms {
 }
 
 /// Adds a restart to `runs`. Returns whether there are now more than `intensity` within `period`.
-fn count_exceeds_limit(runs: &mut RestartCounts, (intensity, period): (u32, u32), now: Time) -> bool {
+fn count_exceeds_limit(
+    runs: &mut RestartCounts,
+    (intensity, period): (u32, u32),
+    now: Time,
+) -> bool {
     let mut window = RestartWindow::from_runs(runs.iter().copied());
     let many = window.add(now, period);
     *runs = window.runs().collect();
@@ -536,8 +579,10 @@ mod tests {
             account.share_limit("new");
 
             let crash = |name: &&str| {
-                let looks =
-                    unit_states(&[(name, unit_state(Restart::Permanent, 1, &[], (1000, 2500, 2500)))]);
+                let looks = unit_states(&[(
+                    name,
+                    unit_state(Restart::Permanent, 1, &[], (1000, 2500, 2500)),
+                )]);
                 account.notice(name, &looks, Time(3000));
                 account.answer(name, &looks, Time(3000)).0
             };
@@ -552,7 +597,8 @@ mod tests {
     #[test]
     fn a_crash_that_a_dependency_explains_is_restarted_at_once_and_not_counted() {
         let mut account = account(&["a"], "intensity=0/10s backoff=0,500ms,2,9000ms,0,60000ms");
-        let looks = unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
+        let looks =
+            unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
         let up = |ready| [Dependency { missing_since: None, ready: Time(ready) }];
         let down = [Dependency { missing_since: Some(Time(1500)), ready: Time(900) }];
 
@@ -574,7 +620,8 @@ mod tests {
     #[test]
     fn a_restart_that_a_daemon_reload_counts_again_is_one_crash() {
         let mut account = account(&["a", "b"], "intensity=1/10s");
-        let counted = |n| unit_states(&[("a", unit_state(Restart::Permanent, n, &[], (1000, 1999, 2000)))]);
+        let counted =
+            |n| unit_states(&[("a", unit_state(Restart::Permanent, n, &[], (1000, 1999, 2000)))]);
 
         account.notice("b", &counted(2), Time(2001));
         account.notice("a", &counted(3), Time(2002));
@@ -595,7 +642,8 @@ mod tests {
 
     #[test]
     fn a_manual_start_ends_the_backoff_of_the_whole_group() {
-        let mut account = account(&["a", "b"], "intensity=9/10s backoff=0,500ms,2,9000ms,0,60000ms");
+        let mut account =
+            account(&["a", "b"], "intensity=9/10s backoff=0,500ms,2,9000ms,0,60000ms");
         let dragged = unit_state(Restart::Permanent, 0, &["a"], (1000, 2000, 2001));
         let crashed = unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2002));
         let both = unit_states(&[("a", crashed.clone()), ("b", dragged.clone())]);
@@ -610,7 +658,8 @@ mod tests {
 
     #[test]
     fn a_group_waits_for_the_backoff_of_the_crashed_child() {
-        let mut account = account(&["a", "b"], "intensity=9/10s backoff=0,500ms,2,9000ms,0,60000ms");
+        let mut account =
+            account(&["a", "b"], "intensity=9/10s backoff=0,500ms,2,9000ms,0,60000ms");
         let dragged = unit_state(Restart::Permanent, 0, &["b"], (1000, 2000, 2001));
         let looks = unit_states(&[
             ("a", dragged),
@@ -652,10 +701,12 @@ mod tests {
     #[test]
     fn a_parked_child_stays_down_until_started_manually() {
         let mut account = account(&["a"], "limit=0/10s,park");
-        let crashed = unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
+        let crashed =
+            unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
         account.notice("a", &crashed, Time(2001));
         assert_eq!(account.answer("a", &crashed, Time(2001)).0, Answer::Park);
-        let by_hand = unit_states(&[("a", unit_state(Restart::Permanent, 0, &[], (1000, 1999, 2000)))]);
+        let by_hand =
+            unit_states(&[("a", unit_state(Restart::Permanent, 0, &[], (1000, 1999, 2000)))]);
         account.notice("a", &by_hand, Time(5000));
         assert_eq!(account.answer("a", &by_hand, Time(5000)).0, Answer::Start(Time(5000)));
     }
@@ -668,8 +719,10 @@ mod tests {
         account.notice("b", &unit_states(&[("b", b(1))]), Time(2001));
         assert_eq!(account.answer("b", &unit_states(&[("b", b(1))]), Time(2001)).0, Answer::Park);
 
-        let looks =
-            unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 2999, 3000))), ("b", b(0))]);
+        let looks = unit_states(&[
+            ("a", unit_state(Restart::Permanent, 1, &[], (1000, 2999, 3000))),
+            ("b", b(0)),
+        ]);
         account.notice("a", &looks, Time(3001));
         assert_eq!(account.origin("b", &looks), Origin::Request);
         assert_eq!(account.answer("b", &looks, Time(5000)).0, Answer::Start(Time(5000)));
@@ -680,8 +733,10 @@ mod tests {
         let terms = "intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries";
         assert_eq!(terms.parse::<Terms>().unwrap().to_string(), terms);
         let mut account = account(&["t-a\\x2db.service"], terms);
-        let looks =
-            unit_states(&[("t-a\\x2db.service", unit_state(Restart::Permanent, 2, &[], (1000, 1999, 2000)))]);
+        let looks = unit_states(&[(
+            "t-a\\x2db.service",
+            unit_state(Restart::Permanent, 2, &[], (1000, 1999, 2000)),
+        )]);
         account.notice("t-a\\x2db.service", &looks, Time(2001));
         account.is_up("t-a\\x2db.service");
         assert_eq!(account.to_string().parse::<Account>().unwrap(), account);

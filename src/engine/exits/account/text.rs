@@ -9,7 +9,8 @@ use super::{Account, ChildRecord, RestartCounts, Terms};
 use crate::interface::spec::{Backoff, Exhausted, Limit};
 use crate::interface::time::Time;
 
-/// Formats as `intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries`.
+/// Formats as
+/// `intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries`.
 impl Display for Terms {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut words = Vec::new();
@@ -24,7 +25,12 @@ impl Display for Terms {
         words.extend(self.limit.as_ref().map(|limit| {
             let parks = if limit.exhausted == Exhausted::Park { ",park" } else { "" };
             let retry = limit.retry_after.map(|time| format!(",{}ms", time.as_millis()));
-            format!("limit={}/{}s{parks}{}", limit.intensity, limit.period, retry.unwrap_or_default())
+            format!(
+                "limit={}/{}s{parks}{}",
+                limit.intensity,
+                limit.period,
+                retry.unwrap_or_default()
+            )
         }));
         words.extend(self.retries.then(|| "retries".to_owned()));
         f.write_str(&words.join(" "))
@@ -38,8 +44,12 @@ impl FromStr for Terms {
         let mut terms = Terms::default();
         for word in text.split_whitespace() {
             let known = match word.split_once('=') {
-                Some(("intensity", value)) => parse_intensity(value).map(|most| terms.intensity = Some(most)),
-                Some(("backoff", value)) => parse_backoff(value).map(|backoff| terms.backoff = Some(backoff)),
+                Some(("intensity", value)) => {
+                    parse_intensity(value).map(|most| terms.intensity = Some(most))
+                }
+                Some(("backoff", value)) => {
+                    parse_backoff(value).map(|backoff| terms.backoff = Some(backoff))
+                }
                 Some(("limit", value)) => parse_limit(value).map(|limit| terms.limit = Some(limit)),
                 None if word == "retries" => {
                     terms.retries = true;
@@ -47,7 +57,9 @@ impl FromStr for Terms {
                 }
                 _ => None,
             };
-            known.ok_or_else(|| format!("\"{word}\" is not one of intensity=, backoff=, limit=, retries"))?;
+            known.ok_or_else(|| {
+                format!("\"{word}\" is not one of intensity=, backoff=, limit=, retries")
+            })?;
         }
         Ok(terms)
     }
@@ -78,8 +90,13 @@ fn parse_backoff(text: &str) -> Option<Backoff> {
 fn parse_limit(text: &str) -> Option<Limit> {
     let mut words = text.split(',');
     let (intensity, period) = parse_intensity(words.next()?)?;
-    let mut limit =
-        Limit { intensity, period, exhausted: Exhausted::Escalate, retry_after: None, min_uptime: None };
+    let mut limit = Limit {
+        intensity,
+        period,
+        exhausted: Exhausted::Escalate,
+        retry_after: None,
+        min_uptime: None,
+    };
     for word in words {
         match word {
             "park" => limit.exhausted = Exhausted::Park,
@@ -144,7 +161,8 @@ fn parse_supervisor_line(line: &str) -> Option<Account> {
 
 fn parse_child_line(line: &str) -> Option<(String, ChildRecord)> {
     let words: Vec<&str> = line.split('\t').collect();
-    let [name, terms, counted, begun, tries, crash, at, until, answered, up, parked, restarts] = words[..]
+    let [name, terms, counted, begun, tries, crash, at, until, answered, up, parked, restarts] =
+        words[..]
     else {
         return None;
     };

@@ -11,8 +11,8 @@ use std::time::Duration;
 use woodward_engine::cluster::group::{Earned, Failback};
 use woodward_engine::cluster::register::{Order, Owner, Why};
 use woodward_engine::cluster::{
-    Answer, Cluster, Condition, Config, Down, Effect, Epoch, Event, Fact, Fencing, Group, Key, Name,
-    Register, Request, Saved, Term, Timing, Transaction, Value, View, Write,
+    Answer, Cluster, Condition, Config, Down, Effect, Epoch, Event, Fact, Fencing, Group, Key,
+    Name, Register, Request, Saved, Term, Timing, Transaction, Value, View, Write,
 };
 use woodward_engine::{ReqId, Time};
 
@@ -44,8 +44,8 @@ pub fn group(group: &str, nodes: &str) -> Group {
     }
 }
 
-/// Adds automatic failback to a group: after 5 s of steady heartbeats and 2 s without restarts, at most once
-/// a minute.
+/// Adds automatic failback to a group: after 5 s of steady heartbeats and 2 s without restarts, at
+/// most once a minute.
 pub fn with_auto_failback(group: Group, probe: bool) -> Group {
     let earned = Earned { steady: ms(5000), quiet: ms(2000), flap: Duration::from_secs(60), probe };
     Group { failback: Failback::Earned(earned), ..group }
@@ -231,7 +231,8 @@ impl World {
         let end = Time(self.now.0 + millis);
         loop {
             self.settle();
-            let next = self.nodes.values().filter(|node| !node.frozen).filter_map(Node::next_wakeup).min();
+            let next =
+                self.nodes.values().filter(|node| !node.frozen).filter_map(Node::next_wakeup).min();
             match next {
                 Some(next) if next <= end => self.now = self.now.max(next),
                 _ => break,
@@ -269,11 +270,13 @@ impl World {
 
             while !node.partitioned
                 && node.watching
-                && let Some((revision, changes)) =
-                    self.log.get(self.log.partition_point(|(revision, _)| *revision <= node.watched_revision))
+                && let Some((revision, changes)) = self.log.get(
+                    self.log.partition_point(|(revision, _)| *revision <= node.watched_revision),
+                )
             {
                 node.watched_revision = *revision;
-                let changes: Changes = changes.iter().filter(|(key, _)| node.watches(key)).cloned().collect();
+                let changes: Changes =
+                    changes.iter().filter(|(key, _)| node.watches(key)).cloned().collect();
                 node.delivered += changes.len();
                 if !changes.is_empty() {
                     return Some((name.clone(), Event::Changed { revision: *revision, changes }));
@@ -316,14 +319,17 @@ impl World {
         self.check_invariants();
     }
 
-    /// Gives a node a read of the store while its watch continues, as the daemon does for a partial watch.
+    /// Gives a node a read of the store while its watch continues, as the daemon does for a partial
+    /// watch.
     pub fn read(&mut self, node: &str) {
         let now = self.now;
         let Register { revision, entries } = self.register.clone();
         let entries = entries.into_iter().map(|(key, (at, value))| (key, at, value)).collect();
         let node = self.node(node);
-        node.inbox
-            .push((now, if node.partitioned { Event::Lost } else { Event::Read { revision, entries } }));
+        node.inbox.push((
+            now,
+            if node.partitioned { Event::Lost } else { Event::Read { revision, entries } },
+        ));
     }
 
     fn carry_out(&mut self, me: &Name, effect: Effect) {
@@ -334,8 +340,11 @@ impl World {
             Effect::Read if cut => self.node(me).watching = false,
             Effect::Read => {
                 let register = self.register.clone();
-                let entries =
-                    register.entries.into_iter().map(|(key, (at, value))| (key, at, value)).collect();
+                let entries = register
+                    .entries
+                    .into_iter()
+                    .map(|(key, (at, value))| (key, at, value))
+                    .collect();
                 let node = self.node(me);
                 node.watched_revision = register.revision;
                 node.watching = true;
@@ -348,7 +357,9 @@ impl World {
             }
             Effect::Raise { id, beyond } if !cut => {
                 let revision = self.raise(beyond);
-                self.node(me).inbox.push((now, Event::Answered { id, answer: Answer::Done(revision) }));
+                self.node(me)
+                    .inbox
+                    .push((now, Event::Answered { id, answer: Answer::Done(revision) }));
             }
             Effect::Raise { id, .. } => {
                 self.node(me).inbox.push((now, Event::Answered { id, answer: Answer::Unknown }));
@@ -363,7 +374,10 @@ impl World {
             }
             Effect::Arm { term, number, deadline } => {
                 let node = self.node(me);
-                if node.keeper_stopped || node.term.is_none_or(|(own, _)| own != term) || deadline <= now {
+                if node.keeper_stopped
+                    || node.term.is_none_or(|(own, _)| own != term)
+                    || deadline <= now
+                {
                     return;
                 }
                 node.term = Some((term, Some(deadline)));
@@ -386,14 +400,16 @@ impl World {
                     "epochs of {group} rise: {before:?} {epoch:?}"
                 );
 
-                let tree = self.trees.get(&(me.clone(), group.clone())).copied().unwrap_or(Tree::Up(100));
+                let tree =
+                    self.trees.get(&(me.clone(), group.clone())).copied().unwrap_or(Tree::Up(100));
                 let node = self.node(me);
                 node.running.insert(group.clone(), epoch);
                 let (after, event) = match tree {
                     Tree::Up(after) => (after, Event::Up { group, epoch }),
-                    Tree::GivesUp(after) => {
-                        (after, Event::Down { group, epoch, how: Down::GaveUp("it crashes".into()) })
-                    }
+                    Tree::GivesUp(after) => (
+                        after,
+                        Event::Down { group, epoch, how: Down::GaveUp("it crashes".into()) },
+                    ),
                     Tree::Hangs => return,
                 };
                 node.inbox.push((Time(now.0 + after), event));
@@ -401,7 +417,9 @@ impl World {
             Effect::Stop { group, epoch } => {
                 let how = Down::Asked;
                 let stop_takes = self.stop_takes;
-                self.node(me).inbox.push((Time(now.0 + stop_takes), Event::Down { group, epoch, how }));
+                self.node(me)
+                    .inbox
+                    .push((Time(now.0 + stop_takes), Event::Down { group, epoch, how }));
             }
             Effect::Probe { group } => {
                 if let Some(result) = self.probe.clone() {
@@ -410,7 +428,9 @@ impl World {
             }
             Effect::Prepare { group, epoch } => {
                 if let Some(result) = self.probe.clone() {
-                    self.node(me).inbox.push((Time(now.0 + 500), Event::Prepared { group, epoch, result }));
+                    self.node(me)
+                        .inbox
+                        .push((Time(now.0 + 500), Event::Prepared { group, epoch, result }));
                 }
             }
             Effect::Fence { node, .. } => {
@@ -421,7 +441,9 @@ impl World {
                 self.node(me).inbox.push((Time(now.0 + 200), Event::Fenced { node, result }));
             }
             Effect::Left => self.node(me).left = true,
-            Effect::Keep { group, epoch } => assert_eq!(self.node(me).running.get(&group), Some(&epoch)),
+            Effect::Keep { group, epoch } => {
+                assert_eq!(self.node(me).running.get(&group), Some(&epoch))
+            }
             Effect::Fact(fact) => self.facts.push((now, me.clone(), fact)),
             Effect::Reply { .. } => {}
         }
@@ -436,7 +458,8 @@ impl World {
         });
     }
 
-    /// Raises all revisions above `beyond`, as after a confirmed restore. Every watch reports a gap.
+    /// Raises all revisions above `beyond`, as after a confirmed restore. Every watch reports a
+    /// gap.
     pub fn raise(&mut self, beyond: u64) -> u64 {
         let by = beyond + 1000;
         self.register.entries.values_mut().for_each(|(revision, _)| *revision += by);
@@ -458,8 +481,10 @@ impl World {
         }
         assert!(transaction.conditions.len() <= 128 && transaction.writes.len() <= 128);
 
-        let holds =
-            transaction.conditions.iter().all(|Condition::At(key, at)| self.register.revision_of(key) == *at);
+        let holds = transaction
+            .conditions
+            .iter()
+            .all(|Condition::At(key, at)| self.register.revision_of(key) == *at);
         if !holds {
             return self.forced_answer.unwrap_or(Answer::Refused);
         }
@@ -489,8 +514,13 @@ impl World {
 
     /// Assigns a group to a node by writing directly to the store.
     pub fn force_owner(&mut self, group: &str, node: &str) {
-        let owner =
-            Owner { node: Some(name(node)), from: None, why: Why::First, by: name("nobody"), since: 0 };
+        let owner = Owner {
+            node: Some(name(node)),
+            from: None,
+            why: Why::First,
+            by: name("nobody"),
+            since: 0,
+        };
         self.put(Key::Owner(name(group)), Value::Owner(owner));
     }
 
@@ -503,9 +533,11 @@ impl World {
         let now = self.now;
         let mut at: BTreeMap<&Name, &Name> = BTreeMap::new();
         for (name, node) in &self.nodes {
-            // A frozen node past its deadline does not count, because its keeper kills everything as soon as
-            // it wakes.
-            if node.frozen && node.term.is_none_or(|(_, deadline)| deadline.is_none_or(|at| at <= now)) {
+            // A frozen node past its deadline does not count, because its keeper kills everything
+            // as soon as it wakes.
+            if node.frozen
+                && node.term.is_none_or(|(_, deadline)| deadline.is_none_or(|at| at <= now))
+            {
                 continue;
             }
             for group in node.running.keys() {
@@ -522,14 +554,19 @@ impl World {
     /// Returns the node that owns a group in the store, and the reason.
     pub fn owner(&self, group: &str) -> (Option<&str>, Option<Why>) {
         match self.register.entries.get(&Key::Owner(name(group))) {
-            Some((_, Value::Owner(Owner { node, why, .. }))) => (node.as_deref(), Some(why.clone())),
+            Some((_, Value::Owner(Owner { node, why, .. }))) => {
+                (node.as_deref(), Some(why.clone()))
+            }
             _ => (None, None),
         }
     }
 
     /// Returns the node on which a group runs.
     pub fn runs_on(&self, group: &str) -> Option<&str> {
-        self.nodes.iter().find(|(_, node)| node.running.contains_key(group)).map(|(name, _)| &**name)
+        self.nodes
+            .iter()
+            .find(|(_, node)| node.running.contains_key(group))
+            .map(|(name, _)| &**name)
     }
 
     pub fn view(&self, node: &str) -> View {
@@ -558,7 +595,9 @@ impl World {
 
 impl Node {
     fn watches(&self, key: &Key) -> bool {
-        let (Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of)) = key else { return true };
+        let (Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of)) = key else {
+            return true;
+        };
         self.watched_nodes.as_ref().is_none_or(|nodes| nodes.contains(of))
     }
 

@@ -1,5 +1,6 @@
-//! Mutations of the protocol. Each removes one rule by altering the state machine's input or output, and must
-//! lead to a violated invariant. Otherwise the search would not notice if the real rule were lost.
+//! Mutations of the protocol. Each removes one rule by altering the state machine's input or
+//! output, and must lead to a violated invariant. Otherwise the search would not notice if the real
+//! rule were lost.
 
 use crate::cluster_world::keeper::Keeper;
 use woodward_engine::cluster::{Condition, Effect, Epoch, Event, Key, Name, Term, Timing, Value};
@@ -10,8 +11,8 @@ use woodward_engine::time::Time;
 pub enum Mutation {
     /// The unmodified protocol.
     Nothing,
-    /// The lease is counted from the response instead of from sending: a response is credited to the newest
-    /// heartbeat.
+    /// The lease is counted from the response instead of from sending: a response is credited to
+    /// the newest heartbeat.
     FromTheAnswer,
     /// The lease lasts longer than the other nodes wait.
     HoldBeyondWait,
@@ -56,8 +57,8 @@ impl Mutation {
     /// Alters an input event of a daemon.
     pub fn event(self, me: &Name, mut event: Event) -> Event {
         if self == Mutation::Impatient {
-            // Alter only other nodes' entries, because a node that reads a wrong value for itself publishes
-            // its own again.
+            // Alter only other nodes' entries, because a node that reads a wrong value for itself
+            // publishes its own again.
             let hurry = |key: &Key, value: &mut Value| match value {
                 Value::Epoch(member) if *key != Key::Epoch(me.clone()) => {
                     member.timing.wait = member.timing.beat;
@@ -95,7 +96,9 @@ impl Mutation {
         if self == Mutation::OldOwner {
             for (_, _, value) in entries {
                 match value {
-                    Value::Owner(owner) if owner.from.as_ref() == Some(me) => owner.node = Some(me.clone()),
+                    Value::Owner(owner) if owner.from.as_ref() == Some(me) => {
+                        owner.node = Some(me.clone())
+                    }
                     _ => {}
                 }
             }
@@ -103,7 +106,14 @@ impl Mutation {
     }
 
     /// Arms the keeper, too far ahead under `ArmedTooFar`.
-    pub fn arm(self, keeper: &mut Keeper, term: Term, deadline: Time, now: Time, timing: &Timing) -> bool {
+    pub fn arm(
+        self,
+        keeper: &mut Keeper,
+        term: Term,
+        deadline: Time,
+        now: Time,
+        timing: &Timing,
+    ) -> bool {
         let armed = keeper.arm(term, deadline, now);
         if armed && self == Mutation::ArmedTooFar {
             keeper.deadline = keeper.deadline.map(|deadline| deadline + timing.hold);
@@ -112,7 +122,14 @@ impl Mutation {
     }
 
     /// Registers a starting group with the keeper, unbound under `StartBeforeBinding`.
-    pub fn bind(self, keeper: &mut Keeper, group: &Name, epoch: Epoch, term: Term, now: Time) -> bool {
+    pub fn bind(
+        self,
+        keeper: &mut Keeper,
+        group: &Name,
+        epoch: Epoch,
+        term: Term,
+        now: Time,
+    ) -> bool {
         let bound = keeper.bind(group, epoch, term, now);
         if bound && self == Mutation::StartBeforeBinding {
             keeper.runs.get_mut(group).expect("just bound").bound = None;

@@ -1,8 +1,9 @@
-//! Canonicalizes states, so that states which differ only in absolute time and revision numbers count as one.
+//! Canonicalizes states, so that states which differ only in absolute time and revision numbers
+//! count as one.
 //!
-//! The state machine only compares revisions, IDs and counters with each other, and timestamps with the
-//! current time. So a state is identified by its `Debug` text, with revisions, IDs and counters replaced by
-//! their ranks and timestamps by their distance from now.
+//! The state machine only compares revisions, IDs and counters with each other, and timestamps with
+//! the current time. So a state is identified by its `Debug` text, with revisions, IDs and counters
+//! replaced by their ranks and timestamps by their distance from now.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fmt::{Debug, Write};
@@ -44,7 +45,9 @@ fn classify(word: &str, separator: u8) -> Class {
     match word {
         "Time" => Class::Time,
         "Term" => Class::Term,
-        "Epoch" | "Revision" | "revision" | "seen" | "accepted" | "under" | "Done" => Class::Revision,
+        "Epoch" | "Revision" | "revision" | "seen" | "accepted" | "under" | "Done" => {
+            Class::Revision
+        }
         "id" | "number" | "answered" | "last_id" => Class::Id,
         "Beat" | "beat" => Class::Beat,
         // This matches store entries like `(12, Beat(7))` and conditions like `At(Beat("a"), 12)`.
@@ -78,13 +81,15 @@ impl Digest {
 
             let inside = i > 0 && (text[i - 1].is_ascii_alphanumeric() || text[i - 1] == b'_');
             if !quoted && byte.is_ascii_digit() && !inside {
-                let end = (i..text.len()).find(|at| !text[*at].is_ascii_digit()).unwrap_or(text.len());
-                let number =
-                    text[i..end].iter().fold(0u64, |n, d| n.wrapping_mul(10).wrapping_add((d - b'0').into()));
+                let end =
+                    (i..text.len()).find(|at| !text[*at].is_ascii_digit()).unwrap_or(text.len());
+                let number = text[i..end]
+                    .iter()
+                    .fold(0u64, |n, d| n.wrapping_mul(10).wrapping_add((d - b'0').into()));
                 let separator = text[i - 1];
 
-                // In `Name(12` and `name: 12`, the preceding word determines the class. After a comma, the
-                // name of the enclosing tuple does.
+                // In `Name(12` and `name: 12`, the preceding word determines the class. After a
+                // comma, the name of the enclosing tuple does.
                 let before = std::str::from_utf8(&text[word.clone()]).unwrap_or("");
                 let near = i - word.end <= 2;
                 let is_informational = matches!(
@@ -123,7 +128,8 @@ impl Digest {
     }
 }
 
-/// Classifies a number that has no word directly before it, by the name before the enclosing bracket.
+/// Classifies a number that has no word directly before it, by the name before the enclosing
+/// bracket.
 fn classify_in_tuple(text: &[u8], at: usize) -> Class {
     if text[at - 1] == b'(' {
         return Class::Revision;
@@ -134,7 +140,8 @@ fn classify_in_tuple(text: &[u8], at: usize) -> Class {
             b')' | b']' | b'}' => depth += 1,
             b'(' | b'[' | b'{' if depth > 0 => depth -= 1,
             b'(' | b'[' | b'{' => {
-                let begin = (0..open).rev().find(|i| !text[*i].is_ascii_alphabetic()).map_or(0, |i| i + 1);
+                let begin =
+                    (0..open).rev().find(|i| !text[*i].is_ascii_alphabetic()).map_or(0, |i| i + 1);
                 return classify(std::str::from_utf8(&text[begin..open]).unwrap_or(""), b',');
             }
             _ => {}
@@ -143,20 +150,23 @@ fn classify_in_tuple(text: &[u8], at: usize) -> Class {
     Class::Plain
 }
 
-/// Returns the canonical key of a state from its parts, each with its own current time. Timestamps older than
-/// `past` count as equal.
+/// Returns the canonical key of a state from its parts, each with its own current time. Timestamps
+/// older than `past` count as equal.
 pub fn key<'a>(parts: impl Iterator<Item = (&'a Digest, u64)> + Clone, past: u64) -> u128 {
     let ranks = |class: Class| {
         let mut all: Vec<u64> = parts
             .clone()
-            .flat_map(|(digest, _)| digest.numbers.iter().filter(|(of, _)| *of == class).map(|(_, n)| *n))
+            .flat_map(|(digest, _)| {
+                digest.numbers.iter().filter(|(of, _)| *of == class).map(|(_, n)| *n)
+            })
             .collect();
         all.push(0);
         all.sort_unstable();
         all.dedup();
         all
     };
-    let (revisions, beats, terms) = (ranks(Class::Revision), ranks(Class::Beat), ranks(Class::Term));
+    let (revisions, beats, terms) =
+        (ranks(Class::Revision), ranks(Class::Beat), ranks(Class::Term));
 
     let mut ids: Vec<u64> = Vec::new();
     let (mut a, mut b) = (DefaultHasher::new(), DefaultHasher::new());

@@ -1,10 +1,11 @@
-//! The model of daemons and keepers: they feed events to the state machine and carry out its effects.
+//! The model of daemons and keepers: they feed events to the state machine and carry out its
+//! effects.
 
 use super::*;
 
 impl State {
-    /// Implements the mutation `AnswerRevives`: every response extends the keeper's deadline by another lease
-    /// time.
+    /// Implements the mutation `AnswerRevives`: every response extends the keeper's deadline by
+    /// another lease time.
     pub(super) fn revive(&mut self, world: &World, n: usize) {
         let deadline = self.clock(n) + TIMING.hold;
         if world.mutation == Mutation::AnswerRevives {
@@ -24,8 +25,8 @@ impl State {
         self.deliver(world, n, Event::Down { group: group.clone(), epoch: run.epoch, how }, seen);
     }
 
-    /// Starts a daemon. It resumes from the saved state if the keeper still holds that term, and otherwise
-    /// starts fresh.
+    /// Starts a daemon. It resumes from the saved state if the keeper still holds that term, and
+    /// otherwise starts fresh.
     pub(super) fn start_daemon(&mut self, world: &World, n: usize, seen: &mut Coverage) {
         let now = self.clock(n);
         let config = Config {
@@ -41,7 +42,9 @@ impl State {
         node.watch = None;
         let found = (node.keeper.term, node.keeper.deadline);
         let cluster = match (node.saved.take(), found) {
-            (Some(mut saved), (Some(term), Some(deadline))) if saved.term == term && now < deadline => {
+            (Some(mut saved), (Some(term), Some(deadline)))
+                if saved.term == term && now < deadline =>
+            {
                 saved.deadline = deadline;
                 seen.kept |= !saved.groups.is_empty();
                 Cluster::resume(config, saved, now)
@@ -54,15 +57,16 @@ impl State {
 
     /// Discards the store's history that no watch needs any more.
     pub(super) fn compact_store(&mut self) {
-        let needed = self.nodes.iter().filter_map(|node| node.get().watch.map(|Revision(at)| at)).min();
+        let needed =
+            self.nodes.iter().filter_map(|node| node.get().watch.map(|Revision(at)| at)).min();
         let needed = needed.unwrap_or(self.store.get().register.revision);
         if self.store.get().past.first().is_some_and(|(revision, _)| *revision <= needed) {
             self.store.make_mut().forget(needed);
         }
     }
 
-    /// Feeds an event to a daemon and carries out its effects. The event is queued if the daemon is stalled
-    /// or frozen.
+    /// Feeds an event to a daemon and carries out its effects. The event is queued if the daemon is
+    /// stalled or frozen.
     pub(super) fn deliver(&mut self, world: &World, n: usize, event: Event, seen: &mut Coverage) {
         let now = self.clock(n);
         let node = self.nodes[n].make_mut();
@@ -79,8 +83,8 @@ impl State {
         cluster.handle(now, 0, event, &mut effects);
         node.saved = cluster.saved();
         for effect in effects {
-            // The state machine tracks the deadline too. For this mutation, only the keeper's deadline may
-            // count.
+            // The state machine tracks the deadline too. For this mutation, only the keeper's
+            // deadline may count.
             if world.mutation == Mutation::AnswerRevives && matches!(effect, Effect::End { .. }) {
                 continue;
             }
@@ -89,27 +93,51 @@ impl State {
         }
     }
 
-    pub(super) fn carry_out(&mut self, world: &World, n: usize, effect: Effect, seen: &mut Coverage) {
+    pub(super) fn carry_out(
+        &mut self,
+        world: &World,
+        n: usize,
+        effect: Effect,
+        seen: &mut Coverage,
+    ) {
         let now = self.clock(n);
         let node = self.nodes[n].make_mut();
 
         match effect {
             Effect::Read => (node.reading, node.watch) = (true, None),
             Effect::Commit { id, transaction, beat } => {
-                // To bound the state space, keep only the newest pending heartbeat and two responses. Older
-                // ones are lost.
+                // To bound the state space, keep only the newest pending heartbeat and two
+                // responses. Older ones are lost.
                 let older = |flight: &&Flight| beat && flight.beat;
-                let asked =
-                    node.flights.iter().filter(older).filter(|flight| flight.answer.is_none()).map(|f| f.id);
-                let answers =
-                    node.flights.iter().filter(older).filter(|flight| flight.answer.is_some()).map(|f| f.id);
+                let asked = node
+                    .flights
+                    .iter()
+                    .filter(older)
+                    .filter(|flight| flight.answer.is_none())
+                    .map(|f| f.id);
+                let answers = node
+                    .flights
+                    .iter()
+                    .filter(older)
+                    .filter(|flight| flight.answer.is_some())
+                    .map(|f| f.id);
                 let lost: Vec<u64> = asked.chain(answers.rev().skip(1)).collect();
-                let unreported =
-                    node.flights.iter().filter(|f| lost.contains(&f.id) && !f.given_up).map(|f| f.id);
+                let unreported = node
+                    .flights
+                    .iter()
+                    .filter(|f| lost.contains(&f.id) && !f.given_up)
+                    .map(|f| f.id);
                 let unreported: Vec<u64> = unreported.collect();
 
                 node.flights.retain(|flight| !lost.contains(&flight.id));
-                node.flights.push(Flight { id, transaction, sent: now, answer: None, given_up: false, beat });
+                node.flights.push(Flight {
+                    id,
+                    transaction,
+                    sent: now,
+                    answer: None,
+                    given_up: false,
+                    beat,
+                });
                 for id in unreported {
                     self.deliver(world, n, Event::Answered { id, answer: Answer::Unknown }, seen);
                 }
@@ -152,11 +180,15 @@ impl State {
                     Some(run) if run.epoch == epoch => run.phase = Phase::Stopping,
                     _ => {}
                 }
-                if !node.keeper.runs.contains_key(&group) || world.mutation == Mutation::HastyHandover {
+                if !node.keeper.runs.contains_key(&group)
+                    || world.mutation == Mutation::HastyHandover
+                {
                     self.deliver(world, n, Event::Down { group, epoch, how: Down::Asked }, seen);
                 }
             }
-            Effect::Probe { group } => self.deliver(world, n, Event::Probed { group, result: Ok(()) }, seen),
+            Effect::Probe { group } => {
+                self.deliver(world, n, Event::Probed { group, result: Ok(()) }, seen)
+            }
             Effect::Prepare { group, epoch } => {
                 self.deliver(world, n, Event::Prepared { group, epoch, result: Ok(()) }, seen);
             }
@@ -188,8 +220,14 @@ impl State {
         let double = node.keeper.runs.contains_key(group);
         let bound = world.mutation.bind(&mut node.keeper, group, epoch, term, now);
         self.require(!double, || format!("I1: {me} starts {group} over what runs of it"));
-        let owner = self.store.get().register.owner(group).map(|(epoch, owner)| (epoch, owner.node.clone()));
-        let rightful = owner.as_ref().is_some_and(|(at, node)| *at == epoch && node.as_ref() == Some(me));
+        let owner = self
+            .store
+            .get()
+            .register
+            .owner(group)
+            .map(|(epoch, owner)| (epoch, owner.node.clone()));
+        let rightful =
+            owner.as_ref().is_some_and(|(at, node)| *at == epoch && node.as_ref() == Some(me));
         self.require(rightful || waking || !bound, || {
             format!("I3: {me} starts {group} with {epoch:?}, and the register says {owner:?}")
         });

@@ -24,8 +24,10 @@ impl State {
                         self.nodes[n].make_mut().woke = false;
                     }
                     let node = self.node(n);
-                    let behind = node.watch.is_some_and(|Revision(at)| self.store.get().after(at).is_some());
-                    let pending = node.flights.iter().any(|f| !f.given_up) || node.reading || behind;
+                    let behind =
+                        node.watch.is_some_and(|Revision(at)| self.store.get().after(at).is_some());
+                    let pending =
+                        node.flights.iter().any(|f| !f.given_up) || node.reading || behind;
                     some_late |= node.daemon_is_responsive() && pending;
                 }
                 if some_late && self.budget.get().messages > 0 {
@@ -66,9 +68,12 @@ impl State {
                 if flight.beat && matches!(answer, Answer::Done(_)) {
                     self.revive(world, *n);
                 }
-                let newest = self.node(*n).flights.iter().rfind(|other| other.beat && !other.given_up);
+                let newest =
+                    self.node(*n).flights.iter().rfind(|other| other.beat && !other.given_up);
                 let id = match newest {
-                    Some(newest) if flight.beat && world.mutation == Mutation::FromTheAnswer => newest.id,
+                    Some(newest) if flight.beat && world.mutation == Mutation::FromTheAnswer => {
+                        newest.id
+                    }
                     _ => flight.id,
                 };
                 self.deliver(world, *n, Event::Answered { id, answer }, seen);
@@ -102,7 +107,8 @@ impl State {
             }
             Action::DeliverChange(n) => {
                 let Revision(at) = self.node(*n).watch.expect("it watches");
-                let (revision, changes) = self.store.get().after(at).expect("there is something").clone();
+                let (revision, changes) =
+                    self.store.get().after(at).expect("there is something").clone();
                 self.nodes[*n].make_mut().watch = Some(Revision(revision));
                 self.compact_store();
                 self.deliver(world, *n, Event::Changed { revision, changes }, seen);

@@ -65,7 +65,13 @@ pub fn search(world: &World, budget: &Budget, most: usize) -> SearchResult {
         layer = next;
     }
 
-    SearchResult { states: known.len(), depth, cut_short: !layer.is_empty(), coverage, violation: None }
+    SearchResult {
+        states: known.len(),
+        depth,
+        cut_short: !layer.is_empty(),
+        coverage,
+        violation: None,
+    }
 }
 
 /// Formats a counterexample, with one line for each step.
@@ -75,7 +81,8 @@ fn format_counterexample(world: &World, budget: &Budget, way: &[Action], wrong: 
     for act in way {
         let line = state.describe_action(world, act);
         state = state.after(world, act, &mut Coverage::default());
-        writeln!(text, "  {:100}  {}", state.describe(world), line).expect("a string takes everything");
+        writeln!(text, "  {:100}  {}", state.describe(world), line)
+            .expect("a string takes everything");
     }
     format!("{wrong}, in {} steps:\n{text}", way.len())
 }

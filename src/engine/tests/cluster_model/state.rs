@@ -16,14 +16,14 @@ use std::fmt::{self, Debug};
 use std::rc::Rc;
 use woodward_engine::cluster::register::{Member, Why};
 use woodward_engine::cluster::{
-    Answer, Cluster, Condition, Config, Down, Effect, Event, Fact, Group, Key, Name, Request, Saved, Timing,
-    Transaction, Value, Write,
+    Answer, Cluster, Condition, Config, Down, Effect, Event, Fact, Group, Key, Name, Request,
+    Saved, Timing, Transaction, Value, Write,
 };
 use woodward_engine::event::ReqId;
 use woodward_engine::time::Time;
 
-/// The length of a tick in milliseconds. It equals the delay by which each further rank postpones a node's
-/// takeover attempt.
+/// The length of a tick in milliseconds. It equals the delay by which each further rank postpones a
+/// node's takeover attempt.
 pub const TICK: u64 = 50;
 /// A timing profile with a `beat` of one tick, a `hold` of three and a `wait` of four.
 pub const TIMING: Timing = Timing::millis(TICK, 3 * TICK, 4 * TICK);
@@ -49,8 +49,8 @@ pub struct Budget {
     pub failures: u8,
     /// The number of times that a watch breaks.
     pub tears: u8,
-    /// For each node, the number of ticks that a message may be late before it times out. With 0, all
-    /// messages arrive at once.
+    /// For each node, the number of ticks that a message may be late before it times out. With 0,
+    /// all messages arrive at once.
     pub late: Vec<u64>,
     /// For each node, whether its watch may lag.
     pub lags: Vec<bool>,
@@ -94,8 +94,8 @@ pub struct Flight {
 }
 
 impl Flight {
-    /// Returns whether the transaction writes only display state. The model applies such a transaction at
-    /// once.
+    /// Returns whether the transaction writes only display state. The model applies such a
+    /// transaction at once.
     fn is_note(&self) -> bool {
         self.transaction.writes.iter().all(|write| matches!(write, Write::Put(Key::State(_), _)))
     }
@@ -176,8 +176,8 @@ pub struct World {
     pub mutation: Mutation,
 }
 
-/// A transition of the model. The first number is the index of the node, and the second the index of its
-/// in-flight transaction. For `Request` it is the index of the request.
+/// A transition of the model. The first number is the index of the node, and the second the index
+/// of its in-flight transaction. For `Request` it is the index of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     AdvanceClock,
@@ -217,8 +217,8 @@ pub struct Coverage {
 }
 
 impl State {
-    /// Returns the initial state. Unless the budget is `cold`, the cluster first runs without faults until
-    /// all groups are up.
+    /// Returns the initial state. Unless the budget is `cold`, the cluster first runs without
+    /// faults until all groups are up.
     pub fn new(world: &World, budget: &Budget) -> State {
         let node = Node {
             cluster: None,
@@ -251,8 +251,10 @@ impl State {
 
         if !budget.cold {
             for _ in 0..20 {
-                while let Some(act) =
-                    state.enabled_actions().into_iter().find(|act| matches!(act, Action::GroupUp(..)))
+                while let Some(act) = state
+                    .enabled_actions()
+                    .into_iter()
+                    .find(|act| matches!(act, Action::GroupUp(..)))
                 {
                     state = state.after(world, &act, &mut seen);
                 }
@@ -286,8 +288,8 @@ impl State {
         left.messages == 0 || left.late[n] == 0
     }
 
-    /// Returns the action that a node performs immediately. For a node that has just woken, the search tries
-    /// all orders instead.
+    /// Returns the action that a node performs immediately. For a node that has just woken, the
+    /// search tries all orders instead.
     fn immediate_action(&self, n: usize) -> Option<Action> {
         let node = self.node(n);
         let now = self.clock(n);
@@ -307,8 +309,8 @@ impl State {
         for (f, flight) in node.flights.iter().enumerate().filter(|(_, flight)| !flight.given_up) {
             match flight.answer {
                 None if late == 0 || flight.is_note() => return Some(Action::Commit(n, f)),
-                // A transaction that was applied but whose response was lost is covered by timing out first
-                // and applying it later.
+                // A transaction that was applied but whose response was lost is covered by timing
+                // out first and applying it later.
                 Some(_) if late == 0 || !flight.beat => return Some(Action::DeliverResponse(n, f)),
                 _ if now.0 - flight.sent.0 >= late * TICK => return Some(Action::TimeOut(n, f)),
                 _ => {}
@@ -317,7 +319,8 @@ impl State {
 
         let news = || node.watch.is_some_and(|Revision(at)| self.store.get().after(at).is_some());
         if self.budget.get().failures == 0
-            && let Some((group, _)) = node.keeper.runs.iter().find(|(_, run)| run.phase == Phase::Starting)
+            && let Some((group, _)) =
+                node.keeper.runs.iter().find(|(_, run)| run.phase == Phase::Starting)
         {
             return Some(Action::GroupUp(n, group.clone()));
         }
@@ -348,7 +351,8 @@ impl State {
 
     /// Returns all actions that are possible in this state.
     pub fn enabled_actions(&self) -> Vec<Action> {
-        let mut acts: Vec<Action> = (0..self.nodes.len()).filter_map(|n| self.immediate_action(n)).collect();
+        let mut acts: Vec<Action> =
+            (0..self.nodes.len()).filter_map(|n| self.immediate_action(n)).collect();
         let left = self.budget.get();
         if acts.is_empty() && left.ticks > 0 {
             acts.push(Action::AdvanceClock);
@@ -439,8 +443,8 @@ impl State {
 }
 
 impl Node {
-    /// Handles the death of the daemon. Its pending transactions may still be applied, but their responses
-    /// are lost.
+    /// Handles the death of the daemon. Its pending transactions may still be applied, but their
+    /// responses are lost.
     fn drop_daemon_state(&mut self) {
         (self.naps, self.reading, self.watch) = (false, false, None);
         self.inbox.clear();

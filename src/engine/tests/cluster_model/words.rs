@@ -30,7 +30,8 @@ impl State {
             Action::Lose(n, f) => format!("lost: {}", flight(n, f)),
             Action::Read(n) => format!("{} reads the register", name(n)),
             Action::DeliverChange(n) => {
-                let (revision, changes) = self.store.get().after(self.node(*n).watch.unwrap().0).unwrap();
+                let (revision, changes) =
+                    self.store.get().after(self.node(*n).watch.unwrap().0).unwrap();
                 let keys: Vec<_> = changes.iter().map(|(key, _)| key).collect();
                 format!("{} sees revision {revision}: {keys:?}", name(n))
             }
@@ -80,9 +81,12 @@ impl State {
 }
 
 fn words(transaction: &Transaction) -> String {
-    let conditions = transaction.conditions.iter().map(|Condition::At(key, at)| format!("{key:?} at {at}"));
+    let conditions =
+        transaction.conditions.iter().map(|Condition::At(key, at)| format!("{key:?} at {at}"));
     let writes = transaction.writes.iter().map(|write| match write {
-        Write::Put(key, Value::Owner(owner)) => format!("{key:?} = {:?} because {:?}", owner.node, owner.why),
+        Write::Put(key, Value::Owner(owner)) => {
+            format!("{key:?} = {:?} because {:?}", owner.node, owner.why)
+        }
         Write::Put(key, Value::Epoch(member)) => {
             format!("{key:?} = {:?} fenced {:?}", member.term, member.fenced)
         }

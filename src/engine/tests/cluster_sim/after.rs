@@ -6,8 +6,8 @@ use woodward_engine::cluster::group::Failback;
 use woodward_engine::cluster::register::{Order, Why};
 use woodward_engine::cluster::{Foreseen, Group, Key, Name, Request, Value};
 
-/// Heals everything and checks that the cluster settles. Then it kills one node and drains one, checking the
-/// result each time.
+/// Heals everything and checks that the cluster settles. Then it kills one node and drains one,
+/// checking the result each time.
 pub fn check_recovery(world: &mut World) {
     let order = Order { by: "mender".into(), text: None };
     for n in 0..world.hosts.len() {
@@ -34,7 +34,8 @@ pub fn check_recovery(world: &mut World) {
     world.run(at);
     request_for_stopped_groups(world, |group| Request::Start { group });
     if world.plan.has_disks {
-        // A start is refused if the node of a failed cleanup cannot run the group, and then advises this.
+        // A start is refused if the node of a failed cleanup cannot run the group, and then advises
+        // this.
         world.run(at + 1000);
         request_for_stopped_groups(world, |group| Request::Forgive { group, node: None });
         world.run(at + 2000);
@@ -72,7 +73,8 @@ fn request_for_stopped_groups(world: &mut World, request: fn(Name) -> Request) {
     for group in world.plan.groups.clone() {
         let owner = world.store.register.owner(&group.name);
         if owner.is_some_and(|(_, owner)| matches!(owner.why, Why::Stopped(_))) {
-            let n = world.plan.nodes.iter().position(|node| *node == group.nodes[0]).expect("known");
+            let n =
+                world.plan.nodes.iter().position(|node| *node == group.nodes[0]).expect("known");
             world.send_request(n, request(group.name));
         }
     }
@@ -80,7 +82,9 @@ fn request_for_stopped_groups(world: &mut World, request: fn(Name) -> Request) {
 
 /// Returns the nodes on which a group is up.
 pub fn up_at(world: &World, group: &Name) -> Vec<usize> {
-    let up = |n: &usize| world.hosts[*n].keeper.runs.get(group).is_some_and(|run| run.phase == Phase::Up);
+    let up = |n: &usize| {
+        world.hosts[*n].keeper.runs.get(group).is_some_and(|run| run.phase == Phase::Up)
+    };
     (0..world.hosts.len()).filter(up).collect()
 }
 
@@ -93,18 +97,25 @@ fn apart(one: &Group, other: &Group) -> bool {
 fn has_placement_rules(world: &World, group: &Group) -> bool {
     let of = |g: &Group| !g.with.is_empty() || !g.apart.is_empty();
     of(group)
-        || world.plan.groups.iter().any(|g| g.with.contains(&group.name) || g.apart.contains(&group.name))
+        || world
+            .plan
+            .groups
+            .iter()
+            .any(|g| g.with.contains(&group.name) || g.apart.contains(&group.name))
 }
 
-/// Returns whether a group could run on `node` now. The node with the index `without` is unavailable.
+/// Returns whether a group could run on `node` now. The node with the index `without` is
+/// unavailable.
 fn can_run_on(world: &World, group: &Group, node: &Name, without: Option<usize>) -> bool {
     let n = world.plan.nodes.iter().position(|name| name == node).expect("known");
-    let free = |other: &Group| !apart(group, other) || !world.hosts[n].keeper.runs.contains_key(&other.name);
+    let free = |other: &Group| {
+        !apart(group, other) || !world.hosts[n].keeper.runs.contains_key(&other.name)
+    };
     Some(n) != without && world.plan.groups.iter().all(free)
 }
 
-/// Checks that each group that can run is up. If `best`, a group with automatic failback must also be on its
-/// preferred node.
+/// Checks that each group that can run is up. If `best`, a group with automatic failback must also
+/// be on its preferred node.
 fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
     let mut wrong = None;
     for group in &world.plan.groups {
@@ -114,9 +125,11 @@ fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
             wrong = Some(format!("I6: {} is nowhere, and {node} is able", group.name));
         }
 
-        if let (Failback::Earned(_), false, true) = (&group.failback, has_placement_rules(world, group), best)
+        if let (Failback::Earned(_), false, true) =
+            (&group.failback, has_placement_rules(world, group), best)
         {
-            let home = world.plan.nodes.iter().position(|name| *name == group.nodes[0]).expect("known");
+            let home =
+                world.plan.nodes.iter().position(|name| *name == group.nodes[0]).expect("known");
             // A group stays where an operator has moved it.
             let owner = world.store.register.owner(&group.name);
             let moved = owner.is_some_and(|(_, owner)| matches!(owner.why, Why::Moved(_)));
@@ -137,10 +150,11 @@ fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
     }
 }
 
-/// Checks that the preview named every group that was `running` on the dead node, and where it went.
+/// Checks that the preview named every group that was `running` on the dead node, and where it
+/// went.
 ///
-/// Groups with `with` or `apart` rules are left out: fencing delays some takeovers, which changes the order
-/// in which those groups are placed.
+/// Groups with `with` or `apart` rules are left out: fencing delays some takeovers, which changes
+/// the order in which those groups are placed.
 fn check_preview(world: &mut World, running: &[Name], foreseen: &[Foreseen], after: u64) {
     let first_owner = |group: &Name| {
         let later = world.store.past.iter().filter(|(revision, _)| *revision > after);
@@ -151,18 +165,20 @@ fn check_preview(world: &mut World, running: &[Name], foreseen: &[Foreseen], aft
     };
     let groups = world.plan.groups.iter().filter(|group| running.contains(&group.name));
     let wrong = groups.filter(|group| !has_placement_rules(world, group)).find_map(|group| {
-        let predicted = foreseen.iter().find(|one| one.group == group.name).map(|one| one.to.clone().ok());
+        let predicted =
+            foreseen.iter().find(|one| one.group == group.name).map(|one| one.to.clone().ok());
         let real = first_owner(&group.name);
-        (predicted != real)
-            .then(|| format!("preview: {} was to go to {predicted:?}, but went to {real:?}", group.name))
+        (predicted != real).then(|| {
+            format!("preview: {} was to go to {predicted:?}, but went to {real:?}", group.name)
+        })
     });
     if let Some(wrong) = wrong {
         world.checker.report_violation(|| wrong);
     }
 }
 
-/// Kills a node and checks that its groups are taken over as previewed, then boots it and checks the
-/// failback.
+/// Kills a node and checks that its groups are taken over as previewed, then boots it and checks
+/// the failback.
 fn check_node_failure(world: &mut World, at: &mut u64) {
     let n = (world.plan.seed % world.hosts.len() as u64) as usize;
     let mut foreseen = Vec::new();
@@ -170,7 +186,8 @@ fn check_node_failure(world: &mut World, at: &mut u64) {
         // A node without a group's tree gives only an estimate.
         let is_exact = |one: &Foreseen| view.groups.iter().any(|group| group.name == one.group);
         if view.me != world.plan.nodes[n] {
-            foreseen.extend(view.foresee(&[world.plan.nodes[n].clone()]).into_iter().filter(is_exact));
+            foreseen
+                .extend(view.foresee(&[world.plan.nodes[n].clone()]).into_iter().filter(is_exact));
         }
     }
     let running: Vec<Name> = world.hosts[n].keeper.runs.keys().cloned().collect();

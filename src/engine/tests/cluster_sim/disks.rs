@@ -1,16 +1,19 @@
 //! A disk for each group, which a start mounts and an `after_stop` hook unmounts unless it is busy.
 //!
-//! I9: a disk is never mounted on two live nodes, except after `forgive`, or when a group without required
-//! fencing has lost contact with its node.
+//! I9: a disk is never mounted on two live nodes, except after `forgive`, or when a group without
+//! required fencing has lost contact with its node.
 //!
-//! I10: a group does not start while a node whose heartbeats arrive has had its disk mounted since before the
-//! assignment.
+//! I10: a group does not start while a node whose heartbeats arrive has had its disk mounted since
+//! before the assignment.
 //!
-//! I11: a group does not start on a mount beside which its node has seen a run on another node begin.
+//! I11: a group does not start on a mount beside which its node has seen a run on another node
+//! begin.
 
 use super::{MS, SimEvent, World};
 use std::collections::BTreeMap;
-use woodward_engine::cluster::{Check, DiskReport, Epoch, Event, Fencing, Name, OwnMount, Request, Sight};
+use woodward_engine::cluster::{
+    Check, DiskReport, Epoch, Event, Fencing, Name, OwnMount, Request, Sight,
+};
 
 /// The disks that one host has mounted, by group.
 pub type Mounts = BTreeMap<Name, Mount>;
@@ -42,10 +45,12 @@ impl World {
             return;
         }
 
-        let has_it = |other: &usize| self.hosts[*other].mounts.get(group).is_some_and(|it| !it.is_excused);
+        let has_it =
+            |other: &usize| self.hosts[*other].mounts.get(group).is_some_and(|it| !it.is_excused);
         if let Some(other) = (0..self.hosts.len()).filter(|other| *other != n).find(has_it) {
-            self.checker
-                .report_violation(|| format!("I9: {group} is mounted on n{} and n{}", other + 1, n + 1));
+            self.checker.report_violation(|| {
+                format!("I9: {group} is mounted on n{} and n{}", other + 1, n + 1)
+            });
         }
 
         let mount = self.hosts[n].mounts.entry(group.clone()).or_default();
@@ -67,11 +72,13 @@ impl World {
 
     pub(super) fn check_manual_mounts(&mut self, n: usize, group: &Name, epoch: Epoch) {
         if self.hosts[n].manual_mounts.get(group).is_some_and(|mount| mount.is_stale) {
-            self.checker.report_violation(|| format!("I11: {group} starts on a stale mount on n{}", n + 1));
+            self.checker
+                .report_violation(|| format!("I11: {group} starts on a stale mount on n{}", n + 1));
         }
 
         for other in (0..self.hosts.len()).filter(|other| *other != n) {
-            if self.hosts[other].manual_mounts.get(group).is_none_or(|mount| mount.since >= epoch.0) {
+            if self.hosts[other].manual_mounts.get(group).is_none_or(|mount| mount.since >= epoch.0)
+            {
                 continue;
             }
             let view = self.hosts[n].daemon.as_ref().expect("it starts the group").view();
@@ -87,7 +94,8 @@ impl World {
         }
     }
 
-    /// Reports the mounts of a host to its daemon. When the faults heal, the operator removes what hooks have left.
+    /// Reports the mounts of a host to its daemon. When the faults heal, the operator removes what
+    /// hooks have left.
     pub(super) fn report_disks(&mut self, n: usize) {
         let host = &mut self.hosts[n];
         let (Some(daemon), true) = (&mut host.daemon, self.plan.reports_disks) else { return };
@@ -96,8 +104,8 @@ impl World {
 
         for group in self.plan.groups.iter().map(|group| &group.name) {
             let is_left = |mount: &Mount| mount.is_pending || self.now < self.plan.heal * MS;
-            let is_mounted =
-                host.manual_mounts.contains_key(group) || host.mounts.get(group).is_some_and(is_left);
+            let is_mounted = host.manual_mounts.contains_key(group)
+                || host.mounts.get(group).is_some_and(is_left);
             let epoch = register.owner(group).map(|(epoch, _)| epoch).unwrap_or_default();
 
             let manual = host.manual_mounts.get_mut(group);
@@ -105,13 +113,17 @@ impl World {
             if let Some(mount) = manual.filter(|_| register.revision > 0) {
                 let run = register.state(group).map(|state| state.epoch).unwrap_or_default();
                 let owner = register.owner(group).and_then(|(_, owner)| owner.node.as_ref());
-                let is_elsewhere = run == epoch && owner.is_some_and(|node| *node != self.plan.nodes[n]);
+                let is_elsewhere =
+                    run == epoch && owner.is_some_and(|node| *node != self.plan.nodes[n]);
                 mount.is_stale |= run > *mount.first_seen.get_or_insert(run) && is_elsewhere;
             }
 
             let own = is_mounted.then(|| OwnMount::new("/srv".into(), identity.into(), true));
             daemon.report_mounts(group, Vec::from_iter(own));
-            daemon.report_disk(group, Some(DiskReport::new(epoch, is_mounted.then(|| "/srv".to_owned()))));
+            daemon.report_disk(
+                group,
+                Some(DiskReport::new(epoch, is_mounted.then(|| "/srv".to_owned()))),
+            );
         }
     }
 
@@ -120,12 +132,15 @@ impl World {
         let host = &mut self.hosts[n];
         match host.mounts.get_mut(group) {
             _ if host.keeper.runs.contains_key(group) => {}
-            Some(mount) if host.busy_disks > 0 => (mount.is_pending, mount.has_failed) = (false, true),
+            Some(mount) if host.busy_disks > 0 => {
+                (mount.is_pending, mount.has_failed) = (false, true)
+            }
             _ => drop(host.mounts.remove(group)),
         }
     }
 
-    /// Does what a daemon does before a turn: it starts late hooks, and reports the state of the cleanups.
+    /// Does what a daemon does before a turn: it starts late hooks, and reports the state of the
+    /// cleanups.
     pub(super) fn report_cleanups(&mut self, n: usize, event: &Event) {
         if !self.plan.has_disks {
             return;
@@ -144,7 +159,11 @@ impl World {
             let mut unmounted = Mount::default();
             let mount = host.mounts.get_mut(&group).unwrap_or(&mut unmounted);
             let failure = mount.has_failed.then(|| "umount: the disk is busy".to_owned());
-            host.daemon.as_mut().expect("it gets an event").set_cleanup(&group, mount.is_pending, failure);
+            host.daemon.as_mut().expect("it gets an event").set_cleanup(
+                &group,
+                mount.is_pending,
+                failure,
+            );
 
             let is_late = mount.is_pending && !host.keeper.runs.contains_key(&group);
             if is_late && mount.late_hook.replace(life) != Some(life) {
@@ -160,7 +179,8 @@ impl World {
         }
     }
 
-    /// Notes the exceptions to the invariant. Node `n` judges a request by its own view of the others.
+    /// Notes the exceptions to the invariant. Node `n` judges a request by its own view of the
+    /// others.
     fn excuse_mounts(&mut self, n: usize, g: usize, is_request: bool) {
         let group = &self.plan.groups[g];
         let seen = if is_request {
@@ -173,10 +193,12 @@ impl World {
             let Some(mount) = host.mounts.get_mut(&group.name) else { continue };
             let is_lost = host.is_leaving
                 || self.store.register.member(node).is_none_or(|member| member.fenced.is_some())
-                || seen.iter().any(|(of, sight)| of == node && !matches!(sight, Sight::Fresh { .. }));
+                || seen
+                    .iter()
+                    .any(|(of, sight)| of == node && !matches!(sight, Sight::Fresh { .. }));
 
-            mount.is_excused |=
-                self.forgiven.contains(&group.name) || is_lost && group.fencing != Fencing::Required;
+            mount.is_excused |= self.forgiven.contains(&group.name)
+                || is_lost && group.fencing != Fencing::Required;
         }
     }
 }

@@ -36,7 +36,8 @@ pub enum Mutation {
     NoWaitAfterStart,
 }
 
-/// Generates a world with faults of all kinds, and adds outages during which those of failsafe mode happen.
+/// Generates a world with faults of all kinds, and adds outages during which those of failsafe mode
+/// happen.
 pub fn random_plan(seed: u64) -> Plan {
     let mut plan = Plan::new(seed, FaultMix::All);
     let r = &mut Random::new(seed ^ 0xfa11);
@@ -54,7 +55,8 @@ pub fn random_plan(seed: u64) -> Plan {
     for _ in 0..1 + r.below(3) {
         let at = 5000 + r.below(plan.heal as usize - 9000) as u64;
         let owner = r.below(nodes);
-        let mut faults = vec![(at, r.pick(&[StoreAway, Away(owner), Away(owner), Deaf(owner), Mute(owner)]))];
+        let mut faults =
+            vec![(at, r.pick(&[StoreAway, Away(owner), Away(owner), Deaf(owner), Mute(owner)]))];
         for _ in 0..r.below(5) {
             let other = (owner + 1 + r.below(nodes - 1)) % nodes;
             let g = r.below(groups);
@@ -74,7 +76,11 @@ pub fn random_plan(seed: u64) -> Plan {
 
         for (at, what) in faults {
             let longest = if matches!(what, Death(_)) { 400 } else { 15_000 };
-            plan.faults.push(Fault { at, lasts: (r.below(longest) as u64).min(plan.heal - at), what });
+            plan.faults.push(Fault {
+                at,
+                lasts: (r.below(longest) as u64).min(plan.heal - at),
+                what,
+            });
         }
     }
 
@@ -87,14 +93,18 @@ const BEGIN: u64 = 10_000;
 /// The number of seeds with which each scenario runs.
 const SEEDS: u64 = 10;
 
-/// Returns a world of three nodes with one failsafe group for each list. A fault has a delay and a duration.
+/// Returns a world of three nodes with one failsafe group for each list. A fault has a delay and a
+/// duration.
 fn scenario(seed: u64, lists: &[&str], faults: &[(u64, u64, FaultKind)]) -> Plan {
     let r = &mut Random::new(seed);
     let group = |(g, list): (usize, &&str)| {
         group(&name(&format!("g{g}")), &list.split(' ').map(name).collect::<Vec<_>>())
     };
-    let faults: Vec<Fault> =
-        faults.iter().cloned().map(|(delay, lasts, what)| Fault { at: BEGIN + delay, lasts, what }).collect();
+    let faults: Vec<Fault> = faults
+        .iter()
+        .cloned()
+        .map(|(delay, lasts, what)| Fault { at: BEGIN + delay, lasts, what })
+        .collect();
     let heal = faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or(BEGIN);
     Plan {
         seed,
@@ -126,7 +136,8 @@ fn up_at(world: &World) -> Vec<usize> {
 }
 
 fn status(world: &World, n: usize) -> Status {
-    let all: Vec<(Name, Status)> = world.hosts[n].daemon.as_ref().expect("it runs").failsafe_status();
+    let all: Vec<(Name, Status)> =
+        world.hosts[n].daemon.as_ref().expect("it runs").failsafe_status();
     all[0].1.clone()
 }
 
@@ -183,8 +194,11 @@ fn one_silent_standby_lets_the_lease_expire() {
 #[test]
 fn the_takeover_from_an_isolated_owner_is_as_fast_as_without_failsafe_mode() {
     for seed in 0..SEEDS {
-        let mut plan =
-            scenario(seed, &["n1 n2"], &[Away(0), Cut(0, 1), Cut(1, 0)].map(|what| (0, 30_000, what)));
+        let mut plan = scenario(
+            seed,
+            &["n1 n2"],
+            &[Away(0), Cut(0, 1), Cut(1, 0)].map(|what| (0, 30_000, what)),
+        );
         for _with_and_without in 0..2 {
             let world = run(&plan, 10_000);
             let took = world.checker.moves.last().expect("it has moved").at / 1000 - BEGIN;
@@ -209,7 +223,8 @@ fn a_node_does_not_promise_once_it_may_have_claimed_the_group() {
         let plan = scenario(1, &["n1 n2 n3"], faults);
         let before = run(&plan, 0).store.register;
         let mut question = Message::default();
-        (question.owner, question.standby, question.group) = (name("n1"), plan.nodes[n].clone(), name("g0"));
+        (question.owner, question.standby, question.group) =
+            (name("n1"), plan.nodes[n].clone(), name("g0"));
         question.epoch = before.owner(&question.group).expect("it has an owner").0;
         question.term = before.member(&question.owner).expect("it has joined").term;
         (question.hold, question.wait) = (plan.timing.hold, plan.timing.wait);
@@ -230,7 +245,8 @@ fn a_node_does_not_promise_once_it_may_have_claimed_the_group() {
 #[test]
 fn an_owner_without_the_store_gives_a_group_up_by_stopping_it() {
     for what in [GiveUp(0), Ask(0, Request::Leave)] {
-        let plan = scenario(1, &["n1 n2"], &[(0, 30_000, Away(0)), (1000, 0, Tear(0)), (10_000, 0, what)]);
+        let plan =
+            scenario(1, &["n1 n2"], &[(0, 30_000, Away(0)), (1000, 0, Tear(0)), (10_000, 0, what)]);
         assert_eq!((up_at(&run(&plan, 10_000)), up_at(&run(&plan, 15_000))), (vec![0], vec![1]));
     }
 }
@@ -253,10 +269,14 @@ fn the_status_names_what_makes_the_mode_unavailable() {
 #[test]
 fn tokens_do_not_go_backwards_if_the_store_returns_from_an_older_backup() {
     let to = Request::Move { group: name("g0"), to: Some(name("n2")), order: Order::default() };
-    // The backup is from before the move, and only the promises tell the new daemon of n1 about the later
-    // token.
-    let faults =
-        [(0, 0, Ask(0, to)), (3000, 10_000, Restored), (3001, 25_000, Away(1)), (6000, 100, Power(0))];
+    // The backup is from before the move, and only the promises tell the new daemon of n1 about the
+    // later token.
+    let faults = [
+        (0, 0, Ask(0, to)),
+        (3000, 10_000, Restored),
+        (3001, 25_000, Away(1)),
+        (6000, 100, Power(0)),
+    ];
     let mut world = run(&scenario(1, &["n1 n2"], &faults), 12_000);
     let token = |world: &World| {
         world.hosts.iter().flat_map(|host| host.keeper.runs.values()).map(|run| run.epoch).max()
@@ -267,7 +287,11 @@ fn tokens_do_not_go_backwards_if_the_store_returns_from_an_older_backup() {
     assert_eq!(token(&world), None);
     world.send_request(0, Request::Restored);
     world.run(BEGIN + 40_000);
-    assert!(world.checker.violation.is_none() && token(&world) > before, "{:?}", world.checker.violation);
+    assert!(
+        world.checker.violation.is_none() && token(&world) > before,
+        "{:?}",
+        world.checker.violation
+    );
 }
 
 #[test]
@@ -287,11 +311,12 @@ fn a_restore_that_raises_the_revision_needs_a_confirmation_too() {
 
 #[test]
 fn a_stop_during_an_outage_stays_in_effect() {
-    let later = [(100, Tear(2)), (100, Death(0)), (100, Death(1)), (5000, Power(1)), (30_000, Power(0))];
+    let later =
+        [(100, Tear(2)), (100, Death(0)), (100, Death(1)), (5000, Power(1)), (30_000, Power(0))];
     for (lasts, what) in later {
         for (outage, delay) in [(StoreAway, 100), (StoreAway, 5000), (Away(0), 5000)] {
-            // A standby that has rebooted cannot learn of the stop from an owner without a lease or the
-            // store.
+            // A standby that has rebooted cannot learn of the stop from an owner without a lease or
+            // the store.
             if what == Power(1) && outage == Away(0) {
                 continue;
             }
@@ -301,7 +326,10 @@ fn a_stop_during_an_outage_stays_in_effect() {
             let world = run(&plan, 50_000);
 
             let (_, owner) = world.store.register.owner(&name("g0")).expect("it was placed");
-            assert!(matches!(owner.why, Why::Stopped(_)) && world.checker.starts == 1, "{owner:?}\n{plan}");
+            assert!(
+                matches!(owner.why, Why::Stopped(_)) && world.checker.starts == 1,
+                "{owner:?}\n{plan}"
+            );
         }
     }
 }
@@ -310,11 +338,18 @@ fn a_stop_during_an_outage_stays_in_effect() {
 fn a_group_that_was_stopped_during_an_outage_starts_again_without_the_store() {
     let start = Ask(0, Request::Start { group: name("g0") });
     for outage in [StoreAway, Away(0)] {
-        let faults =
-            [(0, 30_000, outage), (100, 0, Stopped(0)), (8000, 100, Death(0)), (15_000, 0, start.clone())];
+        let faults = [
+            (0, 30_000, outage),
+            (100, 0, Stopped(0)),
+            (8000, 100, Death(0)),
+            (15_000, 0, start.clone()),
+        ];
         let plan = scenario(1, &["n1 n2"], &faults);
 
-        assert_eq!([14_000, 16_000, 50_000].map(|at| up_at(&run(&plan, at))), [vec![], vec![0], vec![0]]);
+        assert_eq!(
+            [14_000, 16_000, 50_000].map(|at| up_at(&run(&plan, at))),
+            [vec![], vec![0], vec![0]]
+        );
         assert_eq!(run(&plan, 50_000).checker.starts, 2);
     }
 }
@@ -324,7 +359,8 @@ fn stops_and_starts_during_random_faults_are_safe() {
     for seed in 0..200 {
         let mut plan = random_plan(seed);
         let r = &mut Random::new(seed ^ 0x5709);
-        let outages = plan.faults.iter().filter(|fault| matches!(fault.what, StoreAway | Away(_) | Mute(_)));
+        let outages =
+            plan.faults.iter().filter(|fault| matches!(fault.what, StoreAway | Away(_) | Mute(_)));
 
         for begin in outages.map(|fault| fault.at).collect::<Vec<_>>() {
             let g = r.below(plan.groups.len());
@@ -333,7 +369,11 @@ fn stops_and_starts_during_random_faults_are_safe() {
 
             for n in 0..plan.nodes.len() {
                 let what = Ask(n, Request::Start { group: plan.groups[g].name.clone() });
-                plan.faults.push(Fault { at: (stop + r.below(6000) as u64).min(plan.heal), lasts: 0, what });
+                plan.faults.push(Fault {
+                    at: (stop + r.below(6000) as u64).min(plan.heal),
+                    lasts: 0,
+                    what,
+                });
             }
         }
 
@@ -342,13 +382,15 @@ fn stops_and_starts_during_random_faults_are_safe() {
     }
 }
 
-/// Checks that the worlds are safe, and that one of them has an overlap once `break_rule` has changed it.
+/// Checks that the worlds are safe, and that one of them has an overlap once `break_rule` has
+/// changed it.
 fn assert_rule_is_needed(plan: impl Fn(u64) -> Plan, break_rule: impl Fn(&mut Plan)) {
     let mut overlaps = 0;
     for mut plan in (0..SEEDS).map(plan) {
         assert!(simulate(&plan, false).0.is_none(), "{}", report("a scenario", plan.seed, &plan));
         break_rule(&mut plan);
-        overlaps += usize::from(simulate(&plan, false).0.is_some_and(|wrong| wrong.starts_with("I1")));
+        overlaps +=
+            usize::from(simulate(&plan, false).0.is_some_and(|wrong| wrong.starts_with("I1")));
     }
     assert!(overlaps > 0, "the simulation does not notice that the rule is missing");
 }
@@ -369,14 +411,20 @@ fn a_standby_must_keep_its_promise() {
 fn every_standby_of_every_group_must_promise() {
     for lists in [&["n1 n2 n3"][..], &["n1 n2", "n1 n3"]] {
         let faults = [(0, 20_000, Away(0)), (5000, 15_000, Cut(0, 2))];
-        assert_rule_is_needed(|seed| scenario(seed, lists, &faults), mutate(Mutation::AnyPromiseCounts));
+        assert_rule_is_needed(
+            |seed| scenario(seed, lists, &faults),
+            mutate(Mutation::AnyPromiseCounts),
+        );
     }
 }
 
 #[test]
 fn a_promise_must_count_from_the_question() {
     let faults = [(0, 20_000, Away(0)), (5000, 15_000, Lag(0, 1500)), (10_000, 10_000, Cut(0, 1))];
-    assert_rule_is_needed(|seed| scenario(seed, &["n1 n2"], &faults), mutate(Mutation::FromTheAnswer));
+    assert_rule_is_needed(
+        |seed| scenario(seed, &["n1 n2"], &faults),
+        mutate(Mutation::FromTheAnswer),
+    );
 }
 
 #[test]
@@ -392,7 +440,8 @@ fn a_new_daemon_must_wait_for_the_promises_that_it_has_forgotten() {
 
 #[test]
 fn a_node_that_the_owner_does_not_list_must_not_claim_the_group() {
-    // The owner does not know n3, which joins during the outage. An earlier release lacks exactly this rule.
+    // The owner does not know n3, which joins during the outage. An earlier release lacks exactly
+    // this rule.
     let plan = |seed| {
         let mut plan = scenario(seed, &["n1 n3 n2"], &[(0, 20_000, Away(0))]);
         let from_the_start = [(BEGIN + 20_000, Unlisted(0, 0, 2)), (BEGIN + 5000, Power(2))];

@@ -13,7 +13,10 @@ impl World {
         let count = |n: &mut u32| if begins { *n += 1 } else { *n -= 1 };
 
         let backup = self.store.register.clone();
-        if begins && self.store_away == 0 && !matches!(what, FaultKind::Restored | FaultKind::Bumped) {
+        if begins
+            && self.store_away == 0
+            && !matches!(what, FaultKind::Restored | FaultKind::Bumped)
+        {
             self.backup = backup;
         }
 
@@ -60,8 +63,8 @@ impl World {
                     if what == FaultKind::Bumped {
                         self.store.register.revision += 1_000_000;
                     }
-                    // Fencing tokens are only guaranteed to increase again once an operator has confirmed the
-                    // restore.
+                    // Fencing tokens are only guaranteed to increase again once an operator has
+                    // confirmed the restore.
                     self.checker.forget_tokens();
                     self.break_all_watches();
                 }
@@ -98,9 +101,17 @@ impl World {
             FaultKind::Restarted(g) if begins => {
                 for n in 0..self.hosts.len() {
                     let group = self.plan.groups[g].name.clone();
-                    if self.hosts[n].keeper.runs.get(&group).is_some_and(|run| run.phase == Phase::Up) {
+                    if self.hosts[n]
+                        .keeper
+                        .runs
+                        .get(&group)
+                        .is_some_and(|run| run.phase == Phase::Up)
+                    {
                         let life = self.hosts[n].daemon_incarnation;
-                        self.schedule_within(MS, SimEvent::Input(n, life, Event::Restarted { group }));
+                        self.schedule_within(
+                            MS,
+                            SimEvent::Input(n, life, Event::Restarted { group }),
+                        );
                     }
                 }
             }

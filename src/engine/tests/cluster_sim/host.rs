@@ -1,4 +1,5 @@
-//! A simulated host: its power, its keeper, and its daemon, which carries out the state machine's effects.
+//! A simulated host: its power, its keeper, and its daemon, which carries out the state machine's
+//! effects.
 
 use super::words::{is_routine, short_effect, short_event};
 use super::{KeeperRequest, MS, Progress, SimEvent, World};
@@ -38,8 +39,9 @@ impl World {
         let host = &mut self.hosts[n];
         if let Some(daemon) = host.daemon.take() {
             let histories = daemon.mount_histories();
-            host.mount_histories =
-                histories.map(|(group, point, it)| (group.clone(), point.clone(), it.clone())).collect();
+            host.mount_histories = histories
+                .map(|(group, point, it)| (group.clone(), point.clone(), it.clone()))
+                .collect();
         }
         host.daemon_incarnation += 1;
         host.pending_transactions.clear();
@@ -80,7 +82,9 @@ impl World {
         let found = (host.keeper.term, host.keeper.deadline);
         let mut kept = false;
         let mut cluster = match (host.saved.take(), found) {
-            (Some(mut saved), (Some(term), Some(deadline))) if saved.term == term && now < deadline => {
+            (Some(mut saved), (Some(term), Some(deadline)))
+                if saved.term == term && now < deadline =>
+            {
                 saved.deadline = deadline;
                 kept = true;
                 let mut cluster = Cluster::resume(config, saved, now);
@@ -91,7 +95,9 @@ impl World {
         };
 
         if let Some(time) = self.plan.stop_time {
-            cluster.set_stop_times(self.plan.groups.iter().map(|group| (group.name.clone(), time)).collect());
+            cluster.set_stop_times(
+                self.plan.groups.iter().map(|group| (group.name.clone(), time)).collect(),
+            );
         }
 
         for (group, point, history) in host.mount_histories.drain(..) {
@@ -106,9 +112,12 @@ impl World {
         let life = host.daemon_incarnation;
         self.configure_failsafe(n);
         self.report_disks(n);
-        self.note(|| format!("n{} has a new daemon, {}", n + 1, if kept { "resumed" } else { "anew" }));
+        self.note(|| {
+            format!("n{} has a new daemon, {}", n + 1, if kept { "resumed" } else { "anew" })
+        });
 
-        let naps = |fault: &crate::plan::Fault| matches!(fault.what, crate::plan::FaultKind::KeeperNap(_));
+        let naps =
+            |fault: &crate::plan::Fault| matches!(fault.what, crate::plan::FaultKind::KeeperNap(_));
         if self.plan.faults.iter().any(naps) {
             self.schedule_at(self.now + 50 * MS, SimEvent::Ping(n, life));
         }
@@ -153,7 +162,8 @@ impl World {
         if let Some(due) = due {
             let when = self.when(n, due);
             let life = self.hosts[n].daemon_incarnation;
-            if self.hosts[n].timer.is_none_or(|(at, of)| of != life || at > when || at <= self.now) {
+            if self.hosts[n].timer.is_none_or(|(at, of)| of != life || at > when || at <= self.now)
+            {
                 self.hosts[n].timer = Some((when, life));
                 let at = when + self.random.next() % (2 * MS);
                 self.schedule_at(at, SimEvent::DaemonTimer(n, life));
@@ -183,26 +193,29 @@ impl World {
                     SimEvent::ToKeeper(n, keeper_life, KeeperRequest::Lengthen(term, hold)),
                 );
             }
-            Effect::Begin { term } => {
-                self.schedule_within(2 * MS, SimEvent::ToKeeper(n, keeper_life, KeeperRequest::Begin(term)))
-            }
+            Effect::Begin { term } => self.schedule_within(
+                2 * MS,
+                SimEvent::ToKeeper(n, keeper_life, KeeperRequest::Begin(term)),
+            ),
             Effect::Arm { term, number, deadline } => {
                 self.schedule_within(
                     2 * MS,
                     SimEvent::ToKeeper(n, keeper_life, KeeperRequest::Arm(term, number, deadline)),
                 );
             }
-            Effect::End { term } => {
-                self.schedule_within(2 * MS, SimEvent::ToKeeper(n, keeper_life, KeeperRequest::End(term)))
-            }
+            Effect::End { term } => self.schedule_within(
+                2 * MS,
+                SimEvent::ToKeeper(n, keeper_life, KeeperRequest::End(term)),
+            ),
             Effect::Start { group, epoch, term } => self.start(n, &group, epoch, term),
             Effect::Keep { group, epoch } => match self.hosts[n].keeper.runs.get_mut(&group) {
                 Some(run) => {
                     run.epoch = epoch;
                     match run.phase {
-                        Phase::Up => {
-                            self.schedule_within(5 * MS, SimEvent::Input(n, life, Event::Up { group, epoch }))
-                        }
+                        Phase::Up => self.schedule_within(
+                            5 * MS,
+                            SimEvent::Input(n, life, Event::Up { group, epoch }),
+                        ),
                         _ => {
                             let g = self.group_index(&group);
                             self.schedule_within(
@@ -214,7 +227,10 @@ impl World {
                 }
                 None => {
                     let how = Down::GaveUp("found dead".into());
-                    self.schedule_within(MS, SimEvent::Input(n, life, Event::Down { group, epoch, how }));
+                    self.schedule_within(
+                        MS,
+                        SimEvent::Input(n, life, Event::Down { group, epoch, how }),
+                    );
                 }
             },
             Effect::Stop { group, epoch } => self.stop(n, &group, epoch),
@@ -225,7 +241,10 @@ impl World {
                 } else {
                     Ok(())
                 };
-                self.schedule_within(300 * MS, SimEvent::Input(n, life, Event::Probed { group, result }));
+                self.schedule_within(
+                    300 * MS,
+                    SimEvent::Input(n, life, Event::Probed { group, result }),
+                );
             }
             Effect::Prepare { group, epoch } => {
                 self.schedule_within(
@@ -261,7 +280,8 @@ impl World {
         match order {
             KeeperRequest::Begin(term) => {
                 if !host.keeper.begin(term, hold) {
-                    self.checker.report_violation(|| format!("term {term:?} is begun again on n{}", n + 1));
+                    self.checker
+                        .report_violation(|| format!("term {term:?} is begun again on n{}", n + 1));
                     return;
                 }
                 host.highest_term = host.highest_term.max(term);
@@ -298,8 +318,8 @@ impl World {
         }
     }
 
-    /// Simulates the daemon's monitoring of its keeper. If the keeper does not respond, the daemon kills the
-    /// groups itself.
+    /// Simulates the daemon's monitoring of its keeper. If the keeper does not respond, the daemon
+    /// kills the groups itself.
     pub(super) fn ping(&mut self, n: usize) {
         let now = self.clock(n);
         let life = self.hosts[n].daemon_incarnation;

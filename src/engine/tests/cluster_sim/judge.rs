@@ -43,7 +43,10 @@ impl Checker {
         let forgiving = |fault: &crate::plan::Fault| {
             matches!(
                 &fault.what,
-                FaultKind::Ask(_, Request::Forgive { .. } | Request::Start { .. } | Request::Move { .. })
+                FaultKind::Ask(
+                    _,
+                    Request::Forgive { .. } | Request::Start { .. } | Request::Move { .. }
+                )
             )
         };
         Checker {
@@ -100,7 +103,9 @@ impl Checker {
 
     /// Checks that every request has received a response.
     pub fn check_all_answered(&mut self) {
-        if let Some(id) = self.requests.iter().find(|(_, (.., times))| *times == 0).map(|(id, _)| *id) {
+        if let Some(id) =
+            self.requests.iter().find(|(_, (.., times))| *times == 0).map(|(id, _)| *id)
+        {
             self.report_violation(|| format!("request {id:?} was never answered"));
         }
     }
@@ -108,7 +113,14 @@ impl Checker {
     // Starts.
 
     /// Checks that a group starts on its owner, with a fencing token that has not decreased.
-    pub fn check_start(&mut self, register: &Register, n: usize, group: &Name, epoch: Epoch, waking: bool) {
+    pub fn check_start(
+        &mut self,
+        register: &Register,
+        n: usize,
+        group: &Name,
+        epoch: Epoch,
+        waking: bool,
+    ) {
         let me = self.nodes[n].clone();
         let owner = register.owner(group).map(|(at, owner)| (at, owner.node.clone()));
         if !waking && owner != Some((epoch, Some(me.clone()))) {
@@ -116,7 +128,8 @@ impl Checker {
                 format!("I3: {me} starts {group} with {epoch:?}, and the register says {owner:?}")
             });
         }
-        let older = |(before, at): &(Epoch, usize)| epoch < *before || (epoch == *before && *at != n);
+        let older =
+            |(before, at): &(Epoch, usize)| epoch < *before || (epoch == *before && *at != n);
         if let Some((before, at)) = self.started.get(group).copied().filter(older) {
             let at = self.nodes[at].clone();
             self.report_violation(|| {
@@ -135,8 +148,8 @@ impl Checker {
 
     // Writes to the store.
 
-    /// Checks a transaction that was applied. `able` lists, for each node, the groups that run there and can
-    /// act.
+    /// Checks a transaction that was applied. `able` lists, for each node, the groups that run
+    /// there and can act.
     pub fn check_transaction(
         &mut self,
         at: u64,
@@ -160,12 +173,14 @@ impl Checker {
                             format!("I7: {group} comes from {was:?}, written is {:?}", owner.from)
                         });
                     }
-                    if matches!((&owner.why, &owner.node), (Why::Broken(words), None) if words.is_empty()) {
+                    if matches!((&owner.why, &owner.node), (Why::Broken(words), None) if words.is_empty())
+                    {
                         self.report_violation(|| format!("I7: {group} is broken without a word"));
                     }
 
                     if let Some(to) = &owner.node {
-                        let may = self.groups.iter().any(|g| g.name == *group && g.nodes.contains(to));
+                        let may =
+                            self.groups.iter().any(|g| g.name == *group && g.nodes.contains(to));
                         if !may {
                             self.report_violation(|| {
                                 format!("{group} is given to {to}, which is not among its nodes")
@@ -173,7 +188,8 @@ impl Checker {
                         }
                     }
 
-                    let runs = was.as_ref().and_then(|was| self.nodes.iter().position(|node| node == was));
+                    let runs =
+                        was.as_ref().and_then(|was| self.nodes.iter().position(|node| node == was));
                     if was != owner.node && runs.is_some_and(|n| able[n].contains(group)) {
                         self.report_violation(|| {
                             format!("I1: {group} is given away from {was:?} while it runs there")
@@ -188,12 +204,17 @@ impl Checker {
                 }
                 Write::Put(Key::Epoch(node), Value::Epoch(member)) => {
                     let earlier = before.member(node).map(|member| member.term);
-                    // A node may rewrite its own entry in the same term, to leave cleanly or to publish a
-                    // change.
+                    // A node may rewrite its own entry in the same term, to leave cleanly or to
+                    // publish a change.
                     let own = member.fenced.is_none() || member.fenced.as_ref() == Some(&me);
-                    if earlier.is_some_and(|e| e > member.term || e == member.term && !(own && *node == me)) {
+                    if earlier.is_some_and(|e| {
+                        e > member.term || e == member.term && !(own && *node == me)
+                    }) {
                         self.report_violation(|| {
-                            format!("I3: the term of {node} goes from {earlier:?} to {:?}", member.term)
+                            format!(
+                                "I3: the term of {node} goes from {earlier:?} to {:?}",
+                                member.term
+                            )
                         });
                     }
                 }
@@ -207,19 +228,24 @@ impl Checker {
         if let Fact::Broken { group, why } = fact
             && why.is_empty()
         {
-            self.report_violation(|| format!("I7: n{} tells that {group} is broken, and not why", n + 1));
+            self.report_violation(|| {
+                format!("I7: n{} tells that {group} is broken, and not why", n + 1)
+            });
         }
     }
 
     // Running groups.
 
-    /// Checks that no group runs on two nodes, and that `apart` groups share no node. `at_work` lists the
-    /// nodes that run each group.
+    /// Checks that no group runs on two nodes, and that `apart` groups share no node. `at_work`
+    /// lists the nodes that run each group.
     pub fn check_running(&mut self, at_work: &BTreeMap<Name, Vec<usize>>) {
         for (group, nodes) in at_work {
             if nodes.len() > 1 {
                 self.report_violation(|| {
-                    format!("I1: {group} is at work on {:?}", nodes.iter().map(|n| n + 1).collect::<Vec<_>>())
+                    format!(
+                        "I1: {group} is at work on {:?}",
+                        nodes.iter().map(|n| n + 1).collect::<Vec<_>>()
+                    )
                 });
             }
         }
@@ -227,9 +253,12 @@ impl Checker {
             for a in 0..self.groups[g].apart.len() {
                 let one = &self.groups[g].name;
                 let other = &self.groups[g].apart[a];
-                let (Some(mine), Some(theirs)) = (at_work.get(one), at_work.get(other)) else { continue };
+                let (Some(mine), Some(theirs)) = (at_work.get(one), at_work.get(other)) else {
+                    continue;
+                };
                 if let Some(n) = mine.iter().find(|n| theirs.contains(n)) {
-                    let text = format!("{one} and {other} shall be apart, and are both on n{}", n + 1);
+                    let text =
+                        format!("{one} and {other} shall be apart, and are both on n{}", n + 1);
                     self.report_violation(|| text);
                 }
             }
@@ -238,15 +267,16 @@ impl Checker {
 
     // The number of moves.
 
-    /// Checks that no group returns too early to a node where it gave up, and that the number of moves is
-    /// bounded by the faults and the time.
+    /// Checks that no group returns too early to a node where it gave up, and that the number of
+    /// moves is bounded by the faults and the time.
     pub fn check_moves_are_bounded(&mut self, faults: usize, seconds: u64) {
         let mut wrong = None;
         if !self.forgiving {
             let gave_up = |m: &&Move| matches!(m.why, Why::GaveUp(_) | Why::Late);
             for (i, first) in self.moves.iter().enumerate().filter(|(_, m)| gave_up(m)) {
-                let again =
-                    self.moves[i + 1..].iter().filter(|m| m.group == first.group && m.from == first.from);
+                let again = self.moves[i + 1..]
+                    .iter()
+                    .filter(|m| m.group == first.group && m.from == first.from);
                 let group = self.groups.iter().find(|g| g.name == first.group).expect("known");
                 let soonest = group.failure_timeout.mul_f64(0.95);
                 if let Some(again) = again.clone().find(gave_up) {
@@ -261,8 +291,9 @@ impl Checker {
             }
         }
 
-        let each =
-            |group: &Group| self.moves.iter().filter(|m| m.group == group.name && m.to.is_some()).count();
+        let each = |group: &Group| {
+            self.moves.iter().filter(|m| m.group == group.name && m.to.is_some()).count()
+        };
         for group in &self.groups {
             let most = 4 + 3 * faults + seconds as usize / 10;
             if each(group) > most {

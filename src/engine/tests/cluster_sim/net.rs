@@ -36,8 +36,9 @@ impl World {
 
     /// Applies an operator's confirmation of a restored store.
     pub(super) fn raise(&mut self, n: usize, life: u64, id: u64, beyond: u64) {
-        let away =
-            self.store_away > 0 || self.hosts[n].drops_requests > 0 || self.hosts[n].drops_responses > 0;
+        let away = self.store_away > 0
+            || self.hosts[n].drops_requests > 0
+            || self.hosts[n].drops_responses > 0;
         let answer = if away { Answer::Unknown } else { Answer::Done(self.store.raise(beyond)) };
         self.note(|| format!("the store counts by a word on n{}: {answer:?}", n + 1));
         if !away {
@@ -73,7 +74,10 @@ impl World {
             if self.random.chance(50) {
                 let at = self.now + 100 * MS + self.random.next() % (2000 * MS);
                 let transaction = transaction.clone();
-                self.schedule_at(at, SimEvent::Arrive { node: n, life, id, transaction, beat, store });
+                self.schedule_at(
+                    at,
+                    SimEvent::Arrive { node: n, life, id, transaction, beat, store },
+                );
             }
             return;
         }
@@ -103,7 +107,9 @@ impl World {
                 self.schedule_watch_delivery(n);
             }
         } else if !beat {
-            self.note(|| format!("register refuses n{}: {}", n + 1, short_transaction(transaction)));
+            self.note(|| {
+                format!("register refuses n{}: {}", n + 1, short_transaction(transaction))
+            });
         }
 
         if self.hosts[n].drops_responses == 0 && !self.lost(n) {

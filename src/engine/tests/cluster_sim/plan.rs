@@ -32,7 +32,8 @@ pub struct Plan {
     pub stop_time: Option<Duration>,
     /// Whether each group mounts a disk.
     pub has_disks: bool,
-    /// Whether the nodes report their mounts, which they cannot do for a disk that only a hook knows.
+    /// Whether the nodes report their mounts, which they cannot do for a disk that only a hook
+    /// knows.
     pub reports_disks: bool,
 }
 
@@ -67,7 +68,8 @@ pub enum FaultKind {
     Mute(usize),
     /// The node is partitioned in both directions.
     Away(usize),
-    /// Failsafe messages from the first node to the second are lost. The faults above lose only the store's.
+    /// Failsafe messages from the first node to the second are lost. The faults above lose only the
+    /// store's.
     Cut(usize, usize),
     /// Failsafe messages to the node take this many milliseconds longer.
     Lag(usize, u64),
@@ -128,7 +130,8 @@ pub enum FaultMix {
     Shutdowns,
     /// Faults of all kinds except restores, and disks that cannot be unmounted.
     Disks,
-    /// Like `Disks`, with declared disks that operators also mount, and with the leases of shutdowns.
+    /// Like `Disks`, with declared disks that operators also mount, and with the leases of
+    /// shutdowns.
     ManualMounts,
 }
 
@@ -158,14 +161,15 @@ impl Plan {
         let g = 1 + r.below(8);
         let names: Vec<Name> = (1..=g).map(|g| name(&format!("g{g}"))).collect();
         let groups: Vec<Group> = (0..g).map(|at| random_group(r, at, &names, &nodes)).collect();
-        let durations = (0..g).map(|_| (20 + r.below(2000) as u64, 10 + r.below(800) as u64)).collect();
+        let durations =
+            (0..g).map(|_| (20 + r.below(2000) as u64, 10 + r.below(800) as u64)).collect();
         let rates = (0..n).map(|_| r.below(40_001) as i64 - 20_000).collect();
 
         let heal = 15_000 + r.below(25_000) as u64;
         let mut faults: Vec<Fault> =
             (0..r.below(14)).map(|_| random_fault(r, mix, heal, n, &names, &nodes)).collect();
-        // A backup from before a pause has no record of the pause, so a node that starts fresh afterwards
-        // cannot know about it.
+        // A backup from before a pause has no record of the pause, so a node that starts fresh
+        // afterwards cannot know about it.
         if faults.iter().any(|fault| fault.what == FaultKind::Restored) {
             faults.retain(|fault| !matches!(fault.what, FaultKind::Ask(_, Request::Pause { .. })));
         }
@@ -188,7 +192,8 @@ impl Plan {
         }
     }
 
-    /// Keeps the disks of some nodes busy, while those nodes are drained and then restart or lose their lease.
+    /// Keeps the disks of some nodes busy, while those nodes are drained and then restart or lose
+    /// their lease.
     fn with_disks(mut self) -> Plan {
         let r = &mut Random::new(self.seed);
         // A backup may name an earlier owner, and no node then knows which one has to be fenced.
@@ -202,10 +207,18 @@ impl Plan {
 
             let drain = Request::Drain { node: self.nodes[n].clone(), order: Order::default() };
             let first = [FaultKind::Ask(n, drain), FaultKind::GiveUp(r.below(self.groups.len()))];
-            let second =
-                [FaultKind::Death(n), FaultKind::KeeperDeath(n), FaultKind::Away(n), FaultKind::StoreAway];
+            let second = [
+                FaultKind::Death(n),
+                FaultKind::KeeperDeath(n),
+                FaultKind::Away(n),
+                FaultKind::StoreAway,
+            ];
             for what in [r.pick(&first), r.pick(&second)] {
-                self.faults.push(Fault { at: at + r.below(4000) as u64, lasts: r.below(4000) as u64, what });
+                self.faults.push(Fault {
+                    at: at + r.below(4000) as u64,
+                    lasts: r.below(4000) as u64,
+                    what,
+                });
             }
         }
 
@@ -219,7 +232,11 @@ impl Plan {
         for _ in 0..4 {
             let (g, n) = (r.below(self.groups.len()), r.below(self.nodes.len()));
             let at = 3000 + r.below(self.heal as usize - 12_000) as u64;
-            self.faults.push(Fault { at, lasts: r.below(8000) as u64, what: FaultKind::ManualMount(g, n) });
+            self.faults.push(Fault {
+                at,
+                lasts: r.below(8000) as u64,
+                what: FaultKind::ManualMount(g, n),
+            });
 
             let other = r.below(self.nodes.len());
             let what = r.pick(&[
@@ -227,25 +244,36 @@ impl Plan {
                 FaultKind::Power(other),
                 FaultKind::Ask(other, Request::Leave),
             ]);
-            self.faults.push(Fault { at: at + r.below(300) as u64, lasts: r.below(4000) as u64, what });
+            self.faults.push(Fault {
+                at: at + r.below(300) as u64,
+                lasts: r.below(4000) as u64,
+                what,
+            });
         }
 
         self.faults.sort_by_key(|fault| fault.at);
         Plan { reports_disks: true, stop_time: Some(Duration::from_secs(3)), ..self }
     }
 
-    /// Makes most nodes shut down at about the time at which the store, or one node's link to it, fails.
+    /// Makes most nodes shut down at about the time at which the store, or one node's link to it,
+    /// fails.
     fn with_shutdowns(mut self) -> Plan {
         let r = &mut Random::new(self.seed);
         let at = 4000 + r.below(5000) as u64;
 
         for n in 0..self.nodes.len() {
-            let leave =
-                Fault { at: at + r.below(600) as u64, lasts: 0, what: FaultKind::Ask(n, Request::Leave) };
+            let leave = Fault {
+                at: at + r.below(600) as u64,
+                lasts: 0,
+                what: FaultKind::Ask(n, Request::Leave),
+            };
             self.faults.extend((r.below(3) > 0).then_some(leave));
         }
-        let what =
-            if r.below(2) == 0 { FaultKind::StoreAway } else { FaultKind::Away(r.below(self.nodes.len())) };
+        let what = if r.below(2) == 0 {
+            FaultKind::StoreAway
+        } else {
+            FaultKind::Away(r.below(self.nodes.len()))
+        };
         self.faults.push(Fault { at: at + r.below(600) as u64, lasts: 5000, what });
 
         self.faults.sort_by_key(|fault| fault.at);
@@ -272,8 +300,13 @@ fn random_group(r: &mut Random, at: usize, names: &[Name], nodes: &[Name]) -> Gr
             probe: r.chance(30),
         }),
     };
-    group.fencing =
-        r.pick(&[Fencing::None, Fencing::None, Fencing::None, Fencing::BestEffort, Fencing::Required]);
+    group.fencing = r.pick(&[
+        Fencing::None,
+        Fencing::None,
+        Fencing::None,
+        Fencing::BestEffort,
+        Fencing::Required,
+    ]);
     group.failure_timeout = Duration::from_millis(5_000 + r.below(10_000) as u64);
     group.start_within = if r.chance(50) { Some(Duration::from_millis(5000)) } else { None };
     group.priority = r.below(4) as i32;
@@ -356,9 +389,11 @@ fn random_fault(
 
     match what {
         // A restore takes longer than any lease.
-        FaultKind::Restored => {
-            Fault { at: at.min(heal - 4000), lasts: lasts.max(4000).min(heal - at.min(heal - 4000)), what }
-        }
+        FaultKind::Restored => Fault {
+            at: at.min(heal - 4000),
+            lasts: lasts.max(4000).min(heal - at.min(heal - 4000)),
+            what,
+        },
         what => Fault { at, lasts, what },
     }
 }

@@ -28,11 +28,13 @@ impl World {
         }
         let mut config = Config::default();
         config.address = Some(self.name(n));
-        let groups =
-            setup.groups.iter().filter(|g| !self.failsafe_faults.contains(&FaultKind::FailsafeOff(n, **g)));
+        let groups = setup
+            .groups
+            .iter()
+            .filter(|g| !self.failsafe_faults.contains(&FaultKind::FailsafeOff(n, **g)));
         config.groups = groups.map(|g| self.plan.groups[*g].name.clone()).collect();
-        config.started =
-            Some(self.hosts[n].started).filter(|_| setup.mutation != Some(Mutation::NoWaitAfterStart));
+        config.started = Some(self.hosts[n].started)
+            .filter(|_| setup.mutation != Some(Mutation::NoWaitAfterStart));
         if let Some(cluster) = &mut self.hosts[n].daemon {
             cluster.configure_failsafe(config);
         }
@@ -109,7 +111,8 @@ impl World {
         }
     }
 
-    /// Undoes [`World::hide_lists`] in what a node writes, because an earlier release preserves the entries.
+    /// Undoes [`World::hide_lists`] in what a node writes, because an earlier release preserves the
+    /// entries.
     pub(super) fn reveal_lists(&self, n: usize, effect: &mut Effect) {
         let Effect::Commit { transaction, .. } = effect else { return };
         for write in &mut transaction.writes {
@@ -120,7 +123,8 @@ impl World {
     }
 
     fn rename_entries(&self, n: usize, value: &mut Value, from: &str, to: &str) {
-        if let (Value::Epoch(member), true) = (value, self.plan.failsafe.earlier_release == Some(n)) {
+        if let (Value::Epoch(member), true) = (value, self.plan.failsafe.earlier_release == Some(n))
+        {
             member.versions.iter_mut().for_each(|(name, _)| *name = name.replace(from, to).into());
         }
     }

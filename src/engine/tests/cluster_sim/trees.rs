@@ -9,8 +9,9 @@ impl World {
         let now = self.clock(n);
         let life = self.hosts[n].keeper_incarnation;
         if self.hosts[n].keeper.runs.contains_key(group) {
-            self.checker
-                .report_violation(|| format!("I1: {group} is started on n{} over what runs of it", n + 1));
+            self.checker.report_violation(|| {
+                format!("I1: {group} is started on n{} over what runs of it", n + 1)
+            });
             return;
         }
         if !self.hosts[n].keeper.bind(group, epoch, term, now) {
@@ -57,7 +58,8 @@ impl World {
         let life = self.hosts[n].daemon_incarnation;
         let keeper_life = self.hosts[n].keeper_incarnation;
         let stuck = self.stuck[g] > 0;
-        let Some(run) = self.hosts[n].keeper.runs.get_mut(&group).filter(|run| run.epoch == epoch) else {
+        let Some(run) = self.hosts[n].keeper.runs.get_mut(&group).filter(|run| run.epoch == epoch)
+        else {
             return;
         };
 
@@ -69,7 +71,10 @@ impl World {
             Progress::Down(how) if run.phase != Phase::Stopping => {
                 self.hosts[n].keeper.runs.remove(&group);
                 self.unmount(n, &group);
-                self.schedule_within(2 * MS, SimEvent::Input(n, life, Event::Down { group, epoch, how }));
+                self.schedule_within(
+                    2 * MS,
+                    SimEvent::Input(n, life, Event::Down { group, epoch, how }),
+                );
             }
             Progress::Stopped if run.phase == Phase::Stopping && stuck => {
                 let event = Event::Stuck { group: group.clone(), epoch };

@@ -15,7 +15,9 @@ pub(super) fn short_event(event: &Event) -> String {
 
 pub(super) fn short_effect(effect: &Effect) -> String {
     match effect {
-        Effect::Commit { id, transaction, .. } => format!("commit {id} {}", short_transaction(transaction)),
+        Effect::Commit { id, transaction, .. } => {
+            format!("commit {id} {}", short_transaction(transaction))
+        }
         other => format!("{other:?}"),
     }
 }
@@ -31,7 +33,9 @@ pub(super) fn short_transaction(transaction: &Transaction) -> String {
             Write::Put(Key::Epoch(node), Value::Epoch(m)) => {
                 format!("{node} {:?} fenced {:?}", m.term, m.fenced)
             }
-            Write::Put(Key::State(group), Value::State(state)) => format!("{group} is {:?}", state.phase),
+            Write::Put(Key::State(group), Value::State(state)) => {
+                format!("{group} is {:?}", state.phase)
+            }
             other => format!("{other:?}"),
         })
         .collect();
@@ -41,7 +45,9 @@ pub(super) fn short_transaction(transaction: &Transaction) -> String {
 /// Returns whether an event is routine heartbeat traffic, which the trace omits.
 pub(super) fn is_routine(event: &Event) -> bool {
     match event {
-        Event::Changed { changes, .. } => changes.iter().all(|(key, _)| matches!(key, Key::Beat(_))),
+        Event::Changed { changes, .. } => {
+            changes.iter().all(|(key, _)| matches!(key, Key::Beat(_)))
+        }
         Event::Answered { answer: Answer::Done(_), .. } | Event::Armed { .. } | Event::Tick => true,
         _ => false,
     }

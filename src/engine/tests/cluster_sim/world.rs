@@ -1,5 +1,5 @@
-//! The discrete-event simulation: hosts with keepers and daemons, trees, a network and the store, on one
-//! virtual clock.
+//! The discrete-event simulation: hosts with keepers and daemons, trees, a network and the store,
+//! on one virtual clock.
 
 mod disks;
 mod faults;
@@ -23,8 +23,8 @@ use woodward_engine::cluster::{
 };
 use woodward_engine::time::Time;
 
-/// A scheduled simulation event. In most variants, the first number is the node and the second is the
-/// incarnation of its daemon or keeper.
+/// A scheduled simulation event. In most variants, the first number is the node and the second is
+/// the incarnation of its daemon or keeper.
 #[derive(Clone, Debug)]
 enum SimEvent {
     FaultBegins(usize),
@@ -347,11 +347,15 @@ impl World {
             }
             SimEvent::Datagram(n, message) => self.receive_datagram(n, message),
             SimEvent::Raise { node, life, id, beyond } => self.raise(node, life, id, beyond),
-            SimEvent::ReadStore(n, life) if self.hosts[n].daemon_incarnation == life => self.read_store(n),
+            SimEvent::ReadStore(n, life) if self.hosts[n].daemon_incarnation == life => {
+                self.read_store(n)
+            }
             SimEvent::WatchDelivery(n, life) if self.hosts[n].daemon_incarnation == life => {
                 self.deliver_changes(n)
             }
-            SimEvent::Tree(n, life, g, epoch, progress) if self.hosts[n].keeper_incarnation == life => {
+            SimEvent::Tree(n, life, g, epoch, progress)
+                if self.hosts[n].keeper_incarnation == life =>
+            {
                 self.advance_tree(n, g, epoch, progress);
             }
             SimEvent::StartDaemon(n, life)
@@ -384,7 +388,9 @@ impl World {
             SimEvent::Ping(n, _) | SimEvent::Pong(n, _) | SimEvent::WatchDelivery(n, _) => {
                 (*n, self.hosts[*n].daemon_stalls)
             }
-            SimEvent::KeeperTimer(n, _) | SimEvent::ToKeeper(n, ..) => (*n, self.hosts[*n].keeper_stalls),
+            SimEvent::KeeperTimer(n, _) | SimEvent::ToKeeper(n, ..) => {
+                (*n, self.hosts[*n].keeper_stalls)
+            }
             SimEvent::Tree(n, ..) | SimEvent::StartDaemon(n, _) => (*n, 0),
             _ => return Some(next),
         };
@@ -410,18 +416,19 @@ impl World {
         self.schedule_within(12 * MS, SimEvent::DaemonTimer(n, life));
     }
 
-    /// Returns whether the host's deadline has passed but its groups cannot have been killed yet, for example
-    /// because it has only just woken.
+    /// Returns whether the host's deadline has passed but its groups cannot have been killed yet,
+    /// for example because it has only just woken.
     fn is_kill_pending(&self, n: usize) -> bool {
         let host = &self.hosts[n];
-        // If the keeper is stalled and the daemon is stalled or dead, no process can kill the group. The gate
-        // and the address lifetime then keep it from acting.
+        // If the keeper is stalled and the daemon is stalled or dead, no process can kill the
+        // group. The gate and the address lifetime then keep it from acting.
         let two = host.daemon_stalls > 0 || host.daemon.is_none();
         host.keeper.due(self.clock(n))
             && (self.now - host.woke < 20 * MS && host.woke > 0 || host.keeper_stalls > 0 && two)
     }
 
-    /// Returns whether the groups on a host can act: the host is on and awake, and no kill is pending.
+    /// Returns whether the groups on a host can act: the host is on and awake, and no kill is
+    /// pending.
     pub fn can_act(&self, n: usize) -> bool {
         let host = &self.hosts[n];
         host.power && host.frozen == 0 && !self.is_kill_pending(n)

@@ -1,5 +1,5 @@
-//! A model of a node's keeper: the process that holds the lease's deadline, and kills the groups when it
-//! passes.
+//! A model of a node's keeper: the process that holds the lease's deadline, and kills the groups
+//! when it passes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,8 @@ pub enum Phase {
 pub struct Run {
     /// The fencing token that the processes were given.
     pub epoch: Epoch,
-    /// The term whose deadline kills the processes. It is `None` only in a mutation of the protocol.
+    /// The term whose deadline kills the processes. It is `None` only in a mutation of the
+    /// protocol.
     pub bound: Option<Term>,
     /// The current phase.
     pub phase: Phase,
@@ -44,8 +45,8 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// Begins a term and kills whatever is left of the previous one. Returns false if the term is not higher
-    /// than all before.
+    /// Begins a term and kills whatever is left of the previous one. Returns false if the term is
+    /// not higher than all before.
     pub fn begin(&mut self, term: Term, hold: Duration) -> bool {
         if term <= self.greatest {
             return false;
@@ -77,7 +78,8 @@ impl Keeper {
         self.term.is_some() && self.deadline.is_some_and(|deadline| deadline <= now)
     }
 
-    /// Ends `term` and kills all groups that are bound to it. Returns false if it is not the current term.
+    /// Ends `term` and kills all groups that are bound to it. Returns false if it is not the
+    /// current term.
     pub fn end(&mut self, term: Term) -> bool {
         if self.term != Some(term) {
             return false;
@@ -87,8 +89,8 @@ impl Keeper {
         true
     }
 
-    /// Binds a starting group to the lease. Returns false if there is no valid lease or the group is already
-    /// running.
+    /// Binds a starting group to the lease. Returns false if there is no valid lease or the group
+    /// is already running.
     pub fn bind(&mut self, group: &Name, epoch: Epoch, term: Term, now: Time) -> bool {
         let right = self.term == Some(term) && self.deadline.is_some_and(|deadline| now < deadline);
         if !right || self.runs.contains_key(group) {

@@ -1,4 +1,5 @@
-//! A model of etcd: a linearizable in-memory store with revisions, transactions and a history of changes.
+//! A model of etcd: a linearizable in-memory store with revisions, transactions and a history of
+//! changes.
 
 use woodward_engine::cluster::{Answer, Condition, Key, Register, Transaction, Value, Write};
 
@@ -14,8 +15,8 @@ pub struct Store {
     pub past: Vec<(u64, Changes)>,
     /// The number of restores. Transactions that were in flight during a restore are lost.
     pub life: u64,
-    /// The number of times that the revisions were raised. A node that has not reread the store since then is
-    /// refused.
+    /// The number of times that the revisions were raised. A node that has not reread the store
+    /// since then is refused.
     pub base: u64,
 }
 
@@ -78,7 +79,11 @@ impl Store {
 
     /// Returns all entries.
     pub fn entries(&self) -> Vec<(Key, u64, Value)> {
-        self.register.entries.iter().map(|(key, (at, value))| (key.clone(), *at, value.clone())).collect()
+        self.register
+            .entries
+            .iter()
+            .map(|(key, (at, value))| (key.clone(), *at, value.clone()))
+            .collect()
     }
 
     /// Returns the first change after `revision`.

@@ -1,5 +1,6 @@
-//! A random tree in which one thing happens at a time, so that the order of its starts and stops can be judged.
-//! The processes take their steps in a random order, and each step takes a random time.
+//! A random tree in which one thing happens at a time, so that the order of its starts and stops
+//! can be judged. The processes take their steps in a random order, and each step takes a random
+//! time.
 
 use crate::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,14 +10,19 @@ use woodward_engine::spec::*;
 use woodward_engine::trace::Trace;
 use woodward_engine::trial::Trial;
 use woodward_engine::{
-    Apply, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Outlook, Output, Prospect, ReqId, Time,
-    Verb,
+    Apply, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Outlook, Output, Prospect,
+    ReqId, Time, Verb,
 };
 
 /// Returns a tree of services, one-shots and pools, in groups of all orders and strategies.
 pub fn random_tree(random: &mut Random) -> Tree {
     let contains_failures = random.chance(80);
-    Tree { id: "t".into(), root: random_group(random, 1, contains_failures), shutdown: None, seed: 0 }
+    Tree {
+        id: "t".into(),
+        root: random_group(random, 1, contains_failures),
+        shutdown: None,
+        seed: 0,
+    }
 }
 
 fn random_group(random: &mut Random, level: usize, contains_failures: bool) -> Supervisor {
@@ -26,12 +32,17 @@ fn random_group(random: &mut Random, level: usize, contains_failures: bool) -> S
         let named = list.iter().filter(|_| order == Order::Dependencies && random.chance(50));
         let after: Vec<Box<str>> = named.map(|child| child.id.clone()).collect();
 
-        let service = Worker { ready: Ready { probe: true, ..Ready::default() }, ..Worker::default() };
+        let service =
+            Worker { ready: Ready { probe: true, ..Ready::default() }, ..Worker::default() };
         let (kind, restart, instances) = match random.below(10) {
-            0..4 if level < 3 => {
-                (Kind::Supervisor(random_group(random, level + 1, contains_failures)), Restart::Permanent, 1)
+            0..4 if level < 3 => (
+                Kind::Supervisor(random_group(random, level + 1, contains_failures)),
+                Restart::Permanent,
+                1,
+            ),
+            4 | 5 => {
+                (Kind::Worker(Worker { oneshot: true, ..Worker::default() }), Restart::Transient, 1)
             }
-            4 | 5 => (Kind::Worker(Worker { oneshot: true, ..Worker::default() }), Restart::Transient, 1),
             6 => (Kind::Worker(Worker { pool: number, ..service }), Restart::Permanent, 2),
             _ => (Kind::Worker(service), Restart::Permanent, 1),
         };
@@ -141,7 +152,11 @@ impl CalmWorld {
     }
 
     pub fn request(&mut self, path: &str, verb: Verb) {
-        self.begin(Event::Request { id: ReqId(self.trace.inputs.len() as u64), path: path.into(), verb });
+        self.begin(Event::Request {
+            id: ReqId(self.trace.inputs.len() as u64),
+            path: path.into(),
+            verb,
+        });
     }
 
     /// Applies a plan, and returns what the engine has announced for it.
@@ -158,8 +173,7 @@ impl CalmWorld {
         }
 
         // No saved state says that the restart group of a finished one-shot has yet to stop.
-        let restarts_with_oneshot =
-            |it: &Prospect| matches!(&it.what, Outlook::Restarts(Some(with)) if self.oneshots.contains(with));
+        let restarts_with_oneshot = |it: &Prospect| matches!(&it.what, Outlook::Restarts(Some(with)) if self.oneshots.contains(with));
         if prospects.iter().any(restarts_with_oneshot) {
             self.kill_after = None;
         }
@@ -253,7 +267,9 @@ impl CalmWorld {
 
     fn take_step(&mut self) {
         let generations: Vec<Gen> = self.moving.keys().copied().collect();
-        let Some(&generation) = generations.get(self.random.below(generations.len())) else { return };
+        let Some(&generation) = generations.get(self.random.below(generations.len())) else {
+            return;
+        };
         let Some((path, step)) = self.moving.remove(&generation) else { return };
 
         let event = match step {
@@ -289,8 +305,10 @@ impl CalmWorld {
                     let fails = key != Key(0) && self.broken.contains(&path);
                     self.steps.push((path.clone(), Step::Start));
                     self.running.insert(generation, (path.clone(), key));
-                    self.moving
-                        .insert(generation, (path, Some(if fails { Step::Fail } else { Step::Succeed })));
+                    self.moving.insert(
+                        generation,
+                        (path, Some(if fails { Step::Fail } else { Step::Succeed })),
+                    );
                     started.push(generation);
                 }
                 Output::Effect(Effect::Ask { generation, .. }) => {

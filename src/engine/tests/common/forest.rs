@@ -15,8 +15,8 @@ pub struct TreeOptions {
 }
 
 pub fn random_tree(random: &mut Random, flavour: TreeOptions) -> Tree {
-    let shutdown =
-        (!flavour.otp_only && random.chance(30)).then(|| Duration::from_millis(random.next() % 3000));
+    let shutdown = (!flavour.otp_only && random.chance(30))
+        .then(|| Duration::from_millis(random.next() % 3000));
     let mut root = random_supervisor(random, flavour, 1);
     if !flavour.otp_only {
         root.exhausted = random.pick(&[
@@ -38,8 +38,11 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
         random.pick(&[AutoShutdown::AnySignificant, AutoShutdown::AllSignificant])
     };
     let auto_shutdown = if pool { AutoShutdown::Never } else { auto_shutdown };
-    let order =
-        if !pool && random.chance(flavour.dependencies) { Order::Dependencies } else { Order::Listed };
+    let order = if !pool && random.chance(flavour.dependencies) {
+        Order::Dependencies
+    } else {
+        Order::Listed
+    };
     let beyond = !flavour.otp_only;
 
     let children = if pool {
@@ -50,7 +53,8 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
         for i in 0..n {
             let mut child = random_child(random, flavour, level, &format!("c{i}"), auto_shutdown);
             if order == Order::Dependencies {
-                child.after = list.iter().filter(|_| random.chance(40)).map(|c| c.id.clone()).collect();
+                child.after =
+                    list.iter().filter(|_| random.chance(40)).map(|c| c.id.clone()).collect();
             }
             list.push(child);
         }
@@ -72,9 +76,14 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
         optional_after: Vec::new(),
         stops_in_turn: false,
         contains_failures: beyond && random.chance(60),
-        initial_start: if beyond && random.chance(50) { InitialStart::Retry } else { InitialStart::Fail },
+        initial_start: if beyond && random.chance(50) {
+            InitialStart::Retry
+        } else {
+            InitialStart::Fail
+        },
         exhausted: if beyond && random.chance(20) { Exhausted::Park } else { Exhausted::Escalate },
-        retry_after: (beyond && random.chance(30)).then(|| Duration::from_millis(random.next() % 5000)),
+        retry_after: (beyond && random.chance(30))
+            .then(|| Duration::from_millis(random.next() % 5000)),
         children,
     }
 }
@@ -90,16 +99,23 @@ pub fn random_child(
     let oneshot = beyond && random.chance(22);
     // A template cannot be a job.
     let job = oneshot && level < 9 && random.chance(50);
+    let restart = random.pick(&[
+        Restart::Permanent,
+        Restart::Permanent,
+        Restart::Transient,
+        Restart::Temporary,
+    ]);
     let restart =
-        random.pick(&[Restart::Permanent, Restart::Permanent, Restart::Transient, Restart::Temporary]);
-    let restart = if job || oneshot && restart == Restart::Permanent { Restart::Transient } else { restart };
+        if job || oneshot && restart == Restart::Permanent { Restart::Transient } else { restart };
     let is_supervisor = level < 3 && random.chance(35);
     let ms = |random: &mut Random, most: u64| Duration::from_millis(random.next() % most);
 
     Child {
         id: id.into(),
         restart,
-        significant: auto != AutoShutdown::Never && restart != Restart::Permanent && random.chance(60),
+        significant: auto != AutoShutdown::Never
+            && restart != Restart::Permanent
+            && random.chance(60),
         shutdown: match random.below(6) {
             0 => Shutdown::BrutalKill,
             1 => Shutdown::Infinity,
@@ -122,11 +138,18 @@ pub fn random_child(
                 oneshot,
                 job,
                 init: oneshot && !job && level % 2 == 1 && restart == Restart::Transient,
-                retries_aside: beyond && !oneshot && level % 2 == 1 && restart == Restart::Transient,
+                retries_aside: beyond
+                    && !oneshot
+                    && level % 2 == 1
+                    && restart == Restart::Transient,
                 ready: Ready {
                     probe: beyond && random.chance(30),
                     within: (beyond && random.chance(30)).then(|| ms(random, 2000)),
-                    settle: if beyond && random.chance(20) { ms(random, 800) } else { Duration::ZERO },
+                    settle: if beyond && random.chance(20) {
+                        ms(random, 800)
+                    } else {
+                        Duration::ZERO
+                    },
                 },
                 limit: (beyond && random.chance(20)).then(|| Limit {
                     intensity: random.below(4) as u32,
@@ -137,13 +160,18 @@ pub fn random_child(
                 }),
                 ends: Ends {
                     success: Vec::new(),
-                    prevent: if beyond && random.chance(20) { vec![Status::Code(78)] } else { Vec::new() },
+                    prevent: if beyond && random.chance(20) {
+                        vec![Status::Code(78)]
+                    } else {
+                        Vec::new()
+                    },
                     force: Vec::new(),
                     stop_signal: 15,
                 },
                 essential: beyond && random.chance(3),
                 runtime_max: (oneshot && random.chance(50)).then(|| ms(random, 2000)),
-                shutdown_if_sick: (beyond && random.chance(10)).then(|| Shutdown::Time(ms(random, 2000))),
+                shutdown_if_sick: (beyond && random.chance(10))
+                    .then(|| Shutdown::Time(ms(random, 2000))),
                 manual: false,
                 pool: u32::from(beyond),
                 restart_with: Vec::new(),

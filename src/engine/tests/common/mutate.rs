@@ -46,13 +46,15 @@ fn change(random: &mut Random, flavour: TreeOptions, sup: &mut Supervisor, level
             list.iter_mut().for_each(|child| child.after.retain(|id| *id != gone));
         }
         3 | 4 => {
-            let Some(id) = (0..8).map(|i| format!("c{i}")).find(|id| list.iter().all(|c| *c.id != **id))
+            let Some(id) =
+                (0..8).map(|i| format!("c{i}")).find(|id| list.iter().all(|c| *c.id != **id))
             else {
                 return;
             };
             let mut child = random_child(random, flavour, level, &id, sup.auto_shutdown);
             if sup.order == Order::Dependencies {
-                child.after = list.iter().filter(|_| random.chance(30)).map(|c| c.id.clone()).collect();
+                child.after =
+                    list.iter().filter(|_| random.chance(30)).map(|c| c.id.clone()).collect();
             }
             list.insert(random.below(n + 1), child);
         }
@@ -61,7 +63,8 @@ fn change(random: &mut Random, flavour: TreeOptions, sup: &mut Supervisor, level
             list.swap(i, j);
         }
         6 => {
-            sup.strategy = random.pick(&[Strategy::OneForOne, Strategy::OneForAll, Strategy::RestForOne]);
+            sup.strategy =
+                random.pick(&[Strategy::OneForOne, Strategy::OneForAll, Strategy::RestForOne]);
             sup.intensity = random.below(6) as u32;
         }
         7 if random.chance(flavour.dependencies) => {
@@ -74,7 +77,8 @@ fn change(random: &mut Random, flavour: TreeOptions, sup: &mut Supervisor, level
 fn change_child(random: &mut Random, child: &mut Child, auto: AutoShutdown) {
     match random.below(4) {
         0 => {
-            child.restart = random.pick(&[Restart::Permanent, Restart::Transient, Restart::Temporary]);
+            child.restart =
+                random.pick(&[Restart::Permanent, Restart::Transient, Restart::Temporary]);
             let oneshot = matches!(&child.kind, Kind::Worker(worker) if worker.oneshot);
             if child.is_job() || oneshot && child.restart == Restart::Permanent {
                 child.restart = Restart::Transient;

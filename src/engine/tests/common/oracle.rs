@@ -1,21 +1,24 @@
 //! Runs an OTP scenario against the engine and records its trace.
 //!
-//! All supervision decisions come from the engine. The simulated world provides what is not the supervisor's
-//! job in OTP either: the outcomes of start attempts, the running processes, and how a worker reacts to a
-//! stop request.
+//! All supervision decisions come from the engine. The simulated world provides what is not the
+//! supervisor's job in OTP either: the outcomes of start attempts, the running processes, and how a
+//! worker reacts to a stop request.
 
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 use woodward_engine::effect::{ChildInfo, ChildState, ErrorKind};
 use woodward_engine::spec::{
-    AutoShutdown, Child, Children, Kind, Order, Restart, Shutdown, Strategy, Supervisor, Tree, Worker,
+    AutoShutdown, Child, Children, Kind, Order, Restart, Shutdown, Strategy, Supervisor, Tree,
+    Worker,
 };
 use woodward_engine::{
-    Effect, Engine, Event, Exit, FailedStart, Gen, Key, PathId, Reason, Reply, ReqId, Time, Verb, What,
+    Effect, Engine, Event, Exit, FailedStart, Gen, Key, PathId, Reason, Reply, ReqId, Time, Verb,
+    What,
 };
 
-/// Runs a scenario and returns its trace. With a seed, outcomes are delivered late and in random order.
+/// Runs a scenario and returns its trace. With a seed, outcomes are delivered late and in random
+/// order.
 pub fn run(scenario: &Value, seed: Option<u64>) -> Value {
     let mut world = World::new(seed);
     let root = &scenario["root"];
@@ -151,7 +154,9 @@ impl World {
             },
             significant: c["significant"].as_bool().unwrap_or(false),
             shutdown: match &c["shutdown"] {
-                Value::Number(ms) => Shutdown::Time(Duration::from_millis(ms.as_u64().unwrap_or(0))),
+                Value::Number(ms) => {
+                    Shutdown::Time(Duration::from_millis(ms.as_u64().unwrap_or(0)))
+                }
                 Value::String(s) if s == "brutal_kill" => Shutdown::BrutalKill,
                 Value::String(_) => Shutdown::Infinity,
                 _ if is_supervisor => Shutdown::Infinity,
@@ -194,9 +199,17 @@ impl World {
                 self.result(id)
             }
             "kill_sup" => {
-                match self.live.get(text("p")).copied().filter(|g| !self.running_workers.contains_key(g)) {
+                match self
+                    .live
+                    .get(text("p"))
+                    .copied()
+                    .filter(|g| !self.running_workers.contains_key(g))
+                {
                     Some(generation) => {
-                        self.feed_engine(Event::Ended { generation, exit: Exit::Reason(Reason::Killed) });
+                        self.feed_engine(Event::Ended {
+                            generation,
+                            exit: Exit::Reason(Reason::Killed),
+                        });
                         self.run_until_idle();
                         json!("ok")
                     }
@@ -236,15 +249,17 @@ impl World {
         let pending: Vec<Result<Value, Request>> = ops
             .iter()
             .map(|op| match op["a"].as_str() {
-                Some("exit") => {
-                    Ok(self.exit(op["p"].as_str().unwrap_or_default(), op["r"].as_str().unwrap_or_default()))
-                }
+                Some("exit") => Ok(self.exit(
+                    op["p"].as_str().unwrap_or_default(),
+                    op["r"].as_str().unwrap_or_default(),
+                )),
                 _ => Err(self.request(sup, op)),
             })
             .collect();
         self.send_request(sup, Verb::Resume);
         self.run_until_idle();
-        let results = pending.into_iter().map(|p| p.unwrap_or_else(|request| self.otp_reply(request)));
+        let results =
+            pending.into_iter().map(|p| p.unwrap_or_else(|request| self.otp_reply(request)));
         Value::Array(results.collect())
     }
 
@@ -282,15 +297,16 @@ impl World {
         Request { id: self.send_request(sup, verb), sup: sup.into(), once_ran, is_spec, asked_for }
     }
 
-    /// Returns the reply as OTP would give it. OTP identifies an instance by its PID, which remains a valid
-    /// argument after the instance has exited.
+    /// Returns the reply as OTP would give it. OTP identifies an instance by its PID, which remains
+    /// a valid argument after the instance has exited.
     fn otp_reply(&mut self, request: Request) -> Value {
         if let Some(path) = request.asked_for {
             self.requested_specs.remove(&path);
         }
         match self.replies.get(&request.id) {
             Some(Reply::Error(ErrorKind::NotFound)) if request.once_ran && request.is_spec => {
-                let template = self.specs[&request.sup]["template"]["id"].as_str().unwrap_or_default().into();
+                let template =
+                    self.specs[&request.sup]["template"]["id"].as_str().unwrap_or_default().into();
                 let id = self.send_request(&request.sup, Verb::GetChildspec(template));
                 self.result(id)
             }
@@ -365,12 +381,14 @@ impl World {
 
     fn next_event(&mut self) -> Option<Event> {
         let Some(random) = &mut self.random else { return self.events.pop_front() };
-        *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        *random =
+            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let i = (*random >> 33) as usize % self.events.len().max(1);
         self.events.swap_remove_back(i)
     }
 
-    /// Runs until nothing more happens by itself. Time advances only while a worker ignores a stop request.
+    /// Runs until nothing more happens by itself. Time advances only while a worker ignores a stop
+    /// request.
     fn run_until_idle(&mut self) {
         self.deliver();
         while !self.hanging.is_empty() {
@@ -485,7 +503,9 @@ impl World {
             }
             What::Ready if !is_worker => self.trace.push(json!(["sup_up", path, n])),
             What::Declined => self.trace.push(json!(["start_ignore", path, n])),
-            What::StartFailed { why: FailedStart::Error } => self.trace.push(json!(["start_error", path, n])),
+            What::StartFailed { why: FailedStart::Error } => {
+                self.trace.push(json!(["start_error", path, n]))
+            }
             What::Ended { reason, .. } if is_worker => {
                 self.trace.push(json!(["stop", path, n, reason.to_string()]));
             }
@@ -505,7 +525,13 @@ impl World {
             }
             What::ReportShutdownError { reason, count: Some(count) } => {
                 let template = &self.specs[&path]["template"]["id"];
-                self.reports.push(json!(["shutdown_error", path, template, reason.to_string(), count]));
+                self.reports.push(json!([
+                    "shutdown_error",
+                    path,
+                    template,
+                    reason.to_string(),
+                    count
+                ]));
             }
             _ => {}
         }

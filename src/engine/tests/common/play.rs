@@ -1,8 +1,9 @@
 //! A small script interpreter for the rule tests.
 //!
-//! The tree is written as in a replay file, without the events, and its root is `t`. Each line of the script
-//! has the form `INPUT => EXPECTED OUTPUT`, with paths relative to `t`. Supervisors open at once and workers
-//! with `key=0` start at once. Workers with another key start when the script says so.
+//! The tree is written as in a replay file, without the events, and its root is `t`. Each line of
+//! the script has the form `INPUT => EXPECTED OUTPUT`, with paths relative to `t`. Supervisors open
+//! at once and workers with `key=0` start at once. Workers with another key start when the script
+//! says so.
 //!
 //! | input | meaning |
 //! |---|---|
@@ -36,8 +37,8 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::event::FailedStart;
 use woodward_engine::trace::Replay;
 use woodward_engine::{
-    ApplyWaits, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Output, PathId, Prospect, Reply,
-    ReqId, Saved, Time, Verb, What,
+    ApplyWaits, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Output, PathId,
+    Prospect, Reply, ReqId, Saved, Time, Verb, What,
 };
 
 /// Runs a script and checks that each input produces exactly the expected output.
@@ -59,7 +60,13 @@ fn run_script(mut stage: ScriptRunner, script: &str) -> ScriptRunner {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (happens, expected) = line.split_once("=>").unwrap_or((line, ""));
         stage.input(happens.trim());
-        assert_eq!(expected.trim(), stage.take_output(), "after `{}` at {} ms", happens.trim(), stage.now.0);
+        assert_eq!(
+            expected.trim(),
+            stage.take_output(),
+            "after `{}` at {} ms",
+            happens.trim(),
+            stage.now.0
+        );
     }
     stage
 }
@@ -116,7 +123,9 @@ impl ScriptRunner {
 
     fn apply(&mut self, plan: &str) -> Event {
         self.requests += 1;
-        let Event::Request { path, verb, .. } = self.plans[plan].clone() else { panic!("a request") };
+        let Event::Request { path, verb, .. } = self.plans[plan].clone() else {
+            panic!("a request")
+        };
         Event::Request { id: ReqId(self.requests), path, verb }
     }
 
@@ -130,13 +139,15 @@ impl ScriptRunner {
         }
     }
 
-    /// Returns what each service would wait for if a plan were applied, as `PATH: RUNNING|DOWN|STOPS`.
+    /// Returns what each service would wait for if a plan were applied, as
+    /// `PATH: RUNNING|DOWN|STOPS`.
     pub fn preview_waits(&self, plan: &str, already_run: &[String]) -> Vec<String> {
         let Event::Request { path, verb: Verb::Apply(apply), .. } = &self.plans[plan] else {
             panic!("a plan to apply")
         };
         let describe = |waits: &ApplyWaits| {
-            let lists = [&waits.while_running, &waits.while_down, &waits.stops].map(|it| it.paths.join(" "));
+            let lists = [&waits.while_running, &waits.while_down, &waits.stops]
+                .map(|it| it.paths.join(" "));
             format!("{}: {}", waits.path, lists.join("|")).replace("t/", "")
         };
         self.engine.foresee_waits(path, apply, already_run).iter().map(describe).collect()
@@ -172,40 +183,54 @@ impl ScriptRunner {
             ["joint", "stops"] => return self.feed_engine(Input::UseJointStops(true)),
             ["at", ms] => return self.advance_to(Time(ms.parse().expect("milliseconds"))),
             [who, "due"] => return self.feed_engine(Input::RunJob(full_path(who).into())),
-            [who, "stays", "down"] => return self.feed_engine(Input::StopFollowers(generation(who))),
+            [who, "stays", "down"] => {
+                return self.feed_engine(Input::StopFollowers(generation(who)));
+            }
             [who, "guarded"] => {
-                return self.feed_engine(Input::GuardRoll { generation: generation(who), is_guarded: true });
+                return self.feed_engine(Input::GuardRoll {
+                    generation: generation(who),
+                    is_guarded: true,
+                });
             }
             [who, "idle"] => return self.feed_engine(Input::ContinueRoll(generation(who))),
             [who, "queued"] => {
-                return self.feed_engine(Input::EnterQueue { generation: generation(who), since: self.now });
+                return self.feed_engine(Input::EnterQueue {
+                    generation: generation(who),
+                    since: self.now,
+                });
             }
             [who, "excused"] => return self.feed_engine(Input::ExcuseExit(generation(who))),
             [who, "checking"] => return self.feed_engine(Input::Checking(generation(who))),
             [who, "check", result] => {
                 let has_passed = *result == "passes";
-                return self.feed_engine(Input::Checked { generation: generation(who), has_passed });
+                return self
+                    .feed_engine(Input::Checked { generation: generation(who), has_passed });
             }
             [who, "launched"] => return self.feed_engine(Input::LeaveQueue(generation(who))),
             [who, "waited", ms] => {
                 let waited = Duration::from_millis(ms.parse().expect("milliseconds"));
-                return self.feed_engine(Input::RefundLaunchTime { generation: generation(who), waited });
+                return self
+                    .feed_engine(Input::RefundLaunchTime { generation: generation(who), waited });
             }
             [who, "started"] => Event::Started { generation: generation(who) },
             [who, "ready"] => Event::Ready { generation: generation(who) },
             [who, "declined"] => Event::Declined { generation: generation(who) },
-            [who, "failed"] => Event::Failed { generation: generation(who), why: FailedStart::Error },
+            [who, "failed"] => {
+                Event::Failed { generation: generation(who), why: FailedStart::Error }
+            }
             [who, "sick"] => Event::Sick { generation: generation(who) },
             [who, "extended", ms] => {
                 let by = Duration::from_millis(ms.parse().expect("milliseconds"));
                 Event::Extended { generation: generation(who), by }
             }
-            [who, "exit", n] => {
-                Event::Ended { generation: generation(who), exit: Exit::Code(n.parse().expect("a code")) }
-            }
-            [who, "signal", n] => {
-                Event::Ended { generation: generation(who), exit: Exit::Signal(n.parse().expect("a signal")) }
-            }
+            [who, "exit", n] => Event::Ended {
+                generation: generation(who),
+                exit: Exit::Code(n.parse().expect("a code")),
+            },
+            [who, "signal", n] => Event::Ended {
+                generation: generation(who),
+                exit: Exit::Signal(n.parse().expect("a signal")),
+            },
             [who, ..] if who.ends_with(':') => self.request(what),
             _ => panic!("cannot play `{what}`"),
         };
@@ -213,8 +238,8 @@ impl ScriptRunner {
         self.feed_engine(event);
     }
 
-    /// Lets a new engine adopt the tree, instead of `boot`. Each word is like `a=ready`, `a=started` or
-    /// `a=ended`; `a=ready:1` means that it runs key 1.
+    /// Lets a new engine adopt the tree, instead of `boot`. Each word is like `a=ready`,
+    /// `a=started` or `a=ended`; `a=ready:1` means that it runs key 1.
     fn adopt(&mut self, found: &[&str]) {
         let Some(Event::Request { verb: Verb::AddTree(tree), .. }) = self.boot.take() else {
             panic!("one boot")
@@ -250,9 +275,13 @@ impl ScriptRunner {
             panic!("a tree")
         };
         let rows = self.engine.rows();
-        let trials = rows.iter().map(|row| (self.engine.path(row.path), self.engine.trial(row.path)));
+        let trials =
+            rows.iter().map(|row| (self.engine.path(row.path), self.engine.trial(row.path)));
         next.engine.expect_trials(trials.collect());
-        let alive = self.running.iter().filter(|(_, generation)| self.engine.path_of(**generation).is_some());
+        let alive = self
+            .running
+            .iter()
+            .filter(|(_, generation)| self.engine.path_of(**generation).is_some());
         let found = alive.map(|(path, &generation)| Found {
             path: path.clone(),
             generation,
@@ -309,9 +338,11 @@ impl ScriptRunner {
         for output in outputs {
             let line = match output {
                 Output::Effect(effect) => self.carry_out(effect),
-                Output::Blame(blame) => {
-                    Some(format!("{} blames {}", self.name(blame.path), self.name(blame.dependency)))
-                }
+                Output::Blame(blame) => Some(format!(
+                    "{} blames {}",
+                    self.name(blame.path),
+                    self.name(blame.dependency)
+                )),
                 Output::Added { .. } | Output::Removed { .. } => None,
                 other => panic!("cannot play {other:?}"),
             };
@@ -335,7 +366,8 @@ impl ScriptRunner {
             }
             Effect::Close { path, .. } => format!("close {}", self.name(path)),
             Effect::Ask { generation, within } => {
-                let within = within.map_or("infinity".into(), |within| within.as_millis().to_string());
+                let within =
+                    within.map_or("infinity".into(), |within| within.as_millis().to_string());
                 format!("ask {} {within}", self.name_of(generation))
             }
             Effect::Kill { generation } => format!("kill {}", self.name_of(generation)),
@@ -373,7 +405,8 @@ impl ScriptRunner {
 
     fn name_of(&self, generation: Gen) -> String {
         let found = self.running.iter().find(|(_, g)| **g == generation);
-        found.map_or("nobody".into(), |(path, _)| path.strip_prefix("t/").unwrap_or(path).to_owned())
+        found
+            .map_or("nobody".into(), |(path, _)| path.strip_prefix("t/").unwrap_or(path).to_owned())
     }
 }
 

@@ -1,7 +1,8 @@
-//! A simulated world with a random tree, in which any event can arrive late, twice or at the wrong moment.
+//! A simulated world with a random tree, in which any event can arrive late, twice or at the wrong
+//! moment.
 //!
-//! The world tracks the expected state itself and checks the engine's invariants against it. All input is
-//! recorded, so that a violation can be saved as a replay file.
+//! The world tracks the expected state itself and checks the engine's invariants against it. All
+//! input is recorded, so that a violation can be saved as a replay file.
 
 #[path = "world/followers.rs"]
 mod followers;
@@ -23,8 +24,8 @@ use woodward_engine::spec::*;
 use woodward_engine::trace::Trace;
 use woodward_engine::trial::Trial;
 use woodward_engine::{
-    Apply, Blame, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Output, Reason, Reply, ReqId, Saved,
-    Time, Verb, What,
+    Apply, Blame, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Output, Reason, Reply,
+    ReqId, Saved, Time, Verb, What,
 };
 
 /// The features and faults that a random world includes.
@@ -98,15 +99,16 @@ pub struct World {
     suspended: BTreeSet<String>,
     /// Supervisors whose children an apply may have reordered.
     reordered: HashSet<String>,
-    /// Supervisors whose `order` has changed, and children whose dependencies have changed. Start order is
-    /// not checked for them.
+    /// Supervisors whose `order` has changed, and children whose dependencies have changed. Start
+    /// order is not checked for them.
     order_unchecked: HashSet<String>,
     names: Vec<String>,
     effects: Vec<Output>,
     /// The state as stored by an embedder that saves only the changed paths.
     saved_incrementally: BTreeMap<String, SavedPath>,
     changed: Vec<PathId>,
-    /// A new engine is adopting the tree, so the supervisors that it opens may already have been open.
+    /// A new engine is adopting the tree, so the supervisors that it opens may already have been
+    /// open.
     adopting: bool,
     /// The last start attempt.
     starting: Gen,
@@ -187,7 +189,8 @@ impl World {
 
     fn register_child(&mut self, above: &str, child: &Child) {
         let path = format!("{above}/{}", child.id);
-        self.after.insert(path.clone(), child.after.iter().map(|id| format!("{above}/{id}")).collect());
+        self.after
+            .insert(path.clone(), child.after.iter().map(|id| format!("{above}/{id}")).collect());
         if child.is_job() {
             self.jobs.insert(path.clone());
         }
@@ -347,10 +350,11 @@ impl World {
         let (to, verb) = match self.random.below(if self.mix.otp_only { 11 } else { 22 }) {
             0 => {
                 let name = format!("d{}", self.random.below(4));
-                // A name always produces the same specification, so a refused child cannot be confused with a
-                // running one.
-                let seed =
-                    format!("{above}/{name}").bytes().fold(7, |h: u64, b| h.wrapping_mul(31) + u64::from(b));
+                // A name always produces the same specification, so a refused child cannot be
+                // confused with a running one.
+                let seed = format!("{above}/{name}")
+                    .bytes()
+                    .fold(7, |h: u64, b| h.wrapping_mul(31) + u64::from(b));
                 let child = random_child(
                     &mut Random::new(seed),
                     self.mix.tree_options(),
@@ -392,8 +396,8 @@ impl World {
         self.send_request(&to, verb);
     }
 
-    /// Applies a randomly changed plan. Ordering checks are suspended for supervisors whose order may have
-    /// changed.
+    /// Applies a randomly changed plan. Ordering checks are suspended for supervisors whose order
+    /// may have changed.
     fn apply(&mut self) {
         let mut tree = self.tree.clone();
         mutate(&mut self.random, self.mix.tree_options(), &mut tree);
@@ -464,15 +468,15 @@ impl World {
         self.feed_engine(Event::Tick);
     }
 
-    /// Replaces the engine with a new one that adopts the running processes. Some of them may have exited or
-    /// not be found, and the saved state may be lost.
+    /// Replaces the engine with a new one that adopts the running processes. Some of them may have
+    /// exited or not be found, and the saved state may be lost.
     fn crash_and_adopt(&mut self) {
         if self.processes.is_empty() {
             return;
         }
 
-        // During an apply, some children are no longer planned, and a starting child may now come after
-        // others.
+        // During an apply, some children are no longer planned, and a starting child may now come
+        // after others.
         let applied = !self.reordered.is_empty();
         self.order_unchecked.extend(self.reordered.drain());
         let whole = self.engine.save();
@@ -502,13 +506,19 @@ impl World {
             }
             let ended = !calm && self.random.chance(20);
             let lost = remembers && !calm && self.random.chance(10);
-            if lost || (process.run == StartStage::Requested && !process.stopping && self.random.chance(30)) {
+            if lost
+                || (process.run == StartStage::Requested
+                    && !process.stopping
+                    && self.random.chance(30))
+            {
                 self.live.remove(&process.path);
                 continue;
             }
 
-            let is_reported_later =
-                remembers && process.run == StartStage::Requested && !ended && self.random.chance(50);
+            let is_reported_later = remembers
+                && process.run == StartStage::Requested
+                && !ended
+                && self.random.chance(50);
             let fate = match process.run {
                 _ if ended => Fate::Ended(Exit::Code(1)),
                 StartStage::Ready => Fate::Ready,
@@ -533,7 +543,8 @@ impl World {
         }
 
         let mut effects = Vec::new();
-        let unwanted = self.engine.adopt_tree(self.now, self.tree.clone(), &saved, found, &mut effects);
+        let unwanted =
+            self.engine.adopt_tree(self.now, self.tree.clone(), &saved, found, &mut effects);
         for lost in unwanted.expect("no such tree lives in a new engine") {
             self.forget(lost.generation);
         }
@@ -541,17 +552,23 @@ impl World {
         (self.adopting, self.starting) = (true, Gen(0));
         self.save_changes();
         let whole = self.engine.save().paths;
-        self.saved_incrementally = whole.into_iter().map(|saved| (saved.path.clone(), saved)).collect();
+        self.saved_incrementally =
+            whole.into_iter().map(|saved| (saved.path.clone(), saved)).collect();
         self.check_effects(effects);
         self.adopting = false;
 
         // The new engine handles pending exits at once, and a stopping supervisor may finish.
         let is_news = |path: &SavedPath| {
             let state = path.child.as_ref().map(|child| child.state);
-            let ends = path.child.as_ref().and_then(|child| child.supervisor.as_ref()?.ending).is_some();
-            // The adoption can complete the start of a dependency, which restarts its outdated followers.
+            let ends =
+                path.child.as_ref().and_then(|child| child.supervisor.as_ref()?.ending).is_some();
+            // The adoption can complete the start of a dependency, which restarts its outdated
+            // followers.
             ends || path.is_outdated
-                || matches!(state, Some(SavedState::Ended { .. } | SavedState::Pending { until: None }))
+                || matches!(
+                    state,
+                    Some(SavedState::Ended { .. } | SavedState::Pending { until: None })
+                )
         };
         if calm && remembers && !applied && !saved.paths.iter().any(is_news) {
             self.check_restored(&saved.paths);
@@ -569,24 +586,31 @@ impl World {
         };
         let whole: BTreeMap<&str, SavedPath> =
             whole.iter().map(|path| (path.path.as_str(), comparable(path))).collect();
-        let kept: BTreeMap<&str, SavedPath> =
-            self.saved_incrementally.iter().map(|(name, path)| (name.as_str(), comparable(path))).collect();
+        let kept: BTreeMap<&str, SavedPath> = self
+            .saved_incrementally
+            .iter()
+            .map(|(name, path)| (name.as_str(), comparable(path)))
+            .collect();
         for (name, path) in &whole {
             assert_eq!(kept.get(name), Some(path), "{name} was not saved again");
         }
         let is_gone = |name: &str| self.engine.find(name).is_none();
-        let more: Vec<_> = kept.keys().filter(|name| !whole.contains_key(*name) && !is_gone(name)).collect();
+        let more: Vec<_> =
+            kept.keys().filter(|name| !whole.contains_key(*name) && !is_gone(name)).collect();
         assert!(more.is_empty(), "{more:?} is not to be remembered any more");
     }
 
-    /// Checks that restart counts, operator overrides and delays have survived an adoption during which
-    /// nothing exited.
+    /// Checks that restart counts, operator overrides and delays have survived an adoption during
+    /// which nothing exited.
     fn check_restored(&self, before: &[SavedPath]) {
         let after = self.engine.save();
         for old in before {
             let Some(new) = after.paths.iter().find(|new| new.path == old.path) else {
                 // The child was added by a request, or was never started.
-                assert!(old.path.contains("/d") || old.generation == Gen(0), "{old:?} is forgotten");
+                assert!(
+                    old.path.contains("/d") || old.generation == Gen(0),
+                    "{old:?} is forgotten"
+                );
                 continue;
             };
             assert_eq!(
@@ -603,13 +627,27 @@ impl World {
             }
             assert_eq!((is.n, is.delay), (was.n, was.delay), "{}", old.path);
 
-            let waits = |state| matches!(state, SavedState::Pending { until: Some(_) } | SavedState::Done);
+            let waits =
+                |state| matches!(state, SavedState::Pending { until: Some(_) } | SavedState::Done);
             // A stopping supervisor cancels pending restarts.
             if waits(was.state) && is.state != SavedState::Down {
-                assert_eq!((is.state, is.until), (was.state, was.until.or(is.until)), "{}", old.path);
+                assert_eq!(
+                    (is.state, is.until),
+                    (was.state, was.until.or(is.until)),
+                    "{}",
+                    old.path
+                );
             }
-            if was.state == (SavedState::Up { ready: true }) && was.supervisor.is_none() && !is.stops {
-                assert_eq!((is.state, new.since, is.at), (was.state, old.since, was.at), "{}", old.path);
+            if was.state == (SavedState::Up { ready: true })
+                && was.supervisor.is_none()
+                && !is.stops
+            {
+                assert_eq!(
+                    (is.state, new.since, is.at),
+                    (was.state, old.since, was.at),
+                    "{}",
+                    old.path
+                );
             }
         }
     }
@@ -709,8 +747,13 @@ impl World {
             }
         }
         self.effects = effects;
-        self.position =
-            self.engine.rows().iter().enumerate().map(|(i, row)| (self.engine.path(row.path), i)).collect();
+        self.position = self
+            .engine
+            .rows()
+            .iter()
+            .enumerate()
+            .map(|(i, row)| (self.engine.path(row.path), i))
+            .collect();
     }
 
     fn check_effect(&mut self, effect: Effect) {
@@ -722,7 +765,8 @@ impl World {
                 assert_eq!(self.open.remove(&path), Some(generation), "{path} was not open");
                 self.forget(generation);
                 let below = format!("{path}/");
-                let left: Vec<&String> = self.live.keys().filter(|p| p.starts_with(&below)).collect();
+                let left: Vec<&String> =
+                    self.live.keys().filter(|p| p.starts_with(&below)).collect();
                 assert!(left.is_empty(), "{path} closes over {left:?}");
             }
             Effect::Ask { generation, .. } => self.check_stop(generation, false),
@@ -754,7 +798,8 @@ impl World {
                         );
                         assert!(count <= intensity, "{path}: restart {count} of {intensity}");
                         if !own_limit {
-                            let above = path.rsplit_once('/').map_or("", |(above, _)| above).to_owned();
+                            let above =
+                                path.rsplit_once('/').map_or("", |(above, _)| above).to_owned();
                             let second = self.now.seconds();
                             let window = self.windows.entry(above).or_default();
                             window.retain(|(at, _)| at.seconds() + u64::from(period) >= second);
@@ -774,7 +819,10 @@ impl World {
     fn check_blame(&mut self, blame: Blame) {
         let path = self.engine.path(blame.path);
         let dependency = self.engine.path(blame.dependency);
-        assert!(self.mix.applies > 0 || self.depends_on(&path, &dependency), "{path} blames {dependency}");
+        assert!(
+            self.mix.applies > 0 || self.depends_on(&path, &dependency),
+            "{path} blames {dependency}"
+        );
 
         // The restarts of the last second may have been taken back.
         let above = path.rsplit_once('/').map_or("", |(above, _)| above);
@@ -784,11 +832,12 @@ impl World {
         }
     }
 
-    /// Returns whether a chain of `after` leads from `path` or a supervisor above it to `dependency` or a
-    /// supervisor above it.
+    /// Returns whether a chain of `after` leads from `path` or a supervisor above it to
+    /// `dependency` or a supervisor above it.
     fn depends_on(&self, path: &str, dependency: &str) -> bool {
         let leads_there = |next: &String| {
-            format!("{dependency}/").starts_with(&format!("{next}/")) || self.depends_on(next, dependency)
+            format!("{dependency}/").starts_with(&format!("{next}/"))
+                || self.depends_on(next, dependency)
         };
         self.after.get(path).into_iter().flatten().any(leads_there)
             || path.rsplit_once('/').is_some_and(|(above, _)| self.depends_on(above, dependency))
@@ -802,7 +851,8 @@ impl World {
             self.open.insert(path.clone(), generation);
             self.live.insert(path.clone(), generation);
             let run = StartStage::Started;
-            let process = Process { path, run, is_supervisor, stopping: false, killed: false, hangs: false };
+            let process =
+                Process { path, run, is_supervisor, stopping: false, killed: false, hangs: false };
             self.processes.insert(generation, process);
             return;
         }
@@ -828,13 +878,18 @@ impl World {
                             && p.path.rsplit_once('/').is_some_and(|(a, _)| a == above)
                     })
                     .collect();
-                assert!(starting.is_empty(), "{path} ({strategy:?}) is started beside {starting:?}");
+                assert!(
+                    starting.is_empty(),
+                    "{path} ({strategy:?}) is started beside {starting:?}"
+                );
             }
         }
 
         let is_strange = |path: &str| {
             self.order_unchecked.contains(path)
-                || path.rsplit_once('/').is_some_and(|(above, _)| self.order_unchecked.contains(above))
+                || path
+                    .rsplit_once('/')
+                    .is_some_and(|(above, _)| self.order_unchecked.contains(above))
         };
         let after = self.after.get(&path).filter(|_| !is_strange(&path));
         for before in after.into_iter().flatten().filter(|before| !self.jobs.contains(*before)) {

@@ -28,9 +28,10 @@ fn ordered_pairs(path: &str, supervisor: &Supervisor) -> Vec<Pair> {
         let path = format!("{path}/{}", list[at].id);
         match list[at].kind.clone() {
             Kind::Worker(worker) => vec![(path, worker.oneshot)],
-            Kind::Supervisor(mut below) => {
-                workers(&path, &mut below).into_iter().map(|(path, worker)| (path, worker.oneshot)).collect()
-            }
+            Kind::Supervisor(mut below) => workers(&path, &mut below)
+                .into_iter()
+                .map(|(path, worker)| (path, worker.oneshot))
+                .collect(),
         }
     };
     let is_listed = supervisor.order == Order::Listed;
@@ -72,7 +73,11 @@ fn ordered_pairs(path: &str, supervisor: &Supervisor) -> Vec<Pair> {
 }
 
 /// Starts a random tree and changes some of its workers. This percentage of those fails to start.
-fn apply_in_random_tree(seed: u64, failures: u64, kills_daemon: bool) -> (Tree, CalmWorld, Vec<Prospect>) {
+fn apply_in_random_tree(
+    seed: u64,
+    failures: u64,
+    kills_daemon: bool,
+) -> (Tree, CalmWorld, Vec<Prospect>) {
     let mut random = Random::new(seed);
     let mut tree = random_tree(&mut random);
     let optional = random.pick(&[0, 50]);
@@ -99,7 +104,8 @@ fn apply_in_random_tree(seed: u64, failures: u64, kills_daemon: bool) -> (Tree, 
     }
 
     let prospects = world.apply(&tree);
-    // A group that restarts as a whole is not ready while one of its one-shots is still being retried.
+    // A group that restarts as a whole is not ready while one of its one-shots is still being
+    // retried.
     let is_retrying = failures > 0 && world.engine.next_deadline().is_some();
     assert!(
         is_retrying || !world.engine.is_applying(),
@@ -132,11 +138,14 @@ fn check_order_of_applies(kills_daemon: bool) {
         started.sort_unstable();
         assert_eq!(started, announced, "{}", context());
 
-        let rolling: BTreeSet<&str> = prospects.iter().filter(|it| it.in_turn).map(|it| &*it.path).collect();
+        let rolling: BTreeSet<&str> =
+            prospects.iter().filter(|it| it.in_turn).map(|it| &*it.path).collect();
         for pair in ordered_pairs("t", &tree.root) {
             let (early, late) = (&*pair.early, &*pair.late);
-            // A one-shot need not wait for a pool that is only listed earlier, if an instance is busy.
-            let waits_for_roll = pair.is_late_oneshot && (!pair.is_optional || world.busy.is_empty());
+            // A one-shot need not wait for a pool that is only listed earlier, if an instance is
+            // busy.
+            let waits_for_roll =
+                pair.is_late_oneshot && (!pair.is_optional || world.busy.is_empty());
             if let (Some(ready), Some(start)) =
                 (world.first(early, &[Step::Succeed]), world.first(late, &[Step::Start]))
                 && (waits_for_roll || !rolling.contains(early))
@@ -161,15 +170,23 @@ fn after_an_apply_with_failures_only_a_dependency_or_a_restart_group_keeps_a_chi
     for seed in seeds() {
         let (_, world, _) = apply_in_random_tree(seed, 20, false);
         let engine = &world.engine;
-        let is_down =
-            |path| engine.row(path).is_some_and(|row| !matches!(row.state, State::Up | State::Done));
+        let is_down = |path| {
+            engine.row(path).is_some_and(|row| !matches!(row.state, State::Up | State::Done))
+        };
 
         let rows = engine.rows();
         let has_failed = |row: &Row| row.state == State::Parked || row.next.is_some();
         for row in rows.iter().filter(|row| row.state == State::Waiting) {
-            let has_failed_sibling = rows.iter().any(|it| it.parent == row.parent && has_failed(it));
-            let is_explained = has_failed_sibling || engine.relies_on(row.path).into_iter().any(is_down);
-            assert!(is_explained, "world {seed}: {} stays down:\n{}", engine.path(row.path), world.trace);
+            let has_failed_sibling =
+                rows.iter().any(|it| it.parent == row.parent && has_failed(it));
+            let is_explained =
+                has_failed_sibling || engine.relies_on(row.path).into_iter().any(is_down);
+            assert!(
+                is_explained,
+                "world {seed}: {} stays down:\n{}",
+                engine.path(row.path),
+                world.trace
+            );
         }
     }
 }
@@ -186,27 +203,43 @@ fn optional_after_orders_the_start_and_the_stop_of_a_tree() {
         for pair in &pairs {
             let ready = world.first(&pair.early, &[Step::Succeed]).expect("everything starts");
             let start = world.first(&pair.late, &[Step::Start]).expect("everything starts");
-            assert!(ready < start, "{pair:?} start in the wrong order in world {seed}:\n{}", world.trace);
+            assert!(
+                ready < start,
+                "{pair:?} start in the wrong order in world {seed}:\n{}",
+                world.trace
+            );
         }
 
         world.request("t", Verb::StopTree);
         for pair in &pairs {
-            let steps =
-                world.first(&pair.late, &[Step::Stop]).zip(world.first(&pair.early, &[Step::AskToStop]));
+            let steps = world
+                .first(&pair.late, &[Step::Stop])
+                .zip(world.first(&pair.early, &[Step::AskToStop]));
             let is_ordered = steps.is_none_or(|(stop, ask)| stop < ask);
-            assert!(is_ordered, "{pair:?} stop in the wrong order in world {seed}:\n{}", world.trace);
+            assert!(
+                is_ordered,
+                "{pair:?} stop in the wrong order in world {seed}:\n{}",
+                world.trace
+            );
         }
     }
 }
 
-/// Returns the decisions since the last event, without their order, and the state that they have led to.
+/// Returns the decisions since the last event, without their order, and the state that they have
+/// led to.
 fn outcome(world: &CalmWorld) -> Vec<String> {
     let path = |id| world.engine.path(id);
     let decision = |output: &Output| match output {
-        Output::Blame(blame) => Some(format!("{} blames {}", path(blame.path), path(blame.dependency))),
+        Output::Blame(blame) => {
+            Some(format!("{} blames {}", path(blame.path), path(blame.dependency)))
+        }
         Output::Effect(Effect::Fact(fact)) => match fact.what {
-            What::DraggedAlong { with } => Some(format!("{} restarts with {}", path(fact.path), path(with))),
-            What::Restart { .. } | What::Starting => Some(format!("{}: {:?}", path(fact.path), fact.what)),
+            What::DraggedAlong { with } => {
+                Some(format!("{} restarts with {}", path(fact.path), path(with)))
+            }
+            What::Restart { .. } | What::Starting => {
+                Some(format!("{}: {:?}", path(fact.path), fact.what))
+            }
             _ => None,
         },
         _ => None,
@@ -215,7 +248,13 @@ fn outcome(world: &CalmWorld) -> Vec<String> {
     let mut lines: Vec<String> = world.outputs.iter().filter_map(decision).collect();
     let rows = world.engine.rows().into_iter();
     lines.extend(rows.map(|row| {
-        format!("{} is {:?}, {} restarts, {} counted", path(row.path), row.state, row.restarts, row.used)
+        format!(
+            "{} is {:?}, {} restarts, {} counted",
+            path(row.path),
+            row.state,
+            row.restarts,
+            row.used
+        )
     }));
     lines.sort();
     lines
@@ -228,21 +267,29 @@ fn optional_after_changes_no_restart_group_count_or_excuse() {
         let plain = random_tree(&mut random);
         let mut ordered = plain.clone();
         set_optional_after(&mut random, 70, &mut ordered.root);
-        let paths: Vec<String> = workers("t", &mut ordered.root).into_iter().map(|(path, _)| path).collect();
+        let paths: Vec<String> =
+            workers("t", &mut ordered.root).into_iter().map(|(path, _)| path).collect();
         let mut worlds = [CalmWorld::new(seed, &plain), CalmWorld::new(seed, &ordered)];
 
         for _ in 0..8 {
             let (path, choice) = (random.pick(&paths), random.below(6));
             for world in &mut worlds {
-                let row = world.engine.find(&path).and_then(|id| world.engine.row(id)).expect("a row");
+                let row =
+                    world.engine.find(&path).and_then(|id| world.engine.row(id)).expect("a row");
                 match choice {
                     0 => world.request(&path, Verb::Stop { with_dependents: false }),
                     1 => world.request(&path, Verb::Start),
                     2 => world.begin(Event::Sick { generation: row.generation }),
-                    _ => world.begin(Event::Ended { generation: row.generation, exit: Exit::Signal(9) }),
+                    _ => world
+                        .begin(Event::Ended { generation: row.generation, exit: Exit::Signal(9) }),
                 }
             }
-            assert_eq!(outcome(&worlds[1]), outcome(&worlds[0]), "world {seed}:\n{}", worlds[1].trace);
+            assert_eq!(
+                outcome(&worlds[1]),
+                outcome(&worlds[0]),
+                "world {seed}:\n{}",
+                worlds[1].trace
+            );
         }
     }
 }

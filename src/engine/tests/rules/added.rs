@@ -22,7 +22,10 @@ fn added_children_that_are_not_permanent_stop_together_before_the_others() {
 fn added_children_stop_one_at_a_time_in_otp_and_in_a_restart_group() {
     let stop = "t: stop_tree => ask y 5000\ny exit 0 => ask x 5000";
     check("supervisor t\n worker t/a", &format!("{JOBS}\n{stop}"));
-    check("supervisor t strategy=rest_for_one\n worker t/a", &format!("joint stops =>\n{JOBS}\n{stop}"));
+    check(
+        "supervisor t strategy=rest_for_one\n worker t/a",
+        &format!("joint stops =>\n{JOBS}\n{stop}"),
+    );
 }
 
 #[test]

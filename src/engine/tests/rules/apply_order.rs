@@ -5,7 +5,10 @@ use woodward_engine::trial::Trial;
 
 /// Returns the tree with these children, in which `KEY` stands for a key that the apply changes.
 fn tree(root: &str, children: &str, key: &str) -> String {
-    format!("supervisor t contains_failures {root}\n{}", children.replace("; ", "\n").replace("KEY", key))
+    format!(
+        "supervisor t contains_failures {root}\n{}",
+        children.replace("; ", "\n").replace("KEY", key)
+    )
 }
 
 /// Boots a tree with these inputs, and then checks that the inputs of each step produce its output.
@@ -69,9 +72,13 @@ fn a_service_does_not_wait_for_an_unrelated_group_that_is_listed_before_it() {
 
 #[test]
 fn a_service_keeps_running_while_its_migration_waits_for_an_unrelated_group() {
-    let steps =
-        [("apply of new", "ask g/a 5000"), ("g/a exit 0", "start g/a"), ("g/a started", "ask web 5000")];
-    let mut stage = check("", &format!("{GROUP}; {STEP}; worker t/web KEY"), "boot, step exit 0", &steps);
+    let steps = [
+        ("apply of new", "ask g/a 5000"),
+        ("g/a exit 0", "start g/a"),
+        ("g/a started", "ask web 5000"),
+    ];
+    let mut stage =
+        check("", &format!("{GROUP}; {STEP}; worker t/web KEY"), "boot, step exit 0", &steps);
 
     ["web exit 0", "step exit 0", "web started"].into_iter().for_each(|input| stage.input(input));
     assert_eq!(stage.take_output().replace(", reply ok", ""), "start step, start web");
@@ -102,8 +109,7 @@ fn a_proxy_starts_although_a_member_fails_and_another_waits_for_that_one() {
 
 #[test]
 fn a_service_does_not_wait_for_a_rolling_restart() {
-    let children =
-        "supervisor t/g; worker t/g/a KEY pool=1; worker t/g/b KEY pool=1; worker t/proxy KEY after=g";
+    let children = "supervisor t/g; worker t/g/a KEY pool=1; worker t/g/b KEY pool=1; worker t/proxy KEY after=g";
     check(
         GRAPH,
         children,
@@ -123,7 +129,9 @@ fn a_one_shot_waits_for_a_rolling_restart_while_the_service_behind_it_keeps_runn
         let children = format!("{POOL}; {STEP} {pool}; worker t/proxy KEY {step}");
         let mut stage = check(root, &children, "boot, step exit 0", &steps);
 
-        ["proxy exit 0", "step exit 0", "proxy started"].into_iter().for_each(|input| stage.input(input));
+        ["proxy exit 0", "step exit 0", "proxy started"]
+            .into_iter()
+            .for_each(|input| stage.input(input));
         assert_eq!(stage.take_output().replace(", reply ok", ""), "start step, start proxy");
         assert!(!stage.engine.is_applying());
     }
@@ -149,7 +157,8 @@ fn after_a_rolling_restart_a_one_shot_still_waits_for_a_group_that_restarts_as_a
 #[test]
 fn an_unrelated_change_does_not_keep_a_service_down_for_a_rolling_restart() {
     let children = format!("worker t/cache KEY; {POOL}; {STEP}; worker t/web KEY");
-    let mut stage = check("", &children, "boot, step exit 0", &[("apply of new", "ask cache 5000")]);
+    let mut stage =
+        check("", &children, "boot, step exit 0", &[("apply of new", "ask cache 5000")]);
 
     for input in ["cache exit 0", "cache started", "a exit 0", "a started", "b exit 0"] {
         stage.input(input);
@@ -167,7 +176,9 @@ fn a_busy_instance_that_is_only_listed_earlier_keeps_no_service_down() {
         let boot = format!("boot, migrate exit 0, step exit 0, {a} guarded, {b} guarded");
         let mut stage = check("", &children, &boot, &[("apply of new", "ask web 5000")]);
 
-        ["web exit 0", "migrate exit 0", "step exit 0"].into_iter().for_each(|input| stage.input(input));
+        ["web exit 0", "migrate exit 0", "step exit 0"]
+            .into_iter()
+            .for_each(|input| stage.input(input));
         assert_eq!(stage.take_output(), "start migrate, start step, start web");
         play(&mut stage, &[(&format!("web started, {a} idle"), &format!("ask {a} 5000"))]);
     }
@@ -181,7 +192,9 @@ fn a_pool_that_is_queued_behind_a_busy_instance_keeps_no_service_down() {
     let boot = "boot, migrate exit 0, step exit 0, a guarded, b guarded";
     let mut stage = check("", &children, boot, &[("apply of new", "ask web 5000")]);
 
-    ["web exit 0", "migrate exit 0", "step exit 0"].into_iter().for_each(|input| stage.input(input));
+    ["web exit 0", "migrate exit 0", "step exit 0"]
+        .into_iter()
+        .for_each(|input| stage.input(input));
     assert_eq!(stage.take_output(), "start migrate, start step, start web");
     play(&mut stage, &[("web started, a idle", "ask a 5000")]);
 }
@@ -190,10 +203,15 @@ fn a_pool_that_is_queued_behind_a_busy_instance_keeps_no_service_down() {
 fn a_new_or_renamed_service_does_not_wait_for_a_busy_instance_that_is_only_listed_earlier() {
     let mut stage = ScriptRunner::new(&tree("", &format!("{POOL}; {STEP}; worker t/web"), ""));
     stage.add_plan("new", &tree("", &format!("{POOL}; {STEP}; worker t/site"), "key=1"));
-    ["boot", "step exit 0", "a guarded", "b guarded"].into_iter().for_each(|input| stage.input(input));
+    ["boot", "step exit 0", "a guarded", "b guarded"]
+        .into_iter()
+        .for_each(|input| stage.input(input));
     stage.take_output();
 
-    play(&mut stage, &[("apply of new, web exit 0, step exit 0", "ask web 5000, start step, start site")]);
+    play(
+        &mut stage,
+        &[("apply of new, web exit 0, step exit 0", "ask web 5000, start step, start site")],
+    );
 }
 
 #[test]
@@ -202,7 +220,8 @@ fn a_one_shot_waits_for_a_busy_instance_if_it_declares_that_or_no_changed_servic
     let roll = [("apply of new", ""), ("a idle, a exit 0", "ask a 5000, start a")];
     check("", &format!("{POOL}; {STEP}; worker t/web"), boot, &roll);
 
-    let children = format!("worker t/db KEY; {POOL}; {STEP} after=a,b; worker t/web KEY after=db,step");
+    let children =
+        format!("worker t/db KEY; {POOL}; {STEP} after=a,b; worker t/web KEY after=db,step");
     let steps = [
         ("apply of new, web exit 0, db exit 0", "ask web 5000, ask db 5000, start db"),
         ("db started", ""),
@@ -223,7 +242,8 @@ fn a_one_shot_runs_when_the_rolling_restart_has_failed() {
 
 #[test]
 fn a_one_shot_waits_for_the_second_try_of_a_member() {
-    let children = format!("{GROUP}; {STEP} after=g; supervisor t/s contains_failures; worker t/s/slow KEY");
+    let children =
+        format!("{GROUP}; {STEP} after=g; supervisor t/s contains_failures; worker t/s/slow KEY");
     let steps = [
         ("apply of new, g/a exit 0, g/a failed", "ask g/a 5000, ask s/slow 5000, start g/a"),
         ("s/slow exit 0, s/slow started", "start s/slow, start g/a"),
@@ -268,7 +288,9 @@ const MIGRATION: &str = "KEY oneshot restart=transient";
 
 #[test]
 fn a_service_keeps_running_until_its_optional_group_is_ready_or_has_failed() {
-    for (outcome, output) in [("g/a started", "ask web 5000"), ("g/a failed", "parked g/a, ask web 5000")] {
+    for (outcome, output) in
+        [("g/a started", "ask web 5000"), ("g/a failed", "parked g/a, ask web 5000")]
+    {
         let steps = [("apply of new, g/a exit 0", "ask g/a 5000, start g/a"), (outcome, output)];
         check(GRAPH, &format!("{GROUP}; worker t/web KEY optional_after=g"), "boot", &steps);
     }
@@ -276,14 +298,20 @@ fn a_service_keeps_running_until_its_optional_group_is_ready_or_has_failed() {
 
 #[test]
 fn a_service_stops_before_what_it_needs_although_it_is_also_optionally_after_a_sibling() {
-    let children = "worker t/db KEY; worker t/cache KEY; worker t/web KEY after=db optional_after=cache";
+    let children =
+        "worker t/db KEY; worker t/cache KEY; worker t/web KEY after=db optional_after=cache";
     check(GRAPH, children, "boot", &[("apply of new", "ask web 5000")]);
 }
 
 #[test]
 fn a_one_shot_stops_a_sibling_that_is_optionally_after_it() {
     let steps = [("apply of new", "ask web 5000"), ("web exit 0", "start step, reply ok")];
-    check(GRAPH, &format!("{STEP}; worker t/web KEY optional_after=step"), "boot, step exit 0", &steps);
+    check(
+        GRAPH,
+        &format!("{STEP}; worker t/web KEY optional_after=step"),
+        "boot, step exit 0",
+        &steps,
+    );
 }
 
 #[test]
@@ -315,8 +343,9 @@ fn a_service_keeps_running_while_its_new_migration_waits_for_an_unrelated_group(
 
 #[test]
 fn a_postponed_service_does_not_wait_for_the_busy_pool_of_a_restore_step() {
-    let children =
-        format!("{POOL}; {STEP} after=a,b; worker t/cache KEY; worker t/web KEY optional_after=cache");
+    let children = format!(
+        "{POOL}; {STEP} after=a,b; worker t/cache KEY; worker t/web KEY optional_after=cache"
+    );
     let steps = [
         ("apply of new, cache exit 0", "ask cache 5000, start cache"),
         ("cache started, web exit 0, web started", "ask web 5000, start web"),
@@ -328,7 +357,8 @@ fn a_postponed_service_does_not_wait_for_the_busy_pool_of_a_restore_step() {
 
 #[test]
 fn a_postponed_service_restarts_between_two_instances_of_its_pool() {
-    let children = format!("{POOL}; worker t/cache KEY; worker t/proxy KEY after=a,b optional_after=cache");
+    let children =
+        format!("{POOL}; worker t/cache KEY; worker t/proxy KEY after=a,b optional_after=cache");
     let steps = [
         ("apply of new, cache exit 0", "ask cache 5000, start cache, ask a 5000"),
         ("cache started, a exit 0", "start a"),
@@ -343,8 +373,9 @@ fn a_step_that_has_run_holds_nothing_back() {
     let in_group = format!("supervisor t/step; worker t/step/m {MIGRATION}");
     for (step, path) in [(STEP, "step"), (&*in_group, "step/m")] {
         for (root, after) in [(GRAPH, "after=step"), ("", "")] {
-            let children =
-                format!("{step}; worker t/slow KEY shutdown=60000 {after}; worker t/web KEY {after}");
+            let children = format!(
+                "{step}; worker t/slow KEY shutdown=60000 {after}; worker t/web KEY {after}"
+            );
             let mut stage = check(root, &children, &format!("boot, {path} exit 0"), &[]);
             stage.engine.expect_trials(vec![(format!("t/{path}"), Trial::AlreadyRun)]);
 
@@ -376,12 +407,18 @@ fn the_preview_names_what_each_service_waits_for() {
     };
     let migrated = "boot, step exit 0";
 
-    assert_eq!(waits(GRAPH, &format!("{GROUP}; worker t/web KEY after=g"), "boot", &[]), ["web: |g/a|"]);
+    assert_eq!(
+        waits(GRAPH, &format!("{GROUP}; worker t/web KEY after=g"), "boot", &[]),
+        ["web: |g/a|"]
+    );
     assert_eq!(
         waits(GRAPH, &format!("{GROUP}; worker t/web KEY optional_after=g"), "boot", &[]),
         ["web: g/a||"]
     );
-    assert_eq!(waits("", &format!("{GROUP}; {STEP}; worker t/web KEY"), migrated, &[]), ["web: g/a|step|"]);
+    assert_eq!(
+        waits("", &format!("{GROUP}; {STEP}; worker t/web KEY"), migrated, &[]),
+        ["web: g/a|step|"]
+    );
     assert!(waits("", &format!("{GROUP}; worker t/web KEY"), "boot", &[]).is_empty());
 
     let site = format!("{STEP}; worker t/web KEY after=step; worker t/slow KEY");

@@ -15,12 +15,15 @@ struct Shape {
 
 fn shapes() -> Vec<Shape> {
     let shape = |db, worker, children: &str| {
-        let children =
-            children.replace("; ", "\n").replace("RULES", "intensity=1 period=600 contains_failures");
+        let children = children
+            .replace("; ", "\n")
+            .replace("RULES", "intensity=1 period=600 contains_failures");
         Shape { tree: format!("{ROOT}\n{children}"), db, worker }
     };
     let migration = |restart| {
-        format!("worker t/db probe; worker t/m oneshot restart={restart} after=db; worker t/w after=m")
+        format!(
+            "worker t/db probe; worker t/m oneshot restart={restart} after=db; worker t/w after=m"
+        )
     };
     vec![
         shape("db", "w", &migration("transient")),
@@ -61,7 +64,12 @@ impl Shape {
 
     #[track_caller]
     fn check(&self, stage: &mut ScriptRunner, steps: &str, expected: &str) {
-        assert_eq!(self.play(stage, steps), self.spell(expected), "after {steps} in\n{}", self.tree);
+        assert_eq!(
+            self.play(stage, steps),
+            self.spell(expected),
+            "after {steps} in\n{}",
+            self.tree
+        );
     }
 
     fn spell(&self, text: &str) -> String {
@@ -70,7 +78,11 @@ impl Shape {
 }
 
 fn row(stage: &ScriptRunner, name: &str) -> Row {
-    stage.engine.find(&format!("t/{name}")).and_then(|id| stage.engine.row(id)).expect("a planned child")
+    stage
+        .engine
+        .find(&format!("t/{name}"))
+        .and_then(|id| stage.engine.row(id))
+        .expect("a planned child")
 }
 
 #[test]
@@ -84,7 +96,10 @@ fn a_worker_waits_for_a_stopped_indirect_dependency_even_across_daemons() {
             }
 
             let worker = row(&stage, shape.worker);
-            assert_eq!((worker.state, worker.waits_for), (State::Waiting, Some(row(&stage, shape.db).path)));
+            assert_eq!(
+                (worker.state, worker.waits_for),
+                (State::Waiting, Some(row(&stage, shape.db).path))
+            );
             shape.check(&mut stage, "DB: start", "start DB");
             shape.check(&mut stage, "DB ready", "reply ok, start WORKER");
             shape.check(&mut stage, "WORKER exit 1", "restart WORKER 1, start WORKER");
@@ -180,7 +195,10 @@ fn a_new_daemon_keeps_a_worker_waiting_for_a_dependency_that_fails_its_check() {
         let mut stage = shape.after("DB check fails, WORKER exit 1, at 59000").succeed(&shape.tree);
 
         let worker = row(&stage, shape.worker);
-        assert_eq!((worker.state, worker.waits_for), (State::Waiting, Some(row(&stage, shape.db).path)));
+        assert_eq!(
+            (worker.state, worker.waits_for),
+            (State::Waiting, Some(row(&stage, shape.db).path))
+        );
         shape.check(&mut stage, "DB check passes", "start WORKER");
     }
 }
@@ -291,7 +309,9 @@ fn a_named_dependency_holds_a_worker_back_without_a_limit() {
 #[test]
 fn an_attempt_is_not_counted_if_the_dependency_returns_too_late_for_it() {
     for shape in shapes() {
-        for (outage, end) in [("DB: restart, DB exit 0", "DB ready"), ("DB check fails", "DB check passes")] {
+        for (outage, end) in
+            [("DB: restart, DB exit 0", "DB ready"), ("DB check fails", "DB check passes")]
+        {
             let mut stage = shape.after(&format!("{outage}, WORKER exit 1, at 65000, {end}"));
             shape.check(&mut stage, "WORKER exit 1", "WORKER blames DB, start WORKER");
             shape.check(&mut stage, "WORKER exit 1", "restart WORKER 1, start WORKER");
@@ -301,8 +321,9 @@ fn an_attempt_is_not_counted_if_the_dependency_returns_too_late_for_it() {
 
 /// Returns a shape whose worker comes after a supervisor with the services `db` and `other`.
 fn group(db_keys: &str) -> Shape {
-    let tree =
-        format!("{ROOT}\nsupervisor t/d\nworker t/d/other\nworker t/d/db {db_keys}\nworker t/w after=d");
+    let tree = format!(
+        "{ROOT}\nsupervisor t/d\nworker t/d/other\nworker t/d/db {db_keys}\nworker t/w after=d"
+    );
     Shape { tree, db: "d/db", worker: "w" }
 }
 

@@ -1,4 +1,5 @@
-//! With `contains_failures`, a failure is charged to its cause, and a failed manual start parks the service.
+//! With `contains_failures`, a failure is charged to its cause, and a failed manual start parks the
+//! service.
 
 use crate::play::{ScriptRunner, check, check_apply};
 use woodward_engine::view::State;
@@ -18,7 +19,8 @@ fn queue(keys: &str, worker: &str) -> String {
 
 #[test]
 fn children_that_exit_during_a_restart_of_their_dependency_wait_and_are_not_counted() {
-    for worker in ["", "limit=0,600,park", "backoff=0,500,2,9000,0,60000", "limit=0,600,park min_uptime=9000"]
+    for worker in
+        ["", "limit=0,600,park", "backoff=0,500,2,9000,0,60000", "limit=0,600,park min_uptime=9000"]
     {
         let script = format!(
             "{BOOT}
@@ -80,7 +82,9 @@ fn a_child_that_notices_a_restart_late_is_excused_once() {
 fn a_program_that_is_killed_below_a_launcher_is_not_excused_by_an_earlier_restart() {
     let killed = "restart a 2";
     let excused = "a blames q";
-    for (status, verdict) in [(137, killed), (139, killed), (128, excused), (134, excused), (255, excused)] {
+    for (status, verdict) in
+        [(137, killed), (139, killed), (128, excused), (134, excused), (255, excused)]
+    {
         let script = format!(
             "{BOOT}
              q exit 1 => restart q 1, start q
@@ -151,8 +155,8 @@ fn a_crash_of_the_dependency_counts_once_in_every_order_of_the_exits() {
                 let exits = order.map(|at| exits[at]);
                 let inputs = [&["boot", "q ready"][..], &exits, &["q ready", "at 9000"]].concat();
                 let first = order.iter().position(|&at| at == 0).expect("q exits");
-                // A charge that was made by the previous daemon stays, so the daemon dies outside that
-                // moment.
+                // A charge that was made by the previous daemon stays, so the daemon dies outside
+                // that moment.
                 for crash in [2, 3 + first, 5, 6, usize::MAX] {
                     let stage = run_with_crash(&tree, &inputs, crash);
                     let case = format!("{tree}\n{inputs:?}, crash at {crash}");
@@ -260,7 +264,9 @@ fn every_service_that_the_command_starts_is_on_trial() {
 
 #[test]
 fn only_a_tree_without_trials_retries_the_failed_starts_of_an_apply() {
-    let tree = PAIR.replace("t/a", "t/a limit=1,600,park min_uptime=9000").replace("contains_failures", "");
+    let tree = PAIR
+        .replace("t/a", "t/a limit=1,600,park min_uptime=9000")
+        .replace("contains_failures", "");
     for (has_trials, expected) in [(true, "parked a"), (false, "restart a 1, start a")] {
         let mut stage = ScriptRunner::new(&tree);
         stage.add_plan("new", &tree.replace("t/a", "t/a key=1"));
@@ -307,7 +313,8 @@ fn the_trial_of_a_manual_start_survives_the_daemon_and_is_not_that_of_an_apply()
         stage.engine.has_failed_trial(a)
     };
     for crash in 1..5 {
-        let stage = run_with_crash(PAIR, &["boot", "a: restart", "a exit 0", "a exit 1", "at 1"], crash);
+        let stage =
+            run_with_crash(PAIR, &["boot", "a: restart", "a exit 0", "a exit 1", "at 1"], crash);
         assert!(!has_failed_apply(&stage), "crash at {crash}");
     }
     let applied = check_apply(

@@ -37,7 +37,11 @@ fn booted(tree: &str) -> ScriptRunner {
 }
 
 fn row(stage: &ScriptRunner, name: &str) -> Row {
-    stage.engine.find(&format!("t/{name}")).and_then(|id| stage.engine.row(id)).expect("a planned child")
+    stage
+        .engine
+        .find(&format!("t/{name}"))
+        .and_then(|id| stage.engine.row(id))
+        .expect("a planned child")
 }
 
 #[test]
@@ -64,7 +68,11 @@ fn no_member_starts_while_a_dependency_of_its_group_is_down() {
                     }
 
                     assert_eq!(starts(&mut stage, "at 900000, g/job due"), "", "{case}");
-                    assert_eq!(row(&stage, waiting).waits_for, stage.engine.find("t/lock"), "{case}");
+                    assert_eq!(
+                        row(&stage, waiting).waits_for,
+                        stage.engine.find("t/lock"),
+                        "{case}"
+                    );
                     assert_eq!(starts(&mut stage, end).replace("lock ", ""), waiting, "{case}");
                     assert_eq!(starts(&mut stage, "g/job due"), "g/job", "{case}");
                 }
@@ -134,7 +142,10 @@ fn a_hung_member_that_has_worked_beside_an_unhealthy_dependency_is_restarted() {
     for tree in trees("", "") {
         let mut stage = booted(&tree);
         starts(&mut stage, "lock check fails, at 90000");
-        assert_eq!(starts(&mut stage, "g/driver sick, g/driver exit 0, g/driver ready"), "g/driver g/homing");
+        assert_eq!(
+            starts(&mut stage, "g/driver sick, g/driver exit 0, g/driver ready"),
+            "g/driver g/homing"
+        );
     }
 }
 
@@ -149,7 +160,10 @@ fn a_member_that_fails_with_an_unhealthy_dependency_waits_for_its_check() {
             }
 
             assert_eq!(starts(&mut stage, "at 900000, g/job due"), "");
-            assert_eq!(starts(&mut stage, "lock check passes, g/driver ready"), "g/driver g/homing");
+            assert_eq!(
+                starts(&mut stage, "lock check passes, g/driver ready"),
+                "g/driver g/homing"
+            );
         }
     }
 }
@@ -221,7 +235,10 @@ fn a_try_that_release_0_7_has_planned_becomes_a_wait() {
         }
 
         assert_eq!(starts(&mut stage, "found bus=ready, at 900000"), "");
-        assert_eq!(starts(&mut stage, &format!("{START}, g/driver ready")), "lock g/driver g/homing");
+        assert_eq!(
+            starts(&mut stage, &format!("{START}, g/driver ready")),
+            "lock g/driver g/homing"
+        );
     }
 }
 
@@ -239,7 +256,10 @@ fn a_one_shot_that_is_due_again_has_not_finished() {
         ));
         starts(&mut stage, "boot, ioc ready, restore exit 0, tune exit 0, at 20000");
 
-        assert_eq!(starts(&mut stage, &format!("ioc exit 1, {name} exit 1, at 900000, job due")), "ioc");
+        assert_eq!(
+            starts(&mut stage, &format!("ioc exit 1, {name} exit 1, at 900000, job due")),
+            "ioc"
+        );
         assert_eq!(row(&stage, name).waits_for, stage.engine.find("t/ioc"));
         assert_eq!(
             starts(&mut stage, "ioc ready, restore exit 0, tune exit 1, at 990000"),
@@ -265,11 +285,16 @@ fn a_group_does_not_wait_for_a_setup_script_that_has_exited() {
 #[test]
 fn a_group_waits_for_a_transient_dependency_that_has_a_probe_or_was_stopped() {
     for tree in trees("", "") {
-        let tree =
-            tree.replace("t/bus", "t/bus restart=transient").replace("t/lock", "t/lock restart=transient");
+        let tree = tree
+            .replace("t/bus", "t/bus restart=transient")
+            .replace("t/lock", "t/lock restart=transient");
         for outage in ["lock exit 0", "bus: stop, bus exit 0"] {
             let mut stage = booted(&tree);
-            assert_eq!(starts(&mut stage, &format!("{outage}, g/driver exit 1, at 900000")), "", "{outage}");
+            assert_eq!(
+                starts(&mut stage, &format!("{outage}, g/driver exit 1, at 900000")),
+                "",
+                "{outage}"
+            );
         }
     }
 }
@@ -296,7 +321,11 @@ fn an_apply_during_an_outage_replaces_only_the_members_that_were_running() {
             stage.add_plan("old", &tree);
             stage.add_plan("new", &tree.replace("driver probe", "driver probe key=1"));
             starts(&mut stage, before);
-            assert_eq!(starts(&mut stage, &format!("{steps}, at 900000")), expected, "{steps} in\n{tree}");
+            assert_eq!(
+                starts(&mut stage, &format!("{steps}, at 900000")),
+                expected,
+                "{steps} in\n{tree}"
+            );
         }
     }
 }
@@ -306,7 +335,10 @@ fn an_apply_during_an_outage_runs_the_migration_that_running_members_need() {
     for (order, after) in [("", ""), ("order=dependencies", "after=migrate")] {
         for (pool, steps) in [
             ("", "g/b exit 0, g/a exit 0, g/migrate started, g/migrate exit 0, g/a started"),
-            ("pool=1", "g/migrate started, g/migrate exit 0, g/a exit 0, g/a started, at 40000, g/b exit 0"),
+            (
+                "pool=1",
+                "g/migrate started, g/migrate exit 0, g/a exit 0, g/a started, at 40000, g/b exit 0",
+            ),
         ] {
             let tree = |key: &str| {
                 format!(
@@ -330,10 +362,14 @@ fn an_apply_during_an_outage_runs_the_migration_that_running_members_need() {
 
 #[test]
 fn an_apply_during_an_outage_repeats_no_unchanged_one_shot() {
-    for (order, after) in [("", ["", ""]), ("order=dependencies", ["after=driver", "after=homing"])] {
+    for (order, after) in [("", ["", ""]), ("order=dependencies", ["after=driver", "after=homing"])]
+    {
         for (homing, path) in [
             (format!("worker t/g/homing {}", after[0]), "g/homing"),
-            (format!("supervisor t/g/homing {} {RULES}\nworker t/g/homing/x", after[0]), "g/homing/x"),
+            (
+                format!("supervisor t/g/homing {} {RULES}\nworker t/g/homing/x", after[0]),
+                "g/homing/x",
+            ),
         ] {
             let tree = format!(
                 "supervisor t order=dependencies {RULES}

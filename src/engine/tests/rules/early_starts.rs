@@ -2,12 +2,13 @@
 
 use crate::play::ScriptRunner;
 
-/// Applies a tree in which `KEY` changes, `OLD` lines are removed and `NEW` lines are added. Each step has inputs and
-/// the output that they must produce.
+/// Applies a tree in which `KEY` changes, `OLD` lines are removed and `NEW` lines are added. Each
+/// step has inputs and the output that they must produce.
 #[track_caller]
 fn check(root: &str, children: &str, boot: &str, steps: &[(&str, &str)]) {
     let tree = |left_out: &str, key: &str| {
-        let lines: Vec<&str> = children.split("; ").filter(|line| !line.contains(left_out)).collect();
+        let lines: Vec<&str> =
+            children.split("; ").filter(|line| !line.contains(left_out)).collect();
         let children = lines.join("\n").replace("OLD", "").replace("NEW", "").replace("KEY", key);
         format!("supervisor t {root}\n{children}")
     };
@@ -47,7 +48,12 @@ fn an_unrelated_service_starts_beside_a_slow_stop() {
 fn a_new_service_waits_only_for_the_removed_one() {
     for root in [LISTED, GRAPH] {
         let children = "worker t/slow KEY shutdown=60000; worker t/web OLD; worker t/next NEW";
-        check(root, children, "boot", &[("at 3000", ""), web_stops(root), ("at 4000", "start next")]);
+        check(
+            root,
+            children,
+            "boot",
+            &[("at 3000", ""), web_stops(root), ("at 4000", "start next")],
+        );
     }
 }
 
@@ -60,7 +66,12 @@ fn related_services_and_otp_semantics_wait_for_the_stop() {
     ] {
         check(root, children, "boot", &[web_stops(root), ("at 50000", "")]);
     }
-    check(GRAPH, &format!("{PAIR} after=slow"), "boot", &[("web exit 0, at 50000", "ask slow 60000")]);
+    check(
+        GRAPH,
+        &format!("{PAIR} after=slow"),
+        "boot",
+        &[("web exit 0, at 50000", "ask slow 60000")],
+    );
 }
 
 #[test]
@@ -73,8 +84,7 @@ fn a_one_shot_and_what_follows_it_wait_for_all_stops() {
 
 #[test]
 fn a_nested_service_is_not_restarted_under_a_stopping_dependent() {
-    let children =
-        "supervisor t/s; worker t/s/db KEY; worker t/slow KEY shutdown=60000 after=s; worker t/web KEY";
+    let children = "supervisor t/s; worker t/s/db KEY; worker t/slow KEY shutdown=60000 after=s; worker t/web KEY";
     check(GRAPH, children, "boot", &[("web exit 0, at 50000", "start web")]);
 }
 
@@ -86,8 +96,11 @@ fn a_start_that_fails_beside_a_stop_gets_exactly_one_more_try() {
             (LISTED, "start slow, start web, parked web, reply ok"),
             (GRAPH, "start slow, start web, reply ok, parked web"),
         ] {
-            let steps =
-                [web_stops(root), (&early, "start web"), ("slow exit 0, slow started, web failed", end)];
+            let steps = [
+                web_stops(root),
+                (&early, "start web"),
+                ("slow exit 0, slow started, web failed", end),
+            ];
             check(root, PAIR, "boot", &steps);
         }
     }

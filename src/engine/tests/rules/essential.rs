@@ -66,8 +66,7 @@ fn parking_by_a_per_child_limit_ends_the_tree() {
 
 #[test]
 fn an_essential_oneshot_ends_the_tree_on_success_or_failure() {
-    const JOB: &str =
-        "supervisor t initial_start=retry\n worker t/b\n worker t/a oneshot restart=temporary essential";
+    const JOB: &str = "supervisor t initial_start=retry\n worker t/b\n worker t/a oneshot restart=temporary essential";
     check(
         JOB,
         "boot => open t, start b, start a

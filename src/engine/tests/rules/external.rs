@@ -1,5 +1,5 @@
-//! An external worker stands for a service on another host. The strategies apply to it, but the restart
-//! limits do not.
+//! An external worker stands for a service on another host. The strategies apply to it, but the
+//! restart limits do not.
 
 use crate::play::{check, check_apply};
 

@@ -230,7 +230,10 @@ fn an_apply_stops_the_followers_of_a_changed_child_first_and_its_preview_says_so
     let restarts: Vec<_> = restarts.map(|it| (it.path, it.what)).collect();
     assert_eq!(
         restarts,
-        [("t/n".into(), Outlook::Restarts(None)), ("t/c".into(), Outlook::Restarts(Some("t/n".into())))]
+        [
+            ("t/n".into(), Outlook::Restarts(None)),
+            ("t/c".into(), Outlook::Restarts(Some("t/n".into())))
+        ]
     );
 
     let script = "apply of new => ask c 5000
@@ -256,7 +259,11 @@ fn a_changed_pool_is_not_rolled_if_it_follows_a_changed_child() {
          a exit 0 =>
          b exit 0 => ask m 5000";
     check_apply(&site(0, 0), &[("new", &site(1, 1))], &format!("{boot}\n{both}"));
-    check_apply(&site(0, 0), &[("new", &site(0, 1))], &format!("{boot}\napply of new => ask a 5000"));
+    check_apply(
+        &site(0, 0),
+        &[("new", &site(0, 1))],
+        &format!("{boot}\napply of new => ask a 5000"),
+    );
 }
 
 #[test]
@@ -264,7 +271,11 @@ fn gaining_restart_with_restarts_nothing_for_an_earlier_crash() {
     let script = "n signal 9 => restart n 1, start n
          apply of new => reply ok
          n signal 9 => restart n 2, start n, ask c 5000";
-    check_apply(&SITE.replace(" restart_with=m,n", ""), &[("new", SITE)], &format!("{BOOT}\n{script}"));
+    check_apply(
+        &SITE.replace(" restart_with=m,n", ""),
+        &[("new", SITE)],
+        &format!("{BOOT}\n{script}"),
+    );
 }
 
 #[test]
@@ -272,8 +283,9 @@ fn the_impact_of_a_request_names_the_followers() {
     let mut site = check_apply(SITE, &[], BOOT);
     let impact = |site: &crate::play::ScriptRunner, verb| {
         let impact = site.engine.impact(site.engine.find("t/m").unwrap(), &verb);
-        [impact.starts, impact.stops, impact.stays_up]
-            .map(|paths| paths.into_iter().map(|id| site.engine.path(id)).collect::<Vec<_>>().join(" "))
+        [impact.starts, impact.stops, impact.stays_up].map(|paths| {
+            paths.into_iter().map(|id| site.engine.path(id)).collect::<Vec<_>>().join(" ")
+        })
     };
     assert_eq!(impact(&site, Verb::Restart { only: true }), ["t/c", "", ""]);
     assert_eq!(impact(&site, Verb::Stop { with_dependents: false }), ["", "t/c", "t/other"]);

@@ -4,8 +4,8 @@ use woodward_engine::view::State;
 
 use crate::play::{ScriptRunner, check, check_apply};
 
-/// Plays a script and returns the rows below the root as `name state`, followed by `manual` where that is
-/// set.
+/// Plays a script and returns the rows below the root as `name state`, followed by `manual` where
+/// that is set.
 #[track_caller]
 fn rows_after(tree: &str, script: &str) -> String {
     let engine = check_apply(tree, &[], script).engine;
@@ -14,7 +14,12 @@ fn rows_after(tree: &str, script: &str) -> String {
         assert_eq!(engine.row(row.path).as_ref(), Some(row));
     }
     let rows = rows.iter().skip(1).map(|row| {
-        format!("{} {:?}{}", &engine.path(row.path)[2..], row.state, if row.manual { " manual" } else { "" })
+        format!(
+            "{} {:?}{}",
+            &engine.path(row.path)[2..],
+            row.state,
+            if row.manual { " manual" } else { "" }
+        )
     });
     rows.collect::<Vec<_>>().join(", ")
 }
@@ -23,16 +28,25 @@ fn rows_after(tree: &str, script: &str) -> String {
 fn a_temporary_child_keeps_its_row_unless_it_exits_successfully() {
     let tree = "supervisor t\n worker t/a\n worker t/b restart=temporary\n worker t/c";
     let after = |script: &str| {
-        rows_after(tree, &format!("boot => open t, start a, start b, start c, ready t, reply ok\n{script}"))
+        rows_after(
+            tree,
+            &format!("boot => open t, start a, start b, start c, ready t, reply ok\n{script}"),
+        )
     };
     assert_eq!(after("b exit 0 =>"), "a Up, c Up");
-    assert_eq!(after("b exit 3 =>\nt: count_children => reply Counts([2, 2, 0, 2])"), "a Up, b Parked, c Up");
+    assert_eq!(
+        after("b exit 3 =>\nt: count_children => reply Counts([2, 2, 0, 2])"),
+        "a Up, b Parked, c Up"
+    );
     assert_eq!(after("b sick => ask b 5000\nb exit 0 =>"), "a Up, b Parked, c Up");
     assert_eq!(after("b: stop => ask b 5000\nb exit 1 => reply ok"), "a Up, b Stopped, c Up");
     assert_eq!(after("t: terminate_child b => ask b 5000\nb exit 1 => reply ok"), "a Up, c Up");
     assert_eq!(after("b exit 3 =>\nb: stop => reply ok"), "a Up, b Stopped manual, c Up");
     for command in ["b: start", "b: restart", "t: start"] {
-        assert_eq!(after(&format!("b exit 3 =>\n{command} => start b, reply ok")), "a Up, b Up, c Up");
+        assert_eq!(
+            after(&format!("b exit 3 =>\n{command} => start b, reply ok")),
+            "a Up, b Up, c Up"
+        );
     }
 }
 

@@ -14,7 +14,10 @@ const BOOT: &str = "boot => open t, open iocs, start iocs/a
 
 #[test]
 fn a_service_starts_after_a_group_and_stops_before_it() {
-    check(SITE, &format!("{BOOT}\n t: stop_tree => ask archiver 5000\n archiver exit 0 => ask iocs/b 5000"));
+    check(
+        SITE,
+        &format!("{BOOT}\n t: stop_tree => ask archiver 5000\n archiver exit 0 => ask iocs/b 5000"),
+    );
 }
 
 #[test]
@@ -30,7 +33,10 @@ fn a_service_waits_for_first_attempts_but_not_for_retries() {
 
 #[test]
 fn an_attempt_without_a_time_limit_counts_for_a_minute() {
-    check(SITE, "boot => open t, open iocs, start iocs/a\n at 59999 =>\n at 60000 => start archiver");
+    check(
+        SITE,
+        "boot => open t, open iocs, start iocs/a\n at 59999 =>\n at 60000 => start archiver",
+    );
     check(
         &SITE.replace("t/iocs/a probe", "t/iocs/a probe within=90000"),
         "boot => open t, open iocs, start iocs/a

@@ -75,7 +75,9 @@ fn a_delay_of_the_embedder_is_not_a_stuck_queue() {
     runner.take_output();
     runner.now = Time(2000);
     runner.engine.excuse_queue(runner.now, Duration::from_millis(1950));
-    for (input, output) in [("at 2000", ""), ("a launched", ""), ("at 2299", ""), ("at 2300", "kill a")] {
+    for (input, output) in
+        [("at 2000", ""), ("a launched", ""), ("at 2299", ""), ("at 2300", "kill a")]
+    {
         runner.input(input);
         assert_eq!(runner.take_output(), output, "after {input}");
     }

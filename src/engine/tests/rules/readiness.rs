@@ -6,7 +6,8 @@ const SITE: &str = "supervisor t order=dependencies intensity=5
      worker t/db probe key=1
      worker t/manager probe after=db key=1";
 
-/// Starts `tree` until `db` is ready, and checks that the last of the `inputs` makes the root ready.
+/// Starts `tree` until `db` is ready, and checks that the last of the `inputs` makes the root
+/// ready.
 #[track_caller]
 fn assert_ready_after(tree: &str, new_plan: &str, inputs: &str) {
     let mut runner = ScriptRunner::new(tree);
@@ -23,19 +24,32 @@ fn assert_ready_after(tree: &str, new_plan: &str, inputs: &str) {
 #[test]
 fn an_apply_that_restarts_a_starting_child_does_not_make_its_supervisor_ready() {
     let one_changed = SITE.replace("after=db key=1", "after=db key=2");
-    assert_ready_after(SITE, &one_changed, "manager started, apply of new, manager exit 0, manager ready");
+    assert_ready_after(
+        SITE,
+        &one_changed,
+        "manager started, apply of new, manager exit 0, manager ready",
+    );
 
     let both_changed = SITE.replace("key=1", "key=2");
-    let inputs = "manager started, apply of new, manager exit 0, db exit 0, db ready, manager ready";
+    let inputs =
+        "manager started, apply of new, manager exit 0, db exit 0, db ready, manager ready";
     assert_ready_after(SITE, &both_changed, inputs);
 
     let renamed = SITE.replace("t/manager", "t/other");
-    assert_ready_after(SITE, &renamed, "manager started, apply of new, manager exit 0, other ready");
+    assert_ready_after(
+        SITE,
+        &renamed,
+        "manager started, apply of new, manager exit 0, other ready",
+    );
 }
 
 #[test]
 fn a_restart_of_a_starting_child_does_not_make_its_supervisor_ready() {
-    assert_ready_after(SITE, SITE, "manager started, manager: restart, manager exit 0, manager ready");
+    assert_ready_after(
+        SITE,
+        SITE,
+        "manager started, manager: restart, manager exit 0, manager ready",
+    );
 }
 
 #[test]

@@ -8,7 +8,8 @@ const THREE: &str = "supervisor t
      worker t/b
      worker t/c";
 
-// ---------------------------------------------------------------------- unchanged, removed and new children
+// ---------------------------------------------------------------------- unchanged, removed and new
+// children
 
 #[test]
 fn an_equal_plan_changes_nothing() {
@@ -112,7 +113,10 @@ fn reordering_restarts_nothing_but_changes_the_stop_order() {
 fn stops_follow_the_old_order_and_starts_follow_the_new() {
     check_apply(
         THREE,
-        &[("new", "supervisor t strategy=one_for_all\n worker t/c key=7\n worker t/b\n worker t/a")],
+        &[(
+            "new",
+            "supervisor t strategy=one_for_all\n worker t/c key=7\n worker t/b\n worker t/a",
+        )],
         "boot => open t, start a, start b, start c, ready t, reply ok
          apply of new => ask c 5000
          c exit 0 => ask b 5000
@@ -167,7 +171,10 @@ fn a_new_child_of_a_stopped_supervisor_waits_for_it() {
 fn a_changed_child_restarts_with_its_group_under_the_new_plan() {
     check_apply(
         "supervisor t\n worker t/a\n worker t/b\n worker t/c",
-        &[("new", "supervisor t strategy=rest_for_one\n worker t/b key=1\n worker t/a\n worker t/c")],
+        &[(
+            "new",
+            "supervisor t strategy=rest_for_one\n worker t/b key=1\n worker t/a\n worker t/c",
+        )],
         "boot => open t, start a, start b, start c, ready t, reply ok
          apply of new => ask c 5000
          c exit 0 => ask b 5000
@@ -227,7 +234,8 @@ fn restart_windows_are_kept_and_checked_against_the_new_limit() {
     );
 }
 
-// ---------------------------------------------------------------------- stopped, parked and pending children
+// ---------------------------------------------------------------------- stopped, parked and
+// pending children
 
 #[test]
 fn an_apply_handles_a_child_already_deleted_through_the_api() {
@@ -265,7 +273,10 @@ fn a_child_deleted_through_the_api_returns_when_its_supervisor_restarts() {
 fn stopped_and_held_children_get_the_new_specification_without_a_restart() {
     check_apply(
         THREE,
-        &[("new", "supervisor t strategy=one_for_all\n worker t/a key=1\n worker t/b key=2\n worker t/c")],
+        &[(
+            "new",
+            "supervisor t strategy=one_for_all\n worker t/a key=1\n worker t/b key=2\n worker t/c",
+        )],
         "boot => open t, start a, start b, start c, ready t, reply ok
          a: stop => ask a 5000
          a exit 0 => reply ok
@@ -380,7 +391,10 @@ fn instances_keep_running_when_their_key_is_unchanged() {
 fn instances_of_a_changed_template_restart_one_after_the_other() {
     check_apply(
         POOL,
-        &[("new", "supervisor t\n supervisor t/p strategy=simple_one_for_one\n worker t/p/x key=1")],
+        &[(
+            "new",
+            "supervisor t\n supervisor t/p strategy=simple_one_for_one\n worker t/p/x key=1",
+        )],
         "boot => open t, open p, ready p, ready t, reply ok
          p: start_instance => start p/x#1, reply ok
          p: start_instance => start p/x#2, reply ok
@@ -397,8 +411,14 @@ fn an_instance_with_its_own_key_gets_the_mapped_key() {
     check_apply(
         POOL,
         &[
-            ("one", "supervisor t\n supervisor t/p strategy=simple_one_for_one\n worker t/p/x keys 5>6"),
-            ("two", "supervisor t\n supervisor t/p strategy=simple_one_for_one\n worker t/p/x keys 7>7"),
+            (
+                "one",
+                "supervisor t\n supervisor t/p strategy=simple_one_for_one\n worker t/p/x keys 5>6",
+            ),
+            (
+                "two",
+                "supervisor t\n supervisor t/p strategy=simple_one_for_one\n worker t/p/x keys 7>7",
+            ),
         ],
         "boot => open t, open p, ready p, ready t, reply ok
          p: start_instance 5 => start p/x#1
@@ -516,7 +536,10 @@ fn an_apply_can_switch_between_listed_and_dependency_order() {
     check_apply(
         THREE,
         &[
-            ("deps", "supervisor t order=dependencies\n worker t/a\n worker t/b after=c key=1\n worker t/c"),
+            (
+                "deps",
+                "supervisor t order=dependencies\n worker t/a\n worker t/b after=c key=1\n worker t/c",
+            ),
             ("list", "supervisor t\n worker t/a\n worker t/b\n worker t/c"),
         ],
         "boot => open t, start a, start b, start c, ready t, reply ok
@@ -578,7 +601,8 @@ fn the_preview_lists_the_effect_on_every_path() {
         ("t/new", Outlook::Starts),
         ("t/z", Outlook::Stops),
     ];
-    let foreseen: Vec<(&str, Outlook)> = foreseen.iter().map(|p| (&*p.path, p.what.clone())).collect();
+    let foreseen: Vec<(&str, Outlook)> =
+        foreseen.iter().map(|p| (&*p.path, p.what.clone())).collect();
     assert_eq!(foreseen, expected);
 }
 
@@ -598,7 +622,9 @@ fn pool_instances_restart_one_at_a_time() {
             "listed" => {
                 "boot => open t, start a\n a ready => start b\n b ready => start z, ready t, reply ok"
             }
-            _ => "boot => open t, start a, start b, start z\n a ready =>\n b ready => ready t, reply ok",
+            _ => {
+                "boot => open t, start a, start b, start z\n a ready =>\n b ready => ready t, reply ok"
+            }
         };
         check_apply(
             &tree,
@@ -624,11 +650,13 @@ fn a_rolling_restart_halts_when_a_new_instance_fails() {
         &[
             (
                 "bad",
-                &WEB.replace("supervisor t", "supervisor t intensity=9").replace("pool=1", "pool=1 key=7"),
+                &WEB.replace("supervisor t", "supervisor t intensity=9")
+                    .replace("pool=1", "pool=1 key=7"),
             ),
             (
                 "good",
-                &WEB.replace("supervisor t", "supervisor t intensity=9").replace("pool=1", "pool=1 key=8"),
+                &WEB.replace("supervisor t", "supervisor t intensity=9")
+                    .replace("pool=1", "pool=1 key=8"),
             ),
         ],
         "boot => open t, start a
@@ -715,7 +743,11 @@ fn a_trial_ends_when_the_service_has_been_ready_for_ten_seconds() {
         "at 5000 =>\n a exit 1 => restart a 1, start a\n a exit 1 => limit a, parked a\n b exit 1 => restart b 1, start b",
         "at 20000 =>\n a exit 1 => restart a 1, start a\n a exit 1 => limit a, ask b 5000",
     ] {
-        check_apply(tree, &[("new", &tree.replace("t/a", "t/a key=1"))], &format!("{applied}\n{rest}"));
+        check_apply(
+            tree,
+            &[("new", &tree.replace("t/a", "t/a key=1"))],
+            &format!("{applied}\n{rest}"),
+        );
     }
 }
 

@@ -1,9 +1,11 @@
-//! The control for all waits, in both directions. The engine starts nothing while a declared dependency is down,
-//! and otherwise leaves no service down that a plain restart loop would bring back.
+//! The control for all waits, in both directions. The engine starts nothing while a declared
+//! dependency is down, and otherwise leaves no service down that a plain restart loop would bring
+//! back.
 //!
-//! Each service of a random tree really needs a random part of what `after` leads to. A loop would have it working
-//! as soon as it is sound and its real needs work. The engine may take [`BOUND`] longer, and may wait for the
-//! declared dependencies. `WOODWARD_WORLDS` and `WOODWARD_SEED` choose the worlds.
+//! Each service of a random tree really needs a random part of what `after` leads to. A loop would
+//! have it working as soon as it is sound and its real needs work. The engine may take [`BOUND`]
+//! longer, and may wait for the declared dependencies. `WOODWARD_WORLDS` and `WOODWARD_SEED` choose
+//! the worlds.
 
 use crate::play::ScriptRunner;
 use crate::random::Random;
@@ -47,7 +49,8 @@ struct Service {
     /// Whether it is ready or has done its work, as the world has seen it.
     is_up: bool,
     has_failed_check: bool,
-    /// Whether an operator has asked for its next start, or for that of a service that it restarts with.
+    /// Whether an operator has asked for its next start, or for that of a service that it restarts
+    /// with.
     is_requested: bool,
     needs: Vec<usize>,
     fault: Option<Fault>,
@@ -73,38 +76,54 @@ fn list_key<'a>(key: &str, ids: impl Iterator<Item = &'a str>) -> String {
 impl World {
     fn new(seed: u64) -> World {
         let tree = format!("supervisor t order=dependencies {RULES}\n");
-        let mut world = World { random: Random::new(seed), tree, services: Vec::new(), log: String::new() };
+        let mut world =
+            World { random: Random::new(seed), tree, services: Vec::new(), log: String::new() };
         world.add_children("", "order=dependencies", &[], &[]);
         world
     }
 
-    /// Adds the children of a supervisor that has these `rules`. It declares the services in `inherited`, and
-    /// `after` leads from it to those in `reached`.
+    /// Adds the children of a supervisor that has these `rules`. It declares the services in
+    /// `inherited`, and `after` leads from it to those in `reached`.
     fn add_children(&mut self, prefix: &str, rules: &str, inherited: &[usize], reached: &[usize]) {
-        // Each sibling has its id, its index if it is a service, and all services that it stands for or depends on.
+        // Each sibling has its id, its index if it is a service, and all services that it stands
+        // for or depends on.
         let mut siblings: Vec<(String, Option<usize>, Vec<usize>)> = Vec::new();
         let has_after = rules.contains("dependencies");
         let is_restart_group = rules.contains("rest_for_one");
 
         for nth in 0..2 + self.random.below(if prefix.is_empty() { 4 } else { 2 }) {
             let name = format!("{prefix}c{nth}");
-            let after: Vec<_> = siblings.iter().filter(|_| has_after && self.random.chance(50)).collect();
+            let after: Vec<_> =
+                siblings.iter().filter(|_| has_after && self.random.chance(50)).collect();
             let keys = list_key("after", after.iter().map(|it| &*it.0));
             let named: Vec<usize> = after.iter().filter_map(|it| it.1).collect();
-            let mut reached: Vec<usize> = after.iter().flat_map(|it| &it.2).chain(reached).copied().collect();
+            let mut reached: Vec<usize> =
+                after.iter().flat_map(|it| &it.2).chain(reached).copied().collect();
             reached.sort_unstable();
             reached.dedup();
 
             let first = self.services.len();
-            let is_supervisor = has_after && !is_restart_group && prefix.len() < 6 && self.random.chance(35);
+            let is_supervisor =
+                has_after && !is_restart_group && prefix.len() < 6 && self.random.chance(35);
             if is_supervisor {
                 let order = self.random.pick(&["order=dependencies", "order=dependencies", ""]);
-                let rules = format!("{order} {}", self.random.pick(&["", "", "strategy=rest_for_one"]));
+                let rules =
+                    format!("{order} {}", self.random.pick(&["", "", "strategy=rest_for_one"]));
                 self.tree += &format!("supervisor t/{name} {RULES} {rules} {keys}\n");
-                self.add_children(&format!("{name}/"), &rules, &[inherited, &named].concat(), &reached);
+                self.add_children(
+                    &format!("{name}/"),
+                    &rules,
+                    &[inherited, &named].concat(),
+                    &reached,
+                );
             } else {
-                let kind =
-                    self.random.pick(&[Kind::Plain, Kind::Probed, Kind::Probed, Kind::OneShot, Kind::Job]);
+                let kind = self.random.pick(&[
+                    Kind::Plain,
+                    Kind::Probed,
+                    Kind::Probed,
+                    Kind::OneShot,
+                    Kind::Job,
+                ]);
                 let followed = after.iter().filter(|it| it.1.is_some()).map(|it| &*it.0);
                 let kind_keys = match kind {
                     Kind::Plain => String::new(),
@@ -114,7 +133,8 @@ impl World {
                     }
                     Kind::Job => "oneshot job restart=transient".to_owned(),
                 };
-                self.tree += &format!("worker t/{name} {kind_keys} limit=2,600,park,60000 {keys}\n");
+                self.tree +=
+                    &format!("worker t/{name} {kind_keys} limit=2,600,park,60000 {keys}\n");
 
                 self.services.push(Service {
                     name,
@@ -134,7 +154,8 @@ impl World {
                 }
             }
 
-            let is_service = |at: &usize| matches!(self.services[*at].kind, Kind::Plain | Kind::Probed);
+            let is_service =
+                |at: &usize| matches!(self.services[*at].kind, Kind::Plain | Kind::Probed);
             reached.extend((first..self.services.len()).filter(is_service));
             siblings.push((format!("c{nth}"), (!is_supervisor).then_some(first), reached));
         }
@@ -160,7 +181,9 @@ impl World {
 
         for effect in output.split(", ") {
             let mut words = effect.split(' ');
-            let (Some(verb @ ("start" | "ask")), Some(name)) = (words.next(), words.next()) else { continue };
+            let (Some(verb @ ("start" | "ask")), Some(name)) = (words.next(), words.next()) else {
+                continue;
+            };
             let at = self.services.iter().position(|it| it.name == name).expect("a service");
 
             self.lose(at);
@@ -193,7 +216,9 @@ impl World {
     fn lose(&mut self, at: usize) {
         (self.services[at].is_up, self.services[at].has_failed_check) = (false, false);
         for other in at + 1..self.services.len() {
-            if self.services[other].kind == Kind::OneShot && self.services[other].named.contains(&at) {
+            if self.services[other].kind == Kind::OneShot
+                && self.services[other].named.contains(&at)
+            {
                 self.lose(other);
             }
         }
@@ -202,7 +227,9 @@ impl World {
     fn request(&mut self, at: usize) {
         self.services[at].is_requested = true;
         for other in at + 1..self.services.len() {
-            if self.services[other].kind == Kind::OneShot && self.services[other].named.contains(&at) {
+            if self.services[other].kind == Kind::OneShot
+                && self.services[other].named.contains(&at)
+            {
                 self.request(other);
             }
         }
@@ -229,8 +256,13 @@ impl World {
             _ => return,
         }
 
-        let fault =
-            self.random.pick(&[None, None, Some(Fault::Broken), Some(Fault::Stalled), Some(Fault::Stopped)]);
+        let fault = self.random.pick(&[
+            None,
+            None,
+            Some(Fault::Broken),
+            Some(Fault::Stalled),
+            Some(Fault::Stopped),
+        ]);
         self.services[at].fault = fault;
         match fault {
             None => self.exit(stage, at, 1),
@@ -269,7 +301,8 @@ impl World {
             self.services[at].has_failed_check = is_stalled;
             self.play(stage, at, if is_stalled { " check fails" } else { " check passes" });
         }
-        self.services[at].works = is_up && !is_stalled || state == State::Done && self.services[at].is_up;
+        self.services[at].works =
+            is_up && !is_stalled || state == State::Done && self.services[at].is_up;
     }
 
     /// Asks for a run of a job every half minute. The job works in the second of a run.
@@ -288,7 +321,8 @@ impl World {
         services.iter().all(|&at| self.services[at].works)
     }
 
-    /// Runs for twenty minutes. Returns the longest time by which a service that could work was late.
+    /// Runs for twenty minutes. Returns the longest time by which a service that could work was
+    /// late.
     fn run(&mut self) -> u64 {
         let mut stage = ScriptRunner::new(&self.tree);
         stage.input("boot");
@@ -314,7 +348,8 @@ impl World {
                 let service = &self.services[at];
                 let works_in_a_loop = service.fault.is_none() && self.all_work(&service.needs);
                 let awaited = [&service.named, &service.inherited, &service.predecessors];
-                if service.works || !works_in_a_loop || !awaited.iter().all(|it| self.all_work(it)) {
+                if service.works || !works_in_a_loop || !awaited.iter().all(|it| self.all_work(it))
+                {
                     self.services[at].last_fine = second;
                 }
 
@@ -338,6 +373,7 @@ fn a_service_that_would_work_in_a_restart_loop_works_within_a_minute() {
     let first = number("WOODWARD_SEED").unwrap_or(1);
     let seeds = first..first + number("WOODWARD_WORLDS").unwrap_or(100);
 
-    let longest = seeds.inspect(|seed| println!("world {seed}")).map(|seed| World::new(seed).run()).max();
+    let longest =
+        seeds.inspect(|seed| println!("world {seed}")).map(|seed| World::new(seed).run()).max();
     assert!(longest > Some(BOUND / 2), "no service had to wait");
 }

@@ -1,5 +1,5 @@
-//! Failed prerequisites that block their dependents, manual starts of whole supervisors, and backoffs that
-//! survive a supervisor restart.
+//! Failed prerequisites that block their dependents, manual starts of whole supervisors, and
+//! backoffs that survive a supervisor restart.
 
 use crate::play::{check, check_apply};
 

@@ -10,7 +10,8 @@ fn play(stage: &mut ScriptRunner, steps: &str) -> String {
 
 #[test]
 fn requests_succeed_whatever_is_wrong_elsewhere() {
-    // The sibling `x` or the supervisor `pay` hangs in a start, waits for readiness, or hangs in a stop.
+    // The sibling `x` or the supervisor `pay` hangs in a start, waits for readiness, or hangs in a
+    // stop.
     let troubles = [
         "x exit 1",
         "x: stop",
@@ -59,7 +60,11 @@ fn requests_succeed_whatever_is_wrong_elsewhere() {
                 stage.add_plan("more", &format!("{tree}\nworker t/new"));
                 play(&mut stage, &format!("boot, x started, pay/gate ready, {trouble}, at 1000"));
 
-                assert_eq!(play(&mut stage, request), expected, "{order}: {request} after {trouble}");
+                assert_eq!(
+                    play(&mut stage, request),
+                    expected,
+                    "{order}: {request} after {trouble}"
+                );
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Shared test code: a harness that runs a keeper, and a fake daemon at the other end of its channel.
+//! Shared test code: a harness that runs a keeper, and a fake daemon at the other end of its
+//! channel.
 
 #![allow(unused, reason = "each test program uses a part")]
 
@@ -27,7 +28,8 @@ pub struct Bed {
 
 impl Bed {
     pub fn new(role: &str) -> Bed {
-        let dir = std::env::temp_dir().join(format!("woodward-keeper-{}-{role}", std::process::id()));
+        let dir =
+            std::env::temp_dir().join(format!("woodward-keeper-{}-{role}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir(&dir).expect("a directory");
         let keeper = Bed::start(&dir, role);
@@ -35,7 +37,8 @@ impl Bed {
     }
 
     pub fn start(dir: &Path, role: &str) -> Child {
-        let errors = File::options().create(true).append(true).open(dir.join("errors")).expect("a file");
+        let errors =
+            File::options().create(true).append(true).open(dir.join("errors")).expect("a file");
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.arg("keeper").arg(dir).arg(role).stderr(errors);
         command.env("WOODWARD_TEST_WALL_CLOCK", dir.join("wall"));
@@ -45,7 +48,10 @@ impl Bed {
     /// Returns the complete lines of the log. The last line is left out while it is being written.
     pub fn lines(&self) -> Vec<String> {
         let text = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
-        text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).map(str::to_owned).collect()
+        text.split_inclusive('\n')
+            .filter_map(|line| line.strip_suffix('\n'))
+            .map(str::to_owned)
+            .collect()
     }
 
     pub fn wait<T>(&self, what: &str, mut condition: impl FnMut(&[String]) -> Option<T>) -> T {
@@ -130,7 +136,8 @@ pub fn keeper(dir: &str, role: &str) {
     if let Some(code) = woodward_keeper::resume(members) {
         std::process::exit(code.into());
     }
-    let config = woodward_keeper::Config { daemon, state: dir.into(), notify: None, init: false, members };
+    let config =
+        woodward_keeper::Config { daemon, state: dir.into(), notify: None, init: false, members };
     std::process::exit(woodward_keeper::run(config).into());
 }
 
@@ -160,7 +167,8 @@ impl Daemon {
     }
 
     pub fn write(&self, file: &str, line: &str) {
-        let mut file = File::options().create(true).append(true).open(self.dir.join(file)).expect("a file");
+        let mut file =
+            File::options().create(true).append(true).open(self.dir.join(file)).expect("a file");
         file.write_all(format!("{line}\n").as_bytes()).expect("written");
     }
 
@@ -174,7 +182,8 @@ impl Daemon {
         let mut control = [0u64; 16];
         // SAFETY: the buffers that the header points to outlive the call.
         unsafe {
-            let mut piece = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
+            let mut piece =
+                libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
             let mut head: libc::msghdr = std::mem::zeroed();
             (head.msg_iov, head.msg_iovlen) = (&mut piece, 1);
             if !descriptors.is_empty() {
@@ -185,16 +194,24 @@ impl Daemon {
                 ((*c).cmsg_level, (*c).cmsg_type) = (libc::SOL_SOCKET, libc::SCM_RIGHTS);
                 (*c).cmsg_len = libc::CMSG_LEN(length) as _;
                 let data = libc::CMSG_DATA(c).cast::<i32>();
-                descriptors.iter().enumerate().for_each(|(i, d)| data.add(i).write_unaligned(d.as_raw_fd()));
+                descriptors
+                    .iter()
+                    .enumerate()
+                    .for_each(|(i, d)| data.add(i).write_unaligned(d.as_raw_fd()));
             }
-            assert!(libc::sendmsg(self.channel.as_raw_fd(), &head, libc::MSG_NOSIGNAL) >= 0, "cannot send");
+            assert!(
+                libc::sendmsg(self.channel.as_raw_fd(), &head, libc::MSG_NOSIGNAL) >= 0,
+                "cannot send"
+            );
         }
     }
 
     pub fn receive(&self) -> Vec<OwnedReport> {
         let mut buffer = vec![0u8; 1 << 16];
         // SAFETY: writes into the buffer.
-        let n = unsafe { libc::recv(self.channel.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
+        let n = unsafe {
+            libc::recv(self.channel.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0)
+        };
         if n <= 0 {
             std::process::exit(1);
         }
@@ -245,11 +262,13 @@ impl Daemon {
     pub fn define_image(&self, slot: u32, name: &str, image: &Image) {
         let image = image.encode();
         // SAFETY: the descriptor is new and has no other owner.
-        let memory =
-            unsafe { OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC)) };
+        let memory = unsafe {
+            OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC))
+        };
         let mut file = File::from(memory);
         file.write_all(&image).expect("memory");
-        let order = Order::Define { slot, name: name.as_bytes(), image: image.len() as u32, output: false };
+        let order =
+            Order::Define { slot, name: name.as_bytes(), image: image.len() as u32, output: false };
         self.request(&order, &[&file.into()]);
     }
 
@@ -259,12 +278,14 @@ impl Daemon {
         self.request(&Order::Spawn { slot, generation, cgroup: false, targets, additions }, &[]);
     }
 
-    /// Waits until the process in this slot has executed its program, and returns its PID. It may have exited
-    /// already.
+    /// Waits until the process in this slot has executed its program, and returns its PID. It may
+    /// have exited already.
     pub fn started(&self, wanted: u32) -> i32 {
         loop {
             for heard in self.receive() {
-                if let OwnedReport::Entry { slot, pid, state: State::Running | State::Ended(_), .. } = heard
+                if let OwnedReport::Entry {
+                    slot, pid, state: State::Running | State::Ended(_), ..
+                } = heard
                     && slot == wanted
                 {
                     return pid;
@@ -280,7 +301,8 @@ impl Daemon {
     }
 }
 
-/// Makes any exec of this file hang on a fanotify permission event. Returns `None` without CAP_SYS_ADMIN.
+/// Makes any exec of this file hang on a fanotify permission event. Returns `None` without
+/// CAP_SYS_ADMIN.
 pub fn block_exec(path: &Path) -> Option<File> {
     const FAN_CLASS_CONTENT: libc::c_uint = 4;
     const FAN_OPEN_EXEC_PERM: u64 = 0x0004_0000;
@@ -289,7 +311,8 @@ pub fn block_exec(path: &Path) -> Option<File> {
     unsafe {
         let group = libc::fanotify_init(FAN_CLASS_CONTENT | 1, libc::O_RDONLY as u32);
         let mark = libc::FAN_MARK_ADD;
-        let marked = libc::fanotify_mark(group, mark, FAN_OPEN_EXEC_PERM, libc::AT_FDCWD, path.as_ptr());
+        let marked =
+            libc::fanotify_mark(group, mark, FAN_OPEN_EXEC_PERM, libc::AT_FDCWD, path.as_ptr());
         (group >= 0 && marked == 0).then(|| File::from_raw_fd(group))
     }
 }

@@ -9,16 +9,17 @@
 //!    (see [`super::limits`])
 //! ```
 //!
-//! The number after the `+` is the generation for which the cgroup was created. No service ID contains a `+`.
-//! Creating and removing cgroups is expensive, so the next generation reuses the cgroup if it is empty and
-//! woodward has never written to its `cgroup.kill`.
+//! The number after the `+` is the generation for which the cgroup was created. No service ID
+//! contains a `+`. Creating and removing cgroups is expensive, so the next generation reuses the
+//! cgroup if it is empty and woodward has never written to its `cgroup.kill`.
 //!
-//! A service whose stop spares other processes uses the *nested layout* `acs/naming/17`. Its limits are on
-//! `acs/naming`, so that they also cover the spared processes. The first release (November 2026) used this
-//! layout for all services, and services that it started stay there.
+//! A service whose stop spares other processes uses the *nested layout* `acs/naming/17`. Its limits
+//! are on `acs/naming`, so that they also cover the spared processes. The first release (November
+//! 2026) used this layout for all services, and services that it started stay there.
 //!
-//! Any writable v2 hierarchy works, with or without controllers, including `/sys/fs/cgroup/unified` on hybrid
-//! hosts. Without one, [`crate::os::process::process_tree`] falls back to sessions and the subreaper.
+//! Any writable v2 hierarchy works, with or without controllers, including `/sys/fs/cgroup/unified`
+//! on hybrid hosts. Without one, [`crate::os::process::process_tree`] falls back to sessions and
+//! the subreaper.
 
 #[cfg(feature = "full")]
 pub(in crate::os) mod delegation;
@@ -49,11 +50,11 @@ use crate::util::task::spawn;
 const LEAF: &str = "aside";
 /// The child cgroup for processes that are started in a cgroup after it was killed.
 const AFTER_KILL: &str = "again";
-/// A child cgroup that marks the remaining processes of a stopped service as spared, for all later daemons
-/// (`stop.kill = "process"`).
+/// A child cgroup that marks the remaining processes of a stopped service as spared, for all later
+/// daemons (`stop.kill = "process"`).
 const SPARED: &str = "woodward.left-alone";
-/// The same marker for a failover group. Its processes are spared only while the current keeper holds a valid
-/// lease.
+/// The same marker for a failover group. Its processes are spared only while the current keeper
+/// holds a valid lease.
 const SPARED_UNDER_LEASE: &str = "woodward.left-by-right";
 
 /// Separates the service ID from the generation number in a cgroup's name.
@@ -76,16 +77,16 @@ pub(in crate::os) struct Cgroups {
     name: String,
 }
 
-/// Returns the name of the root cgroup for a state directory, which is built from the directory's device and
-/// inode.
+/// Returns the name of the root cgroup for a state directory, which is built from the directory's
+/// device and inode.
 pub(in crate::os) fn instance_id(state: &Path) -> io::Result<String> {
     let state = fs::metadata(state)?;
     Ok(format!("woodward-{:x}-{:x}", state.dev(), state.ino()))
 }
 
 impl Cgroups {
-    /// Finds the v2 hierarchy and creates the root cgroup for this state directory. Returns `None` if there
-    /// is no usable hierarchy.
+    /// Finds the v2 hierarchy and creates the root cgroup for this state directory. Returns `None`
+    /// if there is no usable hierarchy.
     pub fn find(state: &Path) -> Option<Cgroups> {
         if let Some(former) = Cgroups::previous(state) {
             return Some(former);
@@ -103,14 +104,14 @@ impl Cgroups {
         File::options().write(true).open(mount.join("cgroup.procs")).ok()?;
         File::options().write(true).open(root.join("cgroup.procs")).ok()?;
         let name = format!("{}/{id}", own.trim_end_matches('/'));
-        // If this cannot be written, the cgroups are still found as long as woodward is started from the same
-        // cgroup.
+        // If this cannot be written, the cgroups are still found as long as woodward is started
+        // from the same cgroup.
         let _ = fs::write(state.join(LOCATION_FILE), format!("{}\n{name}\n", root.display()));
         Some(Cgroups { root, name })
     }
 
-    /// Returns the cgroups of an earlier run with this state directory, if they still contain processes. That
-    /// run may have been started from a different cgroup.
+    /// Returns the cgroups of an earlier run with this state directory, if they still contain
+    /// processes. That run may have been started from a different cgroup.
     pub fn previous(state: &Path) -> Option<Cgroups> {
         let note = fs::read_to_string(state.join(LOCATION_FILE)).ok()?;
         let mut lines = note.lines();
@@ -119,9 +120,9 @@ impl Cgroups {
         (!Group::new(root.clone()).is_empty()).then_some(Cgroups { root, name })
     }
 
-    /// Writes the location file again, from the cgroup of a process of the service `path`. Returns the
-    /// generation for which that cgroup was created, or `None` if the process is not in a cgroup of this
-    /// service.
+    /// Writes the location file again, from the cgroup of a process of the service `path`. Returns
+    /// the generation for which that cgroup was created, or `None` if the process is not in a
+    /// cgroup of this service.
     pub fn restore_location(state: &Path, path: &str, pid: i32) -> Option<u64> {
         let group = group_of(&pid.to_string())?;
         group.rmatch_indices("/woodward-").find_map(|(at, _)| {
@@ -135,16 +136,16 @@ impl Cgroups {
         })
     }
 
-    /// Returns the PID of the keeper that owns these cgroups, if `state` is only a copy of that keeper's
-    /// state directory. Running from such a copy, for example a backup, would kill all of that keeper's
-    /// services.
+    /// Returns the PID of the keeper that owns these cgroups, if `state` is only a copy of that
+    /// keeper's state directory. Running from such a copy, for example a backup, would kill all
+    /// of that keeper's services.
     pub fn owning_keeper(&self, state: &Path) -> Option<i32> {
         if self.root.file_name()?.to_str() == instance_id(state).ok().as_deref() {
             return None;
         }
         let note = fs::read(state.join(LOCATION_FILE)).ok()?;
-        // A state directory that is deleted during a run is recreated with a new inode and the same location
-        // file. That is not a copy.
+        // A state directory that is deleted during a run is recreated with a new inode and the same
+        // location file. That is not a copy.
         let is_other = |directory: &Path| instance_id(directory).ok() != instance_id(state).ok();
         let serves = |keeper: &i32| {
             let directory = state_dir_of(*keeper);
@@ -177,20 +178,21 @@ impl Cgroups {
         )
     }
 
-    /// Like [`Cgroups::group`], but in the nested layout, for a service that may leave spared processes. The
-    /// parent cgroup holds the limits of all generations.
+    /// Like [`Cgroups::group`], but in the nested layout, for a service that may leave spared
+    /// processes. The parent cgroup holds the limits of all generations.
     pub fn nested_group(&self, path: &str, generation: u64) -> Group {
         Group::with_layout(self.nested_path(path, generation), true)
     }
 
-    /// Returns the cgroups in which an earlier daemon started these generations. Each directory is read only
-    /// once, because there may be thousands of services.
+    /// Returns the cgroups in which an earlier daemon started these generations. Each directory is
+    /// read only once, because there may be thousands of services.
     pub fn existing_groups<'a>(&self, started: impl Iterator<Item = (&'a str, u64)>) -> Vec<Group> {
         let mut read: HashMap<PathBuf, HashMap<String, ServiceCgroups>> = HashMap::new();
         started
             .map(|(path, generation)| {
-                let names =
-                    read.entry(self.parent_dir(path)).or_insert_with_key(|above| scan_directory(above));
+                let names = read
+                    .entry(self.parent_dir(path))
+                    .or_insert_with_key(|above| scan_directory(above));
                 let Some(made) = names.get(&escape(last_component(path))) else {
                     return self.group(path, generation);
                 };
@@ -198,7 +200,8 @@ impl Cgroups {
                 let number = numbers.filter(|number| *number <= generation).max();
                 if made.has_nested {
                     let first = self.nested_group(path, generation);
-                    // Both layouts exist if the processes were moved for a downgrade that did not happen.
+                    // Both layouts exist if the processes were moved for a downgrade that did not
+                    // happen.
                     if !first.is_empty() || (number.is_none() && first.directory().is_dir()) {
                         return first;
                     }
@@ -231,8 +234,8 @@ impl Cgroups {
         Group::new(self.root.join(escape(tree)))
     }
 
-    /// Returns the path of a process's cgroup relative to the root, such as `acs/naming+17` or a path below
-    /// that.
+    /// Returns the path of a process's cgroup relative to the root, such as `acs/naming+17` or a
+    /// path below that.
     pub fn path_of_process(&self, pid: i32) -> Option<String> {
         let group = group_of(&pid.to_string())?;
         let rest = group.strip_prefix(&self.name)?.strip_prefix('/')?;
@@ -241,7 +244,8 @@ impl Cgroups {
 
     /// Returns the path of a cgroup directory relative to the root.
     pub fn relative_path(&self, directory: &Path) -> Option<String> {
-        let parts = directory.strip_prefix(&self.root).ok()?.iter().map(|part| part.to_str().map(unescape));
+        let parts =
+            directory.strip_prefix(&self.root).ok()?.iter().map(|part| part.to_str().map(unescape));
         Some(parts.collect::<Option<Vec<&str>>>()?.join("/"))
     }
 
@@ -250,10 +254,13 @@ impl Cgroups {
         let mut found = Vec::new();
         let mut todo = vec![self.root.clone()];
         while let Some(dir) = todo.pop() {
-            // A directory with two links has no subdirectory, and listing its many files would be slow.
+            // A directory with two links has no subdirectory, and listing its many files would be
+            // slow.
             if !fs::metadata(&dir).is_ok_and(|it| it.nlink() == 2) {
                 let below = fs::read_dir(&dir).into_iter().flatten().flatten();
-                todo.extend(below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+                todo.extend(
+                    below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()),
+                );
             }
             found.push(Group::new(dir));
         }
@@ -264,14 +271,18 @@ impl Cgroups {
 /// Returns the state directory of a keeper, which is where its open lock file is.
 fn state_dir_of(keeper: i32) -> Option<PathBuf> {
     let open = fs::read_dir(format!("/proc/{keeper}/fd")).ok()?.flatten();
-    let lock =
-        open.filter_map(|fd| fs::read_link(fd.path()).ok()).find(|file| file.ends_with("keeper.pid"))?;
+    let lock = open
+        .filter_map(|fd| fs::read_link(fd.path()).ok())
+        .find(|file| file.ends_with("keeper.pid"))?;
     lock.parent().map(Path::to_owned)
 }
 
-/// Returns the cgroups in `all` that are [marked as spared](Group::mark_spared) and still contain processes.
-/// `has_lease` returns whether a cgroup's tree is bound to a valid lease.
-pub(in crate::os) fn spared_groups(all: &[Group], has_lease: impl Fn(&Group) -> bool) -> Vec<Group> {
+/// Returns the cgroups in `all` that are [marked as spared](Group::mark_spared) and still contain
+/// processes. `has_lease` returns whether a cgroup's tree is bound to a valid lease.
+pub(in crate::os) fn spared_groups(
+    all: &[Group],
+    has_lease: impl Fn(&Group) -> bool,
+) -> Vec<Group> {
     let groups = all.iter().filter_map(|mark| {
         let group = Group::new(mark.directory().parent()?.to_owned());
         let by_right = mark.directory().ends_with(SPARED_UNDER_LEASE) && has_lease(&group);
@@ -280,8 +291,8 @@ pub(in crate::os) fn spared_groups(all: &[Group], has_lease: impl Fn(&Group) -> 
     groups.filter(|group| !group.is_empty()).collect()
 }
 
-/// Whether a cgroup's `cgroup.kill` has been used. Some kernels then also kill processes that are cloned into
-/// the cgroup later.
+/// Whether a cgroup's `cgroup.kill` has been used. Some kernels then also kill processes that are
+/// cloned into the cgroup later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KillState {
     /// The cgroup has never been killed.
@@ -336,8 +347,8 @@ impl Group {
 
     fn with_layout(dir: PathBuf, is_nested: bool) -> Group {
         let shared = Mutex::new(Shared { kill_state: KillState::Never, open: Weak::new() });
-        // Copy the path instead of shrinking it. Shrinking would leave a hole in the heap that is too small
-        // to reuse.
+        // Copy the path instead of shrinking it. Shrinking would leave a hole in the heap that is
+        // too small to reuse.
         Group(Arc::new(Inner { dir: dir.as_path().into(), is_nested, shared }))
     }
 
@@ -357,8 +368,8 @@ impl Group {
         self.directory().parent().filter(|_| self.0.is_nested).unwrap_or(self.directory())
     }
 
-    /// Opens this empty cgroup for the next generation. Returns `None` if it cannot be reused: it has child
-    /// cgroups, it is frozen, or the kernel may kill new processes in it.
+    /// Opens this empty cgroup for the next generation. Returns `None` if it cannot be reused: it
+    /// has child cgroups, it is frozen, or the kernel may kill new processes in it.
     pub fn open_for_reuse(&self) -> Option<Arc<OwnedFd>> {
         let open = self.cached_descriptors()?;
         // The read fails if the cgroup has been removed.
@@ -367,8 +378,8 @@ impl Group {
         (!is_frozen && fstat(&open.directory).ok()?.st_nlink == 2).then(|| open.directory.clone())
     }
 
-    /// Opens the cgroup of a running service ahead of its next restart, unless that would evict another one
-    /// from the cache.
+    /// Opens the cgroup of a running service ahead of its next restart, unless that would evict
+    /// another one from the cache.
     pub fn open_ahead(&self) {
         let is_open = self.shared().open.strong_count() > 0;
         if !is_open && !self.0.is_nested && CachedCgroup::has_room() {
@@ -376,20 +387,23 @@ impl Group {
         }
     }
 
-    /// Returns the cgroup's descriptors from the cache, opening them if needed. Returns `None` if the cgroup
-    /// must not be reused.
+    /// Returns the cgroup's descriptors from the cache, opening them if needed. Returns `None` if
+    /// the cgroup must not be reused.
     fn cached_descriptors(&self) -> Option<Arc<CachedCgroup>> {
         let mut shared = self.shared();
         if shared.kill_state != KillState::Never {
             return None;
         }
-        let open =
-            shared.open.upgrade().or_else(|| CachedCgroup::insert(open_directory(self.directory()).ok()?))?;
+        let open = shared
+            .open
+            .upgrade()
+            .or_else(|| CachedCgroup::insert(open_directory(self.directory()).ok()?))?;
         shared.open = Arc::downgrade(&open);
         Some(open)
     }
 
-    /// Records that the cgroup's `cgroup.kill` has been used, or may have been used by another process.
+    /// Records that the cgroup's `cgroup.kill` has been used, or may have been used by another
+    /// process.
     pub fn mark_killed(&self) {
         self.shared().kill_state = KillState::Used;
     }
@@ -419,8 +433,8 @@ impl Group {
         let aside = dir.join(LEAF);
         match create_cgroup(dir) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => create_public_directory(dir)?,
-            // The service has enabled controllers for its own child cgroups, so processes must go into a
-            // leaf.
+            // The service has enabled controllers for its own child cgroups, so processes must go
+            // into a leaf.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && has_subtree_control(dir) => {
                 create_public_directory(&aside)?;
                 dir = &aside;
@@ -431,14 +445,15 @@ impl Group {
         open_directory(dir)
     }
 
-    /// Moves a main process and its descendants into this cgroup, if the cgroup does not exist yet. This
-    /// happens if they were started without cgroups, or if the location of their cgroups has been lost.
+    /// Moves a main process and its descendants into this cgroup, if the cgroup does not exist yet.
+    /// This happens if they were started without cgroups, or if the location of their cgroups
+    /// has been lost.
     pub fn adopt_processes(&self, main: i32) {
         if self.directory().is_dir() || create_public_directory(self.directory()).is_err() {
             return;
         }
-        // Move each parent before its children, so that any child that it forks afterwards is already in the
-        // cgroup.
+        // Move each parent before its children, so that any child that it forks afterwards is
+        // already in the cgroup.
         let mut processes = vec![main];
         while let Some(pid) = processes.pop() {
             if fs::write(self.directory().join("cgroup.procs"), pid.to_string()).is_ok() {
@@ -447,8 +462,8 @@ impl Group {
         }
     }
 
-    /// Returns whether the cgroup has no live processes. Returns false if that cannot be determined, for
-    /// example without a free descriptor.
+    /// Returns whether the cgroup has no live processes. Returns false if that cannot be
+    /// determined, for example without a free descriptor.
     pub fn is_empty(&self) -> bool {
         let open = self.shared().open.upgrade();
         if let Some(open) = open {
@@ -460,11 +475,15 @@ impl Group {
         }
     }
 
-    /// Marks the remaining processes of a stopped service as spared, for later daemons. With `under_lease`,
-    /// they are spared only while the lease is valid.
+    /// Marks the remaining processes of a stopped service as spared, for later daemons. With
+    /// `under_lease`, they are spared only while the lease is valid.
     pub fn mark_spared(&self, under_lease: bool) {
         // If this fails, the next daemon kills the processes.
-        let _ = fs::create_dir(self.directory().join(if under_lease { SPARED_UNDER_LEASE } else { SPARED }));
+        let _ = fs::create_dir(self.directory().join(if under_lease {
+            SPARED_UNDER_LEASE
+        } else {
+            SPARED
+        }));
     }
 
     /// Returns whether any daemon has marked the cgroup as spared.
@@ -472,8 +491,8 @@ impl Group {
         [SPARED, SPARED_UNDER_LEASE].iter().any(|mark| self.directory().join(mark).is_dir())
     }
 
-    /// Kills all processes in the cgroup. Before Linux 5.14 there is no `cgroup.kill`, so each one is
-    /// signalled.
+    /// Kills all processes in the cgroup. Before Linux 5.14 there is no `cgroup.kill`, so each one
+    /// is signalled.
     pub fn kill(&self) {
         self.mark_killed();
         match fs::write(self.directory().join("cgroup.kill"), "1") {
@@ -491,14 +510,19 @@ impl Group {
     /// Returns the PIDs in the cgroup and its descendants.
     pub fn all_processes(&self) -> Vec<i32> {
         let below = fs::read_dir(self.directory()).into_iter().flatten().flatten();
-        let below = below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| Group::new(e.path()));
+        let below =
+            below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| Group::new(e.path()));
         self.processes().into_iter().chain(below.flat_map(|group| group.all_processes())).collect()
     }
 
-    /// Sends a signal to every process in the cgroup and its descendants. The wrapper processes of an
-    /// isolated service get only SIGKILL, because they would forward any other signal a second time.
+    /// Sends a signal to every process in the cgroup and its descendants. The wrapper processes of
+    /// an isolated service get only SIGKILL, because they would forward any other signal a
+    /// second time.
     pub fn signal(&self, signal: i32) {
-        for pid in self.all_processes().into_iter().filter(|&pid| signal == libc::SIGKILL || !is_warden(pid))
+        for pid in self
+            .all_processes()
+            .into_iter()
+            .filter(|&pid| signal == libc::SIGKILL || !is_warden(pid))
         {
             woodward_keeper::kill(pid, signal, false);
         }
@@ -523,8 +547,8 @@ impl Group {
             if is_empty(events.get_ref()) {
                 break;
             }
-            // The kernel signals when the cgroup becomes empty. Also poll while killing, because a process
-            // that was being forked may need another kill.
+            // The kernel signals when the cgroup becomes empty. Also poll while killing, because a
+            // process that was being forked may need another kill.
             let pause = if kill { POLL_INTERVAL } else { Duration::MAX };
             let _ = tokio::time::timeout(pause, async {
                 if let Ok(mut ready) = events.ready(Interest::PRIORITY).await {
@@ -558,15 +582,16 @@ impl Group {
 
     /// Makes the kernel flush the CPU statistics of this cgroup and its siblings.
     ///
-    /// Until they are read, all cgroups that have used CPU time are on one list, which the kernel walks for
-    /// each removal. Removing ten thousand cgroups took thirty times as long as removing a thousand.
+    /// Until they are read, all cgroups that have used CPU time are on one list, which the kernel
+    /// walks for each removal. Removing ten thousand cgroups took thirty times as long as
+    /// removing a thousand.
     fn flush_cpu_stats(&self) {
         // This is only an optimization, so errors are ignored.
         let _ = fs::read(self.limits_dir().with_file_name("cpu.stat"));
     }
 
-    /// Like [`Group::remove`], but also tries to remove the parent that holds the limits in the nested
-    /// layout.
+    /// Like [`Group::remove`], but also tries to remove the parent that holds the limits in the
+    /// nested layout.
     pub fn remove_with_limits(&self) -> bool {
         let is_gone = self.remove();
         if self.0.is_nested {
@@ -575,8 +600,8 @@ impl Group {
         is_gone
     }
 
-    /// Removes a cgroup that will not be used again. If it contains spared processes, it is removed when the
-    /// last one exits.
+    /// Removes a cgroup that will not be used again. If it contains spared processes, it is removed
+    /// when the last one exits.
     pub fn retire(self) {
         if !self.remove_with_limits() {
             spawn(async move {
@@ -608,8 +633,8 @@ fn is_removed(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV))
 }
 
-/// Creates a cgroup whose limits a service of any user can read. A program that embeds woodward may have a
-/// strict umask.
+/// Creates a cgroup whose limits a service of any user can read. A program that embeds woodward may
+/// have a strict umask.
 fn create_cgroup(directory: &Path) -> io::Result<()> {
     fs::create_dir(directory)?;
     // The cgroup works for woodward even if this fails.
@@ -618,7 +643,8 @@ fn create_cgroup(directory: &Path) -> io::Result<()> {
 }
 
 fn has_subtree_control(dir: &Path) -> bool {
-    fs::read_to_string(dir.join("cgroup.subtree_control")).is_ok_and(|given| !given.trim().is_empty())
+    fs::read_to_string(dir.join("cgroup.subtree_control"))
+        .is_ok_and(|given| !given.trim().is_empty())
 }
 
 /// Returns the directory of this process's own cgroup.
@@ -629,10 +655,14 @@ pub(in crate::os) fn own_directory() -> Option<PathBuf> {
 /// Returns the directory of a cgroup in the v2 hierarchy.
 pub(in crate::os) fn directory_of(group: &str) -> Option<PathBuf> {
     let mounts = mounts::read().ok()?;
-    mounts.iter().filter(|mount| mount.file_system == "cgroup2").find_map(|mount| mount.locate(group))
+    mounts
+        .iter()
+        .filter(|mount| mount.file_system == "cgroup2")
+        .find_map(|mount| mount.locate(group))
 }
 
-/// Returns the depth of a directory in the v2 hierarchy. The root, as this process sees it, has depth 0.
+/// Returns the depth of a directory in the v2 hierarchy. The root, as this process sees it, has
+/// depth 0.
 #[cfg(feature = "full")]
 pub(in crate::os) fn level(directory: &Path) -> Option<u32> {
     let depth = |path: &Path| path.iter().filter(|part| *part != "/").count();
@@ -654,7 +684,8 @@ pub(in crate::os) fn group_of(pid: &str) -> Option<String> {
         .map(|group| group.trim_end_matches(" (deleted)").to_owned())
 }
 
-/// Escapes an ID so that it cannot collide with the kernel's cgroup files, whose names all contain a dot.
+/// Escapes an ID so that it cannot collide with the kernel's cgroup files, whose names all contain
+/// a dot.
 pub(in crate::os) fn escape(id: &str) -> String {
     if id.contains('.') || id.starts_with('_') { format!("_{id}") } else { id.to_owned() }
 }
@@ -679,7 +710,9 @@ fn scan_directory(dir: &Path) -> HashMap<String, ServiceCgroups> {
         let name = entry.file_name();
         let Some(name) = name.to_str() else { continue };
         match name.rsplit_once(GENERATION_MARK).map(|(id, number)| (id, number.parse())) {
-            Some((id, Ok(number))) => found.entry(id.to_owned()).or_default().generations.push(number),
+            Some((id, Ok(number))) => {
+                found.entry(id.to_owned()).or_default().generations.push(number)
+            }
             // Skip the kernel's own files, whose names contain a dot.
             _ if !name.contains('.') || name.starts_with('_') => {
                 found.entry(name.to_owned()).or_default().has_nested = true;
@@ -722,7 +755,8 @@ mod tests {
             fs::write(group.directory().join("cgroup.events"), "populated 1\n").expect("written");
         }
         let found = |stands: bool| {
-            let groups = spared_groups(&marks, |group| stands && group.directory().ends_with("bound"));
+            let groups =
+                spared_groups(&marks, |group| stands && group.directory().ends_with("bound"));
             groups.iter().map(|group| group.directory().ends_with("bound")).collect::<Vec<_>>()
         };
         assert_eq!((found(true), found(false)), (vec![false, true], vec![false]));

@@ -4,8 +4,8 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 
-/// The maximum size of a message in bytes. A longer one is cut after its last complete line. sd_notify(3)
-/// guarantees only 4 KiB.
+/// The maximum size of a message in bytes. A longer one is cut after its last complete line.
+/// sd_notify(3) guarantees only 4 KiB.
 const MAX_MESSAGE: usize = 64 << 10;
 /// The size of the control buffer: the maximum number of descriptors (`SCM_MAX_FD`), the sender's
 /// credentials, and their headers.
@@ -26,8 +26,8 @@ struct ControlBuffer([u8; CONTROL_SIZE]);
 impl Message {
     /// Receives the next message. Fails with `WouldBlock` if there is none.
     pub fn receive(socket: RawFd) -> io::Result<Message> {
-        // Leave the buffer uninitialized. This runs before every exit is reported, and usually finds no
-        // message.
+        // Leave the buffer uninitialized. This runs before every exit is reported, and usually
+        // finds no message.
         let mut buffer = [const { MaybeUninit::<u8>::uninit() }; MAX_MESSAGE];
         let mut control = ControlBuffer([0; CONTROL_SIZE]);
         let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
@@ -35,8 +35,8 @@ impl Message {
         let mut uid = 0;
         let mut descriptors = Vec::new();
 
-        // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is
-        // new and gets exactly one owner.
+        // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received
+        // descriptor is new and gets exactly one owner.
         let (length, flags) = unsafe {
             let mut head: libc::msghdr = std::mem::zeroed();
             head.msg_iov = &mut piece;
@@ -44,7 +44,8 @@ impl Message {
             head.msg_control = control.0.as_mut_ptr().cast();
             head.msg_controllen = CONTROL_SIZE as _;
 
-            let length = libc::recvmsg(socket, &mut head, libc::MSG_DONTWAIT | libc::MSG_CMSG_CLOEXEC);
+            let length =
+                libc::recvmsg(socket, &mut head, libc::MSG_DONTWAIT | libc::MSG_CMSG_CLOEXEC);
             if length < 0 {
                 return Err(io::Error::last_os_error());
             }
@@ -54,9 +55,10 @@ impl Message {
                 let data = libc::CMSG_DATA(c);
                 match ((*c).cmsg_level, (*c).cmsg_type) {
                     (libc::SOL_SOCKET, libc::SCM_RIGHTS) => {
-                        let count =
-                            ((*c).cmsg_len as usize - libc::CMSG_LEN(0) as usize) / size_of::<RawFd>();
-                        let numbers = (0..count).map(|i| data.cast::<RawFd>().add(i).read_unaligned());
+                        let count = ((*c).cmsg_len as usize - libc::CMSG_LEN(0) as usize)
+                            / size_of::<RawFd>();
+                        let numbers =
+                            (0..count).map(|i| data.cast::<RawFd>().add(i).read_unaligned());
                         descriptors.extend(numbers.map(|number| OwnedFd::from_raw_fd(number)));
                     }
                     (libc::SOL_SOCKET, libc::SCM_CREDENTIALS) => {
@@ -97,20 +99,36 @@ mod tests {
         let send = |text: &[u8], numbers: &[RawFd]| {
             let control = [ControlMessage::ScmRights(numbers)];
             let control = if numbers.is_empty() { &[] } else { &control[..] };
-            sendmsg::<()>(theirs.as_raw_fd(), &[IoSlice::new(text)], control, MsgFlags::empty(), None)
-                .unwrap();
+            sendmsg::<()>(
+                theirs.as_raw_fd(),
+                &[IoSlice::new(text)],
+                control,
+                MsgFlags::empty(),
+                None,
+            )
+            .unwrap();
         };
         send(b"FDSTORE=1\nREADY=1", &numbers);
         drop(given);
         let message = Message::receive(ours.as_raw_fd()).unwrap();
-        assert_eq!((message.text.as_str(), message.pid), ("FDSTORE=1\nREADY=1", std::process::id() as i32));
+        assert_eq!(
+            (message.text.as_str(), message.pid),
+            ("FDSTORE=1\nREADY=1", std::process::id() as i32)
+        );
         assert_eq!(message.descriptors.len(), 253);
         drop(message);
         assert_eq!(end.read(&mut [0]).unwrap(), 0, "the last one is closed");
 
         send(format!("STATUS={}\nREADY=1", "x".repeat(5000)).as_bytes(), &[]);
-        assert!(Message::receive(ours.as_raw_fd()).unwrap().text.ends_with("x\nREADY=1"), "over 4 KiB");
+        assert!(
+            Message::receive(ours.as_raw_fd()).unwrap().text.ends_with("x\nREADY=1"),
+            "over 4 KiB"
+        );
         send(format!("READY=1\nSTATUS={}", "x".repeat(MAX_MESSAGE)).as_bytes(), &[]);
-        assert_eq!(Message::receive(ours.as_raw_fd()).unwrap().text, "READY=1", "no line is cut in two");
+        assert_eq!(
+            Message::receive(ours.as_raw_fd()).unwrap().text,
+            "READY=1",
+            "no line is cut in two"
+        );
     }
 }

@@ -1,11 +1,11 @@
 //! The sd_notify server. All services share the same datagram sockets.
 //!
-//! The kernel attaches the sender's PID to each datagram. The sender's cgroup, or its session without
-//! cgroups, then identifies the service and the generation. The contents of a message are never used for
-//! that.
+//! The kernel attaches the sender's PID to each datagram. The sender's cgroup, or its session
+//! without cgroups, then identifies the service and the generation. The contents of a message are
+//! never used for that.
 //!
-//! Messages from a sender that belongs to no running generation are counted and reported, and otherwise
-//! ignored.
+//! Messages from a sender that belongs to no running generation are counted and reported, and
+//! otherwise ignored.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -38,7 +38,8 @@ pub(crate) use names::remove_public_files;
 /// The name of the socket in the run state directory of an embedded tree.
 pub(crate) const FILE: &str = "notify";
 
-/// A handle to the server. It is cheap to clone, and the server stops when the last clone is dropped.
+/// A handle to the server. It is cheap to clone, and the server stops when the last clone is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct NotifyServer {
     shared: Arc<Shared>,
@@ -58,8 +59,8 @@ struct Subscribers {
     os: Os,
     sockets: Mutex<Vec<Weak<UnixDatagram>>>,
     sinks: Mutex<HashMap<Box<str>, Subscriber>>,
-    /// Messages whose sender is not known yet. The report of its start or exit, which identifies it, may
-    /// still be in transit.
+    /// Messages whose sender is not known yet. The report of its start or exit, which identifies
+    /// it, may still be in transit.
     deferred: Mutex<Vec<Message>>,
     unauthorized: AtomicU64,
     on_unauthorized: Mutex<Box<dyn FnMut(UnauthorizedSender) + Send>>,
@@ -75,8 +76,8 @@ struct Subscriber {
 
 type Sink = Box<dyn FnMut(Notice) + Send>;
 
-/// The maximum number of messages that are read from a socket before an exit is reported, so that a flood
-/// cannot delay the report.
+/// The maximum number of messages that are read from a socket before an exit is reported, so that a
+/// flood cannot delay the report.
 const MAX_FLUSH: usize = 1000;
 /// The maximum number of messages that can wait for their sender to be identified.
 const MAX_DEFERRED: usize = 100;
@@ -122,9 +123,9 @@ pub struct UnauthorizedSender {
 impl NotifyServer {
     /// Starts the server. Must be called inside the tokio runtime.
     ///
-    /// This binds `file`, replacing a stale one, and other addresses for services that cannot reach it. Every
-    /// user may write to the sockets, because each sender is checked. The sockets of a daemon that was killed
-    /// are taken over, along with their queued messages.
+    /// This binds `file`, replacing a stale one, and other addresses for services that cannot reach
+    /// it. Every user may write to the sockets, because each sender is checked. The sockets of
+    /// a daemon that was killed are taken over, along with their queued messages.
     ///
     /// `on_unauthorized` is called for each message that is ignored.
     pub fn open(
@@ -165,23 +166,28 @@ impl NotifyServer {
             let sockets = subscribers.sockets().clone();
             for socket in sockets.iter().filter_map(Weak::upgrade) {
                 let heard = |_: &usize| {
-                    Message::receive(socket.as_raw_fd()).map(|m| subscribers.handle_message(m)).is_ok()
+                    Message::receive(socket.as_raw_fd())
+                        .map(|m| subscribers.handle_message(m))
+                        .is_ok()
                 };
                 (0..MAX_FLUSH).take_while(heard).for_each(drop);
             }
         });
 
-        let shared = Shared { names, closed: AtomicBool::new(false), tasks: Mutex::default(), subscribers };
+        let shared =
+            Shared { names, closed: AtomicBool::new(false), tasks: Mutex::default(), subscribers };
         sockets.into_iter().try_for_each(|socket| shared.serve(socket))?;
         Ok(NotifyServer { shared: Arc::new(shared) })
     }
 
-    /// Returns a function that restores the socket files if they have been deleted. It does not keep the
-    /// server alive.
+    /// Returns a function that restores the socket files if they have been deleted. It does not
+    /// keep the server alive.
     pub(crate) fn restorer(&self) -> impl Fn() + Send + 'static {
         let shared = Arc::downgrade(&self.shared);
         move || {
-            if let Some(shared) = shared.upgrade().filter(|shared| !shared.closed.load(Ordering::Relaxed)) {
+            if let Some(shared) =
+                shared.upgrade().filter(|shared| !shared.closed.load(Ordering::Relaxed))
+            {
                 shared.restore();
             }
         }
@@ -197,15 +203,15 @@ impl NotifyServer {
         self.shared.names.address_for(plan)
     }
 
-    /// Delivers the messages of this generation to `sink`, replacing the sink of an older generation. The
-    /// sink is called on the daemon's main thread and must not block.
+    /// Delivers the messages of this generation to `sink`, replacing the sink of an older
+    /// generation. The sink is called on the daemon's main thread and must not block.
     pub fn listen(&self, path: &str, generation: u64, sink: impl FnMut(Notice) + Send + 'static) {
         let subscriber = Subscriber { generation, sink: Some(Box::new(sink)), on_busy: None };
         self.shared.subscribers.lock().insert(path.into(), subscriber);
     }
 
-    /// Also reports whether the generation that is being listened to is busy. `on_busy` must not call the
-    /// server.
+    /// Also reports whether the generation that is being listened to is busy. `on_busy` must not
+    /// call the server.
     pub(crate) fn listen_for_busy(&self, path: &str, on_busy: impl Fn(bool) + Send + 'static) {
         if let Some(subscriber) = self.shared.subscribers.lock().get_mut(path) {
             subscriber.on_busy = Some(Box::new(on_busy));
@@ -239,8 +245,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Restores deleted socket files. The old sockets are still served, because some services stay connected
-    /// to them.
+    /// Restores deleted socket files. The old sockets are still served, because some services stay
+    /// connected to them.
     fn restore(&self) {
         for socket in self.names.restore(&self.subscribers.os) {
             // If this fails, the socket is simply not restored.
@@ -269,8 +275,8 @@ impl Subscribers {
         self.sockets.locked()
     }
 
-    /// Delivers, defers or rejects a message, depending on its sender. The message's descriptors are closed
-    /// afterwards, which is what `BARRIER=1` waits for.
+    /// Delivers, defers or rejects a message, depending on its sender. The message's descriptors
+    /// are closed afterwards, which is what `BARRIER=1` waits for.
     fn handle_message(self: &Arc<Subscribers>, message: Message) {
         let Some(mut message) = self.try_deliver(message) else { return };
         let pid = message.pid;
@@ -281,15 +287,16 @@ impl Subscribers {
             drop(early);
             return self.reject(&message);
         }
-        // Limit the descriptors that are kept, so that unknown senders cannot exhaust them. A live sender
-        // waits for at most one, and an exited sender for none.
+        // Limit the descriptors that are kept, so that unknown senders cannot exhaust them. A live
+        // sender waits for at most one, and an exited sender for none.
         message.descriptors.truncate(usize::from(!is_gone));
         early.push(message);
         let subscribers = Arc::downgrade(self);
         spawn(async move {
             tokio::time::sleep(DEFER_TIMEOUT).await;
             let Some(subscribers) = subscribers.upgrade() else { return };
-            let unknown: Vec<Message> = subscribers.deferred().extract_if(.., |m| m.pid == pid).collect();
+            let unknown: Vec<Message> =
+                subscribers.deferred().extract_if(.., |m| m.pid == pid).collect();
             unknown.iter().for_each(|message| subscribers.reject(message));
         });
     }
@@ -303,11 +310,15 @@ impl Subscribers {
 
     /// Delivers a message if its sender is known, and otherwise returns it.
     fn try_deliver(&self, message: Message) -> Option<Message> {
-        let Some((path, generation)) = self.os.client.owner(message.pid) else { return Some(message) };
+        let Some((path, generation)) = self.os.client.owner(message.pid) else {
+            return Some(message);
+        };
         self.call_sink(&path, generation, parse(&message.text));
-        let busy = message.text.lines().rev().find_map(|line| line.strip_prefix("X_WOODWARD_BUSY="));
+        let busy =
+            message.text.lines().rev().find_map(|line| line.strip_prefix("X_WOODWARD_BUSY="));
         if let Some(value @ ("0" | "1")) = busy
-            && let Some(subscriber) = self.lock().get(&*path).filter(|it| it.generation == generation)
+            && let Some(subscriber) =
+                self.lock().get(&*path).filter(|it| it.generation == generation)
             && let Some(on_busy) = &subscriber.on_busy
         {
             on_busy(value == "1");
@@ -325,11 +336,14 @@ impl Subscribers {
         self.deferred.locked()
     }
 
-    /// Calls the sink of this generation without holding the lock, because the sink may call `listen` or
-    /// `mute`.
+    /// Calls the sink of this generation without holding the lock, because the sink may call
+    /// `listen` or `mute`.
     fn call_sink(&self, path: &str, generation: u64, notices: Vec<Notice>) {
-        let sink =
-            self.lock().get_mut(path).filter(|e| e.generation == generation).and_then(|e| e.sink.take());
+        let sink = self
+            .lock()
+            .get_mut(path)
+            .filter(|e| e.generation == generation)
+            .and_then(|e| e.sink.take());
         let Some(mut sink) = sink else { return };
         notices.into_iter().for_each(&mut sink);
         if let Some(subscriber) =
@@ -342,13 +356,16 @@ impl Subscribers {
 
 impl std::fmt::Debug for Subscribers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Subscribers").field("unauthorized", &self.unauthorized).finish_non_exhaustive()
+        f.debug_struct("Subscribers")
+            .field("unauthorized", &self.unauthorized)
+            .finish_non_exhaustive()
     }
 }
 
 async fn serve(socket: Arc<UnixDatagram>, subscribers: Weak<Subscribers>) {
     loop {
-        let received = socket.async_io(Interest::READABLE, || Message::receive(socket.as_raw_fd())).await;
+        let received =
+            socket.async_io(Interest::READABLE, || Message::receive(socket.as_raw_fd())).await;
         let Some(subscribers) = subscribers.upgrade() else { return };
         if let Ok(message) = received {
             subscribers.handle_message(message);
@@ -398,8 +415,12 @@ mod tests {
     #[test]
     fn only_known_assignments_are_parsed() {
         let text = "READY=1\nSTATUS=a=b\nMAINPID=x\nMAINPID=12\nREADY=0\nnonsense\nSTOPPING=1";
-        let notices =
-            [Notice::Ready, Notice::Status("a=b".to_owned()), Notice::MainPid(12), Notice::Stopping];
+        let notices = [
+            Notice::Ready,
+            Notice::Status("a=b".to_owned()),
+            Notice::MainPid(12),
+            Notice::Stopping,
+        ];
         assert_eq!(parse(text), notices);
 
         let text = "WATCHDOG=1\nWATCHDOG=2\nWATCHDOG=trigger\nWATCHDOG_USEC=0\nWATCHDOG_USEC=2500\n\
@@ -415,8 +436,14 @@ mod tests {
         assert_eq!(parse(text), notices);
 
         let failure = |text: &str| Notice::Failure(text.to_owned());
-        let notices =
-            [failure("No such file or directory"), failure("org.x.Error.TimedOut"), failure("EXIT_STATUS=3")];
-        assert_eq!(parse("ERRNO=2\nBUSERROR=org.x.Error.TimedOut\nEXIT_STATUS=0\nEXIT_STATUS=3"), notices);
+        let notices = [
+            failure("No such file or directory"),
+            failure("org.x.Error.TimedOut"),
+            failure("EXIT_STATUS=3"),
+        ];
+        assert_eq!(
+            parse("ERRNO=2\nBUSERROR=org.x.Error.TimedOut\nEXIT_STATUS=0\nEXIT_STATUS=3"),
+            notices
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! The addresses of the sd_notify server. There are several, because no single one is reachable by every
-//! service.
+//! The addresses of the sd_notify server. There are several, because no single one is reachable by
+//! every service.
 //!
 //! | Address | Not reachable by |
 //! |---|---|
@@ -27,8 +27,8 @@ use crate::util::atomic_file::remove_unsynced;
 
 /// The public socket directory for root.
 const SYSTEM_DIR: &str = "/run/woodward";
-/// The number of abstract names to try. A container that shares the network namespace may have a state
-/// directory with the same ID.
+/// The number of abstract names to try. A container that shares the network namespace may have a
+/// state directory with the same ID.
 const ATTEMPTS: u32 = 16;
 
 #[derive(Debug)]
@@ -42,8 +42,13 @@ pub(super) struct NotifyAddresses {
 }
 
 impl NotifyAddresses {
-    /// Binds the sockets, or takes over those of a daemon that was killed, along with their queued messages.
-    pub fn bind(os: &Os, file: &Path, is_confined: bool) -> io::Result<(NotifyAddresses, Vec<UnixDatagram>)> {
+    /// Binds the sockets, or takes over those of a daemon that was killed, along with their queued
+    /// messages.
+    pub fn bind(
+        os: &Os,
+        file: &Path,
+        is_confined: bool,
+    ) -> io::Result<(NotifyAddresses, Vec<UnixDatagram>)> {
         let socket = match stored_socket(os, "notify").filter(|_| !is_removed(file)) {
             Some(kept) => kept,
             None => {
@@ -61,7 +66,8 @@ impl NotifyAddresses {
             });
 
         let hidden = stored_socket(os, "notify abstract").or_else(|| {
-            abstract_socket(file).and_then(|socket| configure_and_store(os, "notify abstract", socket).ok())
+            abstract_socket(file)
+                .and_then(|socket| configure_and_store(os, "notify abstract", socket).ok())
         });
         let name = hidden.as_ref().and_then(|socket| {
             let address = socket.local_addr().ok()?;
@@ -77,8 +83,8 @@ impl NotifyAddresses {
         Ok((names, [Some(socket), system, hidden].into_iter().flatten().collect()))
     }
 
-    /// Restores deleted socket files as far as possible, because services keep using the address that they
-    /// were started with. Returns the sockets that had to be bound again.
+    /// Restores deleted socket files as far as possible, because services keep using the address
+    /// that they were started with. Returns the sockets that had to be bound again.
     pub fn restore(&self, os: &Os) -> Vec<UnixDatagram> {
         let mut new = Vec::new();
         let beside = self.public_link.as_deref();
@@ -158,8 +164,8 @@ fn configure_and_store(os: &Os, name: &str, socket: UnixDatagram) -> io::Result<
     Ok(socket)
 }
 
-/// Returns an ID for the run state directory, for use in shared namespaces. It is stable, so the next run can
-/// reuse the name after woodward was killed.
+/// Returns an ID for the run state directory, for use in shared namespaces. It is stable, so the
+/// next run can reuse the name after woodward was killed.
 fn run_state_id(file: &Path) -> Option<String> {
     let run = fs::metadata(file.parent()?).ok()?;
     Some(format!("{:x}-{:x}", run.dev(), run.ino()))
@@ -174,8 +180,8 @@ fn abstract_socket(file: &Path) -> Option<UnixDatagram> {
     (0..ATTEMPTS).find_map(bind)
 }
 
-/// Binds a socket in [`SYSTEM_DIR`] if running as root. Also removes the stale sockets of instances that were
-/// killed.
+/// Binds a socket in [`SYSTEM_DIR`] if running as root. Also removes the stale sockets of instances
+/// that were killed.
 fn bind_system_socket(os: &Os, file: &Path) -> Option<UnixDatagram> {
     let dir = Path::new(SYSTEM_DIR);
     if !geteuid().is_root() {
@@ -197,8 +203,8 @@ fn bind_system_socket(os: &Os, file: &Path) -> Option<UnixDatagram> {
     bind(os, "notify system", &name).ok()
 }
 
-/// Creates a hard link to the socket file in a public directory. Returns `None` if there is no such directory
-/// that this user owns.
+/// Creates a hard link to the socket file in a public directory. Returns `None` if there is no such
+/// directory that this user owns.
 fn link_publicly(file: &Path) -> Option<PathBuf> {
     let link = public_link_of(file)?;
     remove_unsynced(&link).ok()?;
@@ -217,7 +223,8 @@ fn public_link_of(file: &Path) -> Option<PathBuf> {
 
 /// Removes the public names of the socket `file`, whose server has been killed.
 pub(crate) fn remove_public_files(file: &Path) {
-    let inode = |path: &Path| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let inode =
+        |path: &Path| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
     let link = public_link_of(file).filter(|link| inode(link) == inode(file));
     let system = run_state_id(file).map(|id| Path::new(SYSTEM_DIR).join(format!("{id}.notify")));
 
@@ -276,7 +283,8 @@ mod tests {
 
     #[test]
     fn the_socket_is_linked_next_to_the_run_state_if_that_is_public() {
-        let mode = |dir: &Path, mode| fs::set_permissions(dir, Permissions::from_mode(mode)).unwrap();
+        let mode =
+            |dir: &Path, mode| fs::set_permissions(dir, Permissions::from_mode(mode)).unwrap();
         let bed = tempfile::tempdir().unwrap();
         let run = bed.path().join("t/run");
         fs::create_dir_all(&run).unwrap();

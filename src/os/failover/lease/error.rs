@@ -7,7 +7,8 @@ use woodward_keeper::wire::lease::GROUPS;
 /// The reason why a lease operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaseError {
-    /// The keeper is a thread of this program, so it would die together with the daemon that it must outlive.
+    /// The keeper is a thread of this program, so it would die together with the daemon that it
+    /// must outlive.
     #[error("cannot enforce the failover lease: woodward is embedded in another program")]
     Library,
     /// The keeper has died or does not answer.

@@ -1,5 +1,5 @@
-//! The daemon's side of the lease. The keeper enforces the deadline of this node's failover groups; this
-//! module sends it the requests and checks that it responds.
+//! The daemon's side of the lease. The keeper enforces the deadline of this node's failover groups;
+//! this module sends it the requests and checks that it responds.
 //!
 //! ```text
 //! begin(term) ─► Began   bind(group)   arm(n, deadline) ─► Armed(n) ...   the deadline passes ─► Fired
@@ -7,12 +7,13 @@
 //!                                                      HOLD × 2/3 ► kill, Unguarded, SIGKILL to the keeper
 //! ```
 //!
-//! The daemon sends the next heartbeat only after the keeper has confirmed the previous deadline. So a
-//! stopped keeper ends the lease, just as a dead one does. Without the keeper the daemon cannot renew
-//! anything. It can still kill the bound groups, because it also has their `cgroup.kill` files open.
+//! The daemon sends the next heartbeat only after the keeper has confirmed the previous deadline.
+//! So a stopped keeper ends the lease, just as a dead one does. Without the keeper the daemon
+//! cannot renew anything. It can still kill the bound groups, because it also has their
+//! `cgroup.kill` files open.
 //!
-//! If the keeper dies, the daemon kills all bound groups and waits for them. Only then does it report the
-//! closed channel and exit.
+//! If the keeper dies, the daemon kills all bound groups and waits for them. Only then does it
+//! report the closed channel and exit.
 
 mod error;
 mod renewal;
@@ -44,8 +45,8 @@ pub use renewal::{Place, Renewal, Unit};
 pub(in crate::os) use tracker::LeaseTracker;
 use tracker::{BoundGroup, await_confirmation};
 
-/// The maximum size of a group's netlink messages. It leaves space for the record header and the name in a
-/// message to the keeper.
+/// The maximum size of a group's netlink messages. It leaves space for the record header and the
+/// name in a message to the keeper.
 const MAX_RENEWALS_SIZE: usize = MESSAGE / 2;
 
 /// A handle to the lease that the keeper enforces for this daemon. Cheap to clone.
@@ -59,8 +60,8 @@ pub struct Lease {
 pub struct Held {
     /// The most recent term.
     pub term: Term,
-    /// When the term expired and its processes were killed, on the clock of [`crate::os::clock::lasting`].
-    /// `None` while the term is active.
+    /// When the term expired and its processes were killed, on the clock of
+    /// [`crate::os::clock::lasting`]. `None` while the term is active.
     pub fired: Option<Time>,
     /// The term's deadline, or `None` if it was never armed.
     pub deadline: Option<Time>,
@@ -72,7 +73,8 @@ pub struct Held {
     pub means: Means,
 }
 
-/// The features that help the keeper meet the deadline. A feature is off if it was denied or is not in use.
+/// The features that help the keeper meet the deadline. A feature is off if it was denied or is not
+/// in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Means {
     /// The keeper's memory is locked.
@@ -110,11 +112,12 @@ pub enum LeaseEvent {
         term: Term,
         /// The time of the expiry, on the clock of [`crate::os::clock::lasting`].
         at: Time,
-        /// The size of the forward wall clock jump that caused the expiry, or zero if a jump was not the
-        /// cause.
+        /// The size of the forward wall clock jump that caused the expiry, or zero if a jump was
+        /// not the cause.
         ahead: Duration,
     },
-    /// The watchdog device cannot be opened, or its timeout is too long. Contains the error message.
+    /// The watchdog device cannot be opened, or its timeout is too long. Contains the error
+    /// message.
     NoWatchdog(String),
     /// The keeper has died or does not answer, so the daemon has killed all bound groups.
     Unguarded,
@@ -135,8 +138,8 @@ impl Os {
         Lease { client: self.client.clone() }
     }
 
-    /// Kills all processes of a failover group and waits up to `within` for them to exit. The error lists the
-    /// PIDs that are left.
+    /// Kills all processes of a failover group and waits up to `within` for them to exit. The error
+    /// lists the PIDs that are left.
     ///
     /// Use this for processes that an earlier keeper left behind, and after a lease has expired.
     pub async fn sweep_group(&self, group: &str, within: Duration) -> Result<(), Vec<i32>> {
@@ -162,7 +165,8 @@ fn remaining_processes(tree: Option<&TreeGroup>, group: &str, leaders: &[i32]) -
 }
 
 impl Lease {
-    /// Returns the lease state from when this daemon started, or `None` if the keeper had never begun a term.
+    /// Returns the lease state from when this daemon started, or `None` if the keeper had never
+    /// begun a term.
     pub fn found(&self) -> Option<Held> {
         self.tracker().initial.clone()
     }
@@ -172,14 +176,15 @@ impl Lease {
         self.tracker().lock().receiver.take().unwrap_or_else(|| unbounded_channel().1)
     }
 
-    /// Sets a callback for the end of a term. It runs before the exits of the killed processes are delivered.
-    /// It is called on the daemon's main thread and must not block.
+    /// Sets a callback for the end of a term. It runs before the exits of the killed processes are
+    /// delivered. It is called on the daemon's main thread and must not block.
     pub fn on_fired(&self, called: impl Fn(Term) + Send + Sync + 'static) {
         self.tracker().lock().on_fired = Some(Arc::new(called));
     }
 
-    /// Begins a term whose number must be higher than all earlier ones, ending any active term. A deadline
-    /// may be at most `hold` in the future. The keeper confirms with [`LeaseEvent::Began`].
+    /// Begins a term whose number must be higher than all earlier ones, ending any active term. A
+    /// deadline may be at most `hold` in the future. The keeper confirms with
+    /// [`LeaseEvent::Began`].
     pub fn begin(&self, term: Term, hold: Duration) -> Result<(), LeaseError> {
         if self.tracker().keeper.is_none() {
             return Err(LeaseError::Library);
@@ -190,34 +195,41 @@ impl Lease {
         }
         state.hold = hold;
         drop(state);
-        self.send_request(&Order::Begin { term: term.0, hold: hold.as_millis() as u64 }, Vec::new());
+        self.send_request(
+            &Order::Begin { term: term.0, hold: hold.as_millis() as u64 },
+            Vec::new(),
+        );
         Ok(())
     }
 
-    /// Changes how far in the future a deadline of the active term may be. The keeper must support this
-    /// ([`Means::lengthens`]). The timeout for the keeper's answers stays the same.
+    /// Changes how far in the future a deadline of the active term may be. The keeper must support
+    /// this ([`Means::lengthens`]). The timeout for the keeper's answers stays the same.
     pub fn lengthen(&self, term: Term, hold: Duration) {
-        self.send_request(&Order::Begin { term: term.0, hold: hold.as_millis() as u64 }, Vec::new());
+        self.send_request(
+            &Order::Begin { term: term.0, hold: hold.as_millis() as u64 },
+            Vec::new(),
+        );
     }
 
-    /// Sets the lease time when a daemon resumes an existing term. The timeout for the keeper's answers is
-    /// derived from it.
+    /// Sets the lease time when a daemon resumes an existing term. The timeout for the keeper's
+    /// answers is derived from it.
     pub fn resume(&self, hold: Duration) {
         self.tracker().lock().hold = hold;
     }
 
-    /// Binds a failover group to a term, so that it is killed when the term ends. For a group that is already
-    /// bound, this replaces the renewals. They are sent immediately if a deadline is set.
+    /// Binds a failover group to a term, so that it is killed when the term ends. For a group that
+    /// is already bound, this replaces the renewals. They are sent immediately if a deadline is
+    /// set.
     ///
-    /// The keeper ignores the request if the term is not active. [`LeaseEvent::Fired`] has then been
-    /// delivered, or will be.
+    /// The keeper ignores the request if the term is not active. [`LeaseEvent::Fired`] has then
+    /// been delivered, or will be.
     pub fn bind(&self, group: &str, term: Term, renewals: &[Renewal]) -> Result<(), LeaseError> {
-        let messages =
-            encode_renewals(renewals).filter(|m| m.len() < MAX_RENEWALS_SIZE && group.len() <= NAME);
+        let messages = encode_renewals(renewals)
+            .filter(|m| m.len() < MAX_RENEWALS_SIZE && group.len() <= NAME);
         let messages = messages.ok_or_else(|| LeaseError::TooLong(group.to_owned()))?;
         let wrong = |why| LeaseError::Group { group: group.to_owned(), why };
-        // Check the limit here. The keeper would not report it, and later starts would fail as if the lease
-        // had expired.
+        // Check the limit here. The keeper would not report it, and later starts would fail as if
+        // the lease had expired.
         let full = |bound: &BTreeMap<_, _>| bound.len() >= GROUPS && !bound.contains_key(group);
         if full(&self.tracker().lock().groups) {
             return Err(LeaseError::Full(group.to_owned()));
@@ -228,17 +240,19 @@ impl Lease {
         if let Some(tree) = &tree {
             let file = tree.kill_file().map_err(wrong)?;
             kill = Some(file.try_clone().map(File::from).map_err(wrong)?);
-            descriptors = vec![Descriptor::Own(file), Descriptor::Own(tree.events_file().map_err(wrong)?)];
+            descriptors =
+                vec![Descriptor::Own(file), Descriptor::Own(tree.events_file().map_err(wrong)?)];
         }
         self.tracker().lock().groups.insert(group.into(), BoundGroup { group: tree, kill });
         let cgroup = !descriptors.is_empty();
-        let order = Order::Bind { group: group.as_bytes(), term: term.0, cgroup, messages: &messages };
+        let order =
+            Order::Bind { group: group.as_bytes(), term: term.0, cgroup, messages: &messages };
         self.send_request(&order, descriptors);
         Ok(())
     }
 
-    /// Extends the lease until `deadline`. The keeper confirms with [`LeaseEvent::Armed`], unless the request
-    /// comes too late or the deadline is more than `hold` away.
+    /// Extends the lease until `deadline`. The keeper confirms with [`LeaseEvent::Armed`], unless
+    /// the request comes too late or the deadline is more than `hold` away.
     pub fn arm(&self, term: Term, number: u64, deadline: Time) {
         self.send_request(&Order::Arm { term: term.0, number, deadline: deadline.0 }, Vec::new());
         self.pass_watchdog();

@@ -1,18 +1,21 @@
-//! The netlink messages that the keeper sends for a group at each renewal and at the end of its lease.
+//! The netlink messages that the keeper sends for a group at each renewal and at the end of its
+//! lease.
 
 use woodward_keeper::wire::lease as renewals;
 
-/// The netlink messages with which the keeper renews and removes a virtual address or a gate entry. See
-/// [`crate::os::net`].
+/// The netlink messages with which the keeper renews and removes a virtual address or a gate entry.
+/// See [`crate::os::net`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewal {
     /// `NETLINK_ROUTE` or `NETLINK_NETFILTER`.
     pub protocol: i32,
-    /// The message to send for each new deadline, with the remaining time written into its `places`.
+    /// The message to send for each new deadline, with the remaining time written into its
+    /// `places`.
     pub renew: Vec<u8>,
     /// The lifetime fields in `renew`.
     pub places: Vec<Place>,
-    /// The message to send when the lease expires, even if some lifetime is left. Its result is ignored.
+    /// The message to send when the lease expires, even if some lifetime is left. Its result is
+    /// ignored.
     pub end: Vec<u8>,
 }
 
@@ -27,8 +30,8 @@ pub struct Place {
 
 /// The unit and encoding of a lifetime field.
 ///
-/// Lifetimes are rounded down, and a message whose lifetime would be zero is not sent. With a lease time
-/// (`hold`) under two seconds, a lifetime in seconds is always at least one.
+/// Lifetimes are rounded down, and a message whose lifetime would be zero is not sent. With a lease
+/// time (`hold`) under two seconds, a lifetime in seconds is always at least one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// Seconds, as four bytes in native byte order.
@@ -37,8 +40,8 @@ pub enum Unit {
     Milliseconds,
 }
 
-/// Encodes renewals for the keeper. Returns `None` if they do not fit the format, for example because an
-/// offset is out of range.
+/// Encodes renewals for the keeper. Returns `None` if they do not fit the format, for example
+/// because an offset is out of range.
 pub(super) fn encode_renewals(renewals: &[Renewal]) -> Option<Vec<u8>> {
     let mut list = Vec::new();
     for renewal in renewals {

@@ -1,5 +1,5 @@
-//! The daemon's copy of the lease state. It turns the keeper's reports into events, and kills the bound
-//! groups if the keeper dies or does not respond.
+//! The daemon's copy of the lease state. It turns the keeper's reports into events, and kills the
+//! bound groups if the keeper dies or does not respond.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,15 +24,16 @@ use crate::plan::ChildPath;
 use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 
-/// If a timer fires this much too late, this process was stalled. It then waits once more before it blames
-/// the keeper.
+/// If a timer fires this much too late, this process was stalled. It then waits once more before it
+/// blames the keeper.
 const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// How long to wait for the bound groups to become empty after the keeper has died.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tracks the keeper's lease reports, and kills the bound groups if the keeper fails.
 pub(in crate::os) struct LeaseTracker {
-    /// A pidfd of the keeper, or `None` if the keeper is a thread of this program or is not its parent.
+    /// A pidfd of the keeper, or `None` if the keeper is a thread of this program or is not its
+    /// parent.
     pub(super) keeper: Option<OwnedFd>,
     pub(super) initial: Option<Held>,
     state: Mutex<TrackerState>,
@@ -112,7 +113,8 @@ impl LeaseTracker {
         if before.means & !standing.means & renewals::WATCHDOG != 0
             && let Some(watchdog) = &mut state.watchdog
         {
-            // The keeper closed the device cleanly because no group was bound, so it must be passed again.
+            // The keeper closed the device cleanly because no group was bound, so it must be passed
+            // again.
             watchdog.attempted = false;
         }
 
@@ -142,8 +144,8 @@ impl LeaseTracker {
         }
     }
 
-    /// Returns whether the tree of this path is bound to the lease. If it is, the keeper may use its
-    /// `cgroup.kill` at any time.
+    /// Returns whether the tree of this path is bound to the lease. If it is, the keeper may use
+    /// its `cgroup.kill` at any time.
     pub fn is_bound(&self, path: &str) -> bool {
         self.lock().groups.contains_key(ChildPath::new(path).tree())
     }
@@ -166,12 +168,14 @@ impl LeaseTracker {
     fn signal_keeper(&self, signal: i32) {
         if let Some(keeper) = &self.keeper {
             // SAFETY: a null `siginfo_t` pointer is allowed.
-            unsafe { libc::syscall(libc::SYS_pidfd_send_signal, keeper.as_raw_fd(), signal, 0usize, 0) };
+            unsafe {
+                libc::syscall(libc::SYS_pidfd_send_signal, keeper.as_raw_fd(), signal, 0usize, 0)
+            };
         }
     }
 
-    /// Kills all bound groups because the keeper is dead or unresponsive. Emits [`LeaseEvent::Unguarded`] the
-    /// first time.
+    /// Kills all bound groups because the keeper is dead or unresponsive. Emits
+    /// [`LeaseEvent::Unguarded`] the first time.
     fn mark_keeper_lost(&self, leaders: &SessionLeaders) {
         self.kill_bound_groups(leaders);
         let mut state = self.lock();
@@ -212,8 +216,8 @@ fn decode_means(bits: u8) -> Means {
     }
 }
 
-/// The PIDs of main processes, with their service paths. Each PID identifies a session, even after the
-/// process has exited.
+/// The PIDs of main processes, with their service paths. Each PID identifies a session, even after
+/// the process has exited.
 pub(super) struct SessionLeaders(Vec<(Arc<str>, i32)>);
 
 impl SessionLeaders {
@@ -224,9 +228,14 @@ impl SessionLeaders {
     }
 }
 
-/// Waits for the keeper to confirm a deadline. Without an answer, it first sends SIGCONT to the keeper. Later
-/// it kills the bound groups and the keeper.
-pub(super) async fn await_confirmation(client: Weak<Client>, term: u64, number: u64, hold: Duration) {
+/// Waits for the keeper to confirm a deadline. Without an answer, it first sends SIGCONT to the
+/// keeper. Later it kills the bound groups and the keeper.
+pub(super) async fn await_confirmation(
+    client: Weak<Client>,
+    term: u64,
+    number: u64,
+    hold: Duration,
+) {
     let start = Instant::now();
     for (at, last) in [(hold / 3, false), (hold * 2 / 3, true)] {
         tokio::time::sleep_until(start + at).await;
@@ -253,11 +262,13 @@ impl Client {
         let table = self.lock();
         let here = table.children.iter().filter(|(_, child)| !child.empty && child.leader > 1);
         let here = here.map(|(path, child)| (path.clone(), child.leader));
-        // A found process that is not adopted yet may have exited before this keeper started, so its PID may
-        // have been reused.
+        // A found process that is not adopted yet may have exited before this keeper started, so
+        // its PID may have been reused.
         let found = self.found.iter().filter(|found| !table.children.contains_key(&found.path));
-        let found = found.filter(|found| found.ended.is_none() || process_tree::is_zombie(found.pid));
-        let found = found.filter(|found| found.pid > 1).map(|found| (found.path.clone(), found.pid));
+        let found =
+            found.filter(|found| found.ended.is_none() || process_tree::is_zombie(found.pid));
+        let found =
+            found.filter(|found| found.pid > 1).map(|found| (found.path.clone(), found.pid));
         SessionLeaders(here.chain(found).collect())
     }
 
@@ -277,7 +288,8 @@ impl Client {
                 }
             }
         };
-        // Do not wait forever for a process that cannot be killed. The other nodes do not wait for it either.
+        // Do not wait forever for a process that cannot be killed. The other nodes do not wait for
+        // it either.
         let _ = tokio::time::timeout(KILL_TIMEOUT, emptied).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Opens the watchdog device and passes it to the keeper. The device resets the machine if the keeper stops
-//! feeding it.
+//! Opens the watchdog device and passes it to the keeper. The device resets the machine if the
+//! keeper stops feeding it.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -21,14 +21,16 @@ pub(super) struct Watchdog {
 }
 
 impl Lease {
-    /// Makes the keeper feed this watchdog device while any group is bound. The device resets the machine
-    /// `timeout` after the last feed.
+    /// Makes the keeper feed this watchdog device while any group is bound. The device resets the
+    /// machine `timeout` after the last feed.
     ///
-    /// Opening the device starts its countdown, so it is opened only when it is needed. Fails if the file
-    /// does not exist.
+    /// Opening the device starts its countdown, so it is opened only when it is needed. Fails if
+    /// the file does not exist.
     pub fn use_watchdog(&self, path: &Path, timeout: Duration) -> Result<(), LeaseError> {
-        path.metadata().map_err(|why| LeaseError::Watchdog { path: path.display().to_string(), why })?;
-        self.tracker().lock().watchdog = Some(Watchdog { path: path.to_owned(), timeout, attempted: false });
+        path.metadata()
+            .map_err(|why| LeaseError::Watchdog { path: path.display().to_string(), why })?;
+        self.tracker().lock().watchdog =
+            Some(Watchdog { path: path.to_owned(), timeout, attempted: false });
         Ok(())
     }
 
@@ -44,22 +46,27 @@ impl Lease {
         self.tracker().lock().status.means & renewals::WATCHDOG != 0
     }
 
-    /// Passes the watchdog device to the keeper, if one is configured, a group is bound, and the keeper does
-    /// not have it yet.
+    /// Passes the watchdog device to the keeper, if one is configured, a group is bound, and the
+    /// keeper does not have it yet.
     pub(super) fn pass_watchdog(&self) {
         let mut state = self.tracker().lock();
         let wanted = !state.groups.is_empty() && state.status.means & renewals::WATCHDOG == 0;
-        let Some(watchdog) = state.watchdog.as_mut().filter(|watchdog| wanted && !watchdog.attempted) else {
+        let Some(watchdog) =
+            state.watchdog.as_mut().filter(|watchdog| wanted && !watchdog.attempted)
+        else {
             return;
         };
 
         watchdog.attempted = true;
-        let timeout = u32::try_from(watchdog.timeout.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
+        let timeout =
+            u32::try_from(watchdog.timeout.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         match File::options().write(true).open(&watchdog.path) {
             Ok(device) => {
                 let path = watchdog.path.display().to_string();
                 let wanted = watchdog.timeout;
-                if let Some(actual) = set_device_timeout(&device, timeout).filter(|actual| *actual > wanted) {
+                if let Some(actual) =
+                    set_device_timeout(&device, timeout).filter(|actual| *actual > wanted)
+                {
                     let text = format!(
                         "the watchdog {path} resets this host {} s after the lease expires, but other nodes take over after {} ms: `wait` must exceed `hold` by at least the watchdog's timeout",
                         actual.as_secs(),
@@ -68,7 +75,10 @@ impl Lease {
                     let _ = state.events.send(LeaseEvent::NoWatchdog(text));
                 }
                 drop(state);
-                self.send_request(&Order::Watchdog { timeout }, vec![Descriptor::Own(device.into())]);
+                self.send_request(
+                    &Order::Watchdog { timeout },
+                    vec![Descriptor::Own(device.into())],
+                );
             }
             Err(why) => {
                 let error = LeaseError::Watchdog { path: watchdog.path.display().to_string(), why };
@@ -78,8 +88,8 @@ impl Lease {
     }
 }
 
-/// Sets a watchdog's timeout in seconds, and returns the timeout that the device actually uses. Returns
-/// `None` if the file is not a watchdog or does not support this.
+/// Sets a watchdog's timeout in seconds, and returns the timeout that the device actually uses.
+/// Returns `None` if the file is not a watchdog or does not support this.
 fn set_device_timeout(device: &File, timeout: u32) -> Option<Duration> {
     /// `WDIOC_SETTIMEOUT`: `_IOWR('W', 6, int)`.
     const SET_TIMEOUT: u32 = 3 << 30 | 4 << 16 | (b'W' as u32) << 8 | 6;

@@ -1,25 +1,25 @@
 //! Adds, renews and removes virtual addresses through rtnetlink.
 //!
-//! Each address has a lifetime that is no longer than the rest of the lease, so it disappears whatever
-//! happens to woodward.
+//! Each address has a lifetime that is no longer than the rest of the lease, so it disappears
+//! whatever happens to woodward.
 //!
-//! woodward recognizes its own addresses by their protocol number (`IFA_PROTO`, Linux 5.18). On older kernels
-//! it uses the label `DEVICE:ww` for IPv4, shortening the device name if necessary, and the lifetimes and
-//! flags for IPv6.
+//! woodward recognizes its own addresses by their protocol number (`IFA_PROTO`, Linux 5.18). On
+//! older kernels it uses the label `DEVICE:ww` for IPv4, shortening the device name if necessary,
+//! and the lifetimes and flags for IPv6.
 //!
-//! * A lifetime is in whole seconds, rounded down, and the kernel removes the address up to 0.4 s late. If
-//!   less than a second is left, no renewal is sent and the previous lifetime continues.
-//! * With a lease time (`hold`) under 2 s, one second is sent anyway. Otherwise slow heartbeats would make
-//!   the address disappear. On a completely frozen host, the address can then outlive the deadline by up to
-//!   1.4 s. The gate is exact, and it also drops ARP replies.
-//! * IPv6 addresses skip duplicate address detection (`IFA_F_NODAD`). It would take a second, and the
-//!   previous owner's lease has expired. Their preferred lifetime is 0, so other programs do not pick them as
-//!   a source address.
-//! * An address gets no route of its own (`IFA_F_NOPREFIXROUTE`) if the device already has an address whose
-//!   network contains it.
-//! * The first IPv4 address of a subnet on a device is the *primary*. Only the primary gets a route, and
-//!   deleting it deletes the others. So the host's own address must stay ahead of woodward's: see
-//!   [`AddressSnapshot::state_of`] and [`remove`].
+//! * A lifetime is in whole seconds, rounded down, and the kernel removes the address up to 0.4 s
+//!   late. If less than a second is left, no renewal is sent and the previous lifetime continues.
+//! * With a lease time (`hold`) under 2 s, one second is sent anyway. Otherwise slow heartbeats
+//!   would make the address disappear. On a completely frozen host, the address can then outlive
+//!   the deadline by up to 1.4 s. The gate is exact, and it also drops ARP replies.
+//! * IPv6 addresses skip duplicate address detection (`IFA_F_NODAD`). It would take a second, and
+//!   the previous owner's lease has expired. Their preferred lifetime is 0, so other programs do
+//!   not pick them as a source address.
+//! * An address gets no route of its own (`IFA_F_NOPREFIXROUTE`) if the device already has an
+//!   address whose network contains it.
+//! * The first IPv4 address of a subnet on a device is the *primary*. Only the primary gets a
+//!   route, and deleting it deletes the others. So the host's own address must stay ahead of
+//!   woodward's: see [`AddressSnapshot::state_of`] and [`remove`].
 
 use std::collections::HashMap;
 use std::io;
@@ -49,8 +49,8 @@ const IFA_PROTO: u16 = 11;
 const IFA_F_SECONDARY: u32 = 0x01;
 const IFA_F_NODAD: u32 = 0x02;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
-/// The `IFA_PROTO` value that marks woodward's addresses. It is above the values that the kernel uses, and no
-/// other program is known to use it.
+/// The `IFA_PROTO` value that marks woodward's addresses. It is above the values that the kernel
+/// uses, and no other program is known to use it.
 const WOODWARD_PROTO: u8 = 0x77;
 const LABEL: &str = ":ww";
 /// The lifetime of an address that never expires.
@@ -83,7 +83,8 @@ struct AssignedAddress {
 }
 
 impl AssignedAddress {
-    /// Returns whether `other` is a secondary address that the kernel would delete together with this one.
+    /// Returns whether `other` is a secondary address that the kernel would delete together with
+    /// this one.
     fn is_primary_of(&self, other: &AssignedAddress) -> bool {
         self.ip.is_ipv4()
             && self.flags & IFA_F_SECONDARY == 0
@@ -95,7 +96,8 @@ impl AssignedAddress {
 
 /// The state of one virtual address on this host.
 pub(crate) struct AddressState {
-    /// The message with which the keeper renews the address, or `None` if the address is not on its device.
+    /// The message with which the keeper renews the address, or `None` if the address is not on
+    /// its device.
     pub renewal: Option<Renewal>,
     /// The device has an address of the host's own whose network contains the virtual address.
     pub has_host_address: bool,
@@ -124,14 +126,16 @@ impl AddressSnapshot {
         }
         let index = self.devices[&address.device];
         let on_device = || self.assigned.iter().filter(|held| Some(held.index) == index);
-        let own =
-            on_device().find(|held| held.ours && (held.ip, held.prefix) == (address.ip, address.prefix));
+        let own = on_device()
+            .find(|held| held.ours && (held.ip, held.prefix) == (address.ip, address.prefix));
         let of_host = || on_device().filter(|held| !held.ours);
         let has_host_address = of_host().any(|held| contains(held.ip, held.prefix, address.ip));
         Ok(AddressState {
-            renewal: own.map(|own| build_renewal(address, own.index, flags(address, has_host_address))),
+            renewal: own
+                .map(|own| build_renewal(address, own.index, flags(address, has_host_address))),
             has_host_address,
-            displaces_host_address: own.is_some_and(|own| of_host().any(|held| own.is_primary_of(held))),
+            displaces_host_address: own
+                .is_some_and(|own| of_host().any(|held| own.is_primary_of(held))),
         })
     }
 }
@@ -173,15 +177,17 @@ pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
         match delete(&kernel, address, one, held.iter().any(|other| one.is_primary_of(other))) {
             // The address has expired in the meantime.
             Err(e) if e.raw_os_error() == Some(libc::EADDRNOTAVAIL) => {}
-            Err(why) => return Err(NetError::Address { what: "remove", address: address.clone(), why }),
+            Err(why) => {
+                return Err(NetError::Address { what: "remove", address: address.clone(), why });
+            }
             Ok(()) => {}
         }
     }
     Ok(())
 }
 
-/// Deletes one address. The kernel keeps its secondaries only with `promote_secondaries`, so that is enabled
-/// meanwhile.
+/// Deletes one address. The kernel keeps its secondaries only with `promote_secondaries`, so that
+/// is enabled meanwhile.
 fn delete(
     kernel: &NetlinkSocket,
     address: &Address,
@@ -200,7 +206,8 @@ fn delete(
     deleted
 }
 
-/// Returns the device of an address, if woodward has added the address there and it is still assigned.
+/// Returns the device of an address, if woodward has added the address there and it is still
+/// assigned.
 pub(super) fn device_if_assigned(address: &Address) -> Option<Device> {
     let kernel = NetlinkSocket::route().ok()?;
     let device = device_by_name(&kernel, &address.device).ok()??;
@@ -222,8 +229,9 @@ fn resolve(kernel: &NetlinkSocket, address: &Address) -> Result<(Device, u32), N
             .map_or_else(|| format!("interface {}", other.index), |(_, name)| name);
         return Err(NetError::Taken { address: address.clone(), on });
     }
-    let around =
-        |h: &AssignedAddress| h.index == device.index && !h.ours && contains(h.ip, h.prefix, address.ip);
+    let around = |h: &AssignedAddress| {
+        h.index == device.index && !h.ours && contains(h.ip, h.prefix, address.ip)
+    };
     let flags = flags(address, held.iter().any(around));
     Ok((device, flags))
 }
@@ -239,7 +247,8 @@ fn build_renewal(address: &Address, index: u32, flags: u32) -> Renewal {
         Message::new(RTM_NEWADDR, CREATE | REPLACE, &ifaddrmsg(address.ip, address.prefix, index));
     add_address_attributes(&mut message, address);
     message.add(IFA_FLAGS, &flags.to_ne_bytes()).add(IFA_PROTO, &[WOODWARD_PROTO]);
-    // The fields are the preferred lifetime, the valid lifetime, and two timestamps that the kernel fills in.
+    // The fields are the preferred lifetime, the valid lifetime, and two timestamps that the kernel
+    // fills in.
     message.add(IFA_CACHEINFO, &[0; 16]);
     if address.ip.is_ipv4() {
         message.mark_lifetime(16, Unit::Seconds);
@@ -263,10 +272,11 @@ fn add_address_attributes(message: &mut Message, address: &Address) {
     }
 }
 
-/// Returns the label for woodward's addresses on a device. The kernel accepts any label that is no longer
-/// than a device name may be.
+/// Returns the label for woodward's addresses on a device. The kernel accepts any label that is no
+/// longer than a device name may be.
 fn label(device: &str) -> String {
-    let room = (0..=MAX_NAME - LABEL.len()).rev().find(|room| device.is_char_boundary(*room)).unwrap_or(0);
+    let room =
+        (0..=MAX_NAME - LABEL.len()).rev().find(|room| device.is_char_boundary(*room)).unwrap_or(0);
     format!("{}{LABEL}", &device[..room.min(device.len())])
 }
 
@@ -284,7 +294,9 @@ fn device_by_name(kernel: &NetlinkSocket, name: &str) -> io::Result<Option<Devic
     let mut request = Message::new(RTM_GETLINK, 0, &[0; 16]);
     request.text(IFLA_IFNAME, name);
     match kernel.request(request.bytes()) {
-        Ok(answers) => Ok(answers.iter().find_map(|(_, body)| parse_link(body)).map(|(device, _)| device)),
+        Ok(answers) => {
+            Ok(answers.iter().find_map(|(_, body)| parse_link(body)).map(|(device, _)| device))
+        }
         Err(e) if e.raw_os_error() == Some(libc::ENODEV) => Ok(None),
         Err(e) => Err(e),
     }
@@ -301,7 +313,8 @@ fn by_index(kernel: &NetlinkSocket, index: u32) -> Option<(Device, String)> {
 fn parse_link(body: &[u8]) -> Option<(Device, String)> {
     let word = |at: usize| Some(u32::from_ne_bytes(body.get(at..at + 4)?.try_into().ok()?));
     let kind = u16::from_ne_bytes(body.get(2..4)?.try_into().ok()?);
-    let mut device = Device { index: word(4)?, kind, flags: word(8)?, mac: Vec::new(), promotes: false };
+    let mut device =
+        Device { index: word(4)?, kind, flags: word(8)?, mac: Vec::new(), promotes: false };
     let mut name = String::new();
     for (kind, value) in attributes(body.get(16..)?) {
         match kind {
@@ -314,8 +327,8 @@ fn parse_link(body: &[u8]) -> Option<(Device, String)> {
     Some((device, name))
 }
 
-/// Reads `promote_secondaries` from a device's `IFLA_AF_SPEC`, where the IPv4 settings are an array of 32-bit
-/// values.
+/// Reads `promote_secondaries` from a device's `IFLA_AF_SPEC`, where the IPv4 settings are an array
+/// of 32-bit values.
 fn promotes(families: &[u8]) -> Option<bool> {
     let (_, inet) = attributes(families).find(|(family, _)| i32::from(*family) == libc::AF_INET)?;
     let (_, settings) = attributes(inet).find(|(kind, _)| *kind == IFLA_INET_CONF)?;
@@ -374,8 +387,8 @@ fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
 
     let [preferred, valid] = times;
     let six = i32::from(*body.first()?) == libc::AF_INET6;
-    // IPv6 addresses have no label. Only woodward combines a finite lifetime, a preferred lifetime of zero
-    // and no duplicate address detection.
+    // IPv6 addresses have no label. Only woodward combines a finite lifetime, a preferred lifetime
+    // of zero and no duplicate address detection.
     ours |= six && flags & IFA_F_NODAD != 0 && preferred == 0 && valid != INFINITE_LIFETIME;
     // An IPv6 address has `IFA_LOCAL` only if it has a peer.
     Some(AssignedAddress { index, ip: local.or(peer)?, prefix, ours, flags })
@@ -416,7 +429,10 @@ mod tests {
         assert_eq!(label("eth0"), "eth0:ww");
         for device in ["enp0s31f6-lan", "fifteen-letters", "zwölf-ä-und-ä"] {
             let label = label(device);
-            assert!(label.len() <= MAX_NAME && label.ends_with(LABEL) && label.len() > 10, "{label}");
+            assert!(
+                label.len() <= MAX_NAME && label.ends_with(LABEL) && label.len() > 10,
+                "{label}"
+            );
         }
     }
 

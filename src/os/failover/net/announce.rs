@@ -1,5 +1,5 @@
-//! Announces a moved address to the neighbours, with gratuitous ARP (RFC 5227) or an unsolicited neighbour
-//! advertisement (RFC 4861, 7.2.6).
+//! Announces a moved address to the neighbours, with gratuitous ARP (RFC 5227) or an unsolicited
+//! neighbour advertisement (RFC 4861, 7.2.6).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
@@ -9,10 +9,15 @@ use std::time::Duration;
 use super::address::{self, Device};
 use crate::plan::failover::Address;
 
-/// The delay before each announcement. Linux ignores a second change within one second (`locktime`), and
-/// switches may still be learning. Three quick announcements and a later one cover both cases.
-const PAUSES: [Duration; 4] =
-    [Duration::ZERO, Duration::from_millis(500), Duration::from_millis(500), Duration::from_secs(9)];
+/// The delay before each announcement. Linux ignores a second change within one second
+/// (`locktime`), and switches may still be learning. Three quick announcements and a later one
+/// cover both cases.
+const PAUSES: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::from_millis(500),
+    Duration::from_millis(500),
+    Duration::from_secs(9),
+];
 const ARPHRD_ETHER: u16 = 1;
 const BROADCAST: [u8; 6] = [0xff; 6];
 
@@ -21,8 +26,8 @@ pub(super) async fn announce(addresses: &[Address]) {
     for pause in PAUSES {
         tokio::time::sleep(pause).await;
         for address in addresses {
-            // Check right before each announcement. Announcing an address that has moved would divert traffic
-            // from its new owner.
+            // Check right before each announcement. Announcing an address that has moved would
+            // divert traffic from its new owner.
             if let Some(device) = address::device_if_assigned(address) {
                 let _ = announce_once(address.ip, &device);
             }
@@ -70,17 +75,22 @@ fn send_advertisement(ip: Ipv6Addr, mac: [u8; 6], index: u32) -> io::Result<()> 
     set_ipv6_option(&socket, libc::IPV6_MULTICAST_IF, &(index as i32))?;
     let from = sockaddr(SocketAddrV6::new(ip, 0, 0, 0));
     // SAFETY: the length is that of the address.
-    let bound =
-        unsafe { libc::bind(socket.as_raw_fd(), (&raw const from).cast(), size_of_val(&from) as u32) };
+    let bound = unsafe {
+        libc::bind(socket.as_raw_fd(), (&raw const from).cast(), size_of_val(&from) as u32)
+    };
     if bound != 0 {
         return Err(io::Error::last_os_error());
     }
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-    send(&socket, &advertisement_packet(ip, mac), &sockaddr(SocketAddrV6::new(all_nodes, 0, 0, index)))
+    send(
+        &socket,
+        &advertisement_packet(ip, mac),
+        &sockaddr(SocketAddrV6::new(all_nodes, 0, 0, index)),
+    )
 }
 
-/// Builds a neighbour advertisement (ICMPv6 type 136) with the override flag and the link-layer address. The
-/// kernel adds the checksum.
+/// Builds a neighbour advertisement (ICMPv6 type 136) with the override flag and the link-layer
+/// address. The kernel adds the checksum.
 fn advertisement_packet(ip: Ipv6Addr, mac: [u8; 6]) -> Vec<u8> {
     [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &ip.octets(), &[2, 1], &mac].concat()
 }

@@ -1,7 +1,8 @@
-//! The gate: an nftables filter that drops a failover group's outgoing packets after the lease deadline. It
-//! works even in the instant in which a frozen host resumes.
+//! The gate: an nftables filter that drops a failover group's outgoing packets after the lease
+//! deadline. It works even in the instant in which a frozen host resumes.
 //!
-//! It consists of two tables, which are named after this woodward instance and created in one transaction:
+//! It consists of two tables, which are named after this woodward instance and created in one
+//! transaction:
 //!
 //! ```text
 //! table inet woodward-.. {
@@ -22,26 +23,26 @@
 //!     arp saddr ip @addresses           arp saddr ip != @open counter drop } }
 //! ```
 //!
-//! The sets without a timeout list the cgroups and addresses that are behind the gate. The sets with a
-//! timeout list those for which it is open.
+//! The sets without a timeout list the cgroups and addresses that are behind the gate. The sets
+//! with a timeout list those for which it is open.
 //!
-//! Opening the gate for a group is one transaction that adds, deletes and adds each of its elements. That
-//! sets the new timeout whether or not the element exists. The kernel checks the timeout for each packet, so
-//! no process has to wake up to close the gate.
+//! Opening the gate for a group is one transaction that adds, deletes and adds each of its
+//! elements. That sets the new timeout whether or not the element exists. The kernel checks the
+//! timeout for each packet, so no process has to wake up to close the gate.
 //!
 //! The gate has these limits:
 //!
-//! * A socket belongs to the cgroup of the process that created it. A socket passed by socket activation
-//!   therefore belongs to woodward, and so do the connections accepted from it. Their packets are dropped
-//!   only if they come from one of the group's addresses.
-//! * Packets from a service's own network namespace are forwarded and do not pass this hook, so they are not
-//!   dropped.
+//! * A socket belongs to the cgroup of the process that created it. A socket passed by socket
+//!   activation therefore belongs to woodward, and so do the connections accepted from it. Their
+//!   packets are dropped only if they come from one of the group's addresses.
+//! * Packets from a service's own network namespace are forwarded and do not pass this hook, so
+//!   they are not dropped.
 //! * Loopback traffic is never dropped. Neither is traffic from other cgroups and other addresses.
 //! * Timeouts run like `CLOCK_MONOTONIC`: they stop while the machine is suspended or paused by its
 //!   hypervisor.
-//! * In a cgroup namespace, the level is counted from the namespace's root. That needs Linux 6.11, or a
-//!   stable kernel from September 2024 or later. On older kernels the cgroup rule matches nothing there, but
-//!   the address rules still work.
+//! * In a cgroup namespace, the level is counted from the namespace's root. That needs Linux 6.11,
+//!   or a stable kernel from September 2024 or later. On older kernels the cgroup rule matches
+//!   nothing there, but the address rules still work.
 
 use std::io;
 use std::net::IpAddr;
@@ -66,8 +67,8 @@ const DELSETELEM: u16 = 14;
 const APPEND: u16 = 0x800;
 const NFPROTO_INET: u8 = 1;
 const NFPROTO_ARP: u8 = 3;
-/// The key types of the sets, each as nft's type number and the key length. The type number is used only for
-/// listing.
+/// The key types of the sets, each as nft's type number and the key length. The type number is used
+/// only for listing.
 const CGROUP: (u32, u32) = (46, 8);
 const IPV4: (u32, u32) = (7, 4);
 const IPV6: (u32, u32) = (8, 16);
@@ -105,15 +106,19 @@ impl Member {
 
     /// Returns the elements that `other` does not have.
     pub fn without(&self, other: &Member) -> Member {
-        let addresses = self.addresses.iter().filter(|ip| !other.addresses.contains(ip)).copied().collect();
+        let addresses =
+            self.addresses.iter().filter(|ip| !other.addresses.contains(ip)).copied().collect();
         Member { cgroup: self.cgroup.filter(|_| self.cgroup != other.cgroup), addresses }
     }
 
-    /// Returns the member's set elements. Each has the table family, the set that lists members, the set that
-    /// lists open members, and the key.
+    /// Returns the member's set elements. Each has the table family, the set that lists members,
+    /// the set that lists open members, and the key.
     fn elements(&self) -> Vec<(u8, &'static str, &'static str, Vec<u8>)> {
         let mut all = Vec::new();
-        all.extend(self.cgroup.map(|cgroup| (NFPROTO_INET, "groups", "open", cgroup.to_ne_bytes().to_vec())));
+        all.extend(
+            self.cgroup
+                .map(|cgroup| (NFPROTO_INET, "groups", "open", cgroup.to_ne_bytes().to_vec())),
+        );
         for ip in &self.addresses {
             let key = octets(*ip);
             match ip {
@@ -134,8 +139,8 @@ impl Gate {
         Gate { table, level }
     }
 
-    /// Sets up the gate, replacing any existing one. Each member is put behind it, and the gate is opened for
-    /// the given time.
+    /// Sets up the gate, replacing any existing one. Each member is put behind it, and the gate is
+    /// opened for the given time.
     pub fn install(&self, members: &[(Member, Duration)]) -> Result<(), NetError> {
         let mut batch = begin_batch();
         for family in [NFPROTO_INET, NFPROTO_ARP] {
@@ -190,8 +195,8 @@ impl Gate {
         send(end_batch(batch).bytes(), "remove a group from")
     }
 
-    /// Returns the renewal that opens the gate for a group for the given lifetime. Its `end` message closes
-    /// the gate.
+    /// Returns the renewal that opens the gate for a group for the given lifetime. Its `end`
+    /// message closes the gate.
     pub fn renewal(&self, member: &Member) -> Renewal {
         let mut open = begin_batch();
         for (family, _, set, key) in member.elements() {
@@ -230,7 +235,11 @@ impl Gate {
         const KEY_LEN: u16 = 5;
         const ID: u16 = 10;
         const USERDATA: u16 = 13;
-        let inet = [("groups", "open", CGROUP), ("addresses", "open4", IPV4), ("addresses6", "open6", IPV6)];
+        let inet = [
+            ("groups", "open", CGROUP),
+            ("addresses", "open4", IPV4),
+            ("addresses6", "open6", IPV6),
+        ];
         let all = inet.map(|set| (NFPROTO_INET, set)).into_iter();
         let mut id = 0;
         for (family, (behind, open, (kind, length))) in
@@ -299,7 +308,15 @@ impl Gate {
         rule.text(TABLE, &self.table).text(CHAIN, "out").nest(EXPRESSIONS, expressions);
     }
 
-    fn push_element(&self, batch: &mut Message, kind: u16, family: u8, set: &str, key: &[u8], timed: bool) {
+    fn push_element(
+        &self,
+        batch: &mut Message,
+        kind: u16,
+        family: u8,
+        set: &str,
+        key: &[u8],
+        timed: bool,
+    ) {
         const TABLE: u16 = 1;
         const SET: u16 = 2;
         const ELEMENTS: u16 = 3;
@@ -365,12 +382,14 @@ fn compare(rule: &mut Message, value: &[u8]) {
     const DATA: u16 = 3;
     const EQUAL: u32 = 0;
     expression(rule, "cmp", |cmp| {
-        cmp.number(SREG, REGISTER).number(OP, EQUAL).nest(DATA, |data| _ = data.add(DATA_VALUE, value));
+        cmp.number(SREG, REGISTER)
+            .number(OP, EQUAL)
+            .nest(DATA, |data| _ = data.add(DATA_VALUE, value));
     });
 }
 
-/// Appends expressions that count and drop a packet if the value from `load` is in the set `behind` but not
-/// in `open`.
+/// Appends expressions that count and drop a packet if the value from `load` is in the set `behind`
+/// but not in `open`.
 fn drop_unless_open(rule: &mut Message, behind: &str, open: &str, load: impl Fn(&mut Message)) {
     const SET: u16 = 1;
     const SREG: u16 = 2;

@@ -1,13 +1,15 @@
 //! Builds netlink messages and exchanges them with the kernel.
 //!
-//! The kernel processes a request inside `sendto`, so its replies can be read as soon as that call returns.
+//! The kernel processes a request inside `sendto`, so its replies can be read as soon as that call
+//! returns.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, sendto, socket,
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, sendto,
+    socket,
 };
 
 use super::{Place, Renewal, Unit};
@@ -101,7 +103,8 @@ impl Message {
         &self.bytes
     }
 
-    /// Pads the buffer to a multiple of four bytes, and updates the length in the last message's header.
+    /// Pads the buffer to a multiple of four bytes, and updates the length in the last message's
+    /// header.
     fn update_length(&mut self) -> &mut Message {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
         let length = (self.bytes.len() - self.last_start) as u32;
@@ -133,8 +136,8 @@ impl NetlinkSocket {
         Ok(NetlinkSocket { fd })
     }
 
-    /// Sends a request, and returns the type and body of each reply. Fails with the first error that the
-    /// kernel returns.
+    /// Sends a request, and returns the type and body of each reply. Fails with the first error
+    /// that the kernel returns.
     pub fn request(&self, request: &[u8]) -> io::Result<Vec<(u16, Vec<u8>)>> {
         sendto(self.fd.as_raw_fd(), request, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
         let mut answers = Vec::new();

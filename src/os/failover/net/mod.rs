@@ -1,8 +1,8 @@
-//! The network presence of a failover group: its virtual addresses, and a *gate* that drops its outgoing
-//! packets once the lease has expired.
+//! The network presence of a failover group: its virtual addresses, and a *gate* that drops its
+//! outgoing packets once the lease has expired.
 //!
-//! The kernel holds both with a lifetime, so they expire even if every process on the host is frozen. The
-//! keeper renews both each time the lease is extended.
+//! The kernel holds both with a lifetime, so they expire even if every process on the host is
+//! frozen. The keeper renews both each time the lease is extended.
 //!
 //! | | Lifetime | Expiry |
 //! |---|---|---|
@@ -33,8 +33,8 @@
 //! leave      Net::clear
 //! ```
 //!
-//! All calls are short and may be made on any thread. They block only if something else holds the kernel's
-//! locks, such as a driver reset or the loading of a very large ruleset.
+//! All calls are short and may be made on any thread. They block only if something else holds the
+//! kernel's locks, such as a driver reset or the loading of a very large ruleset.
 
 pub(crate) mod address;
 mod announce;
@@ -50,8 +50,8 @@ use super::lease::{Place, Renewal, Unit};
 use crate::os::cgroups::cgroup;
 use crate::plan::failover::Address;
 
-/// Returns a renewal's message with the lifetime `left` filled in. Unlike the keeper, this rounds each
-/// lifetime up to at least one unit.
+/// Returns a renewal's message with the lifetime `left` filled in. Unlike the keeper, this rounds
+/// each lifetime up to at least one unit.
 fn with_lifetime(renewal: &Renewal, left: Duration) -> Vec<u8> {
     let mut bytes = renewal.renew.clone();
     for place in &renewal.places {
@@ -119,15 +119,16 @@ pub enum NetError {
 }
 
 impl NetError {
-    /// Returns whether the error may clear by itself, as when an interface does not exist yet or is not up
-    /// yet.
+    /// Returns whether the error may clear by itself, as when an interface does not exist yet or is
+    /// not up yet.
     pub fn may_pass(&self) -> bool {
         matches!(self, NetError::NoDevice(_) | NetError::DeviceDown(_))
     }
 
     /// Returns a hint on how to fix the error, if there is one.
     pub fn hint(&self) -> Option<&'static str> {
-        let (NetError::Address { why, .. } | NetError::Gate { why, .. } | NetError::Unknown(why)) = self
+        let (NetError::Address { why, .. } | NetError::Gate { why, .. } | NetError::Unknown(why)) =
+            self
         else {
             return match self {
                 NetError::Taken { .. } => Some(
@@ -150,8 +151,8 @@ impl NetError {
     }
 }
 
-/// This woodward instance's part of the host's network configuration. It is cheap to clone, because all state
-/// is in the kernel.
+/// This woodward instance's part of the host's network configuration. It is cheap to clone, because
+/// all state is in the kernel.
 #[derive(Clone, Debug)]
 pub struct Net {
     gate: gate::Gate,
@@ -165,16 +166,17 @@ pub struct Presence {
 }
 
 impl Net {
-    /// Creates a handle. The gate is named after the state directory `state`. `root` is woodward's root
-    /// cgroup, which has one child for each failover group.
+    /// Creates a handle. The gate is named after the state directory `state`. `root` is woodward's
+    /// root cgroup, which has one child for each failover group.
     pub fn new(state: &Path, root: &Path) -> Result<Net, NetError> {
-        let name = cgroup::instance_id(state).map_err(|why| NetError::Gate { what: "name", why })?;
+        let name =
+            cgroup::instance_id(state).map_err(|why| NetError::Gate { what: "name", why })?;
         let level = cgroup::level(root).ok_or_else(|| NetError::NoGroups(root.to_owned()))? + 1;
         Ok(Net { gate: gate::Gate::new(name, level) })
     }
 
-    /// Removes the gate, and those of `addresses` that woodward has added. Continues after errors and returns
-    /// them all.
+    /// Removes the gate, and those of `addresses` that woodward has added. Continues after errors
+    /// and returns them all.
     pub fn clear(&self, addresses: &[Address]) -> Vec<NetError> {
         let mut errors: Vec<NetError> = self.gate.remove().err().into_iter().collect();
         errors.extend(addresses.iter().filter_map(|address| address::remove(address).err()));
@@ -186,16 +188,16 @@ impl Net {
         self.gate.install(&[])
     }
 
-    /// Sets up the gate again after another program has removed it. The running `groups` are put behind it,
-    /// and it is open to them for `left`.
+    /// Sets up the gate again after another program has removed it. The running `groups` are put
+    /// behind it, and it is open to them for `left`.
     pub fn mend(&self, groups: &[&Presence], left: Duration) -> Result<(), NetError> {
         let members: Vec<_> =
             groups.iter().filter_map(|p| Some((p.gate.as_ref()?.1.clone(), left))).collect();
         self.gate.install(&members)
     }
 
-    /// Returns the presence of one group. `directory` is the group's cgroup. If `gate` is set, that cgroup
-    /// must exist now and while the group runs, because the gate identifies it by inode.
+    /// Returns the presence of one group. `directory` is the group's cgroup. If `gate` is set, that
+    /// cgroup must exist now and while the group runs, because the gate identifies it by inode.
     pub fn presence(
         &self,
         directory: &Path,
@@ -212,8 +214,8 @@ impl Presence {
     /// The presence of a group that has neither a gate nor addresses.
     pub(crate) const NONE: Presence = Presence { gate: None, addresses: Vec::new() };
 
-    /// Checks that the addresses can be added: their interfaces exist and are up, and they are not already in
-    /// use on this host.
+    /// Checks that the addresses can be added: their interfaces exist and are up, and they are not
+    /// already in use on this host.
     pub fn check(&self) -> Result<(), NetError> {
         self.addresses.iter().try_for_each(address::check)
     }
@@ -223,8 +225,8 @@ impl Presence {
         self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.admit(member))
     }
 
-    /// Puts a group that is already running behind the gate. The gate is opened first, so that no packet is
-    /// dropped.
+    /// Puts a group that is already running behind the gate. The gate is opened first, so that no
+    /// packet is dropped.
     pub(crate) fn admit_open(&self, left: Duration) -> Result<(), NetError> {
         self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.open(member, left))?;
         self.admit()
@@ -256,7 +258,8 @@ impl Presence {
         self.gate.iter().map(|(gate, member)| gate.renewal(member)).collect()
     }
 
-    /// Returns the renewals to use while the addresses are up. They cover the gate and the addresses.
+    /// Returns the renewals to use while the addresses are up. They cover the gate and the
+    /// addresses.
     pub fn shown(&self) -> Result<Vec<Renewal>, NetError> {
         let mut renewals = self.hidden();
         for address in &self.addresses {
@@ -279,12 +282,13 @@ impl Presence {
 
     /// Removes as many of the addresses as possible, and returns the first error.
     pub fn vanish(&self) -> Result<(), NetError> {
-        let errors: Vec<_> = self.addresses.iter().filter_map(|a| address::remove(a).err()).collect();
+        let errors: Vec<_> =
+            self.addresses.iter().filter_map(|a| address::remove(a).err()).collect();
         errors.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Announces the addresses to the neighbours: three times within a second, and once more after ten
-    /// seconds. An address that is no longer on this host is skipped.
+    /// Announces the addresses to the neighbours: three times within a second, and once more after
+    /// ten seconds. An address that is no longer on this host is skipped.
     ///
     /// Errors are ignored, because the neighbours eventually find the new location by themselves.
     pub async fn announce(self) {

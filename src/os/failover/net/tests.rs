@@ -1,5 +1,8 @@
 //! Tests against the real kernel. Each test runs in its own network namespace.
-#![allow(clippy::disallowed_methods, reason = "tools look at what we have done, and freeze who did it")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tools look at what we have done, and freeze who did it"
+)]
 
 use std::fs;
 use std::net::UdpSocket;
@@ -13,8 +16,8 @@ use nix::sched::{CloneFlags, unshare};
 use super::message::NetlinkSocket;
 use super::*;
 
-/// Runs `test` on a thread in a new network namespace. It has a veth pair: `v0`, with 10.9.0.1/24 and
-/// fd09::1/64, and its peer `v1`.
+/// Runs `test` on a thread in a new network namespace. It has a veth pair: `v0`, with 10.9.0.1/24
+/// and fd09::1/64, and its peer `v1`.
 fn in_network_namespace(test: impl FnOnce() + Send + 'static) {
     let run = move || {
         unshare(CloneFlags::CLONE_NEWNET).expect("root can have a network of its own");
@@ -88,14 +91,15 @@ fn ip(args: &str) -> String {
 }
 
 fn run(program: &str, args: &str) -> String {
-    let output = Command::new(program).args(args.split(' ')).output().expect("the tool is installed");
+    let output =
+        Command::new(program).args(args.split(' ')).output().expect("the tool is installed");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{program} {args}: {errors}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Makes a change and returns the output of `ip addr show dev v0`. Retries until both happen within a second,
-/// so that no lifetime has counted down.
+/// Makes a change and returns the output of `ip addr show dev v0`. Retries until both happen within
+/// a second, so that no lifetime has counted down.
 fn shown_after(change: impl Fn()) -> String {
     let begun = Instant::now();
     loop {
@@ -123,7 +127,8 @@ fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// The directories of a woodward instance: a state directory, and a root cgroup with one failover group.
+/// The directories of a woodward instance: a state directory, and a root cgroup with one failover
+/// group.
 struct Instance {
     state: tempfile::TempDir,
     root: PathBuf,
@@ -167,8 +172,8 @@ impl Drop for Instance {
     }
 }
 
-/// Removes a cgroup and its descendants. Some may be left from an earlier state directory with the same inode
-/// number.
+/// Removes a cgroup and its descendants. Some may be left from an earlier state directory with the
+/// same inode number.
 fn remove(group: &Path) {
     let below = fs::read_dir(group).into_iter().flatten().flatten().map(|entry| entry.path());
     below.filter(|path| path.is_dir()).for_each(|path| remove(&path));
@@ -178,9 +183,12 @@ fn remove(group: &Path) {
 #[test]
 fn an_address_is_added_renewed_and_removed_or_expires() {
     in_network_namespace(|| {
-        for text in
-            ["10.9.0.50/24 dev v0", "10.8.0.50/24 dev v0", "fd09::50/64 dev v0", "fd08::50/128 dev v0"]
-        {
+        for text in [
+            "10.9.0.50/24 dev v0",
+            "10.8.0.50/24 dev v0",
+            "fd09::50/64 dev v0",
+            "fd08::50/128 dev v0",
+        ] {
             let one = address(text);
             let name = format!("{}/{}", one.ip, one.prefix);
             let there = || ip("addr show dev v0").contains(&name);
@@ -224,7 +232,10 @@ fn an_address_that_cannot_be_added_reports_the_reason() {
         ip("link add v2 type veth peer name v3");
         ip("addr add 10.9.0.60/24 dev v1");
         for (text, words) in [
-            ("10.9.0.50/24 dev v9", "cannot add 10.9.0.50/24 dev v9: there is no network interface v9"),
+            (
+                "10.9.0.50/24 dev v9",
+                "cannot add 10.9.0.50/24 dev v9: there is no network interface v9",
+            ),
             ("10.9.0.50/24 dev v2", "cannot add 10.9.0.50/24 dev v2: v2 is down"),
             (
                 "10.9.0.60/24 dev v0",
@@ -241,7 +252,10 @@ fn an_address_that_cannot_be_added_reports_the_reason() {
         ] {
             let one = address(text);
             assert_eq!(address::check(&one).expect_err(text).to_string(), words);
-            assert_eq!(address::add(&one, crate::wait::timeout()).expect_err(text).to_string(), words);
+            assert_eq!(
+                address::add(&one, crate::wait::timeout()).expect_err(text).to_string(),
+                words
+            );
             address::remove(&one).expect("what is not ours is left alone");
         }
 
@@ -249,8 +263,8 @@ fn an_address_that_cannot_be_added_reports_the_reason() {
     });
 }
 
-/// A service that sends a datagram to the peer and one over loopback every half millisecond. It can be
-/// frozen.
+/// A service that sends a datagram to the peer and one over loopback every half millisecond. It can
+/// be frozen.
 struct UdpWriter<'a> {
     instance: &'a Instance,
     outside: &'a Peer,
@@ -278,11 +292,14 @@ impl UdpWriter<'_> {
         UdpWriter { instance, outside, process: instance.spawn(&["python3", "-c", &text]), inside }
     }
 
-    /// Freezes the service, waits until it is frozen, and discards the datagrams that it sent before.
+    /// Freezes the service, waits until it is frozen, and discards the datagrams that it sent
+    /// before.
     fn freeze(&self) {
         fs::write(self.instance.group.join("cgroup.freeze"), "1").expect("it can be frozen");
         let events = self.instance.group.join("cgroup.events");
-        until("a frozen group", || fs::read_to_string(&events).expect("it is there").contains("frozen 1"));
+        until("a frozen group", || {
+            fs::read_to_string(&events).expect("it is there").contains("frozen 1")
+        });
         self.discard_received();
     }
 
@@ -290,8 +307,8 @@ impl UdpWriter<'_> {
         fs::write(self.instance.group.join("cgroup.freeze"), "0").expect("it can be thawed");
     }
 
-    /// Waits until all datagrams that passed the gate before a change have arrived. This works because the
-    /// service sends to the peer first, then over loopback.
+    /// Waits until all datagrams that passed the gate before a change have arrived. This works
+    /// because the service sends to the peer first, then over loopback.
     fn settle(&self) {
         self.count_delivered(3);
     }
@@ -337,8 +354,9 @@ fn a_group_thawed_after_its_deadline_cannot_send_packets() {
         let outside = Peer::new();
         let place = Instance::new();
         let net = place.net();
-        let presence =
-            net.presence(&place.group, &[address("10.9.0.50/24 dev v0")], true).expect("there is one");
+        let presence = net
+            .presence(&place.group, &[address("10.9.0.50/24 dev v0")], true)
+            .expect("there is one");
         let writer = UdpWriter::new(&place, &outside);
         assert!(writer.count_delivered(50) > 0, "there is no gate yet");
 
@@ -365,7 +383,10 @@ fn a_group_thawed_after_its_deadline_cannot_send_packets() {
         renew(&presence.hidden(), crate::wait::timeout() * 2).expect("once more while it is open");
         assert!(writer.count_delivered(50) > 0);
 
-        NetlinkSocket::netfilter().unwrap().request(&presence.hidden()[0].end).expect("it is closed");
+        NetlinkSocket::netfilter()
+            .unwrap()
+            .request(&presence.hidden()[0].end)
+            .expect("it is closed");
         writer.settle();
         assert_eq!(writer.count_delivered(50), 0, "long before the end of its time");
 
@@ -406,7 +427,11 @@ fn the_gate_filters_only_the_group_and_its_addresses() {
 
         let to_neighbour = |from: &str| {
             let command = format!("-6 -c 1 -W 1 -q -I {from} fd09::2");
-            Command::new("ping").args(command.split(' ')).status().expect("ping is installed").success()
+            Command::new("ping")
+                .args(command.split(' '))
+                .status()
+                .expect("ping is installed")
+                .success()
         };
         until("an answer", || to_neighbour("fd09::1"));
         assert!(!to_neighbour("fd09::50"));
@@ -433,7 +458,8 @@ fn the_gate_is_restored_after_the_ruleset_is_flushed() {
         presence.admit().expect("it is put behind it");
         run("nft", "flush ruleset");
         assert!(writer.count_delivered(50) > 0, "there is no gate");
-        let refused = renew(&presence.hidden(), crate::wait::timeout()).expect_err("there is no gate");
+        let refused =
+            renew(&presence.hidden(), crate::wait::timeout()).expect_err("there is no gate");
         assert_eq!(refused.raw_os_error(), Some(libc::ENOENT));
         net.mend(&[&presence], Duration::from_millis(300)).expect("it is put up again");
         until("the end of its time", || writer.count_delivered(20) == 0);
@@ -475,7 +501,8 @@ fn no_address_is_added_if_one_of_them_fails() {
         let presence = place.net().presence(&place.group, &addresses, false).expect("there is one");
         presence.check().expect_err("v9 is missing");
         presence.appear(crate::wait::timeout()).expect_err("v9 is missing");
-        let alone = place.net().presence(&place.group, &addresses[..1], false).expect("there is one");
+        let alone =
+            place.net().presence(&place.group, &addresses[..1], false).expect("there is one");
         alone.appear(Duration::ZERO).expect_err("the lease has expired");
         assert!(!ip("addr").contains("10.9.0.50"));
         assert!(presence.hidden().is_empty());
@@ -494,14 +521,16 @@ fn neighbours_learn_the_new_location_of_an_address() {
             outside.ip(&format!("neigh replace {} {former}", one.ip));
         }
         presence.appear(crate::wait::timeout()).expect("the addresses are put up");
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.expect("a runtime").block_on(presence.clone().announce());
         let ours = ip("-br link show dev v0");
         let ours = ours.split_whitespace().nth(2).expect("it has an address of its own");
         until("neighbours that know", || outside.ip("neigh").matches(ours).count() >= 2);
         presence.vanish().expect("the addresses are taken down");
         outside.ip(&format!("neigh replace 10.9.0.50 {former}"));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.expect("a runtime").block_on(presence.announce());
         assert!(outside.ip("neigh").contains("02:00:00:00:00:07"), "what is gone is not announced");
     });

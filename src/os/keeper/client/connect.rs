@@ -25,7 +25,8 @@ use crate::plan::ChildPath;
 use crate::util::task::spawn;
 
 impl Client {
-    /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader task.
+    /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader
+    /// task.
     pub async fn connect(
         channel: OwnedFd,
         cgroups: Option<Cgroups>,
@@ -73,8 +74,10 @@ impl Client {
         let hooks = table.find_hooks();
         let mut has_spared = false;
         if let Some(cgroups) = &cgroups {
-            let term = standing.filter(|standing| standing.fired == 0).map(|standing| standing.term);
-            let has_right = |tree: &str| bound.iter().any(|(name, of)| **name == *tree && Some(*of) == term);
+            let term =
+                standing.filter(|standing| standing.fired == 0).map(|standing| standing.term);
+            let has_right =
+                |tree: &str| bound.iter().any(|(name, of)| **name == *tree && Some(*of) == term);
             let all: Vec<Found> = found.iter().chain(&hooks).cloned().collect();
             let kept;
             (kept, has_spared) = remove_stale_cgroups(cgroups, &all, has_right).await;
@@ -97,7 +100,11 @@ impl Client {
             state: Mutex::new(table),
             inbox,
             runtime: tokio::runtime::Handle::current(),
-            found_index: found.iter().enumerate().map(|(at, found)| (found.path.clone(), at)).collect(),
+            found_index: found
+                .iter()
+                .enumerate()
+                .map(|(at, found)| (found.path.clone(), at))
+                .collect(),
             found,
             found_hooks: hooks.into_iter().map(|hook| (hook.path.clone(), hook)).collect(),
             has_spared,
@@ -120,8 +127,8 @@ impl Client {
         Ok(client)
     }
 
-    /// Kills the helper processes of an earlier daemon and frees their slots, because nothing waits for them
-    /// any more. The latest hook of each service is left to be adopted or discarded.
+    /// Kills the helper processes of an earlier daemon and frees their slots, because nothing waits
+    /// for them any more. The latest hook of each service is left to be adopted or discarded.
     fn clean_up_old_helpers(&self, table: &mut Table) {
         for slot in 0..table.slots.len() as u32 {
             let Slot { role, generation, stage, .. } = table.slots[slot as usize];
@@ -146,23 +153,26 @@ impl Client {
     }
 }
 
-/// Kills and removes the cgroups of an earlier run, because the state of their services is unknown and
-/// nothing may run twice. The cgroups of found processes and of spared processes are kept.
+/// Kills and removes the cgroups of an earlier run, because the state of their services is unknown
+/// and nothing may run twice. The cgroups of found processes and of spared processes are kept.
 ///
-/// `has_lease` returns whether a tree is bound to a valid lease. Returns the cgroup of each found process,
-/// and whether there are any spared processes.
+/// `has_lease` returns whether a tree is bound to a valid lease. Returns the cgroup of each found
+/// process, and whether there are any spared processes.
 async fn remove_stale_cgroups(
     cgroups: &Cgroups,
     found: &[Found],
     has_lease: impl Fn(&str) -> bool,
 ) -> (Vec<Group>, bool) {
     let kept = cgroups.existing_groups(found.iter().map(|f| (&*f.path, f.generation)));
-    let living = found.iter().zip(&kept).filter(|(found, _)| found.ended.is_none() && found.pid > 0);
+    let living =
+        found.iter().zip(&kept).filter(|(found, _)| found.ended.is_none() && found.pid > 0);
     living.for_each(|(found, group)| group.adopt_processes(found.pid));
 
     let all = cgroups.all();
     let mut alone = cgroup::spared_groups(&all, |group| {
-        cgroups.relative_path(group.directory()).is_some_and(|place| has_lease(ChildPath::new(&place).tree()))
+        cgroups
+            .relative_path(group.directory())
+            .is_some_and(|place| has_lease(ChildPath::new(&place).tree()))
     });
     alone.retain(|group| !kept.contains(group));
 
@@ -179,8 +189,9 @@ async fn remove_stale_cgroups(
     drop((themselves, above));
 
     // What a helper command has left behind, such as a mail delivery, does not continue a run.
-    let is_of_helper =
-        |group: &Group| cgroups.relative_path(group.directory()).is_some_and(|place| place.starts_with('+'));
+    let is_of_helper = |group: &Group| {
+        cgroups.relative_path(group.directory()).is_some_and(|place| place.starts_with('+'))
+    };
     let any_alone = !alone.iter().all(is_of_helper);
     alone.into_iter().for_each(Group::retire);
     (kept, any_alone)

@@ -1,5 +1,5 @@
-//! Turns the keeper's reports about a slot into the events of its process. [`Slot::transition`] decides which
-//! events a report means, and [`Client::handle_slot_state`] delivers them.
+//! Turns the keeper's reports about a slot into the events of its process. [`Slot::transition`]
+//! decides which events a report means, and [`Client::handle_slot_state`] delivers them.
 
 use std::io;
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
 /// The state of a start whose process was killed before its first instruction.
-const KILLED_ON_ENTRY: State = State::Failed { step: Step::Cgroup as u8, errno: wire::KILLED_ON_ENTRY };
+const KILLED_ON_ENTRY: State =
+    State::Failed { step: Step::Cgroup as u8, errno: wire::KILLED_ON_ENTRY };
 
 impl Slot {
-    /// Marks the pending request as answered. Returns `false` for the exit of a previous main process, which
-    /// the keeper reports if it has not handled the `Follow` request yet.
+    /// Marks the pending request as answered. Returns `false` for the exit of a previous main
+    /// process, which the keeper reports if it has not handled the `Follow` request yet.
     fn accept_report(&mut self, state: State, pid: i32) -> bool {
         if let Some(defined) = &mut self.defined {
             (defined.in_flight, defined.retry) = (None, None);
@@ -31,8 +32,8 @@ impl Slot {
         self.pending_main_pid.is_none() || !matches!(state, State::Ended(_))
     }
 
-    /// Moves the slot to the reported state, without any I/O. Returns the events of the start and of the
-    /// exit, or `None` if the report changes nothing.
+    /// Moves the slot to the reported state, without any I/O. Returns the events of the start and
+    /// of the exit, or `None` if the report changes nothing.
     fn transition(&mut self, state: State, pid: i32) -> Option<[Option<ProcessEvent>; 2]> {
         use ProcessEvent::{Exited, Failed, Started};
         use SlotState::{Requested, Running};
@@ -43,7 +44,9 @@ impl Slot {
             (Requested, State::Ended(status), _) => [Some(Started { pid }), Some(Exited(status))],
             (Running, State::Ended(status), _) => [None, Some(Exited(status))],
             (Requested, State::Failed { step, errno }, _) => match &self.defined {
-                Some(defined) => [Some(Failed(program::start_error(&defined.details, step, errno))), None],
+                Some(defined) => {
+                    [Some(Failed(program::start_error(&defined.details, step, errno))), None]
+                }
                 // An earlier daemon requested this start.
                 None => [None, Some(Exited(ExitStatus::Unknown))],
             },
@@ -57,8 +60,8 @@ impl Slot {
     }
 }
 
-/// Kills the probes, hooks and `exec` commands of a generation. They are not part of the application, and an
-/// operator's shell would ignore the stop signal and delay the stop.
+/// Kills the probes, hooks and `exec` commands of a generation. They are not part of the
+/// application, and an operator's shell would ignore the stop signal and delay the stop.
 fn kill_helpers(table: &Table, path: &str, generation: u64) {
     for pid in running_helpers(table, path, generation) {
         woodward_keeper::kill(pid, libc::SIGKILL, true);
@@ -112,10 +115,12 @@ impl Client {
 
         if let State::Ended(_) = state {
             let mut table = self.lock();
-            if let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) {
+            if let Some(place) =
+                table.slots.get_mut(slot as usize).filter(|p| p.generation == generation)
+            {
                 if place.stage == SlotState::Requested {
-                    // If the process started and exited between two reports, only this PID links its
-                    // sd_notify messages to the service.
+                    // If the process started and exited between two reports, only this PID links
+                    // its sd_notify messages to the service.
                     place.pid = pid;
                 }
                 let path = place.path.clone();
@@ -125,7 +130,8 @@ impl Client {
         }
 
         let mut table = self.lock();
-        let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
+        let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation)
+        else {
             self.send_request(&mut table, &Order::Ack { slot, generation }, Vec::new());
             return;
         };
@@ -138,17 +144,20 @@ impl Client {
         }
 
         place.exit = exit_status(state);
-        let is_unclaimed =
-            role == Role::Main && place.sink.is_none() && self.found_generation(&path, generation).is_some();
+        let is_unclaimed = role == Role::Main
+            && place.sink.is_none()
+            && self.found_generation(&path, generation).is_some();
         if is_unclaimed && place.exit.is_some() && !table.children.contains_key(&path) {
-            // The process has exited between the snapshot and its adoption, which delivers the exit.
+            // The process has exited between the snapshot and its adoption, which delivers the
+            // exit.
             table.slots[slot as usize].stage = SlotState::Ended;
             return;
         }
 
         let place = &mut table.slots[slot as usize];
         if was_requested && self.defer_for_stage(place, slot, state, pid) {
-            if let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
+            if let Some(child) =
+                table.children.get_mut(&path).filter(|c| c.generation == generation)
                 && role == Role::Main
             {
                 child.leader = pid;
@@ -166,7 +175,8 @@ impl Client {
         }
 
         if role == Role::Main
-            && let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
+            && let Some(child) =
+                table.children.get_mut(&path).filter(|c| c.generation == generation)
         {
             child.killed = state == State::Ended(ExitStatus::Signal(libc::SIGKILL));
             if was_requested && pid > 0 {
@@ -187,12 +197,15 @@ impl Client {
         }
     }
 
-    /// Frees a slot that will not be used again: it belongs to a helper, or its service has been forgotten.
+    /// Frees a slot that will not be used again: it belongs to a helper, or its service has been
+    /// forgotten.
     fn release_if_unused(&self, slot: u32, path: &str, generation: u64) {
         let mut table = self.lock();
         let place = &table.slots[slot as usize];
         // A sink may already have started the next generation in this slot.
-        let same = place.generation == generation && *place.path == *path && place.stage == SlotState::Idle;
+        let same = place.generation == generation
+            && *place.path == *path
+            && place.stage == SlotState::Idle;
         let is_needed = match place.role {
             Role::Main => table.children.contains_key(path),
             Role::Helper(_) => table.is_latest_hook(slot),
@@ -216,15 +229,16 @@ impl Client {
         }
     }
 
-    /// Delivers the pending sd_notify messages of a service. They must come before a process's exit, because
-    /// they may give the reason for it or name a new main process.
+    /// Delivers the pending sd_notify messages of a service. They must come before a process's
+    /// exit, because they may give the reason for it or name a new main process.
     pub(super) fn flush_notify_messages(&self, path: &str) {
         if let Some(flush) = self.notify_flush.get() {
             flush(path);
         }
     }
 
-    /// Releases what was needed only for the start, now that the main process has executed its program.
+    /// Releases what was needed only for the start, now that the main process has executed its
+    /// program.
     fn finish_start(&self, slot: u32, path: &str) {
         if self.cgroups.is_none() {
             // The process may have sent sd_notify messages before its PID was known.
@@ -244,8 +258,8 @@ impl Client {
         }
     }
 
-    /// Returns true if the start is waiting for the stage's outcome. The keeper's report is then deferred
-    /// until that outcome arrives.
+    /// Returns true if the start is waiting for the stage's outcome. The keeper's report is then
+    /// deferred until that outcome arrives.
     fn defer_for_stage(&self, entry: &mut Slot, slot: u32, state: State, pid: i32) -> bool {
         if !matches!(state, State::Running | State::Ended(_)) {
             return false;
@@ -273,7 +287,8 @@ impl Client {
 
     pub(super) fn handle_stage_outcome(&self, slot: u32, generation: u64, outcome: Outcome) {
         let mut table = self.lock();
-        let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
+        let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation)
+        else {
             return;
         };
 
@@ -294,7 +309,8 @@ impl Client {
             Outcome::Executed | Outcome::Died => {}
             Outcome::Failed(why) => {
                 let error = place.defined.take().map(|d| why(&d.details));
-                place.staging = error.map_or(Staging::None, |error| Staging::Failed(Box::new(error)));
+                place.staging =
+                    error.map_or(Staging::None, |error| Staging::Failed(Box::new(error)));
             }
         }
 
@@ -304,11 +320,14 @@ impl Client {
         }
     }
 
-    /// Handles the exit of a main process. Delivers `Emptied` immediately, or once the remaining processes
-    /// are gone.
+    /// Handles the exit of a main process. Delivers `Emptied` immediately, or once the remaining
+    /// processes are gone.
     pub(super) fn handle_main_exit(&self, slot: u32, path: &Arc<str>, generation: u64) {
         let mut table = self.lock();
-        let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation) else { return };
+        let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation)
+        else {
+            return;
+        };
         if child.stop_command != StopCommand::NotRunning {
             child.stop_command = StopCommand::MainExited;
             return;
@@ -369,8 +388,10 @@ impl Client {
         let Some(mut called) = sink(&mut self.lock()) else { return };
         called(event);
         let mut table = self.lock();
-        let place =
-            table.slots.get_mut(slot as usize).filter(|p| p.generation == generation && p.sink.is_none());
+        let place = table
+            .slots
+            .get_mut(slot as usize)
+            .filter(|p| p.generation == generation && p.sink.is_none());
         if let Some(place) = place {
             place.sink = Some(called);
         }

@@ -1,8 +1,9 @@
 //! The keeper client: a slot table that mirrors the keeper's, and one task that reads the channel.
 //!
-//! Calls on [`crate::os::Os`] send their requests immediately, or queue them while the channel is full. The
-//! task delivers the keeper's reports and local events, such as a missing program or an emptied cgroup. It
-//! delivers them in order and without holding the lock, so a sink may call back into the client.
+//! Calls on [`crate::os::Os`] send their requests immediately, or queue them while the channel is
+//! full. The task delivers the keeper's reports and local events, such as a missing program or an
+//! emptied cgroup. It delivers them in order and without holding the lock, so a sink may call back
+//! into the client.
 //!
 //! ```text
 //! slot:        idle ─launch─► requested ─Running─► running ─Ended─► idle        requested ─Failed─► idle
@@ -49,8 +50,8 @@ pub(in crate::os) struct Client {
     pub cgroups: Option<Cgroups>,
     pub held_sockets: HeldSockets,
     pub limits: Limits,
-    /// The executable that runs the stage. `None` if woodward is a shared library and `woodward-keeper` was
-    /// not found.
+    /// The executable that runs the stage. `None` if woodward is a shared library and
+    /// `woodward-keeper` was not found.
     pub exe: Option<Arc<OwnedFd>>,
     pub state: Mutex<Table>,
     pub inbox: mpsc::UnboundedSender<LocalEvent>,
@@ -163,20 +164,24 @@ impl Client {
         self.lock().signal_receiver.take().unwrap_or_else(|| mpsc::unbounded_channel().1)
     }
 
-    /// Returns the path and generation that a process belongs to. A main process is recognized even after it
-    /// has exited, until its exit has been handled.
+    /// Returns the path and generation that a process belongs to. A main process is recognized even
+    /// after it has exited, until its exit has been handled.
     pub fn owner(&self, pid: i32) -> Option<(Arc<str>, u64)> {
         self.owner_by_group(pid).or_else(|| {
             let table = self.lock();
-            let place = table.slots.iter().find(|p| p.pid == pid && pid > 0 && p.stage != SlotState::Idle)?;
+            let place = table
+                .slots
+                .iter()
+                .find(|p| p.pid == pid && pid > 0 && p.stage != SlotState::Idle)?;
             Some((place.path.clone(), place.generation))
         })
     }
 
-    /// Returns whether there may be a new process whose PID has not been reported yet. This matters only
-    /// without cgroups, where nothing else identifies its service.
+    /// Returns whether there may be a new process whose PID has not been reported yet. This matters
+    /// only without cgroups, where nothing else identifies its service.
     pub fn may_have_unknown_pid(&self) -> bool {
-        self.cgroups.is_none() && self.lock().slots.iter().any(|place| place.stage == SlotState::Requested)
+        self.cgroups.is_none()
+            && self.lock().slots.iter().any(|place| place.stage == SlotState::Requested)
     }
 
     fn owner_by_group(&self, pid: i32) -> Option<(Arc<str>, u64)> {
@@ -193,8 +198,8 @@ impl Client {
         }
     }
 
-    /// Registers a log pipe with the keeper, which drains it while the daemon is down. Returns the slot to
-    /// pass to [`Client::unregister_log_pipe`].
+    /// Registers a log pipe with the keeper, which drains it while the daemon is down. Returns the
+    /// slot to pass to [`Client::unregister_log_pipe`].
     pub fn register_log_pipe(&self, fifo: OwnedFd, segment: OwnedFd) -> u32 {
         let mut table = self.lock();
         let free = table.logs.iter().position(|&used| !used);
@@ -217,7 +222,8 @@ impl Client {
         let mut table = self.lock();
         if let Some(used) = table.logs.get_mut(slot as usize) {
             *used = false;
-            // The keeper was never given the pipes beyond its table, and treats their slots as malformed.
+            // The keeper was never given the pipes beyond its table, and treats their slots as
+            // malformed.
             if (slot as usize) < wire::LOGS {
                 self.send_request(&mut table, &Order::DropLog { slot }, Vec::new());
             }
@@ -237,8 +243,8 @@ impl Client {
         }
     }
 
-    /// Closes the channel. The keeper of a host program then stops its services, unless it is configured to
-    /// keep them.
+    /// Closes the channel. The keeper of a host program then stops its services, unless it is
+    /// configured to keep them.
     pub fn close_channel(&self) {
         // SAFETY: the call takes no pointers, and the socket is open.
         unsafe { libc::shutdown(self.channel.get_ref().as_raw_fd(), libc::SHUT_RDWR) };

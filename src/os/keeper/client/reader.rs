@@ -11,8 +11,8 @@ use super::{Client, LocalEvent};
 use crate::os::keeper::socket::receive;
 use crate::os::{ProcessEvent, Role};
 
-/// Handles reports and local events until the client is dropped. If the keeper dies, it continues with local
-/// events only.
+/// Handles reports and local events until the client is dropped. If the keeper dies, it continues
+/// with local events only.
 pub(super) async fn serve(
     client: Weak<Client>,
     channel: Arc<AsyncFd<OwnedFd>>,
@@ -79,7 +79,9 @@ impl Client {
             match report {
                 Report::Entry { slot, generation, state, pid, .. } => {
                     match refused.take().filter(|r| r.0 == slot) {
-                        Some((_, wanted)) if wanted != generation => self.fail_refused_start(slot, wanted),
+                        Some((_, wanted)) if wanted != generation => {
+                            self.fail_refused_start(slot, wanted)
+                        }
                         Some(_) => self.lock().slots[slot as usize].pending_main_pid = None,
                         None => {}
                     }
@@ -94,7 +96,8 @@ impl Client {
                 }
                 Report::Ping => self.send_request(&mut self.lock(), &Order::Pong, Vec::new()),
                 Report::Logs if self.turn.is_daemons() => self.logs_handed_over.notify_one(),
-                // The keeper took the log pipes because this daemon did not answer. Ask for them back.
+                // The keeper took the log pipes because this daemon did not answer. Ask for them
+                // back.
                 Report::Logs => self.send_request(&mut self.lock(), &Order::Logs, Vec::new()),
                 Report::Lease(standing) => self.lease.handle_status(standing),
                 Report::Hello { .. }
@@ -114,7 +117,8 @@ impl Client {
             LocalEvent::Emptied(path, generation) => {
                 let slot = {
                     let mut table = self.lock();
-                    if let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
+                    if let Some(child) =
+                        table.children.get_mut(&path).filter(|c| c.generation == generation)
                     {
                         child.empty = true;
                     }

@@ -1,5 +1,6 @@
-//! Spares the other processes of a running generation for a while, as `stop.kill = "process"` does for good. A `mount`
-//! child needs that for the daemon of its file system, which has to outlast the child's main process.
+//! Spares the other processes of a running generation for a while, as `stop.kill = "process"` does
+//! for good. A `mount` child needs that for the daemon of its file system, which has to outlast the
+//! child's main process.
 
 use std::time::Duration;
 
@@ -7,10 +8,13 @@ use crate::os::Os;
 use crate::plan::KillMode;
 
 impl Os {
-    /// Sets whether the exit of the main process, [`Os::kill`] and [`Os::clear`] leave the other processes running.
+    /// Sets whether the exit of the main process, [`Os::kill`] and [`Os::clear`] leave the other
+    /// processes running.
     pub(crate) fn set_sparing(&self, path: &str, generation: u64, spares: bool) {
         let mut table = self.client.lock();
-        if let Some(child) = table.children.get_mut(path).filter(|child| child.generation == generation) {
+        if let Some(child) =
+            table.children.get_mut(path).filter(|child| child.generation == generation)
+        {
             child.kill = if spares { KillMode::Process } else { KillMode::Mixed };
         }
     }

@@ -1,9 +1,10 @@
-//! Keeps the timelines between queries, so that each query reads only the events since the previous one.
+//! Keeps the timelines between queries, so that each query reads only the events since the previous
+//! one.
 //!
-//! The state of a service at the start of a period can depend on an event of any age, so the first query
-//! reads the whole history, block by block. So does the first query after the oldest file was deleted or the
-//! clock was set, because both change the past. The result is therefore the same as that of reading
-//! everything each time.
+//! The state of a service at the start of a period can depend on an event of any age, so the first
+//! query reads the whole history, block by block. So does the first query after the oldest file was
+//! deleted or the clock was set, because both change the past. The result is therefore the same as
+//! that of reading everything each time.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -30,8 +31,8 @@ use crate::util::task::spawn_blocking;
 /// The timelines up to a position in the history.
 pub(in crate::record) struct Cache {
     builder: TimelineBuilder,
-    /// The first event. Together with the inodes, it shows whether the history still begins in the same
-    /// place.
+    /// The first event. Together with the inodes, it shows whether the history still begins in the
+    /// same place.
     first: Mark,
     /// The children whose timelines began with their stored state.
     quiet: Vec<Stored>,
@@ -45,8 +46,8 @@ impl std::fmt::Debug for Cache {
     }
 }
 
-/// Returns the timelines of a running daemon, and their end. They may lack the time before `since`. Returns
-/// `None` if the history is empty or unreadable, or lacks a change of the clock.
+/// Returns the timelines of a running daemon, and their end. They may lack the time before `since`.
+/// Returns `None` if the history is empty or unreadable, or lacks a change of the clock.
 pub(crate) async fn timelines(
     record: &Record,
     trees: Vec<String>,
@@ -56,7 +57,9 @@ pub(crate) async fn timelines(
     record.keep();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();
-    spawn_blocking(move || read_timelines(&record, &trees, Option::as_ref(&rows), since)).await.ok()?
+    spawn_blocking(move || read_timelines(&record, &trees, Option::as_ref(&rows), since))
+        .await
+        .ok()?
 }
 
 fn read_timelines(
@@ -79,20 +82,33 @@ fn read_timelines(
         return None;
     }
     let now = clock::wall();
-    let elsewhere =
-        || places.history.iter().flat_map(|own| other_histories::events(own, trees, 0)).flatten().collect();
+    let elsewhere = || {
+        places
+            .history
+            .iter()
+            .flat_map(|own| other_histories::events(own, trees, 0))
+            .flatten()
+            .collect()
+    };
 
     let first = first_mark(&files).ok()??;
     let stored = StoredStates::new(rows, first.at);
     let quiet = stored.quiet_at(first.at);
-    let (cache, is_complete) = advance(kept.take(), &files, first, quiet, &elsewhere, now).ok()??;
+    let (cache, is_complete) =
+        advance(kept.take(), &files, first, quiet, &elsewhere, now).ok()??;
 
-    // The targets need the longest window. The extra day keeps the beginning of an outage at the edge.
+    // The targets need the longest window. The extra day keeps the beginning of an outage at the
+    // edge.
     let margin = WINDOWS[2].1 + WINDOWS[0].1;
-    let from = since.map_or(0, |since| since.saturating_sub(WINDOWS[0].1).min(now.saturating_sub(margin)));
+    let from =
+        since.map_or(0, |since| since.saturating_sub(WINDOWS[0].1).min(now.saturating_sub(margin)));
     let mut builder = cache.builder.copy_from(from);
     *kept = is_complete.then_some(cache);
-    unwritten.iter().rev().filter(|fact| fact.at <= now).for_each(|fact| builder.handle_event(fact));
+    unwritten
+        .iter()
+        .rev()
+        .filter(|fact| fact.at <= now)
+        .for_each(|fact| builder.handle_event(fact));
     Some((builder.finish(&stored, now, true), now))
 }
 
@@ -105,9 +121,9 @@ fn first_mark(files: &Files) -> io::Result<Option<Mark>> {
     Ok(first)
 }
 
-/// Brings a cache up to the end of `files`. Also returns whether it has all events, which it does not if some
-/// are later than `now`. `elsewhere` returns the events from other histories. Only those from before the
-/// first event of `files` are used.
+/// Brings a cache up to the end of `files`. Also returns whether it has all events, which it does
+/// not if some are later than `now`. `elsewhere` returns the events from other histories. Only
+/// those from before the first event of `files` are used.
 fn advance(
     earlier: Option<Cache>,
     files: &Files,
@@ -132,14 +148,18 @@ fn advance(
         shifts = corrections(files, &[])?;
     }
 
-    let (mut builder, read) = earlier.map_or((None, Vec::new()), |cache| (Some(cache.builder), cache.read));
+    let (mut builder, read) =
+        earlier.map_or((None, Vec::new()), |cache| (Some(cache.builder), cache.read));
     let mut shifts = shifts.into_iter().peekable();
     let mut by = 0;
     let mut is_complete = true;
     let read = forwards(files, &read, &mut |json| {
-        let Ok(mut fact) = serde_json::from_slice::<FactLine>(json) else { return ControlFlow::Continue(()) };
+        let Ok(mut fact) = serde_json::from_slice::<FactLine>(json) else {
+            return ControlFlow::Continue(());
+        };
         let mark = Mark { seq: fact.seq, at: fact.at };
-        while let Some((_, next)) = shifts.next_if(|(from, _)| from.is_none_or(|from| from == mark)) {
+        while let Some((_, next)) = shifts.next_if(|(from, _)| from.is_none_or(|from| from == mark))
+        {
             by = next;
         }
         fact.at = fact.at.saturating_add_signed(by);
@@ -165,8 +185,8 @@ fn advance(
     Ok(builder.map(|builder| (Cache { builder, first, quiet, read }, is_complete)))
 }
 
-/// Returns the corrections that [`steady`] makes to the times after `read`. Each applies from the event that
-/// is given with it, and the first applies from the beginning.
+/// Returns the corrections that [`steady`] makes to the times after `read`. Each applies from the
+/// event that is given with it, and the first applies from the beginning.
 fn corrections(files: &Files, read: &[(u64, u64)]) -> io::Result<Vec<(Option<Mark>, i64)>> {
     // All times are replaced by this one, so that the correction is the difference from it.
     const BASE: u64 = 1 << 62;
@@ -186,8 +206,8 @@ fn corrections(files: &Files, read: &[(u64, u64)]) -> io::Result<Vec<(Option<Mar
     Ok(marks.into_iter().zip(shifts).collect())
 }
 
-/// Calls `each` with the JSON of every intact event after the position `read`, until it returns `Break`.
-/// Returns the new position.
+/// Calls `each` with the JSON of every intact event after the position `read`, until it returns
+/// `Break`. Returns the new position.
 fn forwards(
     files: &Files,
     read: &[(u64, u64)],

@@ -33,7 +33,9 @@ pub(super) fn summarize(path: &str, spans: &[Span], since: u64, until: u64) -> F
                 sums.down_ms += ms;
                 sums.interruptions += 1;
                 add_cause(&mut causes, &span.cause, ms);
-                if spans.get(at + 1).is_some_and(|next| next.condition == Condition::Up && next.from < until)
+                if spans
+                    .get(at + 1)
+                    .is_some_and(|next| next.condition == Condition::Up && next.from < until)
                 {
                     repaired += 1;
                     repair_ms += span.until - span.from;
@@ -77,10 +79,11 @@ fn rank_causes(shares: CauseTotals<'_>) -> Vec<Share> {
     ranked
 }
 
-/// Merges the timelines of children into that of their supervisor. At each moment it has the worst state
-/// among them, with the cause of the child that entered that state first.
+/// Merges the timelines of children into that of their supervisor. At each moment it has the worst
+/// state among them, with the cause of the child that entered that state first.
 ///
-/// Each timeline comes with a flag that lets its uptime prevail over the planned downtime of the others.
+/// Each timeline comes with a flag that lets its uptime prevail over the planned downtime of the
+/// others.
 pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = (&'a [Span], bool)>) -> Vec<Span> {
     // In each step, one child leaves its span and enters the next, if it has one.
     let mut steps: Vec<(u64, usize, Option<&Span>)> = Vec::new();
@@ -94,8 +97,8 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = (&'a [Span], bo
     }
     steps.stable_sort_by_key(|(at, ..)| *at);
 
-    // The current spans, from the worst state to the best and then in the order in which they were entered.
-    // `places` has the key of each child.
+    // The current spans, from the worst state to the best and then in the order in which they were
+    // entered. `places` has the key of each child.
     let mut present: BTreeMap<_, &Span> = BTreeMap::new();
     let mut merged: Vec<Span> = Vec::new();
     for (step, (at, child, after)) in steps.into_iter().enumerate() {
@@ -104,7 +107,8 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = (&'a [Span], bo
         }
         if let Some(after) = after {
             let is_serving = after.condition == Condition::Up && prevails[child];
-            let rank = if is_serving { (Condition::Planned, true) } else { (after.condition, false) };
+            let rank =
+                if is_serving { (Condition::Planned, true) } else { (after.condition, false) };
             let place = (Reverse(rank), step);
             present.insert(place, after);
             places[child] = Some(place);

@@ -3,22 +3,22 @@
 //! Each moment in the life of a child falls into one of these categories:
 //!
 //! * *Up*: it is ready, or has completed.
-//! * *Down*: a fault interrupted it. This lasts from the exit of the process, or from the stop request if a
-//!   sibling's fault caused the restart, until it is ready again. A service that runs without doing its
-//!   work is down too, and so is a job whose due run has not succeeded.
-//! * *Planned*: it is not up on purpose. This covers manual stops, restarts and holds, applies, an orderly
-//!   stop of the tree, and host downtime.
+//! * *Down*: a fault interrupted it. This lasts from the exit of the process, or from the stop
+//!   request if a sibling's fault caused the restart, until it is ready again. A service that runs
+//!   without doing its work is down too, and so is a job whose due run has not succeeded.
+//! * *Planned*: it is not up on purpose. This covers manual stops, restarts and holds, applies, an
+//!   orderly stop of the tree, and host downtime.
 //! * *Unknown*: no daemon was watching, and the state cannot be reconstructed.
 //! * Not counted: the time before its first event, and after it was removed from the tree.
 //!
-//! The ratio is up ÷ (up + down). Planned and unknown time is reported separately and never improves the
-//! ratio.
+//! The ratio is up ÷ (up + down). Planned and unknown time is reported separately and never
+//! improves the ratio.
 //!
-//! A supervisor, and thus a tree, is down while any of its services is down, and otherwise unknown while any
-//! is unknown. Its downtime is planned only while none of them runs, because the others can still fail. An
-//! interruption is one continuous period of being down, and is attributed to the cause that began it.
-//! Scheduled jobs have figures of their own, but do not count toward their supervisors, because no service is
-//! missing between two runs.
+//! A supervisor, and thus a tree, is down while any of its services is down, and otherwise unknown
+//! while any is unknown. Its downtime is planned only while none of them runs, because the others
+//! can still fail. An interruption is one continuous period of being down, and is attributed to the
+//! cause that began it. Scheduled jobs have figures of their own, but do not count toward their
+//! supervisors, because no service is missing between two runs.
 
 #[cfg(feature = "full")]
 pub(crate) mod cache;
@@ -37,8 +37,10 @@ use crate::record::events::fact::FactLine;
 use crate::record::format::{in_tree_order, is_within};
 use timeline::{Span, Timelines};
 
-/// The windows over which availability targets are evaluated, as a name and a length in milliseconds.
-const WINDOWS: [(&str, u64); 3] = [("day", 86_400_000), ("week", 7 * 86_400_000), ("month", 30 * 86_400_000)];
+/// The windows over which availability targets are evaluated, as a name and a length in
+/// milliseconds.
+const WINDOWS: [(&str, u64); 3] =
+    [("day", 86_400_000), ("week", 7 * 86_400_000), ("month", 30 * 86_400_000)];
 /// The availability targets, in thousandths of a percent.
 const GOALS: [u32; 4] = [99_000, 99_900, 99_990, 99_999];
 
@@ -47,7 +49,8 @@ const GOALS: [u32; 4] = [99_000, 99_900, 99_990, 99_999];
 pub struct Asked<'a> {
     /// The events of successive daemons, oldest first.
     pub facts: &'a [FactLine],
-    /// The child or supervisor to report on, including its descendants. An empty path selects everything.
+    /// The child or supervisor to report on, including its descendants. An empty path selects
+    /// everything.
     pub path: &'a str,
     /// The start of the period, in milliseconds since 1970 (UTC).
     pub since: Option<u64>,
@@ -95,7 +98,8 @@ pub struct Figures {
     pub mtbf_ms: Option<u64>,
     /// The causes of unplanned downtime, most frequent first.
     pub causes: Vec<Share>,
-    /// The causes of planned downtime, most frequent first. A supervisor also has those of single services.
+    /// The causes of planned downtime, most frequent first. A supervisor also has those of single
+    /// services.
     pub planned: Vec<Share>,
     /// The targets that were met over the last day, week and month.
     pub goals: Vec<Goal>,
@@ -140,8 +144,8 @@ pub struct Goal {
     pub of_ms: u64,
     /// Up ÷ (up + down) within the window.
     pub ratio: Option<f64>,
-    /// The highest of 99, 99.9, 99.99 and 99.999 percent that was met, in thousandths of a percent. It is
-    /// `None` below 99 percent.
+    /// The highest of 99, 99.9, 99.99 and 99.999 percent that was met, in thousandths of a
+    /// percent. It is `None` below 99 percent.
     pub met: Option<u32>,
 }
 
@@ -160,11 +164,18 @@ pub(crate) fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availabil
             continue;
         }
         let supervisor = !lines.spans.contains_key(path);
-        let mut row =
-            figures_with_goals(path, supervisor, &timeline_for(lines, path), since, begin, asked.now);
+        let mut row = figures_with_goals(
+            path,
+            supervisor,
+            &timeline_for(lines, path),
+            since,
+            begin,
+            asked.now,
+        );
         if supervisor {
-            let worst =
-                figures::merge_timelines(services_below(lines, path).map(|(_, spans)| (spans, false)));
+            let worst = figures::merge_timelines(
+                services_below(lines, path).map(|(_, spans)| (spans, false)),
+            );
             row.planned = figures::summarize(path, &worst, since, asked.now).planned;
         }
         rows.push(row);
@@ -197,15 +208,21 @@ fn timeline_for<'l>(lines: &'l Timelines, path: &str) -> Cow<'l, [Span]> {
     match lines.spans.get(path) {
         Some(spans) => Cow::Borrowed(spans),
         None => {
-            let below =
-                services_below(lines, path).map(|(key, spans)| (spans, !lines.finished.contains(key)));
+            let below = services_below(lines, path)
+                .map(|(key, spans)| (spans, !lines.finished.contains(key)));
             Cow::Owned(figures::merge_timelines(below))
         }
     }
 }
 
-fn services_below<'l>(lines: &'l Timelines, path: &str) -> impl Iterator<Item = (&'l String, &'l [Span])> {
-    let below = lines.spans.iter().filter(move |(key, _)| is_within(key, path) && !lines.jobs.contains(*key));
+fn services_below<'l>(
+    lines: &'l Timelines,
+    path: &str,
+) -> impl Iterator<Item = (&'l String, &'l [Span])> {
+    let below = lines
+        .spans
+        .iter()
+        .filter(move |(key, _)| is_within(key, path) && !lines.jobs.contains(*key));
     below.map(|(key, spans)| (key, spans.as_slice()))
 }
 

@@ -1,5 +1,5 @@
-//! Reduces the timeline of every path to a fixed number of time slots, so that a table can show a strip in
-//! each row. The size of the result does not depend on how often a service has crashed.
+//! Reduces the timeline of every path to a fixed number of time slots, so that a table can show a
+//! strip in each row. The size of the result does not depend on how often a service has crashed.
 
 use serde::Serialize;
 
@@ -9,7 +9,8 @@ use crate::record::format::{in_tree_order, is_within};
 
 /// The number of slots in a strip. Over a day, each is half an hour long.
 const SLOTS: usize = 48;
-/// Planned downtime is left out if it is shorter than a slot divided by this. Over a day, that is a minute.
+/// Planned downtime is left out if it is shorter than a slot divided by this. Over a day, that is a
+/// minute.
 const NEGLIGIBLE_PART: u64 = 30;
 /// The default period in milliseconds.
 const DAY: u64 = 86_400_000;
@@ -31,7 +32,12 @@ pub(crate) fn strips(timelines: &Timelines, asked: &Asked<'_>) -> Vec<Strip> {
         let spans = timeline_for(timelines, path);
         let figures = figures::summarize(path, &spans, since, asked.now);
         let slots = slots(&spans, since, asked.now);
-        Strip { path: figures.path, slots, ratio: figures.ratio, interruptions: figures.interruptions }
+        Strip {
+            path: figures.path,
+            slots,
+            ratio: figures.ratio,
+            interruptions: figures.interruptions,
+        }
     };
     let paths = in_tree_order(timelines.order.iter().map(String::as_str));
     paths.into_iter().filter(|path| is_within(path, asked.path)).map(strip).collect()
@@ -45,7 +51,8 @@ fn slots(spans: &[Span], since: u64, until: u64) -> String {
         let end = span.until.min(until);
         // Every start is planned downtime, which would hide the uptime in its slot.
         let is_negligible = span.condition == Condition::Planned
-            && span.until.saturating_sub(span.from) < (until - since) / SLOTS as u64 / NEGLIGIBLE_PART;
+            && span.until.saturating_sub(span.from)
+                < (until - since) / SLOTS as u64 / NEGLIGIBLE_PART;
         if from < end && !is_negligible {
             let covered = &mut worst[slot_at(from)..=slot_at(end - 1)];
             covered.iter_mut().for_each(|slot| *slot = span.condition.max(*slot));

@@ -22,7 +22,8 @@ fn facts(rows: &[Row<'_>]) -> Vec<FactLine> {
             *generation = last;
         }
         let generation = *generation;
-        let mut fact = FactLine::note(at * 1000, *incident, path, generation, kind, (*kind).to_owned());
+        let mut fact =
+            FactLine::note(at * 1000, *incident, path, generation, kind, (*kind).to_owned());
         if *kind == "starting" && !path.contains('/') {
             fact = fact.with("supervisor", true);
         }
@@ -188,7 +189,11 @@ fn an_exit_during_a_hold_is_planned_downtime() {
 
 #[test]
 fn a_hold_makes_the_remaining_downtime_planned() {
-    let all = figures(&two_services(&[(20, 2, "t/a", "ended", CRASH), (30, 3, "t", "held", ANA)]), 100, true);
+    let all = figures(
+        &two_services(&[(20, 2, "t/a", "ended", CRASH), (30, 3, "t", "held", ANA)]),
+        100,
+        true,
+    );
     check(&all, "t/a", [10, 10, 80, 0], 1);
     assert_eq!(row(&all, "t/a").mttr_ms, None, "it never recovered");
 }
@@ -428,7 +433,12 @@ fn a_shutdown_excuses_an_outage_only_until_the_next_start() {
 
 #[test]
 fn without_a_daemon_the_time_after_the_last_event_is_unknown() {
-    check(&figures(&two_services(&[(40, 0, "t", "note", NONE)]), 100, false), "t/a", [30, 0, 10, 60], 0);
+    check(
+        &figures(&two_services(&[(40, 0, "t", "note", NONE)]), 100, false),
+        "t/a",
+        [30, 0, 10, 60],
+        0,
+    );
 }
 
 #[test]
@@ -520,10 +530,18 @@ fn targets_are_evaluated_over_the_recorded_part_of_each_window() {
         (86_400, 2, "t/a", "ended", CRASH),
         (86_400 + 60, 2, "t/a", "ready", NONE),
     ]);
-    let all =
-        availability(&Asked { facts: &facts, path: "t/a", since: None, now: 2 * 86_400_000, live: true });
-    let goals: Vec<_> =
-        all.rows[0].goals.iter().map(|goal| (goal.window.as_str(), goal.recorded_ms, goal.met)).collect();
+    let all = availability(&Asked {
+        facts: &facts,
+        path: "t/a",
+        since: None,
+        now: 2 * 86_400_000,
+        live: true,
+    });
+    let goals: Vec<_> = all.rows[0]
+        .goals
+        .iter()
+        .map(|goal| (goal.window.as_str(), goal.recorded_ms, goal.met))
+        .collect();
     // One minute is 0.07 % of a day, and 0.035 % of two days.
     let expected = [
         ("day", 86_400_000, Some(99_900)),
@@ -543,7 +561,8 @@ fn targets_are_evaluated_over_the_recorded_part_of_each_window() {
 
 #[test]
 fn only_the_requested_period_is_counted() {
-    let rows = facts(&two_services(&[(20, 2, "t/a", "ended", CRASH), (30, 2, "t/a", "ready", NONE)]));
+    let rows =
+        facts(&two_services(&[(20, 2, "t/a", "ended", CRASH), (30, 2, "t/a", "ready", NONE)]));
     let asked = Asked { facts: &rows, path: "t/a", since: Some(25_000), now: 125_000, live: true };
     let all = availability(&asked);
     assert_eq!((all.rows.len(), all.since), (1, 25_000));
@@ -589,7 +608,8 @@ fn a_start_that_becomes_a_problem_is_an_outage_of_everything_that_waits_for_it()
     let opened = FactLine::note(60_000, 0, "t/a", 0, "problem_opened", "It hangs.".to_owned());
     facts.push(opened.with("problem", "down").with("since", 0).with("affected", vec!["t/b"]));
 
-    let all = availability(&Asked { facts: &facts, path: "", since: None, now: 100_000, live: true });
+    let all =
+        availability(&Asked { facts: &facts, path: "", since: None, now: 100_000, live: true });
     for path in ["t", "t/a", "t/b"] {
         check(&all, path, [0, 100, 0, 0], 1);
         assert_eq!(causes(&all, path), ["1 t/a It hangs"]);

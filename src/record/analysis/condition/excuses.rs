@@ -1,8 +1,9 @@
 //! The rule for excuses: a wanted child that does no work is a problem, unless an excuse names it.
 //!
-//! Every excuse has a scope and an end. None is stored here: each is derived from the records of the moment,
-//! so it cannot outlast its reason. It covers its own child. Other children share it only by having that
-//! child as their root cause. The table in `docs/concepts/states.md` lists the excuses for operators.
+//! Every excuse has a scope and an end. None is stored here: each is derived from the records of
+//! the moment, so it cannot outlast its reason. It covers its own child. Other children share it
+//! only by having that child as their root cause. The table in `docs/concepts/states.md` lists the
+//! excuses for operators.
 //!
 //! Two excuses need a history, and follow the same rule in their own machines.
 //! `runtime/probes/health/outage.rs` decides whether a failed check is due to a dependency, and
@@ -26,8 +27,8 @@ pub(super) enum Excuse {
     FirstAttempt,
     /// Its stop, or its restart for the memory mark, waits for busy work until `busy.max`.
     Wait,
-    /// Its checks began to fail when a dependency went down, or it is kept drained for a dependency. It shares
-    /// that dependency's problem or excuse.
+    /// Its checks began to fail when a dependency went down, or it is kept drained for a
+    /// dependency. It shares that dependency's problem or excuse.
     Dependency,
 }
 
@@ -41,7 +42,9 @@ impl Forest<'_> {
             _ if child.wanted == Wanted::Down => Some(Excuse::Stopped),
             State::Parked => None,
             _ if self.nearest_hold(at).is_some() => Some(Excuse::Held),
-            State::Starting if child.cause() == Some(&Cause::ExternalStopped) => Some(Excuse::Stopped),
+            State::Starting if child.cause() == Some(&Cause::ExternalStopped) => {
+                Some(Excuse::Stopped)
+            }
             State::Stopping if child.delayed.is_some() => Some(Excuse::Wait),
             State::Starting | State::Stopping if is_first_attempt => Some(Excuse::FirstAttempt),
             State::Up if has_failed_checks(child) || self.time_overdue(child).is_some() => None,
@@ -58,14 +61,15 @@ impl Forest<'_> {
         unhealthy_since.map(|since| self.now.monotonic.since(since)).max(self.time_overdue(child))
     }
 
-    /// Returns by how much a service has exceeded its bound for being busy or drained, once that is a
-    /// problem.
+    /// Returns by how much a service has exceeded its bound for being busy or drained, once that is
+    /// a problem.
     pub(super) fn time_overdue(&self, child: &ChildState) -> Option<Duration> {
         Some(self.now.monotonic.since(child.overdue_from?)).filter(|time| *time >= PROBLEM_AFTER)
     }
 }
 
-/// Returns whether the last check has failed or could not be run, and is not charged to a dependency.
+/// Returns whether the last check has failed or could not be run, and is not charged to a
+/// dependency.
 fn has_failed_checks(child: &ChildState) -> bool {
     child.health.as_ref().is_some_and(|health| health.failing() > 0 || health.not_run() > 0)
 }

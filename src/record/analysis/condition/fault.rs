@@ -1,8 +1,8 @@
-//! The rules for problems: a pure function from the children's records and the time to one fault for each
-//! root cause. `docs/concepts/states.md` lists the rules for operators.
+//! The rules for problems: a pure function from the children's records and the time to one fault
+//! for each root cause. `docs/concepts/states.md` lists the rules for operators.
 //!
-//! The specific rules recognize a known trouble at once. The general rule beneath them knows no causes, and
-//! reports every child that is wanted and does no work. `excuses` has the exceptions.
+//! The specific rules recognize a known trouble at once. The general rule beneath them knows no
+//! causes, and reports every child that is wanted and does no work. `excuses` has the exceptions.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use crate::util::sort::StableSort;
 pub(crate) const PROBLEM_AFTER: Duration = Duration::from_secs(60);
 /// How long it may be down before the problem is critical.
 pub(crate) const CRITICAL_AFTER: Duration = Duration::from_secs(300);
-/// Outages that begin within this time of each other become problems, and become critical, together. Health
-/// checks are staggered, so they do not find a common cause at once.
+/// Outages that begin within this time of each other become problems, and become critical,
+/// together. Health checks are staggered, so they do not find a common cause at once.
 const TOGETHER: Duration = Duration::from_secs(15);
 /// A missed run is news of its own unless the next one is due within this time.
 const RUN_IS_RARE: Duration = Duration::from_secs(3600);
@@ -36,7 +36,8 @@ const RUN_IS_RARE: Duration = Duration::from_secs(3600);
 pub(crate) struct RowFault {
     pub path: String,
     pub kind: ProblemKind,
-    /// Whether it is critical: the child has failed or keeps failing, or has been down for [`CRITICAL_AFTER`].
+    /// Whether it is critical: the child has failed or keeps failing, or has been down for
+    /// [`CRITICAL_AFTER`].
     pub is_failure: bool,
     /// The explanation, as a sentence.
     pub cause: String,
@@ -66,8 +67,8 @@ pub(crate) struct RowFault {
     pub lacks_space: bool,
     #[serde(skip)]
     pub certainty: Certainty,
-    /// The service for whose failure woodward has stopped these services, if that is the fault. It then belongs
-    /// to the problem of that service, if there is one.
+    /// The service for whose failure woodward has stopped these services, if that is the fault. It
+    /// then belongs to the problem of that service, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped_for: Option<String>,
 }
@@ -75,8 +76,8 @@ pub(crate) struct RowFault {
 /// Whether a fault is enough for a problem.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Certainty {
-    /// It is a single missed check, which is not enough however long the next check takes, or a stopped sibling
-    /// that is on its way up.
+    /// It is a single missed check, which is not enough however long the next check takes, or a
+    /// stopped sibling that is on its way up.
     Tentative,
     /// It is enough if it lasts.
     #[default]
@@ -99,7 +100,8 @@ impl RowFault {
 
     /// Returns the fault of a tree whose woodward has died or does not answer.
     pub(crate) fn unsupervised(tree: &str) -> RowFault {
-        let cause = "Its woodward has died or does not answer, so nothing supervises it.".to_owned();
+        let cause =
+            "Its woodward has died or does not answer, so nothing supervises it.".to_owned();
 
         RowFault {
             next_step: format!("woodward status {tree}"),
@@ -131,7 +133,9 @@ pub(super) const SPECIFIC_RULES: [Rule; 12] = [
     (ProblemKind::Parked, |it| it.child.state == State::Parked && !it.child.is_temporary),
     (ProblemKind::TreeEnded, |it| it.is_left_down() && parent(&it.child.path).is_none()),
     (ProblemKind::Ended, |it| it.is_left_down() && parent(&it.child.path).is_some()),
-    (ProblemKind::LeftDrained, |it| it.child.protection.as_ref().is_some_and(|it| it.resume_error.is_some())),
+    (ProblemKind::LeftDrained, |it| {
+        it.child.protection.as_ref().is_some_and(|it| it.resume_error.is_some())
+    }),
     (ProblemKind::BusyProbeFailed, |it| {
         it.child.protection.as_ref().is_some_and(|it| it.probe_error.is_some())
     }),
@@ -153,8 +157,10 @@ impl Suspect<'_> {
     }
 
     fn is_unwell(&self) -> bool {
-        matches!(self.child.cause(), Some(Cause::DeviceMissing { .. } | Cause::ExternalUnknown { .. }))
-            || self.child.state == State::Up && failing_checks(self.child).is_some()
+        matches!(
+            self.child.cause(),
+            Some(Cause::DeviceMissing { .. } | Cause::ExternalUnknown { .. })
+        ) || self.child.state == State::Up && failing_checks(self.child).is_some()
     }
 
     fn is_looping(&self) -> bool {
@@ -184,8 +190,8 @@ impl Forest<'_> {
         }
 
         for (at, node) in self.nodes.iter().enumerate() {
-            let dependency =
-                awaited_dependency(&node.row).filter(|_| self.excuse(at) == Some(Excuse::Dependency));
+            let dependency = awaited_dependency(&node.row)
+                .filter(|_| self.excuse(at) == Some(Excuse::Dependency));
             if let Some(&dependency) = dependency.and_then(|path| self.by_path.get(&path)) {
                 followers.entry(self.roots[dependency]).or_default().push(&node.row);
             }
@@ -209,7 +215,8 @@ impl Forest<'_> {
         for (at, down) in roots.iter().zip(with_shared_times(&times)) {
             let Some(fault) = self.fault(*at, followers_of(at), rules, down) else { continue };
 
-            // A service says more about its own outage than the supervisor that it has brought down before.
+            // A service says more about its own outage than the supervisor that it has brought down
+            // before.
             let position = *by_path.entry(fault.path.clone()).or_insert(faults.len());
             match faults.get_mut(position) {
                 Some(earlier) => *earlier = fault,
@@ -222,7 +229,8 @@ impl Forest<'_> {
         faults
     }
 
-    /// Returns the fault of a service that has failed by itself, and that a dependency now keeps down.
+    /// Returns the fault of a service that has failed by itself, and that a dependency now keeps
+    /// down.
     fn own_failure(&self, at: usize) -> Option<RowFault> {
         let row = &*self.nodes[at].row;
         // The service comes back by itself with a dependency that is only being restarted.
@@ -249,27 +257,34 @@ impl Forest<'_> {
             return None;
         }
 
-        // A miss knows itself whether it was planned. A hold also excuses a failure, but a stop does not.
-        let is_excused = row.job_failure().is_some() && self.nodes[dependency].row.state == State::Up;
+        // A miss knows itself whether it was planned. A hold also excuses a failure, but a stop
+        // does not.
+        let is_excused =
+            row.job_failure().is_some() && self.nodes[dependency].row.state == State::Up;
         let counts = is_excused || !self.root_cause(root).planned;
 
         (self.verdicts[dependency].condition != Healthy && counts).then_some(root)
     }
 
-    /// Returns whether the run of a job has just failed, and a dependency may turn out to be the cause.
+    /// Returns whether the run of a job has just failed, and a dependency may turn out to be the
+    /// cause.
     fn awaits_check(&self, at: usize) -> bool {
         let row = &self.nodes[at].row;
         row.job.as_ref().is_some_and(|job| job.awaits_check) && row.age(self.now) < PROBLEM_AFTER
     }
 
-    /// Returns whether a job has lost a run to a dependency that is back, and is about to run again.
+    /// Returns whether a job has lost a run to a dependency that is back, and is about to run
+    /// again.
     fn catches_up_soon(&self, at: usize) -> bool {
         let row = &self.nodes[at].row;
-        let Some(dependency) = row.job.as_ref().and_then(|job| job.blamed_dependency.as_ref()) else {
+        let Some(dependency) = row.job.as_ref().and_then(|job| job.blamed_dependency.as_ref())
+        else {
             return false;
         };
 
-        self.by_path.get(dependency).is_none_or(|&other| !self.verdicts[other].condition.stays_down())
+        self.by_path
+            .get(dependency)
+            .is_none_or(|&other| !self.verdicts[other].condition.stays_down())
             && self.is_due_within(row, CRITICAL_AFTER)
     }
 
@@ -278,18 +293,22 @@ impl Forest<'_> {
         due.is_some_and(|due| Duration::from_millis(due.saturating_sub(self.now.wall)) <= time)
     }
 
-    /// Returns for how long a root has been down without an excuse. `followers` are the children that it keeps
-    /// down.
+    /// Returns for how long a root has been down without an excuse. `followers` are the children
+    /// that it keeps down.
     fn time_root_down(&self, at: usize, followers: &[&ChildState]) -> Duration {
         let child = &*self.nodes[at].row;
         let condition = self.verdicts[at].condition;
 
-        // Work that is finished is a problem only for the children that are still waiting for it to run.
-        let is_finished = condition == Stopped && (has_finished(child) || child.kind == Kind::Supervisor);
+        // Work that is finished is a problem only for the children that are still waiting for it to
+        // run.
+        let is_finished =
+            condition == Stopped && (has_finished(child) || child.kind == Kind::Supervisor);
         let down = if is_finished {
             let waiting = followers
                 .iter()
-                .filter(|follower| follower.state == State::Waiting || drained_for(follower).is_some())
+                .filter(|follower| {
+                    follower.state == State::Waiting || drained_for(follower).is_some()
+                })
                 .filter(|_| child.state == State::Stopped);
             self.time_down(at).min(waiting.map(|follower| follower.age(self.now)).max())
         } else {
@@ -299,7 +318,8 @@ impl Forest<'_> {
         down.max(self.time_culprit_down(at)).unwrap_or_default()
     }
 
-    /// Returns the fault of a root. `down` is its own downtime, and `shared` that of the outages around it.
+    /// Returns the fault of a root. `down` is its own downtime, and `shared` that of the outages
+    /// around it.
     fn fault(
         &self,
         at: usize,
@@ -314,7 +334,8 @@ impl Forest<'_> {
             return None;
         }
 
-        // A hold and a wait also excuse the troubles of a running service that the specific rules know.
+        // A hold and a wait also excuse the troubles of a running service that the specific rules
+        // know.
         let is_excused = match self.excuse(at) {
             Some(Excuse::Held) => true,
             Some(Excuse::Wait) => child.protection.as_ref().is_none_or(|it| !it.has_error()),
@@ -334,11 +355,13 @@ impl Forest<'_> {
             is_overdue: self.time_overdue(child).is_some(),
         };
         let is_troubled = matches!(verdict.condition, Failed | Degraded);
-        let specific =
-            rules.iter().find(|(_, applies)| is_troubled && applies(&suspect)).map(|(kind, _)| kind.clone());
+        let specific = rules
+            .iter()
+            .find(|(_, applies)| is_troubled && applies(&suspect))
+            .map(|(kind, _)| kind.clone());
 
-        let has_failed =
-            specific.is_some() && verdict.condition == Failed || specific == Some(ProblemKind::LeftDrained);
+        let has_failed = specific.is_some() && verdict.condition == Failed
+            || specific == Some(ProblemKind::LeftDrained);
         let kind = match specific {
             Some(kind) if has_failed || shared < CRITICAL_AFTER => kind,
             _ if shared >= PROBLEM_AFTER => ProblemKind::Down,
@@ -355,14 +378,19 @@ impl Forest<'_> {
         let proof = self.by_path.get(&root.path).and_then(|&culprit| self.nodes[culprit].row.proof);
         let is_culprits_outage =
             verdict.condition != Failed && self.time_culprit_down(at) >= Some(PROBLEM_AFTER);
-        let is_affected = |other: &&&ChildState| other.kind != Kind::Supervisor && other.path != root.path;
+        let is_affected =
+            |other: &&&ChildState| other.kind != Kind::Supervisor && other.path != root.path;
         let running = followers.iter().filter(is_affected).filter(|other| other.state == State::Up);
         Some(RowFault {
             path: if is_culprits_outage { root.path.clone() } else { child.path.clone() },
             kind,
             is_failure: has_failed || suspect.keeps_failing || shared >= CRITICAL_AFTER,
             cause: verdict.reason.to_string(),
-            affected: followers.iter().filter(is_affected).map(|other| other.path.clone()).collect(),
+            affected: followers
+                .iter()
+                .filter(is_affected)
+                .map(|other| other.path.clone())
+                .collect(),
             still_running: running.map(|other| other.path.clone()).collect(),
             next_step: next_step(child, verdict.condition, &root.path),
             lasted: down.as_millis().try_into().unwrap_or(u64::MAX),
@@ -377,8 +405,8 @@ impl Forest<'_> {
         })
     }
 
-    /// Returns for how long a child has been wanted and not steadily working. Returns `None` while it has an
-    /// excuse.
+    /// Returns for how long a child has been wanted and not steadily working. Returns `None` while
+    /// it has an excuse.
     pub(super) fn time_down(&self, at: usize) -> Option<Duration> {
         let node = &self.nodes[at];
         let child = &*node.row;
@@ -398,17 +426,20 @@ impl Forest<'_> {
             State::Done => None,
             State::Up if is_supervisor || child.works(self.now) => self.time_not_working(child),
             State::Up => {
-                // The run may yet turn out to work, so its time adds to the outage only if its checks fail.
+                // The run may yet turn out to work, so its time adds to the outage only if its
+                // checks fail.
                 let is_failing = failing_checks(child).is_some();
-                let in_doubt = if is_failing { Duration::ZERO } else { age.saturating_sub(STEADY_AFTER) };
+                let in_doubt =
+                    if is_failing { Duration::ZERO } else { age.saturating_sub(STEADY_AFTER) };
                 failing.map(|time| time.saturating_sub(in_doubt)).max(self.time_not_working(child))
             }
-            // Nothing explains these states, but a change of a neighbour shows that an operation makes
-            // progress.
+            // Nothing explains these states, but a change of a neighbour shows that an operation
+            // makes progress.
             State::Starting | State::Stopping if is_supervisor => Some(age.min(node.quiet_for)),
             State::Waiting if child.keeps_failing(self.now) => failing,
             State::Waiting | State::Stopped
-                if !child.cause().is_some_and(Cause::is_failure) || child.state == State::Waiting =>
+                if !child.cause().is_some_and(Cause::is_failure)
+                    || child.state == State::Waiting =>
             {
                 Some(node.parent.map_or(age, |above| self.nodes[above].quiet_for))
             }
@@ -416,8 +447,9 @@ impl Forest<'_> {
         }
     }
 
-    /// Returns for how long the service that made a supervisor give up has been failing, if it still is. The
-    /// supervisor is up for a while after each restart, although that service is not.
+    /// Returns for how long the service that made a supervisor give up has been failing, if it
+    /// still is. The supervisor is up for a while after each restart, although that service is
+    /// not.
     fn time_culprit_down(&self, supervisor: usize) -> Option<Duration> {
         if !matches!(self.verdicts[supervisor].condition, Failed | Degraded) {
             return None;

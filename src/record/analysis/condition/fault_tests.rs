@@ -1,4 +1,5 @@
-//! The rules for problems, on a virtual clock. Every child enters its state at second 0 unless stated.
+//! The rules for problems, on a virtual clock. Every child enters its state at second 0 unless
+//! stated.
 
 use std::borrow::Cow;
 
@@ -10,7 +11,9 @@ use super::{Certainty, Condition, Conditions, ProblemKind, Report, RowFault};
 use crate::record::state::{
     Cause, ChildState, Delayed, JobState, LastRun, Moment, Proof, RootCause, StoppedFor, Wanted,
 };
-use crate::record::view::State::{self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting};
+use crate::record::view::State::{
+    self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting,
+};
 use crate::record::view::{HealthRecord, Held, Kind, Row, blank};
 use crate::record::waits::Protection;
 
@@ -87,7 +90,8 @@ fn root_of_last(tree: &[ChildState], second: u64) -> RootCause {
     *conditions.get(tree.last().unwrap()).root.clone().expect("it is not healthy")
 }
 
-/// Returns trees in which a service with the ID `db` keeps `t/app` down, each with its specific rule.
+/// Returns trees in which a service with the ID `db` keeps `t/app` down, each with its specific
+/// rule.
 fn outages() -> Vec<(Option<&'static str>, Vec<ChildState>)> {
     let device = Cause::DeviceMissing { device: "/dev/x".to_owned(), is_mount: false };
     let nested = |group, db| vec![child("t/", Up), group, db, waits("t/app", "t/g")];
@@ -99,14 +103,26 @@ fn outages() -> Vec<(Option<&'static str>, Vec<ChildState>)> {
         (Some("restart"), behind(because("t/db", Backoff, CRASH))),
         (
             Some("sick"),
-            behind(with(because("t/db", Starting, device), |db| db.waits_for = Some("device".into()))),
+            behind(with(because("t/db", Starting, device), |db| {
+                db.waits_for = Some("device".into())
+            })),
         ),
         (
             Some("tree_ended"),
-            vec![gave_up("t/", Stopped, "t/db"), because("t/db", Stopped, CRASH), child("t/app", Stopped)],
+            vec![
+                gave_up("t/", Stopped, "t/db"),
+                because("t/db", Stopped, CRASH),
+                child("t/app", Stopped),
+            ],
         ),
-        (Some("parked"), nested(gave_up("t/g/", Parked, "t/g/db"), because("t/g/db", Stopped, CRASH))),
-        (Some("restart"), nested(gave_up("t/g/", Backoff, "t/g/db"), because("t/g/db", Stopped, CRASH))),
+        (
+            Some("parked"),
+            nested(gave_up("t/g/", Parked, "t/g/db"), because("t/g/db", Stopped, CRASH)),
+        ),
+        (
+            Some("restart"),
+            nested(gave_up("t/g/", Backoff, "t/g/db"), because("t/g/db", Stopped, CRASH)),
+        ),
         (None, nested(child("t/g/", Starting), child("t/g/db", Starting))),
         (None, behind(because("t/db", Starting, Cause::ExternalDown))),
         (None, behind(with(child("t/db", Starting), |db| db.kind = Kind::Oneshot))),
@@ -145,8 +161,14 @@ fn the_general_rule_reports_each_outage_without_its_specific_rule() {
             assert_eq!(faults_by(rules, &tree, 59), []);
 
             for (second, is_critical) in [(60, false), (299, false), (300, true)] {
-                let [fault] = &faults_by(rules, &tree, second)[..] else { panic!("at {second}: {tree:#?}") };
-                assert_eq!((fault.kind.name(), fault.is_failure), ("down", is_critical), "{fault:?}");
+                let [fault] = &faults_by(rules, &tree, second)[..] else {
+                    panic!("at {second}: {tree:#?}")
+                };
+                assert_eq!(
+                    (fault.kind.name(), fault.is_failure),
+                    ("down", is_critical),
+                    "{fault:?}"
+                );
                 assert!(fault.culprit.ends_with("/db"), "{fault:?}");
             }
         }
@@ -174,15 +196,29 @@ fn planned_work_is_never_a_problem() {
         behind(with_timeout(because("t/db", Stopping, Cause::Restarted { operator: None }))),
         vec![with(child("t/", Up), hold), because("t/db", Stopped, CRASH)],
         vec![stopped("t/", Stopped), because("t/db", Stopped, CRASH)],
-        vec![child("t/", Up), stopped("t/g/", Stopped), child("t/g/db", Stopped), waits("t/app", "t/g")],
+        vec![
+            child("t/", Up),
+            stopped("t/g/", Stopped),
+            child("t/g/db", Stopped),
+            waits("t/app", "t/g"),
+        ],
         vec![child("t/", Starting), stopped("t/db", Stopped), waits("t/app", "t/db")],
         vec![child("t/", Stopping), child("t/db", Stopping), child("t/app", Stopped)],
         vec![child("t/", Stopped), child("t/standby", Stopped)],
         vec![child("t/", Up), because("t/batch", Stopped, Cause::Exited { code: 0 })],
         vec![child("t/", Up), with(child("t/job", Done), miss)],
-        vec![child("t/", Up), waits("t/app", "t/g/db"), stopped("t/g/", Stopped), child("t/g/db", Stopped)],
+        vec![
+            child("t/", Up),
+            waits("t/app", "t/g/db"),
+            stopped("t/g/", Stopped),
+            child("t/g/db", Stopped),
+        ],
         // A start has taken a day so far, and has just made progress.
-        vec![child("t/", Starting), entered(DAY - 59, child("t/a", Starting)), child("t/b", Waiting)],
+        vec![
+            child("t/", Starting),
+            entered(DAY - 59, child("t/a", Starting)),
+            child("t/b", Waiting),
+        ],
         vec![child("t/", Starting), entered(DAY, child("t/a", Up)), child("t/b", Waiting)],
     ] {
         assert_eq!(faults(&tree, DAY), [], "{tree:#?}");
@@ -192,7 +228,10 @@ fn planned_work_is_never_a_problem() {
 
 #[test]
 fn a_service_that_never_stays_up_is_critical_in_every_phase_of_its_loop() {
-    let group = |state| ChildState { failing_since: Some(Time(299_000)), ..gave_up("t/g/", state, "t/g/db") };
+    let group = |state| ChildState {
+        failing_since: Some(Time(299_000)),
+        ..gave_up("t/g/", state, "t/g/db")
+    };
     let db = |state| entered(299, because("t/g/db", state, CRASH));
 
     for (group, db) in [
@@ -204,7 +243,10 @@ fn a_service_that_never_stays_up_is_critical_in_every_phase_of_its_loop() {
     ] {
         let tree = [child("t/", Up), entered(299, group), db];
         let [fault] = &faults(&tree, 300)[..] else { panic!("{tree:#?}") };
-        assert_eq!((fault.path.as_str(), fault.kind.name(), fault.is_failure), ("t/g/db", "down", true));
+        assert_eq!(
+            (fault.path.as_str(), fault.kind.name(), fault.is_failure),
+            ("t/g/db", "down", true)
+        );
     }
 
     assert_eq!(faults(&[child("t/", Up), child("t/g/", Up), db(Up)], 309), []);
@@ -237,7 +279,9 @@ fn a_service_that_runs_without_working_is_down_unless_it_is_held() {
         ),
     ] {
         for (second, kind, is_critical) in [(60, kind, false), (300, "down", true)] {
-            let [fault] = &faults(&[child("t/", Up), db.clone()], second)[..] else { panic!("{db:#?}") };
+            let [fault] = &faults(&[child("t/", Up), db.clone()], second)[..] else {
+                panic!("{db:#?}")
+            };
             assert_eq!((fault.kind.name(), fault.is_failure), (kind, is_critical));
         }
 
@@ -248,17 +292,23 @@ fn a_service_that_runs_without_working_is_down_unless_it_is_held() {
 
 #[test]
 fn a_memory_mark_is_excused_only_while_its_restart_waits() {
-    let mut camera = checked("t/camera", |record| record.set_above_memory_mark(Some("3G".to_owned())));
-    let [fault] = &faults(&[child("t/", Up), camera.clone()], DAY)[..] else { panic!("{camera:#?}") };
+    let mut camera =
+        checked("t/camera", |record| record.set_above_memory_mark(Some("3G".to_owned())));
+    let [fault] = &faults(&[child("t/", Up), camera.clone()], DAY)[..] else {
+        panic!("{camera:#?}")
+    };
     assert!(!fault.is_failure, "it still works");
 
-    camera.delayed = Some(Box::new(Delayed { operation: "restart".to_owned(), until: "03:00".to_owned() }));
+    camera.delayed =
+        Some(Box::new(Delayed { operation: "restart".to_owned(), until: "03:00".to_owned() }));
     assert_eq!(faults(&[child("t/", Up), camera], DAY), []);
 }
 
 #[test]
 fn checks_that_fail_because_of_a_dependency_are_part_of_its_problem() {
-    let app = checked("t/app", |record| record.change(|health| health.waits_for = Some("t/db".to_owned())));
+    let app = checked("t/app", |record| {
+        record.change(|health| health.waits_for = Some("t/db".to_owned()))
+    });
     let faults = |db| faults(&[child("t/", Up), db, app.clone()], DAY);
 
     let [fault] = &faults(because("t/db", Parked, CRASH))[..] else { panic!("there is one fault") };
@@ -294,7 +344,8 @@ fn a_hang_is_not_called_a_crash_and_a_service_that_is_tried_again_needs_no_start
     app.earlier_cause = Some(Box::new(Cause::Unhealthy { detail: Some("no answer".to_owned()) }));
     let fault = |app| faults(&[child("t/", Up), stopped("t/db", Stopped), app], 1).remove(0);
 
-    let cause = "It has failed its health check, and cannot start because t/db is stopped: no answer.";
+    let cause =
+        "It has failed its health check, and cannot start because t/db is stopped: no answer.";
     assert_eq!(fault(app.clone()).cause, cause);
     assert_eq!(fault(with_timeout(app)).next_step, "woodward why t/app");
 }
@@ -315,11 +366,16 @@ fn a_stopped_sibling_that_an_operators_stop_keeps_down_is_a_problem_after_a_minu
         stopped_for("t/a", child("t/g/c", Stopped)),
     ];
 
-    for (second, certainty, is_critical) in
-        [(59, Certainty::Present, false), (60, Certainty::Lasting, false), (300, Certainty::Lasting, true)]
-    {
+    for (second, certainty, is_critical) in [
+        (59, Certainty::Present, false),
+        (60, Certainty::Lasting, false),
+        (300, Certainty::Lasting, true),
+    ] {
         let [fault] = &faults(&tree, second)[..] else { panic!("there is one fault at {second}") };
-        assert_eq!((&*fault.path, fault.certainty, fault.is_failure), ("t/b", certainty, is_critical));
+        assert_eq!(
+            (&*fault.path, fault.certainty, fault.is_failure),
+            ("t/b", certainty, is_critical)
+        );
         assert_eq!(fault.affected, ["t/g/c"]);
     }
 }
@@ -345,11 +401,14 @@ fn a_stopped_sibling_shares_the_excuse_of_the_failed_service_or_has_its_own() {
 fn a_service_that_is_kept_drained_is_part_of_the_problem_of_its_dependency() {
     let mut camera = child("t/camera", Up);
     let drained_for = Some("t/mount".to_owned());
-    camera.protection = Some(Box::new(Protection { drained: true, drained_for, ..Protection::default() }));
+    camera.protection =
+        Some(Box::new(Protection { drained: true, drained_for, ..Protection::default() }));
     let faults = |mount| faults(&[child("t/", Up), mount, camera.clone()], DAY);
 
     for cause in [(Parked, CRASH), (Stopped, Cause::Exited { code: 0 })] {
-        let [fault] = &faults(because("t/mount", cause.0, cause.1))[..] else { panic!("there is one fault") };
+        let [fault] = &faults(because("t/mount", cause.0, cause.1))[..] else {
+            panic!("there is one fault")
+        };
         assert_eq!(fault.affected, ["t/camera"]);
         assert_eq!(fault.still_running, ["t/camera"]);
     }
@@ -366,8 +425,9 @@ fn a_busy_neighbour_does_not_hide_a_service_that_waits_for_no_reason() {
 #[test]
 fn a_tree_is_degraded_once_a_hung_start_is_a_problem() {
     let tree = behind(because("t/db", Starting, Cause::ExternalDown));
-    let condition =
-        |second| Conditions::compute(tree.iter().map(Cow::Borrowed), at(second)).get(&tree[0]).condition;
+    let condition = |second| {
+        Conditions::compute(tree.iter().map(Cow::Borrowed), at(second)).get(&tree[0]).condition
+    };
 
     assert_eq!([condition(59), condition(60)], [Condition::Starting, Condition::Degraded]);
     assert!(!root_of_last(&tree, 60).planned);
@@ -378,7 +438,10 @@ fn a_tree_without_its_woodward_is_one_critical_problem() {
     let report = Report::of(behind(because("t/db", Parked, CRASH)), 0).into_unknown();
 
     let [fault] = &report.faults(0)[..] else { panic!("{report:?}") };
-    assert_eq!((fault.path.as_str(), fault.kind.name(), fault.is_failure), ("t", "unsupervised", true));
+    assert_eq!(
+        (fault.path.as_str(), fault.kind.name(), fault.is_failure),
+        ("t", "unsupervised", true)
+    );
 }
 
 #[test]
@@ -397,10 +460,14 @@ fn devices_that_are_lost_within_seconds_become_problems_together() {
 
 #[test]
 fn a_crash_loop_is_critical_until_a_run_has_shown_that_it_works() {
-    let proof = Proof { uptime: std::time::Duration::from_secs(40), is_looping: true, ..Proof::default() };
+    let proof =
+        Proof { uptime: std::time::Duration::from_secs(40), is_looping: true, ..Proof::default() };
     let db = ChildState { proof: Some(proof), ..entered(20, because("t/db", Up, CRASH)) };
     let found = |db: &ChildState, second| -> Vec<bool> {
-        faults(&[child("t/", Up), db.clone()], second).iter().map(|fault| fault.is_failure).collect()
+        faults(&[child("t/", Up), db.clone()], second)
+            .iter()
+            .map(|fault| fault.is_failure)
+            .collect()
     };
     assert_eq!([found(&db, 21), found(&db, 59), found(&db, 60)], [vec![true], vec![true], vec![]]);
 
@@ -435,10 +502,15 @@ fn a_stop_does_not_excuse_an_exit_that_it_does_not_explain() {
     let faults = |db| faults(&[child("t/", Up), db, app.clone()], 1);
 
     let [fault] = &faults(stopped("t/db", Stopped))[..] else { panic!("there is one fault") };
-    assert_eq!((&*fault.path, fault.is_failure, &*fault.next_step), ("t/app", true, "woodward start t/db"));
+    assert_eq!(
+        (&*fault.path, fault.is_failure, &*fault.next_step),
+        ("t/app", true, "woodward start t/db")
+    );
 
     for state in [Parked, Backoff] {
-        let [db, app] = &faults(because("t/db", state, CRASH))[..] else { panic!("there are two faults") };
+        let [db, app] = &faults(because("t/db", state, CRASH))[..] else {
+            panic!("there are two faults")
+        };
         assert_eq!((db.affected.len(), &*app.path, app.is_failure), (0, "t/app", true));
     }
     assert_eq!(faults(child("t/db", Starting)), []);
@@ -455,7 +527,9 @@ fn a_run_that_is_missed_for_a_dependency_is_part_of_its_problem() {
         faults(&[child("t/", Up), db, job], 1)
     };
 
-    let [fault] = &faults(because("t/db", Parked, CRASH), 600)[..] else { panic!("there is one fault") };
+    let [fault] = &faults(because("t/db", Parked, CRASH), 600)[..] else {
+        panic!("there is one fault")
+    };
     assert_eq!(fault.affected, ["t/job"]);
     assert_eq!(faults(because("t/db", Parked, CRASH), DAY)[1].kind.name(), "job_missed");
     assert_eq!(faults(child("t/db", Up), 60), []);

@@ -1,7 +1,7 @@
 //! The fields of a status row in one structure, from which default values can be left out.
 //!
-//! `#[serde(flatten)]` would avoid repeating the fields, but it buffers every row, which makes reading
-//! several times slower.
+//! `#[serde(flatten)]` would avoid repeating the fields, but it buffers every row, which makes
+//! reading several times slower.
 
 use serde::{Deserialize, Serialize};
 
@@ -65,7 +65,8 @@ pub(super) struct FlatRow {
     revision: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revision_digest: Option<String>,
-    /// Releases before 0.4 have no typed fields. Later ones leave this out only if the row has no text.
+    /// Releases before 0.4 have no typed fields. Later ones leave this out only if the row has no
+    /// text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     wanted: Option<Wanted>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,7 +100,8 @@ impl FlatRow {
             && child.cause.is_none()
             && child.wanted == Wanted::usual(row.kind, row.state);
 
-        let condition_reason = (verdict != plain_verdict(row.state)).then(|| verdict.reason.to_string());
+        let condition_reason =
+            (verdict != plain_verdict(row.state)).then(|| verdict.reason.to_string());
         FlatRow {
             condition: Some(verdict.condition),
             condition_reason,
@@ -141,7 +143,8 @@ impl FlatRow {
         }
     }
 
-    /// Returns the row, its verdict if the daemon has reported one, and the fields that come from its plan.
+    /// Returns the row, its verdict if the daemon has reported one, and the fields that come from
+    /// its plan.
     pub(super) fn into_parts(self) -> (ChildState, Option<RowCondition>, ExternalStatus) {
         let verdict = self.condition.map(|condition| match self.condition_reason {
             None if condition == Condition::Healthy => plain_verdict(self.state).clone(),

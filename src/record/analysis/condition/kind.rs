@@ -1,4 +1,5 @@
-//! The kinds of problems. Their names appear in the API, in the metrics, in alerts and in `alerts.json`.
+//! The kinds of problems. Their names appear in the API, in the metrics, in alerts and in
+//! `alerts.json`.
 
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +70,8 @@ problem_kinds! {
     NotKept "not_kept",
     /// An alert channel keeps failing. It has no events of its own.
     ChannelFailing "channel_failing",
-    /// The next start would run a release that was refused or rolled back. It has no events of its own.
+    /// The next start would run a release that was refused or rolled back. It has no events of its
+    /// own.
     FailedRelease "failed_release",
 
     // The problems of the cluster.
@@ -84,7 +86,8 @@ problem_kinds! {
     NodeOutdated "node_outdated",
     FailsafeUnavailable "failsafe_unavailable",
     NodeDead "node_dead",
-    /// A group would not survive the loss of its host, or etcd is about to fail. It has no events of its own.
+    /// A group would not survive the loss of its host, or etcd is about to fail. It has no events
+    /// of its own.
     FailoverUnavailable "failover_unavailable",
     OrderLost "order_lost",
 }
@@ -95,15 +98,16 @@ impl ProblemKind {
         kinds::find(self.name())
     }
 
-    /// Returns whether woodward has stopped restarting something. Programs act on these kinds, for example by
-    /// power-cycling a device, so they get them even if they know of the incident.
+    /// Returns whether woodward has stopped restarting something. Programs act on these kinds, for
+    /// example by power-cycling a device, so they get them even if they know of the incident.
     pub(crate) fn is_give_up(&self) -> bool {
         use ProblemKind::{Ended, GroupBroken, Parked, TreeEnded};
 
         matches!(self, Parked | Ended | TreeEnded | GroupBroken)
     }
 
-    /// Returns whether something cannot be written. A full disk causes several such problems at once.
+    /// Returns whether something cannot be written. A full disk causes several such problems at
+    /// once.
     pub(crate) fn is_about_storage(&self) -> bool {
         use ProblemKind::{HistoryLost, JournalLost, NotKept, OutputLost};
 
@@ -140,9 +144,10 @@ mod tests {
 
     #[test]
     fn a_kind_of_another_release_keeps_its_name() {
-        for (json, kind) in
-            [("\"restart\"", ProblemKind::CrashLoop), ("\"later\"", ProblemKind::Other("later".to_owned()))]
-        {
+        for (json, kind) in [
+            ("\"restart\"", ProblemKind::CrashLoop),
+            ("\"later\"", ProblemKind::Other("later".to_owned())),
+        ] {
             assert_eq!(serde_json::from_str::<ProblemKind>(json).unwrap(), kind);
             assert_eq!(serde_json::to_string(&kind).unwrap(), json);
         }

@@ -1,10 +1,10 @@
-//! Computes the condition of every service and supervisor: the one verdict that all commands, pages and
-//! metrics display.
+//! Computes the condition of every service and supervisor: the one verdict that all commands, pages
+//! and metrics display.
 //!
-//! [`Conditions::compute`] is a pure function of the rows of whole trees and the time. The daemon applies it
-//! when it answers a request, because health results change without a new view being published. A client
-//! applies it to the rows of a daemon that is too old to report conditions, and to rows that were rebuilt
-//! from the history.
+//! [`Conditions::compute`] is a pure function of the rows of whole trees and the time. The daemon
+//! applies it when it answers a request, because health results change without a new view being
+//! published. A client applies it to the rows of a daemon that is too old to report conditions, and
+//! to rows that were rebuilt from the history.
 
 // The small build only serves conditions. It has no command that displays them.
 #![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
@@ -47,7 +47,8 @@ pub(crate) enum Condition {
     Healthy,
     /// The child is coming up without the help of an operator.
     Starting,
-    /// The child fails health checks, cannot be checked or restarts often, or one of its descendants is down.
+    /// The child fails health checks, cannot be checked or restarts often, or one of its
+    /// descendants is down.
     Degraded,
     /// The child is down because of a failure, and its supervisor does not restart it.
     Failed,
@@ -76,7 +77,8 @@ impl Condition {
         }
     }
 
-    /// Returns a rank for choosing the row that an operator should look at first. Higher is more urgent.
+    /// Returns a rank for choosing the row that an operator should look at first. Higher is more
+    /// urgent.
     pub(crate) fn urgency(self) -> u8 {
         match self {
             Condition::Healthy => 0,
@@ -97,8 +99,9 @@ pub(crate) struct Count {
 }
 
 impl Count {
-    /// Returns what one row adds to a count. Supervisors and services that wait for a manual start add
-    /// nothing. A job whose last run has failed is not up, although it waits for the next one.
+    /// Returns what one row adds to a count. Supervisors and services that wait for a manual start
+    /// add nothing. A job whose last run has failed is not up, although it waits for the next
+    /// one.
     pub(crate) fn for_row(row: &ChildState) -> Count {
         let count = Count::for_state(row.kind, row.state, row.manual);
         if row.job_failure().is_some() { Count { up: 0, ..count } } else { count }
@@ -107,7 +110,10 @@ impl Count {
     /// Like [`Count::for_row`], for a child that is not a job.
     pub(crate) fn for_state(kind: Kind, state: State, manual: bool) -> Count {
         let counts = kind != Kind::Supervisor && !manual;
-        Count { up: usize::from(counts && matches!(state, State::Up | State::Done)), total: counts.into() }
+        Count {
+            up: usize::from(counts && matches!(state, State::Up | State::Done)),
+            total: counts.into(),
+        }
     }
 
     /// Counts the services among `rows`.
@@ -188,8 +194,8 @@ fn plain_verdict(state: State) -> &'static RowCondition {
     if state == State::Done { &COMPLETED } else { &RUNNING }
 }
 
-/// The verdicts for a set of rows. Healthy services take no memory here, since there may be ten thousand of
-/// them.
+/// The verdicts for a set of rows. Healthy services take no memory here, since there may be ten
+/// thousand of them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Conditions(HashMap<String, RowCondition>);
 
@@ -213,8 +219,8 @@ impl Conditions {
         (Conditions(forest.into_verdicts()), faults)
     }
 
-    /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does not
-    /// exist.
+    /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does
+    /// not exist.
     pub(crate) fn at(&self, path: &str) -> Option<&RowCondition> {
         self.0.get(path)
     }
@@ -225,8 +231,8 @@ impl Conditions {
     }
 }
 
-/// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped or
-/// finished its work.
+/// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped
+/// or finished its work.
 pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
     let has_failed = end.meaning() == Meaning::TreeEnd { is_failure: true };
     has_failed.then(|| end.give_up_text().unwrap_or_else(|| end.outcome()))

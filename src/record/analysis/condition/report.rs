@@ -7,7 +7,9 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::flat_row::FlatRow;
-use super::{Condition, Conditions, PROBLEM_AFTER, ProblemKind, RowCondition, RowFault, plain_verdict};
+use super::{
+    Condition, Conditions, PROBLEM_AFTER, ProblemKind, RowCondition, RowFault, plain_verdict,
+};
 use crate::os::clock;
 use crate::record::analysis::problems::{OpenProblem, ProblemList};
 use crate::record::format::is_within;
@@ -75,8 +77,8 @@ impl Serialize for Status<'_> {
     }
 }
 
-/// The additional fields in the row of a root, of a service with a runbook, or of an external child. The
-/// `kind` of an external child is `service`, which earlier clients can read.
+/// The additional fields in the row of a root, of a service with a runbook, or of an external
+/// child. The `kind` of an external child is `service`, which earlier clients can read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ExternalStatus {
@@ -113,8 +115,8 @@ pub(crate) enum Encoding {
 
 /// Returns the response of `/v1/status` for the subtree `top`.
 ///
-/// `rows` is called twice and must yield the same rows both times. That way a large view is never in memory
-/// as a whole.
+/// `rows` is called twice and must yield the same rows both times. That way a large view is never
+/// in memory as a whole.
 pub(crate) fn json_array<'a, I>(
     rows: impl Fn() -> I,
     top: &str,
@@ -145,7 +147,8 @@ where
                 serde_json::to_writer(&mut text, &Status { row: &row, verdict }.to_json(external))
             }
             Encoding::Compact => {
-                let row = FlatRow::new(row.into_owned(), verdict, external.cloned().unwrap_or_default());
+                let row =
+                    FlatRow::new(row.into_owned(), verdict, external.cloned().unwrap_or_default());
                 serde_json::to_writer(&mut text, &row)
             }
         };
@@ -201,7 +204,9 @@ impl<'de> Visitor<'de> for RowReader {
 
 impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.iter().map(|status| status.to_json(self.externals.get(&status.row.path))))
+        serializer.collect_seq(
+            self.iter().map(|status| status.to_json(self.externals.get(&status.row.path))),
+        )
     }
 }
 
@@ -224,14 +229,17 @@ impl Report {
     /// Computes the root causes for a daemon that reports only conditions.
     fn add_missing_roots(&mut self) {
         let lacks_root = |verdict: &RowCondition| {
-            verdict.root.is_none() && !matches!(verdict.condition, Condition::Healthy | Condition::Unknown)
+            verdict.root.is_none()
+                && !matches!(verdict.condition, Condition::Healthy | Condition::Unknown)
         };
         if !self.conditions.0.values().any(lacks_root) {
             return;
         }
 
         let mut computed = Conditions::compute(self.rows.iter().map(Cow::Borrowed), Moment::now());
-        for (path, verdict) in self.conditions.0.iter_mut().filter(|(_, verdict)| lacks_root(verdict)) {
+        for (path, verdict) in
+            self.conditions.0.iter_mut().filter(|(_, verdict)| lacks_root(verdict))
+        {
             verdict.root = computed.0.remove(path).and_then(|computed| computed.root);
         }
     }
@@ -240,24 +248,33 @@ impl Report {
     pub(crate) fn faults(&self, now: u64) -> Vec<RowFault> {
         let is_unknown = |status: &Status<'_>| status.verdict.condition == Condition::Unknown;
 
-        let known = self.iter().filter(|status| !is_unknown(status)).map(|status| Cow::Borrowed(status.row));
+        let known = self
+            .iter()
+            .filter(|status| !is_unknown(status))
+            .map(|status| Cow::Borrowed(status.row));
         let (_, mut faults) = Conditions::with_faults(known, Moment::at_wall(now));
-        faults.extend(self.roots().filter(is_unknown).map(|root| RowFault::unsupervised(&root.row.path)));
+        faults.extend(
+            self.roots().filter(is_unknown).map(|root| RowFault::unsupervised(&root.row.path)),
+        );
 
         faults
     }
 
     /// Returns the problems of trees for which no daemon keeps a list.
     pub(crate) fn problems(&self, now: u64) -> Vec<OpenProblem> {
-        let since: HashMap<&str, &str> = self.rows.iter().map(|row| (&*row.path, &*row.since)).collect();
+        let since: HashMap<&str, &str> =
+            self.rows.iter().map(|row| (&*row.path, &*row.since)).collect();
         let problem = |fault: &RowFault| {
-            let began = since.get(&*fault.path).and_then(|since| crate::record::format::from_rfc3339(since));
+            let began = since
+                .get(&*fault.path)
+                .and_then(|since| crate::record::format::from_rfc3339(since));
             OpenProblem::of(fault, began.unwrap_or(now))
         };
 
         // Without the events, a single restart cannot be told from a crash loop.
         let counts = |fault: &&RowFault| {
-            fault.kind != ProblemKind::CrashLoop || u128::from(fault.lasted) >= PROBLEM_AFTER.as_millis()
+            fault.kind != ProblemKind::CrashLoop
+                || u128::from(fault.lasted) >= PROBLEM_AFTER.as_millis()
         };
 
         self.faults(now).iter().filter(counts).map(problem).collect()
@@ -269,7 +286,8 @@ impl Report {
 
     /// Returns the operations that wait for busy services, oldest first.
     pub(crate) fn waits(&self) -> Vec<&OpenWait> {
-        let mut waits: Vec<&OpenWait> = self.externals.values().flat_map(|fields| &fields.waits).collect();
+        let mut waits: Vec<&OpenWait> =
+            self.externals.values().flat_map(|fields| &fields.waits).collect();
         waits.stable_sort_by(|one, other| (&one.since, &one.id).cmp(&(&other.since, &other.id)));
         waits
     }
@@ -298,24 +316,27 @@ impl Report {
         self.rows.push(row);
     }
 
-    /// Adds each problem to the top row that it concerns. The first row also gets those of the host, and of
-    /// failover groups without rows.
+    /// Adds each problem to the top row that it concerns. The first row also gets those of the
+    /// host, and of failover groups without rows.
     pub(crate) fn with_problems(mut self, list: ProblemList) -> Report {
         let tops: Vec<String> = self.roots().map(|root| root.row.path.clone()).collect();
 
         for problem in list.problems {
-            if let Some(top) = tops.iter().find(|top| is_within(&problem.path, top)).or(tops.first()) {
+            if let Some(top) =
+                tops.iter().find(|top| is_within(&problem.path, top)).or(tops.first())
+            {
                 self.externals.entry(top.clone()).or_default().problems.push(problem);
             }
         }
         self
     }
 
-    /// Appends the rows that this report lacks. The daemon of a subtree also has rows for the supervisors above
-    /// it, but knows nothing about their other children.
+    /// Appends the rows that this report lacks. The daemon of a subtree also has rows for the
+    /// supervisors above it, but knows nothing about their other children.
     #[cfg(feature = "full")]
     pub(crate) fn extend_with_new(&mut self, mut other: Report) {
-        let known: std::collections::HashSet<&str> = self.rows.iter().map(|row| row.path.as_str()).collect();
+        let known: std::collections::HashSet<&str> =
+            self.rows.iter().map(|row| row.path.as_str()).collect();
         other.rows.retain(|row| !known.contains(row.path.as_str()));
         other.conditions.0.retain(|path, _| !known.contains(path.as_str()));
         other.externals.retain(|path, _| !known.contains(path.as_str()));
@@ -333,9 +354,11 @@ impl Report {
     /// Returns the part at and below `top`.
     pub(crate) fn subtree(&self, top: &str) -> Report {
         let mut part = Report::default();
-        for Status { row, verdict } in self.iter().filter(|status| is_within(&status.row.path, top)) {
-            part.externals
-                .extend(self.externals.get(&row.path).map(|external| (row.path.clone(), external.clone())));
+        for Status { row, verdict } in self.iter().filter(|status| is_within(&status.row.path, top))
+        {
+            part.externals.extend(
+                self.externals.get(&row.path).map(|external| (row.path.clone(), external.clone())),
+            );
             part.push(row.clone(), verdict.clone());
         }
         part
@@ -345,13 +368,15 @@ impl Report {
     pub(crate) fn into_unknown(mut self) -> Report {
         for row in &self.rows {
             let services = self.conditions.get(row).services;
-            // These children stay down with or without a daemon, so their supervisors explain nothing.
+            // These children stay down with or without a daemon, so their supervisors explain
+            // nothing.
             let stays_down = row.state == State::Parked || row.is_stopped_by_operator();
             let alone = stays_down.then(|| Report::of(vec![row.clone()], 0));
             let root = alone.and_then(|alone| alone.conditions.get(row).root.clone());
-            self.conditions
-                .0
-                .insert(row.path.clone(), RowCondition { services, root, ..RowCondition::unknown() });
+            self.conditions.0.insert(
+                row.path.clone(),
+                RowCondition { services, root, ..RowCondition::unknown() },
+            );
         }
         self
     }

@@ -1,5 +1,6 @@
-//! Follows each child that is not up to its root cause: through the children that it waits for, up to a
-//! supervisor that is not running, and down to the child that keeps a supervisor starting or stopping.
+//! Follows each child that is not up to its root cause: through the children that it waits for, up
+//! to a supervisor that is not running, and down to the child that keeps a supervisor starting or
+//! stopping.
 
 use std::borrow::Cow;
 
@@ -12,8 +13,8 @@ use crate::record::view::{Kind, State};
 
 /// The root causes of a set of records, for callers that need no conditions.
 ///
-/// Services that are up or done explain no other child, so the records may lack them, and lookups may not find
-/// them.
+/// Services that are up or done explain no other child, so the records may lack them, and lookups
+/// may not find them.
 pub(crate) struct Roots<'a>(Forest<'a>);
 
 impl<'a> Roots<'a> {
@@ -33,7 +34,8 @@ impl<'a> Roots<'a> {
         let root = by_path.get(&child.path).map(|&at| roots[at]);
 
         // A supervisor that stops for good explains its children, but it is still waiting for them.
-        let below = |&at: &usize| nodes[at].active_child.filter(|_| nodes[at].row.state == State::Stopping);
+        let below =
+            |&at: &usize| nodes[at].active_child.filter(|_| nodes[at].row.state == State::Stopping);
         std::iter::successors(root, below).last().map_or(child, |at| &nodes[at].row)
     }
 
@@ -44,7 +46,8 @@ impl<'a> Roots<'a> {
 
     /// Returns `child` or the nearest supervisor above it, if that is held.
     pub(crate) fn nearest_held<'s>(&'s self, child: &'s ChildState) -> Option<&'s ChildState> {
-        let above = ChildPath::new(&child.path).with_ancestors().skip(1).filter_map(|path| self.get(path));
+        let above =
+            ChildPath::new(&child.path).with_ancestors().skip(1).filter_map(|path| self.get(path));
         std::iter::once(child).chain(above).find(|row| row.held.is_some())
     }
 }
@@ -63,8 +66,8 @@ impl Forest<'_> {
                 at = self.explained_by(at).unwrap_or(at);
             }
 
-            // The chain ends at an earlier chain, at a root, or in a cycle of rows that contradict each
-            // other.
+            // The chain ends at an earlier chain, at a root, or in a cycle of rows that contradict
+            // each other.
             let end = chain.iter().copied().skip_while(|&link| link != at);
             let root = end.min().or(roots[at]);
             chain.drain(..).for_each(|link| roots[link] = root);
@@ -73,7 +76,8 @@ impl Forest<'_> {
         roots.into_iter().flatten().collect()
     }
 
-    /// Returns the node that directly explains the state of a node, unless it is its own explanation.
+    /// Returns the node that directly explains the state of a node, unless it is its own
+    /// explanation.
     fn explained_by(&self, at: usize) -> Option<usize> {
         let node = &self.nodes[at];
         let stays_down = |at: &usize| self.verdicts[*at].condition.stays_down();
@@ -82,25 +86,29 @@ impl Forest<'_> {
         match (node.row.state, node.row.cause()) {
             (State::Up | State::Done, _) => None,
             _ if node.row.is_stopped_by_operator() => None,
-            (State::Stopped, _) => {
-                self.absent_supervisor(at).filter(|&above| !node.row.manual || self.nodes[above].row.manual)
-            }
+            (State::Stopped, _) => self
+                .absent_supervisor(at)
+                .filter(|&above| !node.row.manual || self.nodes[above].row.manual),
             _ if final_supervisor.is_some() => final_supervisor,
             (State::Backoff | State::Parked, _) => None,
             // Its siblings are restarted because it keeps failing.
             (State::Waiting, _) if self.verdicts[at].condition == Condition::Degraded => None,
-            (State::Waiting, Some(Cause::WaitingFor { .. })) => self.blocking_sibling(at).filter(|&other| {
-                !self.is_stranded(at) || self.verdicts[other].condition != Condition::Stopped
-            }),
+            (State::Waiting, Some(Cause::WaitingFor { .. })) => {
+                self.blocking_sibling(at).filter(|&other| {
+                    !self.is_stranded(at) || self.verdicts[other].condition != Condition::Stopped
+                })
+            }
             (State::Waiting, _) => {
                 let above = &self.nodes[node.parent?];
                 let stopped = above.stopped_child.filter(|&sibling| sibling < at);
                 self.blocking_sibling(at).or(node.active_before).or(above.active_child).or(stopped)
             }
             (State::Stopping, _) => node.active_child.filter(|_| !stays_down(&at)),
-            (State::Starting, _) => {
-                node.active_child.or(node.waiting_child).or(node.parked_child).or(node.stopped_child)
-            }
+            (State::Starting, _) => node
+                .active_child
+                .or(node.waiting_child)
+                .or(node.parked_child)
+                .or(node.stopped_child),
         }
     }
 
@@ -111,16 +119,19 @@ impl Forest<'_> {
         let own = |cause, planned| RootCause { path: row.path.clone(), cause, planned };
 
         let is_impaired = row.state == State::Up && condition == Condition::Degraded;
-        let is_left_down = row.state == State::Waiting || condition == Condition::Stopped || is_impaired;
-        if let Some(held) =
-            self.nearest_hold(at).filter(|_| is_left_down && !row.manual && !row.is_stopped_by_operator())
+        let is_left_down =
+            row.state == State::Waiting || condition == Condition::Stopped || is_impaired;
+        if let Some(held) = self
+            .nearest_hold(at)
+            .filter(|_| is_left_down && !row.manual && !row.is_stopped_by_operator())
         {
             let operator = Some(Who { by: held.by.clone(), text: held.text.clone() });
             return own(Some(Cause::Held { operator }), true);
         }
         if condition == Condition::Stopped {
             // A tree that shuts down may still have the cause of an earlier change.
-            let is_current = row.kind != Kind::Supervisor || row.manual || row.is_stopped_by_operator();
+            let is_current =
+                row.kind != Kind::Supervisor || row.manual || row.is_stopped_by_operator();
             return own(row.cause().filter(|_| is_current).cloned(), true);
         }
         if let Some((path, last)) = row.cause().and_then(Cause::culprit) {
@@ -139,6 +150,9 @@ impl Forest<'_> {
 
         let has_failed = row.failing_since.is_some() || row.cause().is_some_and(Cause::is_failure);
         let is_orderly = condition == Condition::Starting && !has_failed;
-        own(row.cause().cloned(), is_orderly || row.job.as_ref().is_some_and(|job| job.miss_planned))
+        own(
+            row.cause().cloned(),
+            is_orderly || row.job.as_ref().is_some_and(|job| job.miss_planned),
+        )
     }
 }

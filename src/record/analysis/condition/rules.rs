@@ -1,8 +1,9 @@
-//! The rules that turn rows into conditions. `docs/reference/supervision-rules.md` lists them for operators.
+//! The rules that turn rows into conditions. `docs/reference/supervision-rules.md` lists them for
+//! operators.
 //!
 //! The first pass goes down the tree, because a child that is down with its supervisor shares that
-//! supervisor's condition. The second pass goes up, because a running supervisor is only as well as its
-//! children.
+//! supervisor's condition. The second pass goes up, because a running supervisor is only as well as
+//! its children.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -16,7 +17,8 @@ use crate::record::format::{self, parent, span};
 use crate::record::state::{Cause, ChildState, Moment, RootCause, compat};
 use crate::record::view::{Held, Kind, Row, State};
 
-/// A service restarts often when its restart limit has counted this many restarts, or all that it allows.
+/// A service restarts often when its restart limit has counted this many restarts, or all that it
+/// allows.
 const MANY_RESTARTS: u32 = 3;
 /// A single restart is never reported as frequent, however low the limit is.
 const MIN_RESTARTS: u32 = 2;
@@ -34,8 +36,8 @@ pub(super) struct Node<'a> {
     pub(super) active_before: Option<usize>,
     /// The latest child that is parked.
     pub(super) parked_child: Option<usize>,
-    /// The latest child that is starting, stopping or backing off, so that waiting children may get their
-    /// turn.
+    /// The latest child that is starting, stopping or backing off, so that waiting children may
+    /// get their turn.
     pub(super) active_child: Option<usize>,
     /// The first child that is waiting.
     pub(super) waiting_child: Option<usize>,
@@ -66,9 +68,9 @@ pub(crate) enum Input {
     Children(String),
 }
 
-/// Returns the rows that the rules below read for the verdict of `row`, apart from its supervisor and the
-/// descendants that it reports on. A verdict is the same in every part of a tree that has these rows and
-/// their own inputs.
+/// Returns the rows that the rules below read for the verdict of `row`, apart from its supervisor
+/// and the descendants that it reports on. A verdict is the same in every part of a tree that has
+/// these rows and their own inputs.
 pub(crate) fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
     let for_state = match (row.state, row.cause()) {
         (State::Waiting, Some(Cause::WaitingFor { path })) => Some(Input::Row(path.clone())),
@@ -76,7 +78,9 @@ pub(crate) fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
         (State::Starting | State::Stopping, _) if row.kind == Kind::Supervisor => {
             Some(Input::Children(row.path.clone()))
         }
-        (State::Stopped, _) if compat::may_have_given_up(row) => Some(Input::Children(row.path.clone())),
+        (State::Stopped, _) if compat::may_have_given_up(row) => {
+            Some(Input::Children(row.path.clone()))
+        }
         _ => None,
     };
     for_state.into_iter().chain(awaited_dependency(row).map(Input::Row))
@@ -84,7 +88,10 @@ pub(crate) fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
 
 impl<'a> Forest<'a> {
     /// Makes the first pass. Each supervisor must precede its children.
-    pub(super) fn new(rows: impl IntoIterator<Item = Cow<'a, ChildState>>, now: Moment) -> Forest<'a> {
+    pub(super) fn new(
+        rows: impl IntoIterator<Item = Cow<'a, ChildState>>,
+        now: Moment,
+    ) -> Forest<'a> {
         let mut forest = Forest {
             nodes: Vec::new(),
             by_path: HashMap::new(),
@@ -191,7 +198,9 @@ impl<'a> Forest<'a> {
                 None if row.state == State::Up => failing_protection(row)
                     .or_else(|| self.overdue_work(row))
                     .unwrap_or_else(|| RUNNING.clone()),
-                None if row.next.is_some() => RowCondition::new(Healthy, "It is waiting for its next run."),
+                None if row.next.is_some() => {
+                    RowCondition::new(Healthy, "It is waiting for its next run.")
+                }
                 None => RowCondition::new(Healthy, "Its schedule has no future runs."),
             },
             State::Done => COMPLETED.clone(),
@@ -203,16 +212,20 @@ impl<'a> Forest<'a> {
                 .unwrap_or_else(|| RUNNING.clone()),
             State::Starting if row.cause() == Some(&Cause::ExternalStopped) => {
                 let provider = row.waits_for.as_deref().unwrap_or_default();
-                RowCondition::new(Stopped, sentence("An operator has stopped its provider", provider))
+                RowCondition::new(
+                    Stopped,
+                    sentence("An operator has stopped its provider", provider),
+                )
             }
             State::Starting => {
                 let trouble = missing_device(row)
                     .or_else(|| failing_protection(row))
                     .or_else(|| self.frequent_restarts(at));
                 trouble.unwrap_or_else(|| match &row.waits_for {
-                    Some(probe) => {
-                        RowCondition::new(Starting, format!("It is starting and waits for {probe}."))
-                    }
+                    Some(probe) => RowCondition::new(
+                        Starting,
+                        format!("It is starting and waits for {probe}."),
+                    ),
                     None => RowCondition::new(Starting, "It is starting."),
                 })
             }
@@ -229,7 +242,10 @@ impl<'a> Forest<'a> {
         let state = if row.is_busy { "busy" } else { "drained" };
         self.time_overdue(row)?;
 
-        Some(RowCondition::new(Degraded, format!("It has been {state} for more than twice its `busy.max`.")))
+        Some(RowCondition::new(
+            Degraded,
+            format!("It has been {state} for more than twice its `busy.max`."),
+        ))
     }
 
     pub(super) fn frequent_restarts(&self, at: usize) -> Option<RowCondition> {
@@ -246,10 +262,13 @@ impl<'a> Forest<'a> {
 
         // The `limit` of a supervisor counts the restarts of its children, not its own.
         let own = row.limit.filter(|_| row.kind != Kind::Supervisor);
-        let Some(limit) = own.or_else(|| self.nodes[(*parent)?].row.limit) else { return failing() };
+        let Some(limit) = own.or_else(|| self.nodes[(*parent)?].row.limit) else {
+            return failing();
+        };
         let many = limit.intensity.clamp(MIN_RESTARTS, MANY_RESTARTS);
         let is_recent = row.age(self.now) < row.proof.map_or(STABLE_AFTER, |proof| proof.uptime);
-        // The restarts that came before an operator's repair are still counted, but they have ended.
+        // The restarts that came before an operator's repair are still counted, but they have
+        // ended.
         let was_started = match row.cause() {
             Some(Cause::Started { .. } | Cause::Restarted { .. } | Cause::Applied { .. }) => true,
             Some(Cause::StartedWith { path } | Cause::RestartedWith { path }) => {
@@ -264,15 +283,16 @@ impl<'a> Forest<'a> {
                 let period = span(Duration::from_secs(limit.period.into()));
                 let used = limit.used;
                 let allowed = limit.intensity;
-                let text =
-                    format!("It restarts often ({used} restarts so far; the limit is {allowed} in {period})");
+                let text = format!(
+                    "It restarts often ({used} restarts so far; the limit is {allowed} in {period})"
+                );
                 RowCondition::new(Degraded, sentence(&text, cause(row)))
             })
             .or_else(failing)
     }
 
-    /// Returns the verdict for a waiting child. If it waits for a failed or stopped sibling, it stays down
-    /// for as long as that sibling does.
+    /// Returns the verdict for a waiting child. If it waits for a failed or stopped sibling, it
+    /// stays down for as long as that sibling does.
     fn waiting_verdict(&self, at: usize) -> RowCondition {
         let Some(direct) = self.blocking_sibling(at) else {
             let turn = || RowCondition::new(Starting, "It is waiting for its turn to start.");
@@ -281,7 +301,8 @@ impl<'a> Forest<'a> {
         let mut last = direct;
         // The bound protects against a cycle in rows that did not come from the engine.
         for _ in 0..self.nodes.len() {
-            let is_open = last >= self.verdicts.len() && self.nodes[last].row.state == State::Waiting;
+            let is_open =
+                last >= self.verdicts.len() && self.nodes[last].row.state == State::Waiting;
             match self.blocking_sibling(last).filter(|_| is_open) {
                 Some(next) => last = next,
                 None => break,
@@ -299,7 +320,8 @@ impl<'a> Forest<'a> {
             Stopped => RowCondition::new(Stopped, format!("It {waits} because {path} is stopped.")),
             _ => {
                 // A sibling with a trouble of its own explains the wait better.
-                let is_on_its_way = condition == Starting || self.nodes[last].row.stopped_for.is_some();
+                let is_on_its_way =
+                    condition == Starting || self.nodes[last].row.stopped_for.is_some();
                 match self.loop_between_runs(at) {
                     Some(verdict) if is_on_its_way => verdict,
                     _ => RowCondition::new(Starting, format!("It is waiting for {path}.")),
@@ -316,13 +338,15 @@ impl<'a> Forest<'a> {
         is_looping.then(|| RowCondition::new(Degraded, sentence("It keeps failing", cause(row))))
     }
 
-    /// Returns whether a child waits for a dependency after an exit which that dependency does not explain.
+    /// Returns whether a child waits for a dependency after an exit which that dependency does not
+    /// explain.
     pub(super) fn is_stranded(&self, at: usize) -> bool {
         let row = &self.nodes[at].row;
         row.state == State::Waiting && row.has_failed_by_itself && self.nearest_hold(at).is_none()
     }
 
-    /// Returns the condition of a node during the first pass, which may not have reached that node yet.
+    /// Returns the condition of a node during the first pass, which may not have reached that node
+    /// yet.
     fn condition_of(&self, at: usize) -> Condition {
         match self.verdicts.get(at) {
             Some(verdict) => verdict.condition,
@@ -338,7 +362,8 @@ impl<'a> Forest<'a> {
             Some(Cause::WaitingFor { path }) => self.by_path.get(path).copied(),
             _ => {
                 let above = &self.nodes[node.parent?];
-                node.parked_before.filter(|_| above.row.order.is_none() && above.active_child.is_none())
+                node.parked_before
+                    .filter(|_| above.row.order.is_none() && above.active_child.is_none())
             }
         }
     }
@@ -359,8 +384,9 @@ impl<'a> Forest<'a> {
         if let Some(Cause::InvalidConfiguration { detail }) = row.cause() {
             return RowCondition::new(Failed, sentence("Its configuration is invalid", detail));
         }
-        let is_stopped_above =
-            self.absent_supervisor(at).is_some_and(|above| self.nodes[above].row.is_stopped_by_operator());
+        let is_stopped_above = self
+            .absent_supervisor(at)
+            .is_some_and(|above| self.nodes[above].row.is_stopped_by_operator());
         if row.manual && !is_stopped_above {
             return RowCondition::new(Stopped, "It only runs when an operator starts it.");
         }
@@ -369,8 +395,8 @@ impl<'a> Forest<'a> {
         }
 
         if let Some(cause) = give_up_cause(row) {
-            // While a nested supervisor stops its children, its parent has not yet decided whether to restart
-            // it.
+            // While a nested supervisor stops its children, its parent has not yet decided whether
+            // to restart it.
             let is_final = row.state == State::Stopped || node.parent.is_none();
             return RowCondition::new(
                 if is_final { Failed } else { Degraded },
@@ -384,7 +410,9 @@ impl<'a> Forest<'a> {
         if row.state == State::Stopping {
             let is_restart = matches!(
                 row.cause(),
-                Some(Cause::Restarted { .. } | Cause::RestartedAfter { .. } | Cause::Applied { .. })
+                Some(
+                    Cause::Restarted { .. } | Cause::RestartedAfter { .. } | Cause::Applied { .. }
+                )
             );
             if node.parent.is_none() && !is_restart {
                 return RowCondition::new(Stopped, "It is shutting down.");
@@ -394,7 +422,10 @@ impl<'a> Forest<'a> {
 
         if let Some(held) = self.nearest_hold(at) {
             let text = format!("It is not restarted because {} ran `woodward hold`", held.by);
-            return RowCondition::new(Stopped, sentence(&text, held.text.as_deref().unwrap_or_default()));
+            return RowCondition::new(
+                Stopped,
+                sentence(&text, held.text.as_deref().unwrap_or_default()),
+            );
         }
 
         if row.kind == Kind::Supervisor {
@@ -404,15 +435,18 @@ impl<'a> Forest<'a> {
                 .filter(|_| compat::may_have_given_up(row))
                 .map(|child| &self.nodes[child].row)
             {
-                Some(child) => {
-                    RowCondition::new(Failed, format!("It gave up: {}: {}.", child.path, reason(child)))
-                }
+                Some(child) => RowCondition::new(
+                    Failed,
+                    format!("It gave up: {}: {}.", child.path, reason(child)),
+                ),
                 None => RowCondition::new(Stopped, "It has shut down."),
             };
         }
 
         match row.cause() {
-            _ if has_finished(row) => RowCondition::new(Stopped, "It exited normally and is not restarted."),
+            _ if has_finished(row) => {
+                RowCondition::new(Stopped, "It exited normally and is not restarted.")
+            }
             None if row.exit.is_none() => RowCondition::new(Stopped, "It has not been started."),
             Some(Cause::StoppedWith { .. } | Cause::DroppedWith { .. }) => {
                 RowCondition::new(Stopped, format!("It was {why}."))
@@ -421,7 +455,8 @@ impl<'a> Forest<'a> {
         }
     }
 
-    /// Returns the supervisor of a node, if the node is down because that supervisor is not running.
+    /// Returns the supervisor of a node, if the node is down because that supervisor is not
+    /// running.
     pub(super) fn absent_supervisor(&self, at: usize) -> Option<usize> {
         let node = &self.nodes[at];
         let supervisor = &self.nodes[node.parent?].row;
@@ -439,7 +474,8 @@ impl<'a> Forest<'a> {
         let above = self.absent_supervisor(at)?;
         let supervisor = &self.nodes[above].row;
         let path = &supervisor.path;
-        let is_blamed = supervisor.cause().and_then(Cause::culprit).is_some_and(|(path, _)| path == row.path);
+        let is_blamed =
+            supervisor.cause().and_then(Cause::culprit).is_some_and(|(path, _)| path == row.path);
 
         Some(match self.condition_of(above) {
             Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => {
@@ -451,15 +487,19 @@ impl<'a> Forest<'a> {
                 let text = format!("Its failure made its supervisor {path} give up");
                 RowCondition::new(Failed, sentence(&text, &failure))
             }
-            Failed => {
-                RowCondition::new(Failed, format!("It is down because its supervisor {path} has failed."))
+            Failed => RowCondition::new(
+                Failed,
+                format!("It is down because its supervisor {path} has failed."),
+            ),
+            Stopped | Healthy => {
+                RowCondition::new(Stopped, format!("Its supervisor {path} is stopped."))
             }
-            Stopped | Healthy => RowCondition::new(Stopped, format!("Its supervisor {path} is stopped.")),
             _ => RowCondition::new(Starting, format!("It is waiting for its supervisor {path}.")),
         })
     }
 
-    /// Degrades a service that seems to be starting or running, but has not been steadily up for too long.
+    /// Degrades a service that seems to be starting or running, but has not been steadily up for
+    /// too long.
     fn overdue(&self, at: usize, verdict: &RowCondition) -> Option<RowCondition> {
         let row = &*self.nodes[at].row;
         let is_candidate = row.kind != Kind::Supervisor
@@ -485,8 +525,8 @@ impl<'a> Forest<'a> {
             .find_map(|at| self.nodes[at].row.held.as_ref())
     }
 
-    /// Degrades the services that are drained or fail their health checks because of a dependency. This follows
-    /// the search for faults, because an excused check is a fact and no problem.
+    /// Degrades the services that are drained or fail their health checks because of a dependency.
+    /// This follows the search for faults, because an excused check is a fact and no problem.
     fn degrade_dependents(&mut self) {
         for at in 0..self.nodes.len() {
             let row = &*self.nodes[at].row;
@@ -494,14 +534,16 @@ impl<'a> Forest<'a> {
                 continue;
             }
 
-            if let Some(verdict) = self.dependent_verdict(row).or_else(|| unexplained_excused_check(row)) {
+            if let Some(verdict) =
+                self.dependent_verdict(row).or_else(|| unexplained_excused_check(row))
+            {
                 self.verdicts[at] = verdict;
             }
         }
     }
 
-    /// Returns the verdict for a running service whose dependency is down. A drain for a dependency that is
-    /// only being restarted degrades nothing, so that conditions do not flap.
+    /// Returns the verdict for a running service whose dependency is down. A drain for a dependency
+    /// that is only being restarted degrades nothing, so that conditions do not flap.
     fn dependent_verdict(&self, row: &ChildState) -> Option<RowCondition> {
         let path = awaited_dependency(row)?;
         let other = *self.by_path.get(&path)?;
@@ -515,13 +557,14 @@ impl<'a> Forest<'a> {
             _ => return None,
         };
 
-        let effect = if drained_for(row).is_some() { "It stays drained" } else { "Its health checks fail" };
+        let effect =
+            if drained_for(row).is_some() { "It stays drained" } else { "Its health checks fail" };
         let text = format!("{effect} because {path} {state}.");
         Some(RowCondition { root: dependency.root.clone(), ..RowCondition::new(Degraded, text) })
     }
 
-    /// Adds up the service counts, and lets each running supervisor report the problem of its most urgent
-    /// descendant.
+    /// Adds up the service counts, and lets each running supervisor report the problem of its most
+    /// urgent descendant.
     fn roll_up(&mut self) {
         let mut worst_below: Vec<Option<usize>> = vec![None; self.nodes.len()];
         for at in (0..self.nodes.len()).rev() {
@@ -581,7 +624,8 @@ fn excused_failure(row: &Row) -> Option<String> {
     (health.excused() > 0).then(|| health.why())
 }
 
-/// Returns the verdict for a service whose dependency is back, and that has not passed a check since then.
+/// Returns the verdict for a service whose dependency is back, and that has not passed a check
+/// since then.
 fn unexplained_excused_check(row: &Row) -> Option<RowCondition> {
     let why = excused_failure(row)?;
     let text = sentence("Its last health check failed while a dependency was down", &why);
@@ -611,8 +655,10 @@ pub(super) fn has_finished(row: &ChildState) -> bool {
 }
 
 fn missing_device(row: &ChildState) -> Option<RowCondition> {
-    let probe =
-        row.waits_for.as_deref().filter(|_| matches!(row.cause(), Some(Cause::DeviceMissing { .. })))?;
+    let probe = row
+        .waits_for
+        .as_deref()
+        .filter(|_| matches!(row.cause(), Some(Cause::DeviceMissing { .. })))?;
     Some(RowCondition::new(Degraded, format!("It is waiting for the {probe}.")))
 }
 
@@ -660,7 +706,8 @@ fn describe_wait(row: &Row) -> &'static str {
     if row.next.is_some() { "is only tried once a minute" } else { "cannot start" }
 }
 
-/// Describes a service that has failed by itself, and whose restart waits for a `dependency` in this `state`.
+/// Describes a service that has failed by itself, and whose restart waits for a `dependency` in
+/// this `state`.
 pub(super) fn describe_stranded(row: &ChildState, dependency: &str, state: &str) -> String {
     let (failure, detail) = match row.earlier_cause.as_deref() {
         Some(Cause::Unhealthy { detail }) => ("failed its health check", detail),
@@ -668,20 +715,28 @@ pub(super) fn describe_stranded(row: &ChildState, dependency: &str, state: &str)
         _ => ("crashed", &row.exit),
     };
 
-    let statement = format!("It has {failure}, and {} because {dependency} is {state}", describe_wait(row));
+    let statement =
+        format!("It has {failure}, and {} because {dependency} is {state}", describe_wait(row));
     sentence(&statement, detail.as_deref().unwrap_or_default())
 }
 
 fn describe_parking(row: &ChildState) -> String {
-    let parked =
-        if row.next.is_some() { "It is parked (left down) until its next retry" } else { "It is parked" };
+    let parked = if row.next.is_some() {
+        "It is parked (left down) until its next retry"
+    } else {
+        "It is parked"
+    };
     let Some((culprit, last)) = row.cause().and_then(Cause::culprit) else {
         return sentence(parked, cause(row));
     };
 
-    // The count in the cause is only that of the innermost limit, which may have been used up many times.
-    let failed =
-        if matches!(last, Cause::LimitExceeded { intensity: 1.., .. }) { "kept failing" } else { "failed" };
+    // The count in the cause is only that of the innermost limit, which may have been used up many
+    // times.
+    let failed = if matches!(last, Cause::LimitExceeded { intensity: 1.., .. }) {
+        "kept failing"
+    } else {
+        "failed"
+    };
     sentence(&format!("{parked} because {culprit} {failed}"), &last.innermost().to_string())
 }
 

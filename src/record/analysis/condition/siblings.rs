@@ -1,8 +1,9 @@
-//! The rule for the services that woodward has stopped because another service failed, such as the siblings in
-//! a restart group. They share the problem or the excuse of that service until they are back.
+//! The rule for the services that woodward has stopped because another service failed, such as the
+//! siblings in a restart group. They share the problem or the excuse of that service until they are
+//! back.
 //!
-//! `runtime/status/siblings.rs` marks them unless the failure is excused, and `alert/monitor/siblings.rs` finds
-//! the problem to which their fault belongs.
+//! `runtime/status/siblings.rs` marks them unless the failure is excused, and
+//! `alert/monitor/siblings.rs` finds the problem to which their fault belongs.
 
 use std::collections::HashMap;
 
@@ -58,7 +59,8 @@ impl Forest<'_> {
         };
 
         let is_failure = is_unreported && down >= CRITICAL_AFTER;
-        let cause = format!("It was stopped when {} failed. {}", stop.failed, self.verdicts[at].reason);
+        let cause =
+            format!("It was stopped when {} failed. {}", stop.failed, self.verdicts[at].reason);
         Some(RowFault {
             root_cause: row.cause().cloned(),
             next_step: format!("woodward why {}", row.path),
@@ -72,13 +74,17 @@ impl Forest<'_> {
     /// Returns whether a service is down, and woodward is expected to bring it back.
     fn is_due_back(&self, at: usize) -> bool {
         let row = &self.nodes[at].row;
-        if row.kind == Kind::Supervisor || row.wanted == Wanted::Down || self.nearest_hold(at).is_some() {
+        if row.kind == Kind::Supervisor
+            || row.wanted == Wanted::Down
+            || self.nearest_hold(at).is_some()
+        {
             return false;
         }
 
         // A stopped service returns with the nearest supervisor that is not stopped itself.
         let upwards = std::iter::successors(Some(at), |&at| self.nodes[at].parent);
-        let state = upwards.map(|at| self.nodes[at].row.state).find(|state| *state != State::Stopped);
+        let state =
+            upwards.map(|at| self.nodes[at].row.state).find(|state| *state != State::Stopped);
         matches!(state, Some(State::Waiting | State::Starting | State::Stopping | State::Backoff))
     }
 
@@ -86,7 +92,9 @@ impl Forest<'_> {
     fn is_operators_decision(&self, root: usize) -> bool {
         matches!(
             self.root_cause(root).cause,
-            Some(Cause::Stopped { .. } | Cause::Held { .. } | Cause::Manual | Cause::ExternalStopped)
+            Some(
+                Cause::Stopped { .. } | Cause::Held { .. } | Cause::Manual | Cause::ExternalStopped
+            )
         )
     }
 }

@@ -1,5 +1,5 @@
-//! Holds every forecast against what then happens in random trees, and the restart counts and availability
-//! figures against the test's own record of starts and outages.
+//! Holds every forecast against what then happens in random trees, and the restart counts and
+//! availability figures against the test's own record of starts and outages.
 
 mod trees;
 mod world;
@@ -17,7 +17,8 @@ use trees::Random;
 use world::{Service, World};
 
 const TREES: u64 = 300;
-/// Few ordinary trees let a failure climb three levels, so these further trees escalate every failure.
+/// Few ordinary trees let a failure climb three levels, so these further trees escalate every
+/// failure.
 const FRAGILE_TREES: u64 = 100;
 const STEPS: usize = 10;
 
@@ -102,7 +103,8 @@ fn play(seed: u64) -> Vec<Forecast> {
 
         assert_eq!(forecast.tree_end.is_some(), world.has_ended, "{context}");
         for path in world.services.keys() {
-            let predicted = forecast.children.iter().find(|it| it.path == *path).map(|it| it.change);
+            let predicted =
+                forecast.children.iter().find(|it| it.path == *path).map(|it| it.change);
             assert_eq!(predicted, before.change(&world, path), "{context}: {path}");
         }
         if step == 0 && world.limits_exceeded == before.limits_exceeded {
@@ -147,7 +149,11 @@ fn crash_loop(world: &mut World, service: &str, context: &str) -> Forecast {
         world.crash(service);
         world.run_until(is_up);
         let is_last = world.limits_exceeded > exceeded || !is_up(world);
-        assert_eq!(is_last, crashes == escalation.crashes, "{context}: crash {crashes} of {service}");
+        assert_eq!(
+            is_last,
+            crashes == escalation.crashes,
+            "{context}: crash {crashes} of {service}"
+        );
     }
     escalation.forecast
 }
@@ -167,7 +173,8 @@ fn check_plan(tree: &Tree, service: &str, world: &World, before: &Before, contex
         let path = format!("{above}/{}", child.id);
         if world.services.contains_key(&path) {
             let change = before.change(world, &path);
-            let happened = (change == Some(Change::Restarts), change == Some(Change::Stops) && at != crashed);
+            let happened =
+                (change == Some(Change::Restarts), change == Some(Change::Stops) && at != crashed);
             assert_eq!(
                 (effect.restarts.contains(&at), effect.stops.contains(&at)),
                 happened,
@@ -194,13 +201,21 @@ fn check_restarts(world: &World, before: &Before, context: &str) {
 
 /// Checks the figures for the time of one step, wherever nothing was left down by an earlier step.
 fn check_availability(world: &World, before: &Before, is_fault: bool, context: &str) {
-    let asked = Asked { facts: &world.facts, path: "", since: Some(before.at), now: world.now.0, live: true };
+    let asked = Asked {
+        facts: &world.facts,
+        path: "",
+        since: Some(before.at),
+        now: world.now.0,
+        live: true,
+    };
 
     for row in availability(&asked).rows {
         let below = || before.services.iter().filter(|(path, _)| is_within(path, &row.path));
         let is_whole = below().all(|(path, it)| it.up.is_some() || before.stopped.contains(path));
-        let running: Vec<&Service> =
-            below().filter(|(_, it)| it.up.is_some()).map(|(path, _)| &world.services[path]).collect();
+        let running: Vec<&Service> = below()
+            .filter(|(_, it)| it.up.is_some())
+            .map(|(path, _)| &world.services[path])
+            .collect();
         if !is_whole || running.is_empty() {
             continue;
         }
@@ -221,7 +236,8 @@ fn time_all_up(services: &[&Service], from: u64, until: u64) -> u64 {
     let mut edges: Vec<u64> = edges.chain([from, until]).map(|at| at.clamp(from, until)).collect();
     edges.sort_unstable();
 
-    let are_up =
-        |at: u64| services.iter().all(|it| it.runs.iter().any(|&(up, down)| (up..down).contains(&at)));
+    let are_up = |at: u64| {
+        services.iter().all(|it| it.runs.iter().any(|&(up, down)| (up..down).contains(&at)))
+    };
     edges.windows(2).filter(|pair| are_up(pair[0])).map(|pair| pair[1] - pair[0]).sum()
 }

@@ -1,8 +1,8 @@
 //! Generates random trees of up to four levels.
 
 use woodward_engine::spec::{
-    Backoff, Child, Children, Exhausted, InitialStart, Kind, Limit, Order, Restart, Shutdown, Strategy,
-    Supervisor, Tree, Worker,
+    Backoff, Child, Children, Exhausted, InitialStart, Kind, Limit, Order, Restart, Shutdown,
+    Strategy, Supervisor, Tree, Worker,
 };
 
 /// A seeded linear congruential generator.
@@ -10,7 +10,8 @@ pub struct Random(pub u64);
 
 impl Random {
     pub fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as usize % bound
     }
 
@@ -49,8 +50,11 @@ fn supervisor(random: &mut Random, level: usize) -> Supervisor {
     for id in &["a", "b", "c", "d"][..2 + random.below(3)] {
         let mut child = child(random, id, level);
         if order == Order::Dependencies {
-            child.after = children.iter().filter(|_| random.chance(40)).map(|it| it.id.clone()).collect();
-            child.set_restart_with(child.after.iter().filter(|_| random.chance(25)).cloned().collect());
+            child.after =
+                children.iter().filter(|_| random.chance(40)).map(|it| it.id.clone()).collect();
+            child.set_restart_with(
+                child.after.iter().filter(|_| random.chance(25)).cloned().collect(),
+            );
         }
         children.push(child);
     }
@@ -82,7 +86,8 @@ fn child(random: &mut Random, id: &str, level: usize) -> Child {
         Kind::Worker(Worker { oneshot: true, ..Worker::default() })
     } else {
         let exhausted = random.pick(&[Exhausted::Park, Exhausted::Escalate]);
-        let limit = Limit { intensity: 1, period: 3600, exhausted, retry_after: None, min_uptime: None };
+        let limit =
+            Limit { intensity: 1, period: 3600, exhausted, retry_after: None, min_uptime: None };
         Kind::Worker(Worker {
             manual: random.chance(10),
             limit: random.chance(15).then_some(limit),

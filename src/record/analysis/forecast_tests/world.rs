@@ -1,4 +1,5 @@
-//! Runs a tree whose services take a random time to start and stop, and keeps its own record of their runs.
+//! Runs a tree whose services take a random time to start and stop, and keeps its own record of
+//! their runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -72,7 +73,8 @@ impl World {
         self.handle(Event::Ended { generation, exit: Exit::Signal(9) });
     }
 
-    /// Runs until nothing happens any more, and checks that the engine has not called the tree settled before.
+    /// Runs until nothing happens any more, and checks that the engine has not called the tree
+    /// settled before.
     pub fn settle(&mut self) {
         let end = self.now + QUIET;
         self.run_until(|world| world.engine.is_settled());
@@ -87,7 +89,9 @@ impl World {
     pub fn run_until(&mut self, is_done: impl Fn(&World) -> bool) {
         while !(self.queue.is_empty() && is_done(self)) {
             let outcome = self.queue.keys().next().copied();
-            let Some(next) = outcome.into_iter().chain(self.engine.next_deadline()).min() else { return };
+            let Some(next) = outcome.into_iter().chain(self.engine.next_deadline()).min() else {
+                return;
+            };
 
             self.now = self.now.max(next);
             for event in self.queue.remove(&next).unwrap_or_else(|| vec![Event::Tick]) {
@@ -122,7 +126,8 @@ impl World {
                 self.end_run(generation);
             }
             Effect::Fact(fact) => {
-                let context = FactContext { at: self.now.0, now: self.now, path: &|id| self.engine.path(id) };
+                let context =
+                    FactContext { at: self.now.0, now: self.now, path: &|id| self.engine.path(id) };
                 let plan = WorkerPlan::default();
                 let is_worker = self.engine.row(fact.path).is_none_or(|row| row.key.is_some());
                 let extras = Extras { worker: is_worker.then_some(&plan), ..Extras::default() };
@@ -136,7 +141,8 @@ impl World {
                         service.runs.push((self.now.0, u64::MAX));
                     }
                 }
-                self.limits_exceeded += usize::from(matches!(fact.what, What::LimitExceeded { .. }));
+                self.limits_exceeded +=
+                    usize::from(matches!(fact.what, What::LimitExceeded { .. }));
                 self.blames += usize::from(fact.blamed_dependency().is_some());
                 self.facts.push(line);
             }

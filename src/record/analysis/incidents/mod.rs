@@ -1,8 +1,9 @@
-//! Condenses the events of a time range into incidents, for `woodward incidents` and the web console.
+//! Condenses the events of a time range into incidents, for `woodward incidents` and the web
+//! console.
 //!
-//! The engine numbers each crash and its consequences. An incident in this module is what an operator would
-//! tell the next shift: it lasts until everything that went down is up again, so a crash loop and the
-//! commands that ended it are one entry.
+//! The engine numbers each crash and its consequences. An incident in this module is what an
+//! operator would tell the next shift: it lasts until everything that went down is up again, so a
+//! crash loop and the commands that ended it are one entry.
 
 mod builder;
 #[cfg(test)]
@@ -37,7 +38,8 @@ pub(crate) const MAX_COUNT: usize = 10_000;
 /// Selects incidents. All times in this module are in milliseconds since 1970 (UTC).
 #[derive(Clone, Debug)]
 pub(crate) struct Query {
-    /// Full paths. An incident must affect something at or below one of them, unless there are none.
+    /// Full paths. An incident must affect something at or below one of them, unless there are
+    /// none.
     pub paths: Vec<String>,
     pub since: u64,
     /// The end of the range, or `None` for the present.
@@ -73,7 +75,8 @@ pub(crate) struct Incident {
     /// The time and the sequence number of the first event.
     pub id: String,
     pub kind: Kind,
-    /// Whether an operator's decision is why the services are down: a command, or a hold during a failure.
+    /// Whether an operator's decision is why the services are down: a command, or a hold during a
+    /// failure.
     #[serde(default)]
     pub planned: bool,
     /// The child at which the incident began. It is empty if the incident concerns the whole host.
@@ -88,7 +91,8 @@ pub(crate) struct Incident {
     pub outcome: Outcome,
     /// The number of crashes, failed starts and failed health checks.
     pub failures: u32,
-    /// The first of the other services that were stopped or restarted, and the number of all of them.
+    /// The first of the other services that were stopped or restarted, and the number of all of
+    /// them.
     pub affected: Vec<String>,
     pub affected_count: usize,
     /// The first of the services that are still down.
@@ -107,7 +111,8 @@ pub(crate) enum Kind {
     Failure,
     /// An operator gave a command.
     Operator,
-    /// Something happened to woodward, its host or its cluster. Kinds of later releases are read as this one.
+    /// Something happened to woodward, its host or its cluster. Kinds of later releases are read as
+    /// this one.
     #[serde(other)]
     Host,
 }
@@ -122,7 +127,8 @@ pub(crate) enum Outcome {
     Recovered,
     /// What was down has been stopped or removed on request.
     Stopped,
-    /// A service that went down is not meant to come back, such as a temporary instance of a template.
+    /// A service that went down is not meant to come back, such as a temporary instance of a
+    /// template.
     NotRestarted,
     /// A command is complete, or the incident is a single event.
     Done,
@@ -179,14 +185,22 @@ impl Incidents {
 }
 
 /// Lists the incidents in a history directory and a run state. No daemon is needed.
-pub(crate) fn of_history(history: Option<&Path>, run: Option<&Path>, query: &Query) -> io::Result<Incidents> {
+pub(crate) fn of_history(
+    history: Option<&Path>,
+    run: Option<&Path>,
+    query: &Query,
+) -> io::Result<Incidents> {
     let window = Window::read(history, run, query.since)?;
     let records_since = window.records_since;
     Ok(Incidents { records_since, ..condense(window.events(), None, query, clock::wall()) })
 }
 
 /// Lists the incidents of a running daemon, including those of earlier daemons.
-pub(crate) async fn of_daemon(record: &Record, present: Present, query: Query) -> io::Result<Incidents> {
+pub(crate) async fn of_daemon(
+    record: &Record,
+    present: Present,
+    query: Query,
+) -> io::Result<Incidents> {
     record.keep();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();
@@ -196,7 +210,8 @@ pub(crate) async fn of_daemon(record: &Record, present: Present, query: Query) -
         let mut records_since = window.records_since;
         let mut events = window.events().peekable();
         let start = events.peek().map_or(u64::MAX, |first| first.at);
-        let earlier = events_of_failed(&record, &present.children).into_iter().filter(|fact| fact.at < start);
+        let earlier =
+            events_of_failed(&record, &present.children).into_iter().filter(|fact| fact.at < start);
         let mut found = condense(earlier.chain(events), Some(&present), &query, clock::wall());
         let trees: Vec<String> = present
             .children
@@ -204,11 +219,13 @@ pub(crate) async fn of_daemon(record: &Record, present: Present, query: Query) -
             .filter(|row| !row.path.contains('/'))
             .map(|row| row.path.clone())
             .collect();
-        let others = places.history.iter().flat_map(|own| other_histories::events(own, &trees, query.since));
+        let others =
+            places.history.iter().flat_map(|own| other_histories::events(own, &trees, query.since));
         for events in others {
             // The other history has the time before this daemon's own history.
             if let Some(first) = events.first() {
-                records_since = records_since.map(|own| own.min(first.at)).filter(|at| *at > query.since);
+                records_since =
+                    records_since.map(|own| own.min(first.at)).filter(|at| *at > query.since);
             }
             found = found.merge(of_other_history(events, &trees, &query));
         }
@@ -217,13 +234,15 @@ pub(crate) async fn of_daemon(record: &Record, present: Present, query: Query) -
     spawn_blocking(list).await.map_err(io::Error::other)?
 }
 
-/// Lists the incidents that `trees` had under a daemon with another history. None of them is still open.
+/// Lists the incidents that `trees` had under a daemon with another history. None of them is still
+/// open.
 fn of_other_history(events: Vec<FactLine>, trees: &[String], query: &Query) -> Incidents {
     let last = events.last().map_or(0, |fact| fact.at);
     let paths = if query.paths.is_empty() { trees } else { &query.paths }.to_vec();
     let mut found = condense(events.into_iter(), None, &Query { paths, ..query.clone() }, last);
     for incident in found.incidents.iter_mut().filter(|incident| incident.ended.is_none()) {
-        (incident.ended, incident.outcome, incident.down) = (Some(last), Outcome::Unknown, Vec::new());
+        (incident.ended, incident.outcome, incident.down) =
+            (Some(last), Outcome::Unknown, Vec::new());
     }
     found.incidents.retain(|incident| incident.ended >= Some(query.since));
     found
@@ -234,8 +253,8 @@ fn has_failed(row: &ChildState) -> bool {
     matches!(row.state, State::Parked | State::Backoff) || row.job_failure().is_some()
 }
 
-/// Returns the events in memory that concern the children that are down now. They explain an open incident
-/// that began before the time range, without reading the history before the range.
+/// Returns the events in memory that concern the children that are down now. They explain an open
+/// incident that began before the time range, without reading the history before the range.
 fn events_of_failed(record: &Record, children: &[ChildState]) -> Vec<FactLine> {
     let mut numbers = Vec::new();
     for row in children.iter().filter(|row| has_failed(row)) {

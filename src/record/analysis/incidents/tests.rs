@@ -8,11 +8,14 @@ fn event(at: u64, number: u64, path: &str, generation: u64, kind: &str) -> FactL
     FactLine { seq: at, ..FactLine::note(at, number, path, generation, kind, kind.to_owned()) }
 }
 
-/// Returns a crash and the restart that ends it 100 ms later. The time also serves as incident and generation
-/// number.
+/// Returns a crash and the restart that ends it 100 ms later. The time also serves as incident and
+/// generation number.
 fn crash(at: u64, path: &str) -> [FactLine; 2] {
     let ended = event(at, at, path, at, "ended").with("reason", "crash");
-    [FactLine { text: "ended: exit 1".to_owned(), ..ended }, event(at + 100, at, path, at + 1, "ready")]
+    [
+        FactLine { text: "ended: exit 1".to_owned(), ..ended },
+        event(at + 100, at, path, at + 1, "ready"),
+    ]
 }
 
 fn range(since: u64, until: Option<u64>) -> Query {
@@ -25,8 +28,10 @@ fn all(events: impl IntoIterator<Item = FactLine>) -> Vec<Incident> {
 
 #[test]
 fn a_crash_loop_is_one_incident_until_the_service_has_stayed_up_for_a_minute() {
-    let found = all([1000, 30_000, 80_000, 10 * MINUTE].into_iter().flat_map(|at| crash(at, "t/a")));
-    let summary: Vec<_> = found.iter().map(|one| (one.began, one.ended, one.failures, one.outcome)).collect();
+    let found =
+        all([1000, 30_000, 80_000, 10 * MINUTE].into_iter().flat_map(|at| crash(at, "t/a")));
+    let summary: Vec<_> =
+        found.iter().map(|one| (one.began, one.ended, one.failures, one.outcome)).collect();
     let second = (10 * MINUTE, Some(10 * MINUTE + 100), 1, Outcome::Recovered);
     assert_eq!(summary, [(1000, Some(80_100), 3, Outcome::Recovered), second]);
     assert_eq!(found[0].cause, "exit 1");
@@ -58,7 +63,10 @@ fn a_normal_exit_is_a_failure_only_if_a_restart_follows() {
     let exit = |path| event(5, 2, path, 1, "ended").with("reason", "normal");
     assert_eq!(all([exit("t/a")]), []);
     let found = all([exit("t/a"), event(5, 2, "t/a", 1, "restart").with("count", 1)]);
-    assert_eq!((found[0].outcome, found[0].down.as_slice()), (Outcome::Open, &["t/a".to_owned()][..]));
+    assert_eq!(
+        (found[0].outcome, found[0].down.as_slice()),
+        (Outcome::Open, &["t/a".to_owned()][..])
+    );
 }
 
 #[test]
@@ -77,7 +85,8 @@ fn a_failed_health_check_and_its_exit_are_one_failure() {
 #[test]
 fn a_problem_of_the_host_lasts_until_its_own_end_is_reported() {
     let node = |at, kind, name| event(at, 0, "", 0, kind).with("about", name);
-    let found = all([node(1, "node_dead", "a"), node(2, "node_dead", "b"), node(9, "node_back", "b")]);
+    let found =
+        all([node(1, "node_dead", "a"), node(2, "node_dead", "b"), node(9, "node_back", "b")]);
     let summary: Vec<_> = found.iter().map(|one| (one.kind, one.ended)).collect();
     assert_eq!(summary, [(Kind::Host, None), (Kind::Host, Some(9))]);
 }
@@ -115,8 +124,10 @@ fn events_after_the_range_are_decoded_only_until_its_incidents_have_ended() {
     let [ended, ready] = crash(MINUTE, "t/a");
     let later = (10..1000).flat_map(|n| crash(n * MINUTE, "t/b"));
     let mut count = 0;
-    let events =
-        [ended, FactLine { at: 5 * MINUTE, ..ready }].into_iter().chain(later).inspect(|_| count += 1);
+    let events = [ended, FactLine { at: 5 * MINUTE, ..ready }]
+        .into_iter()
+        .chain(later)
+        .inspect(|_| count += 1);
     let found = condense(events, None, &range(0, Some(2 * MINUTE)), 1000 * MINUTE).incidents;
     assert_eq!(found.iter().map(|one| one.ended).collect::<Vec<_>>(), [Some(5 * MINUTE)]);
     assert_eq!(count, 3);
@@ -144,7 +155,8 @@ fn the_window_spans_blocks_files_and_the_run_state_and_ends_at_its_start() {
     let dir = tempfile::tempdir().expect("a directory");
     let events = |times: std::ops::Range<u64>| {
         times.map(|at| {
-            event(at, 1, "t/a", 1, "ready").with("long", "x".repeat(if at == 2500 { 200_000 } else { 9 }))
+            event(at, 1, "t/a", 1, "ready")
+                .with("long", "x".repeat(if at == 2500 { 200_000 } else { 9 }))
         })
     };
     write(&dir.path().join("history.jsonl.1"), events(0..2000));
@@ -152,7 +164,10 @@ fn the_window_spans_blocks_files_and_the_run_state_and_ends_at_its_start() {
     write(&dir.path().join("facts"), events(3900..4100));
     for since in [0, 1, 1500, 2000, 3999, 4050, 9000] {
         let window = Window::read(Some(dir.path()), Some(dir.path()), since).expect("readable");
-        assert!(window.events().map(|fact| fact.at).eq(since.clamp(1, 4100) - 1..4100), "since {since}");
+        assert!(
+            window.events().map(|fact| fact.at).eq(since.clamp(1, 4100) - 1..4100),
+            "since {since}"
+        );
     }
 }
 
@@ -170,12 +185,14 @@ fn the_window_corrects_times_for_a_clock_that_was_set() {
 
 #[test]
 fn a_crash_loop_stays_open_while_it_is_a_problem() {
-    let opened = event(2000, 0, "t/a", 0, "problem_opened").with("problem", "restart").with("since", 1000);
+    let opened =
+        event(2000, 0, "t/a", 0, "problem_opened").with("problem", "restart").with("since", 1000);
     let mut events: Vec<FactLine> = crash(1000, "t/a").into();
     events.push(opened);
     events.extend(crash(3 * MINUTE, "t/a"));
-    let summary =
-        |events| all(events).iter().map(|it| (it.failures, it.outcome, it.ended)).collect::<Vec<_>>();
+    let summary = |events| {
+        all(events).iter().map(|it| (it.failures, it.outcome, it.ended)).collect::<Vec<_>>()
+    };
     assert_eq!(summary(events.clone()), [(2, Outcome::Open, None)]);
 
     events.push(event(13 * MINUTE, 0, "t/a", 0, "problem_closed"));
@@ -185,7 +202,11 @@ fn a_crash_loop_stays_open_while_it_is_a_problem() {
 #[test]
 fn a_crash_loop_that_a_shutdown_interrupts_is_one_incident_and_has_not_recovered() {
     let failures = |events| -> Vec<_> {
-        all(events).iter().filter(|it| it.kind == Kind::Failure).map(|it| (it.outcome, it.ended)).collect()
+        all(events)
+            .iter()
+            .filter(|it| it.kind == Kind::Failure)
+            .map(|it| (it.outcome, it.ended))
+            .collect()
     };
     let mut events: Vec<FactLine> = [crash(500, "t/a"), crash(1000, "t/a")].concat();
     events.extend([
@@ -197,8 +218,10 @@ fn a_crash_loop_that_a_shutdown_interrupts_is_one_incident_and_has_not_recovered
     ]);
     assert_eq!(failures(events.clone()), [(Outcome::Open, None)]);
 
-    events
-        .extend([event(6 * MINUTE, 1, "t/a", 2, "ready"), event(7 * MINUTE, 0, "t/a", 0, "problem_closed")]);
+    events.extend([
+        event(6 * MINUTE, 1, "t/a", 2, "ready"),
+        event(7 * MINUTE, 0, "t/a", 0, "problem_closed"),
+    ]);
     assert_eq!(failures(events), [(Outcome::Recovered, Some(6 * MINUTE))]);
 }
 
@@ -214,14 +237,19 @@ fn a_parking_is_one_escalation() {
 
 #[test]
 fn trouble_without_an_exit_is_an_incident() {
-    for (begin, end) in
-        [("health_failing", "health_restored"), ("job_skipped", "done"), ("problem_opened", "problem_closed")]
-    {
+    for (begin, end) in [
+        ("health_failing", "health_restored"),
+        ("job_skipped", "done"),
+        ("problem_opened", "problem_closed"),
+    ] {
         let events = [event(1000, 0, "t/a", 0, begin), event(2000, 0, "t/a", 0, begin)];
         assert_eq!(all(events.clone())[0].outcome, Outcome::Open, "{begin}");
 
         let found = all(events.into_iter().chain([event(5000, 0, "t/a", 0, end)]));
         let [one] = found.as_slice() else { panic!("{found:?}") };
-        assert_eq!((one.kind, one.outcome, one.duration_ms), (Kind::Failure, Outcome::Recovered, 4000));
+        assert_eq!(
+            (one.kind, one.outcome, one.duration_ms),
+            (Kind::Failure, Outcome::Recovered, 4000)
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! Reads the end of the history, back to a given time. Older parts of the history are not read.
 //!
-//! The files are read backwards instead of being bisected, because timestamps jump when the clock is set.
-//! Each jump is recorded after the events that it affects, so a reader that goes backwards knows the
-//! correction for every event.
+//! The files are read backwards instead of being bisected, because timestamps jump when the clock
+//! is set. Each jump is recorded after the events that it affects, so a reader that goes backwards
+//! knows the correction for every event.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -14,7 +14,8 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::history_tail::{self, Mark};
 use crate::record::events::steady::clock_jump;
 
-/// How many events before the window are searched for the one that shows how the previous run has ended.
+/// How many events before the window are searched for the one that shows how the previous run has
+/// ended.
 const MAX_LOOK_BACK: usize = 10_000;
 
 /// Returns whether an event shows that its tree was running, or has ended.
@@ -22,19 +23,26 @@ pub(super) fn is_from_engine(fact: &FactLine) -> bool {
     fact.generation != 0 && fact.incident != 0
 }
 
-/// The events from a given time on, and the last event before it. If a run begins in the window, it also has the
-/// engine's last event before that run, because a tree can be quiet for weeks before a power loss.
+/// The events from a given time on, and the last event before it. If a run begins in the window, it
+/// also has the engine's last event before that run, because a tree can be quiet for weeks before a
+/// power loss.
 pub(super) struct Window {
-    /// The JSON of each event and the correction of its time, newest first. Events are decoded only when they
-    /// are needed.
+    /// The JSON of each event and the correction of its time, newest first. Events are decoded
+    /// only when they are needed.
     events: Vec<(Box<[u8]>, i64)>,
-    /// The time of the oldest event, if the history does not reach back to the start of the window.
+    /// The time of the oldest event, if the history does not reach back to the start of the
+    /// window.
     pub(super) records_since: Option<u64>,
 }
 
 impl Window {
-    /// Reads a history directory, and the events of the run state that have not reached the history.
-    pub(super) fn read(directory: Option<&Path>, run: Option<&Path>, since: u64) -> io::Result<Window> {
+    /// Reads a history directory, and the events of the run state that have not reached the
+    /// history.
+    pub(super) fn read(
+        directory: Option<&Path>,
+        run: Option<&Path>,
+        since: u64,
+    ) -> io::Result<Window> {
         let stored = history_tail::open(directory)?;
         let clock_set = Finder::new(r#""kind":"clock_set""#);
         let started = Finder::new(r#""kind":"daemon_started""#);
@@ -61,7 +69,9 @@ impl Window {
             if clock_set.find(json).is_some() {
                 let jump = decoded().map(|fact| clock_jump(&fact));
                 correction = correction.saturating_add(jump.unwrap_or(0));
-            } else if started.find(json).is_some() && decoded().is_some_and(|fact| fact.begins_run()) {
+            } else if started.find(json).is_some()
+                && decoded().is_some_and(|fact| fact.begins_run())
+            {
                 // Earlier events are from another boot, which had its own clock.
                 correction = 0;
                 if !is_complete {

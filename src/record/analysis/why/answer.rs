@@ -22,12 +22,13 @@ pub(super) fn answer(known: &Present<'_>, chain: &Chain<'_>) -> String {
     }
 
     let row = known.row(path);
-    let text = match (row.and_then(|row| describe_state(known, row)), describe_command_below(chain)) {
+    let text = match (row.and_then(|row| describe_state(known, row)), describe_command_below(chain))
+    {
         (Some(state), _) => format!("{path} {state}"),
         (None, Some(command)) => format!("{path} itself did not change; {command}"),
-        (None, None) => {
-            row.and_then(|row| describe_calm(row, chain)).unwrap_or_else(|| describe_incident(known, chain))
-        }
+        (None, None) => row
+            .and_then(|row| describe_calm(row, chain))
+            .unwrap_or_else(|| describe_incident(known, chain)),
     };
     text + &row.and_then(|row| describe_root(known, row, chain)).unwrap_or_default()
 }
@@ -78,16 +79,21 @@ fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
     let why = health.why();
     Some(match health.now().waits_for {
         Some(dependency) if health.failing() == 0 => {
-            format!("is running, but has failed its health check since {dependency} went down: {why}")
+            format!(
+                "is running, but has failed its health check since {dependency} went down: {why}"
+            )
         }
         Some(dependency) => {
-            format!("is running, but fails its health check: {why}; a restart waits for {dependency}")
+            format!(
+                "is running, but fails its health check: {why}; a restart waits for {dependency}"
+            )
         }
         None => format!("is running, but fails its health check: {why}"),
     })
 }
 
-/// Names the root cause that `status` shows, if it is another child and the rest of the answer lacks it.
+/// Names the root cause that `status` shows, if it is another child and the rest of the answer
+/// lacks it.
 fn describe_root(known: &Present<'_>, row: &ChildState, chain: &Chain<'_>) -> Option<String> {
     let root = known.root_cause().filter(|root| root.path != row.path)?;
 
@@ -124,7 +130,10 @@ fn describe_calm(row: &ChildState, chain: &Chain<'_>) -> Option<String> {
         ));
     }
 
-    let with = match chain.cause().filter(|cause| cause.meaning() == Meaning::Command(Command::Start)) {
+    let with = match chain
+        .cause()
+        .filter(|cause| cause.meaning() == Meaning::Command(Command::Start))
+    {
         _ if has(EventKind::StartedByApply) => " by an apply".to_owned(),
         // The incident is a later one, such as a hold, and does not show how the path was started.
         _ if ![EventKind::Starting, EventKind::Started, EventKind::Ready].into_iter().any(has) => {
@@ -141,12 +150,15 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
     let path = known.path;
     let Some(cause) = chain.cause() else {
         return match known.row(path) {
-            Some(row) => format!("{path} is {}; nothing is recorded about it", state_name(row.state)),
+            Some(row) => {
+                format!("{path} is {}; nothing is recorded about it", state_name(row.state))
+            }
             None => format!("nothing is recorded about {path}"),
         };
     };
 
-    // The check of the dependency has failed only after the restart, so nothing has followed the blame.
+    // The check of the dependency has failed only after the restart, so nothing has followed the
+    // blame.
     if let Some(last) = chain.own_events().next_back()
         && last.has_kind(EventKind::DependencyDown)
         && let Some(dependency) = unhealthy_dependency(last)
@@ -172,18 +184,23 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
         Some(_) => "is being started".to_owned(),
         None => describe_outcome(chain),
     };
-    let is_failed_run = chain.own_events().next_back().is_some_and(|it| it.has_kind(EventKind::JobFailed));
-    let because =
-        if is_failed_run && cause.path == path && cause.meaning() == Meaning::Command(Command::Start) {
-            format!("; that run was started {}", cause.by_whom())
-        } else {
-            describe_cause(chain, cause).map(|because| format!(" {because}")).unwrap_or_default()
-        };
+    let is_failed_run =
+        chain.own_events().next_back().is_some_and(|it| it.has_kind(EventKind::JobFailed));
+    let because = if is_failed_run
+        && cause.path == path
+        && cause.meaning() == Meaning::Command(Command::Start)
+    {
+        format!("; that run was started {}", cause.by_whom())
+    } else {
+        describe_cause(chain, cause).map(|because| format!(" {because}")).unwrap_or_default()
+    };
 
     let has_daemonized = chain.own_events().any(|fact| fact.has_kind(EventKind::BackgroundKilled));
     let background = if has_daemonized { "; its background processes were killed" } else { "" };
-    let core =
-        chain.events.iter().rfind(|fact| fact.has_kind(EventKind::CoreDump) && fact.path == cause.path);
+    let core = chain
+        .events
+        .iter()
+        .rfind(|fact| fact.has_kind(EventKind::CoreDump) && fact.path == cause.path);
     let core = match core.map(|fact| fact.event()) {
         Some(Event::CoreDump { file: Some(file) }) => format!("; core dumped to {file}"),
         _ => String::new(),
@@ -203,14 +220,17 @@ fn describe_last_change(row: &ChildState) -> String {
             format!("has failed its health check ({detail})")
         }
         (Some(Cause::Unhealthy { .. }), _) => "has failed its health check".to_owned(),
-        (Some(Cause::NotReady { .. }), _) if row.has_failed_by_itself => "was not ready in time".to_owned(),
+        (Some(Cause::NotReady { .. }), _) if row.has_failed_by_itself => {
+            "was not ready in time".to_owned()
+        }
         _ if row.has_failed_by_itself => "has crashed".to_owned(),
         (_, Some(stop)) => format!("was stopped when {} failed", stop.failed),
         _ => "has not started".to_owned(),
     }
 }
 
-/// Describes an operator's command to a child below the path, if the path itself had no part in the incident.
+/// Describes an operator's command to a child below the path, if the path itself had no part in the
+/// incident.
 fn describe_command_below(chain: &Chain<'_>) -> Option<String> {
     let cause = chain.cause().filter(|cause| is_within(&cause.path, chain.path))?;
     let Meaning::Command(command) = cause.meaning() else { return None };
@@ -229,8 +249,9 @@ fn describe_blocker(known: &Present<'_>, row: &ChildState) -> Option<String> {
         }
         State::Waiting => {
             if let Some(other) = &row.waits_for {
-                let is_running =
-                    known.row(other).is_some_and(|other| other.state == State::Up && other.health.is_some());
+                let is_running = known
+                    .row(other)
+                    .is_some_and(|other| other.state == State::Up && other.health.is_some());
                 let state = if is_running { "not passing its health check" } else { state(other) };
                 let what = describe_last_change(row);
                 return Some(format!("{what}: it is waiting for {other}, which is {state}"));
@@ -238,7 +259,8 @@ fn describe_blocker(known: &Present<'_>, row: &ChildState) -> Option<String> {
 
             let before = known.rows.iter().take_while(|other| other.path != row.path);
             let siblings = before.filter(|other| parent(&other.path) == parent(&row.path));
-            let busy = siblings.filter(|other| !matches!(other.state, State::Up | State::Done)).last();
+            let busy =
+                siblings.filter(|other| !matches!(other.state, State::Up | State::Done)).last();
             Some(match busy {
                 Some(other) => {
                     format!(
@@ -277,13 +299,13 @@ pub(super) fn describe_hold(held: &Held, zone: i32) -> String {
 /// Returns the outcome of the incident for the path, such as `was restarted`.
 fn describe_outcome(chain: &Chain<'_>) -> String {
     use EventKind::{
-        Asked, AutoShutdown, BackgroundKilled, Backoff, Ended, Killed, LeftoversKilled, LimitExceeded,
-        Restart, Sick, StartFailed,
+        Asked, AutoShutdown, BackgroundKilled, Backoff, Ended, Killed, LeftoversKilled,
+        LimitExceeded, Restart, Sick, StartFailed,
     };
 
-    let again = chain
-        .own_events()
-        .any(|fact| matches!(fact.event_kind(), Ended | Asked | Killed | StartFailed | Backoff | Sick));
+    let again = chain.own_events().any(|fact| {
+        matches!(fact.event_kind(), Ended | Asked | Killed | StartFailed | Backoff | Sick)
+    });
 
     // Skip events that only comment on another event or on leftover processes.
     let last = chain.own_events().rfind(|fact| {
@@ -301,14 +323,18 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
     };
 
     match last.event_kind() {
-        EventKind::Ready | EventKind::Started | EventKind::StartedByHand if again => "was restarted",
+        EventKind::Ready | EventKind::Started | EventKind::StartedByHand if again => {
+            "was restarted"
+        }
         EventKind::Ready | EventKind::Started | EventKind::StartedByHand => "was started",
         EventKind::Starting | EventKind::DraggedAlong => "is being started",
         EventKind::Done => "completed",
         EventKind::Declined => "declined to start",
         EventKind::Ended if last.exit().is_some_and(|end| end.asked) => "was stopped",
         EventKind::Ended => "exited and is not restarted",
-        EventKind::Sick | EventKind::Asked | EventKind::Killed | EventKind::Stopping => "is being stopped",
+        EventKind::Sick | EventKind::Asked | EventKind::Killed | EventKind::Stopping => {
+            "is being stopped"
+        }
         EventKind::Stuck => "was killed but has not exited",
         EventKind::StartFailed => "is down",
         EventKind::Backoff => "is waiting to restart",
@@ -338,7 +364,8 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     }
 
     let itself = cause.path == chain.path;
-    let subject = |fact: &FactLine| if fact.path == chain.path { "it".to_owned() } else { fact.path.clone() };
+    let subject =
+        |fact: &FactLine| if fact.path == chain.path { "it".to_owned() } else { fact.path.clone() };
     let is_over_limit = chain.own_events().any(|fact| fact.has_kind(EventKind::LimitExceeded));
     let limit = if is_over_limit { ", which exceeded its restart limit" } else { "" };
     let unresolved = chain.unresolved_start_failure();
@@ -350,7 +377,10 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
             let done = command.participle()?;
             return Some(match unresolved.filter(|failed| is_start && failed.path == chain.path) {
                 Some(failed) => {
-                    format!("after a manual start failed ({}); it was requested {by}", failed.outcome())
+                    format!(
+                        "after a manual start failed ({}); it was requested {by}",
+                        failed.outcome()
+                    )
                 }
                 None if itself => by,
                 None => format!("because {} was {done} {by}", cause.path),
@@ -369,12 +399,18 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     if let Some(failed) = unresolved.filter(|failed| fate.is_none() || !is_same(failed)) {
         let first = fate.map(|fate| format!("; before that, {} {fate}", subject(cause)));
         let last = describe_fate(failed)?;
-        return Some(format!("because {} {last}{limit}{}", subject(failed), first.unwrap_or_default()));
+        return Some(format!(
+            "because {} {last}{limit}{}",
+            subject(failed),
+            first.unwrap_or_default()
+        ));
     }
 
     match fate {
         Some(fate) => Some(format!("because {} {fate}{limit}", subject(cause))),
-        None if !itself && matches!(cause.event_kind(), EventKind::Starting | EventKind::Started) => {
+        None if !itself
+            && matches!(cause.event_kind(), EventKind::Starting | EventKind::Started) =>
+        {
             Some(format!("with {}", cause.path))
         }
         None => None,
@@ -384,13 +420,17 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
 /// Describes a failure or an exit, such as `was killed` or `exited with code 1`.
 fn describe_fate(event: &FactLine) -> Option<String> {
     Some(match (event.meaning(), event.exit().and_then(|end| end.error)) {
-        _ if event.has_kind(EventKind::StartFailed) => format!("could not be started: {}", event.outcome()),
+        _ if event.has_kind(EventKind::StartFailed) => {
+            format!("could not be started: {}", event.outcome())
+        }
         (Meaning::Failure(Failure::Unhealthy), _) => "failed its health check".to_owned(),
         (Meaning::Failure(Failure::TimedOut), _) => "was not ready in time".to_owned(),
         (Meaning::Failure(_) | Meaning::NormalExit | Meaning::Stopped, Some(error)) => {
             format!("exited ({error})")
         }
-        (Meaning::Failure(Failure::Unobserved), _) => "exited unobserved: status unknown".to_owned(),
+        (Meaning::Failure(Failure::Unobserved), _) => {
+            "exited unobserved: status unknown".to_owned()
+        }
         (Meaning::Failure(_) | Meaning::NormalExit, _) => {
             match event.exit_status().unwrap_or(Exit::Unknown) {
                 Exit::Code(code) => format!("exited with code {code}"),

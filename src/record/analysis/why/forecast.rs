@@ -22,8 +22,10 @@ impl Why {
             None if *crashes > 1 => " in quick succession".to_owned(),
             None => String::new(),
         };
-        self.next =
-            Some(format!("{trial}after {count} of {name}{pace}, {}", consequences(escalation).join("; ")));
+        self.next = Some(format!(
+            "{trial}after {count} of {name}{pace}, {}",
+            consequences(escalation).join("; ")
+        ));
     }
 }
 
@@ -32,7 +34,9 @@ fn consequences(escalation: &Escalation) -> Vec<String> {
     let gave_up: Vec<&str> = forecast.gave_up.iter().map(|(path, _)| leaf(path)).collect();
     let mut clauses = Vec::new();
     if let Some((first, above)) = gave_up.split_first() {
-        clauses.push(above.iter().fold(format!("{first} gives up"), |text, name| text + ", then " + name));
+        clauses.push(
+            above.iter().fold(format!("{first} gives up"), |text, name| text + ", then " + name),
+        );
     }
 
     if let Some((how, _)) = forecast.tree_end {
@@ -42,8 +46,9 @@ fn consequences(escalation: &Escalation) -> Vec<String> {
     }
 
     let parked: Vec<&str> = forecast.parked.iter().map(|path| leaf(path)).collect();
-    let stopped =
-        forecast.services(Change::Stops).filter(|path| !forecast.parked.iter().any(|it| it == path));
+    let stopped = forecast
+        .services(Change::Stops)
+        .filter(|path| !forecast.parked.iter().any(|it| it == path));
     let groups = [
         (parked, "is parked", "are parked"),
         (topmost(escalation, Change::Restarts), "restarts", "restart"),
@@ -51,7 +56,11 @@ fn consequences(escalation: &Escalation) -> Vec<String> {
         (topmost(escalation, Change::StaysUp), "stays up", "stay up"),
     ];
     for (names, singular, plural) in groups.into_iter().filter(|(names, ..)| !names.is_empty()) {
-        clauses.push(format!("{} {}", list_names(&names), if names.len() == 1 { singular } else { plural }));
+        clauses.push(format!(
+            "{} {}",
+            list_names(&names),
+            if names.len() == 1 { singular } else { plural }
+        ));
     }
     clauses
 }
@@ -64,12 +73,15 @@ fn topmost(escalation: &Escalation, change: Change) -> Vec<&str> {
         children.iter().filter(|it| it.change == change).map(|it| &*it.path).collect();
     if change == Change::StaysUp {
         let changed = children.iter().filter(|it| it.change != change).map(|it| &it.path);
-        for above in changed.chain([&escalation.service]).flat_map(|path| ChildPath::new(path).ancestors()) {
+        for above in
+            changed.chain([&escalation.service]).flat_map(|path| ChildPath::new(path).ancestors())
+        {
             paths.remove(above);
         }
     }
 
-    let is_top =
-        |path: &&str| paths.contains(path) && parent(path).is_none_or(|above| !paths.contains(above));
+    let is_top = |path: &&str| {
+        paths.contains(path) && parent(path).is_none_or(|above| !paths.contains(above))
+    };
     children.iter().map(|it| &*it.path).filter(is_top).map(leaf).collect()
 }

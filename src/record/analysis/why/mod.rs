@@ -1,13 +1,13 @@
-//! Implements `woodward why`: explains a child's last change with the chain of events behind it, and says
-//! what would happen next.
+//! Implements `woodward why`: explains a child's last change with the chain of events behind it,
+//! and says what would happen next.
 //!
-//! The chain is the last incident that affected the path, that is, everything that followed from one crash,
-//! request or timeout. The answer has four parts:
+//! The chain is the last incident that affected the path, that is, everything that followed from
+//! one crash, request or timeout. The answer has four parts:
 //!
-//! 1. One sentence with full paths. It also explains what did not happen ("has not started: it is waiting for
-//!    acs/cdb").
-//! 2. The events from cause to effect, with offsets in milliseconds. They cover the path, the child that
-//!    caused the incident, and the supervisors in between. Other children are only named.
+//! 1. One sentence with full paths. It also explains what did not happen ("has not started: it is
+//!    waiting for acs/cdb").
+//! 2. The events from cause to effect, with offsets in milliseconds. They cover the path, the child
+//!    that caused the incident, and the supervisors in between. Other children are only named.
 //! 3. `now` and `next`, which come from the view and are missing without a daemon.
 //! 4. The last output of the child that exited.
 //!
@@ -59,8 +59,8 @@ pub struct Known<'a> {
     pub zone: i32,
 }
 
-/// The answer of `woodward why`. `text()` formats it for a terminal, and the fields are the output of
-/// `why --json`.
+/// The answer of `woodward why`. `text()` formats it for a terminal, and the fields are the output
+/// of `why --json`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Why {
     /// The path that was asked about.
@@ -90,7 +90,8 @@ pub struct Step {
     pub after: u64,
     /// The path under which the step is shown. For a restart decision, it is the supervisor.
     pub who: String,
-    /// The text to display. It is the event's text, but names siblings where the event only counts them.
+    /// The text to display. It is the event's text, but names siblings where the event only counts
+    /// them.
     pub text: String,
     /// The underlying event.
     pub fact: FactLine,
@@ -98,12 +99,14 @@ pub struct Step {
 
 /// Explains the last change of a path.
 pub fn explain(known: &Known<'_>) -> Why {
-    let children: Vec<ChildState> = known.rows.iter().map(|&row| compat::read(row.clone())).collect();
+    let children: Vec<ChildState> =
+        known.rows.iter().map(|&row| compat::read(row.clone())).collect();
     explain_with(known, &children, |_| known.lines.to_vec())
 }
 
-/// Like [`explain`], but with typed records instead of rows. It calls `lines` to fetch the output of just the
-/// child that exited, because the output of all children of a large site can be gigabytes.
+/// Like [`explain`], but with typed records instead of rows. It calls `lines` to fetch the output
+/// of just the child that exited, because the output of all children of a large site can be
+/// gigabytes.
 pub(in crate::record) fn explain_with(
     known: &Known<'_>,
     children: &[ChildState],
@@ -112,7 +115,8 @@ pub(in crate::record) fn explain_with(
     let chain = Chain::find(known);
     let now = Moment { wall: known.now, ..Moment::now() };
     let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), now);
-    let present = &Present { path: known.path, rows: children, conditions, now: known.now, zone: known.zone };
+    let present =
+        &Present { path: known.path, rows: children, conditions, now: known.now, zone: known.zone };
 
     let mut facts = if answer::is_unrelated(present, &chain) { Vec::new() } else { chain.steps() };
     let left_out = facts.len().saturating_sub(FIRST_STEPS + LAST_STEPS);
@@ -122,7 +126,8 @@ pub(in crate::record) fn explain_with(
 
     let why = Why {
         path: known.path.to_owned(),
-        answer: answer::answer(present, &chain) + &earlier_give_up(known, &chain).unwrap_or_default(),
+        answer: answer::answer(present, &chain)
+            + &earlier_give_up(known, &chain).unwrap_or_default(),
         facts,
         left_out,
         now: outlook::now(present),
@@ -134,34 +139,42 @@ pub(in crate::record) fn explain_with(
     let Some((detail, hint)) = invalid_configuration(known) else { return why };
 
     // The events and the output of an earlier run explain nothing.
-    let answer = format!("{} was not started because its configuration is invalid: {detail}", known.path);
+    let answer =
+        format!("{} was not started because its configuration is invalid: {detail}", known.path);
     Why { answer, facts: Vec::new(), left_out: 0, now: None, next: hint, lines: Vec::new(), ..why }
 }
 
-/// Describes the give-up that has ended the previous run of the tree, if the chain is the start after it.
+/// Describes the give-up that has ended the previous run of the tree, if the chain is the start
+/// after it.
 fn earlier_give_up(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
     let start = chain.cause().filter(|cause| cause.has_kind(EventKind::Starting))?;
     let position = known.facts.iter().position(|fact| std::ptr::eq(fact, start))?;
     let mut own = known.facts[..position].iter().filter(|fact| fact.path == start.path);
-    let end = own.rfind(|fact| fact.has_kind(EventKind::Starting) || fact.has_kind(EventKind::TreeEnded))?;
+    let end = own
+        .rfind(|fact| fact.has_kind(EventKind::Starting) || fact.has_kind(EventKind::TreeEnded))?;
 
     Some(format!("; before this start, {} gave up because of {}", end.path, end.give_up_text()?))
 }
 
-/// Returns the error and the way to fix it, if the path is a tree whose last start found it invalid.
+/// Returns the error and the way to fix it, if the path is a tree whose last start found it
+/// invalid.
 fn invalid_configuration(known: &Known<'_>) -> Option<(String, Option<String>)> {
     let mut own = known.facts.iter().filter(|fact| fact.path == known.path);
-    let last = own.rfind(|fact| fact.has_kind(EventKind::Starting) || fact.has_kind(EventKind::TreeEnded))?;
+    let last = own
+        .rfind(|fact| fact.has_kind(EventKind::Starting) || fact.has_kind(EventKind::TreeEnded))?;
 
     match last.event() {
-        Event::TreeEnded { failure: Some(state::Cause::InvalidConfiguration { detail }), hint, .. } => {
-            Some((detail, hint.map(str::to_owned)))
-        }
+        Event::TreeEnded {
+            failure: Some(state::Cause::InvalidConfiguration { detail }),
+            hint,
+            ..
+        } => Some((detail, hint.map(str::to_owned))),
         _ => None,
     }
 }
 
-/// The cause of a path's last change, in the form in which it is passed to the hosts that depend on the path.
+/// The cause of a path's last change, in the form in which it is passed to the hosts that depend on
+/// the path.
 #[cfg(feature = "full")]
 pub(crate) struct Cause {
     pub incident: u64,
@@ -176,7 +189,11 @@ pub(in crate::record) fn cause(known: &Known<'_>) -> Option<Cause> {
     let chain = Chain::find(known);
     let first = chain.cause()?;
     let is_tree_start = first.has_kind(EventKind::Starting) && parent(&first.path).is_none();
-    Some(Cause { incident: first.incident, clause: answer::describe_cause(&chain, first), is_tree_start })
+    Some(Cause {
+        incident: first.incident,
+        clause: answer::describe_cause(&chain, first),
+        is_tree_start,
+    })
 }
 
 /// The part of [`Known`] that is about the present, with typed records.
@@ -202,7 +219,8 @@ impl<'a> Present<'a> {
 #[derive(Default)]
 struct Chain<'a> {
     path: &'a str,
-    /// The events of the incident, beginning with the cause. It is empty if nothing has happened to the path.
+    /// The events of the incident, beginning with the cause. It is empty if nothing has happened
+    /// to the path.
     events: Vec<&'a FactLine>,
     /// What an operator typed into the service or ran in it just before the cause, if anything.
     operator: Option<&'a FactLine>,
@@ -219,13 +237,15 @@ impl<'a> Chain<'a> {
         let path = known.path;
         // Incident numbers start over in a daemon that has no predecessor in the same boot.
         let runs = || known.facts.split(FactLine::begins_run).rev();
-        let touched =
-            |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact);
+        let touched = |fact: &&FactLine| {
+            is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact)
+        };
 
         // Skip incidents in which a new daemon merely took over, unless nothing else has happened.
         let happened = |run: &'a [FactLine]| {
             let taken_over = takeover_incidents(run);
-            let found = run.iter().rfind(|fact| touched(fact) && !taken_over.contains(&fact.incident));
+            let found =
+                run.iter().rfind(|fact| touched(fact) && !taken_over.contains(&fact.incident));
             Some((run, found?.incident))
         };
         let any = |run: &'a [FactLine]| Some((run, run.iter().rfind(touched)?.incident));
@@ -236,18 +256,23 @@ impl<'a> Chain<'a> {
         };
 
         if let Some(failure) = failure_beside_outage(run, path) {
-            // The restart belongs to the incident of a dependency, which does not explain the failure.
+            // The restart belongs to the incident of a dependency, which does not explain the
+            // failure.
             let is_part = |fact: &&FactLine| touched(fact) || fact.incident == failure.incident;
-            let events = run.iter().filter(|fact| fact.seq >= failure.seq).filter(is_part).collect();
+            let events =
+                run.iter().filter(|fact| fact.seq >= failure.seq).filter(is_part).collect();
             let (operator, chaos) = (operator_action(run, failure), injected_fault(run, failure));
             return Chain { path, events, operator, chaos, ..Chain::default() };
         }
 
         let events = match failure_that_ended(run, path) {
-            // The last events of a tree can carry the incident of its first start, which explains nothing.
+            // The last events of a tree can carry the incident of its first start, which explains
+            // nothing.
             Some(failure) => {
                 let is_its_end = |fact: &FactLine| fact.path == path && fact.seq > failure.seq;
-                run.iter().filter(|fact| fact.incident == failure.incident || is_its_end(fact)).collect()
+                run.iter()
+                    .filter(|fact| fact.incident == failure.incident || is_its_end(fact))
+                    .collect()
             }
             None => {
                 let earlier = exit_under_hold(run, path, incident).map(|exit| exit.incident);
@@ -262,8 +287,11 @@ impl<'a> Chain<'a> {
         let operator = chain.cause().and_then(|cause| operator_action(run, cause));
         let lease = chain.cause().and_then(|cause| lost_lease(run, cause));
         let is_excused = chain.own_events().any(|fact| fact.has_kind(EventKind::DependencyDown));
-        let excused_exit =
-            if is_excused { run.iter().rfind(|fact| fact.path == path && is_end(fact)) } else { None };
+        let excused_exit = if is_excused {
+            run.iter().rfind(|fact| fact.path == path && is_end(fact))
+        } else {
+            None
+        };
         Chain { operator, chaos, lease, excused_exit, ..chain }
     }
 
@@ -272,7 +300,8 @@ impl<'a> Chain<'a> {
         let mut events = self.events.iter().copied().filter(|fact| !fact.is_report()).peekable();
         let first = *events.peek()?;
 
-        // The start of a supervisor is recorded after the starts of the stopped children that it includes.
+        // The start of a supervisor is recorded after the starts of the stopped children that it
+        // includes.
         let starts = events.take_while(|fact| fact.has_kind(EventKind::StartedByHand));
         starts
             .filter(|start| start.path != first.path)
@@ -298,9 +327,11 @@ impl<'a> Chain<'a> {
                 _ => fact.path.clone(),
             },
             text: match fact.event() {
-                Event::Restart { restart } => {
-                    restart_clause(restart, fact.operator().as_ref(), &self.describe_siblings(at, restart))
-                }
+                Event::Restart { restart } => restart_clause(
+                    restart,
+                    fact.operator().as_ref(),
+                    &self.describe_siblings(at, restart),
+                ),
                 // The preceding step shows that woodward did send the signal, as an injected fault.
                 Event::Ended { .. } if self.chaos.is_some() && std::ptr::eq(*fact, cause) => {
                     "ended: SIGKILL".to_owned()
@@ -317,22 +348,23 @@ impl<'a> Chain<'a> {
         };
 
         let shown = self.events.iter().enumerate().filter(|(at, fact)| self.is_shown(*at, fact));
-        let earlier = self.operator.into_iter().chain(self.chaos).chain(self.lease).map(|fact| Step {
-            after: 0,
-            who: fact.path.clone(),
-            text: fact.text.clone(),
-            fact: fact.clone(),
+        let earlier = self.operator.into_iter().chain(self.chaos).chain(self.lease).map(|fact| {
+            Step { after: 0, who: fact.path.clone(), text: fact.text.clone(), fact: fact.clone() }
         });
         earlier.chain(shown.map(step)).collect()
     }
 
-    /// Returns whether an apply has completed the one-shot of the event at index `at` without starting it. That
-    /// happens to an `apply_first` one-shot, which runs before an apply and not at all in a rollback.
+    /// Returns whether an apply has completed the one-shot of the event at index `at` without
+    /// starting it. That happens to an `apply_first` one-shot, which runs before an apply and
+    /// not at all in a rollback.
     fn is_passed_over(&self, at: usize) -> bool {
         let path = &self.events[at].path;
-        let has = |kind: EventKind| self.events[..at].iter().any(|it| it.path == *path && it.has_kind(kind));
+        let has = |kind: EventKind| {
+            self.events[..at].iter().any(|it| it.path == *path && it.has_kind(kind))
+        };
 
-        (has(EventKind::StartedByApply) || has(EventKind::RestartedByApply)) && !has(EventKind::Starting)
+        (has(EventKind::StartedByApply) || has(EventKind::RestartedByApply))
+            && !has(EventKind::Starting)
     }
 
     /// Returns whether an event concerns this path and is not covered better by another event.
@@ -371,8 +403,10 @@ impl<'a> Chain<'a> {
         if !self.events.iter().any(|fact| fact.has_kind(EventKind::Restart)) {
             return Vec::new();
         }
-        let started =
-            self.events.iter().filter(|fact| fact.has_kind(EventKind::Started) && fact.path != self.path);
+        let started = self
+            .events
+            .iter()
+            .filter(|fact| fact.has_kind(EventKind::Started) && fact.path != self.path);
         let mut names: Vec<&str> = Vec::new();
         for fact in started.filter(|fact| is_within(&fact.path, self.path)) {
             let name = leaf(&fact.path);
@@ -383,10 +417,12 @@ impl<'a> Chain<'a> {
         names
     }
 
-    /// Names the siblings that are restarted with the restart at index `at`, as in `also restarts logger`.
+    /// Names the siblings that are restarted with the restart at index `at`, as in
+    /// `also restarts logger`.
     fn describe_siblings(&self, at: usize, restart: Restart) -> String {
         let with = self.events[at].path.as_str();
-        let later = self.events[at + 1..].iter().take_while(|fact| !fact.has_kind(EventKind::Restart));
+        let later =
+            self.events[at + 1..].iter().take_while(|fact| !fact.has_kind(EventKind::Restart));
         let goes = |fact: &&&FactLine| fact.event() == Event::DraggedAlong { with };
         let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
         // List the queried child first.
@@ -399,8 +435,8 @@ impl<'a> Chain<'a> {
         }
     }
 
-    /// Returns the last failed start of a service at or below the path, or of the service that caused the
-    /// incident, unless that service has come up since.
+    /// Returns the last failed start of a service at or below the path, or of the service that
+    /// caused the incident, unless that service has come up since.
     fn unresolved_start_failure(&self) -> Option<&'a FactLine> {
         let cause = self.cause()?;
         let is_failed_start = |fact: &FactLine| match fact.meaning() {
@@ -419,17 +455,19 @@ impl<'a> Chain<'a> {
                 && !recovered.contains(&fact.path)
         });
 
-        // One command can start several services that fail, and the path's own failure explains it best.
+        // One command can start several services that fail, and the path's own failure explains it
+        // best.
         let last = unresolved.next()?;
         std::iter::once(last).chain(unresolved).find(|fact| fact.path == self.path).or(Some(last))
     }
 
     /// Returns the last output of the child that exited.
     fn last_lines(&self, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Vec<Line> {
-        // Use an excused exit, else the start that still fails, else the cause if it is an exit, else the
-        // path's last exit.
+        // Use an excused exit, else the start that still fails, else the cause if it is an exit,
+        // else the path's last exit.
         let Some(cause) = self.cause() else { return Vec::new() };
-        let ended = if is_end(cause) { Some(cause) } else { self.own_events().rfind(|fact| is_end(fact)) };
+        let ended =
+            if is_end(cause) { Some(cause) } else { self.own_events().rfind(|fact| is_end(fact)) };
         let Some(ended) = self.excused_exit.or(self.unresolved_start_failure()).or(ended) else {
             return Vec::new();
         };
@@ -437,7 +475,8 @@ impl<'a> Chain<'a> {
         let mut lines = lines(&ended.path);
         lines.retain(|line| line.path == ended.path && line.generation == ended.generation);
         let last = crate::record::excerpt(&lines, LAST_LINES);
-        // The in-memory log has whole lines, but it may have lost them, or their times, since the crash.
+        // The in-memory log has whole lines, but it may have lost them, or their times, since the
+        // crash.
         let stored = ended.last_lines();
         let is_intact = last.len() >= stored.len() && last.iter().all(|line| line.at > 0);
         // The stored lines may have been masked with secrets that this process does not know.
@@ -450,17 +489,20 @@ fn is_end(fact: &FactLine) -> bool {
     matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed)
 }
 
-/// Returns whether an event adds evidence to an incident. It may be recorded after later incidents have
-/// begun.
+/// Returns whether an event adds evidence to an incident. It may be recorded after later incidents
+/// have begun.
 fn is_evidence(fact: &FactLine) -> bool {
     fact.has_kind(EventKind::CoreDump) || fact.has_kind(EventKind::Evidence)
 }
 
-/// If the tree `path` gave up and has not been started since, returns the failure below it that made it give
-/// up.
+/// If the tree `path` gave up and has not been started since, returns the failure below it that
+/// made it give up.
 fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
-    let last_run =
-        || run.iter().rev().take_while(|fact| !(fact.path == path && fact.has_kind(EventKind::Starting)));
+    let last_run = || {
+        run.iter()
+            .rev()
+            .take_while(|fact| !(fact.path == path && fact.has_kind(EventKind::Starting)))
+    };
     let end = last_run().find(|fact| fact.path == path && fact.has_kind(EventKind::TreeEnded))?;
     if end.meaning() != (Meaning::TreeEnd { is_failure: true })
         || matches!(end.event(), Event::TreeEnded { how: Some(TreeOutcome::Essential), .. })
@@ -469,14 +511,16 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
     }
 
     let below = |kind: EventKind| {
-        last_run().find(|fact| fact.path != path && is_within(&fact.path, path) && fact.event_kind() == kind)
+        last_run().find(|fact| {
+            fact.path != path && is_within(&fact.path, path) && fact.event_kind() == kind
+        })
     };
     let failures = [below(EventKind::LimitExceeded), below(EventKind::StartFailed)];
     failures.into_iter().flatten().max_by_key(|fact| fact.seq)
 }
 
-/// Returns the last failure of `path`, if a dependency has kept it off the restart count without being its
-/// cause, and nothing but its restart has happened since.
+/// Returns the last failure of `path`, if a dependency has kept it off the restart count without
+/// being its cause, and nothing but its restart has happened since.
 fn failure_beside_outage<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
     let own = || run.iter().filter(|fact| fact.path == path && fact.incident != 0);
     let blame = own().rfind(|fact| fact.has_kind(EventKind::DependencyDown))?;
@@ -485,7 +529,8 @@ fn failure_beside_outage<'a>(run: &'a [FactLine], path: &str) -> Option<&'a Fact
     }
 
     // A hung run has two such events, of which the first names the failed check.
-    let generation = own().rfind(|fact| fact.seq < blame.seq && fact.is_unrequested_end())?.generation;
+    let generation =
+        own().rfind(|fact| fact.seq < blame.seq && fact.is_unrequested_end())?.generation;
     let failure = own().find(|fact| fact.generation == generation && fact.is_unrequested_end())?;
 
     let is_news = |fact: &FactLine| match fact.meaning() {
@@ -507,8 +552,8 @@ fn was_killed(exit: &FactLine) -> bool {
     exit.exit_status() == Some(Exit::Signal(libc::SIGKILL))
 }
 
-/// If `incident` is the end of a hold, returns the exit at or below `path` whose restart the hold has
-/// delayed.
+/// If `incident` is the end of a hold, returns the exit at or below `path` whose restart the hold
+/// has delayed.
 fn exit_under_hold<'a>(run: &'a [FactLine], path: &str, incident: u64) -> Option<&'a FactLine> {
     let first = run.iter().position(|fact| fact.incident == incident)?;
     if run[first].meaning() != Meaning::Command(Command::Release) {
@@ -516,7 +561,8 @@ fn exit_under_hold<'a>(run: &'a [FactLine], path: &str, incident: u64) -> Option
     }
 
     let is_change = |fact: &&FactLine| {
-        let is_new_run = matches!(fact.meaning(), Meaning::Starting | Meaning::Command(Command::Stop));
+        let is_new_run =
+            matches!(fact.meaning(), Meaning::Starting | Meaning::Command(Command::Stop));
         is_within(&fact.path, path) && (is_new_run || fact.has_kind(EventKind::Ended))
     };
     run[..first].iter().rfind(is_change).filter(|fact| is_own_exit(fact))
@@ -524,7 +570,8 @@ fn exit_under_hold<'a>(run: &'a [FactLine], path: &str, incident: u64) -> Option
 
 /// Returns the incidents in which a new daemon only took over running services.
 fn takeover_incidents(facts: &[FactLine]) -> HashSet<u64> {
-    let adopted = facts.iter().filter(|fact| fact.has_kind(EventKind::Adopted)).map(|fact| fact.incident);
+    let adopted =
+        facts.iter().filter(|fact| fact.has_kind(EventKind::Adopted)).map(|fact| fact.incident);
     let mut found: HashSet<u64> = adopted.collect();
     for fact in facts.iter().filter(|fact| !fact.is_routine()) {
         found.remove(&fact.incident);
@@ -542,8 +589,8 @@ fn list_names(names: &[&str]) -> String {
     }
 }
 
-/// Returns the last line that an operator typed into a service, or the last command run in it, if the service
-/// exited by itself soon afterwards.
+/// Returns the last line that an operator typed into a service, or the last command run in it, if
+/// the service exited by itself soon afterwards.
 fn operator_action<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
     /// An action counts if it was at most this many milliseconds before the exit.
     const SOON: u64 = 10_000;
@@ -552,10 +599,13 @@ fn operator_action<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a Fact
             && matches!(fact.meaning(), Meaning::Command(Command::Input | Command::Exec))
     };
     let has_exited = is_own_exit(cause);
-    run.iter().rfind(is_action).filter(|fact| has_exited && cause.at.saturating_sub(fact.at) <= SOON)
+    run.iter()
+        .rfind(is_action)
+        .filter(|fact| has_exited && cause.at.saturating_sub(fact.at) <= SOON)
 }
 
-/// Returns the `woodward chaos` event that killed the process whose exit is `cause`, if there is one.
+/// Returns the `woodward chaos` event that killed the process whose exit is `cause`, if there is
+/// one.
 fn injected_fault<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
     let killed = is_own_exit(cause) && was_killed(cause);
     let done = |fact: &&FactLine| {
@@ -569,11 +619,14 @@ fn injected_fault<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactL
 
 /// Returns the end of the lease for which a failover group was stopped, if `cause` is that stop.
 fn lost_lease<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
-    /// Different tasks record the two events, in either order and at most this many milliseconds apart.
+    /// Different tasks record the two events, in either order and at most this many milliseconds
+    /// apart.
     const NEAR: u64 = 5000;
     let (before, after) = run.split_at(run.iter().position(|fact| fact.seq == cause.seq)?);
-    let is_same_run = |fact: &&FactLine| fact.path != cause.path || !fact.has_kind(EventKind::Starting);
-    let mut around = before.iter().rev().take_while(is_same_run).chain(after.iter().take_while(is_same_run));
+    let is_same_run =
+        |fact: &&FactLine| fact.path != cause.path || !fact.has_kind(EventKind::Starting);
+    let mut around =
+        before.iter().rev().take_while(is_same_run).chain(after.iter().take_while(is_same_run));
     let is_stop = parent(&cause.path).is_none() && cause.has_kind(EventKind::Asked);
     around.find(|fact| {
         is_stop

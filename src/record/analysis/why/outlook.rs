@@ -20,7 +20,8 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
         return Some(format!("{state}, on the schedule {schedule}{result}"));
     }
 
-    let lasts = since.map(|ms| format!(" for {}", about(Duration::from_millis(ms)))).unwrap_or_default();
+    let lasts =
+        since.map(|ms| format!(" for {}", about(Duration::from_millis(ms)))).unwrap_or_default();
     let mut text = format!("{}{lasts}", state_name(row.state));
     if let Some(health) = row.health.as_ref().map(|health| health.now())
         && (health.asked > 0 || health.waits_for.is_some() || health.last_failure.is_some())
@@ -58,7 +59,8 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
     Some(text)
 }
 
-/// Returns whether a restart waits only because `after` suggests that a dependency has caused the failure.
+/// Returns whether a restart waits only because `after` suggests that a dependency has caused the
+/// failure.
 fn is_held_back_by_inference(known: &Present<'_>, row: &ChildState) -> bool {
     // Only the wait for an inferred dependency has a time limit.
     let is_delayed = row.state == State::Waiting && row.waits_for.is_some() && row.next.is_some();
@@ -72,9 +74,12 @@ fn is_held_back_by_inference(known: &Present<'_>, row: &ChildState) -> bool {
 
 #[cfg(feature = "full")]
 impl super::Why {
-    /// Adds the worst of the open `problems` that concern the path to the `now` line. If a deploy has
-    /// caused it, the `next` line advises the rollback, because a start would fail again.
-    pub(crate) fn mention_problems(&mut self, problems: &[crate::record::analysis::problems::OpenProblem]) {
+    /// Adds the worst of the open `problems` that concern the path to the `now` line. If a deploy
+    /// has caused it, the `next` line advises the rollback, because a start would fail again.
+    pub(crate) fn mention_problems(
+        &mut self,
+        problems: &[crate::record::analysis::problems::OpenProblem],
+    ) {
         use crate::record::format::stamp;
 
         let mut own = problems.iter().filter(|problem| {
@@ -88,7 +93,8 @@ impl super::Why {
         let mut parts = Vec::from_iter(self.now.take());
         parts.push(format!("open problem for {age} ({state}): {}", problem.summary));
         if let Some(silence) = &problem.silence {
-            let reason = silence.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
+            let reason =
+                silence.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
             parts.push(format!(
                 "silenced by {} until {}{reason}",
                 silence.by,
@@ -114,7 +120,9 @@ pub(super) fn next(known: &Present<'_>) -> Option<String> {
 
     if row.state == State::Waiting && row.has_failed_by_itself {
         if let Some(left) = time_left(known, row) {
-            return Some(format!("it is started again in {left}, even if its dependency stays down"));
+            return Some(format!(
+                "it is started again in {left}, even if its dependency stays down"
+            ));
         }
         if let Some(dependency) = row.dependency_to_start().filter(|_| path == row.path) {
             let command = format!("when that may run again, use woodward start {dependency}");
@@ -124,7 +132,9 @@ pub(super) fn next(known: &Present<'_>) -> Option<String> {
 
     let command = known.row(path)?.repair_command();
     let mut repair = format!("fix the cause, then run woodward {command} {path}");
-    if matches!(row.cause().map(Cause::innermost), Some(Cause::Exited { code: 0 })) && row.job.is_none() {
+    if matches!(row.cause().map(Cause::innermost), Some(Cause::Exited { code: 0 }))
+        && row.job.is_none()
+    {
         repair = format!(
             "if it is meant to exit regularly, set `limit.min_uptime` and run woodward apply; otherwise {repair}"
         );
@@ -142,12 +152,13 @@ fn path_to_start<'a>(known: &Present<'a>, row: &ChildState) -> Option<&'a str> {
     let root = known.root_cause().filter(|_| has_failed(row))?;
 
     // Supervisors precede their children, so the first match is the highest.
-    let highest = known.rows.iter().find(|other| is_within(&root.path, &other.path) && has_failed(other))?;
+    let highest =
+        known.rows.iter().find(|other| is_within(&root.path, &other.path) && has_failed(other))?;
     Some(&highest.row.path)
 }
 
-/// Returns when a job runs next, or what is left of the restart limit. Only the engine knows what further
-/// crashes lead to, and its [forecast](super::forecast) replaces this text.
+/// Returns when a job runs next, or what is left of the restart limit. Only the engine knows what
+/// further crashes lead to, and its [forecast](super::forecast) replaces this text.
 fn forecast(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     if row.schedule().is_some() {
@@ -169,8 +180,8 @@ fn forecast(known: &Present<'_>) -> Option<String> {
         return None;
     }
 
-    // Use the row's own restart budget if it has one, and otherwise its supervisor's. A supervisor's budget
-    // counts the crashes of its children.
+    // Use the row's own restart budget if it has one, and otherwise its supervisor's. A
+    // supervisor's budget counts the crashes of its children.
     let account = match row.limit {
         Some(_) => row,
         None => known.row(parent(known.path)?)?,

@@ -45,7 +45,14 @@ fn supervisor(path: &str, strategy: &str, used: u32, intensity: u32, period: u32
 }
 
 fn line(path: &str, generation: u64, at: u64, text: &str) -> Arc<Line> {
-    Arc::new(Line { seq: 1, at, path: path.to_owned(), generation, text: text.to_owned(), stream: None })
+    Arc::new(Line {
+        seq: 1,
+        at,
+        path: path.to_owned(),
+        generation,
+        text: text.to_owned(),
+        stream: None,
+    })
 }
 
 fn check(path: &str, facts: &[FactLine], rows: &[Row], lines: &[Arc<Line>], now: u64) -> String {
@@ -58,11 +65,17 @@ fn check(path: &str, facts: &[FactLine], rows: &[Row], lines: &[Arc<Line>], now:
     text
 }
 
-/// Returns the events of an incident in which `channel` is killed and `rest_for_one` also restarts `logger`.
+/// Returns the events of an incident in which `channel` is killed and `rest_for_one` also restarts
+/// `logger`.
 fn group_restart_events() -> Vec<FactLine> {
     let (channel, logger) = ("acs/logging/channel", "acs/logging/logger");
-    let restart =
-        fact(0, channel, 2, "restart", "rest_for_one: also restarts 1 sibling; restart 2 of 5 in 1m");
+    let restart = fact(
+        0,
+        channel,
+        2,
+        "restart",
+        "rest_for_one: also restarts 1 sibling; restart 2 of 5 in 1m",
+    );
 
     vec![
         fact(0, channel, 2, "ended", "ended: SIGKILL, not sent by woodward")
@@ -123,7 +136,13 @@ fn a_restart_is_explained_from_cause_to_effect() {
         line("acs/logging/channel", 3, AT + 600, "up again"),
         line("acs/logging/logger", 2, AT - 500, "not asked about"),
     ];
-    let text = check("acs/logging/logger", &group_restart_events(), &acs_rows(), &lines, AT + 1829 + 38_000);
+    let text = check(
+        "acs/logging/logger",
+        &group_restart_events(),
+        &acs_rows(),
+        &lines,
+        AT + 1829 + 38_000,
+    );
     insta::assert_snapshot!(text, @r#"
     acs/logging/logger was restarted because acs/logging/channel was killed
                                                             incident 32570, 03:12:40
@@ -144,7 +163,8 @@ fn a_restart_is_explained_from_cause_to_effect() {
 
 #[test]
 fn the_killed_child_omits_the_events_of_its_sibling() {
-    let text = check("acs/logging/channel", &group_restart_events(), &acs_rows(), &[], AT + 1604 + 90_000);
+    let text =
+        check("acs/logging/channel", &group_restart_events(), &acs_rows(), &[], AT + 1604 + 90_000);
     insta::assert_snapshot!(text, @r"
     acs/logging/channel was restarted because it was killed
                                                             incident 32570, 03:12:40
@@ -180,7 +200,10 @@ fn a_supervisor_shows_the_events_of_its_children() {
 fn a_waiting_child_names_what_it_waits_for() {
     let mut rows = acs_rows();
     rows[5].state = State::Parked;
-    rows.push(Row { waits_for: Some("acs/cdb".to_owned()), ..row("acs/manager", State::Waiting, AT) });
+    rows.push(Row {
+        waits_for: Some("acs/cdb".to_owned()),
+        ..row("acs/manager", State::Waiting, AT)
+    });
     let text = check("acs/manager", &[], &rows, &[], AT + 5000);
     insta::assert_snapshot!(text, @r"
     acs/manager has not started: it is waiting for acs/cdb, which is parked
@@ -207,8 +230,13 @@ fn a_parked_child_shows_its_next_retry() {
     ];
     let parked = Row { next: Some(rfc3339(AT + 900_000)), ..row(path, State::Parked, AT) };
     let lines = [line(path, 9, AT - 3, "cannot open ifr.db")];
-    let text =
-        check(path, &facts, &[supervisor("acs", "one_for_one", 0, 3, 300), parked], &lines, AT + 720_000);
+    let text = check(
+        path,
+        &facts,
+        &[supervisor("acs", "one_for_one", 0, 3, 300), parked],
+        &lines,
+        AT + 720_000,
+    );
     insta::assert_snapshot!(text, @r"
     acs/interface-repository is parked because it exited with code 1, which exceeded
     its restart limit
@@ -233,7 +261,9 @@ fn a_client_shows_its_own_lines_and_not_the_retries_of_its_dependency() {
     facts.extend((2..9).map(|n| fact(n * 1000, "t/ioc", n, "start_failed", "start failed")));
     facts.push(fact(9000, "t/ioc", 8, "parked", "parked"));
     facts.push(exit(562_628, "t/client"));
-    facts.push(fact(562_628, "t/client", 0, "dependency_down", "not counted").with("dependency", "t/ioc"));
+    facts.push(
+        fact(562_628, "t/client", 0, "dependency_down", "not counted").with("dependency", "t/ioc"),
+    );
 
     let lines = [line("t/ioc", 8, AT, "no device"), line("t/client", 1, AT, "disk full")];
     let text = check("t/client", &facts, &[], &lines, AT + 600_000);
@@ -245,17 +275,32 @@ fn a_client_shows_its_own_lines_and_not_the_retries_of_its_dependency() {
 #[test]
 fn a_long_chain_of_failed_starts_is_shortened() {
     let path = "acs/x";
-    let mut facts =
-        vec![fact(0, path, 1, "ended", "ended: exit 1").with("exit", "exit 1").with("exit_code", 1)];
+    let mut facts = vec![
+        fact(0, path, 1, "ended", "ended: exit 1").with("exit", "exit 1").with("exit_code", 1),
+    ];
     for n in 1..20 {
-        facts.push(fact(n * 1000, path, n, "started", &format!("started, pid {n}, generation {n}")));
-        let failed = fact(n * 1000 + 9, path, n, "start_failed", "start failed: exit 1 before it was ready");
+        facts.push(fact(
+            n * 1000,
+            path,
+            n,
+            "started",
+            &format!("started, pid {n}, generation {n}"),
+        ));
+        let failed =
+            fact(n * 1000 + 9, path, n, "start_failed", "start failed: exit 1 before it was ready");
         facts.push(failed.with("exit", "exit 1").with("exit_code", 1));
     }
     facts.push(fact(20_000, path, 20, "backoff", "backing off, restart in 30s"));
 
-    let backoff = Row { next: Some(rfc3339(AT + 50_000)), ..row(path, State::Backoff, AT + 20_000) };
-    let text = check(path, &facts, &[supervisor("acs", "one_for_one", 3, 3, 300), backoff], &[], AT + 41_000);
+    let backoff =
+        Row { next: Some(rfc3339(AT + 50_000)), ..row(path, State::Backoff, AT + 20_000) };
+    let text = check(
+        path,
+        &facts,
+        &[supervisor("acs", "one_for_one", 3, 3, 300), backoff],
+        &[],
+        AT + 41_000,
+    );
 
     insta::assert_snapshot!(text, @r"
     acs/x is waiting to restart because it exited with code 1
@@ -342,10 +387,16 @@ fn a_manual_stop_or_hold_names_the_operator() {
 
 #[test]
 fn a_child_that_never_exited_is_reported_as_never_restarted() {
-    let facts = [fact(0, "acs", 1, "starting", "starting"), fact(4, "acs/naming", 2, "ready", "ready")];
+    let facts =
+        [fact(0, "acs", 1, "starting", "starting"), fact(4, "acs/naming", 2, "ready", "ready")];
     let naming = Row { restarts: 0, ..row("acs/naming", State::Up, AT + 4) };
-    let text =
-        check("acs/naming", &facts, &[supervisor("acs", "one_for_one", 0, 3, 300), naming], &[], AT + 90_000);
+    let text = check(
+        "acs/naming",
+        &facts,
+        &[supervisor("acs", "one_for_one", 0, 3, 300), naming],
+        &[],
+        AT + 90_000,
+    );
     insta::assert_snapshot!(text, @r"
     acs/naming was started with acs and has not been restarted since
                                                             incident 32570, 03:12:40
@@ -361,12 +412,15 @@ fn a_command_to_a_child_is_not_attributed_to_its_supervisor() {
     let restarted = supervisor("acs", "one_for_one", 0, 3, 300);
     let never_restarted = Row { restarts: 0, ..restarted.clone() };
     for rows in [vec![], vec![restarted], vec![never_restarted]] {
-        for (kind, done) in [("started_by_hand", "started"), ("stopped_by_hand", "stopped"), ("held", "held")]
+        for (kind, done) in
+            [("started_by_hand", "started"), ("stopped_by_hand", "stopped"), ("held", "held")]
         {
             let facts = [fact(0, "acs/naming", 2, kind, done).with("by", "ana")];
             let text = check("acs", &facts, &rows, &[], AT + 90_000);
             assert!(
-                text.starts_with(&format!("acs itself did not change; acs/naming was {done} by ana")),
+                text.starts_with(&format!(
+                    "acs itself did not change; acs/naming was {done} by ana"
+                )),
                 "{text}"
             );
         }
@@ -427,7 +481,9 @@ fn an_injected_fault_is_shown_as_the_cause() {
     facts.insert(0, FactLine::note(AT - 1, 0, channel, 2, "chaos", text).with("fault", "kill"));
     let text = check("acs/logging/logger", &facts, &[], &[], AT + 5000);
     assert!(
-        text.starts_with("acs/logging/logger was restarted because acs/logging/channel was killed by chaos"),
+        text.starts_with(
+            "acs/logging/logger was restarted because acs/logging/channel was killed by chaos"
+        ),
         "{text}"
     );
     assert!(text.contains("channel   chaos: SIGKILL to its main process, pid 91211"), "{text}");
@@ -439,7 +495,15 @@ fn the_now_line_includes_health_check_results() {
     let of = |health: Health| {
         let row = Row { health: Some(health.into()), ..row("t/a", State::Up, AT) };
         let rows = [&row];
-        explain(&Known { path: "t/a", facts: &[], rows: &rows, lines: &[], now: AT + 38_000, zone: 0 }).now
+        explain(&Known {
+            path: "t/a",
+            facts: &[],
+            rows: &rows,
+            lines: &[],
+            now: AT + 38_000,
+            zone: 0,
+        })
+        .now
     };
     assert_eq!(of(Health::default()).as_deref(), Some("up for 38s"));
     let good = Health { good: 7, asked: 7, ..Health::default() };
@@ -447,7 +511,9 @@ fn the_now_line_includes_health_check_results() {
     let waits = Health { waits_for: Some("t/db".to_owned()), ..good.clone() };
     assert_eq!(
         of(waits).as_deref(),
-        Some("up for 38s, health checks passed: 7 of 7; a restart for failed checks waits for t/db")
+        Some(
+            "up for 38s, health checks passed: 7 of 7; a restart for failed checks waits for t/db"
+        )
     );
     let failure = Failure { at: rfc3339(AT), text: "tcp h:1: connection refused".to_owned() };
     let starved = Some("80% of the last 10s it waited for CPU".to_owned());
@@ -490,10 +556,12 @@ fn a_crash_under_a_hold_still_explains_the_restart_after_the_release() {
 
 #[test]
 fn a_migration_that_an_apply_passes_over_is_not_shown_as_a_run() {
-    for (kinds, has_run) in
-        [(&["restarted_by_apply", "done"][..], false), (&["restarted_by_apply", "starting", "done"], true)]
-    {
-        let facts: Vec<FactLine> = kinds.iter().map(|kind| fact(0, "t/migrate", 1, kind, kind)).collect();
+    for (kinds, has_run) in [
+        (&["restarted_by_apply", "done"][..], false),
+        (&["restarted_by_apply", "starting", "done"], true),
+    ] {
+        let facts: Vec<FactLine> =
+            kinds.iter().map(|kind| fact(0, "t/migrate", 1, kind, kind)).collect();
         let text = check("t/migrate", &facts, &[], &[], AT);
 
         assert_eq!(text.contains("not run at this point"), !has_run, "{text}");

@@ -13,7 +13,8 @@ const TIME_WIDTH: usize = 12;
 const LONG_OFFSET: u64 = 60_000;
 
 impl Why {
-    /// Returns the answer as lines of at most 80 columns, each with its newline. Longer words are not broken.
+    /// Returns the answer as lines of at most 80 columns, each with its newline. Longer words are
+    /// not broken.
     pub fn text(&self) -> String {
         let mut out = String::new();
         wrap(&mut out, "", 0, &self.answer);
@@ -32,7 +33,8 @@ impl Why {
 
         if let Some(last) = self.lines.first() {
             let of = &last.path;
-            let title = format!("last lines of {} before it exited (woodward logs {of}):", leaf(of));
+            let title =
+                format!("last lines of {} before it exited (woodward logs {of}):", leaf(of));
             wrap(&mut out, "", 0, &title);
             for line in &self.lines {
                 out.push_str(&format!(
@@ -45,8 +47,8 @@ impl Why {
         out
     }
 
-    /// Returns a heading such as `incident 12, 03:12:40`, with the date if it is not today. The number is
-    /// decimal, as in the journal and in JSON.
+    /// Returns a heading such as `incident 12, 03:12:40`, with the date if it is not today. The
+    /// number is decimal, as in the journal and in JSON.
     fn heading(&self, cause: &Step) -> String {
         let at = cause.fact.at;
         let when = clock(at, self.zone);
@@ -61,12 +63,15 @@ impl Why {
         let first = self.facts.len().min(super::FIRST_STEPS);
         for (at, step) in self.facts.iter().enumerate() {
             if at == first && self.left_out > 0 {
-                let left_out = format!("... {} more (woodward events {}) ...", self.left_out, self.path);
+                let left_out =
+                    format!("... {} more (woodward events {}) ...", self.left_out, self.path);
                 wrap(out, "", TIME_WIDTH + 2, &left_out);
             }
             let time = match at {
                 0 => clock_ms(step.fact.at, self.zone),
-                _ if step.after >= LONG_OFFSET => format!("+{}", span(Duration::from_millis(step.after))),
+                _ if step.after >= LONG_OFFSET => {
+                    format!("+{}", span(Duration::from_millis(step.after)))
+                }
                 _ => format!("+{}", step.after),
             };
             let head = format!("{time:>TIME_WIDTH$}  {:<width$}", leaf(&step.who));

@@ -1,5 +1,5 @@
-//! The public enum of event kinds. It was released with version 0.1 and cannot gain variants, so woodward
-//! itself uses [`EventKind`].
+//! The public enum of event kinds. It was released with version 0.1 and cannot gain variants, so
+//! woodward itself uses [`EventKind`].
 
 use crate::record::events::kinds::EventKind;
 
@@ -9,7 +9,8 @@ macro_rules! released {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum FactKind {
             $(#[doc = concat!("The kind whose name is `", stringify!($variant), "` in snake_case.")] $variant,)*
-            /// A kind that has no variant, because it was added later or was recorded by another version.
+            /// A kind that has no variant, because it was added later or was recorded by another
+            /// version.
             Other(String),
         }
 

@@ -1,7 +1,7 @@
 //! The decoder's fallbacks for what releases before 0.4 did not record as a field.
 //!
-//! The sentences here are those of the released versions, so they must not follow changes of today's wording.
-//! Nothing here adds to an event of this release.
+//! The sentences here are those of the released versions, so they must not follow changes of
+//! today's wording. Nothing here adds to an event of this release.
 
 pub(super) mod kinds;
 
@@ -11,7 +11,8 @@ use super::fact::FactLine;
 use super::typed::{End, Event, ProgramError, StartFailure};
 use crate::record::state::Cause;
 
-/// Fills in what earlier releases recorded only as text. The releases that record a standing have all the fields.
+/// Fills in what earlier releases recorded only as text. The releases that record a standing have
+/// all the fields.
 pub(super) fn complete<'a>(event: &mut Event<'a>, line: &'a FactLine) {
     match event {
         Event::Ended { end } if end.error.is_none() => {
@@ -37,7 +38,10 @@ pub(super) fn was_unobserved(exit: &FactLine) -> bool {
 }
 
 fn program_error(error: &str) -> Option<ProgramError> {
-    let known = [(": not found", ProgramError::NotFound), (": not executable", ProgramError::NotExecutable)];
+    let known = [
+        (": not found", ProgramError::NotFound),
+        (": not executable", ProgramError::NotExecutable),
+    ];
     known.into_iter().find_map(|(text, kind)| error.contains(text).then_some(kind))
 }
 
@@ -45,13 +49,16 @@ fn is_out_of_memory(error: Option<&str>) -> bool {
     error.is_some_and(|error| error.contains("the kernel") && error.contains("out of memory"))
 }
 
-/// Returns the cause for an event from before causes were recorded, if the event does not state it itself.
+/// Returns the cause for an event from before causes were recorded, if the event does not state it
+/// itself.
 pub(super) fn cause(event: &Event<'_>, line: &FactLine) -> Option<Cause> {
     let owned = |text: Option<&str>| text.map(str::to_owned);
     let detail = || line.end().unwrap_or(&line.text).to_owned();
 
     Some(match *event {
-        Event::Ended { end: End { reason: Some(Reason::NotReady), .. } } => Cause::NotReady { detail: None },
+        Event::Ended { end: End { reason: Some(Reason::NotReady), .. } } => {
+            Cause::NotReady { detail: None }
+        }
         Event::Ended { end: End { asked: false, out_of_memory: true, error: Some(error), .. } } => {
             Cause::OutOfMemory { detail: error.to_owned() }
         }

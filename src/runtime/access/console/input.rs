@@ -1,9 +1,10 @@
-//! Types a client's keys into a terminal, so that the service receives only lines that one client has typed
-//! in full.
+//! Types a client's keys into a terminal, so that the service receives only lines that one client
+//! has typed in full.
 //!
-//! An operator who types single keys sees the line and may continue it. A *batch*, which is a paste or the
-//! input of a script, was written without looking at the terminal. It never continues another client's line,
-//! and it is refused if its own line has lost its beginning or would lose its end.
+//! An operator who types single keys sees the line and may continue it. A *batch*, which is a paste
+//! or the input of a script, was written without looking at the terminal. It never continues
+//! another client's line, and it is refused if its own line has lost its beginning or would lose
+//! its end.
 
 use std::io;
 use std::sync::Arc;
@@ -39,8 +40,8 @@ fn is_line_end(key: &u8) -> bool {
 }
 
 impl Terminal {
-    /// Types keys for a client, and records the lines that they complete. This waits while the service does
-    /// not read.
+    /// Types keys for a client, and records the lines that they complete. This waits while the
+    /// service does not read.
     pub async fn type_keys(
         self: &Arc<Terminal>,
         keys: &[u8],
@@ -88,15 +89,17 @@ impl Terminal {
                     }
                     written => written?,
                 };
-                client.is_mid_line.store(self.text.locked().typed.has_unfinished(), Ordering::Relaxed);
+                client
+                    .is_mid_line
+                    .store(self.text.locked().typed.has_unfinished(), Ordering::Relaxed);
                 line = &line[written..];
             }
         }
         Ok(())
     }
 
-    /// Erases the unfinished line, if there is one. A program that edits its own lines must show that it has
-    /// done so.
+    /// Erases the unfinished line, if there is one. A program that edits its own lines must show
+    /// that it has done so.
     async fn erase_line(&self) -> Result<(), InputError> {
         let mut erasures = self.erasures.subscribe();
         let mut keys = self.erasing_keys();
@@ -114,8 +117,8 @@ impl Terminal {
         Ok(())
     }
 
-    /// Returns the keys that erase the unfinished line. In a line editor, Ctrl-U erases only up to the
-    /// cursor, which Ctrl-E moves to the end.
+    /// Returns the keys that erase the unfinished line. In a line editor, Ctrl-U erases only up to
+    /// the cursor, which Ctrl-E moves to the end.
     pub fn erasing_keys(&self) -> &'static [u8] {
         let text = self.text.locked();
         if !text.typed.has_unfinished() {
@@ -135,8 +138,12 @@ impl Terminal {
         self.pty.mark_unfinished_line(false);
     }
 
-    /// Repeats a write until the terminal has room for it. Fails if the service exits in the meantime.
-    async fn when_writable<T>(&self, attempt: impl FnMut() -> io::Result<T>) -> Result<T, InputError> {
+    /// Repeats a write until the terminal has room for it. Fails if the service exits in the
+    /// meantime.
+    async fn when_writable<T>(
+        &self,
+        attempt: impl FnMut() -> io::Result<T>,
+    ) -> Result<T, InputError> {
         let mut closed = self.closed.subscribe();
         tokio::select! {
             biased;

@@ -1,7 +1,7 @@
 //! Turns a terminal's output into clean lines for the log.
 //!
-//! Each line is edited as a terminal would edit it, so the log gets its final text: no escape sequences, no
-//! carriage returns, and no characters that were erased again.
+//! Each line is edited as a terminal would edit it, so the log gets its final text: no escape
+//! sequences, no carriage returns, and no characters that were erased again.
 
 use super::scanner::{Token, first_parameter};
 
@@ -29,7 +29,8 @@ pub(super) struct Lines {
 impl Lines {
     /// Processes one token for a terminal of this width. Returns the line that the token completes.
     pub fn push(&mut self, token: Token<'_>, columns: usize) -> Option<Vec<u8>> {
-        // A line that is wider than the terminal has several rows, and a carriage return stays in its row.
+        // A line that is wider than the terminal has several rows, and a carriage return stays in
+        // its row.
         let row_start = |cursor: usize| cursor.saturating_sub(1) / columns * columns;
         match token {
             Token::Byte(b'\n') => return Some(self.finish_line()),
@@ -66,8 +67,8 @@ impl Lines {
         self.flushed.is_empty() && !self.cells.is_empty()
     }
 
-    /// Passes on a line that has no newline yet, such as a prompt. This happens once per line, so that later
-    /// edits do not reach the log.
+    /// Passes on a line that has no newline yet, such as a prompt. This happens once per line, so
+    /// that later edits do not reach the log.
     pub fn flush_unfinished(&mut self) {
         if self.has_unfinished() {
             self.flushed = self.text();
@@ -78,7 +79,8 @@ impl Lines {
     /// Completes the current line unless it is empty, and returns it.
     pub fn finish(&mut self) -> Option<Vec<u8>> {
         self.cursor = 0;
-        (self.is_continued || !self.cells.is_empty() || !self.flushed.is_empty()).then(|| self.finish_line())
+        (self.is_continued || !self.cells.is_empty() || !self.flushed.is_empty())
+            .then(|| self.finish_line())
     }
 
     fn finish_line(&mut self) -> Vec<u8> {
@@ -88,8 +90,8 @@ impl Lines {
         line
     }
 
-    /// Moves the line to the output and returns it. If its flushed start has since been overwritten, the new
-    /// text gets a line of its own.
+    /// Moves the line to the output and returns it. If its flushed start has since been
+    /// overwritten, the new text gets a line of its own.
     fn pass_on(&mut self) -> Vec<u8> {
         let line = self.text();
         match line.strip_prefix(self.flushed.as_slice()) {

@@ -7,12 +7,12 @@
 //!                  └── typed ◄── the typist
 //! ```
 //!
-//! Each run of a service has its own terminal. The keeper holds a copy of its master, so the terminal
-//! outlives the daemon. A [`Console`] outlives the terminals, so that clients stay attached through restarts.
-//! It exists only while the service runs or a client is attached.
+//! Each run of a service has its own terminal. The keeper holds a copy of its master, so the
+//! terminal outlives the daemon. A [`Console`] outlives the terminals, so that clients stay
+//! attached through restarts. It exists only while the service runs or a client is attached.
 //!
-//! `input` keeps the lines of different clients apart. `control/stream` carries `attach` and `exec` as frames
-//! after an HTTP upgrade.
+//! `input` keeps the lines of different clients apart. `control/stream` carries `attach` and `exec`
+//! as frames after an HTTP upgrade.
 
 mod input;
 mod lines;
@@ -134,7 +134,8 @@ impl Console {
     pub fn describe_clients(&self) -> String {
         let state = self.state.locked();
         let typist = state.typist();
-        let is_watching = |client: &&Client| typist.is_none_or(|typist| typist.number != client.number);
+        let is_watching =
+            |client: &&Client| typist.is_none_or(|typist| typist.number != client.number);
         let watching: Vec<&str> =
             state.clients.iter().filter(is_watching).map(|client| &*client.name).collect();
         match (typist, watching.join(", ")) {
@@ -145,8 +146,8 @@ impl Console {
         }
     }
 
-    /// Attaches a client. Also returns the last screenful, which is empty if this daemon has seen no output,
-    /// and the queue of everything that follows it.
+    /// Attaches a client. Also returns the last screenful, which is empty if this daemon has seen
+    /// no output, and the queue of everything that follows it.
     pub fn attach(
         self: Arc<Console>,
         operator: Operator,
@@ -157,14 +158,16 @@ impl Console {
         state.last_number += 1;
         let number = state.last_number;
         let name = operator.name().to_owned();
-        let displaced = state.typist().filter(|_| mode == AttachMode::Type).map(|typist| typist.name.clone());
+        let displaced =
+            state.typist().filter(|_| mode == AttachMode::Type).map(|typist| typist.name.clone());
         let screen = if state.screen.is_empty() {
             Vec::new()
         } else {
             state.screen.replay(size.unwrap_or_default().rows.into())
         };
 
-        let client = Client { number, name: name.clone(), may_type: mode != AttachMode::Watch, size };
+        let client =
+            Client { number, name: name.clone(), may_type: mode != AttachMode::Watch, size };
         let at = if mode == AttachMode::Type { state.clients.len() } else { 0 };
         state.clients.insert(at, client);
         state.apply_size();
@@ -178,7 +181,10 @@ impl Console {
             }
         };
         if mode == AttachMode::Type {
-            self.send(ConsoleEvent::Notice(text.as_str().into(), displaced.is_none().then_some(number)));
+            self.send(ConsoleEvent::Notice(
+                text.as_str().into(),
+                displaced.is_none().then_some(number),
+            ));
         }
         if let Some(terminal) =
             state.terminal.upgrade().filter(|_| mode == AttachMode::Type && size.is_some())
@@ -254,8 +260,8 @@ impl Attachment {
         state.apply_size();
     }
 
-    /// Types keys into the service. `is_batch` means that they come from a paste or a script. The error is
-    /// the reason why not all of them were typed.
+    /// Types keys into the service. `is_batch` means that they come from a paste or a script. The
+    /// error is the reason why not all of them were typed.
     pub async fn type_keys(&self, keys: &[u8], is_batch: bool) -> Result<(), String> {
         let typed = self.try_to_type(keys, is_batch).await;
         if typed.is_err() && is_batch {
@@ -293,7 +299,8 @@ impl Drop for Attachment {
         state.apply_size();
         let text = format!("{} detached from the console", self.operator.name());
         if was_typist {
-            let next = state.typist().map(|next| format!("; {} is typing", next.name)).unwrap_or_default();
+            let next =
+                state.typist().map(|next| format!("; {} is typing", next.name)).unwrap_or_default();
             self.console.send(ConsoleEvent::Notice(format!("{text}{next}").into(), None));
         }
         drop(state);

@@ -75,5 +75,7 @@ impl Scanner {
 /// Returns the first parameter of a control sequence, or 0 if there is none.
 pub(super) fn first_parameter(parameters: &[u8]) -> usize {
     let digits = parameters.iter().take_while(|byte| byte.is_ascii_digit());
-    digits.fold(0, |number: usize, digit| number.saturating_mul(10).saturating_add(usize::from(digit - b'0')))
+    digits.fold(0, |number: usize, digit| {
+        number.saturating_mul(10).saturating_add(usize::from(digit - b'0'))
+    })
 }

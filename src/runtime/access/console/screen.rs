@@ -8,7 +8,8 @@ use super::scanner::{ESC, Token, first_parameter};
 const KEPT: usize = 32 << 10;
 /// The private modes that select the alternate screen of a full-screen program.
 const ALTERNATE_SCREEN: [usize; 3] = [47, 1047, 1049];
-/// The other private modes that a new client needs: cursor keys, cursor visibility, mouse and paste.
+/// The other private modes that a new client needs: cursor keys, cursor visibility, mouse and
+/// paste.
 const OTHER_MODES: [usize; 7] = [1, 25, 1000, 1002, 1003, 1006, 2004];
 
 /// The output since the screen was last cleared.
@@ -20,8 +21,8 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    /// Appends a token. Queries are left out, because the client's terminal would type its answers into the
-    /// service.
+    /// Appends a token. Queries are left out, because the client's terminal would type its answers
+    /// into the service.
     pub fn push(&mut self, token: Token<'_>) {
         match token {
             Token::Byte(0x05 | 0x07) | Token::Escape(b"Z" | b"\\") => {}
@@ -65,19 +66,23 @@ impl Screen {
         let from = if ALTERNATE_SCREEN.iter().any(is_on) {
             0
         } else {
-            memchr::memrchr_iter(b'\n', &self.bytes).nth(rows.saturating_sub(1)).map_or(0, |at| at + 1)
+            memchr::memrchr_iter(b'\n', &self.bytes)
+                .nth(rows.saturating_sub(1))
+                .map_or(0, |at| at + 1)
         };
         // Only the cursor is on by default.
         let changed = self.modes.iter().filter(|(mode, on)| **on != (**mode == 25));
-        let modes: String =
-            changed.map(|(mode, on)| format!("\x1b[?{mode}{}", if *on { 'h' } else { 'l' })).collect();
+        let modes: String = changed
+            .map(|(mode, on)| format!("\x1b[?{mode}{}", if *on { 'h' } else { 'l' }))
+            .collect();
         [modes.as_bytes(), &self.bytes[from..]].concat()
     }
 
-    /// Forgets the modes of a program that has exited. Returns the bytes that reset them on a client's
-    /// terminal.
+    /// Forgets the modes of a program that has exited. Returns the bytes that reset them on a
+    /// client's terminal.
     pub fn reset_modes(&mut self) -> Vec<u8> {
-        let changed = std::mem::take(&mut self.modes).into_iter().filter(|(mode, on)| *on != (*mode == 25));
+        let changed =
+            std::mem::take(&mut self.modes).into_iter().filter(|(mode, on)| *on != (*mode == 25));
         let mut reset = String::new();
         for (mode, on) in changed {
             if ALTERNATE_SCREEN.contains(&mode) {
@@ -91,7 +96,8 @@ impl Screen {
     }
 }
 
-/// Follows the output that a client has shown, so that the client can put its terminal back in order.
+/// Follows the output that a client has shown, so that the client can put its terminal back in
+/// order.
 #[derive(Default)]
 pub(crate) struct ShownOutput {
     scanner: super::scanner::Scanner,
@@ -128,7 +134,10 @@ mod tests {
     #[test]
     fn the_replay_has_the_last_rows_and_no_queries() {
         let replay = |output: &str| String::from_utf8(shown(output).replay(3)).expect("text");
-        assert_eq!(replay("a\r\nb\r\nc\r\n\x1b[6n\x1b[c\x1b]11;?\x07\x1b[1m> "), "b\r\nc\r\n\x1b[1m> ");
+        assert_eq!(
+            replay("a\r\nb\r\nc\r\n\x1b[6n\x1b[c\x1b]11;?\x07\x1b[1m> "),
+            "b\r\nc\r\n\x1b[1m> "
+        );
         assert_eq!(
             replay("a\r\n\x1b[?1049h\x1b[?25lold\x1b[H\x1b[2J1\n2\n3\n4"),
             "\x1b[?25l\x1b[?1049h\x1b[H\x1b[2J1\n2\n3\n4"

@@ -1,5 +1,5 @@
-//! The pseudo-terminal of one run of a service, and the task that carries its output to the console and the
-//! log.
+//! The pseudo-terminal of one run of a service, and the task that carries its output to the console
+//! and the log.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -20,8 +20,8 @@ use crate::util::task::spawn;
 
 /// The number of bytes that are read at once.
 const PIECE: usize = 16 << 10;
-/// The number of pieces that are read after the service has exited. A terminal holds less, but a process
-/// that has escaped could write forever.
+/// The number of pieces that are read after the service has exited. A terminal holds less, but a
+/// process that has escaped could write forever.
 const LAST_PIECES: usize = 8;
 /// After this time without output, an unfinished line such as a prompt is logged.
 const IDLE: Duration = Duration::from_millis(100);
@@ -35,8 +35,8 @@ pub(super) struct Terminal {
     generation: u64,
     /// Held while a piece of input is typed, so that the keys of two clients never mix.
     pub(super) keyboard: tokio::sync::Mutex<()>,
-    /// Changes whenever the program erases text or rings the bell, which is how a line editor responds to
-    /// Ctrl-U.
+    /// Changes whenever the program erases text or rings the bell, which is how a line editor
+    /// responds to Ctrl-U.
     pub(super) erasures: watch::Sender<()>,
     /// The service's log pipe, if its output is captured.
     log: Option<Nonblocking>,
@@ -77,7 +77,8 @@ impl OpenTerminal {
         let closed = watch::Sender::new(false);
         let keyboard = tokio::sync::Mutex::new(());
         let erasures = watch::Sender::new(());
-        let terminal = Arc::new(Terminal { console, pty, generation, keyboard, erasures, log, text, closed });
+        let terminal =
+            Arc::new(Terminal { console, pty, generation, keyboard, erasures, log, text, closed });
         terminal.console.connect(&terminal);
         let pump = Task(spawn(terminal.clone().pump()).abort_handle());
         Ok(OpenTerminal { terminal, _pump: pump })
@@ -88,15 +89,16 @@ impl OpenTerminal {
         &self.terminal.pty
     }
 
-    /// Types the text of `stop.input`, after erasing what an operator has begun to type. Returns whether the
-    /// terminal has taken all of it.
+    /// Types the text of `stop.input`, after erasing what an operator has begun to type. Returns
+    /// whether the terminal has taken all of it.
     pub fn type_stop_input(&self, input: &[u8]) -> bool {
         let keys = [self.terminal.erasing_keys(), input].concat();
         self.terminal.forget_line();
         self.terminal.pty.master.try_write(&keys).is_ok_and(|written| written == keys.len())
     }
 
-    /// Logs the remaining output of a service that has exited, and shows `notice` to the attached clients.
+    /// Logs the remaining output of a service that has exited, and shows `notice` to the attached
+    /// clients.
     pub fn close(self, stream: Option<&Stream>, notice: String) {
         let terminal = &self.terminal;
         let mut piece = vec![0; PIECE];
@@ -204,7 +206,10 @@ impl Terminal {
             let Text { scanner, lines, typed, .. } = &mut *text;
             scanner.scan(bytes, |token| {
                 console.screen.push(token);
-                erases |= matches!(token, Token::Byte(0x07 | 0x08) | Token::Control(_, b'J' | b'K' | b'P'));
+                erases |= matches!(
+                    token,
+                    Token::Byte(0x07 | 0x08) | Token::Control(_, b'J' | b'K' | b'P')
+                );
                 if let Token::Byte(byte) = token {
                     typed.observe(byte);
                 }

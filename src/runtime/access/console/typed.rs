@@ -1,9 +1,9 @@
 //! Assembles typed keys into lines for the event log, and keeps passwords out of it.
 //!
-//! The text of a line is recorded only if it was visible on the terminal. A terminal's settings alone cannot
-//! tell that, because line editors such as readline turn the kernel's echo off and echo the text themselves.
-//! In that mode a line is therefore held back until it appears in the output, in one piece or with the
-//! program's own messages in between.
+//! The text of a line is recorded only if it was visible on the terminal. A terminal's settings
+//! alone cannot tell that, because line editors such as readline turn the kernel's echo off and
+//! echo the text themselves. In that mode a line is therefore held back until it appears in the
+//! output, in one piece or with the program's own messages in between.
 
 use std::collections::VecDeque;
 
@@ -14,8 +14,8 @@ const MAX_LINE: usize = 1024;
 /// The number of lines that can wait for their echo.
 const MAX_WAITING: usize = 256;
 
-/// The number of other lines of output that may come between a key and its echo. With more, the output of a
-/// talkative program could spell a password by chance.
+/// The number of other lines of output that may come between a key and its echo. With more, the
+/// output of a talkative program could spell a password by chance.
 const MAX_INTERRUPTIONS: u8 = 1;
 
 /// Follows the echo of a line key by key.
@@ -31,7 +31,8 @@ struct EchoProgress {
 
 impl EchoProgress {
     fn observe(&mut self, line: &[u8], byte: u8) {
-        let Some(&next) = line.get(self.shown).filter(|_| self.interruptions <= MAX_INTERRUPTIONS) else {
+        let Some(&next) = line.get(self.shown).filter(|_| self.interruptions <= MAX_INTERRUPTIONS)
+        else {
             return;
         };
         match byte {
@@ -105,7 +106,9 @@ impl<T: Clone> Typed<T> {
                     self.progress.shown = self.progress.shown.min(self.line.len());
                 }
                 0x15 => (self.line, self.length, self.progress) = Default::default(),
-                _ if self.line.len() >= MAX_LINE => (self.is_edited, self.length) = (true, self.length + 1),
+                _ if self.line.len() >= MAX_LINE => {
+                    (self.is_edited, self.length) = (true, self.length + 1)
+                }
                 _ => {
                     self.length += 1;
                     self.is_edited |= key < 0x20;
@@ -158,8 +161,8 @@ impl<T: Clone> Typed<T> {
         }
     }
 
-    /// Takes a line of output, and returns the waiting line that it echoes. An edited line is recorded as it
-    /// is displayed, including its prompt.
+    /// Takes a line of output, and returns the waiting line that it echoes. An edited line is
+    /// recorded as it is displayed, including its prompt.
     pub fn confirm(&mut self, displayed: &[u8]) -> Vec<TypedLine<T>> {
         let is_echo = |(at, waiting): (usize, &Waiting<T>)| match &waiting.text {
             Some(text) => {
@@ -178,8 +181,8 @@ impl<T: Clone> Typed<T> {
         done
     }
 
-    /// Stops waiting for the echo of the lines up to this [count](Typed::count), and returns them without
-    /// text.
+    /// Stops waiting for the echo of the lines up to this [count](Typed::count), and returns them
+    /// without text.
     pub fn expire(&mut self, count: u64) -> Vec<TypedLine<T>> {
         let expired = self.waiting.iter().take_while(|waiting| waiting.number <= count).count();
         self.waiting

@@ -1,7 +1,8 @@
-//! Finds the services that inherit woodward's working directory after a deploy has left that directory behind.
+//! Finds the services that inherit woodward's working directory after a deploy has left that
+//! directory behind.
 //!
-//! A process keeps its directory when a link to it is switched. A restart of such a service therefore starts
-//! the earlier release again.
+//! A process keeps its directory when a link to it is switched. A restart of such a service
+//! therefore starts the earlier release again.
 
 use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
@@ -21,12 +22,15 @@ pub(super) enum LeftBehind {
 }
 
 impl LeftBehind {
-    /// Returns whether a service of the tree file `file` inherits the directory, and may load code through it.
+    /// Returns whether a service of the tree file `file` inherits the directory, and may load code
+    /// through it.
     pub(super) fn affects(&self, worker: &WorkerRef, file: &Path) -> bool {
-        let inherits =
-            worker.working_directory.is_none() && worker.container.is_none() && worker.unit.is_none();
+        let inherits = worker.working_directory.is_none()
+            && worker.container.is_none()
+            && worker.unit.is_none();
         let beside_tree = file.parent().unwrap_or(file).to_string_lossy();
-        let is_anchored = || worker.command.to_argv().iter().any(|word| word.contains(&*beside_tree));
+        let is_anchored =
+            || worker.command.to_argv().iter().any(|word| word.contains(&*beside_tree));
         // A directory that has been deleted need not have been a release.
         let is_release = matches!(self, LeftBehind::Replaced { .. }) || !worker.files.is_empty();
 
@@ -46,11 +50,13 @@ impl Display for LeftBehind {
     }
 }
 
-/// Returns the directory that has taken the place of `here`, if `here` is in another release of the tree.
+/// Returns the directory that has taken the place of `here`, if `here` is in another release of the
+/// tree.
 fn successor(here: &Path, file: &Path) -> Option<PathBuf> {
     // The shell has entered the directory through a link, which leads to a sibling of it now.
-    let entered =
-        std::env::var_os("PWD").map(PathBuf::from).filter(|it| it.ancestors().any(Path::is_symlink));
+    let entered = std::env::var_os("PWD")
+        .map(PathBuf::from)
+        .filter(|it| it.ancestors().any(Path::is_symlink));
     let entered = entered.map(|it| input::resolved(&it));
     if let Some(sibling) = entered.filter(|it| it != here && it.parent() == here.parent()) {
         return Some(sibling);
@@ -72,8 +78,8 @@ fn successor(here: &Path, file: &Path) -> Option<PathBuf> {
     has_copy.then(|| current.join(own.as_path()).components().collect())
 }
 
-/// Returns whether a deploy of the tree file `file` has left woodward's working directory behind. It blocks on
-/// the file system.
+/// Returns whether a deploy of the tree file `file` has left woodward's working directory behind.
+/// It blocks on the file system.
 pub(super) fn find(file: &Path) -> Option<LeftBehind> {
     let Ok(here) = std::env::current_dir() else { return Some(LeftBehind::Deleted) };
     successor(&here, file).map(|by| LeftBehind::Replaced { here, by })

@@ -1,6 +1,6 @@
-//! Finds the running services that are known to have other code than their revision: those that were started
-//! from named files which have been withdrawn since, those that inherit the directory of an earlier
-//! release, and containers whose image has been replaced.
+//! Finds the running services that are known to have other code than their revision: those that
+//! were started from named files which have been withdrawn since, those that inherit the directory
+//! of an earlier release, and containers whose image has been replaced.
 
 mod earlier_release;
 
@@ -54,7 +54,10 @@ impl ChangedCode {
             }
         }
         if let Some(remedy) = &self.remedy {
-            return format!("{services} {was} started in an earlier release: {}; {remedy}", self.change);
+            return format!(
+                "{services} {was} started in an earlier release: {}; {remedy}",
+                self.change
+            );
         }
         format!(
             "{services} {was} started before a change on disk: {}; to load it, run woodward restart {}",
@@ -71,7 +74,8 @@ impl Handle {
         let running_generation = |path: &str| {
             let view = self.states();
             let child = view.row(path)?;
-            let is_running = matches!(child.state, State::Up | State::Starting) && child.pid.is_some();
+            let is_running =
+                matches!(child.state, State::Up | State::Starting) && child.pid.is_some();
             (is_running && !child.is_outdated).then_some(child.generation)
         };
 
@@ -85,7 +89,8 @@ impl Handle {
                 }
             }
 
-            // Changed named files need an apply, and a restart would load them without their migration.
+            // Changed named files need an apply, and a restart would load them without their
+            // migration.
             if !withdrawn.is_empty()
                 && self.revisions().changed_files(plan.id()).await.is_none_or(|it| it.is_empty())
             {
@@ -100,13 +105,19 @@ impl Handle {
                 }));
             }
 
-            let Some(source) = applied.sources().iter().find(|it| it.id == plan.id()) else { continue };
+            let Some(source) = applied.sources().iter().find(|it| it.id == plan.id()) else {
+                continue;
+            };
             let file: Arc<std::path::Path> = source.file.as_path().into();
-            let find = hang::in_background("changed code", &[], move || earlier_release::find(&file));
+            let find =
+                hang::in_background("changed code", &[], move || earlier_release::find(&file));
             let Ok(Some(left_behind)) = tokio::time::timeout(TIMEOUT, find).await else { continue };
 
-            let affected = plan.workers_within(top).filter(|it| left_behind.affects(it, &source.file));
-            let paths = affected.map(|it| it.path.to_string()).filter(|it| running_generation(it).is_some());
+            let affected =
+                plan.workers_within(top).filter(|it| left_behind.affects(it, &source.file));
+            let paths = affected
+                .map(|it| it.path.to_string())
+                .filter(|it| running_generation(it).is_some());
             let paths: Vec<String> = paths.collect();
             if !paths.is_empty() {
                 let change = hide(plan.secrets(), &left_behind.to_string());

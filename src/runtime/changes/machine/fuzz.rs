@@ -1,12 +1,12 @@
-//! The properties that the fuzz target checks for the machine. Unlike the search in `tests`, it has many
-//! trees and long histories.
+//! The properties that the fuzz target checks for the machine. Unlike the search in `tests`, it has
+//! many trees and long histories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ledger::KEPT;
 use super::{
-    Candidate, Cause, ChangeFault, ChangeResult, Configuration, Effect, Event, KEPT_REMOVED, Machine, Order,
-    Origin, Phase, Stage, Subject,
+    Candidate, Cause, ChangeFault, ChangeResult, Configuration, Effect, Event, KEPT_REMOVED,
+    Machine, Order, Origin, Phase, Stage, Subject,
 };
 
 /// Plays the part of the daemon.
@@ -25,13 +25,18 @@ struct World {
     finished: BTreeSet<u64>,
 }
 
-/// Starts a daemon with a `stored` machine, and carries out one action for every two bytes of `script`.
+/// Starts a daemon with a `stored` machine, and carries out one action for every two bytes of
+/// `script`.
 pub(in crate::runtime::changes) fn run(stored: Option<Machine>, script: &[u8]) {
     let is_sound = stored.is_none();
     let mut world = World { machine: stored.unwrap_or_default(), is_sound, ..World::default() };
     // No daemon counts far enough to overflow.
     let revisions = world.machine.ledgers.values().flat_map(|ledger| &ledger.revisions);
-    if revisions.map(|revision| revision.number).chain([world.machine.last_id]).any(|n| n > u64::MAX / 2) {
+    if revisions
+        .map(|revision| revision.number)
+        .chain([world.machine.last_id])
+        .any(|n| n > u64::MAX / 2)
+    {
         return;
     }
 
@@ -77,11 +82,18 @@ impl World {
             match effect {
                 Effect::Check(_) | Effect::Prepare(_) | Effect::Commit(_) => {
                     let other = self.turn.replace(effect);
-                    assert!(other.is_none() || !self.is_sound, "{other:?} overlaps with {:?}", self.turn);
+                    assert!(
+                        other.is_none() || !self.is_sound,
+                        "{other:?} overlaps with {:?}",
+                        self.turn
+                    );
                 }
                 Effect::Finish(change) => {
                     self.unfinished.remove(&change.id);
-                    assert!(self.finished.insert(change.id) || !self.is_sound, "{change:?} finished twice");
+                    assert!(
+                        self.finished.insert(change.id) || !self.is_sound,
+                        "{change:?} finished twice"
+                    );
                 }
                 Effect::Abort(_) | Effect::Watch(..) | Effect::Arm(_) => {}
             }
@@ -93,17 +105,23 @@ impl World {
         if self.machine.changes.len() < 8 {
             self.unfinished.insert(self.machine.next_id());
             let timeout = (flags & 2 != 0).then_some(1000);
-            self.step(Event::Submit(Order { rollback: flags & 1 != 0, timeout, ..Order::default() }));
+            self.step(Event::Submit(Order {
+                rollback: flags & 1 != 0,
+                timeout,
+                ..Order::default()
+            }));
         }
     }
 
-    /// Answers the change that has its turn. `choice` is 0 for a removal, 1 for a refusal, and otherwise a
-    /// release.
+    /// Answers the change that has its turn. `choice` is 0 for a removal, 1 for a refusal, and
+    /// otherwise a release.
     fn answer(&mut self, tree: &str, choice: u8) {
         match self.turn.take() {
             Some(Effect::Check(id) | Effect::Prepare(id) | Effect::Commit(id)) if choice == 1 => {
-                let invalid =
-                    Some((tree.to_owned(), Configuration { identity: String::new(), ..release(0) }));
+                let invalid = Some((
+                    tree.to_owned(),
+                    Configuration { identity: String::new(), ..release(0) },
+                ));
                 let fault = ChangeFault::Refused { code: 1, error: String::new() };
                 self.step(Event::Refused { id, fault, invalid });
             }
@@ -111,8 +129,10 @@ impl World {
                 let wanted = (tree.to_owned(), (choice != 0).then(|| release(choice % 4)));
                 let (tree, next) = self.rollback_of(id).unwrap_or(wanted);
                 let candidate = next.clone().map_or(Candidate::Remove, |configuration| {
-                    let differs =
-                        self.running.get(&tree).is_none_or(|it| it.identity != configuration.identity);
+                    let differs = self
+                        .running
+                        .get(&tree)
+                        .is_none_or(|it| it.identity != configuration.identity);
                     Candidate::Configure { configuration, differs, retries: choice >= 16 }
                 });
                 self.planned = Some((tree.clone(), next));
@@ -139,8 +159,11 @@ impl World {
             earlier.is_some() == source.is_some() || !self.is_sound,
             "the way back of {tree} was dropped"
         );
-        let next =
-            earlier.map(|it| Configuration { cause: Cause::Rollback, source, ..it.configuration.clone() });
+        let next = earlier.map(|it| Configuration {
+            cause: Cause::Rollback,
+            source,
+            ..it.configuration.clone()
+        });
         Some((tree, next))
     }
 
@@ -150,7 +173,9 @@ impl World {
         let waiting = self.machine.changes.iter().filter(|change| change.phase == Phase::Waiting);
         let changes = waiting.filter(|change| change.parts.iter().any(has_no_revision));
         let mut subjects: Vec<Subject> = changes.map(|change| Subject::Change(change.id)).collect();
-        subjects.extend(self.machine.ledgers.get(tree).and_then(|it| it.in_effect).map(Subject::Revision));
+        subjects.extend(
+            self.machine.ledgers.get(tree).and_then(|it| it.in_effect).map(Subject::Revision),
+        );
         for subject in subjects {
             self.step(Event::Observed { tree: tree.to_owned(), subject, verdict: verdict.clone() });
         }
@@ -180,14 +205,20 @@ impl World {
     /// Checks that the ledgers name what runs, and that their size is bounded.
     fn check(&self) {
         let ledgers = &self.machine.ledgers;
-        let in_effect =
-            ledgers.iter().filter_map(|(tree, it)| Some((tree, &it.current()?.configuration.identity)));
-        assert!(in_effect.eq(self.running.iter().map(|(tree, it)| (tree, &it.identity))), "{ledgers:?}");
+        let in_effect = ledgers
+            .iter()
+            .filter_map(|(tree, it)| Some((tree, &it.current()?.configuration.identity)));
+        assert!(
+            in_effect.eq(self.running.iter().map(|(tree, it)| (tree, &it.identity))),
+            "{ledgers:?}"
+        );
         for ledger in ledgers.values() {
             assert!(ledger.revisions.is_sorted_by(|one, next| one.number < next.number));
             assert!(ledger.revisions.len() <= 2 * KEPT + 4, "{ledger:?}");
-            let mut active =
-                ledger.revisions.iter().filter(|it| matches!(it.stage, Stage::Live | Stage::Switching));
+            let mut active = ledger
+                .revisions
+                .iter()
+                .filter(|it| matches!(it.stage, Stage::Live | Stage::Switching));
             assert!(active.all(|revision| Some(revision.number) == ledger.in_effect), "{ledger:?}");
         }
         if self.machine.changes.is_empty() {
@@ -203,7 +234,11 @@ impl World {
         }
         (0..32).for_each(|n| self.observe(&format!("t{n}"), Ok(())));
         self.check();
-        assert!(self.machine.changes.is_empty() && self.unfinished.is_empty(), "{:?}", self.machine.changes);
+        assert!(
+            self.machine.changes.is_empty() && self.unfinished.is_empty(),
+            "{:?}",
+            self.machine.changes
+        );
         let mut revisions = self.machine.ledgers.values().flat_map(|ledger| &ledger.revisions);
         assert_eq!(revisions.find(|revision| revision.is_under_way()), None);
     }

@@ -32,8 +32,8 @@ pub(crate) enum ChangeFault {
         code: u8,
         error: String,
     },
-    /// A service did not come up. `why` describes its present state, and `history` is still true after a
-    /// rollback.
+    /// A service did not come up. `why` describes its present state, and `history` is still true
+    /// after a rollback.
     NotUp {
         why: String,
         history: String,
@@ -76,18 +76,20 @@ pub(crate) struct Configuration {
     pub source: Option<u64>,
     /// How it differs from the configuration before it, for people.
     pub summary: String,
-    /// The variables of environment files that it has changed. Their values do not survive a reboot, so they
-    /// cannot be compared later.
+    /// The variables of environment files that it has changed. Their values do not survive a
+    /// reboot, so they cannot be compared later.
     #[serde(default)]
     pub changed_variables: Vec<String>,
-    /// The `apply_first` steps that going back has skipped, although their files were replaced in place.
+    /// The `apply_first` steps that going back has skipped, although their files were replaced in
+    /// place.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped_steps: Vec<String>,
-    /// The steps that it or an earlier revision has skipped, and that may be migrations. The next start runs them.
+    /// The steps that it or an earlier revision has skipped, and that may be migrations. The next
+    /// start runs them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overdue_steps: Vec<String>,
-    /// The earlier identity of the same release. Data among the named files gives each cold start an identity
-    /// of its own, and a build does that for a rollback.
+    /// The earlier identity of the same release. Data among the named files gives each cold start
+    /// an identity of its own, and a build does that for a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continues: Option<String>,
 }
@@ -124,10 +126,12 @@ pub(crate) struct Revision {
     pub fallback: Option<u64>,
     /// The automatic rollback that followed its failure.
     pub rolled_back_by: Option<u64>,
-    /// Whether its services were seen running although it did not go live, for example after a retry.
+    /// Whether its services were seen running although it did not go live, for example after a
+    /// retry.
     #[serde(default)]
     pub has_recovered: bool,
-    /// A service that it has started, and that went into a crash loop without ever having run steadily.
+    /// A service that it has started, and that went into a crash loop without ever having run
+    /// steadily.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crash_loop: Option<String>,
     /// The variables whose value in this revision was also the saved one.
@@ -159,11 +163,13 @@ impl Revision {
 /// The last run of an `apply_first` step, which may write the code of other services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Build {
-    /// A digest of its command and its files. It is `None` after a failure, which may leave half an output.
+    /// A digest of its command and its files. It is `None` after a failure, which may leave half
+    /// an output.
     pub input: Option<u64>,
     /// The named paths that it rewrites, without symbolic links. A migration has none.
     pub outputs: Vec<String>,
-    /// The named paths in which any file was written meanwhile, by an incremental build or by a service.
+    /// The named paths in which any file was written meanwhile, by an incremental build or by a
+    /// service.
     #[serde(default)]
     pub touched: Vec<String>,
 }
@@ -171,11 +177,12 @@ pub(crate) struct Build {
 /// The revisions of a tree, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct RevisionLedger {
-    /// The revision whose configuration is in effect, even if it has failed. It is `None` if the tree was
-    /// removed.
+    /// The revision whose configuration is in effect, even if it has failed. It is `None` if the
+    /// tree was removed.
     pub in_effect: Option<u64>,
     pub revisions: Vec<Revision>,
-    /// Whether the last apply was refused. Not every refusal has a revision. Release 0.6 does not store it.
+    /// Whether the last apply was refused. Not every refusal has a revision. Release 0.6 does not
+    /// store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is_last_apply_refused: Option<bool>,
     /// The last run of each `apply_first` step, by its path.
@@ -184,9 +191,11 @@ pub(crate) struct RevisionLedger {
 }
 
 impl RevisionLedger {
-    /// Returns the number of a configuration that an earlier release has replaced, and adds it if necessary.
+    /// Returns the number of a configuration that an earlier release has replaced, and adds it if
+    /// necessary.
     pub(crate) fn adopt(&mut self, configuration: Configuration, origin: Origin) -> u64 {
-        let known = self.before(u64::MAX).find(|it| it.configuration.identity == configuration.identity);
+        let known =
+            self.before(u64::MAX).find(|it| it.configuration.identity == configuration.identity);
         if let Some(known) = known {
             return known.number;
         }
@@ -221,28 +230,36 @@ impl RevisionLedger {
 
     /// Returns the revisions that took effect before `number`, newest first.
     pub(crate) fn before(&self, number: u64) -> impl Iterator<Item = &Revision> {
-        self.revisions.iter().rev().filter(move |earlier| earlier.number < number && earlier.took_effect())
+        self.revisions
+            .iter()
+            .rev()
+            .filter(move |earlier| earlier.number < number && earlier.took_effect())
     }
 
     /// Returns the number of the revision that a rollback or an undo has restored.
     pub(crate) fn restored_by(&self, revision: &Revision) -> Option<u64> {
         match revision.configuration.cause {
-            Cause::Undo => self.before(revision.number).find(|it| it.is_same(revision)).map(|it| it.number),
+            Cause::Undo => {
+                self.before(revision.number).find(|it| it.is_same(revision)).map(|it| it.number)
+            }
             _ => revision.configuration.source,
         }
     }
 
-    /// Returns whether a revision has given up later ones. The undo of a step back is a step forward.
+    /// Returns whether a revision has given up later ones. The undo of a step back is a step
+    /// forward.
     fn goes_back(&self, revision: &Revision) -> bool {
         match revision.configuration.cause {
             Cause::Rollback => true,
-            Cause::Undo => self.before(revision.number).next().is_none_or(|undone| !self.goes_back(undone)),
+            Cause::Undo => {
+                self.before(revision.number).next().is_none_or(|undone| !self.goes_back(undone))
+            }
             Cause::Run | Cause::Found | Cause::Apply => false,
         }
     }
 
-    /// Returns the revisions that have served and were not rolled back, newest first. A rollback that has
-    /// failed rolls nothing back.
+    /// Returns the revisions that have served and were not rolled back, newest first. A rollback
+    /// that has failed rolls nothing back.
     pub(crate) fn served(&self) -> impl Iterator<Item = &Revision> {
         let mut newest = u64::MAX;
         self.revisions.iter().rev().filter(move |revision| {
@@ -254,18 +271,19 @@ impl RevisionLedger {
         })
     }
 
-    /// Returns the revision in effect if it works and the last apply has not replaced it, so that a rollback
-    /// has nothing to undo.
+    /// Returns the revision in effect if it works and the last apply has not replaced it, so that a
+    /// rollback has nothing to undo.
     pub(crate) fn kept_by_refusal(&self) -> Option<&Revision> {
         let is_refused_apply =
             |it: &Revision| it.stage == Stage::Refused && it.configuration.cause == Cause::Apply;
-        let is_refused =
-            self.is_last_apply_refused.unwrap_or_else(|| self.revisions.last().is_some_and(is_refused_apply));
+        let is_refused = self
+            .is_last_apply_refused
+            .unwrap_or_else(|| self.revisions.last().is_some_and(is_refused_apply));
         self.current().filter(|current| is_refused && current.has_served())
     }
 
-    /// Returns the revision that `woodward rollback` restores. After a successful rollback it is the same one
-    /// again, so that repeating the command is safe.
+    /// Returns the revision that `woodward rollback` restores. After a successful rollback it is
+    /// the same one again, so that repeating the command is safe.
     pub(crate) fn rollback_target(&self) -> Option<&Revision> {
         let current = self.current()?;
         if !self.goes_back(current) {
@@ -280,7 +298,8 @@ impl RevisionLedger {
         source.filter(|source| source.is_same(current)).or(Some(current))
     }
 
-    /// Returns the last revision that has served, was not rolled back, and differs from the one in effect.
+    /// Returns the last revision that has served, was not rolled back, and differs from the one in
+    /// effect.
     pub(crate) fn previous(&self) -> Option<&Revision> {
         let current = self.current()?;
         let is_same_release = |other: &Revision| {
@@ -288,30 +307,34 @@ impl RevisionLedger {
         };
         let differs = |other: &&Revision| !other.is_same(current) && !is_same_release(other);
 
-        // A tree can be changed before its first start has finished, or while one of its services is broken.
+        // A tree can be changed before its first start has finished, or while one of its services
+        // is broken.
         let first_start = self.get(current.fallback.unwrap_or(0)).filter(|it| !it.has_served());
         self.served().find(differs).or(first_start.filter(differs))
     }
 
-    /// Returns the revisions whose files may still be on disk although they do not run: the last one that was
-    /// refused since the revision in effect, and the one that a rollback has given up.
+    /// Returns the revisions whose files may still be on disk although they do not run: the last
+    /// one that was refused since the revision in effect, and the one that a rollback has given
+    /// up.
     pub(crate) fn abandoned(&self) -> Vec<&Revision> {
         let Some(current) = self.current() else { return Vec::new() };
         let differs = |other: &&Revision| !other.is_same(current);
 
         let since = if self.goes_back(current) { self.restored_by(current) } else { None };
-        let later =
-            || self.revisions.iter().rev().take_while(|it| it.number > since.unwrap_or(current.number));
+        let later = || {
+            self.revisions.iter().rev().take_while(|it| it.number > since.unwrap_or(current.number))
+        };
         let refused = later().filter(|it| it.stage == Stage::Refused).find(differs);
         let given_up = later().filter(|it| it.took_effect()).find(differs);
 
         refused.into_iter().chain(given_up).collect()
     }
 
-    /// Returns the revision in effect if a cold start has taken an abandoned release from disk, and it has not
-    /// served since.
+    /// Returns the revision in effect if a cold start has taken an abandoned release from disk, and
+    /// it has not served since.
     pub(crate) fn abandoned_but_started(&self) -> Option<&Revision> {
-        let current = self.current().filter(|it| it.configuration.cause == Cause::Run && !it.has_served())?;
+        let current =
+            self.current().filter(|it| it.configuration.cause == Cause::Run && !it.has_served())?;
         let has_failed =
             |it: &Revision| it.number < current.number && it.is_same(current) && !it.has_served();
 
@@ -359,7 +382,9 @@ impl RevisionLedger {
             Some(current.number)
         } else if current.has_served() {
             current.fallback.or(Some(current.number))
-        } else if current.crash_loop.is_some() || current.stage == Stage::Failed && self.goes_back(current) {
+        } else if current.crash_loop.is_some()
+            || current.stage == Stage::Failed && self.goes_back(current)
+        {
             self.last_live().map(|served| served.number).or(current.fallback)
         } else if self.goes_back(current) {
             self.restored_by(current).or(current.fallback)

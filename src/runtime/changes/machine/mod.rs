@@ -1,8 +1,8 @@
-//! The pure state machine that decides what happens to each change: events in, effects out, no I/O and no
-//! clock.
+//! The pure state machine that decides what happens to each change: events in, effects out, no I/O
+//! and no clock.
 //!
-//! A *change* is one request. It creates a *revision* for each tree whose configuration it alters. Changes
-//! take turns from `Checking` to `Committing`, so their preparations never overlap.
+//! A *change* is one request. It creates a *revision* for each tree whose configuration it alters.
+//! Changes take turns from `Checking` to `Committing`, so their preparations never overlap.
 //!
 //! ```text
 //! change    Queued ─► Checking ─► Preparing ─► Committing ─► Waiting ─► finished
@@ -11,8 +11,8 @@
 //!                                                               └─► Superseded
 //! ```
 //!
-//! The caller stores the machine after each step, before it carries out the effects. Clients have no part in
-//! it.
+//! The caller stores the machine after each step, before it carries out the effects. Clients have
+//! no part in it.
 
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
@@ -25,13 +25,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use ledger::{Build, Cause, ChangeFault, Configuration, Origin, Revision, RevisionLedger, Stage};
+pub(crate) use ledger::{
+    Build, Cause, ChangeFault, Configuration, Origin, Revision, RevisionLedger, Stage,
+};
 pub(crate) use undo::Undo;
 
 pub(crate) type ChangeResult = Result<(), ChangeFault>;
 
-/// How many removed trees keep their revisions. Without a limit, a site that deploys trees under ever new
-/// names would fill the daemon's memory and the disk.
+/// How many removed trees keep their revisions. Without a limit, a site that deploys trees under
+/// ever new names would fill the daemon's memory and the disk.
 const KEPT_REMOVED: usize = 20;
 
 /// What a client demands of a change, besides its content.
@@ -42,7 +44,8 @@ pub(crate) struct Order {
     pub rollback: bool,
     /// The timeout in milliseconds.
     pub timeout: Option<u64>,
-    /// The end of the timeout on the monotonic clock. An automatic rollback has none until it takes effect.
+    /// The end of the timeout on the monotonic clock. An automatic rollback has none until it
+    /// takes effect.
     pub deadline: Option<u64>,
     /// The variables to save if it succeeds.
     pub save: Vec<(String, String)>,
@@ -110,7 +113,8 @@ pub(crate) struct Change {
     pub refusal: Option<ChangeFault>,
     /// Set when its timeout has expired.
     expired: Option<ChangeFault>,
-    /// The revisions that failed while it was queued. If it asks for the same, it is not a second attempt.
+    /// The revisions that failed while it was queued. If it asks for the same, it is not a second
+    /// attempt.
     witnessed: Vec<(String, u64)>,
     /// Whether an undo would revert the trees that it has switched so far.
     #[serde(default)]
@@ -120,8 +124,8 @@ pub(crate) struct Change {
 /// What a change would do to a tree, as read from its files.
 #[derive(Clone, Debug)]
 pub(crate) enum Candidate {
-    /// `differs` is whether the plan differs from the running one, and `retries` whether applying it would
-    /// start or stop a service nevertheless.
+    /// `differs` is whether the plan differs from the running one, and `retries` whether applying
+    /// it would start or stop a service nevertheless.
     Configure {
         configuration: Configuration,
         differs: bool,
@@ -142,8 +146,8 @@ pub(crate) enum Subject {
 /// An input of the machine.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// A daemon has started with these trees. `is_cold` is false if it continues the configuration of an
-    /// earlier daemon.
+    /// A daemon has started with these trees. `is_cold` is false if it continues the configuration
+    /// of an earlier daemon.
     Started {
         trees: Vec<(String, Configuration)>,
         origin: Origin,
@@ -184,8 +188,8 @@ pub(crate) enum Event {
     Committed {
         id: u64,
     },
-    /// The check, the preparation or the commit has failed. `invalid` is a configuration that could not be
-    /// read.
+    /// The check, the preparation or the commit has failed. `invalid` is a configuration that could
+    /// not be read.
     Refused {
         id: u64,
         fault: ChangeFault,
@@ -225,13 +229,13 @@ pub(crate) enum Event {
 pub(crate) enum Effect {
     /// Read and validate the change. The answer is `Checked` or `Refused`.
     Check(u64),
-    /// Run its commands and one-shots. The answer is `Prepared` or `Refused`, and comes only when they have
-    /// exited.
+    /// Run its commands and one-shots. The answer is `Prepared` or `Refused`, and comes only when
+    /// they have exited.
     Prepare(u64),
     /// Kill the one-shot that it is running, and start no other.
     Abort(u64),
-    /// Hand its trees to the engine, answer with `Switched` and watch each, then answer with `Committed` or
-    /// `Refused`.
+    /// Hand its trees to the engine, answer with `Switched` and watch each, then answer with
+    /// `Committed` or `Refused`.
     Commit(u64),
     /// Watch a revision that has no watcher. The answer is `Observed`.
     Watch(String, u64),
@@ -276,7 +280,9 @@ impl Machine {
     /// Returns whether `subject` still needs a verdict.
     pub(crate) fn awaits(&self, tree: &str, subject: Subject) -> bool {
         match subject {
-            Subject::Revision(number) => self.revision(tree, number).is_some_and(Revision::is_under_way),
+            Subject::Revision(number) => {
+                self.revision(tree, number).is_some_and(Revision::is_under_way)
+            }
             Subject::Change(id) => self.change(id).is_some_and(|change| {
                 change.parts.iter().any(|part| part.tree == tree && part.verdict.is_none())
             }),
@@ -295,10 +301,16 @@ impl Machine {
     pub(crate) fn step(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
-            Event::Started { trees, origin, is_cold } => self.start(trees, &origin, is_cold, &mut effects),
+            Event::Started { trees, origin, is_cold } => {
+                self.start(trees, &origin, is_cold, &mut effects)
+            }
             Event::Recalled { tree, ledger } => {
                 self.ledgers.insert(tree.clone(), ledger);
-                self.close(&tree, true, &ChangeFault::Interrupted("woodward was started again".to_owned()));
+                self.close(
+                    &tree,
+                    true,
+                    &ChangeFault::Interrupted("woodward was started again".to_owned()),
+                );
                 self.put_into_effect(&tree, None);
             }
             Event::Submit(order) => {
@@ -326,7 +338,11 @@ impl Machine {
                 if let Some(change) = self.change_in(id, Phase::Committing) {
                     change.phase = Phase::Waiting;
                     effects.extend(
-                        change.order.timeout.filter(|_| change.reverts.is_some()).map(|_| Effect::Arm(id)),
+                        change
+                            .order
+                            .timeout
+                            .filter(|_| change.reverts.is_some())
+                            .map(|_| Effect::Arm(id)),
                     );
                 }
             }
@@ -342,19 +358,23 @@ impl Machine {
             }
             Event::Observed { tree, subject, verdict } => self.observed(&tree, subject, verdict),
             Event::Recovered { tree, number } => {
-                let ledger = self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
+                let ledger =
+                    self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
                 if let Some(revision) = ledger.and_then(|ledger| ledger.get_mut(number)) {
                     (revision.has_recovered, revision.crash_loop) = (true, None);
                 }
             }
             Event::Looping { tree, number, path } => {
-                let ledger = self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
+                let ledger =
+                    self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
                 if let Some(revision) = ledger.and_then(|ledger| ledger.get_mut(number)) {
                     revision.crash_loop = Some(path);
                 }
             }
             Event::Saved { tree, names } => {
-                if let Some(revision) = self.ledgers.get_mut(&tree).and_then(|it| it.get_mut(it.in_effect?)) {
+                if let Some(revision) =
+                    self.ledgers.get_mut(&tree).and_then(|it| it.get_mut(it.in_effect?))
+                {
                     revision.saved_variables.extend(names);
                 }
             }
@@ -422,7 +442,8 @@ impl Machine {
             let numbers = change.witnessed.iter().filter(|(of, _)| of == tree);
             let mut witnessed = numbers.filter_map(|(_, number)| self.revision(tree, *number));
             let same = witnessed.find(|other| {
-                other.stage == Stage::Refused && other.configuration.identity == configuration.identity
+                other.stage == Stage::Refused
+                    && other.configuration.identity == configuration.identity
             });
             same?.fault.clone()
         });
@@ -455,7 +476,9 @@ impl Machine {
                     Some((_, Stage::Live, _) | (_, Stage::Switching, Cause::Run)) if !retries => {
                         Role::Adjusts
                     }
-                    Some((now, Stage::Switching, cause)) if cause != Cause::Run => Role::Joins(now.number),
+                    Some((now, Stage::Switching, cause)) if cause != Cause::Run => {
+                        Role::Joins(now.number)
+                    }
                     Some((now, Stage::Failed, _))
                         if change.witnessed.contains(&(tree.clone(), now.number)) =>
                     {
@@ -469,7 +492,13 @@ impl Machine {
 
         let has_failed = verdict.is_some();
         if let Some(change) = self.change_mut(id) {
-            change.parts.push(Part { tree: tree.clone(), role, is_switched: false, verdict, reverted: None });
+            change.parts.push(Part {
+                tree: tree.clone(),
+                role,
+                is_switched: false,
+                verdict,
+                reverted: None,
+            });
         }
         if let (Role::Joins(number), true) = (role, has_failed) {
             self.revert_if_ordered(&tree, number);
@@ -489,7 +518,9 @@ impl Machine {
 
     fn switched(&mut self, id: u64, tree: &str) {
         let Some(change) = self.change_in(id, Phase::Committing) else { return };
-        let Some(part) = change.parts.iter_mut().find(|part| part.tree == tree && !part.is_switched) else {
+        let Some(part) =
+            change.parts.iter_mut().find(|part| part.tree == tree && !part.is_switched)
+        else {
             return;
         };
         let role = part.role;
@@ -509,15 +540,16 @@ impl Machine {
         }
     }
 
-    /// Makes a revision the one in effect, or none if the tree is removed. Whatever waits for the tree is
-    /// superseded.
+    /// Makes a revision the one in effect, or none if the tree is removed. Whatever waits for the
+    /// tree is superseded.
     fn put_into_effect(&mut self, tree: &str, number: Option<u64>) {
         let Some(ledger) = self.ledgers.get_mut(tree) else { return };
         let fallback = number.and_then(|number| ledger.fallback_for(ledger.get(number)?));
         let earlier = std::mem::replace(&mut ledger.in_effect, number);
         if let Some(new) = number.and_then(|number| ledger.get_mut(number)) {
             (new.stage, new.fallback) = (Stage::Switching, fallback);
-            // An apply has done this when it was checked, and another one may have been refused since.
+            // An apply has done this when it was checked, and another one may have been refused
+            // since.
             if new.configuration.cause != Cause::Apply {
                 ledger.is_last_apply_refused = Some(false);
             }
@@ -535,10 +567,11 @@ impl Machine {
         }
     }
 
-    /// Gives a revision its outcome, unless it has one, and passes it to the changes that follow the
-    /// revision.
+    /// Gives a revision its outcome, unless it has one, and passes it to the changes that follow
+    /// the revision.
     fn conclude(&mut self, tree: &str, number: u64, stage: Stage, verdict: ChangeResult) {
-        let Some(revision) = self.revision_mut(tree, number).filter(|revision| revision.is_under_way())
+        let Some(revision) =
+            self.revision_mut(tree, number).filter(|revision| revision.is_under_way())
         else {
             return;
         };
@@ -551,22 +584,26 @@ impl Machine {
         }
         if matches!(verdict, Err(ChangeFault::Refused { .. } | ChangeFault::NotUp { .. })) {
             let queued = self.changes.iter_mut().filter(|change| change.reverts.is_none());
-            for change in queued.filter(|change| matches!(change.phase, Phase::Queued | Phase::Checking)) {
+            for change in
+                queued.filter(|change| matches!(change.phase, Phase::Queued | Phase::Checking))
+            {
                 change.witnessed.push((tree.to_owned(), number));
             }
         }
         self.revert_if_ordered(tree, number);
     }
 
-    /// Queues the rollback of a failed revision ahead of all other changes, if a change that follows it has
-    /// ordered one.
+    /// Queues the rollback of a failed revision ahead of all other changes, if a change that
+    /// follows it has ordered one.
     fn revert_if_ordered(&mut self, tree: &str, number: u64) {
         let has_failed = self.revision(tree, number).is_some_and(|revision| {
-            revision.stage == Stage::Failed && revision.fault.as_ref().is_some_and(ChangeFault::is_revertible)
+            revision.stage == Stage::Failed
+                && revision.fault.as_ref().is_some_and(ChangeFault::is_revertible)
         });
         let follows = |change: &&Change| change.parts.iter().any(|part| part.follows(tree, number));
         let ordered = self.changes.iter().filter(follows).find(|change| change.order.rollback);
-        let Some(ordered) = ordered.filter(|_| has_failed && !self.is_reverting(tree, number)) else {
+        let Some(ordered) = ordered.filter(|_| has_failed && !self.is_reverting(tree, number))
+        else {
             return;
         };
         let message = Some("rollback of a failed apply".to_owned());
@@ -578,12 +615,15 @@ impl Machine {
 
     /// Ends the turn of a change. Trees that it has already switched stay so.
     fn refuse(&mut self, id: u64, fault: &ChangeFault, effects: &mut Vec<Effect>) {
-        let Some(change) = self.change_mut(id).filter(|change| change.phase != Phase::Waiting) else {
+        let Some(change) = self.change_mut(id).filter(|change| change.phase != Phase::Waiting)
+        else {
             return;
         };
-        let was_committing = std::mem::replace(&mut change.phase, Phase::Waiting) == Phase::Committing;
+        let was_committing =
+            std::mem::replace(&mut change.phase, Phase::Waiting) == Phase::Committing;
         // A one-shot that was killed because of the timeout has not failed.
-        let fault = change.expired.clone().filter(|_| !was_committing).unwrap_or_else(|| fault.clone());
+        let fault =
+            change.expired.clone().filter(|_| !was_committing).unwrap_or_else(|| fault.clone());
         change.refusal = Some(fault.clone());
         let mut refused = Vec::new();
         for part in change.parts.iter_mut().filter(|part| !part.is_switched) {
@@ -596,7 +636,8 @@ impl Machine {
             }
             // A verdict may have been ignored during the commit.
             let current = self.ledgers.get(&tree).and_then(RevisionLedger::current);
-            let open = current.filter(|current| was_committing && current.stage == Stage::Switching);
+            let open =
+                current.filter(|current| was_committing && current.stage == Stage::Switching);
             effects.extend(open.map(|current| Effect::Watch(tree.clone(), current.number)));
         }
     }
@@ -606,7 +647,10 @@ impl Machine {
         let is_in_doubt =
             self.changes.iter().filter(|change| change.phase == Phase::Committing).any(|change| {
                 let replaces = |part: &Part| matches!(part.role, Role::Creates(_) | Role::Removes);
-                change.parts.iter().any(|part| part.tree == tree && !part.is_switched && replaces(part))
+                change
+                    .parts
+                    .iter()
+                    .any(|part| part.tree == tree && !part.is_switched && replaces(part))
             });
         match subject {
             Subject::Revision(_) if is_in_doubt => {}
@@ -618,7 +662,8 @@ impl Machine {
             ),
             Subject::Change(id) => {
                 let verdict = if is_in_doubt { Err(ChangeFault::Superseded) } else { verdict };
-                let mut parts = self.change_mut(id).into_iter().flat_map(|change| &mut change.parts);
+                let mut parts =
+                    self.change_mut(id).into_iter().flat_map(|change| &mut change.parts);
                 if let Some(part) = parts.find(|part| part.tree == tree) {
                     part.verdict.get_or_insert(verdict);
                 }
@@ -628,15 +673,20 @@ impl Machine {
 
     /// Enforces expired timeouts, finishes what has an outcome, and gives the next change its turn.
     fn settle(&mut self, effects: &mut Vec<Effect>) {
-        for change in self.changes.clone().into_iter().filter(|change| change.phase == Phase::Waiting) {
+        for change in
+            self.changes.clone().into_iter().filter(|change| change.phase == Phase::Waiting)
+        {
             let Some(fault) = change.expired else { continue };
-            for part in change.parts.iter().filter(|part| part.verdict.is_none() && change.order.rollback) {
+            for part in
+                change.parts.iter().filter(|part| part.verdict.is_none() && change.order.rollback)
+            {
                 if let Some(number) = part.revision() {
                     self.conclude(&part.tree, number, Stage::Failed, Err(fault.clone()));
                 }
             }
             // Without a rollback the revision goes on, and only this change stops waiting.
-            for part in self.change_mut(change.id).into_iter().flat_map(|change| &mut change.parts) {
+            for part in self.change_mut(change.id).into_iter().flat_map(|change| &mut change.parts)
+            {
                 part.verdict.get_or_insert_with(|| Err(fault.clone()));
             }
         }
@@ -655,26 +705,34 @@ impl Machine {
                 continue;
             }
 
-            if self.changes.iter().any(|change| !matches!(change.phase, Phase::Queued | Phase::Waiting)) {
+            if self
+                .changes
+                .iter()
+                .any(|change| !matches!(change.phase, Phase::Queued | Phase::Waiting))
+            {
                 return;
             }
             // No change has its turn, so none is about to add a revision.
             self.prune_removed_trees();
-            let Some(next) = self.changes.iter_mut().find(|change| change.phase == Phase::Queued) else {
+            let Some(next) = self.changes.iter_mut().find(|change| change.phase == Phase::Queued)
+            else {
                 return;
             };
 
-            let in_effect = |tree: &String| self.ledgers.get(tree).and_then(|ledger| ledger.in_effect);
+            let in_effect =
+                |tree: &String| self.ledgers.get(tree).and_then(|ledger| ledger.in_effect);
             if next.reverts.as_ref().is_none_or(|(tree, failed)| in_effect(tree) == Some(*failed)) {
                 next.phase = Phase::Checking;
                 return effects.push(Effect::Check(next.id));
             }
-            // A later change has replaced the failed revision, and must not be rolled back in its place.
+            // A later change has replaced the failed revision, and must not be rolled back in its
+            // place.
             (next.phase, next.refusal) = (Phase::Waiting, Some(ChangeFault::Superseded));
         }
     }
 
-    /// Drops the ledgers of the trees that were removed longest ago, unless a change still needs them.
+    /// Drops the ledgers of the trees that were removed longest ago, unless a change still needs
+    /// them.
     fn prune_removed_trees(&mut self) {
         let Machine { changes, ledgers, removed, .. } = self;
         removed.retain(|tree| ledgers.get(tree).is_some_and(|ledger| ledger.in_effect.is_none()));
@@ -683,7 +741,8 @@ impl Machine {
                 removed.push(tree.clone());
             }
         }
-        let is_needed = |tree: &str| changes.iter().flat_map(|it| &it.parts).any(|part| part.tree == tree);
+        let is_needed =
+            |tree: &str| changes.iter().flat_map(|it| &it.parts).any(|part| part.tree == tree);
         let excess = removed.len().saturating_sub(KEPT_REMOVED);
         for tree in removed.extract_if(..excess, |tree| !is_needed(tree)) {
             ledgers.remove(&tree);
@@ -691,8 +750,9 @@ impl Machine {
     }
 
     fn is_finished(&self, change: &Change) -> bool {
-        let is_reverting =
-            |part: &Part| part.revision().is_some_and(|number| self.is_reverting(&part.tree, number));
+        let is_reverting = |part: &Part| {
+            part.revision().is_some_and(|number| self.is_reverting(&part.tree, number))
+        };
         change.phase == Phase::Waiting
             && change.parts.iter().all(|part| part.verdict.is_some() && !is_reverting(part))
     }
@@ -706,10 +766,12 @@ impl Machine {
         effects: &mut Vec<Effect>,
     ) {
         let fault = ChangeFault::Interrupted(
-            if is_cold { "woodward was started again" } else { "the daemon was replaced" }.to_owned(),
+            if is_cold { "woodward was started again" } else { "the daemon was replaced" }
+                .to_owned(),
         );
-        let identity_of =
-            |tree: &str| trees.iter().find(|(id, _)| id == tree).map(|(_, running)| &running.identity);
+        let identity_of = |tree: &str| {
+            trees.iter().find(|(id, _)| id == tree).map(|(_, running)| &running.identity)
+        };
 
         if is_cold {
             self.changes.clear();
@@ -728,17 +790,22 @@ impl Machine {
 
         for (tree, configuration) in trees {
             let ledger = self.ledgers.entry(tree.clone()).or_default();
-            let current = ledger.current().filter(|now| now.configuration.identity == configuration.identity);
+            let current =
+                ledger.current().filter(|now| now.configuration.identity == configuration.identity);
             if current.is_none_or(|current| is_cold && current.stage != Stage::Live) {
                 let number = ledger.add(configuration, origin.clone());
                 self.put_into_effect(&tree, Some(number));
             }
-            let open =
-                self.ledgers.get(&tree).and_then(RevisionLedger::current).filter(|now| now.is_under_way());
+            let open = self
+                .ledgers
+                .get(&tree)
+                .and_then(RevisionLedger::current)
+                .filter(|now| now.is_under_way());
             effects.extend(open.map(|current| Effect::Watch(tree.clone(), current.number)));
         }
 
-        let timed = |change: &&Change| change.phase == Phase::Waiting && change.order.timeout.is_some();
+        let timed =
+            |change: &&Change| change.phase == Phase::Waiting && change.order.timeout.is_some();
         effects.extend(self.changes.iter().filter(timed).map(|change| Effect::Arm(change.id)));
     }
 
@@ -746,7 +813,9 @@ impl Machine {
     fn close(&mut self, tree: &str, is_cold: bool, fault: &ChangeFault) {
         for revision in self.ledgers.get(tree).cloned().unwrap_or_default().revisions {
             match revision.stage {
-                Stage::Preparing => self.conclude(tree, revision.number, Stage::Refused, Err(fault.clone())),
+                Stage::Preparing => {
+                    self.conclude(tree, revision.number, Stage::Refused, Err(fault.clone()))
+                }
                 Stage::Switching if is_cold => {
                     self.conclude(tree, revision.number, Stage::Superseded, Err(fault.clone()))
                 }
@@ -755,8 +824,8 @@ impl Machine {
         }
     }
 
-    /// Continues a change of the previous daemon as far as it has taken effect. An automatic rollback starts
-    /// over instead of being refused.
+    /// Continues a change of the previous daemon as far as it has taken effect. An automatic
+    /// rollback starts over instead of being refused.
     fn recover<'t>(
         &mut self,
         change: &Change,
@@ -765,9 +834,11 @@ impl Machine {
     ) {
         for part in change.parts.iter().filter(|_| change.phase == Phase::Committing) {
             let has_taken_effect = match part.role {
-                Role::Creates(number) => self.revision(&part.tree, number).is_some_and(|revision| {
-                    identity_of(&part.tree) == Some(&revision.configuration.identity)
-                }),
+                Role::Creates(number) => {
+                    self.revision(&part.tree, number).is_some_and(|revision| {
+                        identity_of(&part.tree) == Some(&revision.configuration.identity)
+                    })
+                }
                 Role::Removes => identity_of(&part.tree).is_none(),
                 Role::Joins(_) | Role::Adjusts => true,
             };

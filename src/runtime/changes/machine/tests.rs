@@ -1,8 +1,8 @@
 //! Searches every order of events against the rules for changes.
 //!
-//! The model has one tree. A release is a name: `bad` never comes up, `broken` fails its migration, and
-//! `hang` never becomes ready. The world keeps its own record of what has run, and the rules are checked
-//! against that record.
+//! The model has one tree. A release is a name: `bad` never comes up, `broken` fails its migration,
+//! and `hang` never becomes ready. The world keeps its own record of what has run, and the rules
+//! are checked against that record.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -71,14 +71,23 @@ fn started(release: &str, is_cold: bool) -> Event {
 fn live_machine() -> Machine {
     let mut machine = Machine::default();
     machine.step(started("v0", true));
-    machine.step(Event::Observed { tree: TREE.to_owned(), subject: Subject::Revision(1), verdict: Ok(()) });
+    machine.step(Event::Observed {
+        tree: TREE.to_owned(),
+        subject: Subject::Revision(1),
+        verdict: Ok(()),
+    });
     machine
 }
 
 impl World {
     fn new(clients: [(&'static str, bool); 2]) -> World {
-        let client =
-            |(release, rollback)| Client { release, rollback, id: None, outcome: None, has_served: false };
+        let client = |(release, rollback)| Client {
+            release,
+            rollback,
+            id: None,
+            outcome: None,
+            has_served: false,
+        };
         World {
             machine: live_machine(),
             clients: clients.map(client).to_vec(),
@@ -104,11 +113,14 @@ impl World {
 
     /// Returns the configuration that a change asks for.
     fn wanted(&self, id: u64) -> Configuration {
-        let Some((_, failed)) = &self.machine.change(id).expect("an unfinished change").reverts else {
-            let client = self.clients.iter().find(|client| client.id == Some(id)).expect("its client");
+        let Some((_, failed)) = &self.machine.change(id).expect("an unfinished change").reverts
+        else {
+            let client =
+                self.clients.iter().find(|client| client.id == Some(id)).expect("its client");
             return configuration(client.release, Cause::Apply, None);
         };
-        let fallback = self.ledger().get(*failed).and_then(|failed| self.ledger().get(failed.fallback?));
+        let fallback =
+            self.ledger().get(*failed).and_then(|failed| self.ledger().get(failed.fallback?));
         let fallback = fallback.expect("going back is always possible");
         assert!(fallback.has_served(), "a rollback goes to a revision that worked");
         configuration(&fallback.configuration.identity, Cause::Rollback, Some(fallback.number))
@@ -130,7 +142,8 @@ impl World {
                 "an outcome is final"
             );
         }
-        let in_effect = |revision: &&Revision| matches!(revision.stage, Stage::Live | Stage::Switching);
+        let in_effect =
+            |revision: &&Revision| matches!(revision.stage, Stage::Live | Stage::Switching);
         assert!(self.ledger().revisions.iter().filter(in_effect).count() <= 1);
 
         for effect in effects {
@@ -156,8 +169,9 @@ impl World {
     }
 
     fn begin(&mut self, work: Work) {
-        let has_turn =
-            |work: &Work| !matches!(work, Work::Watch(..) | Work::ReportVerdict(..) | Work::Timer(_));
+        let has_turn = |work: &Work| {
+            !matches!(work, Work::Watch(..) | Work::ReportVerdict(..) | Work::Timer(_))
+        };
         assert!(!self.work.iter().any(has_turn), "the preparations of two changes never overlap");
         self.work.insert(work);
     }
@@ -165,18 +179,28 @@ impl World {
     fn finish(&mut self, change: &Change) {
         let verdict = change.refusal.clone().map(Err).or_else(|| change.parts[0].verdict.clone());
         let verdict = verdict.expect("a finished change has an outcome");
-        let revision =
-            change.parts.first().and_then(Part::revision).and_then(|number| self.ledger().get(number));
+        let revision = change
+            .parts
+            .first()
+            .and_then(Part::revision)
+            .and_then(|number| self.ledger().get(number));
         let was_live = revision.is_none_or(Revision::has_served);
         let has_failed = revision.is_some_and(|it| it.stage == Stage::Failed);
-        let Some(client) = self.clients.iter_mut().find(|client| client.id == Some(change.id)) else {
+        let Some(client) = self.clients.iter_mut().find(|client| client.id == Some(change.id))
+        else {
             return;
         };
-        assert!(client.outcome.replace(verdict.clone()).is_none(), "a change has exactly one outcome");
+        assert!(
+            client.outcome.replace(verdict.clone()).is_none(),
+            "a change has exactly one outcome"
+        );
         if verdict.is_ok() {
             assert!(client.has_served && was_live, "success means that this release went live");
         } else if client.rollback && has_failed && change.refusal.is_none() {
-            assert!(change.parts[0].reverted.is_some(), "--rollback survives the client and the daemon");
+            assert!(
+                change.parts[0].reverted.is_some(),
+                "--rollback survives the client and the daemon"
+            );
         }
     }
 
@@ -193,7 +217,10 @@ impl World {
                 let wanted = self.wanted(id);
                 let is_due = wanted.cause == Cause::Apply && wanted.identity != self.running;
                 if is_due && !self.aborted.contains(&id) {
-                    assert!(matches!(self.role(id), Role::Creates(_)), "preparation belongs to a revision");
+                    assert!(
+                        matches!(self.role(id), Role::Creates(_)),
+                        "preparation belongs to a revision"
+                    );
                     self.migrations.push(wanted.identity.clone());
                 }
 
@@ -209,9 +236,16 @@ impl World {
                 if matches!(self.role(id), Role::Creates(_)) && wanted.identity != self.running {
                     match wanted.cause {
                         Cause::Apply => {
-                            assert_eq!(self.migrations.last(), Some(&wanted.identity), "not migrated")
+                            assert_eq!(
+                                self.migrations.last(),
+                                Some(&wanted.identity),
+                                "not migrated"
+                            )
                         }
-                        _ => assert_eq!(self.ledger().current().map(|it| it.stage), Some(Stage::Failed)),
+                        _ => assert_eq!(
+                            self.ledger().current().map(|it| it.stage),
+                            Some(Stage::Failed)
+                        ),
                     }
                     self.running = wanted.identity;
                 }
@@ -230,8 +264,10 @@ impl World {
             // A watcher sees whatever runs now, which need not be its own release.
             Work::Watch(number, id) => {
                 let is_healthy = self.is_healthy();
-                for client in
-                    self.clients.iter_mut().filter(|client| is_healthy && client.release == self.running)
+                for client in self
+                    .clients
+                    .iter_mut()
+                    .filter(|client| is_healthy && client.release == self.running)
                 {
                     client.has_served |= client.id.is_some();
                 }
@@ -251,7 +287,8 @@ impl World {
 
     fn submit(&mut self, at: usize) {
         // A release whose verdict is on its way is serving at this moment.
-        let is_reported = self.work.iter().any(|work| matches!(work, Work::ReportVerdict(_, _, true)));
+        let is_reported =
+            self.work.iter().any(|work| matches!(work, Work::ReportVerdict(_, _, true)));
         let client = &mut self.clients[at];
         (client.id, client.has_served) =
             (Some(self.machine.next_id()), is_reported && client.release == self.running);
@@ -259,8 +296,8 @@ impl World {
         self.feed(Event::Submit(order));
     }
 
-    /// Returns the worlds that the daemon and the clients can reach in one step, and those that a disturbance
-    /// leads to.
+    /// Returns the worlds that the daemon and the clients can reach in one step, and those that a
+    /// disturbance leads to.
     fn successors(&self) -> (Vec<World>, Vec<World>) {
         let after = |step: &dyn Fn(&mut World)| {
             let mut next = self.clone();
@@ -305,10 +342,16 @@ impl World {
     fn check_at_rest(&self) {
         let current = self.ledger().current().expect("a revision in effect");
         assert_eq!(current.configuration.identity, self.running, "the ledger names what runs");
-        assert!(self.ledger().revisions.iter().all(|revision| revision.configuration.cause != Cause::Found));
+        assert!(
+            self.ledger()
+                .revisions
+                .iter()
+                .all(|revision| revision.configuration.cause != Cause::Found)
+        );
         if self.running != "hang" {
             assert!(
-                self.machine.changes.is_empty() && self.clients.iter().all(|client| client.outcome.is_some())
+                self.machine.changes.is_empty()
+                    && self.clients.iter().all(|client| client.outcome.is_some())
             );
             assert_eq!(current.stage == Stage::Live, self.is_healthy() && current.fault.is_none());
         }
@@ -377,7 +420,9 @@ fn deploy(machine: &mut Machine, configuration: Configuration, verdict: ChangeRe
     let candidate = Candidate::Configure { configuration, differs: true, retries: false };
     machine.step(Event::Checked { id, trees: vec![(tree(), candidate)] });
     let subject = Subject::Revision(machine.ledgers[TREE].last_number());
-    for event in [Event::Prepared { id }, Event::Switched { id, tree: tree() }, Event::Committed { id }] {
+    for event in
+        [Event::Prepared { id }, Event::Switched { id, tree: tree() }, Event::Committed { id }]
+    {
         machine.step(event);
     }
     machine.step(Event::Observed { tree: tree(), subject, verdict });
@@ -386,7 +431,8 @@ fn deploy(machine: &mut Machine, configuration: Configuration, verdict: ChangeRe
 #[test]
 fn the_way_back_outlasts_any_number_of_failures_and_is_taken_once() {
     let mut machine = live_machine();
-    let target = |machine: &Machine| machine.ledgers[TREE].rollback_target().map(|revision| revision.number);
+    let target =
+        |machine: &Machine| machine.ledgers[TREE].rollback_target().map(|revision| revision.number);
     assert_eq!(target(&machine), None);
     deploy(&mut machine, configuration("v1", Cause::Apply, None), Ok(()));
     for n in 0..2 * KEPT {
@@ -412,8 +458,8 @@ fn a_cold_start_creates_a_revision_only_if_it_differs_from_the_live_one() {
     );
 }
 
-/// Plays steps such as `v1`, `to 2`, `undo v1` and `recovers` after revision 1. A step that ends in `!`
-/// fails.
+/// Plays steps such as `v1`, `to 2`, `undo v1` and `recovers` after revision 1. A step that ends in
+/// `!` fails.
 fn ledger_after(steps: &str) -> RevisionLedger {
     let mut machine = live_machine();
     for step in steps.split(", ") {
@@ -428,7 +474,8 @@ fn ledger_after(steps: &str) -> RevisionLedger {
                 configuration(&source.configuration.identity, Cause::Rollback, Some(source.number))
             }
             None if step == "recovers" => {
-                machine.step(Event::Recovered { tree: TREE.to_owned(), number: ledger.last_number() });
+                machine
+                    .step(Event::Recovered { tree: TREE.to_owned(), number: ledger.last_number() });
                 continue;
             }
             None if step == "refused" => {

@@ -20,7 +20,9 @@ impl Undo {
     /// Returns the part that concerns one tree.
     pub(crate) fn of_tree(&self, id: &str) -> Option<Undo> {
         match self {
-            Undo::Revisions(trees) => Some(Undo::Revisions([(id.to_owned(), *trees.get(id)?)].into())),
+            Undo::Revisions(trees) => {
+                Some(Undo::Revisions([(id.to_owned(), *trees.get(id)?)].into()))
+            }
             Undo::Limits { tree, .. } => (tree == id).then(|| self.clone()),
         }
     }
@@ -39,16 +41,18 @@ impl Machine {
             return;
         }
 
-        // A release that never came up is not worth going back to, so an undo after several attempts restores
-        // the last good one.
+        // A release that never came up is not worth going back to, so an undo after several
+        // attempts restores the last good one.
         let follows_failure = current.zip(new).is_some_and(|(current, new)| {
             (current.stage == Stage::Failed || current.crash_loop.is_some())
                 && !current.has_served()
                 && [current, new].iter().all(|it| it.configuration.cause == Cause::Apply)
         });
-        let earlier = current.and_then(|it| if follows_failure { it.fallback } else { Some(it.number) });
+        let earlier =
+            current.and_then(|it| if follows_failure { it.fallback } else { Some(it.number) });
 
-        let continues = self.change_mut(id).is_some_and(|it| std::mem::replace(&mut it.is_undoable, true));
+        let continues =
+            self.change_mut(id).is_some_and(|it| std::mem::replace(&mut it.is_undoable, true));
         let mut trees = match self.undo.take() {
             Some(Undo::Revisions(trees)) if continues => trees,
             _ => BTreeMap::new(),

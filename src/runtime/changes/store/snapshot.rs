@@ -38,8 +38,12 @@ pub(in crate::runtime) fn digest_of(identity: &str) -> &str {
 }
 
 /// Formats variables as `a=1 b=2`, with secrets masked.
-pub(in crate::runtime) fn format_vars<'v>(vars: impl Iterator<Item = (&'v String, &'v String)>) -> String {
-    vars.map(|(name, value)| format!("{name}={}", hide_value(name, value))).collect::<Vec<_>>().join(" ")
+pub(in crate::runtime) fn format_vars<'v>(
+    vars: impl Iterator<Item = (&'v String, &'v String)>,
+) -> String {
+    vars.map(|(name, value)| format!("{name}={}", hide_value(name, value)))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn is_secret((name, value): &(String, String)) -> bool {
@@ -56,23 +60,27 @@ impl Snapshot {
         self.source.vars.iter().map(|(name, value)| (name, value)).collect_map()
     }
 
-    /// Returns the contents by path, without the limits of `woodward set`, which belong to no revision.
+    /// Returns the contents by path, without the limits of `woodward set`, which belong to no
+    /// revision.
     pub(in crate::runtime) fn files(&self) -> BTreeMap<&str, &[u8]> {
         let overrides = from_path(&set::layer_of(&self.source.file));
         self.seen.contents().filter(|(path, _)| *path != overrides).collect_map()
     }
 
-    /// Returns the converted text of a `supervisord.conf` without the part that is new at each start.
+    /// Returns the converted text of a `supervisord.conf` without the part that is new at each
+    /// start.
     fn stable_converted_text(&self) -> Option<String> {
         let (_, suffix) = self.source.vars.iter().rfind(|(name, _)| name == LOG_SUFFIX_VARIABLE)?;
         let main_file = from_path(&self.source.file);
         let (_, text) = self.seen.contents().find(|(path, _)| *path == main_file)?;
 
-        Programs::from_text(text).map(|_| without_log_suffix(&String::from_utf8_lossy(text), suffix))
+        Programs::from_text(text)
+            .map(|_| without_log_suffix(&String::from_utf8_lossy(text), suffix))
     }
 
-    /// Returns a hash for each path in the key `files` that `counts` accepts. `counts` gets the path relative
-    /// to the tree file if it is beside that, because the tree may be elsewhere on another host.
+    /// Returns a hash for each path in the key `files` that `counts` accepts. `counts` gets the
+    /// path relative to the tree file if it is beside that, because the tree may be elsewhere
+    /// on another host.
     fn named_digests(&self, counts: &dyn Fn(&Path) -> bool) -> BTreeSet<u64> {
         let directory = self.source.file.parent().unwrap_or(&self.source.file);
         let hash = |(path, digest): (&str, Option<u64>)| {
@@ -95,16 +103,23 @@ impl Snapshot {
             vars.retain(|name, _| *name != LOG_SUFFIX_VARIABLE);
         }
 
-        let mut parts: Vec<u64> = files.values().map(|content| fnv1a(content.iter().copied())).collect();
+        let mut parts: Vec<u64> =
+            files.values().map(|content| fnv1a(content.iter().copied())).collect();
         parts.stable_sort();
         parts.extend(vars.iter().map(|(name, value)| fnv1a(format!("{name}={value}").bytes())));
         parts.extend(self.named_digests(&|_| true));
-        let places = files.iter().flat_map(|(path, content)| path.bytes().chain(content.iter().copied()));
-        format!("{:016x}-{:016x}", fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())), fnv1a(places))
+        let places =
+            files.iter().flat_map(|(path, content)| path.bytes().chain(content.iter().copied()));
+        format!(
+            "{:016x}-{:016x}",
+            fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())),
+            fnv1a(places)
+        )
     }
 
-    /// Returns a digest of the files that all nodes of a failover group should share. It leaves out files
-    /// that are named after `host`, and environment files outside the directory of the tree file.
+    /// Returns a digest of the files that all nodes of a failover group should share. It leaves out
+    /// files that are named after `host`, and environment files outside the directory of the
+    /// tree file.
     #[cfg(feature = "full")]
     pub(in crate::runtime) fn shared_files_digest(&self, host: &str) -> u64 {
         let directory = self.source.file.parent().unwrap_or(&self.source.file);
@@ -117,7 +132,8 @@ impl Snapshot {
         };
 
         let shared = self.files().into_iter().filter(|(path, _)| is_shared(&to_path(path)));
-        let mut parts: Vec<u64> = shared.map(|(_, content)| fnv1a(content.iter().copied())).collect();
+        let mut parts: Vec<u64> =
+            shared.map(|(_, content)| fnv1a(content.iter().copied())).collect();
         parts.stable_sort();
         parts.extend(self.named_digests(&|name| !is_of_host(name)));
 
@@ -131,7 +147,10 @@ impl Snapshot {
         let changed = vars.iter().filter(|(name, value)| old_vars.get(*name) != Some(*value));
         let mut parts = vec![format_vars(changed.map(|(name, value)| (*name, *value)))];
         parts.extend(
-            old_vars.keys().filter(|name| !vars.contains_key(*name)).map(|name| format!("unset {name}")),
+            old_vars
+                .keys()
+                .filter(|name| !vars.contains_key(*name))
+                .map(|name| format!("unset {name}")),
         );
         match earlier {
             Some(earlier) => {
@@ -146,14 +165,17 @@ impl Snapshot {
     /// Returns the paths of the files that were edited, added or removed since `earlier`.
     pub(in crate::runtime) fn differing_files(&self, earlier: &Snapshot) -> Vec<String> {
         let (new, old) = (self.files(), earlier.files());
-        let edited =
-            new.iter().filter(|(path, content)| old.get(*path) != Some(*content)).map(|(path, _)| path);
+        let edited = new
+            .iter()
+            .filter(|(path, content)| old.get(*path) != Some(*content))
+            .map(|(path, _)| path);
         let removed = old.keys().filter(|path| !new.contains_key(*path));
         let mut paths: Vec<&str> = edited.chain(removed).copied().collect();
 
         let [named, named_earlier] = [self, earlier].map(|it| it.seen.named(&it.source.file));
         let before = named_earlier.digests();
-        let changed = named.digests().into_iter().filter(|(path, digest)| before.get(path) != Some(digest));
+        let changed =
+            named.digests().into_iter().filter(|(path, digest)| before.get(path) != Some(digest));
         paths.extend(changed.map(|(path, _)| path));
 
         paths.dedup_by_key(|path| leaf(path));
@@ -166,13 +188,13 @@ impl Snapshot {
         self.seen.contents().filter(move |(path, _)| !is_tree_file(&to_path(path)))
     }
 
-    /// Returns the values of each variable in the environment files. A file that is not a list of assignments
-    /// counts as one variable, which is named after it.
+    /// Returns the values of each variable in the environment files. A file that is not a list of
+    /// assignments counts as one variable, which is named after it.
     fn environment(&self) -> BTreeMap<String, Vec<String>> {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (path, content) in self.environment_files() {
-            let values =
-                environment_file::values_of(content).filter(|it| !it.values().any(|it| it.contains('\0')));
+            let values = environment_file::values_of(content)
+                .filter(|it| !it.values().any(|it| it.contains('\0')));
             let whole = || [(path.to_owned(), from_bytes(content))].into();
             for (name, value) in values.unwrap_or_else(whole) {
                 all.entry(name).or_default().push(value);
@@ -188,14 +210,14 @@ impl Snapshot {
         names.into_iter().filter(|name| own.get(*name) != other.get(*name)).cloned().collect()
     }
 
-    /// Returns a copy with the environment files as they are on disk, and with the secret variables that are
-    /// in effect. It blocks on the file system.
+    /// Returns a copy with the environment files as they are on disk, and with the secret variables
+    /// that are in effect. It blocks on the file system.
     pub(in crate::runtime) fn with_current_secrets(&self, applied: &Applied) -> Snapshot {
         let running = applied.snapshot(&self.source.id).unwrap_or_else(|| self.clone());
         let mut copy = self.clone();
 
-        // An optional file may have been created since. A file that no longer exists keeps its stored
-        // contents.
+        // An optional file may have been created since. A file that no longer exists keeps its
+        // stored contents.
         let disk = Files::default();
         for (path, _) in self.environment_files().chain(running.environment_files()) {
             drop(disk.read_untrusted(&to_path(path)));
@@ -234,8 +256,9 @@ impl Snapshot {
         self.seen.named(&self.source.file)
     }
 
-    /// Returns whether both are the same apart from what a rollback does not restore, such as an environment
-    /// file that an init step writes at each start, or a cache among the named files.
+    /// Returns whether both are the same apart from what a rollback does not restore, such as an
+    /// environment file that an init step writes at each start, or a cache among the named
+    /// files.
     pub(in crate::runtime) fn is_same_release(&self, other: &Snapshot) -> bool {
         let [own, theirs] = [self, other].map(|snapshot| {
             let mut copy = snapshot.without_secrets();
@@ -250,9 +273,12 @@ impl Snapshot {
         LaterRelease { recorded: self.named(), changes_only_files }
     }
 
-    /// Fills in what was withheld, from the disk and from the `running` variables. Returns the names of those
-    /// files and variables.
-    pub(in crate::runtime) fn restore_secrets(&mut self, running: &[(String, String)]) -> Vec<String> {
+    /// Fills in what was withheld, from the disk and from the `running` variables. Returns the
+    /// names of those files and variables.
+    pub(in crate::runtime) fn restore_secrets(
+        &mut self,
+        running: &[(String, String)],
+    ) -> Vec<String> {
         let disk = Files::default();
         // Reading the tree reports a file that is missing and needed.
         self.withheld_files.iter().for_each(|path| drop(disk.read_untrusted(&to_path(path))));

@@ -1,7 +1,9 @@
-//! Determines from when a service has been busy or drained for too long. The rules for problems do the rest.
+//! Determines from when a service has been busy or drained for too long. The rules for problems do
+//! the rest.
 //!
-//! A *spell* is a time in which a service is busy, or drained, without an interruption or an excuse. Its start
-//! is saved, so that a new daemon does not take a hung service for one that has just begun its work.
+//! A *spell* is a time in which a service is busy, or drained, without an interruption or an
+//! excuse. Its start is saved, so that a new daemon does not take a hung service for one that has
+//! just begun its work.
 
 use std::time::Duration;
 
@@ -15,8 +17,13 @@ const OVERDUE_FACTOR: u32 = 2;
 /// An operation may keep a service drained for this long, however short `max` is.
 const SHORTEST_DRAIN: Duration = Duration::from_secs(600);
 
-/// Continues the spells that have a bound, and ends the others. Returns when the first one is overdue.
-fn advance(spells: &mut [Option<u64>; 2], bounds: [Option<Duration>; 2], now: Time) -> Option<Time> {
+/// Continues the spells that have a bound, and ends the others. Returns when the first one is
+/// overdue.
+fn advance(
+    spells: &mut [Option<u64>; 2],
+    bounds: [Option<Duration>; 2],
+    now: Time,
+) -> Option<Time> {
     let continued = spells.iter_mut().zip(bounds).filter_map(|(since, bound)| {
         *since = bound.map(|_| since.unwrap_or(now.0));
         Some(Time((*since)?) + bound?.saturating_mul(OVERDUE_FACTOR))
@@ -29,7 +36,8 @@ impl Dispatcher {
     /// Updates the spells of all services with `busy`, and marks the rows that have changed.
     pub(super) fn measure_spells(&mut self, now: Time) {
         // A drained service also waits for the other services of its operation.
-        let longest_wait = self.busy.services.values().map(|it| it.busy.max).fold(SHORTEST_DRAIN, Ord::max);
+        let longest_wait =
+            self.busy.services.values().map(|it| it.busy.max).fold(SHORTEST_DRAIN, Ord::max);
 
         for generation in self.busy.generations().collect::<Vec<Gen>>() {
             let Some(bounds) = self.spell_bounds(generation, longest_wait) else { continue };
@@ -38,7 +46,8 @@ impl Dispatcher {
 
             let mut spells = live.notified().map(|notified| notified.spells).unwrap_or_default();
             let overdue_from = advance(&mut spells, bounds, now);
-            let has_moved = std::mem::replace(&mut watched.overdue_from, overdue_from) != overdue_from;
+            let has_moved =
+                std::mem::replace(&mut watched.overdue_from, overdue_from) != overdue_from;
             if has_moved || live.notified().is_some_and(|notified| notified.spells != spells) {
                 live.details_mut().notified.spells = spells;
                 self.notification_changed(generation);
@@ -46,9 +55,13 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the bounds for being busy and drained, if these spells are going on. Returns `None` before the
-    /// first probe.
-    fn spell_bounds(&self, generation: Gen, longest_wait: Duration) -> Option<[Option<Duration>; 2]> {
+    /// Returns the bounds for being busy and drained, if these spells are going on. Returns `None`
+    /// before the first probe.
+    fn spell_bounds(
+        &self,
+        generation: Gen,
+        longest_wait: Duration,
+    ) -> Option<[Option<Duration>; 2]> {
         let watched = self.busy.services.get(&generation)?;
         let path = self.engine.path_of(generation)?;
         if watched.is_unprobed() {
@@ -61,11 +74,13 @@ impl Dispatcher {
             return Some([None; 2]);
         }
 
-        // A service with `drain` may work without pause, and then only a health check can tell a hang.
+        // A service with `drain` may work without pause, and then only a health check can tell a
+        // hang.
         let is_checked = self.live.get(&generation)?.watched.is_some();
         let may_stay_busy = watched.busy.drain.is_some() && is_checked && !is_drained;
 
-        let mut operations = self.busy.operations.iter().filter(|it| it.protected.contains(&generation));
+        let mut operations =
+            self.busy.operations.iter().filter(|it| it.protected.contains(&generation));
         let has_drain_bound = operations.all(|it| it.remote.is_empty())
             && self.busy.drains.get(&generation).is_some_and(|drained| drained.kept_for.is_none());
 

@@ -1,10 +1,11 @@
 //! Decides which services are to be drained.
 //!
-//! * An operation drains a service only while no work that it waits for depends on that service. Otherwise that
-//!   work could never finish.
-//! * After the operation, a service stays drained until the dependencies that the operation has stopped are up
-//!   again. A dependency that was down before does not count, because the service was working without it. Nor
-//!   does a child that stays down below a running supervisor, because the service could start in that state.
+//! * An operation drains a service only while no work that it waits for depends on that service.
+//!   Otherwise that work could never finish.
+//! * After the operation, a service stays drained until the dependencies that the operation has
+//!   stopped are up again. A dependency that was down before does not count, because the service
+//!   was working without it. Nor does a child that stays down below a running supervisor, because
+//!   the service could start in that state.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -20,8 +21,8 @@ use crate::runtime::dispatcher::Dispatcher;
 #[derive(Default)]
 struct Needed {
     by_busy: HashSet<String>,
-    /// The dependencies of services that were idle, and have yet to confirm it. They are not drained, but are
-    /// not resumed either.
+    /// The dependencies of services that were idle, and have yet to confirm it. They are not
+    /// drained, but are not resumed either.
     by_unconfirmed: HashSet<String>,
 }
 
@@ -34,9 +35,11 @@ impl Dispatcher {
         for planned in &self.busy.operations {
             let protected =
                 planned.protected.iter().filter_map(|it| Some((*it, self.busy.services.get(it)?)));
-            let drainable: Vec<_> = protected.filter(|(_, watched)| watched.busy.drain.is_some()).collect();
+            let drainable: Vec<_> =
+                protected.filter(|(_, watched)| watched.busy.drain.is_some()).collect();
             let is_ordered = !drainable.is_empty() && !planned.is_hurried;
-            let needed = if is_ordered { self.needed_by_work(planned, now) } else { Needed::default() };
+            let needed =
+                if is_ordered { self.needed_by_work(planned, now) } else { Needed::default() };
 
             for (generation, watched) in drainable {
                 let is_drained = self.busy.drains.contains_key(&generation);
@@ -64,19 +67,25 @@ impl Dispatcher {
             }
             let dependencies = self.dependencies_of(&service.path);
 
-            // A prober does not report an unchanged answer by itself, and a blocked wait asks for none.
+            // A prober does not report an unchanged answer by itself, and a blocked wait asks for
+            // none.
             let lacks_answer = !service.is_busy && self.busy.settled_at(generation).is_some();
-            let prober = self.busy.services.get(&generation).and_then(|watched| watched.prober.as_ref());
+            let prober =
+                self.busy.services.get(&generation).and_then(|watched| watched.prober.as_ref());
             if let Some(prober) = prober.filter(|_| lacks_answer && !dependencies.is_empty()) {
                 prober.probe_now();
             }
-            let paths = if service.is_busy { &mut needed.by_busy } else { &mut needed.by_unconfirmed };
+            let paths =
+                if service.is_busy { &mut needed.by_busy } else { &mut needed.by_unconfirmed };
             paths.extend(dependencies);
         }
 
-        let is_busy_elsewhere = planned.remote.iter().any(|service| service.reason != WaitReason::Probing);
-        let paths = if is_busy_elsewhere { &mut needed.by_busy } else { &mut needed.by_unconfirmed };
-        let providers = self.directory.providing.paths.iter().filter(|_| !planned.remote.is_empty());
+        let is_busy_elsewhere =
+            planned.remote.iter().any(|service| service.reason != WaitReason::Probing);
+        let paths =
+            if is_busy_elsewhere { &mut needed.by_busy } else { &mut needed.by_unconfirmed };
+        let providers =
+            self.directory.providing.paths.iter().filter(|_| !planned.remote.is_empty());
         for (path, _) in providers.filter(|(path, it)| {
             self.stops_provider(planned, path) && !it.order.awaited(&planned.id).is_empty()
         }) {
@@ -91,10 +100,13 @@ impl Dispatcher {
         relied_on.map(|id| self.engine.path(id)).collect()
     }
 
-    /// Returns the running dependencies of a generation that are being stopped by the operations that protect it.
+    /// Returns the running dependencies of a generation that are being stopped by the operations
+    /// that protect it.
     pub(super) fn stopping_dependencies(&self, generation: Gen) -> Vec<String> {
-        let has_begun = |planned: &&Planned| planned.proceeding.is_some() || planned.proceeds_elsewhere();
-        let operations = self.busy.operations.iter().filter(|it| it.protected.contains(&generation));
+        let has_begun =
+            |planned: &&Planned| planned.proceeding.is_some() || planned.proceeds_elsewhere();
+        let operations =
+            self.busy.operations.iter().filter(|it| it.protected.contains(&generation));
         let mut stops = operations.filter(has_begun).flat_map(|planned| &planned.stops).peekable();
         let Some(live) = stops.peek().and(self.live.get(&generation)) else { return Vec::new() };
 
@@ -108,7 +120,11 @@ impl Dispatcher {
     }
 
     /// Returns the first of the `stopped` paths that a generation still has to wait for.
-    pub(super) fn first_missing(&self, generation: Gen, stopped: &BTreeSet<String>) -> Option<String> {
+    pub(super) fn first_missing(
+        &self,
+        generation: Gen,
+        stopped: &BTreeSet<String>,
+    ) -> Option<String> {
         let live = stopped.first().and(self.live.get(&generation))?;
         // An apply may have changed the dependencies since the stop.
         let dependencies = self.dependencies_of(&live.worker.child.path);
@@ -120,8 +136,10 @@ impl Dispatcher {
             }
 
             let Some(id) = self.engine.find(path) else { return false };
-            let is_down =
-                self.engine.row(id).is_some_and(|row| !matches!(row.state, State::Up | State::Done));
+            let is_down = self
+                .engine
+                .row(id)
+                .is_some_and(|row| !matches!(row.state, State::Up | State::Done));
             is_down && !self.engine.is_dropped(id)
         };
 

@@ -60,7 +60,8 @@ impl Dispatcher {
         }
 
         let wanted = self.drained_by_operations(now);
-        let concerned: BTreeSet<Gen> = wanted.iter().chain(self.busy.drains.keys()).copied().collect();
+        let concerned: BTreeSet<Gen> =
+            wanted.iter().chain(self.busy.drains.keys()).copied().collect();
 
         for generation in concerned {
             if !self.is_at_work(generation) {
@@ -80,8 +81,8 @@ impl Dispatcher {
         }
     }
 
-    /// Notes the dependencies of a drained generation that are being stopped. Returns whether one of them keeps
-    /// it drained after its operations.
+    /// Notes the dependencies of a drained generation that are being stopped. Returns whether one
+    /// of them keeps it drained after its operations.
     fn follow_dependencies(&mut self, generation: Gen) -> bool {
         let stopping = self.stopping_dependencies(generation);
         let dependencies = &mut self.busy.drains.entry(generation).or_default().saved.dependencies;
@@ -89,10 +90,14 @@ impl Dispatcher {
         dependencies.extend(stopping);
         let has_grown = dependencies.len() > known;
 
-        let missing = self.first_missing(generation, &self.busy.drains[&generation].saved.dependencies);
-        // Within an operation, the order of the drains may need the service to work until its dependency stops.
-        let is_protected = self.busy.operations.iter().any(|planned| planned.protected.contains(&generation));
-        let missing = missing.filter(|path| !is_protected || !self.is_in_state(path, &[State::Stopping]));
+        let missing =
+            self.first_missing(generation, &self.busy.drains[&generation].saved.dependencies);
+        // Within an operation, the order of the drains may need the service to work until its
+        // dependency stops.
+        let is_protected =
+            self.busy.operations.iter().any(|planned| planned.protected.contains(&generation));
+        let missing =
+            missing.filter(|path| !is_protected || !self.is_in_state(path, &[State::Stopping]));
 
         let is_kept = missing.is_some();
         let kept_for = &mut self.busy.drains.entry(generation).or_default().kept_for;
@@ -103,14 +108,17 @@ impl Dispatcher {
         is_kept
     }
 
-    /// Starts a command. Its task runs only after this turn, when the state log says that the process may be
-    /// drained.
+    /// Starts a command. Its task runs only after this turn, when the state log says that the
+    /// process may be drained.
     fn start_busy_command(&mut self, generation: Gen, command: Command) {
-        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else { return };
+        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else {
+            return;
+        };
         let Some(drained) = self.busy.drains.get_mut(&generation) else { return };
         let busy = self.busy.services.get(&generation).map(|watched| &watched.busy);
 
-        drained.saved.resume = busy.and_then(|busy| busy.resume.clone()).or(drained.saved.resume.take());
+        drained.saved.resume =
+            busy.and_then(|busy| busy.resume.clone()).or(drained.saved.resume.take());
         let arguments = match command {
             Command::Drain => busy.and_then(|busy| busy.drain.clone()),
             Command::Resume => drained.saved.resume.clone(),
@@ -151,11 +159,18 @@ impl Dispatcher {
         let event = match (command, result) {
             (Command::Drain, Ok(())) => {
                 drained.drain_error = None;
-                Some((EventKind::BusyDrained, "drained: it finishes its work and begins no more".to_owned()))
+                Some((
+                    EventKind::BusyDrained,
+                    "drained: it finishes its work and begins no more".to_owned(),
+                ))
             }
             (Command::Drain, Err(why)) => {
                 let text = format!("cannot drain it: {why}");
-                drained.drain_error.replace(why).is_none().then_some((EventKind::BusyDrainFailed, text))
+                drained
+                    .drain_error
+                    .replace(why)
+                    .is_none()
+                    .then_some((EventKind::BusyDrainFailed, text))
             }
             (Command::Resume, Ok(())) => {
                 self.busy.drains.remove(&generation);
@@ -175,8 +190,12 @@ impl Dispatcher {
         self.save_drain(generation);
 
         let Some((kind, text)) = event else { return };
-        if let (EventKind::BusyDrainFailed, Some(watched)) = (kind, self.busy.services.get(&generation)) {
-            for planned in self.busy.operations.iter().filter(|it| it.protected.contains(&generation)) {
+        if let (EventKind::BusyDrainFailed, Some(watched)) =
+            (kind, self.busy.services.get(&generation))
+        {
+            for planned in
+                self.busy.operations.iter().filter(|it| it.protected.contains(&generation))
+            {
                 planned.report(&watched.path, generation.0, Event::Plain(kind), text.clone());
             }
         }

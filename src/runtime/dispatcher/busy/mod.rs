@@ -1,4 +1,5 @@
-//! Protects the work of busy services from planned operations. See [`crate::runtime::probes::busy`].
+//! Protects the work of busy services from planned operations. See
+//! [`crate::runtime::probes::busy`].
 //!
 //! | Module | Job |
 //! |---|---|
@@ -43,8 +44,8 @@ const KEPT_WAITS: usize = 16;
 #[derive(Default)]
 pub(super) struct BusyServices {
     services: BTreeMap<Gen, services::Watched>,
-    /// Whether any service has had `busy`. A service that is down now may be back before an operation stops
-    /// it.
+    /// Whether any service has had `busy`. A service that is down now may be back before an
+    /// operation stops it.
     is_used: bool,
     /// The paths that have been found busy, each with the probe that did so.
     seen_busy: BTreeMap<Arc<str>, Probe>,
@@ -83,7 +84,8 @@ impl BusyServices {
     }
 
     fn publish(&self) {
-        let open = self.operations.iter().filter(|planned| planned.was_delayed).map(Planned::describe);
+        let open =
+            self.operations.iter().filter(|planned| planned.was_delayed).map(Planned::describe);
         let all: Vec<OpenWait> = open.chain(self.ended.iter().cloned()).collect();
 
         if *self.published.borrow() != all {
@@ -98,8 +100,8 @@ impl Dispatcher {
         !self.busy.is_used && self.directory.providing.protected_trees().next().is_none()
     }
 
-    /// Advances the operations, their stop signals and the drains, and updates the rows. Any resulting
-    /// effects are only queued.
+    /// Advances the operations, their stop signals and the drains, and updates the rows. Any
+    /// resulting effects are only queued.
     pub(super) fn run_deferred(&mut self) {
         self.busy.deadline = None;
         self.guard_rolling_providers();
@@ -130,11 +132,14 @@ impl Dispatcher {
         let mut waiting = Vec::new();
         let mut others = SavedOperations { ended: busy.ended.clone(), under_way: Vec::new() };
         // A waiting shutdown ends with its daemon, and earlier releases could not read it.
-        for planned in busy.operations.iter().filter(|it| it.interruption.operation != Operation::Shutdown) {
+        for planned in
+            busy.operations.iter().filter(|it| it.interruption.operation != Operation::Shutdown)
+        {
             if planned.proceeding.is_some() || matches!(planned.owner, Owner::Peer) {
                 others.under_way.push(planned.to_saved());
             } else if planned.was_delayed {
-                // The client of any other operation has no ID to reconnect with, and reports a failure.
+                // The client of any other operation has no ID to reconnect with, and reports a
+                // failure.
                 waiting.push(planned.to_saved());
             }
         }

@@ -25,10 +25,11 @@ use crate::runtime::probes::busy::{
 };
 use crate::util::task::spawn;
 
-/// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.
+/// How often a restart that waits for its pool is examined. No event marks the end of a minimum
+/// uptime.
 const POOL_RECHECK: Duration = Duration::from_secs(1);
-/// How long the engine or the cluster may take to act on a permission, during which the services stay
-/// drained.
+/// How long the engine or the cluster may take to act on a permission, during which the services
+/// stay drained.
 const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 /// An operation that has begun keeps a service drained for its `max`, but at least for this time.
 const MIN_DRAINED: Duration = Duration::from_secs(600);
@@ -74,7 +75,9 @@ impl Dispatcher {
     fn reason_to_cancel(&self, planned: &Planned, now: Time) -> Option<Cancellation> {
         let why = match (&planned.owner, &planned.interruption.operation) {
             (Owner::Peer, _) => None,
-            _ if self.trees.shutdown != ShutdownState::NotRequested => return Some(Cancellation::Stopping),
+            _ if self.trees.shutdown != ShutdownState::NotRequested => {
+                return Some(Cancellation::Stopping);
+            }
             (Owner::Task(updates), _) => updates.is_closed().then_some("it was cancelled"),
             (Owner::Absent(until), _) => {
                 (now >= *until).then_some("it was lost when the daemon was replaced")
@@ -82,7 +85,9 @@ impl Dispatcher {
             (_, Operation::Roll(generation)) if !self.engine.is_roll_waiting(Gen(*generation)) => {
                 Some("the service or its configuration has been replaced")
             }
-            (_, Operation::Recycle(generation)) if self.state_of(Gen(*generation)) != Some(State::Up) => {
+            (_, Operation::Recycle(generation))
+                if self.state_of(Gen(*generation)) != Some(State::Up) =>
+            {
                 Some("the service is no longer up")
             }
             _ => None,
@@ -103,7 +108,10 @@ impl Dispatcher {
 
     fn finish_operation(&mut self, planned: &Planned) {
         let is_refused = planned.interruption.operation.is_command() && !self.has_begun(planned);
-        self.remember(planned, is_refused.then_some("its supervisor did not carry it out after the wait"));
+        self.remember(
+            planned,
+            is_refused.then_some("its supervisor did not carry it out after the wait"),
+        );
     }
 
     /// Keeps the end of an operation for a client that reconnects.
@@ -139,9 +147,10 @@ impl Dispatcher {
             Operation::Roll(generation) => {
                 planned.is_hurried |= match self.busy.services.get(&Gen(generation)) {
                     Some(watched) => watched.rolls_now,
-                    None => {
-                        self.busy.hurried_trees.contains(ChildPath::new(&planned.interruption.path).tree())
-                    }
+                    None => self
+                        .busy
+                        .hurried_trees
+                        .contains(ChildPath::new(&planned.interruption.path).tree()),
                 };
             }
             _ => {}
@@ -149,8 +158,8 @@ impl Dispatcher {
 
         self.assess(planned);
         if planned.is_hurried {
-            // Nothing is drained for `--now`, but a drained service must not begin work right before its
-            // stop.
+            // Nothing is drained for `--now`, but a drained service must not begin work right
+            // before its stop.
             planned.protected.retain(|generation| self.busy.drains.contains_key(generation));
         } else {
             let services = self.services_of(planned);
@@ -165,21 +174,31 @@ impl Dispatcher {
 
     /// Finds what an operation would stop now, and whose work it would interrupt.
     fn assess(&self, planned: &mut Planned) {
-        // A restart that the engine refuses interrupts nothing, so no service is drained or awaited for it.
+        // A restart that the engine refuses interrupts nothing, so no service is drained or awaited
+        // for it.
         let is_refused = self.is_refused(&planned.interruption);
-        planned.stops = if is_refused { Vec::new() } else { self.stopped_by(&planned.interruption) };
-        planned.stops.retain(|path| self.is_in_state(path, &[State::Starting, State::Up, State::Stopping]));
+        planned.stops =
+            if is_refused { Vec::new() } else { self.stopped_by(&planned.interruption) };
+        planned
+            .stops
+            .retain(|path| self.is_in_state(path, &[State::Starting, State::Up, State::Stopping]));
         planned.protected = self.interrupted_by(planned);
         planned.is_assessed = true;
     }
 
     /// Assesses an operation without requesting it.
-    pub(in crate::runtime::dispatcher) fn preview_wait(&self, interruption: Interruption) -> WaitPreview {
+    pub(in crate::runtime::dispatcher) fn preview_wait(
+        &self,
+        interruption: Interruption,
+    ) -> WaitPreview {
         let mut planned = Planned::new(Some(String::new()), interruption, Owner::Dispatcher);
         self.assess(&mut planned);
 
         let busy = self.services_of(&planned).into_iter().filter(|service| service.is_busy);
-        WaitPreview { awaited: busy.map(|service| service.path.to_string()).collect(), stops: planned.stops }
+        WaitPreview {
+            awaited: busy.map(|service| service.path.to_string()).collect(),
+            stops: planned.stops,
+        }
     }
 
     fn is_refused(&self, interruption: &Interruption) -> bool {
@@ -214,7 +233,8 @@ impl Dispatcher {
         [vec![interruption.path.clone()], starts, stops].concat()
     }
 
-    /// Returns the generations with `busy` that an operation stops, or whose running dependencies it stops.
+    /// Returns the generations with `busy` that an operation stops, or whose running dependencies
+    /// it stops.
     fn interrupted_by(&self, planned: &Planned) -> BTreeSet<Gen> {
         // The other instances of a pool keep serving its dependents.
         if let Operation::Roll(generation) = planned.interruption.operation {
@@ -226,12 +246,16 @@ impl Dispatcher {
         let impaired: HashSet<&str> =
             planned.stops.iter().flat_map(|path| ChildPath::new(path).with_ancestors()).collect();
         let is_hit = |path: String| {
-            impaired.contains(&*path) || ChildPath::new(&path).with_ancestors().any(|it| stops.contains(it))
+            impaired.contains(&*path)
+                || ChildPath::new(&path).with_ancestors().any(|it| stops.contains(it))
         };
 
         let is_interrupted = |generation: &Gen| {
-            let Some(id) = engine.path_of(*generation).filter(|_| !stops.is_empty()) else { return false };
-            is_hit(engine.path(id)) || engine.relies_on(id).into_iter().any(|id| is_hit(engine.path(id)))
+            let Some(id) = engine.path_of(*generation).filter(|_| !stops.is_empty()) else {
+                return false;
+            };
+            is_hit(engine.path(id))
+                || engine.relies_on(id).into_iter().any(|id| is_hit(engine.path(id)))
         };
         let operation = &planned.interruption.operation;
         self.busy.generations().filter(|it| operation.awaits(it.0) && is_interrupted(it)).collect()
@@ -240,7 +264,8 @@ impl Dispatcher {
     fn services_of(&self, planned: &Planned) -> Vec<Service> {
         // The signals of a shutdown never wait, so its services cannot take turns.
         if planned.interruption.operation == Operation::Shutdown {
-            let protected = planned.protected.iter().filter_map(|generation| self.busy_service(*generation));
+            let protected =
+                planned.protected.iter().filter_map(|generation| self.busy_service(*generation));
             return protected
                 .chain(self.jobs.paths().filter_map(|path| self.unprotected_run(path)))
                 .collect();
@@ -259,7 +284,8 @@ impl Dispatcher {
 
     /// Describes the current run of a job without `busy` as a busy service.
     fn unprotected_run(&self, path: &Arc<str>) -> Option<Service> {
-        let row = self.row_at(path).filter(|row| matches!(row.state, State::Starting | State::Up))?;
+        let row =
+            self.row_at(path).filter(|row| matches!(row.state, State::Starting | State::Up))?;
 
         (!self.busy.services.contains_key(&row.generation)).then(|| Service {
             path: path.clone(),
@@ -273,7 +299,8 @@ impl Dispatcher {
         })
     }
 
-    /// Requests the probes that a step needs, and reports the services that it waits for or has given up on.
+    /// Requests the probes that a step needs, and reports the services that it waits for or has
+    /// given up on.
     pub(super) fn report_step(
         &mut self,
         planned: &mut Planned,
@@ -284,8 +311,10 @@ impl Dispatcher {
         let what = planned.interruption.to_string();
 
         for service in step.expired.iter().map(|&at| &services[at]) {
-            let text =
-                format!("still busy after {} (`busy.max`); {what} interrupts its work", span(service.max));
+            let text = format!(
+                "still busy after {} (`busy.max`); {what} interrupts its work",
+                span(service.max)
+            );
             self.record.fact(planned.report(
                 &service.path,
                 service.generation,
@@ -297,8 +326,11 @@ impl Dispatcher {
         for service in step.awaited.iter().map(|&at| &services[at]) {
             let generation = Gen(service.generation);
             let reason = self.busy.reason(service);
-            let prober = self.busy.services.get(&generation).and_then(|watched| watched.prober.as_ref());
-            if let Some(prober) = prober.filter(|_| !step.is_blocked && reason != WaitReason::Draining) {
+            let prober =
+                self.busy.services.get(&generation).and_then(|watched| watched.prober.as_ref());
+            if let Some(prober) =
+                prober.filter(|_| !step.is_blocked && reason != WaitReason::Draining)
+            {
                 prober.probe_now();
             }
 
@@ -314,8 +346,12 @@ impl Dispatcher {
                 });
             }
 
-            let awaited =
-                AwaitedService { path: service.path.to_string(), host: None, reason, until: rfc3339(until) };
+            let awaited = AwaitedService {
+                path: service.path.to_string(),
+                host: None,
+                reason,
+                until: rfc3339(until),
+            };
             let slow_at = planned.wait.since() + QUICK_DRAIN;
             if reason == WaitReason::Draining && now < slow_at {
                 self.busy.wake_at(slow_at);
@@ -327,7 +363,12 @@ impl Dispatcher {
     }
 
     /// Records that a service delays an operation, unless that has been recorded.
-    pub(super) fn announce(&self, planned: &mut Planned, service: &AwaitedService, generation: u64) {
+    pub(super) fn announce(
+        &self,
+        planned: &mut Planned,
+        service: &AwaitedService,
+        generation: u64,
+    ) {
         if !planned.announced.insert(service.name()) {
             return;
         }
@@ -345,36 +386,49 @@ impl Dispatcher {
                 typed::Event::Plain(EventKind::Deferred),
                 format!("{} is {text}", service.name()),
             ),
-            None => planned.report(&service.path, generation, typed::Event::Plain(EventKind::Deferred), text),
+            None => planned.report(
+                &service.path,
+                generation,
+                typed::Event::Plain(EventKind::Deferred),
+                text,
+            ),
         });
     }
 
-    /// Tells the requester of an operation that is about to begin what its services' protection leaves open.
+    /// Tells the requester of an operation that is about to begin what its services' protection
+    /// leaves open.
     fn report_caveats(&self, planned: &Planned) {
         let Interruption { operation, path, .. } = &planned.interruption;
 
         for generation in &planned.protected {
             let Some(watched) = self.busy.services.get(generation) else { continue };
-            let report =
-                |kind, text| planned.report(&watched.path, generation.0, typed::Event::Plain(kind), text);
+            let report = |kind, text| {
+                planned.report(&watched.path, generation.0, typed::Event::Plain(kind), text)
+            };
 
             if let Some(why) = &watched.error {
                 report(
                     EventKind::BusyProbeFailed,
                     format!("it may be busy, because its probe gives no answer: {why}"),
                 );
-            } else if !watched.was_seen_busy && !planned.is_hurried && self.is_at_work(*generation) {
-                let text =
-                    "its busy probe has never found it busy; if it has been working, correct the probe";
+            } else if !watched.was_seen_busy && !planned.is_hurried && self.is_at_work(*generation)
+            {
+                let text = "its busy probe has never found it busy; if it has been working, correct the probe";
                 self.record.fact(report(EventKind::BusyNeverSeen, text.to_owned()));
             }
 
             let keeps_running = !planned.stops.iter().any(|stop| is_within(&watched.path, stop));
-            let is_lasting = matches!(operation, Operation::Stop { .. }) && !self.jobs.contains(path);
+            let is_lasting =
+                matches!(operation, Operation::Stop { .. }) && !self.jobs.contains(path);
             if is_lasting && keeps_running && self.busy.drains.contains_key(generation) {
                 let dependencies = self.dependencies_of(&watched.path);
-                if let Some(awaited) = planned.stops.iter().find(|stop| dependencies.contains(*stop)) {
-                    report(EventKind::BusyDrained, format!("it stays drained until {awaited} is up again"));
+                if let Some(awaited) =
+                    planned.stops.iter().find(|stop| dependencies.contains(*stop))
+                {
+                    report(
+                        EventKind::BusyDrained,
+                        format!("it stays drained until {awaited} is up again"),
+                    );
                 }
             }
         }
@@ -390,13 +444,19 @@ impl Dispatcher {
         planned.proceeding = Some(Proceeding {
             since: now.0,
             stops: self.stopped_by(&planned.interruption).into_iter().collect(),
-            generation: self.row_at(&path).filter(|row| row.state == State::Up).map(|row| row.generation.0),
+            generation: self
+                .row_at(&path)
+                .filter(|row| row.state == State::Up)
+                .map(|row| row.generation.0),
         });
-        // The engine may already be waiting for the next instance, and a refused operation has to end.
+        // The engine may already be waiting for the next instance, and a refused operation has to
+        // end.
         self.busy.wake_at(now);
 
         match operation {
-            Operation::Roll(generation) => self.feed_engine(EngineInput::ContinueRoll(Gen(generation))),
+            Operation::Roll(generation) => {
+                self.feed_engine(EngineInput::ContinueRoll(Gen(generation)))
+            }
             Operation::Recycle(_)
                 if !self.engine.find(&path).is_some_and(|id| self.engine.is_path_held(id)) =>
             {
@@ -409,7 +469,8 @@ impl Dispatcher {
                     verb: Verb::Restart { only: false },
                 });
 
-                // The request may be queued behind another one, so the operation lasts until its reply.
+                // The request may be queued behind another one, so the operation lasts until its
+                // reply.
                 let (updates, receiver) = mpsc::unbounded_channel();
                 let inbox = self.inbox.clone();
                 planned.owner = Owner::Task(updates);
@@ -455,9 +516,15 @@ impl Dispatcher {
             Owner::Task(updates) if !updates.is_closed() => return true,
             Owner::Absent(until) if now < *until => return true,
             // A failover group is still up while its dependents on other hosts stop.
-            _ if self.directory.providing.is_leaving(&planned.interruption.path) => now + BEGIN_WITHIN,
+            _ if self.directory.providing.is_leaving(&planned.interruption.path) => {
+                now + BEGIN_WITHIN
+            }
             Owner::Left(until) => *until,
-            _ if matches!(planned.interruption.operation, Operation::Handover | Operation::Roll(_)) => {
+            _ if matches!(
+                planned.interruption.operation,
+                Operation::Handover | Operation::Roll(_)
+            ) =>
+            {
                 now + BEGIN_WITHIN
             }
             _ => now,

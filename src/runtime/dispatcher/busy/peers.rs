@@ -1,5 +1,5 @@
-//! Connects planned operations with other hosts. [`crate::runtime::hosts::stop_order`] describes the
-//! protocol.
+//! Connects planned operations with other hosts. [`crate::runtime::hosts::stop_order`] describes
+//! the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,21 +23,26 @@ use crate::runtime::hosts::stop_order::{CONFIRM_TIMEOUT, Dependent, SILENCE_TIME
 use crate::runtime::probes::busy::wait::Wait;
 use crate::runtime::probes::busy::{Interruption, Operation, Update};
 
-/// The most services that a claim names for one operation, which bounds the size of its key in etcd.
+/// The most services that a claim names for one operation, which bounds the size of its key in
+/// etcd.
 const MAX_NAMED: usize = 32;
 
 impl Planned {
-    /// Returns the provider's node and its intent, if the external child at `path` has joined this operation.
+    /// Returns the provider's node and its intent, if the external child at `path` has joined this
+    /// operation.
     fn joined_by(&self, path: &str) -> Option<(&String, &Intent)> {
         match &self.interruption.operation {
-            Operation::Provider { node, intent } if self.interruption.path == path => Some((node, intent)),
+            Operation::Provider { node, intent } if self.interruption.path == path => {
+                Some((node, intent))
+            }
             _ => None,
         }
     }
 
     /// Returns whether this is an operation of another host that has begun there.
     pub(super) fn proceeds_elsewhere(&self) -> bool {
-        self.joined_by(&self.interruption.path).is_some_and(|(_, intent)| intent.phase != Phase::Waiting)
+        self.joined_by(&self.interruption.path)
+            .is_some_and(|(_, intent)| intent.phase != Phase::Waiting)
     }
 
     fn to_intent(&self, node: &str) -> Intent {
@@ -49,7 +54,13 @@ impl Planned {
         };
         let phase = if self.is_hurried { Phase::Hurried } else { phase };
 
-        Intent { id: self.id.clone(), operation, life: String::new(), since: self.wait.since().0, phase }
+        Intent {
+            id: self.id.clone(),
+            operation,
+            life: String::new(),
+            since: self.wait.since().0,
+            phase,
+        }
     }
 }
 
@@ -58,7 +69,8 @@ impl Dispatcher {
     /// Returns the operations that stop the provider at `path`.
     pub(in crate::runtime::dispatcher) fn intents_for(&self, path: &str) -> Vec<Intent> {
         let node = self.directory.node.as_deref().unwrap_or_default();
-        let stopping = self.busy.operations.iter().filter(|planned| self.stops_provider(planned, path));
+        let stopping =
+            self.busy.operations.iter().filter(|planned| self.stops_provider(planned, path));
 
         stopping.map(|planned| planned.to_intent(node)).collect()
     }
@@ -69,7 +81,8 @@ impl Dispatcher {
             && self.stopped_by(&planned.interruption).iter().any(|stop| is_within(path, stop))
     }
 
-    /// Finds the services on other hosts that delay an operation, and reports the work that it cuts there.
+    /// Finds the services on other hosts that delay an operation, and reports the work that it cuts
+    /// there.
     pub(super) fn await_other_hosts(&mut self, planned: &mut Planned, now: Time) {
         let providing = &self.directory.providing;
         let unanswered = |path: &str, host: &str, until: u64| AwaitedService {
@@ -80,10 +93,13 @@ impl Dispatcher {
         };
 
         // An operation of the previous daemon is known to have had a reason to wait.
-        let unread_until =
-            providing.joined_at + if planned.was_delayed { SILENCE_TIMEOUT } else { CONFIRM_TIMEOUT };
+        let unread_until = providing.joined_at
+            + if planned.was_delayed { SILENCE_TIMEOUT } else { CONFIRM_TIMEOUT };
         if now < unread_until
-            && planned.stops.iter().any(|path| providing.unread.contains(ChildPath::new(path).tree()))
+            && planned
+                .stops
+                .iter()
+                .any(|path| providing.unread.contains(ChildPath::new(path).tree()))
         {
             planned.remote.push(unanswered(
                 "any service",
@@ -102,9 +118,9 @@ impl Dispatcher {
                 let (host, child) = dependent.split_once('/').unwrap_or((dependent, path));
                 let Some(services) = answer else {
                     let until = planned.requested.to_wall(planned.wait.since() + CONFIRM_TIMEOUT);
-                    planned
-                        .remote
-                        .extend(planned.proceeding.is_none().then(|| unanswered(child, host, until)));
+                    planned.remote.extend(
+                        planned.proceeding.is_none().then(|| unanswered(child, host, until)),
+                    );
                     continue;
                 };
                 planned.remote.extend(services.iter().map(|service| AwaitedService {
@@ -115,15 +131,17 @@ impl Dispatcher {
                 }));
             }
 
-            // The dependent's host sends the alert. The event is recorded here too, because a client that has
-            // reconnected or follows a rolling restart receives only recorded events.
+            // The dependent's host sends the alert. The event is recorded here too, because a
+            // client that has reconnected or follows a rolling restart receives only
+            // recorded events.
             for name in provided.order.expired(&planned.id).map(|name| printable(name)) {
                 if planned.expired_elsewhere.insert(name.clone()) {
                     let text = format!(
                         "{name} is still busy after its `busy.max`; {} interrupts its work",
                         planned.interruption
                     );
-                    let event = planned.report(path, 0, Event::BusyExpired { elsewhere: true }, text);
+                    let event =
+                        planned.report(path, 0, Event::BusyExpired { elsewhere: true }, text);
                     self.record.fact(event);
                 }
             }
@@ -134,8 +152,8 @@ impl Dispatcher {
         }
     }
 
-    /// Records that operations no longer wait for silent hosts, notifies their clients, and lets them
-    /// continue.
+    /// Records that operations no longer wait for silent hosts, notifies their clients, and lets
+    /// them continue.
     pub(in crate::runtime::dispatcher) fn report_silent_hosts(
         &mut self,
         intents: &[Intent],
@@ -152,7 +170,8 @@ impl Dispatcher {
 
     /// Makes a rolling restart wait before it replaces a provider that has no `busy` of its own.
     pub(super) fn guard_rolling_providers(&mut self) {
-        let protected = self.directory.providing.paths.iter().filter(|(_, it)| it.order.can_be_delayed());
+        let protected =
+            self.directory.providing.paths.iter().filter(|(_, it)| it.order.can_be_delayed());
         let providers: BTreeSet<Gen> = protected
             .filter_map(|(path, _)| self.engine.row(self.engine.find(path)?))
             .filter(|row| row.state == State::Up)
@@ -179,9 +198,14 @@ impl Dispatcher {
 
 /// The dependent's side.
 impl Dispatcher {
-    /// Returns the provider's node and life for which the external child at `path` has joined an operation.
-    pub(in crate::runtime::dispatcher) fn joined_life(&self, path: &str) -> Option<(String, String)> {
-        let (node, intent) = self.busy.operations.iter().find_map(|planned| planned.joined_by(path))?;
+    /// Returns the provider's node and life for which the external child at `path` has joined an
+    /// operation.
+    pub(in crate::runtime::dispatcher) fn joined_life(
+        &self,
+        path: &str,
+    ) -> Option<(String, String)> {
+        let (node, intent) =
+            self.busy.operations.iter().find_map(|planned| planned.joined_by(path))?;
         Some((node.clone(), intent.life.clone()))
     }
 
@@ -203,7 +227,9 @@ impl Dispatcher {
             self.directory.wake_at(dependent.lapses_at);
         }
 
-        self.leave_waits(|id, child| child != path || dependent.intents.iter().any(|intent| intent.id == id));
+        self.leave_waits(|id, child| {
+            child != path || dependent.intents.iter().any(|intent| intent.id == id)
+        });
         let Some((node, _)) = &claim.uses else { return };
         for intent in &dependent.intents {
             self.join_wait(path, node, intent.clone(), claim.ping);
@@ -219,15 +245,18 @@ impl Dispatcher {
         let operation = Operation::Provider { node: node.to_owned(), intent };
         let now = Moment::now();
 
-        match self.busy.operations.iter_mut().find(|it| it.id == id && it.joined_by(path).is_some()) {
+        match self.busy.operations.iter_mut().find(|it| it.id == id && it.joined_by(path).is_some())
+        {
             Some(planned) if planned.interruption.operation == operation => return,
             Some(planned) => {
                 planned.interruption.operation = operation;
                 planned.is_hurried |= is_hurried;
             }
             None => {
-                let interruption = Interruption { operation, path: path.to_owned(), who: Who::default() };
-                // Each `max` counts from the request, even if this host joins late or for the second time.
+                let interruption =
+                    Interruption { operation, path: path.to_owned(), who: Who::default() };
+                // Each `max` counts from the request, even if this host joins late or for the
+                // second time.
                 let monotonic = Time(now.monotonic.0.saturating_sub(age));
                 let planned = Planned {
                     wait: Wait::new(monotonic),
@@ -246,7 +275,8 @@ impl Dispatcher {
     pub(in crate::runtime::dispatcher) fn answer_intents(&self, path: &str, claim: &mut Claim) {
         let node = self.directory.node.as_deref().unwrap_or_default();
 
-        for planned in self.busy.operations.iter().filter(|it| it.is_assessed && it.joined_by(path).is_some())
+        for planned in
+            self.busy.operations.iter().filter(|it| it.is_assessed && it.joined_by(path).is_some())
         {
             let awaited = planned.awaited.iter().chain(&planned.remote).take(MAX_NAMED);
             claim.answers.insert(planned.id.clone(), awaited.cloned().collect());

@@ -11,13 +11,16 @@ use crate::record::format::rfc3339;
 use crate::record::state::Moment;
 use crate::record::waits::{AwaitedService, OpenWait, WaitState, new_id};
 use crate::runtime::probes::busy::wait::Wait;
-use crate::runtime::probes::busy::{Interruption, Operation, Proceeding, SavedWait, Update, Updates};
+use crate::runtime::probes::busy::{
+    Interruption, Operation, Proceeding, SavedWait, Update, Updates,
+};
 
 pub(in crate::runtime::dispatcher) struct Planned {
     pub id: String,
     pub interruption: Interruption,
     pub wait: Wait,
-    /// When it was requested. Its deadlines are converted with this, so that their text does not flicker.
+    /// When it was requested. Its deadlines are converted with this, so that their text does not
+    /// flicker.
     pub requested: Moment,
     pub owner: Owner,
     pub proceeding: Option<Proceeding>,
@@ -41,7 +44,8 @@ pub(in crate::runtime::dispatcher) struct Planned {
     pub(super) announced: HashSet<String>,
     /// The paths that it has stopped. A second stop of such a path has another cause.
     pub(super) signalled: HashSet<String>,
-    /// For each path, the protected generations that depend on it. It is computed at the first stop.
+    /// For each path, the protected generations that depend on it. It is computed at the first
+    /// stop.
     pub(super) dependents: Option<HashMap<String, Vec<Gen>>>,
 }
 
@@ -54,7 +58,8 @@ pub(in crate::runtime::dispatcher) enum Owner {
     Peer,
     /// The previous daemon. The operation is dropped unless it is requested again by this time.
     Absent(Time),
-    /// Only the engine is still working on it. If its first stop has not begun by this time, none will.
+    /// Only the engine is still working on it. If its first stop has not begun by this time, none
+    /// will.
     Left(Time),
 }
 
@@ -140,7 +145,11 @@ impl Planned {
             only: *operation == Operation::Restart { only: true },
             by: who.by.clone(),
             operation: self.interruption.to_string(),
-            state: if self.proceeding.is_some() { WaitState::Proceeding } else { WaitState::Waiting },
+            state: if self.proceeding.is_some() {
+                WaitState::Proceeding
+            } else {
+                WaitState::Waiting
+            },
             since: rfc3339(self.requested.wall),
             until: services.iter().map(|service| &service.until).max().cloned(),
             services,

@@ -14,8 +14,8 @@ use crate::record::waits::OpenWait;
 use crate::runtime::Who;
 use crate::runtime::dispatcher::Dispatcher;
 use crate::runtime::probes::busy::{
-    Cancellation, Decision, Interruption, Operation, Request, SavedOperations, SavedWait, Update, Updates,
-    no_such_wait,
+    Cancellation, Decision, Interruption, Operation, Request, SavedOperations, SavedWait, Update,
+    Updates, no_such_wait,
 };
 use crate::util::report::{Code, Failure};
 
@@ -33,15 +33,14 @@ fn supersedes(later: &Interruption, earlier: &Interruption) -> bool {
         {
             true
         }
-        (Restart { .. } | Stop { .. } | Remove, Restart { .. } | Recycle(_)) | (Start, Stop { .. }) => {
-            is_within(&earlier.path, &later.path)
-        }
+        (Restart { .. } | Stop { .. } | Remove, Restart { .. } | Recycle(_))
+        | (Start, Stop { .. }) => is_within(&earlier.path, &later.path),
         _ => false,
     }
 }
 
-/// Returns whether the engine or the cluster will request this operation of the previous daemon again.
-/// Neither knows its ID.
+/// Returns whether the engine or the cluster will request this operation of the previous daemon
+/// again. Neither knows its ID.
 fn is_about_to_be_repeated(planned: &Planned) -> bool {
     matches!(planned.owner, Owner::Absent(_))
         && matches!(planned.interruption.operation, Operation::Roll(_) | Operation::Handover)
@@ -61,7 +60,9 @@ impl BusyServices {
             let owner = match saved.interruption.operation {
                 Operation::Provider { .. } => Owner::Peer,
                 Operation::Recycle(_) => Owner::Dispatcher,
-                Operation::Remove | Operation::Apply { change: None, .. } => Owner::Absent(clock::now()),
+                Operation::Remove | Operation::Apply { change: None, .. } => {
+                    Owner::Absent(clock::now())
+                }
                 _ => Owner::Absent(clock::now() + RESUME_WITHIN),
             };
             self.operations.push(Planned::from_saved(saved, owner));
@@ -69,7 +70,8 @@ impl BusyServices {
         self.publish();
     }
 
-    /// Adds an operation, or continues the one with this `id` or the same one of the previous daemon.
+    /// Adds an operation, or continues the one with this `id` or the same one of the previous
+    /// daemon.
     fn add(&mut self, interruption: Interruption, id: Option<&str>, owner: Owner) -> &mut Planned {
         let is_same = |planned: &Planned| {
             Some(&*planned.id) == id
@@ -85,8 +87,8 @@ impl BusyServices {
         &mut self.operations[at]
     }
 
-    /// Returns the apply whose wait this step of a rolling restart continues. An apply waits in advance for
-    /// the only instance of a template, which must not get another `max`.
+    /// Returns the apply whose wait this step of a rolling restart continues. An apply waits in
+    /// advance for the only instance of a template, which must not get another `max`.
     fn apply_before(&self, step: &Interruption) -> Option<&Planned> {
         let Operation::Roll(_) = step.operation else { return None };
 
@@ -108,13 +110,23 @@ impl Dispatcher {
     pub(in crate::runtime::dispatcher) fn handle_busy_request(&mut self, request: Request) {
         // Each requester may be gone.
         match request {
-            Request::Defer { interruption, now, id, updates } => self.defer(interruption, now, id, updates),
+            Request::Defer { interruption, now, id, updates } => {
+                self.defer(interruption, now, id, updates)
+            }
             Request::Restored(answer) => drop(answer.send(self.operations_to_resume())),
-            Request::End { id, decision, answer } => drop(answer.send(self.decide_wait(&id, decision))),
+            Request::End { id, decision, answer } => {
+                drop(answer.send(self.decide_wait(&id, decision)))
+            }
         }
     }
 
-    fn defer(&mut self, interruption: Interruption, now: bool, id: Option<String>, updates: Updates) {
+    fn defer(
+        &mut self,
+        interruption: Interruption,
+        now: bool,
+        id: Option<String>,
+        updates: Updates,
+    ) {
         let ended = self.busy.ended.iter().find(|wait| Some(&wait.id) == id.as_ref());
         if let Some(why) = ended.and_then(|wait| wait.error.clone()) {
             let why = Cancellation::of_ended_wait(why);
@@ -167,7 +179,9 @@ impl Dispatcher {
 
         for planned in operations.iter_mut().filter(|it| matches!(it.owner, Owner::Absent(_))) {
             // The daemon may have died between permitting a command and carrying it out.
-            if planned.was_delayed && planned.interruption.operation.is_command() && !self.has_begun(planned)
+            if planned.was_delayed
+                && planned.interruption.operation.is_command()
+                && !self.has_begun(planned)
             {
                 planned.proceeding = None;
             }
@@ -181,22 +195,26 @@ impl Dispatcher {
         resumed
     }
 
-    /// Cancels an operation or lets it go ahead, and returns what has become of it. `name` is its ID, or the
-    /// failover group that it hands over.
+    /// Cancels an operation or lets it go ahead, and returns what has become of it. `name` is its
+    /// ID, or the failover group that it hands over.
     fn decide_wait(&mut self, name: &str, decision: Decision) -> Result<OpenWait, Failure> {
         let is_named = |Planned { id, interruption, .. }: &Planned| {
             id == name || interruption.operation == Operation::Handover && interruption.path == name
         };
-        let at = self.busy.operations.iter().position(is_named).ok_or_else(|| no_such_wait(name))?;
+        let at =
+            self.busy.operations.iter().position(is_named).ok_or_else(|| no_such_wait(name))?;
         let planned = &self.busy.operations[at];
         let id = planned.id.clone();
-        let refusal =
-            |code, why: &str| Failure::new(code, format!("cannot cancel {}: {why}", planned.interruption));
+        let refusal = |code, why: &str| {
+            Failure::new(code, format!("cannot cancel {}: {why}", planned.interruption))
+        };
 
         match decision {
             Decision::GoAhead(who) => {
-                let text =
-                    format!("{} no longer waits: {} told it to go ahead now", planned.interruption, who.by);
+                let text = format!(
+                    "{} no longer waits: {} told it to go ahead now",
+                    planned.interruption, who.by
+                );
                 let event = planned.report(
                     &planned.interruption.path,
                     0,
@@ -204,16 +222,22 @@ impl Dispatcher {
                     text,
                 );
                 self.record.fact(event.wanted_by(&who));
-                self.busy.operations.iter_mut().filter(|it| it.id == id).for_each(|it| it.is_hurried = true);
+                self.busy
+                    .operations
+                    .iter_mut()
+                    .filter(|it| it.id == id)
+                    .for_each(|it| it.is_hurried = true);
                 self.busy.operations[at].was_delayed = true;
             }
             Decision::Cancel(_) if matches!(planned.owner, Owner::Peer) => {
-                return Err(refusal(Code::Failed, "it belongs to another host")
-                    .hint(format!("run woodward waits --cancel {id} on the host of the provider")));
+                return Err(refusal(Code::Failed, "it belongs to another host").hint(format!(
+                    "run woodward waits --cancel {id} on the host of the provider"
+                )));
             }
             Decision::Cancel(_) if !planned.can_cancel() => {
-                return Err(refusal(Code::Failed, "it has already begun")
-                    .hint(format!("let it finish, or interrupt the work with woodward waits --now {id}")));
+                return Err(refusal(Code::Failed, "it has already begun").hint(format!(
+                    "let it finish, or interrupt the work with woodward waits --now {id}"
+                )));
             }
             Decision::Cancel(_) if is_about_to_be_repeated(planned) => {
                 return Err(refusal(Code::TryAgain, "the daemon has just been replaced")
@@ -224,7 +248,9 @@ impl Dispatcher {
                 self.cancel_operation(&planned, Cancellation::Because(why.clone()));
 
                 match planned.interruption.operation {
-                    Operation::Roll(generation) => self.feed_engine(EngineInput::CancelRoll(Gen(generation))),
+                    Operation::Roll(generation) => {
+                        self.feed_engine(EngineInput::CancelRoll(Gen(generation)))
+                    }
                     Operation::Recycle(generation) => {
                         self.busy.spared.insert(Gen(generation), clock::now() + SPARED_FOR);
                     }
@@ -238,8 +264,8 @@ impl Dispatcher {
         found.ok_or_else(|| no_such_wait(name))
     }
 
-    /// Restarts a service with its restart group once nothing that this interrupts is busy. The restart is
-    /// not counted. It is dropped if the generation exits first, or is held by then.
+    /// Restarts a service with its restart group once nothing that this interrupts is busy. The
+    /// restart is not counted. It is dropped if the generation exits first, or is held by then.
     pub(in crate::runtime::dispatcher) fn restart_when_idle(&mut self, generation: Gen, who: Who) {
         self.busy.spared.retain(|_, until| clock::now() < *until);
 
@@ -256,8 +282,10 @@ impl Dispatcher {
     fn add_own(&mut self, generation: Gen, operation: Operation, who: Who) {
         if let Some(id) = self.engine.path_of(generation).filter(|_| !self.busy.has(&operation)) {
             let interruption = Interruption { operation, path: self.engine.path(id), who };
-            let earlier =
-                self.busy.apply_before(&interruption).map(|apply| (apply.wait.clone(), apply.requested));
+            let earlier = self
+                .busy
+                .apply_before(&interruption)
+                .map(|apply| (apply.wait.clone(), apply.requested));
 
             let planned = self.busy.add(interruption, None, Owner::Dispatcher);
             if let Some((wait, requested)) = earlier {
@@ -268,7 +296,10 @@ impl Dispatcher {
     }
 
     /// Ends the operations of other hosts, except those for whose ID and path `keeps` is true.
-    pub(in crate::runtime::dispatcher) fn leave_waits(&mut self, keeps: impl Fn(&str, &str) -> bool) {
+    pub(in crate::runtime::dispatcher) fn leave_waits(
+        &mut self,
+        keeps: impl Fn(&str, &str) -> bool,
+    ) {
         let count = self.busy.operations.len();
         self.busy
             .operations

@@ -63,15 +63,21 @@ impl BusyServices {
     /// Returns why a service that has not been found idle delays an operation.
     pub(super) fn reason(&self, service: &Service) -> WaitReason {
         let generation = Gen(service.generation);
-        let has_error = self.services.get(&generation).is_some_and(|watched| watched.error.is_some());
+        let has_error =
+            self.services.get(&generation).is_some_and(|watched| watched.error.is_some());
 
         if service.is_busy {
             return if has_error { WaitReason::NoAnswer } else { WaitReason::Busy };
         }
-        if self.settled_at(generation).is_none() { WaitReason::Draining } else { WaitReason::Probing }
+        if self.settled_at(generation).is_none() {
+            WaitReason::Draining
+        } else {
+            WaitReason::Probing
+        }
     }
 
-    /// Returns the time from which an idle answer counts, or `None` if the service has to be drained first.
+    /// Returns the time from which an idle answer counts, or `None` if the service has to be
+    /// drained first.
     pub(super) fn settled_at(&self, generation: Gen) -> Option<Time> {
         match self.services.get(&generation)?.busy.drain {
             Some(_) => self.drains.get(&generation)?.state.settled_at(),
@@ -89,7 +95,10 @@ impl BusyServices {
         let protection = Protection {
             drained: drained.is_some(),
             drained_for: drained.and_then(|it| it.kept_for.clone()),
-            never_busy: self.services.get(&generation).is_some_and(|watched| !watched.was_seen_busy),
+            never_busy: self
+                .services
+                .get(&generation)
+                .is_some_and(|watched| !watched.was_seen_busy),
             probe_error: self.services.get(&generation).and_then(|watched| watched.error.clone()),
             drain_error: drained.and_then(|it| it.drain_error.clone()),
             resume_error: drained.and_then(|it| it.saved.resume_error.clone()),
@@ -100,9 +109,13 @@ impl BusyServices {
 
         if is_busy || delayed.is_some() || protection.is_some() {
             row.change(|child| {
-                if matches!(child.state, view::State::Up | view::State::Starting | view::State::Stopping) {
+                if matches!(
+                    child.state,
+                    view::State::Up | view::State::Starting | view::State::Stopping
+                ) {
                     child.is_busy = is_busy;
-                    child.overdue_from = self.services.get(&generation).and_then(|it| it.overdue_from);
+                    child.overdue_from =
+                        self.services.get(&generation).and_then(|it| it.overdue_from);
                     child.delayed = delayed.cloned().map(Box::new);
                     child.protection = protection.map(Box::new);
                 }
@@ -122,9 +135,13 @@ impl Dispatcher {
         let worker = live.worker.clone();
         let plan = worker.plan();
         if plan.busy.is_some() || self.busy.services.contains_key(&generation) {
-            self.step_engine(EngineInput::GuardRoll { generation, is_guarded: plan.busy.is_some() });
+            self.step_engine(EngineInput::GuardRoll {
+                generation,
+                is_guarded: plan.busy.is_some(),
+            });
         }
-        if plan.busy.as_deref() == self.busy.services.get(&generation).map(|watched| &watched.busy) {
+        if plan.busy.as_deref() == self.busy.services.get(&generation).map(|watched| &watched.busy)
+        {
             return;
         }
 
@@ -133,9 +150,13 @@ impl Dispatcher {
         let rolls_now = earlier.as_ref().is_some_and(|watched| watched.rolls_now);
         let Some(busy) = plan.busy.as_deref().cloned() else { return };
 
-        // The saved mark belongs to the previous daemon's probe, unless an apply has just replaced that probe.
-        let is_marked =
-            self.live.get(&generation).and_then(|live| live.notified()).is_some_and(|it| it.seen_busy);
+        // The saved mark belongs to the previous daemon's probe, unless an apply has just replaced
+        // that probe.
+        let is_marked = self
+            .live
+            .get(&generation)
+            .and_then(|live| live.notified())
+            .is_some_and(|it| it.seen_busy);
         let was_seen_busy = is_marked && earlier.is_none()
             || self.busy.seen_busy.get(&worker.child.path) == Some(&busy.probe);
 
@@ -159,7 +180,8 @@ impl Dispatcher {
         }
     }
 
-    /// Notes for later generations and daemons whether the probe of a generation has found its service busy.
+    /// Notes for later generations and daemons whether the probe of a generation has found its
+    /// service busy.
     fn set_seen_busy(&mut self, generation: Gen, was_seen_busy: bool) {
         let Some(watched) = self.busy.services.get_mut(&generation) else { return };
         let Some(live) = self.live.get_mut(&generation) else { return };
@@ -198,7 +220,9 @@ impl Dispatcher {
             (None, Some(why)) => {
                 (EventKind::BusyProbeFailed, format!("its busy probe gives no answer: {why}"))
             }
-            (Some(_), None) => (EventKind::BusyProbeRestored, "its busy probe answers again".to_owned()),
+            (Some(_), None) => {
+                (EventKind::BusyProbeRestored, "its busy probe answers again".to_owned())
+            }
             _ => return,
         };
         self.record_about(generation, kind, text);
@@ -245,8 +269,8 @@ impl Dispatcher {
             || self.engine.has_exceeded_runtime_max(generation)
     }
 
-    /// Describes a generation for the state machine. A service is never busy before it is ready, without a
-    /// process, or while it fails a health check that would restart it.
+    /// Describes a generation for the state machine. A service is never busy before it is ready,
+    /// without a process, or while it fails a health check that would restart it.
     pub(super) fn busy_service(&self, generation: Gen) -> Option<Service> {
         let watched = self.busy.services.get(&generation)?;
         let live = self.live.get(&generation)?;
@@ -263,7 +287,8 @@ impl Dispatcher {
         // The service may have begun new work right before it was drained.
         let counts = is_busy || self.busy.settled_at(generation).is_some_and(|at| probed_at > at);
 
-        // A service that is listed as making no progress has had its `max` twice, unless a drain may yet help.
+        // A service that is listed as making no progress has had its `max` twice, unless a drain
+        // may yet help.
         let is_overdue = watched.overdue_from.is_some_and(|from| {
             crate::os::clock::now() >= from + crate::record::analysis::condition::PROBLEM_AFTER
         });

@@ -1,7 +1,8 @@
 //! Holds back each stop signal of a planned operation until a fresh probe finds the service idle.
 //!
-//! Stopping the dependents of a service may take long enough for its next work to begin. The engine has
-//! decided on the stop by then, so the signal waits at a [gate](crate::runtime::dispatcher::gates).
+//! Stopping the dependents of a service may take long enough for its next work to begin. The engine
+//! has decided on the stop by then, so the signal waits at a
+//! [gate](crate::runtime::dispatcher::gates).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
 use crate::runtime::probes::busy::wait::{Service, Wait};
 use crate::util::sort::StableSort;
 
-/// The timeouts are postponed by this much more than the wait, so that a late turn cannot kill the service.
+/// The timeouts are postponed by this much more than the wait, so that a late turn cannot kill the
+/// service.
 const MARGIN: Duration = Duration::from_secs(60);
 
 pub(super) struct HeldSignal {
@@ -53,8 +55,11 @@ impl Dispatcher {
         }
 
         let worker = self.live.get(&generation)?.worker.clone();
-        let held =
-            self.busy.held.remove(&generation).or_else(|| self.new_hold(generation, &worker.child.path))?;
+        let held = self
+            .busy
+            .held
+            .remove(&generation)
+            .or_else(|| self.new_hold(generation, &worker.child.path))?;
         let now = clock::now();
         let until = held.until.max(now) + MARGIN;
 
@@ -64,15 +69,17 @@ impl Dispatcher {
         Some(until)
     }
 
-    /// Probes a busy service again in a shutdown, because its work often ends with the stop of its clients.
-    /// Returns until when the signal may wait for the answer.
+    /// Probes a busy service again in a shutdown, because its work often ends with the stop of its
+    /// clients. Returns until when the signal may wait for the answer.
     pub(in crate::runtime::dispatcher) fn await_probe(
         &mut self,
         generation: Gen,
         ending: Ending,
     ) -> Option<Time> {
         let Ending::Stop(within) = ending else { return None };
-        if self.trees.shutdown == ShutdownState::NotRequested || !self.busy_service(generation)?.is_busy {
+        if self.trees.shutdown == ShutdownState::NotRequested
+            || !self.busy_service(generation)?.is_busy
+        {
             return None;
         }
 
@@ -89,7 +96,9 @@ impl Dispatcher {
 
     /// Records that the signal which a generation is about to get interrupts its work, if it does.
     pub(in crate::runtime::dispatcher) fn report_cut_work(&mut self, generation: Gen) {
-        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else { return };
+        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else {
+            return;
+        };
         let is_job = worker.child.plan.schedule.is_some();
         let is_busy = self.busy_service(generation).is_some_and(|service| service.is_busy);
         if !(is_job || is_busy) || !worker.is_at_work() {
@@ -98,16 +107,21 @@ impl Dispatcher {
 
         self.jobs.set_spared(&worker.child.path, false);
         if !self.is_stopped_as_hung(generation) {
-            let text = if is_job { "its run is cut short" } else { "it is busy, so its work is cut short" };
+            let text = if is_job {
+                "its run is cut short"
+            } else {
+                "it is busy, so its work is cut short"
+            };
             self.record_pending_facts();
             self.record_about(generation, EventKind::WorkCut, text.to_owned());
         }
     }
 
-    /// Reports busy work that is cut because a provider has ended without an operation that this host has
-    /// joined. Waiting would not help, because the provider is already gone.
+    /// Reports busy work that is cut because a provider has ended without an operation that this
+    /// host has joined. Waiting would not help, because the provider is already gone.
     fn report_unannounced_stop(&self, generation: Gen) {
-        let Some(service) = self.busy_service(generation).filter(|it| it.is_busy || it.is_unprobed) else {
+        let Some(service) = self.busy_service(generation).filter(|it| it.is_busy || it.is_unprobed)
+        else {
             return;
         };
         let is_announced = self.busy.held.contains_key(&generation)
@@ -122,11 +136,13 @@ impl Dispatcher {
             group.any(|id| is_within(&service.path, &engine.path(id)))
         };
 
-        if let Some((_, provider)) = self.directory.ended_providers().find(|(child, _)| stops_service(child))
+        if let Some((_, provider)) =
+            self.directory.ended_providers().find(|(child, _)| stops_service(child))
         {
             let state = if service.is_busy { "busy" } else { "possibly busy" };
-            let text =
-                format!("{state} when it had to stop, because {provider} went down without waiting for it");
+            let text = format!(
+                "{state} when it had to stop, because {provider} went down without waiting for it"
+            );
             self.record_about(generation, EventKind::BusyExpired, text);
         }
     }
@@ -149,7 +165,8 @@ impl Dispatcher {
         let dependents = planned.dependents.get_or_insert_with(|| {
             let mut dependents: HashMap<String, Vec<Gen>> = HashMap::new();
             for &dependent in &planned.protected {
-                for id in engine.path_of(dependent).into_iter().flat_map(|id| engine.relies_on(id)) {
+                for id in engine.path_of(dependent).into_iter().flat_map(|id| engine.relies_on(id))
+                {
                     dependents.entry(engine.path(id)).or_default().push(dependent);
                 }
             }
@@ -245,12 +262,14 @@ impl Dispatcher {
         let is_overtaken =
             operations.iter().any(|it| it.is_hurried && it.is_stopping(&live.worker.child.path));
         let has_crashed = |it: &Gen| !self.live.contains_key(it);
-        if is_overtaken || self.cannot_wait(generation) || held.dependencies.iter().any(has_crashed) {
+        if is_overtaken || self.cannot_wait(generation) || held.dependencies.iter().any(has_crashed)
+        {
             return false;
         }
 
         let (id, path) = &held.operation;
-        let planned = operations.iter_mut().find(|it| it.id == *id && it.interruption.path == *path);
+        let planned =
+            operations.iter_mut().find(|it| it.id == *id && it.interruption.path == *path);
         let Some(planned) = planned.filter(|planned| !planned.is_hurried) else { return false };
 
         let services = self.guarding(&held.guards);

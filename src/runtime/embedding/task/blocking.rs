@@ -1,7 +1,7 @@
 //! The part of a task's [`Context`] that is for blocking code.
 //!
-//! Such code gets a detached thread. A thread of tokio's blocking pool would keep the runtime from shutting
-//! down, and with it the program from exiting.
+//! Such code gets a detached thread. A thread of tokio's blocking pool would keep the runtime from
+//! shutting down, and with it the program from exiting.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -41,8 +41,9 @@ impl Context {
         must_stop(&self.run.state())
     }
 
-    /// Blocks this thread until the task is requested to stop, for at most `timeout`. Returns whether it has
-    /// been requested to. [`Duration::MAX`] means no limit. In async code, use [`Context::stopped`].
+    /// Blocks this thread until the task is requested to stop, for at most `timeout`. Returns
+    /// whether it has been requested to. [`Duration::MAX`] means no limit. In async code, use
+    /// [`Context::stopped`].
     ///
     /// # Examples
     /// ```
@@ -60,12 +61,12 @@ impl Context {
         block_on(self.run.until(must_stop), timeout).is_some()
     }
 
-    /// Runs a blocking call on a new thread that belongs to this run of the task, and returns its result. Use
-    /// it in an async task or an actor instead of `tokio::task::spawn_blocking`.
+    /// Runs a blocking call on a new thread that belongs to this run of the task, and returns its
+    /// result. Use it in an async task or an actor instead of `tokio::task::spawn_blocking`.
     ///
-    /// The rules of [`Task::thread`](crate::embed::Task::thread) apply to the call, even if this future is
-    /// dropped. The task does not restart while the call runs, and the call cannot keep the program from
-    /// exiting. A panic is passed on to the caller.
+    /// The rules of [`Task::thread`](crate::embed::Task::thread) apply to the call, even if this
+    /// future is dropped. The task does not restart while the call runs, and the call cannot
+    /// keep the program from exiting. A panic is passed on to the caller.
     ///
     /// # Errors
     /// Fails if no thread can be created, or if this run of the task has already exited.
@@ -86,14 +87,17 @@ impl Context {
     ) -> io::Result<T> {
         let Some(thread_guard) = self.run.add_helper() else {
             let path = self.path();
-            return Err(io::Error::other(format!("cannot start a thread: this run of {path} has exited")));
+            return Err(io::Error::other(format!(
+                "cannot start a thread: this run of {path} has exited"
+            )));
         };
 
         let span = self.span.clone();
         let (sender, result) = oneshot::channel();
         let name = ChildPath::new(self.path()).id();
         thread::Builder::new().name(name.to_owned()).spawn(move || {
-            // A result that is no longer awaited may be an open device, so it is dropped before the guard.
+            // A result that is no longer awaited may be an open device, so it is dropped before the
+            // guard.
             span.in_scope(|| drop(sender.send(catch_unwind(AssertUnwindSafe(call)))));
             drop(thread_guard);
         })?;
@@ -118,7 +122,9 @@ pub(crate) fn block_on<F: Future>(future: F, timeout: Duration) -> Option<F::Out
     let deadline = clock::precise().saturating_add(timeout);
 
     loop {
-        if let Poll::Ready(output) = future.as_mut().poll(&mut std::task::Context::from_waker(&waker)) {
+        if let Poll::Ready(output) =
+            future.as_mut().poll(&mut std::task::Context::from_waker(&waker))
+        {
             return Some(output);
         }
         thread::park_timeout(deadline.checked_sub(clock::precise())?);

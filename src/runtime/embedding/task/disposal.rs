@@ -1,7 +1,7 @@
 //! Keeps the destructors of the program's values off the supervision thread.
 //!
-//! A task's function may own a guard that closes a device, and its `Drop` may be slow or panic. Each function
-//! is therefore wrapped in a value that hands it to a new thread when it is dropped.
+//! A task's function may own a guard that closes a device, and its `Drop` may be slow or panic.
+//! Each function is therefore wrapped in a value that hands it to a new thread when it is dropped.
 
 use std::any::Any;
 use std::io;
@@ -58,7 +58,10 @@ impl Drop for Isolated {
 
 impl Isolated {
     fn get<T: 'static>(&self) -> &T {
-        self.value.as_deref().and_then(|value| value.downcast_ref()).expect("it was created with this type")
+        self.value
+            .as_deref()
+            .and_then(|value| value.downcast_ref())
+            .expect("it was created with this type")
     }
 }
 
@@ -84,7 +87,8 @@ impl Disposer {
 }
 
 impl Tasks {
-    /// Gives destructors the caller's signal mask, working directory and umask, until the result is dropped.
+    /// Gives destructors the caller's signal mask, working directory and umask, until the result is
+    /// dropped.
     pub(crate) fn start_spawner(&self) -> io::Result<Arc<ThreadSpawner>> {
         let spawner = Arc::new(ThreadSpawner::start(THREAD_NAME)?);
         let _ = self.0.spawner.set(Arc::downgrade(&spawner));
@@ -98,13 +102,15 @@ impl Tasks {
     }
 
     pub(in crate::runtime) fn isolate_body(&self, path: &str, body: &mut Body) {
-        let isolated = Isolated { value: Some(Box::new(body.clone())), disposer: self.disposer(path) };
+        let isolated =
+            Isolated { value: Some(Box::new(body.clone())), disposer: self.disposer(path) };
         *body = Arc::new(move |context| isolated.get::<Body>()(context));
     }
 
     pub(in crate::runtime) fn isolate_check(&self, name: &str, check: &mut CheckFn) {
         let path = name.rsplit_once(CHECK_PREFIX).map_or(name, |(path, _)| path);
-        let isolated = Isolated { value: Some(Box::new(check.clone())), disposer: self.disposer(path) };
+        let isolated =
+            Isolated { value: Some(Box::new(check.clone())), disposer: self.disposer(path) };
         *check = Arc::new(move || isolated.get::<CheckFn>()());
     }
 
@@ -128,10 +134,12 @@ impl Tasks {
         cause
     }
 
-    /// Waits until no value of a child at or below `top` is being dropped. `None` stands for all values.
+    /// Waits until no value of a child at or below `top` is being dropped. `None` stands for all
+    /// values.
     pub(crate) async fn disposed(&self, top: Option<&str>) {
         let is_awaited = |path: &Arc<str>| top.is_none_or(|top| is_within(path, top));
         // This cannot fail, because the registry is a sender.
-        let _ = self.0.disposals.0.subscribe().wait_for(|paths| !paths.iter().any(is_awaited)).await;
+        let _ =
+            self.0.disposals.0.subscribe().wait_for(|paths| !paths.iter().any(is_awaited)).await;
     }
 }

@@ -1,7 +1,8 @@
-//! Attributes the code that runs on the program's runtime to its child, and detects a blocked runtime.
+//! Attributes the code that runs on the program's runtime to its child, and detects a blocked
+//! runtime.
 //!
-//! A check cannot answer while all threads of that runtime are blocked. That says nothing about the checked
-//! child, unless its own code is what blocks.
+//! A check cannot answer while all threads of that runtime are blocked. That says nothing about the
+//! checked child, unless its own code is what blocks.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -66,8 +67,8 @@ impl Context {
 }
 
 impl Tasks {
-    /// Resolves when the program's runtime has not run a new task for `time`, and the child at `path` is not
-    /// to blame for that.
+    /// Resolves when the program's runtime has not run a new task for `time`, and the child at
+    /// `path` is not to blame for that.
     pub(in crate::runtime) async fn runtime_blocked(&self, path: &str, time: Duration) {
         loop {
             let ping = self.spawn(boxed(async {}));
@@ -80,6 +81,9 @@ impl Tasks {
 
     fn is_polled(&self, path: &str) -> bool {
         let is_checked = self.0.polled_checks.0.locked().iter().any(|other| **other == *path);
-        is_checked || self.unfinished_run(path).is_some_and(|run| run.polls().0.load(Ordering::Relaxed) > 0)
+        is_checked
+            || self
+                .unfinished_run(path)
+                .is_some_and(|run| run.polls().0.load(Ordering::Relaxed) > 0)
     }
 }

@@ -1,5 +1,5 @@
-//! One run of a task: its future, its threads and its subtasks. Like the processes in a service's cgroup,
-//! they must all be gone before the next generation starts.
+//! One run of a task: its future, its threads and its subtasks. Like the processes in a service's
+//! cgroup, they must all be gone before the next generation starts.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -60,7 +60,8 @@ impl Run {
         RunGuard { run: self.clone(), change }
     }
 
-    /// Counts a thread or a subtask until the guard is dropped. Returns `None` if the task has exited.
+    /// Counts a thread or a subtask until the guard is dropped. Returns `None` if the task has
+    /// exited.
     pub(super) fn add_helper(&self) -> Option<RunGuard> {
         let is_current = self.0.send_if_modified(|state| {
             state.helpers += usize::from(state.has_future);
@@ -140,8 +141,8 @@ impl Drop for WarnOnDrop<'_> {
     }
 }
 
-/// The runs that are not over, by path. An abandoned run stays here even if its child is removed, because a
-/// new child may take the same ID.
+/// The runs that are not over, by path. An abandoned run stays here even if its child is removed,
+/// because a new child may take the same ID.
 #[derive(Default)]
 pub(super) struct Runs(Mutex<HashMap<Arc<str>, Run>>);
 
@@ -158,13 +159,14 @@ impl Tasks {
         runs.iter().filter(|(_, run)| lingers(run.state())).map(|(path, _)| path.clone()).collect()
     }
 
-    /// Returns whether the future of any task still exists. After the end of the tree, that means that it
-    /// blocks a thread of the program's runtime.
+    /// Returns whether the future of any task still exists. After the end of the tree, that means
+    /// that it blocks a thread of the program's runtime.
     pub(crate) fn has_futures(&self) -> bool {
         self.0.runs.0.locked().values().any(|run| run.state().has_future)
     }
 
-    /// Requests all tasks to stop and waits for them. This is for a tree that has lost its supervision.
+    /// Requests all tasks to stop and waits for them. This is for a tree that has lost its
+    /// supervision.
     pub(crate) async fn stop_all(&self) {
         let runs: Vec<Run> = self.0.runs.0.locked().values().cloned().collect();
         for run in &runs {
@@ -207,8 +209,8 @@ impl TaskHandle {
         self.run.change(|state| state.stop = true);
     }
 
-    /// Drops the task's future at its next `.await`, unless the task has [deferred](Context::defer_abort)
-    /// that.
+    /// Drops the task's future at its next `.await`, unless the task has
+    /// [deferred](Context::defer_abort) that.
     pub(in crate::runtime) fn abort(&self) {
         // The request comes first, so that a task that defers the abort at this moment finds it.
         self.run.change(|state| state.abort = true);
@@ -223,8 +225,8 @@ impl TaskHandle {
     }
 }
 
-/// Starts a task. `on_exit` is called once, when the run is over, or when its threads have outlasted its
-/// future by `thread_timeout`.
+/// Starts a task. `on_exit` is called once, when the run is over, or when its threads have
+/// outlasted its future by `thread_timeout`.
 pub(in crate::runtime) fn start(
     tasks: &Tasks,
     body: Body,
@@ -234,12 +236,16 @@ pub(in crate::runtime) fn start(
     on_exit: impl FnOnce(TaskExit) + Send + 'static,
 ) -> TaskHandle {
     let path = identity.path.clone();
-    let run = Run(watch::Sender::new(RunState { has_future: true, ..RunState::default() }), Arc::default());
+    let run = Run(
+        watch::Sender::new(RunState { has_future: true, ..RunState::default() }),
+        Arc::default(),
+    );
     tasks.0.runs.0.locked().insert(path.clone(), run.clone());
 
     let host = tasks.0.host.locked().clone();
     let future_guard = run.on_drop(|state| state.has_future = false);
-    // The span, the function and its error are all code of the program, so only the spawned task uses them.
+    // The span, the function and its error are all code of the program, so only the spawned task
+    // uses them.
     let mut task = tasks.spawn(boxed(async move {
         let future_guard = future_guard;
         // At this level, no filter hides the span from the lines that it lets through.

@@ -6,12 +6,13 @@ use super::Context;
 use crate::util::task::{Boxed, boxed};
 
 impl Context {
-    /// Spawns a subtask, such as a timer or the handler of a connection. Use it instead of `tokio::spawn`,
-    /// whose tasks survive a restart and whose panics go unnoticed.
+    /// Spawns a subtask, such as a timer or the handler of a connection. Use it instead of
+    /// `tokio::spawn`, whose tasks survive a restart and whose panics go unnoticed.
     ///
-    /// The subtask is dropped at its next `.await` when this run of the task exits, and the next run waits
-    /// for that. If it panics, the task is killed and has crashed. A task that is already stopping can
-    /// finish its cleanup first. The returned handle cancels the subtask earlier.
+    /// The subtask is dropped at its next `.await` when this run of the task exits, and the next
+    /// run waits for that. If it panics, the task is killed and has crashed. A task that is
+    /// already stopping can finish its cleanup first. The returned handle cancels the subtask
+    /// earlier.
     ///
     /// # Examples
     /// ```

@@ -1,5 +1,5 @@
-//! The part of an apply that concerns `[failover]`: checks before it, and notes about what does not take
-//! effect at once.
+//! The part of an apply that concerns `[failover]`: checks before it, and notes about what does not
+//! take effect at once.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ pub(crate) trait Review: Send + Sync {
     /// Returns why the `proposed` trees cannot replace the `running` trees of the same names.
     fn check(&self, running: &[Arc<Plan>], proposed: &[Arc<Plan>]) -> Result<(), String>;
 
-    /// Waits until the change from `old` to `new` is in effect. Returns a note for each part of it that needs
-    /// something else.
+    /// Waits until the change from `old` to `new` is in effect. Returns a note for each part of it
+    /// that needs something else.
     fn finish<'a>(&'a self, old: &'a Plan, new: &'a Plan) -> Notes<'a>;
 }
 
@@ -30,8 +30,8 @@ impl super::Groups {
 }
 
 impl Applier<'_> {
-    /// Refuses changes of `[failover]` that cannot take effect. Call it with all trees of an apply, before
-    /// any is changed.
+    /// Refuses changes of `[failover]` that cannot take effect. Call it with all trees of an apply,
+    /// before any is changed.
     pub(in crate::runtime) fn check_failover(&self, proposed: &[Arc<Plan>]) -> Result<(), Refused> {
         let Some(review) = self.runtime.groups.0.review.get() else { return Ok(()) };
         review
@@ -39,8 +39,8 @@ impl Applier<'_> {
             .map_err(|why| Refused::Broken(format!("cannot apply: {why}")))
     }
 
-    /// Waits for the changes of `[failover]` since `before`, and records an event for each that is still
-    /// pending.
+    /// Waits for the changes of `[failover]` since `before`, and records an event for each that is
+    /// still pending.
     pub(in crate::runtime) async fn finish_failover(&self, before: &[Arc<Plan>]) {
         for new in self.runtime.plan_headers() {
             let id = &new.tree.id;

@@ -1,8 +1,8 @@
 //! The `after_stop` hooks of failover groups that have failed, recorded in the run state.
 //!
-//! A hook's record lasts until the hook succeeds or is removed from the tree. A disk that the hook should have
-//! unmounted gets a record of its own, which lasts until the disk is unmounted. All records end when the host
-//! reboots or the cluster forgives them.
+//! A hook's record lasts until the hook succeeds or is removed from the tree. A disk that the hook
+//! should have unmounted gets a record of its own, which lasts until the disk is unmounted. All
+//! records end when the host reboots or the cluster forgives them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,12 +32,17 @@ fn boot() -> String {
 
 fn hook_file(run: &Path, path: &str, hook: usize) -> PathBuf {
     // Earlier releases have one file for all hooks of a service.
-    let extension = if hook == 0 { HOOK_EXTENSION.to_owned() } else { format!("{hook}.{HOOK_EXTENSION}") };
+    let extension =
+        if hook == 0 { HOOK_EXTENSION.to_owned() } else { format!("{hook}.{HOOK_EXTENSION}") };
     file(run, path).with_extension(extension)
 }
 
 fn files(run: &Path, group: &str, extension: &'static str) -> impl Iterator<Item = PathBuf> {
-    let files = fs::read_dir(directory(run, group)).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = fs::read_dir(directory(run, group))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     files.filter(move |file| file.extension().is_some_and(|it| it == extension))
 }
 
@@ -47,7 +52,8 @@ fn store(file: &Path, contents: Option<Vec<u8>>) {
     }
 }
 
-/// Records why the hook with this index has failed, and the mount points of the `disks` that it unmounts.
+/// Records why the hook with this index has failed, and the mount points of the `disks` that it
+/// unmounts.
 pub(crate) fn record_failure(run: &Path, path: &str, hook: usize, why: &str, disks: Vec<PathBuf>) {
     let failure = format!("{path}: {why}");
     store(&hook_file(run, path, hook), Some(format!("{failure}\0{}", boot()).into_bytes()));
@@ -64,25 +70,34 @@ pub(crate) fn record_success(run: &Path, path: &str, hook: usize) {
     review_disks(run, ChildPath::new(path).tree());
 }
 
-/// Removes the records of the disks that are unmounted by now, and returns the failure of one that is not.
+/// Removes the records of the disks that are unmounted by now, and returns the failure of one that
+/// is not.
 fn review_disks(run: &Path, group: &str) -> Option<String> {
-    let is_mounted = |point: &Path| mounts::read().map_or(true, |table| mounts::at(&table, point).is_some());
+    let is_mounted =
+        |point: &Path| mounts::read().map_or(true, |table| mounts::at(&table, point).is_some());
 
     let mut failures = Vec::new();
     for file in files(run, group, DISK_EXTENSION) {
         let Ok(contents) = fs::read(&file) else { continue };
         match serde_json::from_slice::<MountedDisk>(&contents) {
-            Ok(disk) if disk.boot == boot() && is_mounted(&disk.point) => failures.push(disk.failure),
+            Ok(disk) if disk.boot == boot() && is_mounted(&disk.point) => {
+                failures.push(disk.failure)
+            }
             _ => store(&file, None),
         }
     }
     failures.into_iter().min()
 }
 
-/// Returns a failure of a group since the host has booted. Of a service's hooks it is the first, which usually
-/// explains the others. The records for whose service and index `is_obsolete` returns true are removed.
+/// Returns a failure of a group since the host has booted. Of a service's hooks it is the first,
+/// which usually explains the others. The records for whose service and index `is_obsolete` returns
+/// true are removed.
 #[cfg(feature = "full")]
-pub(crate) fn failure(run: &Path, group: &str, is_obsolete: impl Fn(&str, usize) -> bool) -> Option<String> {
+pub(crate) fn failure(
+    run: &Path,
+    group: &str,
+    is_obsolete: impl Fn(&str, usize) -> bool,
+) -> Option<String> {
     let mut failures = Vec::new();
     for file in files(run, group, HOOK_EXTENSION) {
         let Ok(contents) = fs::read_to_string(&file) else { continue };
@@ -92,8 +107,11 @@ pub(crate) fn failure(run: &Path, group: &str, is_obsolete: impl Fn(&str, usize)
             None => &contents,
         };
 
-        let hook: usize =
-            file.with_extension("").extension().and_then(|it| it.to_str()?.parse().ok()).unwrap_or(0);
+        let hook: usize = file
+            .with_extension("")
+            .extension()
+            .and_then(|it| it.to_str()?.parse().ok())
+            .unwrap_or(0);
         if failure.split_once(": ").is_some_and(|(path, _)| is_obsolete(path, hook)) {
             store(&file, None);
         } else {

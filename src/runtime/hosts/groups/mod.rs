@@ -1,16 +1,17 @@
-//! Failover groups: trees with `[failover]`, which run only while the cluster assigns them to this node.
+//! Failover groups: trees with `[failover]`, which run only while the cluster assigns them to this
+//! node.
 //!
-//! The dispatcher loads them like other trees but starts one only on [`Handle::activate`]. It reports each
-//! group's progress to the cluster task. Reports carry the epoch of the activation, so that stale ones can be
-//! recognized.
+//! The dispatcher loads them like other trees but starts one only on [`Handle::activate`]. It
+//! reports each group's progress to the cluster task. Reports carry the epoch of the activation, so
+//! that stale ones can be recognized.
 //!
 //! ```text
 //! inactive ──activate──► active ──deactivate, manual stop or termination──► stopping ──TreeEnded──► inactive
 //! ```
 //!
-//! When the lease expires, the keeper kills every process of these trees. The dispatcher learns of the expiry
-//! ([`Handle::term_over`]) before it sees any of the exits, and stops the trees at once. Otherwise a
-//! supervisor would take the exits for crashes and restart the services.
+//! When the lease expires, the keeper kills every process of these trees. The dispatcher learns of
+//! the expiry ([`Handle::term_over`]) before it sees any of the exits, and stops the trees at once.
+//! Otherwise a supervisor would take the exits for crashes and restart the services.
 
 pub(crate) mod changes;
 pub(crate) mod failed_hooks;
@@ -66,7 +67,8 @@ pub enum Happening {
         how: TreeEnd,
         /// The operator who stopped the tree, if it was stopped manually.
         by: Option<Who>,
-        /// The last failure of a child, such as `b: exit 1, 4 times in 5s`. It is empty if there was none.
+        /// The last failure of a child, such as `b: exit 1, 4 times in 5s`. It is empty if there
+        /// was none.
         words: String,
     },
     /// An operator asked to start the group, which is not active on this node.
@@ -78,8 +80,8 @@ pub enum Happening {
     Replanned,
 }
 
-/// The state of the failover groups that the dispatcher and the cluster task share. It is cheap to clone. Use
-/// the default value if there is no cluster.
+/// The state of the failover groups that the dispatcher and the cluster task share. It is cheap to
+/// clone. Use the default value if there is no cluster.
 #[derive(Clone, Default)]
 pub struct Groups(Arc<Shared>);
 
@@ -102,22 +104,27 @@ struct Shared {
 pub const GIVEN_TOKEN: &str = "WOODWARD_FENCING_TOKEN";
 
 impl Groups {
-    /// Creates the state for trees that an external cluster manager starts. Their services receive the tokens
-    /// given here.
+    /// Creates the state for trees that an external cluster manager starts. Their services receive
+    /// the tokens given here.
     pub fn given(node: &str, trees: impl IntoIterator<Item = (Arc<str>, Token)>) -> Groups {
         let tokens = Mutex::new(trees.into_iter().collect());
         Groups(Arc::new(Shared { node: node.to_owned(), tokens, ..Shared::default() }))
     }
 
-    /// Creates the state for a node of a woodward cluster. Reports are sent to `news`. `running` lists the
-    /// groups that an earlier daemon left running.
+    /// Creates the state for a node of a woodward cluster. Reports are sent to `news`. `running`
+    /// lists the groups that an earlier daemon left running.
     pub fn new(
         node: &str,
         news: UnboundedSender<News>,
         running: impl IntoIterator<Item = (Arc<str>, Token)>,
     ) -> Groups {
         let tokens = Mutex::new(running.into_iter().collect());
-        Groups(Arc::new(Shared { node: node.to_owned(), news: Some(news), tokens, ..Shared::default() }))
+        Groups(Arc::new(Shared {
+            node: node.to_owned(),
+            news: Some(news),
+            tokens,
+            ..Shared::default()
+        }))
     }
 
     /// Sets the fencing token of a group.
@@ -160,8 +167,8 @@ impl Groups {
         self.0.expired.locked()
     }
 
-    /// Returns the name and epoch of each group that has a token. It is empty unless this node is in a
-    /// woodward cluster.
+    /// Returns the name and epoch of each group that has a token. It is empty unless this node is
+    /// in a woodward cluster.
     pub(in crate::runtime) fn tokens(&self) -> Vec<(Arc<str>, u64)> {
         if self.0.news.is_none() {
             return Vec::new();
@@ -182,8 +189,8 @@ impl Groups {
         }
     }
 
-    /// Returns the environment variables for the processes of a group. It is empty if `path` is not in a
-    /// group.
+    /// Returns the environment variables for the processes of a group. It is empty if `path` is not
+    /// in a group.
     pub(in crate::runtime) fn variables(&self, path: &str) -> Vec<(&'static str, String)> {
         let group = ChildPath::new(path).tree();
         let Some(token) = self.lock().get(group).cloned() else { return Vec::new() };
@@ -232,8 +239,8 @@ impl Handle {
         self.inbox.post(Input::Deactivate { group: group.clone(), epoch, kill });
     }
 
-    /// Reports that the lease has expired. The processes of all groups have been or are about to be killed,
-    /// and must not be restarted.
+    /// Reports that the lease has expired. The processes of all groups have been or are about to be
+    /// killed, and must not be restarted.
     pub fn term_over(&self) {
         let groups = self.groups.tokens();
         self.groups.expired().extend(groups.into_iter().map(|(group, _)| group));

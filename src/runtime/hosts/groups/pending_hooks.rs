@@ -1,8 +1,9 @@
-//! The `after_stop` hooks that services of failover groups still have to run, recorded in the run state.
+//! The `after_stop` hooks that services of failover groups still have to run, recorded in the run
+//! state.
 //!
-//! A service's record is written before its first process starts and shrinks as its hooks finish. A record
-//! that remains when no process of the group is left means that the lease expired first, or that the keeper
-//! died. The cluster then runs the hooks.
+//! A service's record is written before its first process starts and shrinks as its hooks finish. A
+//! record that remains when no process of the group is left means that the lease expired first, or
+//! that the keeper died. The cluster then runs the hooks.
 
 use std::fs;
 use std::io;
@@ -21,7 +22,8 @@ pub(crate) struct PendingHooks {
     pub path: String,
     pub generation: u64,
     pub commands: Vec<Vec<String>>,
-    /// The service's environment, which differs from the tree file's for an instance with arguments.
+    /// The service's environment, which differs from the tree file's for an instance with
+    /// arguments.
     #[serde(serialize_with = "without_inherited")]
     pub environment: Vec<(String, String)>,
     /// The group's variables, with the fencing token under which the service ran.
@@ -30,9 +32,12 @@ pub(crate) struct PendingHooks {
     pub shutdown: Option<Duration>,
 }
 
-/// Leaves woodward's own variables out of a record. A late hook gets them from the service's plan, except that
-/// it needs `PATH` under releases up to 0.7.
-fn without_inherited<S: serde::Serializer>(all: &[(String, String)], to: S) -> Result<S::Ok, S::Error> {
+/// Leaves woodward's own variables out of a record. A late hook gets them from the service's plan,
+/// except that it needs `PATH` under releases up to 0.7.
+fn without_inherited<S: serde::Serializer>(
+    all: &[(String, String)],
+    to: S,
+) -> Result<S::Ok, S::Error> {
     let own: std::collections::HashSet<_> = crate::os::own_environment().collect();
     to.collect_seq(all.iter().filter(|variable| variable.0 == "PATH" || !own.contains(*variable)))
 }
@@ -40,7 +45,8 @@ fn without_inherited<S: serde::Serializer>(all: &[(String, String)], to: S) -> R
 impl PendingHooks {
     /// Writes the record, or removes it if no command is left.
     pub fn save(&self, run: &Path) {
-        let contents = (!self.commands.is_empty()).then(|| serde_json::to_vec(self).unwrap_or_default());
+        let contents =
+            (!self.commands.is_empty()).then(|| serde_json::to_vec(self).unwrap_or_default());
         if let Err(error) = write(&file(run, &self.path), contents) {
             tracing::warn!(path = %self.path, %error, "cannot record the pending after_stop hooks");
         }
@@ -61,20 +67,23 @@ pub(super) fn write(file: &Path, contents: Option<Vec<u8>>) -> io::Result<()> {
 impl PendingHooks {
     /// Returns the records of all services of a group.
     pub fn of_group(run: &Path, group: &str) -> Vec<PendingHooks> {
-        let files =
-            fs::read_dir(directory(run, group)).into_iter().flatten().flatten().map(|entry| entry.path());
+        let files = fs::read_dir(directory(run, group))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
         let files = files.filter(|file| file.extension().is_none());
         files.filter_map(|file| serde_json::from_slice(&fs::read(file).ok()?).ok()).collect()
     }
 
-    /// Returns how long the hooks may take together. A service that is killed without a grace period still
-    /// gets some time.
+    /// Returns how long the hooks may take together. A service that is killed without a grace
+    /// period still gets some time.
     pub fn timeout(&self) -> Duration {
         self.shutdown.unwrap_or(crate::runtime::apply::HOOK_TIMEOUT).max(Duration::from_secs(5))
     }
 
-    /// Returns one hook as a program called `name` that needs no lease, and the variables to add to its
-    /// environment.
+    /// Returns one hook as a program called `name` that needs no lease, and the variables to add to
+    /// its environment.
     pub fn late_program(
         &self,
         name: &str,
@@ -82,8 +91,14 @@ impl PendingHooks {
         command: &[String],
     ) -> (crate::os::Program, Vec<(&'static str, String)>) {
         let mut environment = std::collections::BTreeMap::new();
-        environment
-            .extend(worker.environment.iter().chain(&self.environment).chain(&self.group_variables).cloned());
+        environment.extend(
+            worker
+                .environment
+                .iter()
+                .chain(&self.environment)
+                .chain(&self.group_variables)
+                .cloned(),
+        );
         let program = crate::os::Program {
             path: name.into(),
             command: command.to_vec(),
@@ -114,8 +129,8 @@ pub(super) fn directory(run: &Path, group: &str) -> PathBuf {
     run.join("after-stop").join(group)
 }
 
-/// The name is an FNV-1a hash, because a service's path can be longer than a file name and the next release
-/// must find the file.
+/// The name is an FNV-1a hash, because a service's path can be longer than a file name and the next
+/// release must find the file.
 pub(super) fn file(run: &Path, path: &str) -> PathBuf {
     directory(run, ChildPath::new(path).tree()).join(format!("{:016x}", fnv1a(path.bytes())))
 }

@@ -7,8 +7,8 @@ use woodward_engine::Time;
 
 use crate::runtime::hosts::directory::{Claim, Intent, Offer, Phase};
 
-/// Intents without a new ping lapse after this time. An etcd that hangs neither ends a watch nor expires an
-/// offer.
+/// Intents without a new ping lapse after this time. An etcd that hangs neither ends a watch nor
+/// expires an offer.
 pub(super) const LAPSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of one external child.
@@ -41,9 +41,11 @@ impl Dependent {
             self.lapses_at = now + LAPSE_TIMEOUT;
         }
 
-        let announced = own.filter(|_| now < self.lapses_at).map_or(&[][..], |offer| &offer.intents);
+        let announced =
+            own.filter(|_| now < self.lapses_at).map_or(&[][..], |offer| &offer.intents);
 
-        // A provider may stop before slow dependents do. They must not begin new work in the meantime.
+        // A provider may stop before slow dependents do. They must not begin new work in the
+        // meantime.
         let unfinished = earlier.into_iter().filter(|intent| {
             claim.stopping
                 && intent.phase == Phase::Proceeding

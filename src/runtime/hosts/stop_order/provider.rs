@@ -1,4 +1,5 @@
-//! Decides when an operation on a provider may begin, and when the provider may get its stop signal.
+//! Decides when an operation on a provider may begin, and when the provider may get its stop
+//! signal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,9 +10,11 @@ use crate::plan::ChildPath;
 use crate::record::waits::{AwaitedService, WaitReason};
 use crate::runtime::hosts::directory::{Claim, Intent, Phase};
 
-/// A host that has not confirmed an intent or a stop within this time is silent, and is not waited for.
+/// A host that has not confirmed an intent or a stop within this time is silent, and is not waited
+/// for.
 pub(in crate::runtime) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
-/// A host that has reported busy services is silent after this time, which is enough to replace its daemon.
+/// A host that has reported busy services is silent after this time, which is enough to replace its
+/// daemon.
 pub(in crate::runtime) const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time that a provider waits for its dependents to stop, once none of them is busy.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,7 +43,8 @@ struct Claimant {
     heard_at: Time,
     /// A silent host is not waited for again until it changes its claim.
     is_silent: bool,
-    /// The operations for which it has reported a busy service, each with whether it has been idle since.
+    /// The operations for which it has reported a busy service, each with whether it has been idle
+    /// since.
     has_paused: BTreeMap<String, bool>,
 }
 
@@ -72,13 +76,14 @@ impl Claimant {
 
     /// Returns when this host counts as silent, if an operation is waiting for it.
     fn silent_at(&self, intents: &[(Intent, Time)], is_lost: bool) -> Option<Time> {
-        let deadline = |(intent, published): &(Intent, Time)| match self.claim.answers.get(&intent.id) {
-            _ if intent.phase == Phase::Hurried => None,
-            Some(awaited) => (!awaited.is_empty()).then(|| self.heard_at + SILENCE_TIMEOUT),
-            None if intent.phase == Phase::Proceeding => None,
-            None if is_lost => Some(*published),
-            None => Some(self.heard_at.max(*published) + CONFIRM_TIMEOUT),
-        };
+        let deadline =
+            |(intent, published): &(Intent, Time)| match self.claim.answers.get(&intent.id) {
+                _ if intent.phase == Phase::Hurried => None,
+                Some(awaited) => (!awaited.is_empty()).then(|| self.heard_at + SILENCE_TIMEOUT),
+                None if intent.phase == Phase::Proceeding => None,
+                None if is_lost => Some(*published),
+                None => Some(self.heard_at.max(*published) + CONFIRM_TIMEOUT),
+            };
         intents.iter().filter_map(deadline).max()
     }
 }
@@ -93,7 +98,8 @@ impl Provider {
             return;
         }
 
-        let mut has_paused = self.claimants.remove(&dependent).map(|it| it.has_paused).unwrap_or_default();
+        let mut has_paused =
+            self.claimants.remove(&dependent).map(|it| it.has_paused).unwrap_or_default();
         has_paused.retain(|id, _| claim.answers.contains_key(id));
         for (id, services) in &claim.answers {
             if services.iter().any(|service| service.reason == WaitReason::Busy) {
@@ -102,7 +108,8 @@ impl Provider {
                 *paused |= services.is_empty();
             }
         }
-        self.claimants.insert(dependent, Claimant { claim, heard_at: now, is_silent: false, has_paused });
+        self.claimants
+            .insert(dependent, Claimant { claim, heard_at: now, is_silent: false, has_paused });
     }
 
     /// Replaces all claims. An unchanged claim is not a sign of life.
@@ -141,9 +148,12 @@ impl Provider {
         for operation in operations {
             let known = earlier.iter().find(|(intent, _)| intent.id == operation.id);
             let (life, published) = match (operation.phase, known) {
-                // Something unplanned has stopped the provider, so its dependents must follow at once.
+                // Something unplanned has stopped the provider, so its dependents must follow at
+                // once.
                 (Phase::Waiting, _) if !self.is_ready => continue,
-                (Phase::Waiting, _) => (&self.life.1, known.map_or(now, |(_, published)| *published)),
+                (Phase::Waiting, _) => {
+                    (&self.life.1, known.map_or(now, |(_, published)| *published))
+                }
                 // A restart does not concern the life that it has started.
                 (_, Some((intent, published))) => (&intent.life, *published),
                 (Phase::Hurried, None) => (&self.life.1, now),
@@ -167,18 +177,21 @@ impl Provider {
         self.ping.0
     }
 
-    /// Returns each `NODE/CHILD` that delays an operation, with its busy services. They are `None` while the
-    /// host has not answered.
+    /// Returns each `NODE/CHILD` that delays an operation, with its busy services. They are `None`
+    /// while the host has not answered.
     pub fn awaited(&self, id: &str) -> Vec<(&str, Option<&[AwaitedService]>)> {
         let asked = self.claimants.iter().filter(|(_, claimant)| claimant.is_asked(&self.life));
 
         // Hosts that pause, but never at the same time, stop in turn, each in a pause of its own.
         let has_paused = |claimant: &Claimant| claimant.has_paused.get(id) == Some(&true);
-        let take_turns = self.is_ready && asked.clone().filter(|(_, it)| has_paused(it)).count() > 1;
+        let take_turns =
+            self.is_ready && asked.clone().filter(|(_, it)| has_paused(it)).count() > 1;
 
         asked
             .filter(|(_, claimant)| !(take_turns && has_paused(claimant)))
-            .map(|(dependent, it)| (dependent.as_str(), it.claim.answers.get(id).map(Vec::as_slice)))
+            .map(|(dependent, it)| {
+                (dependent.as_str(), it.claim.answers.get(id).map(Vec::as_slice))
+            })
             .filter(|(_, answer)| match answer {
                 Some(services) => !services.is_empty() && (self.is_ready || self.is_stopping()),
                 None => self.is_ready,
@@ -196,7 +209,9 @@ impl Provider {
     pub fn skip_silent_hosts(&mut self, now: Time) -> BTreeSet<String> {
         let mut hosts = BTreeSet::new();
 
-        for (dependent, claimant) in self.claimants.iter_mut().filter(|(_, it)| it.is_asked(&self.life)) {
+        for (dependent, claimant) in
+            self.claimants.iter_mut().filter(|(_, it)| it.is_asked(&self.life))
+        {
             if claimant.silent_at(&self.intents, self.is_lost).is_some_and(|at| at <= now) {
                 claimant.is_silent = true;
                 hosts.insert(ChildPath::new(dependent).tree().to_owned());
@@ -205,9 +220,13 @@ impl Provider {
         hosts
     }
 
-    /// Begins to wait for the dependents to stop, for at most `limit`. Returns their hosts, if there are any,
-    /// and the time that idle dependents have.
-    pub fn begin_stop(&mut self, now: Time, limit: Option<Duration>) -> Option<(BTreeSet<String>, Duration)> {
+    /// Begins to wait for the dependents to stop, for at most `limit`. Returns their hosts, if
+    /// there are any, and the time that idle dependents have.
+    pub fn begin_stop(
+        &mut self,
+        now: Time,
+        limit: Option<Duration>,
+    ) -> Option<(BTreeSet<String>, Duration)> {
         self.is_ready = false;
         let hosts = self.hosts(|_| true);
         if hosts.is_empty() {
@@ -223,14 +242,17 @@ impl Provider {
         self.stop.is_some()
     }
 
-    /// Ends the wait if the provider `is_gone`, or if every host has stopped its dependents, is silent or has
-    /// run out of time.
+    /// Ends the wait if the provider `is_gone`, or if every host has stopped its dependents, is
+    /// silent or has run out of time.
     pub fn step_stop(&mut self, now: Time, is_gone: bool) -> Option<Outcome> {
         let stop = self.stop.as_mut()?;
 
-        for (intent, _) in self.intents.iter().filter(|(intent, _)| intent.phase == Phase::Proceeding) {
+        for (intent, _) in
+            self.intents.iter().filter(|(intent, _)| intent.phase == Phase::Proceeding)
+        {
             let busy = self.claimants.values().filter(|it| {
-                it.is_asked(&self.life) && it.claim.answers.get(&intent.id).is_some_and(|it| !it.is_empty())
+                it.is_asked(&self.life)
+                    && it.claim.answers.get(&intent.id).is_some_and(|it| !it.is_empty())
             });
             stop.busy_at = busy.map(|claimant| claimant.heard_at).fold(stop.busy_at, Time::max);
         }
@@ -257,19 +279,23 @@ impl Provider {
     fn stop_deadline(&self) -> Option<Time> {
         let stop = self.stop.as_ref()?;
         let awaited = self.claimants.values().filter(|it| it.uses(&self.life) && !it.is_silent);
-        let end =
-            awaited
-                .map(|it| {
-                    if it.claim.stopping { stop.busy_at + STOP_TIMEOUT } else { stop.since + CONFIRM_TIMEOUT }
-                })
-                .fold(stop.since, Time::max);
+        let end = awaited
+            .map(|it| {
+                if it.claim.stopping {
+                    stop.busy_at + STOP_TIMEOUT
+                } else {
+                    stop.since + CONFIRM_TIMEOUT
+                }
+            })
+            .fold(stop.since, Time::max);
 
         Some(stop.limit.map_or(end, |limit| limit.min(end)))
     }
 
     /// Returns the hosts that run dependents of the latest life, and whose claim `matches`.
     fn hosts(&self, matches: impl Fn(&Claim) -> bool) -> BTreeSet<String> {
-        let found = self.claimants.iter().filter(|(_, it)| it.uses(&self.life) && matches(&it.claim));
+        let found =
+            self.claimants.iter().filter(|(_, it)| it.uses(&self.life) && matches(&it.claim));
         found.map(|(dependent, _)| ChildPath::new(dependent).tree().to_owned()).collect()
     }
 }

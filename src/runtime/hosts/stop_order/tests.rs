@@ -32,7 +32,8 @@ fn answer(now: Time, is_busy: bool) -> Claim {
 /// Returns a provider whose restart has been announced to these hosts.
 fn waiting(hosts: &[&str]) -> Provider {
     let mut provider = Provider::default();
-    provider.replace_claims(Time(0), hosts.iter().map(|host| (host.to_string(), claim())).collect());
+    provider
+        .replace_claims(Time(0), hosts.iter().map(|host| (host.to_string(), claim())).collect());
     provider.set_ready(life("first"));
     provider.set_operations(START, restart(Phase::Waiting));
     provider
@@ -88,7 +89,10 @@ fn a_silent_host_is_waited_for_only_once() {
 
     provider.replace_claims(now, [(HOSTS[0].to_owned(), claim())].into());
     provider.begin_stop(now, None);
-    assert_eq!(provider.step_stop(now, false), Some(Outcome { silent: only_dv01(), ..Outcome::default() }));
+    assert_eq!(
+        provider.step_stop(now, false),
+        Some(Outcome { silent: only_dv01(), ..Outcome::default() })
+    );
 }
 
 #[test]
@@ -134,7 +138,8 @@ fn a_restart_does_not_drain_the_dependents_of_the_next_life() {
     let mut provider = waiting(&HOSTS);
     provider.set_ready(life("second"));
     provider.set_operations(START, restart(Phase::Proceeding));
-    let offers = [("gas01".to_owned(), Offer { intents: provider.intents(), ..Offer::default() })].into();
+    let offers =
+        [("gas01".to_owned(), Offer { intents: provider.intents(), ..Offer::default() })].into();
 
     let mut dependent = Dependent::default();
     dependent.step(START, &claim(), &offers);
@@ -158,7 +163,11 @@ fn stopping_dependents_stay_protected_except_after_a_crash_a_failover_or_an_over
         let offers = BTreeMap::from_iter(offers);
         let mut dependent = Dependent { intents: restart(phase), ..Dependent::default() };
         dependent.step(START, &Claim { stopping: true, ..claim() }, &offers);
-        assert_eq!(dependent.intents.iter().any(|it| it.phase != Phase::Hurried), is_protected, "{offers:?}");
+        assert_eq!(
+            dependent.intents.iter().any(|it| it.phase != Phase::Hurried),
+            is_protected,
+            "{offers:?}"
+        );
     }
 }
 

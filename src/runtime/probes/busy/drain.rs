@@ -1,7 +1,8 @@
 //! The pure state machine that decides when one process is drained and resumed. It reads no clock.
 //!
 //! * One command runs at a time, so a slow `drain` cannot undo the `resume` after it.
-//! * A command that failed or was cut off may have had its effect, so it is followed like one that succeeded.
+//! * A command that failed or was cut off may have had its effect, so it is followed like one that
+//!   succeeded.
 //! * A failed command is repeated for as long as its effect is wanted.
 
 use std::collections::BTreeSet;
@@ -57,14 +58,17 @@ impl Drain {
         if is_complete { Drain::Drained { since: Time(0) } } else { Drain::Unknown }
     }
 
-    /// Returns the command to start now. `is_wanted` is whether any operation wants the process drained.
+    /// Returns the command to start now. `is_wanted` is whether any operation wants the process
+    /// drained.
     pub fn step(&mut self, now: Time, is_wanted: bool) -> Option<Command> {
         let needed = if is_wanted { Command::Drain } else { Command::Resume };
         let is_retry = match *self {
             Drain::Running { .. } => return None,
             Drain::Working if !is_wanted => return None,
             Drain::Drained { .. } if is_wanted => return None,
-            Drain::Failed { command, retry_at } if command == needed && now < retry_at => return None,
+            Drain::Failed { command, retry_at } if command == needed && now < retry_at => {
+                return None;
+            }
             Drain::Failed { command, .. } => command == needed,
             _ => false,
         };
@@ -85,8 +89,8 @@ impl Drain {
         Some(command)
     }
 
-    /// Returns the time from which an idle answer counts, or `None` while the drain is still to come. After a
-    /// failed drain, the service is watched like a service without `drain`.
+    /// Returns the time from which an idle answer counts, or `None` while the drain is still to
+    /// come. After a failed drain, the service is watched like a service without `drain`.
     pub fn settled_at(self) -> Option<Time> {
         match self {
             Drain::Drained { since } => Some(since),
@@ -115,7 +119,8 @@ mod tests {
 
             // In the end, time passes and commands succeed.
             for event in (0..LENGTH).map(|n| events / KINDS.pow(n) % KINDS).chain([1, 2, 2]) {
-                // A command succeeds, fails or is cut off by a crash, with or without having had its effect.
+                // A command succeeds, fails or is cut off by a crash, with or without having had
+                // its effect.
                 if let Some(command) = running.take_if(|_| event >= 2).filter(|_| event % 2 == 0) {
                     is_drained = command == Command::Drain;
                 }
@@ -128,7 +133,11 @@ mod tests {
                 }
 
                 if let Some(command) = drain.step(now, is_wanted) {
-                    assert_eq!(running.replace(command), None, "two commands run at once in {events}");
+                    assert_eq!(
+                        running.replace(command),
+                        None,
+                        "two commands run at once in {events}"
+                    );
                 }
             }
             assert_eq!((is_drained, running), (is_wanted, None), "{events}");

@@ -1,15 +1,16 @@
 //! Defers planned interruptions while a service is busy.
 //!
-//! The code that carries out a planned operation first calls [`Handle::defer`], and changes nothing until the
-//! dispatcher lets it continue. Crashes, failed health checks, an expired lease and shutdowns without
-//! `--when-idle` never come here, so they never wait.
+//! The code that carries out a planned operation first calls [`Handle::defer`], and changes nothing
+//! until the dispatcher lets it continue. Crashes, failed health checks, an expired lease and
+//! shutdowns without `--when-idle` never come here, so they never wait.
 //!
-//! [`wait`] decides for one operation, [`drain`] for one process, and [`probe`] queries one service.
-//! `dispatcher/busy` connects them.
+//! [`wait`] decides for one operation, [`drain`] for one process, and [`probe`] queries one
+//! service. `dispatcher/busy` connects them.
 //!
-//! The dispatcher also saves the waits in the state log and publishes their list (`record/waits.rs`), and
-//! `tools/operations/own_wait.rs` reconnects a command to its wait. Applies wait in
-//! `runtime/changes/deferral.rs`, handovers in `cluster/deferral.rs`, and rolling restarts in the engine.
+//! The dispatcher also saves the waits in the state log and publishes their list
+//! (`record/waits.rs`), and `tools/operations/own_wait.rs` reconnects a command to its wait.
+//! Applies wait in `runtime/changes/deferral.rs`, handovers in `cluster/deferral.rs`, and rolling
+//! restarts in the engine.
 
 pub(in crate::runtime) mod drain;
 pub(in crate::runtime) mod probe;
@@ -47,14 +48,15 @@ pub(crate) enum Operation {
     Start,
     /// The library's removal of a child.
     Remove,
-    /// A change of configuration that stops these services at once, apart from those of a rolling restart.
+    /// A change of configuration that stops these services at once, apart from those of a rolling
+    /// restart.
     Apply {
         stops: Vec<String>,
         change: Option<SavedChange>,
         #[serde(default)]
         trees: Vec<String>,
-        /// For an automatic rollback, the generations that the failed revision has started. Their work does
-        /// not delay it.
+        /// For an automatic rollback, the generations that the failed revision has started. Their
+        /// work does not delay it.
         #[serde(default)]
         not_awaited: Vec<u64>,
     },
@@ -64,7 +66,8 @@ pub(crate) enum Operation {
     Recycle(u64),
     /// A planned move, failback or stop of a failover group.
     Handover,
-    /// A shutdown that was asked to wait. It also waits for the runs of jobs without `busy`, and is never saved.
+    /// A shutdown that was asked to wait. It also waits for the runs of jobs without `busy`, and is
+    /// never saved.
     Shutdown,
     /// An operation of another host that stops the provider of this external child.
     Provider {
@@ -108,7 +111,8 @@ impl Operation {
         !matches!(self, Operation::Apply { not_awaited, .. } if not_awaited.contains(&generation))
     }
 
-    /// Returns the operation that a request to the engine stands for, if busy services matter to it.
+    /// Returns the operation that a request to the engine stands for, if busy services matter to
+    /// it.
     pub(crate) fn of(verb: &Verb) -> Option<Operation> {
         match *verb {
             Verb::Restart { only } => Some(Operation::Restart { only }),
@@ -218,7 +222,8 @@ pub(crate) enum Update {
 /// A message to the dispatcher.
 #[allow(clippy::large_enum_variant, reason = "the whole request is boxed")]
 pub(in crate::runtime) enum Request {
-    /// Waits for the busy services, unless `now` is set. A known `id` continues the wait that has it.
+    /// Waits for the busy services, unless `now` is set. A known `id` continues the wait that has
+    /// it.
     Defer {
         interruption: Interruption,
         now: bool,
@@ -234,11 +239,12 @@ pub(in crate::runtime) enum Request {
     },
 }
 
-/// The dispatcher's end of a [`Deferral`]. Each update has the ID of the operation, if that is being tracked.
+/// The dispatcher's end of a [`Deferral`]. Each update has the ID of the operation, if that is
+/// being tracked.
 pub(in crate::runtime) type Updates = mpsc::UnboundedSender<(Update, Option<String>)>;
 
-/// A planned operation. Dropping it cancels its wait. After the wait, keep it until the engine has carried
-/// the operation out, because the services stay drained and protected for that long.
+/// A planned operation. Dropping it cancels its wait. After the wait, keep it until the engine has
+/// carried the operation out, because the services stay drained and protected for that long.
 pub(crate) struct Deferral {
     updates: mpsc::UnboundedReceiver<(Update, Option<String>)>,
     id: Option<String>,
@@ -301,24 +307,29 @@ impl Cancellation {
 }
 
 impl Handle {
-    /// Announces an operation, which must not begin before the result is over. With `now`, it does not wait,
-    /// but still supersedes earlier operations.
+    /// Announces an operation, which must not begin before the result is over. With `now`, it does
+    /// not wait, but still supersedes earlier operations.
     pub(crate) fn defer(&self, interruption: Interruption, now: bool) -> Deferral {
         self.defer_again(interruption, now, None)
     }
 
-    /// Like [`Handle::defer`], for an operation that has run a lengthy preparation since its `earlier` wait.
-    /// Both waits share one `max`.
+    /// Like [`Handle::defer`], for an operation that has run a lengthy preparation since its
+    /// `earlier` wait. Both waits share one `max`.
     pub(crate) fn defer_again(
         &self,
         interruption: Interruption,
         now: bool,
         earlier: Option<Deferral>,
     ) -> Deferral {
-        self.defer_with_id(interruption, now, earlier.as_ref().and_then(|earlier| earlier.id.clone()))
+        self.defer_with_id(
+            interruption,
+            now,
+            earlier.as_ref().and_then(|earlier| earlier.id.clone()),
+        )
     }
 
-    /// Like [`Handle::defer`], for an operation with this `id`. If it is known already, its wait continues.
+    /// Like [`Handle::defer`], for an operation with this `id`. If it is known already, its wait
+    /// continues.
     pub(crate) fn defer_with_id(
         &self,
         interruption: Interruption,
@@ -330,13 +341,14 @@ impl Handle {
         Deferral { updates: receiver, id: None, inbox: self.inbox.clone(), is_over: false }
     }
 
-    /// Returns the IDs of the trees that have a service with `busy`, or may have such a dependent on another
-    /// host.
+    /// Returns the IDs of the trees that have a service with `busy`, or may have such a dependent
+    /// on another host.
     pub(crate) fn trees_with_busy(&self) -> Vec<std::sync::Arc<str>> {
         let plans = self.plans.load();
         let directory = self.directory.borrow();
         let with_busy = plans.iter().filter(|plan| {
-            directory.protected.contains(plan.id()) || plan.workers.iter().any(|worker| worker.busy.is_some())
+            directory.protected.contains(plan.id())
+                || plan.workers.iter().any(|worker| worker.busy.is_some())
         });
         with_busy.map(|plan| plan.id().into()).collect()
     }
@@ -348,7 +360,12 @@ impl Handle {
 
     /// Returns the wait with this ID, even if it has ended lately.
     pub(crate) fn find_wait(&self, id: &str) -> Result<OpenWait, Failure> {
-        self.waits.borrow().iter().find(|wait| wait.id == id).cloned().ok_or_else(|| no_such_wait(id))
+        self.waits
+            .borrow()
+            .iter()
+            .find(|wait| wait.id == id)
+            .cloned()
+            .ok_or_else(|| no_such_wait(id))
     }
 
     /// Waits for the end of the operation with this ID. The error says why it did not take place.
@@ -358,13 +375,21 @@ impl Handle {
         let _ = self.waits.subscribe().wait_for(is_over).await;
 
         let unknown = |_| Cancellation::Because("its outcome is no longer known".to_owned());
-        self.find_wait(id).map_err(unknown)?.error.map(Cancellation::of_ended_wait).map_or(Ok(()), Err)
+        self.find_wait(id)
+            .map_err(unknown)?
+            .error
+            .map(Cancellation::of_ended_wait)
+            .map_or(Ok(()), Err)
     }
 
     /// Cancels a waiting operation or lets it go ahead, and returns what has become of it.
     pub(crate) async fn end_wait(&self, id: &str, decision: Decision) -> Result<OpenWait, Failure> {
         let (answer, result) = oneshot::channel();
-        self.inbox.post(Input::Busy(Box::new(Request::End { id: id.to_owned(), decision, answer })));
+        self.inbox.post(Input::Busy(Box::new(Request::End {
+            id: id.to_owned(),
+            decision,
+            answer,
+        })));
 
         result.await.unwrap_or_else(|_| Err(Failure::new(Code::TryAgain, Closed.to_string())))
     }

@@ -19,7 +19,8 @@ use crate::util::task::spawn;
 const FILE_PAUSE: Duration = Duration::from_millis(20);
 /// The least such pause for the probes that the service itself may have to answer.
 const QUERY_PAUSE: Duration = Duration::from_millis(100);
-/// That pause is also this many times as long as the probe took, so that an expensive probe adds little load.
+/// That pause is also this many times as long as the probe took, so that an expensive probe adds
+/// little load.
 const PAUSE_FACTOR: u32 = 4;
 
 /// The task that probes one service. Dropping it stops the task.
@@ -51,8 +52,8 @@ impl Prober {
     }
 }
 
-/// Probes a service at its interval and on request. The dispatcher gets only the answers that it has
-/// requested or that differ from the previous one, so an unchanged service causes no turn.
+/// Probes a service at its interval and on request. The dispatcher gets only the answers that it
+/// has requested or that differ from the previous one, so an unchanged service causes no turn.
 async fn run(worker: Arc<WorkerState>, busy: Busy, requests: Arc<Requests>) {
     let mut previous = None;
     let mut is_requested = false;
@@ -62,16 +63,21 @@ async fn run(worker: Arc<WorkerState>, busy: Busy, requests: Arc<Requests>) {
         // A probe would start a lazy service by connecting to it.
         if worker.is_at_work() {
             let answer = timeout(busy.timeout, probe_busy(&worker, &busy.probe)).await;
-            let answer = answer.unwrap_or_else(|_| Err(format!("timed out after {}", span(busy.timeout))));
+            let answer =
+                answer.unwrap_or_else(|_| Err(format!("timed out after {}", span(busy.timeout))));
 
             if is_requested || previous.as_ref() != Some(&answer) {
                 previous = Some(answer.clone());
                 let event = WorkerEvent::BusyProbed { answer, probed_at };
-                worker.context.inbox.post(Input::WorkerEvent { generation: worker.generation, event });
+                worker
+                    .context
+                    .inbox
+                    .post(Input::WorkerEvent { generation: worker.generation, event });
             }
         }
 
-        let seeks_gap = requests.is_awaited.load(Ordering::Relaxed) && !matches!(previous, Some(Err(_)));
+        let seeks_gap =
+            requests.is_awaited.load(Ordering::Relaxed) && !matches!(previous, Some(Err(_)));
         let pause = match busy.probe {
             _ if !seeks_gap => busy.every,
             Probe::File { .. } => FILE_PAUSE,

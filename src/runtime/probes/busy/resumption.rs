@@ -9,8 +9,8 @@ use crate::runtime::dispatcher::inbox::Input;
 use crate::util::task::spawn;
 
 impl Handle {
-    /// Requests the operations again, which keep their IDs and deadlines. The engine and the cluster repeat
-    /// their own operations.
+    /// Requests the operations again, which keep their IDs and deadlines. The engine and the
+    /// cluster repeat their own operations.
     pub(in crate::runtime) async fn resume_deferred(self) {
         let (answer, restored) = oneshot::channel();
         self.inbox.post(Input::Busy(Box::new(Request::Restored(answer))));

@@ -1,11 +1,13 @@
 //! The pure state machine of one operation that waits for busy services. It reads no clock.
 //!
-//! * An operation continues only on answers that are newer than its question, because an exposure may have
-//!   begun since the last regular probe.
+//! * An operation continues only on answers that are newer than its question, because an exposure
+//!   may have begun since the last regular probe.
 //! * Each service delays it by at most that service's `max`, counted from the request.
-//! * A service that has exited while it was busy no longer delays it. Neither does its successor, which may
-//!   have inherited a stale file. The runs of a job are expected to exit, so each of them counts.
-//! * Services that pause, but never at the same time, are stopped in turn, each in a pause of its own.
+//! * A service that has exited while it was busy no longer delays it. Neither does its successor,
+//!   which may have inherited a stale file. The runs of a job are expected to exit, so each of them
+//!   counts.
+//! * Services that pause, but never at the same time, are stopped in turn, each in a pause of its
+//!   own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +29,8 @@ pub(in crate::runtime) struct Service {
     pub probed_at: Option<Time>,
     /// Whether the first probe of this daemon has neither answered nor failed yet.
     pub is_unprobed: bool,
-    /// Whether the operation stops the service itself, so that its stop signal can wait for a pause.
+    /// Whether the operation stops the service itself, so that its stop signal can wait for a
+    /// pause.
     pub can_take_turns: bool,
     pub is_job: bool,
 }
@@ -55,8 +58,8 @@ pub(in crate::runtime) struct Wait {
 /// The result of a step. Services are given by their index.
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::runtime) struct Step {
-    /// The services that are busy or, unless the wait is blocked, that must be probed now. The operation
-    /// continues if there are none.
+    /// The services that are busy or, unless the wait is blocked, that must be probed now. The
+    /// operation continues if there are none.
     pub awaited: Vec<usize>,
     /// Whether a service is known to be busy.
     pub is_blocked: bool,
@@ -109,11 +112,13 @@ impl Wait {
     /// Returns whether a service may still be doing work that the operation waits for.
     pub fn may_be_working(&self, now: Time, service: &Service) -> bool {
         let is_known_idle = !service.is_busy && service.probed_at >= Some(self.since());
-        !is_known_idle && now < self.deadline(service.max) && !self.has_replaced_busy_process(service)
+        !is_known_idle
+            && now < self.deadline(service.max)
+            && !self.has_replaced_busy_process(service)
     }
 
-    /// Decides whether the operation still has to wait. Call it whenever an answer, a service or the time has
-    /// changed.
+    /// Decides whether the operation still has to wait. Call it whenever an answer, a service or
+    /// the time has changed.
     pub fn step(&mut self, now: Time, services: &[Service]) -> Step {
         let mut step = Step::default();
         let mut open = Vec::new();
@@ -122,11 +127,15 @@ impl Wait {
             if self.has_replaced_busy_process(service) {
                 continue;
             }
-            if !service.is_busy && service.probed_at.is_some() && self.delayed_by.remove(path).is_some() {
+            if !service.is_busy
+                && service.probed_at.is_some()
+                && self.delayed_by.remove(path).is_some()
+            {
                 self.paused.insert(path.to_owned());
             }
 
-            // If `max` has expired while no daemon ran, only a probe can show whether work is interrupted.
+            // If `max` has expired while no daemon ran, only a probe can show whether work is
+            // interrupted.
             let may_still_be_busy = service.is_unprobed && self.delayed_by.contains_key(path);
             if now < self.deadline(service.max) || may_still_be_busy {
                 open.push((at, service));
@@ -136,7 +145,8 @@ impl Wait {
         }
 
         let busy = || open.iter().map(|(_, service)| *service).filter(|service| service.is_busy);
-        let takes_turns = |service: &Service| service.can_take_turns && self.paused.contains(&*service.path);
+        let takes_turns =
+            |service: &Service| service.can_take_turns && self.paused.contains(&*service.path);
         if self.paused.len() > 1 && busy().next().is_some() && busy().all(takes_turns) {
             return step;
         }
@@ -188,13 +198,15 @@ mod tests {
         for can_take_turns in [false, true] {
             let mut wait = Wait::new(Time(0));
             let mut may_continue = |now, a, b| {
-                let services =
-                    [service("a", a, now), service("b", b, now)].map(|it| Service { can_take_turns, ..it });
+                let services = [service("a", a, now), service("b", b, now)]
+                    .map(|it| Service { can_take_turns, ..it });
                 wait.step(Time(now), &services).awaited.is_empty()
             };
 
             assert!(
-                !may_continue(0, true, true) && !may_continue(1, false, true) && !may_continue(2, true, true)
+                !may_continue(0, true, true)
+                    && !may_continue(1, false, true)
+                    && !may_continue(2, true, true)
             );
             assert_eq!(may_continue(3, true, false), can_take_turns);
         }
@@ -212,7 +224,8 @@ mod tests {
 
     #[test]
     fn an_operation_continues_only_on_fresh_idle_answers_in_any_order() {
-        // Each pair of bits is the next event: which of two services answers, and whether it is busy.
+        // Each pair of bits is the next event: which of two services answers, and whether it is
+        // busy.
         for events in 0..1_u32 << 12 {
             let mut wait = Wait::new(Time(10));
             let mut last_busy = 9;

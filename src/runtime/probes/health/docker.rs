@@ -22,10 +22,18 @@ const MAX_QUERY_TIME: Duration = Duration::from_secs(5);
 impl Watched {
     /// Postpones the verdict on check number `n`, which has failed for the reason `why`, until the
     /// engine has been queried. Returns `false` if the verdict is due now.
-    pub(super) fn query_docker_first(&mut self, worker: &Arc<WorkerState>, n: u32, why: &str) -> bool {
+    pub(super) fn query_docker_first(
+        &mut self,
+        worker: &Arc<WorkerState>,
+        n: u32,
+        why: &str,
+    ) -> bool {
         let needs_engine = matches!(self.health.check, Check::Probe(Probe::Exec(_)))
             && worker.child.plan.is_docker_container();
-        if !needs_engine || self.watch.running_check() != Some(n) || self.docker_queried_for == Some(n) {
+        if !needs_engine
+            || self.watch.running_check() != Some(n)
+            || self.docker_queried_for == Some(n)
+        {
             return false;
         }
 

@@ -1,8 +1,8 @@
 //! The memory mark of a service (`health.memory`).
 //!
-//! The mark is independent of the service's probe: the service still works, so it gets an orderly restart,
-//! and its dependents are judged as usual. Reading the memory use can block, so each watch has a task that
-//! does it.
+//! The mark is independent of the service's probe: the service still works, so it gets an orderly
+//! restart, and its dependents are judged as usual. Reading the memory use can block, so each watch
+//! has a task that does it.
 
 use std::sync::Arc;
 
@@ -35,10 +35,14 @@ impl MemoryWatch {
             loop {
                 sleep(mark.every).await;
                 let of = worker.clone();
-                let read =
-                    move || of.context.os.memory_without_cache(&of.child.path, of.generation.0, of.pid()?);
+                let read = move || {
+                    of.context.os.memory_without_cache(&of.child.path, of.generation.0, of.pid()?)
+                };
                 let event = WorkerEvent::Memory(spawn_blocking(read).await.ok().flatten());
-                worker.context.inbox.post(Input::WorkerEvent { generation: worker.generation, event });
+                worker
+                    .context
+                    .inbox
+                    .post(Input::WorkerEvent { generation: worker.generation, event });
             }
         });
         MemoryWatch { mark, record: HealthRecord::default(), above: 0, _readings: readings }
@@ -48,13 +52,15 @@ impl MemoryWatch {
     pub(in crate::runtime) fn count(&mut self, bytes: Option<u64>) -> Option<String> {
         let excess = bytes.filter(|bytes| *bytes > self.mark.bytes);
         self.above = if excess.is_some() { self.above.saturating_add(1) } else { 0 };
-        // A reading above the mark is not a failed check, because a service that fails its checks cannot be
-        // busy.
+        // A reading above the mark is not a failed check, because a service that fails its checks
+        // cannot be busy.
         if excess.is_none() {
             self.record.count_check(true);
         }
         let mark = show_size(self.mark.bytes);
-        excess.map(|bytes| format!("memory use of {}M is above the mark of {mark}", bytes.div_ceil(1 << 20)))
+        excess.map(|bytes| {
+            format!("memory use of {}M is above the mark of {mark}", bytes.div_ceil(1 << 20))
+        })
     }
 
     /// Returns whether the service has been above its mark for long enough.

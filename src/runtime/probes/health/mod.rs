@@ -1,7 +1,7 @@
 //! Health checks of ready services.
 //!
-//! * [`watch`] is the pure state machine for one generation. It tracks failed checks, the grace period and
-//!   suspension.
+//! * [`watch`] is the pure state machine for one generation. It tracks failed checks, the grace
+//!   period and suspension.
 //! * [`docker`] keeps a failure of the Docker Engine from counting against a container.
 //! * [`memory`] compares the memory use of a service with its mark.
 //! * [`outage`] decides whether a dependency that is down excuses a failed check.
@@ -9,15 +9,18 @@
 //! * [`schedule`] holds the due times of all checks and spreads them over their intervals.
 //! * [`starved`] decides from pressure readings whether a service is starved rather than hung.
 //!
-//! The dispatcher owns the [`HealthMonitor`] and runs it at the end of each turn. The next due time feeds the
-//! dispatcher's single timer, so a service needs no task or timer of its own. Only a check in progress is a
-//! task. An unhealthy service is reported to the engine, which decides what to do.
+//! The dispatcher owns the [`HealthMonitor`] and runs it at the end of each turn. The next due time
+//! feeds the dispatcher's single timer, so a service needs no task or timer of its own. Only a
+//! check in progress is a task. An unhealthy service is reported to the engine, which decides what
+//! to do.
 //!
-//! A failed check may be due to anything that the service relies on, if that is not up or fails its checks.
-//! The engine's `relies_on` chooses among the siblings of the service and of its supervisors:
+//! A failed check may be due to anything that the service relies on, if that is not up or fails its
+//! checks. The engine's `relies_on` chooses among the siblings of the service and of its
+//! supervisors:
 //!
 //! * In dependency order, a child relies on the siblings that it is `after`, transitively.
-//! * In list order with `rest_for_one` or `one_for_all`, it relies on the siblings that start before it.
+//! * In list order with `rest_for_one` or `one_for_all`, it relies on the siblings that start
+//!   before it.
 
 mod docker;
 pub(in crate::runtime) mod memory;
@@ -51,8 +54,8 @@ use outage::DependencyOutage;
 use schedule::Schedule;
 use watch::{StepContext, Watch, WatchAction};
 
-/// If a deadline is handled later than this, the delay is blamed on woodward and not on the service. It is
-/// ten times the longest wait for a CPU that a hundred tasks share.
+/// If a deadline is handled later than this, the delay is blamed on woodward and not on the
+/// service. It is ten times the longest wait for a CPU that a hundred tasks share.
 pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
 
 /// The reason that is recorded when a service declares itself unhealthy.
@@ -84,9 +87,12 @@ pub(in crate::runtime) enum WatchdogMessage {
     Interval(Option<Duration>),
 }
 
-/// Returns the health check in effect for a generation. A watchdog interval that the service has `announced`
-/// overrides a planned watchdog, but not any other kind of check.
-fn effective_check(planned: Option<&Health>, announced: Option<Option<Duration>>) -> Option<Health> {
+/// Returns the health check in effect for a generation. A watchdog interval that the service has
+/// `announced` overrides a planned watchdog, but not any other kind of check.
+fn effective_check(
+    planned: Option<&Health>,
+    announced: Option<Option<Duration>>,
+) -> Option<Health> {
     let watchdog = planned.is_none_or(|health| matches!(health.check, Check::Watchdog(_)));
     let Some(announced) = announced.filter(|_| watchdog) else { return planned.cloned() };
     let start_after = planned.map(|health| health.start_after).unwrap_or_default();
@@ -98,8 +104,8 @@ fn effective_check(planned: Option<&Health>, announced: Option<Option<Duration>>
 #[derive(Default)]
 pub(in crate::runtime) struct HealthMonitor {
     schedule: Schedule,
-    /// The paths that are not up, each with the time since when. A child that is stopping may still work, and
-    /// has no time yet.
+    /// The paths that are not up, each with the time since when. A child that is stopping may
+    /// still work, and has no time yet.
     down: HashMap<PathId, Option<Time>>,
     /// The paths that have failed a check, until they pass one. A restart does not end that.
     failing: HashMap<PathId, Time>,
@@ -206,8 +212,8 @@ impl HealthMonitor {
         self.suspicious.drain(..).flat_map(|path| engine.relies_on(path)).collect()
     }
 
-    /// Brings the next check of a service forward, if it is at or below one of `suspects`. The checks of a
-    /// service that is failing keep their pace, so that this hastens no restart.
+    /// Brings the next check of a service forward, if it is at or below one of `suspects`. The
+    /// checks of a service that is failing keep their pace, so that this hastens no restart.
     pub(in crate::runtime) fn check_early(
         &mut self,
         engine: &Engine,
@@ -251,7 +257,8 @@ impl HealthMonitor {
         self.schedule.set(generation, Some(at), Some(watched.watch.next_due()));
     }
 
-    /// Notes whether a service works for its dependents, and tells the engine unless that is no news.
+    /// Notes whether a service works for its dependents, and tells the engine unless that is no
+    /// news.
     pub(in crate::runtime) fn conclude(&mut self, generation: Gen, path: PathId, has_passed: bool) {
         let was_checking = self.checking.remove(&path);
         let was_failing = if has_passed {
@@ -267,17 +274,31 @@ impl HealthMonitor {
     }
 
     /// Returns a dependency of `path` that has failed its last health check.
-    pub(in crate::runtime) fn failing_dependency(&self, engine: &Engine, path: PathId) -> Option<PathId> {
-        dependencies_among(engine, path, &mut self.failing.keys().copied()).iter().map(|&(id, _)| id).min()
+    pub(in crate::runtime) fn failing_dependency(
+        &self,
+        engine: &Engine,
+        path: PathId,
+    ) -> Option<PathId> {
+        dependencies_among(engine, path, &mut self.failing.keys().copied())
+            .iter()
+            .map(|&(id, _)| id)
+            .min()
     }
 
-    /// Returns whether a dependency of `path` is being checked because one of its dependents has failed.
+    /// Returns whether a dependency of `path` is being checked because one of its dependents has
+    /// failed.
     pub(in crate::runtime) fn is_checking_dependency(&self, engine: &Engine, path: PathId) -> bool {
         !dependencies_among(engine, path, &mut self.checking.iter().copied()).is_empty()
     }
 
-    /// Returns the outage of a service's dependencies, and the dependency that best explains a failed check.
-    fn outage(&self, engine: &Engine, watched: &Watched, now: Time) -> Option<(DependencyOutage, PathId)> {
+    /// Returns the outage of a service's dependencies, and the dependency that best explains a
+    /// failed check.
+    fn outage(
+        &self,
+        engine: &Engine,
+        watched: &Watched,
+        now: Time,
+    ) -> Option<(DependencyOutage, PathId)> {
         let mut down = dependencies_among(engine, watched.path, &mut self.down.keys().copied());
         let failing = dependencies_among(engine, watched.path, &mut self.failing.keys().copied());
         let running: Vec<(PathId, bool)> =
@@ -285,8 +306,8 @@ impl HealthMonitor {
         let is_unhealthy = running.iter().any(|&(id, _)| !is_held(engine, id));
         let would_wait = engine.waits_for(watched.path).is_some();
         // Failed starts that are counted would make a supervisor give up during the outage.
-        let would_count =
-            down.iter().any(|&(_, is_direct)| is_direct) && !engine.is_retried_uncounted(watched.path);
+        let would_count = down.iter().any(|&(_, is_direct)| is_direct)
+            && !engine.is_retried_uncounted(watched.path);
         down.extend(running);
 
         let since = |id: PathId| match self.down.get(&id) {
@@ -300,9 +321,14 @@ impl HealthMonitor {
         };
 
         // Paths that are parked or stopped outlast those that are being restarted.
-        let lasts =
-            |id| engine.row(id).is_some_and(|row| matches!(row.state, State::Parked | State::Stopped));
-        let cause = down.iter().map(|&(id, _)| (!watched.watch.may_need(since(id)), !lasts(id), id)).min()?.2;
+        let lasts = |id| {
+            engine.row(id).is_some_and(|row| matches!(row.state, State::Parked | State::Stopped))
+        };
+        let cause = down
+            .iter()
+            .map(|&(id, _)| (!watched.watch.may_need(since(id)), !lasts(id), id))
+            .min()?
+            .2;
 
         let outage = DependencyOutage {
             since: down.iter().map(|&(id, _)| since(id)).max()?,
@@ -312,8 +338,9 @@ impl HealthMonitor {
         Some((outage, cause))
     }
 
-    /// Starts monitoring a ready generation. Returns `None` if it has no health check. `announced` is the
-    /// watchdog interval that the service has set, and `secrets` are masked in failure messages.
+    /// Starts monitoring a ready generation. Returns `None` if it has no health check. `announced`
+    /// is the watchdog interval that the service has set, and `secrets` are masked in failure
+    /// messages.
     pub(in crate::runtime) fn start_watch(
         &mut self,
         generation: Gen,
@@ -323,7 +350,8 @@ impl HealthMonitor {
         secrets: &[String],
     ) -> Option<Box<Watched>> {
         let health = effective_check(plan.health.as_ref(), announced)?;
-        // A start that only tries a service again does not show that it has worked without its dependency.
+        // A start that only tries a service again does not show that it has worked without its
+        // dependency.
         let ready = if previous == PreviousRun::Excused { Time(0) } else { ready };
 
         let mut watch = Watch::new(&health, self.watches_started, clock::now())
@@ -359,8 +387,8 @@ impl HealthMonitor {
         self.checking.remove(&watched.path);
     }
 
-    /// Removes a generation that is due from the schedule. Returns it, and whether woodward is late in
-    /// handling it.
+    /// Removes a generation that is due from the schedule. Returns it, and whether woodward is late
+    /// in handling it.
     pub(in crate::runtime) fn pop_due(&mut self, now: Time) -> Option<(Gen, bool)> {
         let (at, generation) = self.schedule.pop_due(now)?;
         Some((generation, now.since(at) > LATE_AFTER))
@@ -391,8 +419,8 @@ impl HealthMonitor {
         self.run_step(engine, worker, watched, None, late, |watch, moment| watch.handle_due(moment))
     }
 
-    /// Skips the check of a service that has no process at the moment. Its earlier failures no longer delay
-    /// the verdict on its dependents.
+    /// Skips the check of a service that has no process at the moment. Its earlier failures no
+    /// longer delay the verdict on its dependents.
     fn skip(&mut self, generation: Gen, watched: &mut Watched) {
         watched.watch.skip(clock::now());
         watched.health_record.forget_excused();
@@ -401,7 +429,8 @@ impl HealthMonitor {
         self.conclude(generation, watched.path, true);
     }
 
-    /// Forgets the misses of a service, and delays its next check until a working service would pass it.
+    /// Forgets the misses of a service, and delays its next check until a working service would
+    /// pass it.
     pub(in crate::runtime) fn postpone(&mut self, generation: Gen, watched: &mut Watched) {
         let delay = match watched.health.check {
             Check::Fresh { max_age, .. } => max_age.max(watched.health.start_after),
@@ -432,7 +461,11 @@ impl HealthMonitor {
             Err(NotReady { why, is_inconclusive: true }) => {
                 let outcomes = watched.record_not_run(n, &hide(&watched.secrets, &why));
                 self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
-                self.conclude(worker.generation, watched.path, watched.health_record.failing() == 0);
+                self.conclude(
+                    worker.generation,
+                    watched.path,
+                    watched.health_record.failing() == 0,
+                );
                 return outcomes;
             }
             answer => answer.map_err(|why| why.why),
@@ -459,7 +492,9 @@ impl HealthMonitor {
         let at = Some(watched.watch.next_due());
         match life {
             WatchdogMessage::Alive => {
-                self.run_step(engine, worker, watched, at, false, |watch, moment| watch.alive(moment))
+                self.run_step(engine, worker, watched, at, false, |watch, moment| {
+                    watch.alive(moment)
+                })
             }
             WatchdogMessage::Interval(Some(time)) => {
                 self.run_step(engine, worker, watched, at, false, |watch, moment| {
@@ -474,8 +509,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Runs one step of a watch, reschedules it and carries out the resulting actions. `at` is the watch's
-    /// current entry in the schedule.
+    /// Runs one step of a watch, reschedules it and carries out the resulting actions. `at` is the
+    /// watch's current entry in the schedule.
     fn run_step(
         &mut self,
         engine: &Engine,
@@ -501,7 +536,9 @@ impl HealthMonitor {
         let mut outcomes = Vec::new();
         for todo in todo {
             match todo {
-                WatchAction::StartCheck(n) => watched.running_check = Some(spawn_check(worker, watched, n)),
+                WatchAction::StartCheck(n) => {
+                    watched.running_check = Some(spawn_check(worker, watched, n))
+                }
                 WatchAction::CancelCheck => {
                     if let Some(asking) = watched.running_check.take() {
                         asking.abort();
@@ -513,13 +550,15 @@ impl HealthMonitor {
                     self.conclude(worker.generation, watched.path, true);
                 }
                 WatchAction::Missed(why) => {
-                    watched.record_failure(&hide(&watched.secrets, &describe_failure(health, &why)));
+                    watched
+                        .record_failure(&hide(&watched.secrets, &describe_failure(health, &why)));
                     self.conclude(worker.generation, watched.path, false);
                     if watched.health_record.failing() == 1 {
                         self.suspect_dependencies_of(watched.path);
                     }
                 }
-                // The dependency that is to blame is also a dependency of this service's dependents.
+                // The dependency that is to blame is also a dependency of this service's
+                // dependents.
                 WatchAction::Excused(why) => {
                     watched.record_excused_failure(&why);
                     watched.health_record.excuse_misses();
@@ -532,7 +571,8 @@ impl HealthMonitor {
                 WatchAction::Suspended => {
                     let whom = down.map(|id| engine.path(id)).unwrap_or_default();
                     watched.health_record.change(|health| health.waits_for = Some(whom.clone()));
-                    let text = format!("failed health checks do not restart it while {whom} is down");
+                    let text =
+                        format!("failed health checks do not restart it while {whom} is down");
                     watched.waited_for = whom;
                     outcomes.push(Outcome::Fact("suspended", text));
                 }
@@ -543,21 +583,27 @@ impl HealthMonitor {
                 }
                 WatchAction::Starved(figures) => {
                     watched.health_record.change(|health| health.starved = Some(figures.clone()));
-                    let text =
-                        format!("{}; starved, one grace period: {figures}", watched.health_record.why());
+                    let text = format!(
+                        "{}; starved, one grace period: {figures}",
+                        watched.health_record.why()
+                    );
                     outcomes.push(Outcome::Fact("starved", text));
                 }
                 WatchAction::Unhealthy => {
                     let why = watched.health_record.why();
                     let times = health.misses;
                     let many = !matches!(health.check, Check::Watchdog(_)) && times > 1;
-                    let times = if many { format!(", {times} times in a row") } else { String::new() };
+                    let times =
+                        if many { format!(", {times} times in a row") } else { String::new() };
 
                     let grace = watched.health_record.now().starved;
                     let grace = grace.map(|figures| {
                         format!("; the extra round of checks for an overloaded host is used up: {figures}")
                     });
-                    outcomes.push(Outcome::Unhealthy(format!("{why}{times}{}", grace.unwrap_or_default())));
+                    outcomes.push(Outcome::Unhealthy(format!(
+                        "{why}{times}{}",
+                        grace.unwrap_or_default()
+                    )));
                 }
             }
         }
@@ -571,7 +617,8 @@ impl HealthMonitor {
         }
         watched.health_record.set_unhealthy_since(watched.watch.unhealthy_since());
 
-        // Another dependency may have become the cause of a suspension, and the condition depends on which.
+        // Another dependency may have become the cause of a suspension, and the condition depends
+        // on which.
         if let Some(cause) = down.filter(|_| watched.watch.is_suspended()).map(|id| engine.path(id))
             && cause != watched.waited_for
         {
@@ -583,8 +630,8 @@ impl HealthMonitor {
 }
 
 impl Watched {
-    /// Returns whether the service has failed enough checks to be unhealthy, whether or not it is restarted
-    /// for that.
+    /// Returns whether the service has failed enough checks to be unhealthy, whether or not it is
+    /// restarted for that.
     pub(in crate::runtime) fn is_unhealthy(&self) -> bool {
         let misses = if self.has_watchdog() { 1 } else { self.health.misses };
         let rounds = if self.health_record.now().starved.is_some() { 2 } else { 1 };
@@ -606,8 +653,8 @@ impl Watched {
         self.plan.health == plan.health && self.plan.probing().has_same_health(plan.probing())
     }
 
-    /// Keeps a probe command from timing out because it has waited for the keeper. Returns `None` unless the
-    /// check has been given more time or has been dropped.
+    /// Keeps a probe command from timing out because it has waited for the keeper. Returns `None`
+    /// unless the check has been given more time or has been dropped.
     fn excuse_late_probe(&mut self, worker: &WorkerState) -> Option<Vec<Outcome>> {
         let is_command = matches!(self.health.check, Check::Probe(crate::plan::Probe::Exec(_)));
         let n = self.watch.running_check().filter(|_| is_command)?;
@@ -621,8 +668,8 @@ impl Watched {
         }
     }
 
-    /// Continues with a service that was unhealthy before this watch began. `reported` is the failure that has
-    /// been reported, if any.
+    /// Continues with a service that was unhealthy before this watch began. `reported` is the
+    /// failure that has been reported, if any.
     pub(in crate::runtime) fn continue_failing(&mut self, since: Time, reported: Option<&str>) {
         self.watch.continue_episode(since, reported.is_some());
 
@@ -651,8 +698,8 @@ impl Watched {
         self.set_last_failure(&hide(&self.secrets, &describe_failure(&self.health, why)));
     }
 
-    /// Records a check that woodward could not run. The service is not restarted for it, but no longer counts
-    /// as healthy.
+    /// Records a check that woodward could not run. The service is not restarted for it, but no
+    /// longer counts as healthy.
     fn record_not_run(&mut self, n: u32, why: &str) -> Vec<Outcome> {
         let report = self.watch.check_not_run(n, clock::now());
         self.health_record.count_not_run(why);
@@ -670,11 +717,12 @@ impl Watched {
 
 /// Returns whether a path is at or below a hold.
 pub(in crate::runtime) fn is_held(engine: &Engine, path: PathId) -> bool {
-    std::iter::successors(engine.row(path), |row| engine.row(row.parent?)).any(|row| row.hold.is_some())
+    std::iter::successors(engine.row(path), |row| engine.row(row.parent?))
+        .any(|row| row.hold.is_some())
 }
 
-/// Returns those of `paths` that are at or below something that `path` relies on, each with whether `path`
-/// relies on that child itself.
+/// Returns those of `paths` that are at or below something that `path` relies on, each with whether
+/// `path` relies on that child itself.
 fn dependencies_among(
     engine: &Engine,
     path: PathId,
@@ -693,7 +741,8 @@ fn dependencies_among(
     paths.filter_map(locate).collect()
 }
 
-/// Prefixes the reason for a failed check with the probe, as in `tcp 127.0.0.1:3201: connection refused`.
+/// Prefixes the reason for a failed check with the probe, as in
+/// `tcp 127.0.0.1:3201: connection refused`.
 pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
     let what = match &health.check {
         Check::Probe(probe) if probe.closure() == Some("health") => return why.to_owned(),
@@ -770,7 +819,8 @@ mod tests {
         };
         let watchdog = planned(Check::Watchdog(seconds(2)));
         let tcp = planned(Check::Probe(Probe::Tcp("h:1".to_owned())));
-        let found = |planned, announced| effective_check(planned, announced).map(|health| health.check);
+        let found =
+            |planned, announced| effective_check(planned, announced).map(|health| health.check);
         for (planned, announced, expected) in [
             (None, None, None),
             (None, Some(Some(seconds(7))), Some(Check::Watchdog(seconds(7)))),

@@ -1,6 +1,7 @@
 //! Decides how far a dependency that is down excuses the failed checks of a service.
 //!
-//! The tree only says what a service may need. Its checks show what it does need, so they keep running.
+//! The tree only says what a service may need. Its checks show what it does need, so they keep
+//! running.
 
 use std::time::Duration;
 
@@ -18,8 +19,8 @@ pub(crate) struct DependencyOutage {
     pub(crate) since: Time,
     /// Whether a restart of the service would have to wait for one of them, or would be counted.
     pub(crate) blocks_start: bool,
-    /// Whether one of them fails its health check without a hold. It may still work in part, and its own
-    /// problem announces it.
+    /// Whether one of them fails its health check without a hold. It may still work in part, and
+    /// its own problem announces it.
     pub(crate) is_unhealthy: bool,
 }
 
@@ -76,7 +77,8 @@ mod tests {
         ] {
             let worked = worked.map(|second: u64| Time(second * 1000));
             let evidence = Evidence { ready: Time(ready * 1000), worked, is_at_fault };
-            let outage = DependencyOutage { since: Time(100_000), blocks_start, is_unhealthy: false };
+            let outage =
+                DependencyOutage { since: Time(100_000), blocks_start, is_unhealthy: false };
 
             assert_eq!(evidence.blame(Some(outage)), expected, "{evidence:?} {outage:?}");
             assert_eq!(evidence.blame(None), Blame::Service);

@@ -1,8 +1,9 @@
 //! Decides when a service gets a *recheck*, which is an extra check between its regular ones.
 //!
-//! The interval `every` says how soon a hang must be found. It must not also decide how soon a recovery is
-//! found, because dependents, jobs and alerts wait for that. So a run is rechecked from its start and from each
-//! failed check, until it passes one. A failed recheck does not count toward `misses`.
+//! The interval `every` says how soon a hang must be found. It must not also decide how soon a
+//! recovery is found, because dependents, jobs and alerts wait for that. So a run is rechecked from
+//! its start and from each failed check, until it passes one. A failed recheck does not count
+//! toward `misses`.
 
 use std::time::Duration;
 

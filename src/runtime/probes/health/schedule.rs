@@ -29,8 +29,8 @@ impl Schedule {
     }
 }
 
-/// The offset of a check within its interval. Each offset is the golden ratio further than the previous one,
-/// which keeps the gaps even for any number of checks.
+/// The offset of a check within its interval. Each offset is the golden ratio further than the
+/// previous one, which keeps the gaps even for any number of checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Phase(u32);
 
@@ -40,8 +40,8 @@ impl Phase {
         Phase(n.wrapping_mul(0x9E37_79B9))
     }
 
-    /// Returns the first time at or after `from` at which a check with the interval `every` is due. The times
-    /// depend only on the phase, not on when the service became ready.
+    /// Returns the first time at or after `from` at which a check with the interval `every` is due.
+    /// The times depend only on the phase, not on when the service became ready.
     pub(super) fn next(self, from: Time, every: Duration) -> Time {
         let every = u64::try_from(every.as_millis()).unwrap_or(u64::MAX >> 1).max(1);
         let offset = (u128::from(every) * u128::from(self.0)) >> 32;
@@ -58,7 +58,8 @@ mod tests {
     #[test]
     fn checks_that_start_together_are_spread_evenly() {
         let every = Duration::from_secs(10);
-        let mut all: Vec<u64> = (0..1000).map(|n| Phase::nth(n).next(Time(123_456), every).0).collect();
+        let mut all: Vec<u64> =
+            (0..1000).map(|n| Phase::nth(n).next(Time(123_456), every).0).collect();
         all.sort_unstable();
         assert!(all[0] >= 123_456 && all[999] < 133_456, "{} {}", all[0], all[999]);
         let gaps: Vec<u64> = all.windows(2).map(|pair| pair[1] - pair[0]).collect();

@@ -1,8 +1,9 @@
-//! Decides from pressure stall information (PSI) whether a service that fails its health check is starved of
-//! resources.
+//! Decides from pressure stall information (PSI) whether a service that fails its health check is
+//! starved of resources.
 //!
-//! A restart does not help a starved service: the new process starves too, and starting adds load. A service
-//! counts as starved if, since its last successful check, one of these readings reached its threshold:
+//! A restart does not help a starved service: the new process starves too, and starting adds load.
+//! A service counts as starved if, since its last successful check, one of these readings reached
+//! its threshold:
 //!
 //! | Reading | Threshold | Reason |
 //! |---|---|---|
@@ -13,10 +14,10 @@
 //! | host, io full and memory full | 60 %, 40 % | `full` means that no process at all made progress. |
 //! | load per CPU | 4 | Each runnable task gets at most a quarter of a CPU. |
 //!
-//! Linux's `avg10` is a moving average with a time constant of ten seconds, so a stall that began t seconds
-//! ago shows only 1 - e^(-t/10) of its true value. The PSI thresholds are scaled by that factor. Here t is
-//! the time since the last successful check minus the two seconds between updates of the average, and at
-//! least two seconds.
+//! Linux's `avg10` is a moving average with a time constant of ten seconds, so a stall that began t
+//! seconds ago shows only 1 - e^(-t/10) of its true value. The PSI thresholds are scaled by that
+//! factor. Here t is the time since the last successful check minus the two seconds between updates
+//! of the average, and at least two seconds.
 
 use std::time::Duration;
 
@@ -29,8 +30,8 @@ const UPDATE_INTERVAL: f64 = 2.0;
 /// The number of runnable tasks per CPU from which every service counts as starved.
 const STARVING_LOAD: f64 = 4.0;
 
-/// Returns a description of the pressure if the service is starved. `since` is the time since its last
-/// successful check.
+/// Returns a description of the pressure if the service is starved. `since` is the time since its
+/// last successful check.
 pub(super) fn starved(pressure: Pressure, since: Duration) -> Option<String> {
     match pressure {
         Pressure::Stall { source, cpu, io, memory } => {
@@ -38,13 +39,21 @@ pub(super) fn starved(pressure: Pressure, since: Duration) -> Option<String> {
                 Source::Group => ("of the last 10s it", 60.0, 60.0, 40.0),
                 Source::Machine => ("of the last 10s the host", 90.0, 60.0, 40.0),
             };
-            let seen = 1.0 - (-(since.as_secs_f64() - UPDATE_INTERVAL).max(UPDATE_INTERVAL) / DECAY).exp();
-            let all = [("for CPU", cpu, cpu_at), ("for I/O", io, io_at), ("for memory", memory, memory_at)];
+            let seen =
+                1.0 - (-(since.as_secs_f64() - UPDATE_INTERVAL).max(UPDATE_INTERVAL) / DECAY).exp();
+            let all = [
+                ("for CPU", cpu, cpu_at),
+                ("for I/O", io, io_at),
+                ("for memory", memory, memory_at),
+            ];
             let worst = all.into_iter().filter(|(_, share, at)| *share >= at * seen);
-            let worst = worst.max_by(|(_, a, at_a), (_, b, at_b)| (a / at_a).total_cmp(&(b / at_b)));
+            let worst =
+                worst.max_by(|(_, a, at_a), (_, b, at_b)| (a / at_a).total_cmp(&(b / at_b)));
             worst.map(|(what, share, _)| format!("{share:.0}% {whose} waited {what}"))
         }
-        Pressure::Load(load) if load >= STARVING_LOAD => Some(format!("{load:.1} runnable tasks per CPU")),
+        Pressure::Load(load) if load >= STARVING_LOAD => {
+            Some(format!("{load:.1} runnable tasks per CPU"))
+        }
         Pressure::Load(_) | Pressure::Unknown => None,
     }
 }
@@ -55,7 +64,8 @@ mod tests {
 
     fn check(source: Source, shares: [f64; 3], seconds: u64, expected: Option<&str>) {
         let [cpu, io, memory] = shares;
-        let verdict = starved(Pressure::Stall { source, cpu, io, memory }, Duration::from_secs(seconds));
+        let verdict =
+            starved(Pressure::Stall { source, cpu, io, memory }, Duration::from_secs(seconds));
         assert_eq!(verdict.as_deref(), expected, "{source:?} {shares:?} after {seconds}s");
     }
 
@@ -85,7 +95,10 @@ mod tests {
     fn the_load_average_decides_without_stall_information() {
         let since = Duration::from_secs(30);
         assert_eq!(starved(Pressure::Load(3.9), since), None);
-        assert_eq!(starved(Pressure::Load(8.25), since).as_deref(), Some("8.2 runnable tasks per CPU"));
+        assert_eq!(
+            starved(Pressure::Load(8.25), since).as_deref(),
+            Some("8.2 runnable tasks per CPU")
+        );
         assert_eq!(starved(Pressure::Unknown, since), None);
     }
 }

@@ -8,24 +8,25 @@
 //!                                                                                         └──► unhealthy
 //! ```
 //!
-//! A watchdog is never probed. Each keep-alive moves its deadline, and a single missed deadline leads to a
-//! verdict.
+//! A watchdog is never probed. Each keep-alive moves its deadline, and a single missed deadline
+//! leads to a verdict.
 //!
-//! * An *episode* lasts from the first miss to the next success. It has at most one grace period, which
-//!   allows the same number of misses again. A service that still fails after that is unhealthy, even if it
-//!   is starved.
-//! * After a miss, checks follow each other at the retry interval, if there is one. A grace period uses the
-//!   normal interval, because its purpose is to give an overloaded host time.
-//! * A check that fails while a dependency is down *suspends* the restart, unless the service does not need
-//!   that dependency. [`super::outage`] decides that, and whether the failure is excused. The suspension
-//!   and the resumption are each recorded once.
+//! * An *episode* lasts from the first miss to the next success. It has at most one grace period,
+//!   which allows the same number of misses again. A service that still fails after that is
+//!   unhealthy, even if it is starved.
+//! * After a miss, checks follow each other at the retry interval, if there is one. A grace period
+//!   uses the normal interval, because its purpose is to give an overloaded host time.
+//! * A check that fails while a dependency is down *suspends* the restart, unless the service does
+//!   not need that dependency. [`super::outage`] decides that, and whether the failure is excused.
+//!   The suspension and the resumption are each recorded once.
 //! * [Rechecks](super::recheck) look for a recovery between the regular checks.
-//! * While it is not known whether a dependency passes its own checks, the verdict is deferred. Otherwise one
-//!   hung service would get all its dependents restarted.
+//! * While it is not known whether a dependency passes its own checks, the verdict is deferred.
+//!   Otherwise one hung service would get all its dependents restarted.
 //! * A service that keeps failing and gets no verdict is reported, once per episode.
-//! * After a timeout, the watch waits another [`RESPONSE_GRACE`], because a response may have arrived while
-//!   the daemon was not running.
-//! * If woodward itself handles a deadline late, the service gets its grace period as if it were starved.
+//! * After a timeout, the watch waits another [`RESPONSE_GRACE`], because a response may have
+//!   arrived while the daemon was not running.
+//! * If woodward itself handles a deadline late, the service gets its grace period as if it were
+//!   starved.
 
 use std::time::Duration;
 
@@ -76,7 +77,8 @@ pub(crate) struct Watch {
     /// When `start_after` ends.
     checked_from: Time,
     recheck: Option<Recheck>,
-    /// While a recheck runs, when the next regular check is due. It takes that check's place if it lasts so long.
+    /// While a recheck runs, when the next regular check is due. It takes that check's place if it
+    /// lasts so long.
     displaced: Option<Time>,
     /// When the latest unbroken series of successful checks began.
     passing_since: Option<Time>,
@@ -91,8 +93,8 @@ enum State {
     Checking { n: u32, until: Time },
 }
 
-/// The inputs of one step of a [`Watch`]: the time, the state of the service's dependencies, and the pressure
-/// on it.
+/// The inputs of one step of a [`Watch`]: the time, the state of the service's dependencies, and
+/// the pressure on it.
 #[derive(Clone, Copy)]
 pub(crate) struct StepContext<'a> {
     pub(crate) now: Time,
@@ -117,9 +119,11 @@ pub(crate) enum WatchAction {
     Suspended,
     /// The suspension has ended.
     Resumed,
-    /// The check failed for this reason because of a dependency, which also excuses the earlier misses.
+    /// The check failed for this reason because of a dependency, which also excuses the earlier
+    /// misses.
     Excused(String),
-    /// The check failed for this reason, and does not count because a dependency was down until just now.
+    /// The check failed for this reason, and does not count because a dependency was down until
+    /// just now.
     Uncounted(String),
     /// The service does not work, but gets no verdict and keeps running.
     Failing,
@@ -134,8 +138,8 @@ pub(crate) enum WatchAction {
 }
 
 impl Watch {
-    /// Creates the watch for a service that has just become ready. `n` numbers the watches of this daemon and
-    /// sets the phase.
+    /// Creates the watch for a service that has just become ready. `n` numbers the watches of this
+    /// daemon and sets the phase.
     pub(crate) fn new(health: &Health, n: u32, now: Time) -> Watch {
         let phase = Phase::nth(n);
         let from = now + health.start_after;
@@ -144,7 +148,8 @@ impl Watch {
 
         // A problem may have outlasted a reboot or a daemon, and then waits for the first success.
         let earliest = from.max(now + EARLY_CHECK_GAP);
-        let due = if health.every > LONGEST_PAUSE { phase.next(earliest, LONGEST_PAUSE) } else { first };
+        let due =
+            if health.every > LONGEST_PAUSE { phase.next(earliest, LONGEST_PAUSE) } else { first };
 
         Watch {
             every: health.every,
@@ -162,7 +167,11 @@ impl Watch {
             grace_used: false,
             suspended: false,
             last_success: now,
-            max_age: if let Check::Fresh { max_age, .. } = health.check { max_age } else { Duration::ZERO },
+            max_age: if let Check::Fresh { max_age, .. } = health.check {
+                max_age
+            } else {
+                Duration::ZERO
+            },
             evidence: Evidence { ready: now, worked: None, is_at_fault: false },
             episode: None,
             checked_from: from,
@@ -184,7 +193,8 @@ impl Watch {
         }
     }
 
-    /// Returns whether the service has passed every check for [`INDEPENDENT_AFTER`], all of it after `time`.
+    /// Returns whether the service has passed every check for [`INDEPENDENT_AFTER`], all of it
+    /// after `time`.
     pub(super) fn has_kept_passing_after(&self, time: Time) -> bool {
         let series = self.passing_since.zip(self.evidence.worked);
         series.is_some_and(|(first, last)| last >= first.max(time) + INDEPENDENT_AFTER)
@@ -229,8 +239,11 @@ impl Watch {
 
     /// Returns whether a dependency that went down at `since` may be why the service fails.
     pub(super) fn may_need(&self, since: Time) -> bool {
-        self.evidence.blame(Some(DependencyOutage { since, blocks_start: false, is_unhealthy: false }))
-            == Blame::Dependency
+        self.evidence.blame(Some(DependencyOutage {
+            since,
+            blocks_start: false,
+            is_unhealthy: false,
+        })) == Blame::Dependency
     }
 
     /// Sets the interval from the start of a failed check to the start of the next one.
@@ -251,7 +264,8 @@ impl Watch {
         }
     }
 
-    /// Brings the next check forward as far as `start_after` allows. Returns whether it then runs at once.
+    /// Brings the next check forward as far as `start_after` allows. Returns whether it then runs
+    /// at once.
     pub(super) fn check_early(&mut self, now: Time) -> bool {
         let earliest = now.max(self.checked_from).max(self.last_start + EARLY_CHECK_GAP);
 
@@ -320,15 +334,16 @@ impl Watch {
         }
     }
 
-    /// Resets and reschedules the watch of a service that has no process. A check would start a lazy service
-    /// by connecting to it.
+    /// Resets and reschedules the watch of a service that has no process. A check would start a
+    /// lazy service by connecting to it.
     pub(crate) fn skip(&mut self, now: Time) {
         (self.missed, self.grace_used, self.timed_out, self.last_success) = (0, false, None, now);
         self.forget_episode();
         self.recheck = None;
         self.checked_from = now;
-        self.state =
-            State::Waiting(self.watchdog.map_or_else(|| self.next_check_time(now), |time| now + time));
+        self.state = State::Waiting(
+            self.watchdog.map_or_else(|| self.next_check_time(now), |time| now + time),
+        );
     }
 
     fn start_check(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
@@ -386,8 +401,8 @@ impl Watch {
         }
     }
 
-    /// Restarts the running check's timeout at `start`, the time at which its command was executed. Returns
-    /// whether this made the deadline later.
+    /// Restarts the running check's timeout at `start`, the time at which its command was executed.
+    /// Returns whether this made the deadline later.
     pub(super) fn count_timeout_from(&mut self, start: Time) -> bool {
         let State::Checking { until, .. } = &mut self.state else { return false };
         let is_later = start + self.timeout > *until;
@@ -397,8 +412,8 @@ impl Watch {
         is_later
     }
 
-    /// Handles a check that woodward could not run. It never leads to a restart, and the next one runs on
-    /// schedule.
+    /// Handles a check that woodward could not run. It never leads to a restart, and the next one
+    /// runs on schedule.
     pub(crate) fn check_not_run(&mut self, n: u32, now: Time) -> Option<WatchAction> {
         if self.running_check() != Some(n) {
             return None;
@@ -467,12 +482,15 @@ impl Watch {
 
     /// Returns to the regular schedule after a recheck. Returns `false` after a check that counts.
     fn end_recheck(&mut self, now: Time) -> bool {
-        let Some(regular) = self.displaced.take().filter(|regular| now < *regular) else { return false };
+        let Some(regular) = self.displaced.take().filter(|regular| now < *regular) else {
+            return false;
+        };
         self.state = State::Waiting(regular);
         true
     }
 
-    /// Lets a service that keeps others waiting become a problem, although its verdict may be hours away.
+    /// Lets a service that keeps others waiting become a problem, although its verdict may be hours
+    /// away.
     fn note_failed_recheck(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
         if !self.recheck.is_some_and(|recheck| recheck.is_awaited) {
             return Vec::new();
@@ -586,20 +604,28 @@ mod tests {
     use crate::os::cgroups::pressure::Source;
     use crate::plan::Probe;
 
-    const IDLE: Pressure = Pressure::Stall { source: Source::Group, cpu: 0.0, io: 0.0, memory: 0.0 };
-    const PRESSED: Pressure = Pressure::Stall { source: Source::Group, cpu: 99.0, io: 0.0, memory: 0.0 };
+    const IDLE: Pressure =
+        Pressure::Stall { source: Source::Group, cpu: 0.0, io: 0.0, memory: 0.0 };
+    const PRESSED: Pressure =
+        Pressure::Stall { source: Source::Group, cpu: 99.0, io: 0.0, memory: 0.0 };
 
     fn health(check: Check) -> Health {
         let seconds = Duration::from_secs;
-        Health { check, every: seconds(10), timeout: seconds(3), misses: 3, start_after: seconds(5) }
+        Health {
+            check,
+            every: seconds(10),
+            timeout: seconds(3),
+            misses: 3,
+            start_after: seconds(5),
+        }
     }
 
     fn tcp() -> Watch {
         Watch::new(&health(Check::Probe(Probe::Tcp("h:1".to_owned()))), 0, Time(0))
     }
 
-    /// Advances the watch to its next due time and returns the resulting actions. If it starts a check, the
-    /// check fails if `bad` is set.
+    /// Advances the watch to its next due time and returns the resulting actions. If it starts a
+    /// check, the check fails if `bad` is set.
     fn round(watch: &mut Watch, bad: bool, set: impl Fn(&mut StepContext<'_>)) -> String {
         let mut moment = StepContext {
             now: watch.next_due(),
@@ -611,7 +637,11 @@ mod tests {
         set(&mut moment);
         let mut todo = watch.handle_due(&moment);
         if watch.timed_out.is_some() {
-            todo.extend(watch.handle_due(&StepContext { now: watch.next_due(), late: false, ..moment }));
+            todo.extend(watch.handle_due(&StepContext {
+                now: watch.next_due(),
+                late: false,
+                ..moment
+            }));
         }
         if let Some(&WatchAction::StartCheck(n)) = todo.last() {
             todo.pop();
@@ -638,7 +668,11 @@ mod tests {
     }
 
     fn down_since(second: u64) -> Option<DependencyOutage> {
-        Some(DependencyOutage { since: Time(second * 1000), blocks_start: false, is_unhealthy: false })
+        Some(DependencyOutage {
+            since: Time(second * 1000),
+            blocks_start: false,
+            is_unhealthy: false,
+        })
     }
 
     fn plain(_: &mut StepContext<'_>) {}
@@ -677,7 +711,9 @@ mod tests {
 
     #[test]
     fn the_retry_interval_applies_from_a_miss_until_a_success_or_a_grace_period() {
-        let starts = |retry_every: Option<u64>, results: &[bool], pressure: &'static dyn Fn() -> Pressure| {
+        let starts = |retry_every: Option<u64>,
+                      results: &[bool],
+                      pressure: &'static dyn Fn() -> Pressure| {
             let mut watch = tcp().retrying(retry_every.map(Duration::from_secs));
             let start = |bad: &bool| {
                 let second = watch.next_due().0 / 1000;
@@ -728,21 +764,25 @@ mod tests {
                 let worker = &plan.workers[spec.key.0 as usize];
                 let Some(health) = &worker.health else { continue };
 
-                // The siblings that restart too are stopped first, and may be waiting for the hung service.
-                let siblings = group.iter().map(|at| &children[*at]).filter(|other| other.id != child.id);
+                // The siblings that restart too are stopped first, and may be waiting for the hung
+                // service.
+                let siblings =
+                    group.iter().map(|at| &children[*at]).filter(|other| other.id != child.id);
                 let own = spec.shutdown_if_sick.unwrap_or(child.shutdown);
                 let timeout = |shutdown| match shutdown {
                     Shutdown::Time(time) => time,
                     _ => panic!("{} needs a stop timeout", worker.path),
                 };
-                let stop: Duration = siblings.map(|other| other.shutdown).chain([own]).map(timeout).sum();
-                let evidence = worker.before_kill.as_ref().map(|hook| hook.within).unwrap_or_default();
+                let stop: Duration =
+                    siblings.map(|other| other.shutdown).chain([own]).map(timeout).sum();
+                let evidence =
+                    worker.before_kill.as_ref().map(|hook| hook.within).unwrap_or_default();
 
                 for (every, limit) in [(20, 30), (40, 50), (60, 70)] {
                     let health = Health { every: Duration::from_secs(every), ..health.clone() };
                     for phase in 0..20 {
-                        let watch =
-                            Watch::new(&health, phase, Time(0)).retrying(worker.probing().retry_every);
+                        let watch = Watch::new(&health, phase, Time(0))
+                            .retrying(worker.probing().retry_every);
                         let total = time_to_find_a_hang(watch) + evidence + stop + RESTART;
                         assert!(total <= Duration::from_secs(limit), "{}: {total:?}", worker.path);
                     }
@@ -758,7 +798,9 @@ mod tests {
     fn a_check_that_times_out_is_a_miss() {
         let mut watch = tcp();
         let quiet = at(10_000);
-        let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&quiet).first() else { panic!("it asks") };
+        let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&quiet).first() else {
+            panic!("it asks")
+        };
         assert_eq!(watch.next_due(), Time(13_000));
         assert_eq!(
             watch.handle_due(&StepContext { now: Time(13_000), ..quiet }),
@@ -769,7 +811,11 @@ mod tests {
         let missed = WatchAction::Missed("no answer within 3s".to_owned());
         assert_eq!(watch.handle_due(&over), [WatchAction::CancelCheck, missed]);
         assert_eq!(watch.next_due(), Time(20_000));
-        assert_eq!(watch.handle_result(n, Ok(()), &over), [], "an answer that comes too late is not heard");
+        assert_eq!(
+            watch.handle_result(n, Ok(()), &over),
+            [],
+            "an answer that comes too late is not heard"
+        );
     }
 
     #[test]
@@ -781,9 +827,17 @@ mod tests {
             panic!("it asks")
         };
         watch.check_not_run(n, now);
-        assert_eq!(watch.next_due(), Time(now.0 + 10_000), "it is asked again when it would be anyway");
+        assert_eq!(
+            watch.next_due(),
+            Time(now.0 + 10_000),
+            "it is asked again when it would be anyway"
+        );
         assert_eq!(round(&mut watch, true, plain), "missed");
-        assert_eq!(round(&mut watch, true, plain), "missed sick", "those before and after it count");
+        assert_eq!(
+            round(&mut watch, true, plain),
+            "missed sick",
+            "those before and after it count"
+        );
     }
 
     #[test]
@@ -832,7 +886,9 @@ mod tests {
 
     #[test]
     fn a_service_without_a_process_is_not_checked() {
-        for check in [Check::Probe(Probe::Tcp("h:1".to_owned())), Check::Watchdog(Duration::from_secs(10))] {
+        for check in
+            [Check::Probe(Probe::Tcp("h:1".to_owned())), Check::Watchdog(Duration::from_secs(10))]
+        {
             let mut watch = Watch::new(&health(check), 0, Time(0));
             assert!(round(&mut watch, true, plain).starts_with("missed"));
             let before = watch.next_due();
@@ -889,7 +945,9 @@ mod tests {
     fn a_check_in_progress_does_not_count_when_a_dependency_dies() {
         let mut watch = tcp();
         let quiet = at(10_000);
-        let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&quiet).first() else { panic!("it asks") };
+        let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&quiet).first() else {
+            panic!("it asks")
+        };
         let down = StepContext { dependency_down: down_since(10), ..quiet };
         let actions = watch.handle_result(n, Err("refused".to_owned()), &down);
         assert_eq!(actions, [WatchAction::Suspended, WatchAction::Excused("refused".to_owned())]);

@@ -1,7 +1,7 @@
 //! Calls an operation without arguments on a CORBA object, with a GIOP 1.0 Request.
 //!
-//! Unlike a LocateRequest, the call runs the object's own code and waits for its locks. The result is not
-//! interpreted, except that of `_non_existent`.
+//! Unlike a LocateRequest, the call runs the object's own code and waits for its locks. The result
+//! is not interpreted, except that of `_non_existent`.
 
 use std::io::{self, ErrorKind};
 
@@ -21,7 +21,8 @@ const LOCATION_FORWARD: u32 = 3;
 /// The tag of an IIOP profile in an object reference.
 const TAG_INTERNET_IOP: u32 = 0;
 const HEADER_SIZE: usize = 12;
-/// The number of forwards that are followed. TAO and JacORB answer every call of a `corbaloc` key with one.
+/// The number of forwards that are followed. TAO and JacORB answer every call of a `corbaloc` key
+/// with one.
 const MAX_FORWARDS: usize = 4;
 
 /// What a Reply says about the call.
@@ -36,7 +37,11 @@ pub(super) enum Reply {
 }
 
 /// Calls `operation` on the object `key` at `address`. An exception is an error.
-pub(super) async fn call(mut address: String, mut key: Vec<u8>, operation: String) -> io::Result<()> {
+pub(super) async fn call(
+    mut address: String,
+    mut key: Vec<u8>,
+    operation: String,
+) -> io::Result<()> {
     for _ in 0..=MAX_FORWARDS {
         let mut stream = net::connect(&address).await?;
         stream.write_all(&request(&key, &operation)).await?;
@@ -45,7 +50,9 @@ pub(super) async fn call(mut address: String, mut key: Vec<u8>, operation: Strin
                 return Err(io::Error::other("unknown object"));
             }
             Reply::Returned(_) => return Ok(()),
-            Reply::Raised(name) => return Err(io::Error::other(format!("{operation} raised {name}"))),
+            Reply::Raised(name) => {
+                return Err(io::Error::other(format!("{operation} raised {name}")));
+            }
             Reply::Forward(next_address, next_key) => (address, key) = (next_address, next_key),
         }
     }
@@ -86,8 +93,8 @@ pub(super) async fn read_reply(mut stream: impl AsyncRead + Unpin) -> io::Result
     Decoder { bytes: &message, at: HEADER_SIZE, little }.reply().ok_or_else(invalid)
 }
 
-/// Reads values in CORBA's Common Data Representation. Each is aligned to its size, counted from the start of
-/// `bytes`.
+/// Reads values in CORBA's Common Data Representation. Each is aligned to its size, counted from
+/// the start of `bytes`.
 struct Decoder<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -114,7 +121,8 @@ impl<'a> Decoder<'a> {
         self.take(length as usize)
     }
 
-    /// Reads a string. It ends up in messages, so it is shortened and reduced to printable characters.
+    /// Reads a string. It ends up in messages, so it is shortened and reduced to printable
+    /// characters.
     fn text(&mut self) -> Option<String> {
         let bytes = self.sequence()?.iter().filter(|byte| byte.is_ascii_graphic());
         Some(bytes.take(255).map(|byte| char::from(*byte)).collect())
@@ -150,8 +158,11 @@ impl<'a> Decoder<'a> {
                 let host = profile.text()?;
                 let port = profile.number(2)?;
                 let key = profile.sequence()?;
-                let address =
-                    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+                let address = if host.contains(':') {
+                    format!("[{host}]:{port}")
+                } else {
+                    format!("{host}:{port}")
+                };
                 return Some(Reply::Forward(address, key.to_vec()));
             }
         }

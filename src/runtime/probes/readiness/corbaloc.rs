@@ -1,8 +1,8 @@
 //! The `corbaloc` probe, which checks that a CORBA object exists.
 //!
-//! It sends a GIOP 1.0 LocateRequest, which every ORB answers without calling the object. The replies
-//! `OBJECT_HERE` and `OBJECT_FORWARD` mean ready, and `UNKNOWN_OBJECT` does not. With an `operation`, the
-//! probe calls the object instead; see [`corba_call`].
+//! It sends a GIOP 1.0 LocateRequest, which every ORB answers without calling the object. The
+//! replies `OBJECT_HERE` and `OBJECT_FORWARD` mean ready, and `UNKNOWN_OBJECT` does not. With an
+//! `operation`, the probe calls the object instead; see [`corba_call`].
 
 use std::sync::Arc;
 
@@ -25,7 +25,9 @@ pub(super) const MAX_REPLY: usize = 64 << 10;
 /// Succeeds if the object of a `corbaloc:` reference can be located at any of its addresses.
 pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     let Some((addresses, key)) = parse(reference) else {
-        return Err(NotReady::new(format!("{reference}: not a corbaloc reference with an address")));
+        return Err(NotReady::new(format!(
+            "{reference}: not a corbaloc reference with an address"
+        )));
     };
     let mut why = NotReady::new(format!("{reference}: no address"));
     // Try all addresses concurrently, so that an unresponsive one does not use up the timeout.
@@ -46,10 +48,13 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     Err(why)
 }
 
-/// Succeeds if the object of a `corbaloc:` reference carries out `operation` at any of its addresses.
+/// Succeeds if the object of a `corbaloc:` reference carries out `operation` at any of its
+/// addresses.
 pub(super) async fn call(reference: &str, operation: &str) -> Result<(), NotReady> {
     let Some((addresses, key)) = parse(reference) else {
-        return Err(NotReady::new(format!("{reference}: not a corbaloc reference with an address")));
+        return Err(NotReady::new(format!(
+            "{reference}: not a corbaloc reference with an address"
+        )));
     };
     let mut calls = JoinSet::new();
     for address in addresses {
@@ -65,8 +70,8 @@ pub(super) async fn call(reference: &str, operation: &str) -> Result<(), NotRead
     Err(why)
 }
 
-/// Parses `corbaloc:[iiop]:[major.minor@]host[:port][,…]/key` into addresses and a key. The default port is
-/// 2809, and the key may contain `%` escapes.
+/// Parses `corbaloc:[iiop]:[major.minor@]host[:port][,…]/key` into addresses and a key. The default
+/// port is 2809, and the key may contain `%` escapes.
 pub(super) fn parse(reference: &str) -> Option<(Vec<String>, Vec<u8>)> {
     let (addresses, key) = reference.strip_prefix("corbaloc:")?.split_once('/')?;
     let address = |text: &str| {
@@ -175,8 +180,10 @@ mod tests {
     async fn one_address_is_enough_even_if_another_never_responds() {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, server) = orb(true).await;
-        let reference = format!("corbaloc::{},:{address}/NameService", silent.local_addr().unwrap());
-        let answer = tokio::time::timeout(std::time::Duration::from_secs(60), corbaloc(&reference)).await;
+        let reference =
+            format!("corbaloc::{},:{address}/NameService", silent.local_addr().unwrap());
+        let answer =
+            tokio::time::timeout(std::time::Duration::from_secs(60), corbaloc(&reference)).await;
         assert_eq!(answer, Ok(Ok(())));
         server.await.unwrap();
     }
@@ -185,7 +192,10 @@ mod tests {
     async fn an_unknown_object_is_not_ready() {
         let (address, server) = orb(true).await;
         let reference = format!("corbaloc::{address}/Manager");
-        assert_eq!(corbaloc(&reference).await, Err(NotReady::new(format!("{reference}: unknown object"))));
+        assert_eq!(
+            corbaloc(&reference).await,
+            Err(NotReady::new(format!("{reference}: unknown object")))
+        );
         server.await.unwrap();
         // The port is bound, so that no other test gets it, but it is not listening.
         let silent = tokio::net::TcpSocket::new_v4().unwrap();
@@ -200,7 +210,8 @@ mod tests {
     #[test]
     fn references_are_parsed_as_the_naming_service_specifies() {
         let check = |reference, expected: Option<(&[&str], &[u8])>| {
-            let expected = expected.map(|(a, k)| (a.iter().map(|s| s.to_string()).collect(), k.to_vec()));
+            let expected =
+                expected.map(|(a, k)| (a.iter().map(|s| s.to_string()).collect(), k.to_vec()));
             assert_eq!(parse(reference), expected, "{reference}");
         };
         check("corbaloc::h:1/K", Some((&["h:1"], b"K")));

@@ -1,10 +1,11 @@
 //! Watches a device node with inotify, from before it exists until it is removed or replaced.
 //!
-//! The path usually leads through directories and a symbolic link that udev creates and deletes with the
-//! device. So every directory on the way is watched for the one name that the path uses in it.
+//! The path usually leads through directories and a symbolic link that udev creates and deletes
+//! with the device. So every directory on the way is watched for the one name that the path uses in
+//! it.
 //!
-//! `runtime/dispatcher/devices.rs` ends the external child's generation at a replug, and saves the identity
-//! of the device in the state log.
+//! `runtime/dispatcher/devices.rs` ends the external child's generation at a replug, and saves the
+//! identity of the device in the state log.
 
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
@@ -21,8 +22,9 @@ use tokio::io::unix::AsyncFd;
 
 use crate::util::task::spawn_blocking;
 
-/// A device counts as present once nothing on its path has changed for this long. udev sets permissions and
-/// replaces links after the node has appeared, and a loose plug comes and goes several times.
+/// A device counts as present once nothing on its path has changed for this long. udev sets
+/// permissions and replaces links after the node has appeared, and a loose plug comes and goes
+/// several times.
 const QUIET_TIME: Duration = Duration::from_millis(250);
 /// The delay before a watch that could not be set up is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -34,8 +36,8 @@ const MAX_LINKS: usize = 40;
 pub(crate) enum DeviceEvent {
     /// The device is not there yet, for this reason.
     Absent(String),
-    /// The device exists. The text identifies this appearance of it, and is passed to [`watch`] by the next
-    /// daemon.
+    /// The device exists. The text identifies this appearance of it, and is passed to [`watch`] by
+    /// the next daemon.
     Present(String),
     /// The device was removed or replaced, as this clause says. It is the last event.
     Gone(&'static str),
@@ -43,13 +45,15 @@ pub(crate) enum DeviceEvent {
     Unwatched(String),
 }
 
-/// Reports on the device at `path` until it has been present and is gone. `known` is the identity that was
-/// last reported.
+/// Reports on the device at `path` until it has been present and is gone. `known` is the identity
+/// that was last reported.
 pub(crate) async fn watch(path: PathBuf, mut known: Option<String>, report: impl Fn(DeviceEvent)) {
     loop {
         match follow(&path, &mut known, &report).await {
             Ok(how) => return report(DeviceEvent::Gone(how)),
-            Err(error) => report(DeviceEvent::Unwatched(format!("cannot watch {}: {error}", path.display()))),
+            Err(error) => {
+                report(DeviceEvent::Unwatched(format!("cannot watch {}: {error}", path.display())))
+            }
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -66,7 +70,9 @@ async fn follow(
     loop {
         match (watcher.look(path).await?, known.as_deref()) {
             (Err(_), Some(_)) => return Ok("was removed"),
-            (Ok(node), Some(before)) if !change.allows(before, &node) => return Ok("was replugged"),
+            (Ok(node), Some(before)) if !change.allows(before, &node) => {
+                return Ok("was replugged");
+            }
             (Err(why), None) => report(DeviceEvent::Absent(format!("{}: {why}", path.display()))),
             (Ok(node), before) => {
                 if before.is_none()
@@ -83,11 +89,12 @@ async fn follow(
     }
 }
 
-/// What has happened on the path, ordered by how much doubt it casts on the device being the same one.
+/// What has happened on the path, ordered by how much doubt it casts on the device being the same
+/// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
-    /// Permissions have changed, or an entry was created or atomically replaced, as udev does for a device
-    /// that stays.
+    /// Permissions have changed, or an entry was created or atomically replaced, as udev does for a
+    /// device that stays.
     Touched,
     /// Events may have been missed.
     Unknown,
@@ -107,8 +114,9 @@ impl Change {
     }
 }
 
-/// Returns the inode of a device node and, after a space, the time of its creation. Inode numbers are reused.
-/// A file system without creation times gives the time of the last change of attributes.
+/// Returns the inode of a device node and, after a space, the time of its creation. Inode numbers
+/// are reused. A file system without creation times gives the time of the last change of
+/// attributes.
 fn identify(node: &Metadata) -> String {
     let created = node.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let time = created.map_or_else(
@@ -130,12 +138,14 @@ struct Watcher {
 impl Watcher {
     fn new() -> io::Result<Watcher> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-        let readable =
-            crate::os::own_process::run_state::watch_readable(inotify.as_fd().try_clone_to_owned()?)?;
+        let readable = crate::os::own_process::run_state::watch_readable(
+            inotify.as_fd().try_clone_to_owned()?,
+        )?;
         Ok(Watcher { inotify: Arc::new(inotify), readable, names: Vec::new() })
     }
 
-    /// Watches the path as it is now. Returns the identity of the device, or the reason why there is none.
+    /// Watches the path as it is now. Returns the identity of the device, or the reason why there
+    /// is none.
     async fn look(&mut self, path: &Path) -> io::Result<Result<String, &'static str>> {
         let inotify = self.inotify.clone();
         let path = path.to_owned();
@@ -151,7 +161,9 @@ impl Watcher {
                 Ok(Ok(identify(&node)))
             }
             Ok(_) => Ok(Err("is not a device")),
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
                 Ok(Err("does not exist"))
             }
             Err(error) => Err(error),
@@ -162,7 +174,8 @@ impl Watcher {
     async fn next_change(&self) -> io::Result<Change> {
         loop {
             let mut ready = self.readable.readable().await?;
-            let Ok(events) = ready.try_io(|_| self.inotify.read_events().map_err(io::Error::from)) else {
+            let Ok(events) = ready.try_io(|_| self.inotify.read_events().map_err(io::Error::from))
+            else {
                 continue;
             };
             if let Some(change) = events?.iter().filter_map(|event| self.classify(event)).max() {
@@ -175,20 +188,24 @@ impl Watcher {
         if event.mask.intersects(AddWatchFlags::IN_Q_OVERFLOW | AddWatchFlags::IN_UNMOUNT) {
             return Some(Change::Unknown);
         }
-        self.names.iter().find(|(watch, name)| *watch == event.wd && event.name.as_ref() == Some(name))?;
-        let is_deletion = event.mask.intersects(AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM);
+        self.names
+            .iter()
+            .find(|(watch, name)| *watch == event.wd && event.name.as_ref() == Some(name))?;
+        let is_deletion =
+            event.mask.intersects(AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM);
         Some(if is_deletion { Change::Deleted } else { Change::Touched })
     }
 }
 
-/// Resolves an absolute path. Each directory is watched before it is searched, so that no change can be
-/// missed.
+/// Resolves an absolute path. Each directory is watched before it is searched, so that no change
+/// can be missed.
 fn walk(inotify: &Inotify, path: &Path, names: &mut Names) -> io::Result<Metadata> {
     let events = AddWatchFlags::IN_CREATE
         | AddWatchFlags::IN_DELETE
         | AddWatchFlags::IN_MOVE
         | AddWatchFlags::IN_ATTRIB;
-    let reversed = |path: &Path| -> Vec<OsString> { path.iter().rev().map(ToOwned::to_owned).collect() };
+    let reversed =
+        |path: &Path| -> Vec<OsString> { path.iter().rev().map(ToOwned::to_owned).collect() };
 
     let mut rest = reversed(path);
     let mut current = PathBuf::new();
@@ -203,7 +220,8 @@ fn walk(inotify: &Inotify, path: &Path, names: &mut Names) -> io::Result<Metadat
         let entry = current.join(&name);
         match watch {
             Ok(watch) => names.push((watch, name)),
-            // A directory that can only be passed through, such as another user's home, cannot be watched.
+            // A directory that can only be passed through, such as another user's home, cannot be
+            // watched.
             Err(Errno::EACCES) if entry.symlink_metadata().is_ok_and(|entry| entry.is_dir()) => {}
             Err(errno) => return Err(errno.into()),
         }

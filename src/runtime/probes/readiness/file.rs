@@ -1,8 +1,8 @@
-//! The probes that look at a file: for readiness, that it was written after the start, and for health, that
-//! it is written regularly.
+//! The probes that look at a file: for readiness, that it was written after the start, and for
+//! health, that it is written regularly.
 //!
-//! A file left over from an earlier run must not count as ready. So its metadata is recorded before the start
-//! and compared afterwards. Clock times are used only if no such record exists.
+//! A file left over from an earlier run must not count as ready. So its metadata is recorded before
+//! the start and compared afterwards. Clock times are used only if no such record exists.
 
 use std::collections::HashMap;
 use std::io::{self, Read};
@@ -25,8 +25,8 @@ use crate::util::task::spawn_blocking;
 /// How many bytes at the start of a file are searched for the text.
 const MAX_SEARCHED: u64 = 16 << 20;
 
-/// The tolerance for comparing timestamps. Process start times have a resolution of 10 ms, and file times one
-/// of a kernel tick.
+/// The tolerance for comparing timestamps. Process start times have a resolution of 10 ms, and file
+/// times one of a kernel tick.
 const TIMESTAMP_TOLERANCE: Duration = Duration::from_millis(20);
 
 /// A lock for each path that is being accessed.
@@ -57,8 +57,8 @@ impl Drop for PathGuard {
     }
 }
 
-/// Accesses a path in a blocking thread, one access at a time. An unresponsive file server then ties up one
-/// thread per path, and not the whole pool that also resolves names and reads trees.
+/// Accesses a path in a blocking thread, one access at a time. An unresponsive file server then
+/// ties up one thread per path, and not the whole pool that also resolves names and reads trees.
 async fn access_path<T: Send + 'static>(
     path: &Path,
     at: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -75,8 +75,8 @@ pub(crate) async fn file_exists(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// The metadata of a file at one moment: device, inode, size, and mtime and ctime in nanoseconds. It is
-/// `None` if there is no file.
+/// The metadata of a file at one moment: device, inode, size, and mtime and ctime in nanoseconds.
+/// It is `None` if there is no file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileStamp(Option<(u64, u64, u64, i128, i128)>);
 
@@ -89,15 +89,19 @@ impl FileStamp {
         FileStamp::from(access_path(path, safe_path::metadata).await)
     }
 
-    /// Estimates the stamp that `path` had when the process `pid` started. That is the current stamp if the
-    /// file is older than the process, and [`FileStamp::MISSING`] otherwise.
+    /// Estimates the stamp that `path` had when the process `pid` started. That is the current
+    /// stamp if the file is older than the process, and [`FileStamp::MISSING`] otherwise.
     pub(crate) async fn before(path: &Path, pid: i32) -> FileStamp {
         let stamp = FileStamp::read(path).await;
-        let second = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|ticks| u64::try_from(ticks).ok());
-        let (Some(second), ticks @ 1..) = (second, clock::started(pid)) else { return FileStamp::MISSING };
+        let second =
+            sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|ticks| u64::try_from(ticks).ok());
+        let (Some(second), ticks @ 1..) = (second, clock::started(pid)) else {
+            return FileStamp::MISSING;
+        };
         let age = clock::lasting().since(Time(ticks * 1000 / second));
-        let born =
-            Duration::from_millis(clock::wall()).saturating_sub(age).saturating_sub(TIMESTAMP_TOLERANCE);
+        let born = Duration::from_millis(clock::wall())
+            .saturating_sub(age)
+            .saturating_sub(TIMESTAMP_TOLERANCE);
         FileStamp(stamp.0.filter(|(.., changed)| *changed < born.as_nanos().cast_signed()))
     }
 
@@ -108,16 +112,27 @@ impl FileStamp {
     }
 
     fn from(found: std::io::Result<std::fs::Metadata>) -> FileStamp {
-        let nanos = |seconds: i64, rest: i64| i128::from(seconds) * 1_000_000_000 + i128::from(rest);
+        let nanos =
+            |seconds: i64, rest: i64| i128::from(seconds) * 1_000_000_000 + i128::from(rest);
         FileStamp(found.ok().map(|m| {
-            (m.dev(), m.ino(), m.size(), nanos(m.mtime(), m.mtime_nsec()), nanos(m.ctime(), m.ctime_nsec()))
+            (
+                m.dev(),
+                m.ino(),
+                m.size(),
+                nanos(m.mtime(), m.mtime_nsec()),
+                nanos(m.ctime(), m.ctime_nsec()),
+            )
         }))
     }
 }
 
-/// Succeeds if the file at `path` differs from the stamp `before`, and contains the text `contains` if that
-/// is given.
-pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>) -> Result<(), NotReady> {
+/// Succeeds if the file at `path` differs from the stamp `before`, and contains the text `contains`
+/// if that is given.
+pub(crate) async fn file(
+    path: &Path,
+    before: FileStamp,
+    contains: Option<&str>,
+) -> Result<(), NotReady> {
     let now = match access_path(path, safe_path::metadata).await {
         Err(error) if safe_path::is_refusal(&error) => {
             return Err(NotReady::from_io_error(path.display(), &error));
@@ -136,12 +151,18 @@ pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>)
         safe_path::open_regular(path)?.take(MAX_SEARCHED).read_to_end(&mut content)?;
         Ok(content)
     };
-    let content = access_path(path, read).await.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
+    let content =
+        access_path(path, read).await.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let found = content.windows(text.len().max(1)).any(|w| w == text.as_bytes());
-    if found { Ok(()) } else { Err(NotReady::new(format!("{}: does not contain {text:?}", path.display()))) }
+    if found {
+        Ok(())
+    } else {
+        Err(NotReady::new(format!("{}: does not contain {text:?}", path.display())))
+    }
 }
 
-/// Succeeds if the file at `path` was changed at or after `since`, a wall-clock time since the Unix epoch.
+/// Succeeds if the file at `path` was changed at or after `since`, a wall-clock time since the Unix
+/// epoch.
 #[cfg(feature = "full")]
 pub(crate) async fn written_since(path: &Path, since: Duration) -> Result<(), NotReady> {
     let file = access_path(path, safe_path::metadata).await;
@@ -154,8 +175,8 @@ pub(crate) async fn written_since(path: &Path, since: Duration) -> Result<(), No
     Err(NotReady::new(format!("{}: not written since the start", path.display())))
 }
 
-/// If the wall clock and the monotonic clock diverge by more than this between two checks, the clock was set
-/// or the host was suspended.
+/// If the wall clock and the monotonic clock diverge by more than this between two checks, the
+/// clock was set or the host was suspended.
 const CLOCK_JUMP: Duration = Duration::from_secs(1);
 
 /// The previous observation of a file that must be written regularly.
@@ -181,13 +202,15 @@ struct Observation {
 }
 
 impl Observation {
-    /// Computes the file's age. The first observation trusts the wall clock. Later ones add monotonic time,
-    /// so that neither setting the clock nor suspending the host ages the file.
+    /// Computes the file's age. The first observation trusts the wall clock. Later ones add
+    /// monotonic time, so that neither setting the clock nor suspending the host ages the file.
     fn new(written: Duration, wall: Duration, now: Time, last: Option<Observation>) -> Observation {
         let by_wall = wall.saturating_sub(written);
         let age = match last.map(|last| (last, now.since(last.now))) {
             Some((last, passed)) if last.written == written => last.age + passed,
-            Some((last, passed)) if wall.abs_diff(last.wall + passed) > CLOCK_JUMP => by_wall.min(passed),
+            Some((last, passed)) if wall.abs_diff(last.wall + passed) > CLOCK_JUMP => {
+                by_wall.min(passed)
+            }
             _ => by_wall,
         };
         Observation { written, age, wall, now }
@@ -196,11 +219,15 @@ impl Observation {
 
 #[cfg(all(test, feature = "full"))]
 impl LastObservation {
-    /// Simulates a forward jump of the wall clock since the last observation. The test must backdate the file
-    /// by the same amount.
+    /// Simulates a forward jump of the wall clock since the last observation. The test must
+    /// backdate the file by the same amount.
     pub(crate) fn set_forward(&self, by: Duration) {
         let mut last = self.0.lock().unwrap();
-        *last = last.map(|last| Observation { written: last.written - by, wall: last.wall - by, ..last });
+        *last = last.map(|last| Observation {
+            written: last.written - by,
+            wall: last.wall - by,
+            ..last
+        });
     }
 }
 
@@ -247,7 +274,10 @@ mod tests {
                 tokio::time::timeout(Duration::from_millis(20), asked).await.unwrap_err();
             }
             let other = tokio::task::spawn_blocking(|| ());
-            tokio::time::timeout(Duration::from_secs(60), other).await.expect("a thread is free").unwrap();
+            tokio::time::timeout(Duration::from_secs(60), other)
+                .await
+                .expect("a thread is free")
+                .unwrap();
         });
         runtime.shutdown_background();
     }
@@ -280,7 +310,8 @@ mod tests {
         );
         let beat = std::fs::File::create(&path).unwrap();
         assert_eq!(fresh(&path, hour).await, Ok(()));
-        beat.set_modified(std::time::SystemTime::now() - 2 * hour - Duration::from_secs(1)).unwrap();
+        beat.set_modified(std::time::SystemTime::now() - 2 * hour - Duration::from_secs(1))
+            .unwrap();
         assert_eq!(
             fresh(&path, hour).await,
             Err(NotReady::new(format!("{}: last written 2h ago", path.display())))
@@ -291,7 +322,8 @@ mod tests {
     fn setting_the_clock_does_not_change_the_age_of_a_file() {
         let seconds = Duration::from_secs;
         let mut last = None;
-        // The columns are the file's mtime, the wall clock, the monotonic clock and the expected age.
+        // The columns are the file's mtime, the wall clock, the monotonic clock and the expected
+        // age.
         for (written, wall, now, age, why) in [
             (1000, 1010, 50, 10, "at first the wall clock is believed"),
             (1000, 1015, 55, 15, "time goes by"),

@@ -10,14 +10,17 @@ use super::{corba_call, corbaloc};
 
 /// Checks that only a complete LocateReply yields a status, however it is split into packets.
 pub(crate) fn giop_reply(data: &[u8]) {
-    let read = |at| block_on(corbaloc::read_reply(in_two_packets(data, at))).map_err(|error| error.kind());
+    let read =
+        |at| block_on(corbaloc::read_reply(in_two_packets(data, at))).map_err(|error| error.kind());
     let status = read(0);
     assert_eq!(read(data.len().min(20) / 2), status);
     if let Ok(status) = status {
         let bytes = if data[6] & 1 == 1 { status.to_le_bytes() } else { status.to_be_bytes() };
         assert_eq!((&data[..4], data[7], &data[16..20]), (&b"GIOP"[..], 4, &bytes[..]));
     }
-    let reply = |at| block_on(corba_call::read_reply(in_two_packets(data, at))).map_err(|error| error.kind());
+    let reply = |at| {
+        block_on(corba_call::read_reply(in_two_packets(data, at))).map_err(|error| error.kind())
+    };
     assert_eq!(reply(0), reply(data.len() / 2));
     if let Some((addresses, _)) = corbaloc::parse(&String::from_utf8_lossy(data)) {
         assert!(!addresses.is_empty() && addresses.iter().all(|address| address.contains(':')));

@@ -1,5 +1,5 @@
-//! The `http` probe. It behaves like the kubelet's, and has a minimal client of its own because the small
-//! build has no other.
+//! The `http` probe. It behaves like the kubelet's, and has a minimal client of its own because the
+//! small build has no other.
 
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
@@ -23,11 +23,19 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of redirects that are followed.
 const MAX_REDIRECTS: usize = 10;
 
-/// Succeeds if a GET of `url` returns 2xx or 3xx, or exactly `status` if that is given. Redirects to the same
-/// host are followed.
-pub(crate) async fn http(url: &str, status: Option<u16>, options: &HttpOptions) -> Result<(), NotReady> {
+/// Succeeds if a GET of `url` returns 2xx or 3xx, or exactly `status` if that is given. Redirects
+/// to the same host are followed.
+pub(crate) async fn http(
+    url: &str,
+    status: Option<u16>,
+    options: &HttpOptions,
+) -> Result<(), NotReady> {
     let (what, got) = final_status(url, status, options).await?;
-    if is_wanted(got, status) { Ok(()) } else { Err(NotReady::new(format!("{what}: status {got}"))) }
+    if is_wanted(got, status) {
+        Ok(())
+    } else {
+        Err(NotReady::new(format!("{what}: status {got}")))
+    }
 }
 
 /// Like [`http()`], but another status is a result, and only the lack of a response is an error.
@@ -54,15 +62,17 @@ async fn final_status(
     let mut target = first.clone();
     let mut what = url.to_owned();
     for _ in 0..=MAX_REDIRECTS {
-        let follows =
-            |got| matches!(got, 301..=303 | 307 | 308) && status.is_none_or(|wanted| wanted / 100 != 3);
+        let follows = |got| {
+            matches!(got, 301..=303 | 307 | 308) && status.is_none_or(|wanted| wanted / 100 != 3)
+        };
         // Another port may belong to another service.
         let request = target.request(options, target.host_and_port().1 == first.host_and_port().1);
         let (got, location) = get(&target, &request, options, follows)
             .await
             .map_err(|error| NotReady::from_io_error(&what, &error))?;
 
-        if let Some(next) = location.and_then(|location| target.redirected(&location, options.header("host")))
+        if let Some(next) =
+            location.and_then(|location| target.redirected(&location, options.header("host")))
         {
             let authority = if next.authority == target.authority { "" } else { &next.authority };
             // The query may contain a token.
@@ -111,16 +121,23 @@ impl Target {
     /// Splits `host` or `host:port`. The default port is that of this URL's scheme.
     fn split<'a>(&self, authority: &'a str) -> (&'a str, &'a str) {
         let default = if self.is_https { "443" } else { "80" };
-        authority.rsplit_once(':').filter(|(_, port)| !port.contains(']')).unwrap_or((authority, default))
+        authority
+            .rsplit_once(':')
+            .filter(|(_, port)| !port.contains(']'))
+            .unwrap_or((authority, default))
     }
 
-    /// Returns the text of the request. The configured headers replace the default ones of the same name.
+    /// Returns the text of the request. The configured headers replace the default ones of the same
+    /// name.
     fn request(&self, options: &HttpOptions, with_secrets: bool) -> String {
-        let defaults = [("Host", &*self.authority), ("User-Agent", "woodward"), ("Connection", "close")];
+        let defaults =
+            [("Host", &*self.authority), ("User-Agent", "woodward"), ("Connection", "close")];
         let defaults = defaults.into_iter().filter(|(name, _)| options.header(name).is_none());
         let own = options.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let mut request = format!("GET {} HTTP/1.1\r\n", self.path);
-        for (name, value) in defaults.chain(own.filter(|(name, _)| with_secrets || !is_secret_header(name))) {
+        for (name, value) in
+            defaults.chain(own.filter(|(name, _)| with_secrets || !is_secret_header(name)))
+        {
             request.extend([name, ": ", value, "\r\n"]);
         }
         request + "\r\n"
@@ -130,13 +147,14 @@ impl Target {
         self.path.split('?').next().unwrap_or_default()
     }
 
-    /// Resolves a `Location` header. Returns `None` if it points to another host or another scheme. `alias`
-    /// is the configured `Host` header, which the server uses as its own name.
+    /// Resolves a `Location` header. Returns `None` if it points to another host or another scheme.
+    /// `alias` is the configured `Host` header, which the server uses as its own name.
     fn redirected(&self, location: &str, alias: Option<&str>) -> Option<Target> {
         let scheme = if self.is_https { "https" } else { "http" };
         let authority = &self.authority;
         let path = self.path_without_query();
-        let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
+        let has_scheme =
+            location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
         let url = match location.as_bytes() {
             _ if location.contains(char::is_control) => return None,
             _ if has_scheme => location.to_owned(),
@@ -145,10 +163,13 @@ impl Target {
             [b'?', ..] => format!("{scheme}://{authority}{path}{location}"),
             _ => format!("{scheme}://{authority}{}/{location}", path.rsplit_once('/')?.0),
         };
-        let next = Target::of(&url.replace(' ', "%20")).filter(|next| next.is_https == self.is_https)?;
+        let next =
+            Target::of(&url.replace(' ', "%20")).filter(|next| next.is_https == self.is_https)?;
         let (own_host, _) = self.host_and_port();
         let (host, port) = next.host_and_port();
-        let alias = alias.map(|alias| self.split(alias)).filter(|(name, _)| name.eq_ignore_ascii_case(host));
+        let alias = alias
+            .map(|alias| self.split(alias))
+            .filter(|(name, _)| name.eq_ignore_ascii_case(host));
         let authority = match alias {
             _ if next.authority == self.authority => return Some(next),
             Some((_, alias_port)) if alias_port == port => self.authority.clone(),
@@ -163,18 +184,22 @@ impl Target {
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Connects to the target. The certificate must be valid for the name that is sent in the `Host` header.
+/// Connects to the target. The certificate must be valid for the name that is sent in the `Host`
+/// header.
 async fn connect(target: &Target, options: &HttpOptions) -> io::Result<Box<dyn Stream>> {
     let (host, port) = target.host_and_port();
     let stream = net::connect(&format!("{host}:{port}")).await?;
     if !target.is_https {
         return Ok(Box::new(stream));
     }
-    let name = options.header("host").map_or(host, |alias| target.split(alias).0).trim_matches(['[', ']']);
+    let name =
+        options.header("host").map_or(host, |alias| target.split(alias).0).trim_matches(['[', ']']);
     #[cfg(all(feature = "full", feature = "tls"))]
     return Ok(Box::new(super::https::connect(name, stream, options).await?));
     #[cfg(not(all(feature = "full", feature = "tls")))]
-    Err(io::Error::other(format!("cannot use https with {name}: this build of woodward has no TLS support")))
+    Err(io::Error::other(format!(
+        "cannot use https with {name}: this build of woodward has no TLS support"
+    )))
 }
 
 /// Returns the status of the response, and its `Location` header if `follows` accepts the status.
@@ -209,8 +234,8 @@ async fn read_response(
     {
         location = head.location;
     }
-    // Closing now would give the service a broken pipe. The result does not wait, because a slow body is not
-    // a failure.
+    // Closing now would give the service a broken pipe. The result does not wait, because a slow
+    // body is not a failure.
     spawn(tokio::time::timeout(BODY_TIMEOUT, response.finish()));
     Ok((status, location))
 }
@@ -233,7 +258,8 @@ impl Response {
         }
     }
 
-    /// Reads only the status line, because a service may send malformed headers or never finish them.
+    /// Reads only the status line, because a service may send malformed headers or never finish
+    /// them.
     async fn status(&mut self) -> io::Result<u16> {
         let line = loop {
             match memchr::memchr(b'\n', &self.bytes) {
@@ -262,7 +288,8 @@ impl Response {
         let head = self.head().await?;
         let length = head.content_length;
         let end = head.length + length.unwrap_or(MAX_BODY).min(MAX_BODY);
-        while self.bytes.len() < end && (length.is_some() || !self.bytes.ends_with(b"\n0\r\n\r\n")) {
+        while self.bytes.len() < end && (length.is_some() || !self.bytes.ends_with(b"\n0\r\n\r\n"))
+        {
             self.read_more(end).await?;
         }
         Ok(())
@@ -287,7 +314,8 @@ impl Head {
         let httparse::Status::Complete(length) = parsed else { return Ok(None) };
 
         let header = |name: &str| {
-            let found = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
+            let found =
+                response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
             Some(String::from_utf8_lossy(found.value).into_owned())
         };
         let content_length = header("content-length").and_then(|length| length.parse().ok());
@@ -295,8 +323,8 @@ impl Head {
     }
 }
 
-/// Replaces what even the lenient parser refuses: stray control characters and an unknown minor version. The
-/// length stays the same.
+/// Replaces what even the lenient parser refuses: stray control characters and an unknown minor
+/// version. The length stays the same.
 fn normalized(bytes: &[u8]) -> Vec<u8> {
     let mut copy = bytes.to_vec();
     for (at, byte) in copy.iter_mut().enumerate() {
@@ -425,7 +453,8 @@ mod tests {
             ("http://shop/x", None),
             ("https://other/x", None),
         ] {
-            let next = from.redirected(location, Some("shop")).map(|next| next.authority + &next.path);
+            let next =
+                from.redirected(location, Some("shop")).map(|next| next.authority + &next.path);
             assert_eq!(next.as_deref(), expected, "{location}");
         }
     }

@@ -1,6 +1,7 @@
 //! The TLS connections of `https` probes.
 //!
-//! All probes that trust the same CAs share one client. Its files are read again only when they have changed.
+//! All probes that trust the same CAs share one client. Its files are read again only when they
+//! have changed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,12 +18,14 @@ use crate::plan::probe_options::HttpOptions;
 use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;
 
-/// A client, or `None` until its CAs have been read. The lock is held while they are read for the first time.
+/// A client, or `None` until its CAs have been read. The lock is held while they are read for the
+/// first time.
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<Reloadable<Tls>>>>>;
 
 /// The clients by CA file. `None` stands for the system's CAs.
 static CLIENTS: Mutex<BTreeMap<Option<PathBuf>, Slot>> = Mutex::new(BTreeMap::new());
-/// The clients are forgotten when there are this many, because applies and instances can name ever new files.
+/// The clients are forgotten when there are this many, because applies and instances can name ever
+/// new files.
 const MAX_CLIENTS: usize = 1024;
 
 /// Performs the handshake. The certificate must be valid for `name`, unless the options skip its
@@ -37,11 +40,14 @@ pub(super) async fn connect(
     } else {
         verifying_client(&options.ca_file).await?.latest().await
     };
-    // The request follows the last message of the handshake, and must not wait for its acknowledgement.
+    // The request follows the last message of the handshake, and must not wait for its
+    // acknowledgement.
     stream.set_nodelay(true)?;
-    client.connect(name, stream).await.map_err(|error| match describe_handshake_error(&error, name) {
-        Some(why) => io::Error::other(why),
-        None => error,
+    client.connect(name, stream).await.map_err(|error| {
+        match describe_handshake_error(&error, name) {
+            Some(why) => io::Error::other(why),
+            None => error,
+        }
     })
 }
 
@@ -58,11 +64,13 @@ async fn verifying_client(ca_file: &Option<PathBuf>) -> io::Result<Arc<Reloadabl
         return Ok(client.clone());
     }
     let files = Files { ca: ca_file.clone(), ..Files::default() };
-    // The thread keeps the lock if the probe times out, so a hung file system blocks only one thread.
+    // The thread keeps the lock if the probe times out, so a hung file system blocks only one
+    // thread.
     let opened = spawn_blocking(move || {
         let warn = |why: &str| tracing::warn!("{why}");
-        let client =
-            Reloadable::open(files.all(), warn, move || Tls::open(&files).map(Tls::without_resumption));
+        let client = Reloadable::open(files.all(), warn, move || {
+            Tls::open(&files).map(Tls::without_resumption)
+        });
         client.inspect(|client| *slot = Some(client.clone()))
     });
     opened.await.map_err(io::Error::other)?.map_err(io::Error::other)

@@ -1,11 +1,12 @@
 //! Readiness probes, which decide when a started service counts as ready.
 //!
-//! A probe is tried at once and again after 100 ms. The delay then grows by a factor of 1.3, up to 1 s. Each
-//! attempt has its own timeout. Probing stops at the first success or when the process exits. The engine
-//! enforces the overall timeout (`within`) and the time for which a service must stay ready (`settle`).
+//! A probe is tried at once and again after 100 ms. The delay then grows by a factor of 1.3, up to
+//! 1 s. Each attempt has its own timeout. Probing stops at the first success or when the process
+//! exits. The engine enforces the overall timeout (`within`) and the time for which a service must
+//! stay ready (`settle`).
 //!
-//! Three conditions are not polled: the service itself signals `notify` and `fd`, and `log` watches its
-//! output.
+//! Three conditions are not polled: the service itself signals `notify` and `fd`, and `log` watches
+//! its output.
 
 mod corba_call;
 mod corbaloc;
@@ -48,8 +49,8 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NotReady {
     pub(crate) why: String,
-    /// Whether woodward lacked a process, a descriptor or memory to run the probe. Such a failure says
-    /// nothing about the service.
+    /// Whether woodward lacked a process, a descriptor or memory to run the probe. Such a failure
+    /// says nothing about the service.
     pub(crate) is_inconclusive: bool,
 }
 
@@ -77,8 +78,10 @@ impl NotReady {
 pub(crate) fn with_last_result(probe: String, why: Option<&str>) -> String {
     let Some(why) = why else { return probe };
     // A reason begins with the address or command, which the description already contains.
-    let result =
-        why.split_once(": ").filter(|(what, _)| probe.contains(what)).map_or(why, |(_, result)| result);
+    let result = why
+        .split_once(": ")
+        .filter(|(what, _)| probe.contains(what))
+        .map_or(why, |(_, result)| result);
     format!("{probe} ({result})")
 }
 
@@ -92,7 +95,9 @@ pub(crate) fn probed_address(probe: &Probe) -> Option<String> {
     match probe {
         Probe::Tcp(address) => Some(address.clone()),
         Probe::Http { url, .. } => http::address(url),
-        Probe::Corbaloc(reference) => corbaloc::parse(reference).filter(|(all, _)| all.len() == 1)?.0.pop(),
+        Probe::Corbaloc(reference) => {
+            corbaloc::parse(reference).filter(|(all, _)| all.len() == 1)?.0.pop()
+        }
         _ => None,
     }
 }
@@ -107,12 +112,14 @@ pub(crate) async fn try_network_probe(probe: ConfiguredProbe<'_>) -> Option<Resu
             Some(operation) => corbaloc::call(reference, operation).await,
             None => corbaloc(reference).await,
         },
-        Probe::Exec(_) | Probe::Notify | Probe::Fd(_) | Probe::Log(_) | Probe::File { .. } => return None,
+        Probe::Exec(_) | Probe::Notify | Probe::Fd(_) | Probe::Log(_) | Probe::File { .. } => {
+            return None;
+        }
     })
 }
 
-/// Repeats `attempt` until it succeeds, with the timeout `within` for each. `on_failure` is called whenever
-/// the reason for the failure changes.
+/// Repeats `attempt` until it succeeds, with the timeout `within` for each. `on_failure` is called
+/// whenever the reason for the failure changes.
 pub(crate) async fn poll_until_ready<F>(
     within: Duration,
     mut attempt: impl FnMut() -> F,
@@ -148,7 +155,8 @@ mod tests {
     #[test]
     fn a_resource_shortage_makes_an_attempt_inconclusive() {
         let of = |number| {
-            NotReady::from_io_error("h:1", &std::io::Error::from_raw_os_error(number)).is_inconclusive
+            NotReady::from_io_error("h:1", &std::io::Error::from_raw_os_error(number))
+                .is_inconclusive
         };
         assert!(of(libc::EMFILE) && of(libc::ENOMEM));
         // EAGAIN means that the backlog of a Unix socket is full.
@@ -183,8 +191,10 @@ mod tests {
             Ok(())
         };
         let reported = RefCell::new(Vec::new());
-        poll_until_ready(Duration::from_secs(3), attempt, |why| reported.borrow_mut().push(why.why.clone()))
-            .await;
+        poll_until_ready(Duration::from_secs(3), attempt, |why| {
+            reported.borrow_mut().push(why.why.clone())
+        })
+        .await;
         assert_eq!(reported.into_inner(), ["no answer within 3s"]);
     }
 
@@ -198,7 +208,10 @@ mod tests {
             }
         };
         let reported = RefCell::new(Vec::new());
-        poll_until_ready(ATTEMPT_TIMEOUT, attempt, |why| reported.borrow_mut().push(why.why.clone())).await;
+        poll_until_ready(ATTEMPT_TIMEOUT, attempt, |why| {
+            reported.borrow_mut().push(why.why.clone())
+        })
+        .await;
         assert_eq!(reported.into_inner(), ["a", "b"]);
     }
 }

@@ -18,33 +18,33 @@ pub(crate) async fn tcp(address: &str) -> Result<(), NotReady> {
     connect(address).await.map(drop).map_err(|e| NotReady::from_io_error(address, &e))
 }
 
-/// Succeeds if a container accepts connections on `port`, which is published at `address`. A proxy of the
-/// container runtime may accept a connection there at any time, and closes it if the container refuses.
-/// `wrapper` is the service's main process.
+/// Succeeds if a container accepts connections on `port`, which is published at `address`. A proxy
+/// of the container runtime may accept a connection there at any time, and closes it if the
+/// container refuses. `wrapper` is the service's main process.
 pub(crate) async fn published_port(address: &str, wrapper: i32, port: u16) -> Result<(), NotReady> {
     /// How long a proxy is given to close the connection.
     const PROXY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
     let mut stream = connect(address).await.map_err(|e| NotReady::from_io_error(address, &e))?;
-    let is_listening =
-        || matches!(wrapped_by(wrapper), Wrapped::Running(container) if container.is_listening(port));
+    let is_listening = || matches!(wrapped_by(wrapper), Wrapped::Running(container) if container.is_listening(port));
     if is_listening() {
         return Ok(());
     }
     if matches!(wrapped_by(wrapper), Wrapped::Starting) {
         return Err(NotReady::new(format!("{address}: the container has not started yet")));
     }
-    // The sockets of a container in a virtual machine or on another host are not visible, so the connection
-    // has to decide.
+    // The sockets of a container in a virtual machine or on another host are not visible, so the
+    // connection has to decide.
     match tokio::time::timeout(PROXY_TIMEOUT, stream.read(&mut [0])).await {
-        Ok(Ok(0) | Err(_)) => {
-            Err(NotReady::new(format!("{address}: nothing listens on port {port} of the container")))
-        }
+        Ok(Ok(0) | Err(_)) => Err(NotReady::new(format!(
+            "{address}: nothing listens on port {port} of the container"
+        ))),
         Ok(Ok(_)) | Err(_) => Ok(()),
     }
 }
 
-/// Connects to `host:port`. If nothing listens on a local port in the ephemeral range, Linux may pick it as
-/// the source port and connect the socket to itself. That counts as a refused connection.
+/// Connects to `host:port`. If nothing listens on a local port in the ephemeral range, Linux may
+/// pick it as the source port and connect the socket to itself. That counts as a refused
+/// connection.
 pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     let stream = dial(address).await?;
     if is_self_connected(&stream)? {
@@ -65,14 +65,16 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
     TcpStream::connect(address).await
 }
 
-/// Connects to an IP address or a name from `/etc/hosts`. The small build is linked statically and has no
-/// resolver.
+/// Connects to an IP address or a name from `/etc/hosts`. The small build is linked statically and
+/// has no resolver.
 #[cfg(not(feature = "full"))]
 async fn dial(address: &str) -> io::Result<TcpStream> {
     let hosts = || std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     match address.parse().ok().or_else(|| resolve_in_hosts(address, &hosts())) {
         Some(address) => TcpStream::connect::<std::net::SocketAddr>(address).await,
-        None => Err(io::Error::other("not an IP address, and no such name in /etc/hosts (small build)")),
+        None => {
+            Err(io::Error::other("not an IP address, and no such name in /etc/hosts (small build)"))
+        }
     }
 }
 
@@ -101,8 +103,11 @@ pub(crate) async fn unix(path: &Path) -> Result<(), NotReady> {
     };
 
     // Even a non-blocking `connect` blocks while it looks up the path.
-    let connected =
-        if hang::is_safe(path) { connect() } else { hang::in_background("connect", &[path], connect).await };
+    let connected = if hang::is_safe(path) {
+        connect()
+    } else {
+        hang::in_background("connect", &[path], connect).await
+    };
     connected.map_err(|e| NotReady::from_io_error(path.display(), &e))
 }
 
@@ -135,18 +140,23 @@ mod tests {
 
     #[tokio::test]
     async fn tcp_is_ready_only_while_the_port_is_listening() {
-        // Test the refusal first, because another test could take the port as soon as it is released.
+        // Test the refusal first, because another test could take the port as soon as it is
+        // released.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap().to_string();
-        assert_eq!(tcp(&address).await, Err(NotReady::new(format!("{address}: connection refused"))));
+        assert_eq!(
+            tcp(&address).await,
+            Err(NotReady::new(format!("{address}: connection refused")))
+        );
         let _listener = socket.listen(1).unwrap();
         assert_eq!(tcp(&address).await, Ok(()));
     }
 
     #[tokio::test]
     async fn a_socket_connected_to_itself_is_detected() {
-        // A bound socket that connects to its own address reproduces what can happen to a probe by chance.
+        // A bound socket that connects to its own address reproduces what can happen to a probe by
+        // chance.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
@@ -161,12 +171,18 @@ mod tests {
     async fn unix_is_ready_only_while_the_socket_is_listening() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
-        assert_eq!(unix(&path).await, Err(NotReady::new(format!("{}: does not exist", path.display()))));
+        assert_eq!(
+            unix(&path).await,
+            Err(NotReady::new(format!("{}: does not exist", path.display())))
+        );
         let listener = UnixListener::bind(&path).unwrap();
         assert_eq!(unix(&path).await, Ok(()));
         drop(listener);
         crate::os::tests::wait_for_pending_execs();
-        assert_eq!(unix(&path).await, Err(NotReady::new(format!("{}: connection refused", path.display()))));
+        assert_eq!(
+            unix(&path).await,
+            Err(NotReady::new(format!("{}: connection refused", path.display())))
+        );
     }
 
     #[tokio::test]

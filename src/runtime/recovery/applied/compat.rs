@@ -11,7 +11,10 @@ impl Applied {
     pub(super) fn narrow_environment(&mut self) {
         let options = self.options_as_seen();
         for source in &self.sources {
-            drop(tree::load(&source.file, &Options { vars: source.vars.clone(), ..options.clone() }));
+            drop(tree::load(
+                &source.file,
+                &Options { vars: source.vars.clone(), ..options.clone() },
+            ));
         }
         self.environment = RunEnvironment::new(options.environment, &options.files.variables());
     }

@@ -5,8 +5,8 @@
 use super::{Applied, Snapshot};
 use crate::util::values::encoding::{from_path, to_path};
 
-/// Checks that the copy survives a round trip, that it yields the files that it has, and that removing a tree
-/// affects no other tree and leaves nothing behind.
+/// Checks that the copy survives a round trip, that it yields the files that it has, and that
+/// removing a tree affects no other tree and leaves nothing behind.
 pub(crate) fn applied_copy(json: &[u8]) {
     let Ok(mut applied) = serde_json::from_slice::<Applied>(json) else { return };
     let stored = serde_json::to_vec(&applied).expect("JSON");
@@ -15,10 +15,12 @@ pub(crate) fn applied_copy(json: &[u8]) {
 
     let files = applied.options_as_seen().files;
     // The daemon records only absolute and normalized paths.
-    let is_normal = |path: &str| std::path::absolute(to_path(path)).is_ok_and(|it| from_path(&it) == path);
+    let is_normal =
+        |path: &str| std::path::absolute(to_path(path)).is_ok_and(|it| from_path(&it) == path);
     let is_overridden =
         |path: &str| applied.set.keys().any(|file| super::set::layer_of(file) == to_path(path));
-    for (path, content) in applied.seen.contents().filter(|(path, _)| is_normal(path) && !is_overridden(path))
+    for (path, content) in
+        applied.seen.contents().filter(|(path, _)| is_normal(path) && !is_overridden(path))
     {
         assert_eq!(files.read(&to_path(path)).ok().as_deref(), Some(content), "{path}");
     }
@@ -29,7 +31,8 @@ pub(crate) fn applied_copy(json: &[u8]) {
         assert_eq!(changed.unsaved_overrides(&source.file), None);
     }
 
-    let identity = |applied: &Applied, tree: &str| applied.snapshot(tree).as_ref().map(Snapshot::identity);
+    let identity =
+        |applied: &Applied, tree: &str| applied.snapshot(tree).as_ref().map(Snapshot::identity);
     while let Some(tree) = applied.sources.first().map(|source| source.id.clone()) {
         let before = applied.clone();
         applied.remove(&tree);

@@ -2,19 +2,23 @@
 
 use super::{LogOwner, LogRecord, RestoredState, SavedPath, append_record, replay};
 
-/// Replays `data` as a damaged log, and `lines` as intact records. Compacting the result must not change it.
+/// Replays `data` as a damaged log, and `lines` as intact records. Compacting the result must not
+/// change it.
 pub(crate) fn state_log(data: &[u8], lines: &[&[u8]]) {
     let owner = LogOwner { boot: "b".to_owned(), namespace: 1, keeper: (1, 0) };
     let replay_records = |records: &[LogRecord], tail: &[u8]| -> RestoredState {
         let mut bytes = Vec::new();
         append_record(&mut bytes, &owner).expect("a header can be written");
-        records.iter().for_each(|record| append_record(&mut bytes, record).expect("a record can be written"));
+        records
+            .iter()
+            .for_each(|record| append_record(&mut bytes, record).expect("a record can be written"));
         bytes.extend(tail);
         replay(&bytes, &owner, false)
     };
     replay_records(&[], data);
 
-    let records: Vec<LogRecord> = lines.iter().filter_map(|line| serde_json::from_slice(line).ok()).collect();
+    let records: Vec<LogRecord> =
+        lines.iter().filter_map(|line| serde_json::from_slice(line).ok()).collect();
     let state = replay_records(&records, &[]);
     let mut direct = RestoredState::default();
     records.into_iter().for_each(|record| direct.apply(record));

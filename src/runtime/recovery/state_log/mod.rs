@@ -1,25 +1,28 @@
-//! The state log: an append-only file with the state that the next daemon needs after this one dies.
+//! The state log: an append-only file with the state that the next daemon needs after this one
+//! dies.
 //!
-//! The file is named `journal` in the run directory. It consists of a header and records, each made of a
-//! length, a CRC-32 and JSON. A record ([`records::LogRecord`]) holds the changes since the previous one, and
-//! reading replays the records up to the first torn one. The file is compacted into a single record when a
-//! daemon starts and whenever it has grown too large.
+//! The file is named `journal` in the run directory. It consists of a header and records, each made
+//! of a length, a CRC-32 and JSON. A record ([`records::LogRecord`]) holds the changes since the
+//! previous one, and reading replays the records up to the first torn one. The file is compacted
+//! into a single record when a daemon starts and whenever it has grown too large.
 //!
-//! Each record is written with one `write` and never synced. That survives a crash of the daemon, and a crash
-//! of the host also ends the services that the log describes.
+//! Each record is written with one `write` and never synced. That survives a crash of the daemon,
+//! and a crash of the host also ends the services that the log describes.
 //!
-//! A log is valid only for the boot and the PID namespace in which it was written, and not after a restart of
-//! the container. A log from another keeper is valid only if some of its processes were found running.
+//! A log is valid only for the boot and the PID namespace in which it was written, and not after a
+//! restart of the container. A log from another keeper is valid only if some of its processes were
+//! found running.
 //!
 //! The log is in one of three states:
 //!
 //! * *Disabled*: there is no run directory.
 //! * *Working*: records are appended. If the file is deleted, it is rewritten.
-//! * *Failed*: a write has failed, which is reported once. A rewrite is tried after [`RETRY_DELAY`].
+//! * *Failed*: a write has failed, which is reported once. A rewrite is tried after
+//!   [`RETRY_DELAY`].
 //!
-//! Disk space is reserved ahead, so that an operator's command can be logged even on a full disk. A failed
-//! log never blocks a restart. Supervision continues, and if the daemon then dies, the next one sees the last
-//! successful write.
+//! Disk space is reserved ahead, so that an operator's command can be logged even on a full disk. A
+//! failed log never blocks a restart. Supervision continues, and if the daemon then dies, the next
+//! one sees the last successful write.
 
 #[cfg(any(test, fuzzing))]
 pub(in crate::runtime) mod fuzz;
@@ -57,7 +60,8 @@ const HEADER_SIZE: usize = 8;
 const REWRITE_GROWTH_FACTOR: u64 = 4;
 /// A log of up to this many bytes is not compacted.
 const MIN_REWRITE_SIZE: u64 = 2 << 20;
-/// The bytes that are reserved after the last record. The reserve is renewed when half of it is used.
+/// The bytes that are reserved after the last record. The reserve is renewed when half of it is
+/// used.
 const RESERVE: u64 = 64 << 10;
 /// The delay between a failed write and the next attempt.
 pub(in crate::runtime) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -83,7 +87,8 @@ pub(in crate::runtime) struct StateLog {
     was_damaged: bool,
 }
 
-/// The header of a log. It identifies the boot, the PID namespace and the keeper that the log belongs to.
+/// The header of a log. It identifies the boot, the PID namespace and the keeper that the log
+/// belongs to.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct LogOwner {
     boot: String,
@@ -102,11 +107,11 @@ impl LogOwner {
         }
     }
 
-    /// Returns whether a log with this header describes processes that the daemon `us` may own. `found`:
-    /// processes were found running.
+    /// Returns whether a log with this header describes processes that the daemon `us` may own.
+    /// `found`: processes were found running.
     fn is_valid_for(&self, us: &LogOwner, found: bool) -> bool {
-        // A keeper that is older than PID 1 ran before the container was restarted. A start time of 0 is
-        // unknown, because `/proc` may be hidden.
+        // A keeper that is older than PID 1 ran before the container was restarted. A start time of
+        // 0 is unknown, because `/proc` may be hidden.
         let same_life = self.keeper.1 == 0 || self.keeper.1 >= clock::started(1);
         (&self.boot, self.namespace) == (&us.boot, us.namespace)
             && same_life
@@ -129,7 +134,8 @@ pub(in crate::runtime) struct RestoredState {
     pub(in crate::runtime) ends: Vec<(String, SavedEnd)>,
     /// The state that each service has reported with sd_notify.
     pub(in crate::runtime) notified: BTreeMap<String, NotifiedState>,
-    /// What each generation has been sent to make it stop, or `None` if an older release wrote the log.
+    /// What each generation has been sent to make it stop, or `None` if an older release wrote the
+    /// log.
     pub(in crate::runtime) stops: Option<BTreeMap<u64, StopSent>>,
     /// The operations that wait for busy services.
     pub(in crate::runtime) deferred: Vec<crate::runtime::probes::busy::SavedWait>,
@@ -137,8 +143,8 @@ pub(in crate::runtime) struct RestoredState {
 }
 
 impl StateLog {
-    /// Reads the log in the run directory. With `None`, the log is disabled. `keeper` is the PID of this
-    /// daemon's keeper, and `found` is whether processes were found running.
+    /// Reads the log in the run directory. With `None`, the log is disabled. `keeper` is the PID of
+    /// this daemon's keeper, and `found` is whether processes were found running.
     ///
     /// Nothing is written until the first [`StateLog::rewrite`].
     pub(in crate::runtime) fn open(
@@ -173,7 +179,8 @@ impl StateLog {
         let Some(path) = self.path.as_ref().filter(|_| self.was_damaged) else { return };
         // The intact records stay in place, in case this daemon dies before its first rewrite.
         let aside = atomic_file::name_for_damaged(path);
-        let kept = fs::copy(path, &aside).map(|_| format!("; a copy is kept as {}", aside.display()));
+        let kept =
+            fs::copy(path, &aside).map(|_| format!("; a copy is kept as {}", aside.display()));
 
         let text = format!(
             "cannot read all of the state log {}: it is damaged; manual stops, holds and restart counts may be lost{}",
@@ -188,8 +195,8 @@ impl StateLog {
         self.path.is_some()
     }
 
-    /// Appends a record. Only the first failing write returns an error; later records are dropped until a
-    /// rewrite succeeds.
+    /// Appends a record. Only the first failing write returns an error; later records are dropped
+    /// until a rewrite succeeds.
     pub(in crate::runtime) fn write(&mut self, entry: &LogRecord) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
         self.buffer.clear();
@@ -212,15 +219,17 @@ impl StateLog {
         }
     }
 
-    /// Reserves disk space for the next records. If that fails, records are still written while there is free
-    /// space.
+    /// Reserves disk space for the next records. If that fails, records are still written while
+    /// there is free space.
     fn reserve_space(&mut self) {
-        let Some(file) = self.file.as_ref().filter(|_| self.length + RESERVE / 2 > self.reserved_until)
+        let Some(file) =
+            self.file.as_ref().filter(|_| self.length + RESERVE / 2 > self.reserved_until)
         else {
             return;
         };
         let behind = FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        let is_free = |length: &u64| fallocate(file, behind, self.length as i64, *length as i64).is_ok();
+        let is_free =
+            |length: &u64| fallocate(file, behind, self.length as i64, *length as i64).is_ok();
         // A nearly full disk may have room only for a smaller reserve.
         if let Some(length) = [RESERVE, RESERVE / 4, RESERVE / 16].into_iter().find(is_free) {
             self.reserved_until = self.length + length;
@@ -250,7 +259,8 @@ impl StateLog {
         self.failed_at.is_some()
     }
 
-    /// Returns whether the log should be rewritten now, because it has grown too large or a write has failed.
+    /// Returns whether the log should be rewritten now, because it has grown too large or a write
+    /// has failed.
     pub(in crate::runtime) fn needs_rewrite(&self) -> bool {
         match self.failed_at {
             Some(since) => clock::now().since(since) >= RETRY_DELAY,
@@ -258,14 +268,14 @@ impl StateLog {
         }
     }
 
-    /// Replaces the log with a single record of the complete state. Returns `true` if this recovers from a
-    /// failure. Only the first of consecutive failures returns an error.
+    /// Replaces the log with a single record of the complete state. Returns `true` if this recovers
+    /// from a failure. Only the first of consecutive failures returns an error.
     pub(in crate::runtime) fn rewrite(&mut self, all: &LogRecord) -> io::Result<bool> {
         let Some(path) = &self.path else { return Ok(false) };
         let was_lost = self.failed_at.is_some();
         let created = create(path, &self.owner, all).or_else(|error| {
-            // The old file's reserve may be enough for the new file. Truncating a file to its own length
-            // releases the reserve.
+            // The old file's reserve may be enough for the new file. Truncating a file to its own
+            // length releases the reserve.
             let old = File::options().write(true).open(path);
             let given_back = old.and_then(|old| old.set_len(old.metadata()?.len()));
             self.reserved_until = 0;
@@ -303,12 +313,13 @@ impl StateLog {
 
     /// Deletes the log at the end of a run, so that the next run starts fresh.
     pub(in crate::runtime) fn remove(&mut self) {
-        // There is nothing left to restore, and a watch that remains would delay the exit of the process.
+        // There is nothing left to restore, and a watch that remains would delay the exit of the
+        // process.
         self.watcher.iter().for_each(AbortHandle::abort);
         self.file = None;
         if let Some(path) = &self.path {
-            // A leftover log is ignored, because it belongs to another keeper and none of its processes is
-            // running.
+            // A leftover log is ignored, because it belongs to another keeper and none of its
+            // processes is running.
             let _ = fs::remove_file(path);
         }
     }
@@ -347,7 +358,8 @@ fn append_record(buffer: &mut Vec<u8>, value: &impl serde::Serialize) -> io::Res
 fn intact_records(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (head, rest) = bytes.split_at_checked(HEADER_SIZE)?;
-        let number = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
+        let number =
+            |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
         let (body, rest) = rest.split_at_checked(number(0) as usize)?;
         bytes = rest;
         (crc32(body) == number(4)).then_some(body)
@@ -394,7 +406,8 @@ impl RestoredState {
             self.paths.insert(path.path.clone(), path);
         }
 
-        self.annotations.extend(entry.annotations.into_iter().map(|saved| (saved.path.clone(), saved)));
+        self.annotations
+            .extend(entry.annotations.into_iter().map(|saved| (saved.path.clone(), saved)));
         self.notified.extend(entry.notified.into_iter().map(|saved| (saved.path.clone(), saved)));
         if let Some(deferred) = entry.deferred {
             self.deferred = deferred;
@@ -443,7 +456,8 @@ mod tests {
             .unwrap();
         let (_, found) = open(directory.path(), us(), false);
         assert_eq!(found.generation, 8);
-        let paths: Vec<_> = found.paths.values().map(|path| (path.path.as_str(), path.generation)).collect();
+        let paths: Vec<_> =
+            found.paths.values().map(|path| (path.path.as_str(), path.generation)).collect();
         assert_eq!(paths, [("t/1", 7), ("t/2", 5)]);
         assert_eq!(journal.read_back(), found);
         journal.remove();
@@ -482,17 +496,23 @@ mod tests {
         assert_eq!(open(directory.path(), us(), true).1, RestoredState::default());
     }
 
-    /// This happens when a container is restarted with its files: the boot and the namespace number are the
-    /// same.
+    /// This happens when a container is restarted with its files: the boot and the namespace number
+    /// are the same.
     #[test]
     fn the_log_of_a_keeper_older_than_pid_1_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let (mut journal, _) = open(directory.path(), us(), false);
         let first = clock::started(1);
         let us = LogOwner { keeper: (1, first + 1), ..journal.owner.clone() };
-        for (began, heard) in [(first + 1, true), (first, true), (first.wrapping_sub(1), first == 0)] {
+        for (began, heard) in
+            [(first + 1, true), (first, true), (first.wrapping_sub(1), first == 0)]
+        {
             journal.owner.keeper = (1, began);
-            assert_eq!(journal.owner.is_valid_for(&us, true), heard, "{began}, the first process: {first}");
+            assert_eq!(
+                journal.owner.is_valid_for(&us, true),
+                heard,
+                "{began}, the first process: {first}"
+            );
         }
     }
 
@@ -522,7 +542,8 @@ mod tests {
         let (mut journal, _) = open(directory.path(), us(), false);
         journal.rewrite(&entry(1)).unwrap();
         // `blocks` counts units of 512 bytes.
-        let room = |journal: &StateLog| 512 * journal.file.as_ref().unwrap().metadata().unwrap().blocks();
+        let room =
+            |journal: &StateLog| 512 * journal.file.as_ref().unwrap().metadata().unwrap().blocks();
         while journal.length < 2 * RESERVE {
             assert!(room(&journal) >= journal.length + RESERVE / 2, "{}", journal.length);
             journal.write(&entry(2)).unwrap();

@@ -1,7 +1,7 @@
 //! The JSON format of the state log's records, and its conversions to and from the engine's types.
 //!
-//! Keys may be added but never renamed, because the next daemon may be a newer version. Default values are
-//! omitted.
+//! Keys may be added but never renamed, because the next daemon may be a newer version. Default
+//! values are omitted.
 
 use std::time::Duration;
 
@@ -41,14 +41,15 @@ pub(in crate::runtime) struct LogRecord {
     /// The sd_notify states that have changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::runtime) notified: Vec<NotifiedState>,
-    /// What generations have been sent to make them stop. The first record of a log has this list even if it
-    /// is empty, unless an older release wrote it.
+    /// What generations have been sent to make them stop. The first record of a log has this list
+    /// even if it is empty, unless an older release wrote it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) stops: Option<Vec<(u64, StopSent)>>,
     /// All operations that wait for busy services, if they have changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) deferred: Option<Vec<SavedWait>>,
-    /// The other planned operations. Earlier releases would carry them out again if they were in `deferred`.
+    /// The other planned operations. Earlier releases would carry them out again if they were in
+    /// `deferred`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) operations: Option<SavedOperations>,
 }
@@ -101,8 +102,8 @@ impl LogRecord {
     }
 }
 
-/// The capacity that each list keeps for the next record. Without this limit, a thousand starts would leave a
-/// megabyte allocated.
+/// The capacity that each list keeps for the next record. Without this limit, a thousand starts
+/// would leave a megabyte allocated.
 const RETAINED_CAPACITY: usize = 64;
 
 fn clear<T>(list: &mut Vec<T>) {
@@ -143,7 +144,8 @@ pub(in crate::runtime) struct NotifiedState {
     /// Set from the start of `busy.drain` until `busy.resume` has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) drained: Option<Box<SavedDrain>>,
-    /// Since when the service has been busy, and drained, without an excuse, on the monotonic clock.
+    /// Since when the service has been busy, and drained, without an excuse, on the monotonic
+    /// clock.
     #[serde(skip_serializing_if = "is_default")]
     pub(in crate::runtime) spells: [Option<u64>; 2],
     /// The value of `WATCHDOG_USEC=`, or 0 if the service turned its watchdog off.
@@ -185,7 +187,8 @@ pub(in crate::runtime) struct ProviderLife {
 }
 
 impl ProviderLife {
-    /// Returns whether an offer has named this life. Otherwise it rests on an operator's start without etcd.
+    /// Returns whether an offer has named this life. Otherwise it rests on an operator's start
+    /// without etcd.
     pub(in crate::runtime) fn is_identified(&self) -> bool {
         !self.node.is_empty()
     }
@@ -197,10 +200,11 @@ impl NotifiedState {
         NotifiedState { path, generation, ..NotifiedState::default() }
     }
 
-    /// Returns the watchdog interval if the service has changed it. `Some(None)` means that it turned the
-    /// watchdog off.
+    /// Returns the watchdog interval if the service has changed it. `Some(None)` means that it
+    /// turned the watchdog off.
     pub(in crate::runtime) fn watchdog(&self) -> Option<Option<Duration>> {
-        self.watchdog.map(|micros| Some(Duration::from_micros(micros)).filter(|time| !time.is_zero()))
+        self.watchdog
+            .map(|micros| Some(Duration::from_micros(micros)).filter(|time| !time.is_zero()))
     }
 
     pub(in crate::runtime) fn set_watchdog(&mut self, time: Option<Duration>) {
@@ -210,7 +214,13 @@ impl NotifiedState {
 
     /// Returns whether the service has reported anything that must be saved.
     pub(in crate::runtime) fn has_content(&self) -> bool {
-        let texts = [&self.status, &self.phase, &self.device, &self.reported_failure, &self.reported_memory];
+        let texts = [
+            &self.status,
+            &self.phase,
+            &self.device,
+            &self.reported_failure,
+            &self.reported_memory,
+        ];
         self.busy
             || self.seen_busy
             || self.spells.iter().any(Option::is_some)
@@ -251,13 +261,15 @@ pub(in crate::runtime) struct SavedAnnotation {
     /// The cause as text, which is all that earlier releases read and write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reason: Option<String>,
-    /// The operator who stopped the child, or else the one who held it. Earlier releases know only this field.
+    /// The operator who stopped the child, or else the one who held it. Earlier releases know only
+    /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) hand: Option<Who>,
     /// The operator who held the child.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) holder: Option<Box<Who>>,
-    /// The service for whose failure it was stopped, and when on the monotonic clock, until it is back.
+    /// The service for whose failure it was stopped, and when on the monotonic clock, until it is
+    /// back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) stopped_for: Option<(String, u64)>,
 }
@@ -289,8 +301,8 @@ pub(in crate::runtime) struct SavedPath {
     reason: Option<SavedReason>,
     #[serde(skip_serializing_if = "is_default")]
     instances: u32,
-    /// The restart window: its number of entries, and its latest entries as pairs of a second and a restart
-    /// count.
+    /// The restart window: its number of entries, and its latest entries as pairs of a second and
+    /// a restart count.
     #[serde(rename = "w", skip_serializing_if = "is_default")]
     window: (usize, Vec<(u64, u32)>),
     #[serde(rename = "c", skip_serializing_if = "is_default")]
@@ -335,7 +347,8 @@ struct ChildRecord {
     /// The restart delay, in milliseconds.
     #[serde(skip_serializing_if = "is_default")]
     delay: u64,
-    /// Set for an instance with its own key. The value is meaningful only to the daemon that assigned it.
+    /// Set for an instance with its own key. The value is meaningful only to the daemon that
+    /// assigned it.
     #[serde(skip_serializing_if = "is_default")]
     key: Option<u32>,
     #[serde(rename = "down", skip_serializing_if = "is_default")]
@@ -387,7 +400,8 @@ enum StateRecord {
     Parked,
 }
 
-/// Defines a serializable copy of a fieldless enum of the engine, with conversions in both directions.
+/// Defines a serializable copy of a fieldless enum of the engine, with conversions in both
+/// directions.
 macro_rules! same {
     ($(#[$doc:meta])* $name:ident = $engine:path { $($variant:ident),* $(,)? }) => {
         $(#[$doc])*
@@ -441,7 +455,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Serializes `Some(None)` as `null` and reads it back. By default, serde would read `null` as `None`.
+/// Serializes `Some(None)` as `null` and reads it back. By default, serde would read `null` as
+/// `None`.
 mod nested {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -449,7 +464,9 @@ mod nested {
         value.flatten().serialize(to)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u64>>, D::Error> {
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Option<u64>>, D::Error> {
         Option::deserialize(from).map(Some)
     }
 }
@@ -498,7 +515,8 @@ impl SavedPath {
         self.trial.map(Into::into)
     }
 
-    /// Merges in the earlier part of the restart window, since a record holds only its latest entries.
+    /// Merges in the earlier part of the restart window, since a record holds only its latest
+    /// entries.
     pub(super) fn merge_window(&mut self, old: Option<SavedPath>) {
         let (len, runs) = std::mem::take(&mut self.window);
         let mut window = old.map_or_else(SavedWindow::default, |old| window(old.window));
@@ -602,8 +620,12 @@ impl From<SavedState> for StateRecord {
             SavedState::Starting => StateRecord::Starting,
             SavedState::Up { ready: false } => StateRecord::Started,
             SavedState::Up { ready: true } => StateRecord::Up,
-            SavedState::Ended { reason, early } => StateRecord::Ended { reason: reason.into(), early },
-            SavedState::Stopping { why, killed } => StateRecord::Stopping { why: why.into(), killed },
+            SavedState::Ended { reason, early } => {
+                StateRecord::Ended { reason: reason.into(), early }
+            }
+            SavedState::Stopping { why, killed } => {
+                StateRecord::Stopping { why: why.into(), killed }
+            }
             SavedState::Pending { until } => StateRecord::Pending(until.map(|at| at.0)),
             SavedState::Done => StateRecord::Done,
             SavedState::Parked => StateRecord::Parked,
@@ -619,8 +641,12 @@ impl From<StateRecord> for SavedState {
             StateRecord::Starting => SavedState::Starting,
             StateRecord::Started => SavedState::Up { ready: false },
             StateRecord::Up => SavedState::Up { ready: true },
-            StateRecord::Ended { reason, early } => SavedState::Ended { reason: reason.into(), early },
-            StateRecord::Stopping { why, killed } => SavedState::Stopping { why: why.into(), killed },
+            StateRecord::Ended { reason, early } => {
+                SavedState::Ended { reason: reason.into(), early }
+            }
+            StateRecord::Stopping { why, killed } => {
+                SavedState::Stopping { why: why.into(), killed }
+            }
             StateRecord::Pending(until) => SavedState::Pending { until: until.map(Time) },
             StateRecord::Done => SavedState::Done,
             StateRecord::Parked => SavedState::Parked,
@@ -688,7 +714,8 @@ mod tests {
         assert_eq!((first.gone.len(), later.gone.len()), (2000, 0));
         first.clear();
         assert!(
-            first.gone.capacity() <= 2 * RETAINED_CAPACITY && later.gone.capacity() <= 2 * RETAINED_CAPACITY
+            first.gone.capacity() <= 2 * RETAINED_CAPACITY
+                && later.gone.capacity() <= 2 * RETAINED_CAPACITY
         );
     }
 
@@ -735,7 +762,8 @@ mod tests {
             child: Some(child),
         };
 
-        let json = serde_json::to_string(&SavedPath::from_engine(saved.clone(), Vec::new())).unwrap();
+        let json =
+            serde_json::to_string(&SavedPath::from_engine(saved.clone(), Vec::new())).unwrap();
         let read: SavedPath = serde_json::from_str(&json).unwrap();
         assert_eq!(read.restore(Some(Key(5))), saved, "{json}");
     }
@@ -760,9 +788,20 @@ mod tests {
         }
         let exits = [Exit::Code(1), Exit::Signal(9), Exit::Reason(Reason::Crash), Exit::Unknown];
         for exit in exits {
-            check(SavedState::Down, Some(TreeEnd::Essential(exit)), Some(Hold { until: None }), Some(exit));
+            check(
+                SavedState::Down,
+                Some(TreeEnd::Essential(exit)),
+                Some(Hold { until: None }),
+                Some(exit),
+            );
         }
-        let ends = [TreeEnd::Stopped, TreeEnd::GaveUp, TreeEnd::Shutdown, TreeEnd::Failover, TreeEnd::Reboot];
+        let ends = [
+            TreeEnd::Stopped,
+            TreeEnd::GaveUp,
+            TreeEnd::Shutdown,
+            TreeEnd::Failover,
+            TreeEnd::Reboot,
+        ];
         for end in ends {
             check(SavedState::Down, Some(end), Some(Hold { until: Some(Time(5)) }), None);
         }

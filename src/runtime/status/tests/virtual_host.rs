@@ -1,5 +1,5 @@
-//! A host on a virtual clock, for tests of what reads its rows and events. The engine, the annotations and the
-//! rows are real. The processes, their checks and the schedule are simulated.
+//! A host on a virtual clock, for tests of what reads its rows and events. The engine, the
+//! annotations and the rows are real. The processes, their checks and the schedule are simulated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -76,7 +76,9 @@ impl VirtualHost {
             "limit = {{ intensity = 3, period = '5m', exhausted = 'park', retry_after = '{retry}s' }}"
         );
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
-        file.as_file().write_all(TREE.replace("LIMIT", &limit).as_bytes()).expect("it can be written");
+        file.as_file()
+            .write_all(TREE.replace("LIMIT", &limit).as_bytes())
+            .expect("it can be written");
         let plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
 
         let mut host = VirtualHost { interval, ..VirtualHost::default() };
@@ -101,7 +103,8 @@ impl VirtualHost {
         if path == UPLOAD {
             return self.last_run == Some(LastRun::Succeeded);
         }
-        !self.broken.contains(path) && self.processes.get(path).is_some_and(|process| process.run.is_some())
+        !self.broken.contains(path)
+            && self.processes.get(path).is_some_and(|process| process.run.is_some())
     }
 
     /// Does everything that is due by now.
@@ -157,7 +160,8 @@ impl VirtualHost {
 
         let generation = process.generation;
         let file_age = (path == WRITER).then_some(now - process.last_write);
-        let has_passed = file_age.map_or(!is_broken || run.work == Work::Unchecked, |age| age < 2 * interval);
+        let has_passed =
+            file_age.map_or(!is_broken || run.work == Work::Unchecked, |age| age < 2 * interval);
         health.count_check(has_passed);
         if !has_passed {
             return self.feed(Event::Sick { generation });
@@ -182,7 +186,9 @@ impl VirtualHost {
 
         for output in outputs {
             match output {
-                Output::Effect(Effect::Open { generation, .. }) => self.feed(Event::Started { generation }),
+                Output::Effect(Effect::Open { generation, .. }) => {
+                    self.feed(Event::Started { generation })
+                }
                 Output::Effect(Effect::Start { generation, path, .. }) => {
                     let process = Process {
                         generation,
@@ -195,12 +201,15 @@ impl VirtualHost {
                     self.processes.insert(self.engine.path(path), process);
                 }
                 Output::Effect(Effect::Ask { generation, .. } | Effect::Kill { generation }) => {
-                    self.processes.values_mut().for_each(|it| it.is_stopping |= it.generation == generation);
+                    self.processes
+                        .values_mut()
+                        .for_each(|it| it.is_stopping |= it.generation == generation);
                 }
                 Output::Effect(Effect::Fact(fact)) => self.record_fact(&fact),
                 Output::Blame(blame) => {
                     let marks = self.annotations.blame(&blame, &self.engine, Time(now));
-                    let [path, dependency] = [blame.path, blame.dependency].map(|id| self.engine.path(id));
+                    let [path, dependency] =
+                        [blame.path, blame.dependency].map(|id| self.engine.path(id));
                     let line = FactLine::of_blame(now, blame.incident, &path, &dependency);
                     self.record(line.with_part(marks));
                 }
@@ -225,9 +234,15 @@ impl VirtualHost {
         let known = Circumstances { extras: &extras, engine, now, budget: None, detail: None, run };
         self.annotations.update(&path, fact, &known);
 
-        let line = FactLine::of(fact, &FactContext { at: now.0, now, path: &|id| engine.path(id) }, &extras);
-        let down_ms =
-            self.annotations.time_without_work(&path, fact.what, now).map(|time| time.as_millis() as u64);
+        let line = FactLine::of(
+            fact,
+            &FactContext { at: now.0, now, path: &|id| engine.path(id) },
+            &extras,
+        );
+        let down_ms = self
+            .annotations
+            .time_without_work(&path, fact.what, now)
+            .map(|time| time.as_millis() as u64);
         self.record(line.with_part(Marks { down_ms, ..Marks::default() }));
         if matches!(fact.what, What::Ended { .. } | What::StartFailed { .. } | What::Done) {
             self.processes.remove(&path);
@@ -242,17 +257,24 @@ impl VirtualHost {
         let mut rows = Vec::new();
 
         for row in self.engine.rows() {
-            let process = self.processes.get(&self.engine.path(row.path)).filter(|it| !it.is_stopping);
+            let process =
+                self.processes.get(&self.engine.path(row.path)).filter(|it| !it.is_stopping);
             let health = process.and_then(|process| process.health.clone());
-            let details =
-                RuntimeDetails { is_checked: health.is_some(), health, ..RuntimeDetails::default() };
+            let details = RuntimeDetails {
+                is_checked: health.is_some(),
+                health,
+                ..RuntimeDetails::default()
+            };
 
             let mut built =
                 self.annotations
                     .build_row(&self.engine, &row, &self.table, details, |_, text| text.to_owned());
             built.change(|child| {
                 if child.path == UPLOAD && matches!(child.state, State::Done | State::Up) {
-                    child.set_job(JobState { last_run: self.last_run.clone(), ..JobState::default() });
+                    child.set_job(JobState {
+                        last_run: self.last_run.clone(),
+                        ..JobState::default()
+                    });
                 }
                 rows.push(child.clone());
             });

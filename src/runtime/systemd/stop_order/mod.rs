@@ -1,21 +1,24 @@
-//! Makes systemd stop a system tree before its file systems and before Docker, without making its start wait for
-//! them.
+//! Makes systemd stop a system tree before its file systems and before Docker, without making its
+//! start wait for them.
 //!
-//! `After=` in the tree's own unit would delay the boot. So the daemon creates a transient unit once those units
-//! are active. systemd stops units in the reverse of this order:
+//! `After=` in the tree's own unit would delay the boot. So the daemon creates a transient unit
+//! once those units are active. systemd stops units in the reverse of this order:
 //!
 //! ```text
 //! data.mount, docker.service ─► woodward-stop-order-shop-….service ─► woodward@shop.service
 //! ```
 //!
-//! * Only active units are named. A restart of the tree may restart the transient unit too, and would then wait
-//!   for a unit that is still starting.
-//! * No unit is named that is itself ordered after the tree. systemd would break the cycle by dropping the order.
-//! * No unit is named that is ordered after a child's unit. The tree would wait for that child, and the child for
-//!   the tree.
-//! * If the tree has stop hooks, the transient unit stops only at a shutdown. Its stop job would make a hook's
-//!   `systemctl stop` of a named unit wait for the tree. At a shutdown, [`stop_requests`] ends that wait.
-//! * The dependencies of a transient unit cannot be changed. A new one is started before the old one is stopped.
+//! * Only active units are named. A restart of the tree may restart the transient unit too, and
+//!   would then wait for a unit that is still starting.
+//! * No unit is named that is itself ordered after the tree. systemd would break the cycle by
+//!   dropping the order.
+//! * No unit is named that is ordered after a child's unit. The tree would wait for that child, and
+//!   the child for the tree.
+//! * If the tree has stop hooks, the transient unit stops only at a shutdown. Its stop job would
+//!   make a hook's `systemctl stop` of a named unit wait for the tree. At a shutdown,
+//!   [`stop_requests`] ends that wait.
+//! * The dependencies of a transient unit cannot be changed. A new one is started before the old
+//!   one is stopped.
 
 mod needs;
 mod stop_requests;
@@ -47,14 +50,17 @@ use needs::{DOCKER, Needs};
 const UNIT_PREFIX: &str = "woodward-stop-order-";
 /// The longest time for which woodward's unit is kept from becoming ready until the order is set.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time that systemd is given to notice a change. It doubles for each further look, up to [`MAX_DELAY`].
+/// The time that systemd is given to notice a change. It doubles for each further look, up to
+/// [`MAX_DELAY`].
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(4);
-/// How often a failure is retried. systemd never has a unit for some mounts, such as those of another namespace.
+/// How often a failure is retried. systemd never has a unit for some mounts, such as those of
+/// another namespace.
 const MAX_RETRIES: u32 = 6;
 /// The time between two looks at Docker if inotify is not available.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// The most bytes of the daemon's name that become part of a unit name. Escaping can make them four times as long.
+/// The most bytes of the daemon's name that become part of a unit name. Escaping can make them four
+/// times as long.
 const MAX_NAME: usize = 48;
 
 /// The result of an update.
@@ -84,8 +90,9 @@ pub(crate) struct StopOrder {
 }
 
 impl StopOrder {
-    /// Returns `None` unless woodward runs as root in a system service. Otherwise the readiness of that service is
-    /// deferred, so that the order is in place when `systemctl start` returns. The services do not wait.
+    /// Returns `None` unless woodward runs as root in a system service. Otherwise the readiness of
+    /// that service is deferred, so that the order is in place when `systemctl start` returns.
+    /// The services do not wait.
     pub(crate) fn prepare(os: &Os, socket: &Path, history: Option<PathBuf>) -> Option<StopOrder> {
         if !nix::unistd::geteuid().is_root() || !Path::new("/run/systemd/system").is_dir() {
             return None;
@@ -100,11 +107,18 @@ impl StopOrder {
             tokio::time::sleep(READINESS_TIMEOUT).await;
             deferring.release_readiness();
         });
-        Some(StopOrder { os: os.clone(), unit, prefix, history, current: None, has_stop_hooks: false })
+        Some(StopOrder {
+            os: os.clone(),
+            unit,
+            prefix,
+            history,
+            current: None,
+            has_stop_hooks: false,
+        })
     }
 
-    /// Keeps the order up to date after each mount, each apply and each start or stop of Docker. While the
-    /// trees stop, it keeps the order from blocking their hooks.
+    /// Keeps the order up to date after each mount, each apply and each start or stop of Docker.
+    /// While the trees stop, it keeps the order from blocking their hooks.
     pub(crate) async fn follow(mut self, handle: Handle) {
         let mount_table = watch_mount_table().ok();
         let mut version = PlanVersion::current(&handle);
@@ -169,19 +183,27 @@ impl StopOrder {
         let read = move || {
             let mut needs = Needs::default();
             history.iter().for_each(|history| needs.add_directory(history));
-            plans.iter().flat_map(|plan| &plan.workers).for_each(|worker| needs.add(&worker.to_plan()));
+            plans
+                .iter()
+                .flat_map(|plan| &plan.workers)
+                .for_each(|worker| needs.add(&worker.to_plan()));
             needs
         };
         spawn_blocking(read).await.unwrap_or_default()
     }
 
     /// Orders the tree after those of `units` that are active.
-    async fn update(&mut self, units: &BTreeSet<String>, needs: &Needs) -> Result<Progress, String> {
+    async fn update(
+        &mut self,
+        units: &BTreeSet<String>,
+        needs: &Needs,
+    ) -> Result<Progress, String> {
         let names: Vec<&str> = [&self.unit].into_iter().chain(units).map(String::as_str).collect();
         let shown = queries::show(&self.os, "ActiveState,Job,MainPID,Before,After", &names).await?;
         let Some((own, others)) = shown.split_first() else { return Ok(Progress::Incomplete) };
 
-        // A forking or one-shot unit has no main process yet, and that of another may be a wrapper script.
+        // A forking or one-shot unit has no main process yet, and that of another may be a wrapper
+        // script.
         let keeper = self.os.keeper();
         let main = own.get("MainPID").parse().unwrap_or(0);
         if ![0, keeper].contains(&main) && Stat::of(keeper).parent() != Some(main) {
@@ -213,14 +235,16 @@ impl StopOrder {
         existing.retain(|name| self.is_own_transient_unit(name));
         let hooks_differ = self.has_stop_hooks != needs.has_stop_hooks;
         self.has_stop_hooks = needs.has_stop_hooks;
-        self.current.take_if(|(name, named)| hooks_differ || *named != active || !existing.contains(name));
+        self.current
+            .take_if(|(name, named)| hooks_differ || *named != active || !existing.contains(name));
         if self.current.is_none() && !active.is_empty() {
             self.current = Some((self.start(&active).await?, active));
         }
 
         existing.retain(|name| self.current.as_ref().is_none_or(|(current, _)| current != name));
         if !existing.is_empty() {
-            let stop = ["systemctl", "--no-ask-password", "stop", "--no-block", "--"].map(str::to_owned);
+            let stop =
+                ["systemctl", "--no-ask-password", "stop", "--no-block", "--"].map(str::to_owned);
             // This fails if systemd has removed one of them meanwhile.
             let _ = queries::run(&self.os, &Vec::from_iter(stop.into_iter().chain(existing))).await;
         }
@@ -232,8 +256,13 @@ impl StopOrder {
         number.is_some_and(|number| number.parse::<u64>().is_ok())
     }
 
-    /// Returns woodward's unit, those of its children, and all that are ordered after them, directly or not.
-    async fn later_units(&self, own: &UnitProperties, needs: &Needs) -> Result<BTreeSet<String>, String> {
+    /// Returns woodward's unit, those of its children, and all that are ordered after them,
+    /// directly or not.
+    async fn later_units(
+        &self,
+        own: &UnitProperties,
+        needs: &Needs,
+    ) -> Result<BTreeSet<String>, String> {
         let mut later = BTreeSet::from([self.unit.clone()]);
         let mut next = own.units("Before");
         next.extend(needs.own_units.iter().cloned());
@@ -256,7 +285,8 @@ impl StopOrder {
         let quoted = |unit: &str| unit.replace('\\', "\\\\");
         let own = quoted(&self.unit);
 
-        let command = ["systemd-run", "--no-ask-password", "--quiet", "--collect"].map(str::to_owned);
+        let command =
+            ["systemd-run", "--no-ask-password", "--quiet", "--collect"].map(str::to_owned);
         let mut command = Vec::from(command);
         command.push(format!("--unit={name}"));
         command.push(format!("--description=Stop order of {}", self.unit));
@@ -265,13 +295,15 @@ impl StopOrder {
             "RemainAfterExit=yes",
             "StandardOutput=null",
             "IgnoreOnIsolate=yes",
-            // The default dependencies would form a cycle with a tree that starts early in the boot.
+            // The default dependencies would form a cycle with a tree that starts early in the
+            // boot.
             "DefaultDependencies=no",
             "Conflicts=shutdown.target",
             "Before=shutdown.target",
         ];
         let after = units.iter().map(|unit| format!("After={}", quoted(unit)));
-        let properties = fixed.map(str::to_owned).into_iter().chain(after).chain([format!("Before={own}")]);
+        let properties =
+            fixed.map(str::to_owned).into_iter().chain(after).chain([format!("Before={own}")]);
         command.extend(properties.map(|property| format!("--property={property}")));
 
         let program = "true".to_owned();
@@ -281,7 +313,8 @@ impl StopOrder {
         }
         preferred.push(program.clone());
         if let Err(why) = queries::run(&self.os, &preferred).await {
-            // Before release 249, the unit can stop only at a shutdown. The next daemon removes it otherwise.
+            // Before release 249, the unit can stop only at a shutdown. The next daemon removes it
+            // otherwise.
             command.push(program);
             queries::run(&self.os, &command).await.map_err(|_| why)?;
         }

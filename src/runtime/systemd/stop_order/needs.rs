@@ -56,14 +56,15 @@ impl Needs {
     pub(super) fn add_directory(&mut self, directory: &Path) {
         if directory.is_absolute() && !self.directories.contains(directory) {
             let resolved = fstab::resolve(directory);
-            self.directories.extend(directory.ancestors().chain(resolved.ancestors()).map(Path::to_owned));
+            self.directories
+                .extend(directory.ancestors().chain(resolved.ancestors()).map(Path::to_owned));
         }
     }
 
     /// Returns the units to order the trees after, if they are active.
     ///
-    /// A service may write to a file system that its tree does not mention, so all mounted lines of fstab count.
-    /// `service_of` returns the service unit of a process.
+    /// A service may write to a file system that its tree does not mention, so all mounted lines of
+    /// fstab count. `service_of` returns the service unit of a process.
     pub(super) fn units(
         &self,
         mounts: &[Mount],
@@ -78,7 +79,8 @@ impl Needs {
         for mount in mounts {
             if mount.file_system == "autofs" {
                 // An automounter unmounts its idle file systems when it stops.
-                let group = mount.super_options.split(',').find_map(|option| option.strip_prefix("pgrp="));
+                let group =
+                    mount.super_options.split(',').find_map(|option| option.strip_prefix("pgrp="));
                 units.extend(group.and_then(|group| group.parse().ok()).and_then(&service_of));
                 continue;
             }
@@ -96,8 +98,9 @@ impl Needs {
         units
     }
 
-    /// Returns whether a hook may stop the mount with `systemctl`, which would then wait for its own tree. Such a
-    /// mount outlasts the tree anyway, because it precedes `local-fs.target` or `remote-fs.target`.
+    /// Returns whether a hook may stop the mount with `systemctl`, which would then wait for its
+    /// own tree. Such a mount outlasts the tree anyway, because it precedes `local-fs.target`
+    /// or `remote-fs.target`.
     fn may_be_stopped_by_hook(&self, line: &MountPoint) -> bool {
         self.has_stop_hooks
             && line.is_noauto

@@ -1,9 +1,10 @@
 //! Keeps a hook's `systemctl stop` from waiting for the hook's own tree.
 //!
-//! At a shutdown of the host, a mount already has a stop job, which waits for the transient unit and thus for the
-//! tree. A hook that stops the mount joins that job. systemd does not report the clients of a job, so the daemon
-//! looks for `systemctl` processes in its unit while the trees stop. It takes a job that such a process waits for
-//! out of the order, once nothing but transient units holds that job back. All other jobs keep their order.
+//! At a shutdown of the host, a mount already has a stop job, which waits for the transient unit
+//! and thus for the tree. A hook that stops the mount joins that job. systemd does not report the
+//! clients of a job, so the daemon looks for `systemctl` processes in its unit while the trees
+//! stop. It takes a job that such a process waits for out of the order, once nothing but transient
+//! units holds that job back. All other jobs keep their order.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,7 +20,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The same for trees without stop hooks, which have usually stopped by then. A service's own
 /// signal handler can run `systemctl` too, and must not wait until its `shutdown` timeout.
 const INTERVAL_WITHOUT_HOOKS: Duration = Duration::from_secs(3);
-/// The options of `systemctl` that have no value, and with which it still waits for a job of the system's manager.
+/// The options of `systemctl` that have no value, and with which it still waits for a job of the
+/// system's manager.
 const NEUTRAL_OPTIONS: [&str; 8] =
     ["--", "-q", "--quiet", "--system", "--now", "--no-ask-password", "--no-pager", "--no-warn"];
 
@@ -40,7 +42,9 @@ pub(super) async fn follow(os: &Os, own_unit: &str, has_stop_hooks: bool) {
 /// Returns the units that root's `systemctl` processes in `own_unit` are stopping.
 fn requested_in(own_unit: &str) -> BTreeSet<String> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let read = |pid: i32, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let read = |pid: i32, file: &str| {
+        fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
+    };
 
     entries
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
@@ -52,7 +56,8 @@ fn requested_in(own_unit: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the units whose stop `systemctl` waits for, given its arguments as in `/proc/PID/cmdline`.
+/// Returns the units whose stop `systemctl` waits for, given its arguments as in
+/// `/proc/PID/cmdline`.
 fn stopped_by(command_line: &str) -> Vec<String> {
     let (options, operands): (Vec<&str>, Vec<&str>) =
         command_line.split_terminator('\0').skip(1).partition(|argument| argument.starts_with('-'));
@@ -65,8 +70,9 @@ fn stopped_by(command_line: &str) -> Vec<String> {
     units.iter().map(|unit| (*unit).to_owned()).collect()
 }
 
-/// Follows the stop jobs that the job of `requested` waits for, and runs those that wait only for transient units.
-/// The units of other trees count too, because two trees with such hooks would otherwise wait for each other.
+/// Follows the stop jobs that the job of `requested` waits for, and runs those that wait only for
+/// transient units. The units of other trees count too, because two trees with such hooks would
+/// otherwise wait for each other.
 async fn release(os: &Os, own_unit: &str, requested: String) -> Result<(), String> {
     let stopping = queries::units_with_stop_job(os).await?;
     let mut visited = BTreeSet::new();
@@ -90,7 +96,8 @@ async fn release(os: &Os, own_unit: &str, requested: String) -> Result<(), Strin
             }
 
             let awaited = unit.units("Before").into_iter().filter(|later| stopping.contains(later));
-            let (transient, others): (Vec<_>, Vec<_>) = awaited.partition(|it| it.starts_with(UNIT_PREFIX));
+            let (transient, others): (Vec<_>, Vec<_>) =
+                awaited.partition(|it| it.starts_with(UNIT_PREFIX));
             if others.is_empty() && !transient.is_empty() {
                 held.push(name.to_owned());
             }
@@ -100,8 +107,14 @@ async fn release(os: &Os, own_unit: &str, requested: String) -> Result<(), Strin
 
     if !held.is_empty() {
         // systemd merges this request into the existing job, which then ignores its order.
-        let stop =
-            ["systemctl", "--no-ask-password", "stop", "--no-block", "--job-mode=ignore-dependencies", "--"];
+        let stop = [
+            "systemctl",
+            "--no-ask-password",
+            "stop",
+            "--no-block",
+            "--job-mode=ignore-dependencies",
+            "--",
+        ];
         queries::run(os, &Vec::from_iter(stop.map(str::to_owned).into_iter().chain(held))).await?;
     }
     Ok(())
@@ -113,11 +126,14 @@ mod tests {
 
     #[test]
     fn only_a_stop_that_waits_for_the_system_manager_counts() {
-        let units = |arguments: &str| stopped_by(&format!("systemctl {arguments} ").replace(' ', "\0"));
+        let units =
+            |arguments: &str| stopped_by(&format!("systemctl {arguments} ").replace(' ', "\0"));
 
         assert_eq!(units("-q stop -- docker /mnt/data"), ["docker", "/mnt/data"]);
         assert_eq!(units("disable --now docker"), ["docker"]);
-        for other in ["stop --no-block a", "--user stop a", "stop -H host a", "disable a", "status stop"] {
+        for other in
+            ["stop --no-block a", "--user stop a", "stop -H host a", "disable a", "status stop"]
+        {
             assert!(units(other).is_empty(), "{other}");
         }
     }

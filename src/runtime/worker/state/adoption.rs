@@ -1,18 +1,21 @@
 //! Continues a generation that an earlier daemon started, at the step that it had reached.
 //!
-//! The keeper knows the generation's latest hook (see [`Hook`]), and the state log knows whether the stop
-//! signal was sent. No hook is therefore cut off or repeated, and a service gets one stop signal.
+//! The keeper knows the generation's latest hook (see [`Hook`]), and the state log knows whether
+//! the stop signal was sent. No hook is therefore cut off or repeated, and a service gets one stop
+//! signal.
 //!
 //! The number of a hook's process names its step, and the keeper keeps its exit until the next step
-//! (`os/keeper/hooks.rs`). The state log also records the signal for the processes that a main process
-//! leaves.
+//! (`os/keeper/hooks.rs`). The state log also records the signal for the processes that a main
+//! process leaves.
 
 use std::sync::Arc;
 
 use woodward_engine::adopt::SavedState;
 use woodward_engine::{Exit, Gen, Incident, Time};
 
-use super::{Child, Goal, Helper, MainProcess, Outcome, Readiness, Step, WorkerContext, WorkerState};
+use super::{
+    Child, Goal, Helper, MainProcess, Outcome, Readiness, Step, WorkerContext, WorkerState,
+};
 use crate::os::{Found, Hook, Role, clock};
 use crate::plan::Probe;
 use crate::runtime::command::to_engine_exit;
@@ -50,7 +53,9 @@ impl Adoption {
         match hook {
             Hook::BeforeStart(_) => self.main.is_none(),
             Hook::AfterReady(_) => self.main.is_some() && !is_up && !self.is_stopping(),
-            Hook::StopCommand => self.main.is_some() && self.is_stopping() && self.stop_sent.is_none(),
+            Hook::StopCommand => {
+                self.main.is_some() && self.is_stopping() && self.stop_sent.is_none()
+            }
             Hook::AfterStop(_) => self.main.as_ref().is_none_or(|main| main.ended.is_some()),
         }
     }
@@ -85,8 +90,8 @@ impl Adoption {
 }
 
 impl WorkerState {
-    /// Creates the worker for a generation that an earlier daemon started. `is_ready` is whether it had
-    /// become ready.
+    /// Creates the worker for a generation that an earlier daemon started. `is_ready` is whether it
+    /// had become ready.
     pub(in crate::runtime) fn adopted(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
@@ -95,7 +100,8 @@ impl WorkerState {
     ) -> Arc<WorkerState> {
         let generation = adoption.generation;
         let step = adoption.step(is_ready);
-        let worker = WorkerState::new(context, child, generation, adoption.is_first, Incident::default());
+        let worker =
+            WorkerState::new(context, child, generation, adoption.is_first, Incident::default());
         let os = &worker.context.os;
         let path = &worker.child.path;
         let plan = &worker.child.plan;
@@ -116,18 +122,24 @@ impl WorkerState {
             worker.note_running_container();
         }
 
-        // Probes and hooks need the variables too. A file that is gone by now does not affect the service.
+        // Probes and hooks need the variables too. A file that is gone by now does not affect the
+        // service.
         let _ = worker.read_step_files();
         adoption.hook.iter().for_each(|hook| worker.adopt_hook(hook));
         if let Err(error) = os.limit(path, &plan.cgroup_limits()) {
-            worker.report(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
+            worker.report(WorkerEvent::Note(
+                "limits_missing",
+                format!("cannot enforce its limits: {error}"),
+            ));
         }
         worker.record_hooks(if let Step::AfterStopHook(n) = step { n } else { 0 });
         if let Some(main) = &adoption.main {
             worker.adopt_main(main, step, plan.kill_mode());
         }
-        if matches!(step, Step::AfterReadyHook(_) | Step::Serving | Step::Signalled | Step::AfterStopHook(0))
-        {
+        if matches!(
+            step,
+            Step::AfterReadyHook(_) | Step::Serving | Step::Signalled | Step::AfterStopHook(0)
+        ) {
             worker.spare_mount_daemons(true);
         }
 
@@ -139,7 +151,8 @@ impl WorkerState {
 
         match (step, adoption.stop_sent) {
             (Step::AfterStopHook(_), _) => {
-                let is_killed = matches!(adoption.state, Some(SavedState::Stopping { killed: true, .. }));
+                let is_killed =
+                    matches!(adoption.state, Some(SavedState::Stopping { killed: true, .. }));
                 let mut progress = worker.lock();
                 (progress.outcome, progress.killed) = (Some(adoption.outcome()), is_killed);
                 progress.rare().is_repeating_kill = is_killed;
@@ -149,13 +162,19 @@ impl WorkerState {
             (_, Some(StopSent::Signal)) => os.resume_stop(path, generation.0),
             (_, Some(StopSent::Input)) => {
                 let left = adoption.until.map(|until| until.since(clock::now()));
-                let delay = left.zip(worker.child.shutdown).map(|(left, time)| left.saturating_sub(time / 2));
+                let delay = left
+                    .zip(worker.child.shutdown)
+                    .map(|(left, time)| left.saturating_sub(time / 2));
                 worker.signal_after(delay);
             }
-            (Step::StopCommand, None) if adoption.hook.as_ref().is_some_and(|hook| hook.ended.is_some()) => {
-                // The end of the command was not recorded, so `stop.wait` counts from the start of the stop.
+            (Step::StopCommand, None)
+                if adoption.hook.as_ref().is_some_and(|hook| hook.ended.is_some()) =>
+            {
+                // The end of the command was not recorded, so `stop.wait` counts from the start of
+                // the stop.
                 let left = adoption.until.map(|until| until.since(clock::now()));
-                let waited = left.zip(worker.child.shutdown).map(|(left, time)| time.saturating_sub(left));
+                let waited =
+                    left.zip(worker.child.shutdown).map(|(left, time)| time.saturating_sub(left));
                 worker.lock().rare().stop_waited = waited.unwrap_or_default();
             }
             (_, None) => {}
@@ -165,9 +184,13 @@ impl WorkerState {
 
     fn adopt_hook(self: &Arc<WorkerState>, hook: &Found) {
         let Role::Helper(number) = hook.role else { return };
-        let ended =
-            self.context.os.adopt_hook(hook, self.child.plan.kill_mode(), self.step_helper_sink(number));
-        self.lock().helper = ended.map_or(Helper::Running(number), |status| Helper::Finished(Ok(status)));
+        let ended = self.context.os.adopt_hook(
+            hook,
+            self.child.plan.kill_mode(),
+            self.step_helper_sink(number),
+        );
+        self.lock().helper =
+            ended.map_or(Helper::Running(number), |status| Helper::Finished(Ok(status)));
     }
 
     fn adopt_main(self: &Arc<WorkerState>, main: &Found, step: Step, kill: crate::plan::KillMode) {

@@ -1,8 +1,8 @@
 //! Gives a Docker container its stop timeout even if its wrapper has exited.
 //!
-//! The container does not die with the service's cgroup. The first `after_stop` hook, `contain --end`, stops it, and
-//! may take `shutdown` for that unless the service was killed on purpose. If a kill comes while the hook waits, the
-//! hook is run again without any time to wait.
+//! The container does not die with the service's cgroup. The first `after_stop` hook,
+//! `contain --end`, stops it, and may take `shutdown` for that unless the service was killed on
+//! purpose. If a kill comes while the hook waits, the hook is run again without any time to wait.
 //!
 //! Whether the container has outlived all that is known from `os/process/started_containers.rs`.
 
@@ -32,7 +32,10 @@ pub(super) enum ContainerKill {
 }
 
 fn stop_time_variable(time: Option<Duration>) -> (&'static str, String) {
-    (STOP_TIME_VARIABLE, time.map_or_else(|| "infinity".to_owned(), |time| time.as_millis().to_string()))
+    (
+        STOP_TIME_VARIABLE,
+        time.map_or_else(|| "infinity".to_owned(), |time| time.as_millis().to_string()),
+    )
 }
 
 impl WorkerState {
@@ -42,15 +45,18 @@ impl WorkerState {
             return Vec::new();
         }
 
-        let mut variables =
-            vec![stop_time_variable(self.shutdown()), self.context.record.started_containers().variable()];
+        let mut variables = vec![
+            stop_time_variable(self.shutdown()),
+            self.context.record.started_containers().variable(),
+        ];
         if !self.context.has_seen_docker.load(Ordering::Relaxed) {
             variables.push((ENGINE_UNSEEN_VARIABLE, "1".to_owned()));
         }
         variables
     }
 
-    /// Notes that the service is running. For a Docker container, that shows that the engine has been available.
+    /// Notes that the service is running. For a Docker container, that shows that the engine has
+    /// been available.
     pub(super) fn note_running_container(&self) {
         if self.child.plan.is_docker_container() {
             self.context.has_seen_docker.store(true, Ordering::Relaxed);
@@ -59,12 +65,13 @@ impl WorkerState {
 
     /// Returns the name of the service's container, if that is a Docker container.
     fn docker_container_name(&self) -> Option<String> {
-        let container = self.child.plan.container.as_ref().filter(|it| it.engine == Engine::Docker)?;
+        let container =
+            self.child.plan.container.as_ref().filter(|it| it.engine == Engine::Docker)?;
         Some(container.name_at(&self.child.path))
     }
 
-    /// Records the running container if its record is missing. A wrapper of 0.9 or earlier writes none,
-    /// and the run state may have been deleted.
+    /// Records the running container if its record is missing. A wrapper of 0.9 or earlier writes
+    /// none, and the run state may have been deleted.
     pub(super) fn restore_container_record(&self) {
         let Some(name) = self.docker_container_name() else { return };
 
@@ -74,8 +81,11 @@ impl WorkerState {
             && let Wrapped::Running(first) = wrapped_by(wrapper)
         {
             // A run state that cannot be written is reported by the state log.
-            let _ =
-                containers.add(&StartedContainer::new(self.child.path.to_string(), name, Some(first.pid())));
+            let _ = containers.add(&StartedContainer::new(
+                self.child.path.to_string(),
+                name,
+                Some(first.pid()),
+            ));
         }
     }
 
@@ -85,7 +95,9 @@ impl WorkerState {
 
         let is_stop = self.lock().goal > Goal::Run;
         if is_stop && self.context.record.started_containers().find(&name).is_some() {
-            self.report(WorkerEvent::ExitCause("but its container may still be running".to_owned()));
+            self.report(WorkerEvent::ExitCause(
+                "but its container may still be running".to_owned(),
+            ));
         }
     }
 
@@ -107,7 +119,8 @@ impl WorkerState {
         variables
     }
 
-    /// Returns how long the cleanup may wait for a container that still runs, or `None` for no limit.
+    /// Returns how long the cleanup may wait for a container that still runs, or `None` for no
+    /// limit.
     pub(super) fn container_stop_time(&self) -> Option<Duration> {
         if !self.child.plan.is_docker_container() {
             return Some(Duration::ZERO);
@@ -121,7 +134,8 @@ impl WorkerState {
         if is_killed { Some(Duration::ZERO) } else { self.shutdown() }
     }
 
-    /// Notes whether the wrapper waits for the Docker Engine, which is then the reason why no probe succeeds.
+    /// Notes whether the wrapper waits for the Docker Engine, which is then the reason why no probe
+    /// succeeds.
     pub(super) fn note_wrapper_status(&self, status: &str) {
         if !self.child.plan.is_docker_container() {
             return;
@@ -136,17 +150,20 @@ impl WorkerState {
         rare.is_container_waiting = is_waiting;
     }
 
-    /// Notes a signal that an operator has sent to the main process. A wrapper cannot pass on SIGKILL.
+    /// Notes a signal that an operator has sent to the main process. A wrapper cannot pass on
+    /// SIGKILL.
     pub(in crate::runtime) fn note_manual_signal(&self, signal: i32) {
         if signal == libc::SIGKILL && self.child.plan.is_docker_container() {
             self.lock().rare().container_kill = ContainerKill::Wanted;
         }
     }
 
-    /// Makes a cleanup that may be waiting for its container kill it now, and gives it time for that. Returns
-    /// whether there is such a cleanup.
+    /// Makes a cleanup that may be waiting for its container kill it now, and gives it time for
+    /// that. Returns whether there is such a cleanup.
     pub(super) fn hurry_container_cleanup(self: &Arc<WorkerState>) -> bool {
-        if self.step() != Step::AfterStopHook(0) || self.container_stop_time() == Some(Duration::ZERO) {
+        if self.step() != Step::AfterStopHook(0)
+            || self.container_stop_time() == Some(Duration::ZERO)
+        {
             return false;
         }
 
@@ -167,7 +184,8 @@ impl WorkerState {
         true
     }
 
-    /// Returns whether the hook that has just exited was interrupted by [`Self::hurry_container_cleanup`].
+    /// Returns whether the hook that has just exited was interrupted by
+    /// [`Self::hurry_container_cleanup`].
     pub(super) fn take_interrupted_cleanup(&self) -> bool {
         let mut progress = self.lock();
         match &mut progress.rare {
@@ -179,7 +197,8 @@ impl WorkerState {
         }
     }
 
-    /// Keeps the service's own hooks from getting the time that the cleanup of its container has not used.
+    /// Keeps the service's own hooks from getting the time that the cleanup of its container has
+    /// not used.
     pub(super) fn limit_hooks_after_container(self: &Arc<WorkerState>) {
         if let Some(time) = self.container_stop_time().filter(|time| !time.is_zero()) {
             let began = self.lock().lazy.since;

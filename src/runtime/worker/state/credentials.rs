@@ -1,5 +1,5 @@
-//! Installs the credentials of a generation before its first process starts, and removes them after its last
-//! one has exited.
+//! Installs the credentials of a generation before its first process starts, and removes them after
+//! its last one has exited.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ pub(super) enum Credentials {
 }
 
 impl WorkerState {
-    /// Reads and installs the credentials, unless that has been done for this start. Returns `None` if a file
-    /// system has not responded yet; the step is then repeated when it has.
+    /// Reads and installs the credentials, unless that has been done for this start. Returns `None`
+    /// if a file system has not responded yet; the step is then repeated when it has.
     pub(super) fn install_credentials(self: &Arc<WorkerState>) -> Option<Result<(), SpawnError>> {
         let plan = &self.child.plan;
         if plan.credentials.is_empty() {
@@ -42,7 +42,8 @@ impl WorkerState {
                 self.lock().rare().credentials = before;
                 return None;
             }
-            Credentials::Unread => match hang::try_now(credentials::read(plan.credentials.clone())) {
+            Credentials::Unread => match hang::try_now(credentials::read(plan.credentials.clone()))
+            {
                 Ok(secrets) => secrets,
                 Err(unfinished) => {
                     let worker = Arc::downgrade(self);
@@ -78,6 +79,9 @@ impl WorkerState {
         if self.child.plan.credentials.is_empty() {
             return None;
         }
-        Some((VARIABLE, encoding::from_path(&self.context.credentials.directory(&self.child.path)?)))
+        Some((
+            VARIABLE,
+            encoding::from_path(&self.context.credentials.directory(&self.child.path)?),
+        ))
     }
 }

@@ -1,5 +1,5 @@
-//! Delays the stop signal of a service that has been asked to exit in another way: by `stop.input`, or by a
-//! stop command with `stop.wait`.
+//! Delays the stop signal of a service that has been asked to exit in another way: by `stop.input`,
+//! or by a stop command with `stop.wait`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use crate::util::task::spawn;
 impl WorkerState {
     /// Continues a stop whose command has succeeded.
     ///
-    /// The keeper keeps the command's exit until the signal is recorded, so a new daemon arrives here too.
+    /// The keeper keeps the command's exit until the signal is recorded, so a new daemon arrives
+    /// here too.
     pub(super) fn after_stop_command(self: &Arc<WorkerState>) -> Step {
         let Some(wait) = self.plan().stop_wait.filter(|_| self.is_yet_to_exit()) else {
             return self.send_stop_signal();

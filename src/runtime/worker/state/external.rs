@@ -1,5 +1,5 @@
-//! The generation of an external child, which has no process. It is ready when its probe succeeds or when the
-//! dispatcher has found its provider, and it is over as soon as it is asked to stop.
+//! The generation of an external child, which has no process. It is ready when its probe succeeds
+//! or when the dispatcher has found its provider, and it is over as soon as it is asked to stop.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use super::{Child, MainProcess, Readiness, Step, WorkerContext, WorkerState};
 pub(super) const ENDED: MainProcess = MainProcess::Emptied(Exit::Reason(Reason::Shutdown));
 
 impl WorkerState {
-    /// Creates the worker for a generation that an earlier daemon began. `ready` is whether it had become
-    /// ready.
+    /// Creates the worker for a generation that an earlier daemon began. `ready` is whether it had
+    /// become ready.
     pub(in crate::runtime) fn adopted_external(
         context: Arc<WorkerContext>,
         child: Arc<Child>,

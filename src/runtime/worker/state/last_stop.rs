@@ -13,7 +13,8 @@ impl WorkerState {
             return;
         }
 
-        let mut saved = StopInstructions::new(&self.child.path, self.generation.0, &plan, self.shutdown());
+        let mut saved =
+            StopInstructions::new(&self.child.path, self.generation.0, &plan, self.shutdown());
         saved.hooks.drain(..first_hook.min(plan.after_stop.len()));
         for (name, value) in self.identity_variables() {
             saved.environment.retain(|(inherited, _)| inherited != name);

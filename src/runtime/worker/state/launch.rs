@@ -1,5 +1,5 @@
-//! Starts the main process, hooks and probes of a generation, and handles their events and sd_notify
-//! messages.
+//! Starts the main process, hooks and probes of a generation, and handles their events and
+//! sd_notify messages.
 
 use std::fs::OpenOptions;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -72,7 +72,9 @@ impl WorkerState {
         if let Some(Probe::Fd(number)) = &plan.ready {
             match self.newline_pipe() {
                 Ok(writer) => descriptors.push((*number, Arc::new(writer))),
-                Err(source) => return self.fail_launch(format!("pipe for descriptor {number}"), source),
+                Err(source) => {
+                    return self.fail_launch(format!("pipe for descriptor {number}"), source);
+                }
             }
         }
 
@@ -114,8 +116,8 @@ impl WorkerState {
         });
     }
 
-    /// Creates the pipe of an `fd` probe and returns the service's end. That end is also open for reading, so
-    /// that the service never gets SIGPIPE when no daemon is reading.
+    /// Creates the pipe of an `fd` probe and returns the service's end. That end is also open for
+    /// reading, so that the service never gets SIGPIPE when no daemon is reading.
     fn newline_pipe(&self) -> std::io::Result<OwnedFd> {
         let (writer, reader) = pipe::pipe()?;
         let writer = writer.into_blocking_fd()?;
@@ -128,8 +130,8 @@ impl WorkerState {
         Ok(both.into())
     }
 
-    /// Returns the read end of the `fd` probe's pipe, which the keeper has held since an earlier daemon
-    /// created it.
+    /// Returns the read end of the `fd` probe's pipe, which the keeper has held since an earlier
+    /// daemon created it.
     pub(super) fn kept_newline_pipe(&self) -> Option<pipe::Receiver> {
         let kept = self.context.os.kept(&self.newline_name())?;
         pipe::Receiver::from_owned_fd(OwnedFd::try_clone(&kept).ok()?).ok()
@@ -146,7 +148,8 @@ impl WorkerState {
             if let ProcessEvent::Started { pid } = event {
                 worker.context.supervisord.set_pid(&worker.child.path, worker.generation.0, pid);
                 if worker.pid().is_some_and(|former| former != pid) {
-                    let text = format!("pid {pid} is its main process now, as reported by the service");
+                    let text =
+                        format!("pid {pid} is its main process now, as reported by the service");
                     worker.report(WorkerEvent::MainProcess(text));
                 } else {
                     worker.context.faults.on_started(&worker.child.path, worker.generation.0);
@@ -166,16 +169,20 @@ impl WorkerState {
                 progress.main = match (event, before) {
                     (ProcessEvent::Started { pid }, _) => MainProcess::Running { pid },
                     (ProcessEvent::Failed(error), _) => MainProcess::SpawnFailed(error.into()),
-                    (ProcessEvent::Exited(status), _) => MainProcess::Exited(command::to_engine_exit(status)),
-                    (ProcessEvent::Emptied, MainProcess::Exited(exit)) => MainProcess::Emptied(exit),
+                    (ProcessEvent::Exited(status), _) => {
+                        MainProcess::Exited(command::to_engine_exit(status))
+                    }
+                    (ProcessEvent::Emptied, MainProcess::Exited(exit)) => {
+                        MainProcess::Emptied(exit)
+                    }
                     (ProcessEvent::Emptied, _) => MainProcess::Emptied(Exit::Unknown),
                 };
             });
         })
     }
 
-    /// Returns whether the keeper has capacity for another start. If not, the worker is queued and repeats
-    /// its step later.
+    /// Returns whether the keeper has capacity for another start. If not, the worker is queued and
+    /// repeats its step later.
     pub(super) fn has_start_capacity(&self) -> bool {
         let has_room = self.context.os.start_capacity() > 0;
         if !has_room {
@@ -184,8 +191,8 @@ impl WorkerState {
         has_room
     }
 
-    /// Starts a hook or stop command if the keeper has capacity. Its result arrives in `Progress::helper`.
-    /// Always returns `None`, because the step must wait.
+    /// Starts a hook or stop command if the keeper has capacity. Its result arrives in
+    /// `Progress::helper`. Always returns `None`, because the step must wait.
     pub(super) fn start_step_helper(
         self: &Arc<WorkerState>,
         hook: Hook,
@@ -195,7 +202,9 @@ impl WorkerState {
         let must_wait = !self.has_start_capacity();
         let number = {
             let mut progress = self.lock();
-            if matches!(progress.step, Step::AfterStopHook(_)) && (must_wait || progress.rare.is_some()) {
+            if matches!(progress.step, Step::AfterStopHook(_))
+                && (must_wait || progress.rare.is_some())
+            {
                 progress.rare().queue_time.set_waiting(must_wait);
             }
             if must_wait {
@@ -207,7 +216,13 @@ impl WorkerState {
             number
         };
         let additions = [additions, self.prepare_unmount(command)].concat();
-        self.launch_helper(number, command, additions, self.log_pipe(), self.step_helper_sink(number));
+        self.launch_helper(
+            number,
+            command,
+            additions,
+            self.log_pipe(),
+            self.step_helper_sink(number),
+        );
         None
     }
 
@@ -227,7 +242,9 @@ impl WorkerState {
                     return;
                 }
                 match event {
-                    ProcessEvent::Failed(error) => progress.helper = Helper::Finished(Err(error.into())),
+                    ProcessEvent::Failed(error) => {
+                        progress.helper = Helper::Finished(Err(error.into()))
+                    }
                     ProcessEvent::Exited(status) => progress.helper = Helper::Finished(Ok(status)),
                     ProcessEvent::Started { .. } | ProcessEvent::Emptied => {}
                 }
@@ -235,8 +252,8 @@ impl WorkerState {
         })
     }
 
-    /// Gives a program the latest resource limits, which may have changed since the generation started, and
-    /// the variables that one-shots have written.
+    /// Gives a program the latest resource limits, which may have changed since the generation
+    /// started, and the variables that one-shots have written.
     fn up_to_date(&self, mut program: Arc<Program>) -> Arc<Program> {
         let limits = self.plan().cgroup_limits();
         if program.resources != limits {
@@ -248,8 +265,8 @@ impl WorkerState {
         program
     }
 
-    /// Returns the pipe for the output of a failed probe, which is a diagnostic like the service's own
-    /// standard error.
+    /// Returns the pipe for the output of a failed probe, which is a diagnostic like the service's
+    /// own standard error.
     pub(in crate::runtime::worker) fn diagnostics_pipe(&self) -> Option<Arc<OwnedFd>> {
         match self.child.plan.error_output {
             Some(_) => self.child.stream.as_ref().and_then(Stream::errors),
@@ -262,18 +279,23 @@ impl WorkerState {
         self.child.stream.as_ref().and_then(Stream::writer)
     }
 
-    /// Returns the standard error of the service's processes, unless it is the same as their standard output.
+    /// Returns the standard error of the service's processes, unless it is the same as their
+    /// standard output.
     fn error_descriptor(&self) -> Option<(i32, Arc<OwnedFd>)> {
         let null = || {
             self.child.plan.error_output.as_ref().filter(|errors| errors.output == Output::Null)?;
             Some(Arc::new(OpenOptions::new().write(true).open("/dev/null").ok()?.into()))
         };
-        Some((libc::STDERR_FILENO, self.child.stream.as_ref().and_then(Stream::errors).or_else(null)?))
+        Some((
+            libc::STDERR_FILENO,
+            self.child.stream.as_ref().and_then(Stream::errors).or_else(null)?,
+        ))
     }
 
     /// Marks the main process as not started, because `step` of its preparation has failed.
     fn fail_launch(&self, step: impl Into<String>, source: std::io::Error) {
-        self.lock().main = MainProcess::SpawnFailed(SpawnError::Step { step: step.into(), source }.into());
+        self.lock().main =
+            MainProcess::SpawnFailed(SpawnError::Step { step: step.into(), source }.into());
     }
 
     /// Runs `command` as helper `number` of this generation.
@@ -297,15 +319,18 @@ impl WorkerState {
         output: Option<Arc<OwnedFd>>,
         sink: impl FnMut(ProcessEvent) + Send + 'static,
     ) -> Launch {
-        // A helper that writes to the service's log follows `stderr`. A probe has a pipe of its own.
+        // A helper that writes to the service's log follows `stderr`. A probe has a pipe of its
+        // own.
         let follows_stderr = self.child.plan.error_output.is_some()
             && output.as_ref().map(Arc::as_ptr) == self.log_pipe().as_ref().map(Arc::as_ptr);
-        let descriptors = follows_stderr.then(|| self.error_descriptor()).flatten().into_iter().collect();
+        let descriptors =
+            follows_stderr.then(|| self.error_descriptor()).flatten().into_iter().collect();
         let mut additions = additions;
         additions.extend(self.identity_variables());
         additions.extend(self.context.groups.variables(&self.child.path));
 
-        let mut program = self.up_to_date(commands::helper(&self.child.path, &self.child.plan, command));
+        let mut program =
+            self.up_to_date(commands::helper(&self.child.path, &self.child.plan, command));
         let directory = &mut Arc::make_mut(&mut program).working_directory;
         match self.step() {
             Step::BeforeStartHook(_) => *directory = directory_before_mount(&self.child.plan),
@@ -325,7 +350,8 @@ impl WorkerState {
         }
     }
 
-    /// Allocates a number for a helper that is not part of a step, such as a probe or a reload command.
+    /// Allocates a number for a helper that is not part of a step, such as a probe or a reload
+    /// command.
     pub(in crate::runtime::worker) fn next_helper(&self) -> u32 {
         self.lock().next_helper()
     }
@@ -363,18 +389,25 @@ impl WorkerState {
             Notice::Reloading => worker.report(WorkerEvent::Phase(Some("reloading"))),
             Notice::Stopping => worker.report(WorkerEvent::Phase(Some("stopping"))),
             Notice::Status(text) => {
-                is_delayed = is_container && (text.starts_with(PULLING) || text.starts_with(WAITING));
+                is_delayed =
+                    is_container && (text.starts_with(PULLING) || text.starts_with(WAITING));
                 worker.note_wrapper_status(&text);
-                worker.report(WorkerEvent::Status(crate::util::secrets::collection::hide_output(&text)));
+                worker.report(WorkerEvent::Status(crate::util::secrets::collection::hide_output(
+                    &text,
+                )));
             }
             Notice::Extend(_) if is_delayed => worker.report(WorkerEvent::StartDelayed),
             Notice::Failure(text) if is_container && text == OUT_OF_MEMORY => {
                 worker.lock().rare().has_container_oom_kill = true;
             }
-            Notice::Failure(text) if worker.child.plan.is_docker_container() && text == ENGINE_LOST => {
+            Notice::Failure(text)
+                if worker.child.plan.is_docker_container() && text == ENGINE_LOST =>
+            {
                 worker.report(WorkerEvent::DockerLost);
             }
-            Notice::Failure(text) if worker.child.plan.mount.is_some() => worker.note_mount_failure(text),
+            Notice::Failure(text) if worker.child.plan.mount.is_some() => {
+                worker.note_mount_failure(text)
+            }
             Notice::Failure(text) => worker.report(WorkerEvent::ExitCause(text)),
             Notice::MainPid(pid) => worker.change_main_pid(pid),
             Notice::Extend(time) => worker.report(WorkerEvent::Extended(time)),
@@ -383,7 +416,9 @@ impl WorkerState {
             Notice::WatchdogEvery(time) => {
                 worker.report(WorkerEvent::Watchdog(WatchdogMessage::Interval(Some(time))))
             }
-            Notice::WatchdogOff => worker.report(WorkerEvent::Watchdog(WatchdogMessage::Interval(None))),
+            Notice::WatchdogOff => {
+                worker.report(WorkerEvent::Watchdog(WatchdogMessage::Interval(None)))
+            }
         });
 
         if self.child.plan.busy.is_some() {
@@ -396,8 +431,11 @@ impl WorkerState {
 
     /// Handles `MAINPID=`, with which the service names another process as its main process.
     fn change_main_pid(&self, pid: i32) {
-        if self.pid() != Some(pid) && !self.context.os.follow(&self.child.path, self.generation.0, pid) {
-            let text = format!("MAINPID={pid} is ignored: the process does not belong to this service");
+        if self.pid() != Some(pid)
+            && !self.context.os.follow(&self.child.path, self.generation.0, pid)
+        {
+            let text =
+                format!("MAINPID={pid} is ignored: the process does not belong to this service");
             self.report(WorkerEvent::MainProcess(text));
         }
     }

@@ -1,5 +1,5 @@
-//! Reports the resource limits of a generation that are not enforced, and the processes that Linux kills for
-//! memory.
+//! Reports the resource limits of a generation that are not enforced, and the processes that Linux
+//! kills for memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +24,13 @@ pub(super) struct OomWatch {
 }
 
 impl WorkerState {
-    /// Reports the limits that are not enforced, and watches the memory limit. It is called whenever the limits of
-    /// a running process have been set.
+    /// Reports the limits that are not enforced, and watches the memory limit. It is called
+    /// whenever the limits of a running process have been set.
     pub(super) fn follow_limits(self: &Arc<WorkerState>) {
         let os = &self.context.os;
         if let Some(keys) = os.missing_limits(&self.child.path) {
-            let text = format!("running without {}: {}", keys.join(", "), os.why_limits_are_unenforced());
+            let text =
+                format!("running without {}: {}", keys.join(", "), os.why_limits_are_unenforced());
             self.report(WorkerEvent::Note("limits_missing", text));
         }
 
@@ -50,10 +51,12 @@ impl WorkerState {
                 seen = now;
             }
         });
-        self.lock().rare().oom_watch = Some(OomWatch { reported: None, _task: Task(task.abort_handle()) });
+        self.lock().rare().oom_watch =
+            Some(OomWatch { reported: None, _task: Task(task.abort_handle()) });
     }
 
-    /// Reports `count` new kills, which make `total`, unless the exit of the main process reports them.
+    /// Reports `count` new kills, which make `total`, unless the exit of the main process reports
+    /// them.
     fn report_survived_kills(&self, count: u64, total: u64) {
         let Some(max) = self.plan().resources.memory_max.map(show_size) else { return };
         {
@@ -73,8 +76,8 @@ impl WorkerState {
         self.report(WorkerEvent::Note("out_of_memory", text));
     }
 
-    /// Returns how many of the child's processes the OOM killer has killed so far, or `None` if it has no
-    /// memory limit.
+    /// Returns how many of the child's processes the OOM killer has killed so far, or `None` if it
+    /// has no memory limit.
     pub(super) fn oom_kills(&self) -> Option<u64> {
         self.plan().resources.memory_max?;
         Some(self.context.os.killed_for_memory(&self.child.path).unwrap_or(0))
@@ -92,19 +95,23 @@ impl WorkerState {
                 )
             });
         let has_new_kill = now.zip(before).is_some_and(|(now, before)| now > before);
-        // A service often exits because it has lost a process, but a SIGKILL would have been counted.
+        // A service often exits because it has lost a process, but a SIGKILL would have been
+        // counted.
         let follows_kill = exit != Exit::Signal(libc::SIGKILL)
             && reported.is_some_and(|at| clock::now() <= at + CONSEQUENCE_WITHIN);
         let is_own_limit = in_container || has_new_kill || follows_kill;
-        let is_unexplained = exit == Exit::Signal(libc::SIGKILL) && self.lock().goal != super::Goal::Kill;
+        let is_unexplained =
+            exit == Exit::Signal(libc::SIGKILL) && self.lock().goal != super::Goal::Kill;
         // A kill for the service's own limit may be counted in the shared cgroup too.
-        let shared = self.context.shared_memory_limit.as_ref().filter(|_| is_own_limit || is_unexplained);
+        let shared =
+            self.context.shared_memory_limit.as_ref().filter(|_| is_own_limit || is_unexplained);
         let shared = shared.and_then(|limit| limit.explain_kill()).map(show_size);
 
         let (text, limit) = match (self.plan().resources.memory_max.map(show_size), shared) {
-            (Some(max), _) if is_own_limit => {
-                (format!("exceeding its memory limit: memory_max is {max}"), format!("memory_max {max}"))
-            }
+            (Some(max), _) if is_own_limit => (
+                format!("exceeding its memory limit: memory_max is {max}"),
+                format!("memory_max {max}"),
+            ),
             _ if is_own_limit => {
                 ("running out of memory in its container".to_owned(), "in its container".to_owned())
             }

@@ -16,7 +16,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl WorkerState {
     fn listener_run(&self) -> Option<Run> {
-        let program = self.child.plan.supervisord.clone().filter(|program| program.listener.is_some())?;
+        let program =
+            self.child.plan.supervisord.clone().filter(|program| program.listener.is_some())?;
         Some(Run {
             path: self.child.path.clone(),
             generation: self.generation.0,
@@ -27,7 +28,10 @@ impl WorkerState {
 
     /// Returns the standard output of a main process without a terminal. For a program of a
     /// `supervisord.conf`, it also adds the standard input to `descriptors`.
-    pub(super) fn open_output(&self, descriptors: &mut Descriptors) -> io::Result<Option<Arc<OwnedFd>>> {
+    pub(super) fn open_output(
+        &self,
+        descriptors: &mut Descriptors,
+    ) -> io::Result<Option<Arc<OwnedFd>>> {
         let Some(run) = self.listener_run() else {
             if self.child.plan.supervisord.is_some() && self.child.plan.stdin == Stdin::Open {
                 let input = self.context.supervisord.open_input(&self.child.path)?;
@@ -52,8 +56,8 @@ impl WorkerState {
         }
     }
 
-    /// Sends a listener its stop signal when it has processed the last events of the other programs. Returns
-    /// false for any other service.
+    /// Sends a listener its stop signal when it has processed the last events of the other
+    /// programs. Returns false for any other service.
     pub(super) fn drain_listener(self: &Arc<WorkerState>) -> bool {
         if !self.child.plan.is_event_listener() {
             return false;
@@ -62,8 +66,11 @@ impl WorkerState {
         let timeout = self.child.shutdown.map_or(DRAIN_TIMEOUT, |time| DRAIN_TIMEOUT.min(time / 2));
         let worker = self.clone();
         spawn(async move {
-            let _ =
-                tokio::time::timeout(timeout, worker.context.supervisord.drained(worker.generation.0)).await;
+            let _ = tokio::time::timeout(
+                timeout,
+                worker.context.supervisord.drained(worker.generation.0),
+            )
+            .await;
             worker.signal_after(Some(Duration::ZERO));
         });
         true

@@ -1,15 +1,16 @@
 //! The state of a worker, which outlives its actor.
 //!
-//! Every event is first stored in [`Progress`]. Then the worker's actor is woken, or the dispatcher if the
-//! child is plain. [`WorkerState::advance`] takes all steps that are possible and returns when it has to
-//! wait. It can be called any number of times.
+//! Every event is first stored in [`Progress`]. Then the worker's actor is woken, or the dispatcher
+//! if the child is plain. [`WorkerState::advance`] takes all steps that are possible and returns
+//! when it has to wait. It can be called any number of times.
 //!
 //! * `steps` has the action and the successor of each step.
 //! * `launch` starts the processes of a generation and handles their events.
 //! * `limits` reports the limits that are not enforced, and kills for memory.
 //! * `adoption` continues a generation of an earlier daemon.
 //! * `credentials` installs and removes its credentials.
-//! * `mounts` holds its start back until its file systems are mounted, and frees them for an unmount.
+//! * `mounts` holds its start back until its file systems are mounted, and frees them for an
+//!   unmount.
 //! * `step_files` reads the environment files that a one-shot has written.
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `last_stop` saves how to stop a service if the program that embeds the tree dies.
@@ -116,8 +117,8 @@ impl Child {
         Child { path, plan, shutdown, stream }
     }
 
-    /// Returns the program for the `first` start or for a restart. It is built on demand to save memory,
-    /// since most services run for weeks.
+    /// Returns the program for the `first` start or for a restart. It is built on demand to save
+    /// memory, since most services run for weeks.
     pub(super) fn program(&self, first: bool) -> Arc<Program> {
         let again = self.plan.command_on_restart.as_ref().filter(|_| !first);
         commands::program(
@@ -127,22 +128,26 @@ impl Child {
         )
     }
 
-    /// Returns whether a tree file defines the child at this path, as opposed to its being added at run time.
+    /// Returns whether a tree file defines the child at this path, as opposed to its being added at
+    /// run time.
     pub(in crate::runtime) fn is_planned(&self) -> bool {
         *self.plan.path == *self.path
     }
 
-    /// Returns whether readiness can be established again for a running service, with a repeatable probe and
-    /// without rerunning hooks.
+    /// Returns whether readiness can be established again for a running service, with a repeatable
+    /// probe and without rerunning hooks.
     pub(in crate::runtime) fn can_repeat_readiness(&self) -> bool {
         self.plan.ready.as_ref().is_some_and(Probe::repeats) && self.plan.after_ready.is_empty()
     }
 }
 
-/// Returns whether a child has no hooks, readiness probe or stop command, so that it needs no actor.
+/// Returns whether a child has no hooks, readiness probe or stop command, so that it needs no
+/// actor.
 fn is_plain(plan: &WorkerPlan) -> bool {
     let hooks = [&plan.before_start, &plan.after_ready, &plan.after_stop];
-    plan.ready.is_none() && plan.stop.command.is_none() && hooks.iter().all(|hooks| hooks.is_empty())
+    plan.ready.is_none()
+        && plan.stop.command.is_none()
+        && hooks.iter().all(|hooks| hooks.is_empty())
 }
 
 /// The state of one generation of one child.
@@ -162,8 +167,8 @@ pub(in crate::runtime) struct WorkerState {
     progress: Mutex<Progress>,
 }
 
-/// How far a generation has come, and what has happened to it. Every running service has one, so large and
-/// rare fields are boxed.
+/// How far a generation has come, and what has happened to it. Every running service has one, so
+/// large and rare fields are boxed.
 pub(super) struct Progress {
     /// The worker's actor, or `None` while it is idle.
     actor: Option<ActorRef<Wake>>,
@@ -207,15 +212,16 @@ struct Rare {
     newline: Option<pipe::Receiver>,
     /// The reason why the last readiness attempt failed.
     not_ready: Option<String>,
-    /// Until this time, internal hooks are protected from a kill. See [`crate::plan::container::TIDYING`].
+    /// Until this time, internal hooks are protected from a kill. See
+    /// [`crate::plan::container::TIDYING`].
     cleanup_deadline: Option<Time>,
-    /// Whether the next kill only repeats one that an earlier daemon carried out before the `after_stop`
-    /// hooks began.
+    /// Whether the next kill only repeats one that an earlier daemon carried out before the
+    /// `after_stop` hooks began.
     is_repeating_kill: bool,
     /// The part of `stop.wait` that passed under an earlier daemon.
     stop_waited: Duration,
-    /// The child's count of OOM kills when this generation started or first got a memory limit. It is `None`
-    /// without a memory limit.
+    /// The child's count of OOM kills when this generation started or first got a memory limit. It
+    /// is `None` without a memory limit.
     oom_kills: Option<u64>,
     oom_watch: Option<limits::OomWatch>,
     /// Whether the wrapper of a container has reported an OOM kill.
@@ -223,7 +229,8 @@ struct Rare {
     container_kill: container::ContainerKill,
     /// Whether a container's wrapper waits for the Docker Engine, which `not_ready` then reports.
     is_container_waiting: bool,
-    /// Whether a `before_start` hook of a failover group has succeeded, and may have mounted a disk.
+    /// Whether a `before_start` hook of a failover group has succeeded, and may have mounted a
+    /// disk.
     is_prepared: bool,
     /// The stop timeout from a later apply, if it differs from [`Child::shutdown`].
     updated_shutdown: Option<Option<Duration>>,
@@ -250,8 +257,8 @@ pub(super) enum Step {
     Finished,
 }
 
-/// What the dispatcher wants the generation to do. It only escalates, except that `Kill` drops back to `Stop`
-/// for the `after_stop` hooks.
+/// What the dispatcher wants the generation to do. It only escalates, except that `Kill` drops back
+/// to `Stop` for the `after_stop` hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Goal {
     Run,
@@ -285,8 +292,8 @@ enum Helper {
     Finished(Result<ExitStatus, Box<SpawnError>>),
 }
 
-/// The state of the processes that hooks may have left behind, when there is no main process whose exit would
-/// clear them.
+/// The state of the processes that hooks may have left behind, when there is no main process whose
+/// exit would clear them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Leftovers {
     Unknown,
@@ -327,7 +334,8 @@ impl Progress {
         self.helpers
     }
 
-    /// Resets the state for another process of the same generation, when a lazy service listens again.
+    /// Resets the state for another process of the same generation, when a lazy service listens
+    /// again.
     pub(super) fn reset_for_next_process(&mut self) {
         (self.main, self.helper, self.leftovers) =
             (MainProcess::NotLaunched, Helper::Idle, Leftovers::Unknown);
@@ -402,7 +410,9 @@ impl WorkerState {
     /// Applies the resource limits of the updated plan to the running processes.
     pub(in crate::runtime) fn update_limits(self: &Arc<WorkerState>) {
         let resources = &self.plan().cgroup_limits();
-        if let Err(error) = self.context.os.limit_anew(&self.child.path, self.generation.0, resources) {
+        if let Err(error) =
+            self.context.os.limit_anew(&self.child.path, self.generation.0, resources)
+        {
             self.report(WorkerEvent::Note(
                 "limits_missing",
                 format!("cannot enforce its new limits: {error}"),
@@ -433,7 +443,8 @@ impl WorkerState {
     fn spawn_actor_in(self: &Arc<WorkerState>, progress: &mut Progress) {
         let dispatcher = self.context.actor.get_cell();
         let spawned = ActorRuntime::spawn_linked_instant(None, Worker, self.clone(), dispatcher);
-        let (actor, _) = spawned.expect("only a name that is taken keeps an actor from being spawned");
+        let (actor, _) =
+            spawned.expect("only a name that is taken keeps an actor from being spawned");
         progress.actor = Some(actor);
     }
 
@@ -442,8 +453,8 @@ impl WorkerState {
         self.lock().actor.as_ref().is_some_and(|own| own.get_id() == actor)
     }
 
-    /// Wakes the worker's actor, to begin or to continue after waiting for the keeper. A plain child is
-    /// advanced by the dispatcher instead.
+    /// Wakes the worker's actor, to begin or to continue after waiting for the keeper. A plain
+    /// child is advanced by the dispatcher instead.
     pub(in crate::runtime) fn resume(self: &Arc<WorkerState>) {
         if !self.is_plain() {
             self.update(|_| ());
@@ -456,8 +467,8 @@ impl WorkerState {
         progress.actor.is_some() && (progress.dirty || progress.step == Step::Opening)
     }
 
-    /// Takes the next steps of a plain child in the dispatcher's turn. It does nothing if the worker has an
-    /// actor.
+    /// Takes the next steps of a plain child in the dispatcher's turn. It does nothing if the
+    /// worker has an actor.
     pub(in crate::runtime) fn advance_without_actor(self: &Arc<WorkerState>) {
         let mut progress = self.lock();
         if progress.actor.is_some() {
@@ -468,7 +479,8 @@ impl WorkerState {
             self.clear_dirty();
             self.advance();
         } else if progress.dirty && progress.step != Step::Finished {
-            // The child was plain when the event arrived, but an apply has since given it something to run.
+            // The child was plain when the event arrived, but an apply has since given it something
+            // to run.
             self.spawn_actor_in(&mut progress);
         }
     }
@@ -478,12 +490,12 @@ impl WorkerState {
         self.lock().dirty = false;
     }
 
-    /// Detaches the actor if it has nothing to do for now. Returns whether it did, in which case the actor
-    /// must stop.
+    /// Detaches the actor if it has nothing to do for now. Returns whether it did, in which case
+    /// the actor must stop.
     pub(super) fn release_actor_if_idle(&self) -> bool {
         let mut progress = self.lock();
-        let leaves =
-            !progress.dirty && matches!(progress.step, Step::Listening | Step::Serving | Step::Finished);
+        let leaves = !progress.dirty
+            && matches!(progress.step, Step::Listening | Step::Serving | Step::Finished);
         if leaves {
             progress.actor = None;
         }
@@ -495,8 +507,8 @@ impl WorkerState {
         self.update(|progress| progress.goal = progress.goal.max(Goal::Stop));
     }
 
-    /// Requests an orderly stop without waking the worker, if its next step would be to launch the stop
-    /// command. Returns whether it did, in which case the caller must queue the worker.
+    /// Requests an orderly stop without waking the worker, if its next step would be to launch the
+    /// stop command. Returns whether it did, in which case the caller must queue the worker.
     pub(in crate::runtime) fn prepare_stop_command(&self) -> bool {
         if self.plan().stop.command.is_none() {
             return false;
@@ -510,9 +522,11 @@ impl WorkerState {
         is_serving
     }
 
-    /// Kills all processes of the generation. The kill is delayed while an internal cleanup hook is running.
+    /// Kills all processes of the generation. The kill is delayed while an internal cleanup hook is
+    /// running.
     pub(in crate::runtime) fn kill(self: &Arc<WorkerState>) {
-        if self.lock().rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.is_repeating_kill)) {
+        if self.lock().rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.is_repeating_kill))
+        {
             return;
         }
         self.hurry_container_cleanup();
@@ -540,9 +554,12 @@ impl WorkerState {
         progress.rare.as_ref()?.cleanup_deadline.filter(|until| is_own && clock::now() < *until)
     }
 
-    /// Kills the generation after its worker has panicked too often. `done` is called when no process is
-    /// left.
-    pub(in crate::runtime) fn give_up(self: &Arc<WorkerState>, done: impl FnOnce() + Send + 'static) {
+    /// Kills the generation after its worker has panicked too often. `done` is called when no
+    /// process is left.
+    pub(in crate::runtime) fn give_up(
+        self: &Arc<WorkerState>,
+        done: impl FnOnce() + Send + 'static,
+    ) {
         self.kill();
         self.remove_credentials();
         self.context.os.clear(&self.child.path, self.generation.0, Box::new(done));
@@ -554,7 +571,8 @@ impl WorkerState {
         self.update(|progress| progress.panic_next = true);
     }
 
-    /// Returns whether the main process or task has been launched and no exit has been reported yet.
+    /// Returns whether the main process or task has been launched and no exit has been reported
+    /// yet.
     pub(in crate::runtime) fn is_launched(&self) -> bool {
         matches!(
             self.lock().main,
@@ -565,8 +583,8 @@ impl WorkerState {
         )
     }
 
-    /// Returns whether the main process or task is ready or is a running one-shot, and has not been requested
-    /// to stop.
+    /// Returns whether the main process or task is ready or is a running one-shot, and has not been
+    /// requested to stop.
     pub(in crate::runtime) fn is_at_work(&self) -> bool {
         let is_running = self.pid().is_some() || self.is_task();
         let progress = self.lock();
@@ -599,10 +617,12 @@ impl WorkerState {
         self.lock().rare.as_ref()?.not_ready.clone()
     }
 
-    /// Records the stamp of the readiness file before the start, so that a file from the previous generation
-    /// does not count.
+    /// Records the stamp of the readiness file before the start, so that a file from the previous
+    /// generation does not count.
     pub(super) async fn stamp_readiness_file(&self) {
-        if let (Step::Opening, Some(Probe::File { path, .. })) = (self.step(), &self.child.plan.ready) {
+        if let (Step::Opening, Some(Probe::File { path, .. })) =
+            (self.step(), &self.child.plan.ready)
+        {
             // The timeout keeps an unresponsive file server from blocking the start or a stop.
             if let Ok(mark) = tokio::time::timeout(ATTEMPT_TIMEOUT, FileStamp::read(path)).await {
                 self.lock().rare().file_stamp = Some(mark);
@@ -614,8 +634,8 @@ impl WorkerState {
         is_plain(&self.child.plan) && is_plain(&self.plan())
     }
 
-    /// Returns the latest plan. It applies to what can change without a restart, such as the stop command,
-    /// the stop signal, `after_stop` and health checks.
+    /// Returns the latest plan. It applies to what can change without a restart, such as the stop
+    /// command, the stop signal, `after_stop` and health checks.
     pub(in crate::runtime) fn plan(&self) -> WorkerRef {
         let later = self.updated_plan.locked();
         later.as_ref().unwrap_or(&self.child.plan).clone()
@@ -623,7 +643,11 @@ impl WorkerState {
 
     /// Returns the latest stop timeout, or `None` for no limit.
     pub(in crate::runtime) fn shutdown(&self) -> Option<Duration> {
-        self.lock().rare.as_ref().and_then(|rare| rare.updated_shutdown).unwrap_or(self.child.shutdown)
+        self.lock()
+            .rare
+            .as_ref()
+            .and_then(|rare| rare.updated_shutdown)
+            .unwrap_or(self.child.shutdown)
     }
 
     /// Replaces the stop timeout of a generation that keeps running.
@@ -683,7 +707,8 @@ impl WorkerState {
         change(&mut progress);
         let known = std::mem::replace(&mut progress.dirty, true);
         match &progress.actor {
-            // A send fails only if the actor has failed, and its replacement examines the whole state anyway.
+            // A send fails only if the actor has failed, and its replacement examines the whole
+            // state anyway.
             Some(actor) => drop(actor.cast(())),
             None if progress.step == Step::Finished => {}
             None if !self.is_plain() => self.spawn_actor_in(&mut progress),

@@ -1,7 +1,9 @@
-//! Reads the environment files that a one-shot has written, before the first process of a generation starts.
+//! Reads the environment files that a one-shot has written, before the first process of a
+//! generation starts.
 //!
-//! A file counts as written by a one-shot if it was missing when the tree was read, or if it last changed
-//! while a one-shot was running. Switching a link on the way to the file counts as a change. Any other edit takes effect only with an apply.
+//! A file counts as written by a one-shot if it was missing when the tree was read, or if it last
+//! changed while a one-shot was running. Switching a link on the way to the file counts as a
+//! change. Any other edit takes effect only with an apply.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -41,12 +43,14 @@ pub(in crate::runtime) struct StepRuns {
 impl StepRuns {
     pub(in crate::runtime) fn open(run: Option<&Path>, has_earlier_run: bool) -> StepRuns {
         let file = run.map(|run| run.join("steps.json"));
-        let stored = file.as_ref().filter(|_| has_earlier_run).and_then(|file| safe_path::read(file).ok());
+        let stored =
+            file.as_ref().filter(|_| has_earlier_run).and_then(|file| safe_path::read(file).ok());
         let runs = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         StepRuns { file, runs: Mutex::new(runs) }
     }
 
-    /// Marks the files of a plan that a finished one-shot has written. It blocks on the file system.
+    /// Marks the files of a plan that a finished one-shot has written. It blocks on the file
+    /// system.
     pub(in crate::runtime) fn mark_written(run: Option<&Path>, plan: &mut Plan) {
         if plan.workers.iter().any(|worker| worker.step_environment.is_some()) {
             let mut runs = StepRuns::open(run, true).runs.locked().clone();
@@ -69,14 +73,19 @@ impl StepRuns {
     }
 }
 
-/// Returns whether the latest change of a file, or of a link on the way to it, was made during one of `runs`.
+/// Returns whether the latest change of a file, or of a link on the way to it, was made during one
+/// of `runs`.
 fn has_changed_in(path: &Path, runs: &[Run]) -> bool {
-    let link =
-        |path: &Path| safe_path::locate(path).ok()?.metadata().ok().filter(|it| it.is_symlink()).cloned();
+    let link = |path: &Path| {
+        safe_path::locate(path).ok()?.metadata().ok().filter(|it| it.is_symlink()).cloned()
+    };
     let all = safe_path::metadata(path).into_iter().chain(path.ancestors().filter_map(link));
-    let changed = all.map(|it| (it.ctime() * 1000 + it.ctime_nsec() / 1_000_000).unsigned_abs()).max();
+    let changed =
+        all.map(|it| (it.ctime() * 1000 + it.ctime_nsec() / 1_000_000).unsigned_abs()).max();
 
-    changed.is_some_and(|changed| runs.iter().any(|[_, start, end]| (*start..=*end).contains(&changed)))
+    changed.is_some_and(|changed| {
+        runs.iter().any(|[_, start, end]| (*start..=*end).contains(&changed))
+    })
 }
 
 /// Returns the variables of a file if a one-shot has written it.
@@ -88,7 +97,8 @@ fn read_if_written(file: &File, runs: &[Run]) -> Result<Option<Pairs>, String> {
 
     match safe_path::read(&file.path) {
         Ok(bytes) => {
-            let pairs: Pairs = environment_file::read_values(&bytes).map_err(cannot)?.into_iter().collect();
+            let pairs: Pairs =
+                environment_file::read_values(&bytes).map_err(cannot)?.into_iter().collect();
             remember(&format!("file {}", file.path.display()), &crate::tree::secrets_among(&pairs));
             Ok(Some(pairs))
         }
@@ -98,8 +108,8 @@ fn read_if_written(file: &File, runs: &[Run]) -> Result<Option<Pairs>, String> {
 }
 
 impl WorkerState {
-    /// Reads the files that one-shots have written, unless that has been done for this generation. Returns
-    /// `None` if a file system has not responded yet. The worker is then woken later.
+    /// Reads the files that one-shots have written, unless that has been done for this generation.
+    /// Returns `None` if a file system has not responded yet. The worker is then woken later.
     pub(super) fn read_step_files(self: &Arc<WorkerState>) -> Option<Result<(), String>> {
         let Some(sources) = self.child.plan.step_environment.clone() else { return Some(Ok(())) };
         if let Some(variables) = self.step_variables.get() {
@@ -114,12 +124,16 @@ impl WorkerState {
         let reading = async move {
             let paths: Vec<PathBuf> = sources.files().map(|file| file.path.clone()).collect();
             let paths: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
-            let read = move || sources.updated(&planned, &|file| read_if_written(file, &runs)).map(Arc::new);
+            let read = move || {
+                sources.updated(&planned, &|file| read_if_written(file, &runs)).map(Arc::new)
+            };
             Box::new(hang::in_background("environment files", &paths, read).await)
         };
 
         match hang::try_now(reading) {
-            Ok(variables) => Some((**self.step_variables.get_or_init(|| variables)).clone().map(drop)),
+            Ok(variables) => {
+                Some((**self.step_variables.get_or_init(|| variables)).clone().map(drop))
+            }
             Err(unfinished) => {
                 let worker = Arc::downgrade(self);
                 let task = spawn(async move {
@@ -149,8 +163,9 @@ impl WorkerState {
     pub(super) fn note_step_end(&self) {
         if self.may_write_files() {
             let is_own = |run: &&mut Run| run[0] == self.generation.0;
-            let end =
-                |runs: &mut Vec<Run>| runs.iter_mut().filter(is_own).for_each(|run| run[2] = clock::wall());
+            let end = |runs: &mut Vec<Run>| {
+                runs.iter_mut().filter(is_own).for_each(|run| run[2] = clock::wall())
+            };
             self.context.step_runs.change(&end);
         }
     }

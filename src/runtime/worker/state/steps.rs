@@ -48,7 +48,11 @@ impl WorkerState {
                     self.lock().rare.iter_mut().for_each(|rare| rare.log_closures.clear());
                     self.remove_credentials();
                     self.remove_stop_instructions();
-                    Some(if self.try_listen_again() { Step::Listening } else { self.step_closing() })
+                    Some(if self.try_listen_again() {
+                        Step::Listening
+                    } else {
+                        self.step_closing()
+                    })
                 }
                 Step::Finished => None,
             };
@@ -89,7 +93,9 @@ impl WorkerState {
                 return Some(self.end_with(Outcome::Failed(Box::new(error))));
             }
             let refusal = self.child.plan.environment_refusal.clone();
-            if let Err(why) = refusal.map_or_else(|| self.read_step_files(), |why| Some(Err(why)))? {
+            if let Err(why) =
+                refusal.map_or_else(|| self.read_step_files(), |why| Some(Err(why)))?
+            {
                 let source = std::io::Error::other(why);
                 let error = SpawnError::Step { step: "environment_file".to_owned(), source };
                 return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
@@ -102,7 +108,9 @@ impl WorkerState {
 
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
-            (Helper::Idle, _) if n > 0 && self.must_wait_for_mount(n) => Some(Step::BeforeStartHook(0)),
+            (Helper::Idle, _) if n > 0 && self.must_wait_for_mount(n) => {
+                Some(Step::BeforeStartHook(0))
+            }
             (Helper::Idle, None) if !self.has_start_capacity() => None,
             (Helper::Idle, None) => {
                 self.launch_main(self.sockets().transpose()?);
@@ -112,7 +120,9 @@ impl WorkerState {
                 self.start_step_helper(Hook::BeforeStart(n), command, Vec::new())
             }
             (Helper::Running(_), _) => None,
-            (Helper::Finished(end), _) if self.is_result_lost(&end) => Some(Step::BeforeStartHook(n)),
+            (Helper::Finished(end), _) if self.is_result_lost(&end) => {
+                Some(Step::BeforeStartHook(n))
+            }
             (Helper::Finished(end), hook) => match hook_result("before_start", hook, end) {
                 Ok(()) => Some(Step::BeforeStartHook(n + 1)),
                 Err(why)
@@ -173,7 +183,9 @@ impl WorkerState {
             Step::StopCommand => {
                 let aim = self.lock().goal;
                 match (self.take_helper(), &self.plan().stop.command) {
-                    (Helper::Idle, Some(command)) if aim < Goal::Kill && self.main_exit().is_none() => {
+                    (Helper::Idle, Some(command))
+                        if aim < Goal::Kill && self.main_exit().is_none() =>
+                    {
                         self.start_step_helper(Hook::StopCommand, command, self.main_pid_variable())
                     }
                     (Helper::Running(_), _) if aim < Goal::Kill => None,
@@ -194,7 +206,8 @@ impl WorkerState {
     fn step_awaiting_ready(self: &Arc<WorkerState>) -> Option<Step> {
         let plan = &self.child.plan;
         if plan.ready.is_none() && plan.external().is_some() {
-            return matches!(self.lock().readiness, Readiness::Met).then_some(Step::AfterReadyHook(0));
+            return matches!(self.lock().readiness, Readiness::Met)
+                .then_some(Step::AfterReadyHook(0));
         }
         let Some(probe) = plan.ready.as_ref().filter(|_| !plan.oneshot) else {
             return Some(if plan.oneshot { Step::Serving } else { Step::AfterReadyHook(0) });
@@ -222,7 +235,8 @@ impl WorkerState {
         let hook = plan.after_ready.get(n);
         match (self.take_helper(), hook) {
             (Helper::Idle, None) => {
-                if plan.ready.is_some() || !plan.after_ready.is_empty() || plan.external().is_some() {
+                if plan.ready.is_some() || !plan.after_ready.is_empty() || plan.external().is_some()
+                {
                     self.report(WorkerEvent::Ready);
                 }
                 Some(Step::Serving)
@@ -231,11 +245,14 @@ impl WorkerState {
                 self.start_step_helper(Hook::AfterReady(n), command, self.main_pid_variable())
             }
             (Helper::Running(_), _) => None,
-            (Helper::Finished(end), _) if self.is_result_lost(&end) => Some(Step::AfterReadyHook(n)),
+            (Helper::Finished(end), _) if self.is_result_lost(&end) => {
+                Some(Step::AfterReadyHook(n))
+            }
             (Helper::Finished(end), hook) => match hook_result("after_ready", hook, end) {
                 Ok(()) => Some(Step::AfterReadyHook(n + 1)),
                 Err(why) => {
-                    // The start has failed, and a service that was never ready gets no shutdown timeout.
+                    // The start has failed, and a service that was never ready gets no shutdown
+                    // timeout.
                     self.kill_processes();
                     Some(self.end_with(Outcome::Failed(why.into())))
                 }
@@ -260,12 +277,19 @@ impl WorkerState {
         }
         self.lock().helper = Helper::Idle;
         // A paused service could not react to its stop command.
-        self.context.os.signal(&self.child.path, self.generation.0, Role::Main, libc::SIGCONT, Scope::Main);
+        self.context.os.signal(
+            &self.child.path,
+            self.generation.0,
+            Role::Main,
+            libc::SIGCONT,
+            Scope::Main,
+        );
         self.context.os.command(&self.child.path, self.generation.0);
         Step::StopCommand
     }
 
-    /// Makes sure that the stop reaches an application whose launcher exits without passing the signal on.
+    /// Makes sure that the stop reaches an application whose launcher exits without passing the
+    /// signal on.
     pub(super) fn include_leftovers_in_stop(&self) {
         let plan = self.plan();
         if !plan.signals_leftovers() {
@@ -274,9 +298,15 @@ impl WorkerState {
 
         let inbox = self.context.inbox.clone();
         let generation = self.generation;
-        let on_sent =
-            move || inbox.post(Input::WorkerEvent { generation, event: WorkerEvent::LeftoversSignalled });
-        self.context.os.stop_leftovers_with(&self.child.path, generation.0, plan.stop.signal, on_sent);
+        let on_sent = move || {
+            inbox.post(Input::WorkerEvent { generation, event: WorkerEvent::LeftoversSignalled })
+        };
+        self.context.os.stop_leftovers_with(
+            &self.child.path,
+            generation.0,
+            plan.stop.signal,
+            on_sent,
+        );
     }
 
     /// Sends the stop signal, or kills the generation if that is the goal.
@@ -310,7 +340,11 @@ impl WorkerState {
     /// Sends SIGKILL to the processes that a stop covers.
     pub(super) fn kill_processes(&self) {
         if self.child.plan.kills_as_group() {
-            self.context.os.signal_process_group(&self.child.path, self.generation.0, libc::SIGKILL);
+            self.context.os.signal_process_group(
+                &self.child.path,
+                self.generation.0,
+                libc::SIGKILL,
+            );
         }
         self.context.os.kill(&self.child.path, self.generation.0);
     }
@@ -351,15 +385,16 @@ impl WorkerState {
         os.command_over(path, generation);
     }
 
-    /// Lets the keeper forget a finished `after_ready` hook or stop command. Call this when the state log has
-    /// the next step.
+    /// Lets the keeper forget a finished `after_ready` hook or stop command. Call this when the
+    /// state log has the next step.
     pub(in crate::runtime) fn release_recorded_hook(&self) {
         if matches!(self.step(), Step::Serving | Step::Signalled) {
             self.context.os.release_hook(&self.child.path, self.generation.0);
         }
     }
 
-    /// Stores the outcome, unless there already is one, and returns the step that waits for the cleanup.
+    /// Stores the outcome, unless there already is one, and returns the step that waits for the
+    /// cleanup.
     pub(in crate::runtime::worker) fn end_with(&self, outcome: Outcome) -> Step {
         self.cancel_readiness_probe();
         let mut progress = self.lock();
@@ -377,7 +412,9 @@ impl WorkerState {
             | MainProcess::Task(_)
             | MainProcess::External
             | MainProcess::Exited(_) => return None,
-            MainProcess::NotLaunched | MainProcess::SpawnFailed(_) => self.child.plan.before_start.is_empty(),
+            MainProcess::NotLaunched | MainProcess::SpawnFailed(_) => {
+                self.child.plan.before_start.is_empty()
+            }
         };
         if !gone && !self.kill_leftovers() {
             return None;
@@ -397,8 +434,9 @@ impl WorkerState {
         drop(progress);
 
         if was_killed_from_outside && self.child.plan.mount.is_some() {
-            // Only the proxy is gone, and the services still use the disk. In a failover group the unmount stays on
-            // record, so it runs if the group stops before the next proxy has started.
+            // Only the proxy is gone, and the services still use the disk. In a failover group the
+            // unmount stays on record, so it runs if the group stops before the next
+            // proxy has started.
             return Some(Step::Closing);
         }
         self.begin_after_stop();
@@ -451,12 +489,11 @@ impl WorkerState {
         let (aim, helper) = self.goal_and_helper();
         let is_late = aim == Goal::Kill || self.lock().hooks_timed_out;
 
-        let is_refused =
-            matches!(&helper, Helper::Finished(Err(error)) if matches!(**error, SpawnError::NoRight));
+        let is_refused = matches!(&helper, Helper::Finished(Err(error)) if matches!(**error, SpawnError::NoRight));
         let has_succeeded = matches!(helper, Helper::Finished(Ok(ExitStatus::Code(0))));
         if is_refused || (self.context.groups.is_expired(&self.child.path) && !has_succeeded) {
-            // The remaining hooks stay on record, and the cluster runs them when no process of the group is
-            // left.
+            // The remaining hooks stay on record, and the cluster runs them when no process of the
+            // group is left.
             return Some(Step::KillingLeftovers);
         }
 
@@ -468,9 +505,12 @@ impl WorkerState {
         if let (Helper::Idle, Some(command)) = (&helper, hook)
             && let Some(user) = self.context.disks.in_the_way_of(command)
         {
-            // In a failover group the unmount stays on record, and runs when the whole group has stopped.
-            let text =
-                format!("{}: {user} is still running on it, and has to stop first", cleanup_label(command));
+            // In a failover group the unmount stays on record, and runs when the whole group has
+            // stopped.
+            let text = format!(
+                "{}: {user} is still running on it, and has to stop first",
+                cleanup_label(command)
+            );
             self.report(WorkerEvent::UnmountFailed(text));
             return Some(Step::KillingLeftovers);
         }
@@ -487,7 +527,9 @@ impl WorkerState {
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), _) if is_late && self.hurry_container_cleanup() => None,
-            (Helper::Finished(_), _) if self.take_interrupted_cleanup() => Some(Step::AfterStopHook(n)),
+            (Helper::Finished(_), _) if self.take_interrupted_cleanup() => {
+                Some(Step::AfterStopHook(n))
+            }
             (Helper::Running(_), Some(command)) if is_late => {
                 self.report_failed_cleanup(
                     n,
@@ -497,8 +539,11 @@ impl WorkerState {
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), _) => None,
-            // Reading the scripts of every queued hook at once would keep the daemon from answering the keeper.
-            (Helper::Idle, Some(command)) if has_capacity && !self.close_logs_for(n, command) => None,
+            // Reading the scripts of every queued hook at once would keep the daemon from answering
+            // the keeper.
+            (Helper::Idle, Some(command)) if has_capacity && !self.close_logs_for(n, command) => {
+                None
+            }
             (Helper::Idle, Some(command)) => {
                 let progress = self.lock();
                 let additions = progress.outcome.as_ref().map(|end| {
@@ -523,9 +568,14 @@ impl WorkerState {
                     }
                     Err(why) => {
                         self.report_failed_cleanup(n, command, why);
-                        // The hooks of a disk could take the device away from under its file system.
+                        // The hooks of a disk could take the device away from under its file
+                        // system.
                         let is_unmount = unmount_target(command).is_some();
-                        Some(if is_unmount { Step::KillingLeftovers } else { Step::AfterStopHook(n + 1) })
+                        Some(if is_unmount {
+                            Step::KillingLeftovers
+                        } else {
+                            Step::AfterStopHook(n + 1)
+                        })
                     }
                 }
             }
@@ -543,8 +593,8 @@ impl WorkerState {
     }
 
     fn report_failed_cleanup(&self, hook: usize, command: &[String], why: String) {
-        // A hook that undoes `before_start` is likely to fail if none of those hooks has succeeded. A
-        // one-shot that has finished by itself keeps nothing that the next node needs.
+        // A hook that undoes `before_start` is likely to fail if none of those hooks has succeeded.
+        // A one-shot that has finished by itself keeps nothing that the next node needs.
         let progress = self.lock();
         let is_prepared = progress.rare.as_ref().is_some_and(|rare| rare.is_prepared);
         let counts = (is_prepared || !matches!(progress.main, MainProcess::NotLaunched))
@@ -561,16 +611,18 @@ impl WorkerState {
         });
     }
 
-    /// Records that the `after_stop` hooks from index `first` on have yet to run, if the service depends on a
-    /// lease or on an embedding program.
+    /// Records that the `after_stop` hooks from index `first` on have yet to run, if the service
+    /// depends on a lease or on an embedding program.
     pub(super) fn record_hooks(&self, first: usize) {
         self.save_stop_instructions(first);
 
         let groups = &self.context.groups;
         let Some(run) = groups.hooks_directory(&self.child.path) else { return };
         let plan = self.plan();
-        // Internal hooks are left out. They remove a container or stop a unit, which the next start does too.
-        let commands = plan.after_stop.iter().skip(first).filter(|command| !is_internal_hook(command));
+        // Internal hooks are left out. They remove a container or stop a unit, which the next start
+        // does too.
+        let commands =
+            plan.after_stop.iter().skip(first).filter(|command| !is_internal_hook(command));
         let variables = groups.variables(&self.child.path).into_iter();
         let hooks = PendingHooks {
             path: self.child.path.to_string(),
@@ -641,8 +693,8 @@ impl WorkerState {
         }
     }
 
-    /// Returns whether an adopted hook has exited without a known status, as it can after the death of a
-    /// keeper. It then runs again, because a start must not fail for that.
+    /// Returns whether an adopted hook has exited without a known status, as it can after the death
+    /// of a keeper. It then runs again, because a start must not fail for that.
     fn is_result_lost(&self, end: &Result<ExitStatus, Box<SpawnError>>) -> bool {
         matches!(end, Ok(ExitStatus::Unknown)) && self.lock().helpers == 0
     }
@@ -652,8 +704,8 @@ impl WorkerState {
         (aim, self.take_helper())
     }
 
-    /// Returns the state of the helper process, such as a hook. Taking its result makes the helper idle
-    /// again.
+    /// Returns the state of the helper process, such as a hook. Taking its result makes the helper
+    /// idle again.
     fn take_helper(&self) -> Helper {
         let mut progress = self.lock();
         match progress.helper {
@@ -664,8 +716,8 @@ impl WorkerState {
     }
 }
 
-/// Like [`hook_result`] for an `after_stop` hook, which may be the unmount of a `mount` child. `users` is its
-/// clause about what uses the disk.
+/// Like [`hook_result`] for an `after_stop` hook, which may be the unmount of a `mount` child.
+/// `users` is its clause about what uses the disk.
 fn cleanup_result(
     hook: &Vec<String>,
     end: Result<ExitStatus, Box<SpawnError>>,
@@ -681,7 +733,11 @@ fn cleanup_result(
         && status != ExitStatus::Code(0)
         && container::is_cleanup(hook)
     {
-        return Err(format!("{}: {}", cleanup_label(hook), format::exit(command::to_engine_exit(status))));
+        return Err(format!(
+            "{}: {}",
+            cleanup_label(hook),
+            format::exit(command::to_engine_exit(status))
+        ));
     }
     hook_result("after_stop", Some(hook), end).map_err(|error| error.text)
 }
@@ -692,7 +748,8 @@ fn hook_result(
     hook: Option<&Vec<String>>,
     end: Result<ExitStatus, Box<SpawnError>>,
 ) -> Result<(), StartError> {
-    let name = hook.and_then(|command| container::inside(command).first()).map_or("", String::as_str);
+    let name =
+        hook.and_then(|command| container::inside(command).first()).map_or("", String::as_str);
     match end {
         Ok(ExitStatus::Code(0)) => Ok(()),
         Ok(status) => {

@@ -1,8 +1,8 @@
 //! Runs a generation that is a task instead of a process.
 //!
-//! A task is spawned, requested to stop and aborted where a process would be forked, signalled and killed.
-//! Its exit is reported as an OTP exit reason. A blocked thread cannot be killed, so it is abandoned, and the
-//! starts of the child fail until it has returned.
+//! A task is spawned, requested to stop and aborted where a process would be forked, signalled and
+//! killed. Its exit is reported as an OTP exit reason. A blocked thread cannot be killed, so it is
+//! abandoned, and the starts of the child fail until it has returned.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +54,8 @@ impl WorkerState {
         });
     }
 
-    /// Ends the generation, unless it has ended already. Whatever still runs of the task is abandoned.
+    /// Ends the generation, unless it has ended already. Whatever still runs of the task is
+    /// abandoned.
     fn finish_task(self: &Arc<WorkerState>, reason: Reason) {
         let is_over = match &self.lock().main {
             MainProcess::Task(task) => task.is_over(),
@@ -69,14 +70,17 @@ impl WorkerState {
         self.update(|progress| progress.main = MainProcess::Emptied(Exit::Reason(reason)));
     }
 
-    /// Keeps a start from overlapping with an abandoned run. Returns `None` while it waits for that run; the
-    /// step is then repeated when the wait is over.
+    /// Keeps a start from overlapping with an abandoned run. Returns `None` while it waits for that
+    /// run; the step is then repeated when the wait is over.
     pub(super) fn await_previous_run(self: &Arc<WorkerState>) -> Option<Result<(), StartError>> {
-        let Some(run) = self.context.tasks.unfinished_run(&self.child.path) else { return Some(Ok(())) };
+        let Some(run) = self.context.tasks.unfinished_run(&self.child.path) else {
+            return Some(Ok(()));
+        };
 
         let before = std::mem::replace(&mut self.lock().rare().previous_run, PreviousRun::Awaited);
         match before {
-            // If every start waited, the failures might be too far apart to exceed the restart limit.
+            // If every start waited, the failures might be too far apart to exceed the restart
+            // limit.
             PreviousRun::Unchecked if run.begin_wait() => {}
             PreviousRun::Awaited => return None,
             PreviousRun::Unchecked | PreviousRun::WaitOver => {
@@ -119,15 +123,23 @@ impl WorkerState {
             };
             worker.finish_task(reason);
         };
-        let thread_timeout = self.child.shutdown.unwrap_or(Duration::MAX).saturating_add(ABORT_TIMEOUT);
+        let thread_timeout =
+            self.child.shutdown.unwrap_or(Duration::MAX).saturating_add(ABORT_TIMEOUT);
 
-        // Hold the lock until the handle is stored, so that the exit of a very short task is not overwritten.
+        // Hold the lock until the handle is stored, so that the exit of a very short task is not
+        // overwritten.
         let mut progress = self.lock();
         let path = self.child.path.clone();
         let arguments = self.child.plan.environment.clone();
         let place = TaskIdentity { path, generation: self.generation.0, arguments };
-        progress.main =
-            MainProcess::Task(task::start(&self.context.tasks, body, place, notifier, thread_timeout, over));
+        progress.main = MainProcess::Task(task::start(
+            &self.context.tasks,
+            body,
+            place,
+            notifier,
+            thread_timeout,
+            over,
+        ));
     }
 
     /// Returns the receiver of a task's notifications, which may come in a tight loop.
@@ -145,7 +157,9 @@ impl WorkerState {
                     worker.mark_ready();
                 }
             }
-            task::Notification::Alive => keep_alives.report(WorkerEvent::Watchdog(WatchdogMessage::Alive)),
+            task::Notification::Alive => {
+                keep_alives.report(WorkerEvent::Watchdog(WatchdogMessage::Alive))
+            }
             task::Notification::Status(text) => statuses.report(WorkerEvent::Status(text)),
         })
     }

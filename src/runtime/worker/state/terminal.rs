@@ -1,4 +1,5 @@
-//! Opens, adopts and closes the terminal of a service that has a console, and types its `stop.input`.
+//! Opens, adopts and closes the terminal of a service that has a console, and types its
+//! `stop.input`.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,7 +18,8 @@ impl WorkerState {
     pub(super) fn open_terminal(&self) -> io::Result<Arc<OwnedFd>> {
         let console = self.context.consoles.open(&self.child.path);
         let pty = Pty::new(console.size())?;
-        let terminal = OpenTerminal::new(console, pty, self.generation.0, self.log_pipe().as_deref())?;
+        let terminal =
+            OpenTerminal::new(console, pty, self.generation.0, self.log_pipe().as_deref())?;
         self.context.os.keep(&self.terminal_name(), terminal.pty().master.fd().clone());
         let slave = terminal.pty().slave.clone();
         self.lock().rare().terminal = Some(terminal);
@@ -52,10 +54,13 @@ impl WorkerState {
         ));
     }
 
-    /// Logs the last output of a terminal and closes it. Does nothing for a service without a console.
+    /// Logs the last output of a terminal and closes it. Does nothing for a service without a
+    /// console.
     pub(super) fn close_terminal(&self) {
         let mut progress = self.lock();
-        let Some(terminal) = progress.rare.as_mut().and_then(|rare| rare.terminal.take()) else { return };
+        let Some(terminal) = progress.rare.as_mut().and_then(|rare| rare.terminal.take()) else {
+            return;
+        };
         let path = &self.child.path;
         let notice = match &progress.outcome {
             Some(Outcome::Failed(why)) => format!("cannot start {path}: {}", why.text),
@@ -67,8 +72,9 @@ impl WorkerState {
         self.context.os.drop_kept(&self.terminal_name());
     }
 
-    /// Types the service's `stop.input`, and returns whether it did. The stop signal follows after half of
-    /// the stop timeout, so that a service which ignores its input can still exit in order.
+    /// Types the service's `stop.input`, and returns whether it did. The stop signal follows after
+    /// half of the stop timeout, so that a service which ignores its input can still exit in
+    /// order.
     pub(super) fn type_stop_input(self: &Arc<WorkerState>) -> bool {
         let plan = self.plan();
         let Some(input) = plan.stop_input() else { return false };
@@ -81,7 +87,13 @@ impl WorkerState {
             return false;
         }
         // A paused service could not read its input.
-        self.context.os.signal(&self.child.path, self.generation.0, Role::Main, libc::SIGCONT, Scope::Main);
+        self.context.os.signal(
+            &self.child.path,
+            self.generation.0,
+            Role::Main,
+            libc::SIGCONT,
+            Scope::Main,
+        );
         self.report(WorkerEvent::StopInputTyped);
         self.signal_after(self.child.shutdown.map(|time| time / 2));
         true

@@ -1,4 +1,5 @@
-//! Limits how often a task's notifications reach the dispatcher, so that a tight loop cannot flood its inbox.
+//! Limits how often a task's notifications reach the dispatcher, so that a tight loop cannot flood
+//! its inbox.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -10,10 +11,12 @@ use crate::runtime::worker::WorkerEvent;
 use crate::util::sync::Locked;
 use crate::util::task::boxed;
 
-/// The least time between two reports. It is well within the grace that a watchdog gives a late keep-alive.
+/// The least time between two reports. It is well within the grace that a watchdog gives a late
+/// keep-alive.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Reports an event at once, and of those that follow within [`INTERVAL`] only the latest, at its end.
+/// Reports an event at once, and of those that follow within [`INTERVAL`] only the latest, at its
+/// end.
 pub(super) struct Throttle {
     worker: Weak<WorkerState>,
     /// The dispatcher's runtime, because the caller may have none.

@@ -1,4 +1,5 @@
-//! Keeps the time that a process waits for the keeper out of the timeouts that the engine does not manage.
+//! Keeps the time that a process waits for the keeper out of the timeouts that the engine does not
+//! manage.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,8 +15,8 @@ use crate::util::task::spawn;
 /// A launch that takes less than this has not waited for other launches.
 const NORMAL_LAUNCH: Duration = Duration::from_millis(5);
 
-/// The time that the `after_stop` hooks have waited in the start queue, and that has not been added to their
-/// timeout yet.
+/// The time that the `after_stop` hooks have waited in the start queue, and that has not been added
+/// to their timeout yet.
 #[derive(Default)]
 pub(super) struct QueueTime {
     /// When the current wait began.
@@ -34,7 +35,8 @@ impl QueueTime {
         }
     }
 
-    /// Takes the time that has been waited. A wait that still lasts counts only `until` the given time.
+    /// Takes the time that has been waited. A wait that still lasts counts only `until` the given
+    /// time.
     fn take(&mut self, until: Time) -> Duration {
         if let Some(since) = &mut self.since {
             self.total += until.since(*since);
@@ -53,8 +55,8 @@ pub(in crate::runtime) enum ProbeStart {
 }
 
 impl WorkerState {
-    /// Starts the timeout of the `after_stop` hooks. `began` identifies the run of a lazy service, whose later
-    /// hooks have their own timeout.
+    /// Starts the timeout of the `after_stop` hooks. `began` identifies the run of a lazy service,
+    /// whose later hooks have their own timeout.
     pub(super) fn start_hook_timeout(self: &Arc<WorkerState>, time: Duration, began: Time) {
         let worker = Arc::downgrade(self);
         let mut end = clock::now() + time;
@@ -67,7 +69,8 @@ impl WorkerState {
                 };
                 let now = clock::now();
                 // As in the engine, a queue that is stuck does not hold the timeout back.
-                let stuck_from = Time(worker.context.queue_moved.load(Ordering::Relaxed)) + QUEUE_STALL;
+                let stuck_from =
+                    Time(worker.context.queue_moved.load(Ordering::Relaxed)) + QUEUE_STALL;
                 let waited = {
                     let mut progress = worker.lock();
                     if !is_current(&progress) {
@@ -78,7 +81,8 @@ impl WorkerState {
 
                 end = end + waited.unwrap_or_default();
                 if end <= now || waited.is_none_or(|waited| waited.is_zero()) {
-                    return worker.update(|progress| progress.hooks_timed_out |= is_current(progress));
+                    return worker
+                        .update(|progress| progress.hooks_timed_out |= is_current(progress));
                 }
                 drop(worker);
                 tokio::time::sleep(end.since(now).max(QUEUE_STALL)).await;
@@ -86,10 +90,12 @@ impl WorkerState {
         });
     }
 
-    /// Gives back the time that the hook or stop command with this number has `waited` inside the keeper.
+    /// Gives back the time that the hook or stop command with this number has `waited` inside the
+    /// keeper.
     pub(super) fn refund_launch_time(&self, number: u32, waited: Duration) {
         let mut progress = self.lock();
-        if waited < NORMAL_LAUNCH || !matches!(progress.helper, Helper::Running(current) if current == number)
+        if waited < NORMAL_LAUNCH
+            || !matches!(progress.helper, Helper::Running(current) if current == number)
         {
             return;
         }

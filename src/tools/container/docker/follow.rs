@@ -17,7 +17,8 @@ use crate::tools::systemd::attend::UnitExit;
 use crate::util::report::print_stderr;
 use crate::util::values::quantities::signal_name;
 
-/// The exit of a wrapper that cannot learn that of its container. docker uses this code for its own failures.
+/// The exit of a wrapper that cannot learn that of its container. docker uses this code for its own
+/// failures.
 const UNKNOWN_EXIT: UnitExit = UnitExit::Code(EXIT_NOT_STARTED);
 /// The exits of `docker run` and `docker attach` when they lose the engine. Any other exit is one
 /// that the engine has reported.
@@ -147,19 +148,23 @@ impl<'a> Connection<'a> {
             }
             (_, Some(_)) => {
                 self.container.record_exit();
-                blame_engine("the Docker Engine is not available, so the container's exit status is unknown");
+                blame_engine(
+                    "the Docker Engine is not available, so the container's exit status is unknown",
+                );
                 UNKNOWN_EXIT
             }
             (_, None) => {
-                blame_engine("the Docker Engine is not available, so the container may still be running");
+                blame_engine(
+                    "the Docker Engine is not available, so the container may still be running",
+                );
                 UNKNOWN_EXIT
             }
         }
     }
 
-    /// Returns whether another process of the engine answers than the one that saw the container exit. With socket
-    /// activation no query fails during a restart, but the new process has no events of the run,
-    /// except for the removal of a container with `--rm`.
+    /// Returns whether another process of the engine answers than the one that saw the container
+    /// exit. With socket activation no query fails during a restart, but the new process has no
+    /// events of the run, except for the removal of a container with `--rm`.
     async fn has_engine_restarted(&self) -> bool {
         // The query uses this host's clock, which may not be that of a remote engine.
         if self.is_stopping.get() || self.first.is_none() {
@@ -193,7 +198,8 @@ impl<'a> Connection<'a> {
         client.inspect_err(|why| print_stderr(self.container.failure("attach to", why))).ok()
     }
 
-    /// Forwards signals, with the stop signal in place of SIGTERM. Returns if a request to stop cannot be delivered.
+    /// Forwards signals, with the stop signal in place of SIGTERM. Returns if a request to stop
+    /// cannot be delivered.
     async fn forward_signals(&self, early: &mut VecDeque<i32>, signals: &mut Signals) {
         while let Some(signal) = next_signal(early, signals).await {
             let signal = if signal == libc::SIGTERM { self.stop_signal } else { signal };
@@ -205,14 +211,16 @@ impl<'a> Connection<'a> {
                 // A stop is followed by SIGCONT, which may come after the container has exited.
                 && !self.is_stopping.get()
             {
-                print_stderr(self.container.failure(&format!("send {} to", signal_name(signal)), &why));
+                print_stderr(
+                    self.container.failure(&format!("send {} to", signal_name(signal)), &why),
+                );
             }
         }
         std::future::pending().await
     }
 
-    /// Delivers a request to stop, and returns whether that has succeeded in time. A request that hangs is never
-    /// repeated, because the engine may still carry it out.
+    /// Delivers a request to stop, and returns whether that has succeeded in time. A request that
+    /// hangs is never repeated, because the engine may still carry it out.
     async fn request_stop(&self, signal: i32) -> bool {
         self.is_stopping.set(true);
         let attempts = async {
@@ -226,10 +234,13 @@ impl<'a> Connection<'a> {
     }
 
     async fn deliver(&self, signal: i32) -> Result<(), String> {
-        let Err(why) = self.container.signal_through_engine(&self.run, signal).await else { return Ok(()) };
+        let Err(why) = self.container.signal_through_engine(&self.run, signal).await else {
+            return Ok(());
+        };
 
-        // An engine that refuses requests but still has a client is shutting down, and signals its containers
-        // itself. Once it is gone, only a direct signal can reach a container that has survived it.
+        // An engine that refuses requests but still has a client is shutting down, and signals its
+        // containers itself. Once it is gone, only a direct signal can reach a container
+        // that has survived it.
         match &self.first {
             Some(first) if !self.is_attached.get() => first.signal(signal).map_err(|_| why),
             _ => Err(why),

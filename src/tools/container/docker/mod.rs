@@ -1,11 +1,12 @@
 //! Runs a container under a Docker Engine.
 //!
-//! The container is the service, and a `docker` client is only a connection to it. A client can exit while the
-//! container runs, for example when the engine restarts with live-restore. So signals go through the engine,
-//! the exit status comes from the engine, and a lost client is replaced.
+//! The container is the service, and a `docker` client is only a connection to it. A client can
+//! exit while the container runs, for example when the engine restarts with live-restore. So
+//! signals go through the engine, the exit status comes from the engine, and a lost client is
+//! replaced.
 //!
-//! The container is not in the service's cgroup, so it outlives a killed wrapper. `contain --end` or the next
-//! start then stops it; see [`stop`].
+//! The container is not in the service's cgroup, so it outlives a killed wrapper. `contain --end`
+//! or the next start then stops it; see [`stop`].
 
 mod follow;
 mod record;
@@ -25,7 +26,8 @@ use super::signals::{Signals, is_stop_request};
 use super::start::unless_stopped;
 use super::volumes::{RunArguments, announcing};
 use super::{
-    Container, EXIT_NOT_STARTED, POLL_INTERVAL, START_ID, decode_exit_code, memory, owner_ids, terminal,
+    Container, EXIT_NOT_STARTED, POLL_INTERVAL, START_ID, decode_exit_code, memory, owner_ids,
+    terminal,
 };
 use crate::os::process::container::{announce, find_by_id};
 use crate::os::sidecar::{Manager, Process, Running};
@@ -87,7 +89,8 @@ impl Container {
             .and_then(|command| Running::like_this_one(&command))
             .map_err(|why| self.failure("start", &why))?;
 
-        // The engine may already be starting the container, so a request to stop has to wait for it.
+        // The engine may already be starting the container, so a request to stop has to wait for
+        // it.
         let stop_overdue = async {
             while let Some(signal) = signals.recv().await {
                 early.push_back(signal);
@@ -130,7 +133,8 @@ impl Container {
         Ok(exit)
     }
 
-    /// Does all that precedes the start. Returns `None`, and has reported why, if the engine cannot start it.
+    /// Does all that precedes the start. Returns `None`, and has reported why, if the engine cannot
+    /// start it.
     async fn prepare_for_docker(
         &self,
         words: &[String],
@@ -160,7 +164,8 @@ impl Container {
             if self.keep.is_none() {
                 return Ok((arguments, false));
             }
-            self.reuse(own, &arguments, old.as_ref().map(|old| (&*old.checksum, &*old.stop_signal))).await
+            self.reuse(own, &arguments, old.as_ref().map(|old| (&*old.checksum, &*old.stop_signal)))
+                .await
         };
         match prepared.await {
             Ok((arguments, is_resumed)) => {
@@ -174,8 +179,8 @@ impl Container {
         }
     }
 
-    /// Waits for the engine to answer, and returns the container that already has this name. Without the wait, one
-    /// restart of the engine would use up the supervisor's restart limit.
+    /// Waits for the engine to answer, and returns the container that already has this name.
+    /// Without the wait, one restart of the engine would use up the supervisor's restart limit.
     async fn wait_for_engine(&self) -> Result<Option<State>, String> {
         let mut last_error = match timeout(super::RUNTIME_TIMEOUT, self.state()).await {
             Ok(Ok(old)) => return Ok(old),
@@ -186,7 +191,8 @@ impl Container {
         print_stderr(format_args!("{status}: {last_error}"));
 
         let retries = async {
-            // At boot, the next child in listed order waits for these attempts, although it may not need Docker.
+            // At boot, the next child in listed order waits for these attempts, although it may not
+            // need Docker.
             if std::env::var_os(ENGINE_UNSEEN_VARIABLE).is_some() {
                 return super::with_retries(|| self.state()).await;
             }
@@ -202,8 +208,8 @@ impl Container {
         answer.unwrap_or(Err(last_error))
     }
 
-    /// Stops the container that has this name, and removes it unless its files are kept. Returns it if it remains.
-    /// Fails if it is running and has another owner.
+    /// Stops the container that has this name, and removes it unless its files are kept. Returns it
+    /// if it remains. Fails if it is running and has another owner.
     async fn make_room(
         &self,
         old: State,
@@ -240,22 +246,31 @@ impl Container {
         stop_time: StopTime,
     ) -> Result<Vec<String>, String> {
         if start.resumed.is_some() {
-            return Ok(self.runtime_command(&["start", "--attach", &format!("--interactive={has_input}")]));
+            return Ok(self.runtime_command(&[
+                "start",
+                "--attach",
+                &format!("--interactive={has_input}"),
+            ]));
         }
 
         // The last of two equal options counts, so the service's `options` can override this one.
         let mut words = start.words.clone();
-        words.insert(own_words(&words), format!("--stop-timeout={}", stop_time.for_engine().as_secs()));
+        words.insert(
+            own_words(&words),
+            format!("--stop-timeout={}", stop_time.for_engine().as_secs()),
+        );
         self.start_command(&words, group)
     }
 
-    /// Returns the running container and whether its client is still attached, or else how the start has ended.
+    /// Returns the running container and whether its client is still attached, or else how the
+    /// start has ended.
     async fn wait_until_started(
         &self,
         client: &mut Running,
         resumed: Option<&State>,
     ) -> ControlFlow<UnitExit, (State, bool)> {
-        // Another container may have taken the name. A resumed one has the labels of its first start.
+        // Another container may have taken the name. A resumed one has the labels of its first
+        // start.
         let is_this_run = |state: &State| match resumed {
             Some(old) => state.id == old.id && state.started_at != old.started_at,
             None => state.start_id == *START_ID && state.has_started(),
@@ -280,7 +295,9 @@ impl Container {
             Ok(Some(state)) if is_this_run(&state) && state.is_running => {
                 ControlFlow::Continue((state, false))
             }
-            Ok(Some(state)) if is_this_run(&state) => ControlFlow::Break(decode_exit_code(state.exit_code)),
+            Ok(Some(state)) if is_this_run(&state) => {
+                ControlFlow::Break(decode_exit_code(state.exit_code))
+            }
             Ok(_) => ControlFlow::Break(client_exit),
             Err(why) => {
                 report_cause(&format!("the Docker Engine is not available: {why}"));
@@ -305,7 +322,8 @@ impl Container {
     }
 }
 
-/// Returns the exit of a client, which is that of its container if it has stayed attached to the end.
+/// Returns the exit of a client, which is that of its container if it has stayed attached to the
+/// end.
 fn exit_of_client(ended: Result<ExitStatus, String>) -> UnitExit {
     match ended.map(|status| (status.code(), status.signal())) {
         Ok((Some(code), _)) => decode_exit_code(code),
@@ -314,8 +332,8 @@ fn exit_of_client(ended: Result<ExitStatus, String>) -> UnitExit {
     }
 }
 
-/// Like [`report_cause`], for the exit of a container that has run, if the engine is to blame for it.
-/// The restart then counts toward no limit.
+/// Like [`report_cause`], for the exit of a container that has run, if the engine is to blame for
+/// it. The restart then counts toward no limit.
 fn blame_engine(why: &str) {
     // A manager that does not know this name keeps only the cause that follows it.
     let _ = Manager::find().map(|manager| manager.tell(&format!("BUSERROR={ENGINE_LOST}")));

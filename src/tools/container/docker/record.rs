@@ -1,5 +1,5 @@
-//! Records the start and the exit of a container in the daemon's run state, so that a stop claims no
-//! more than was seen.
+//! Records the start and the exit of a container in the daemon's run state, so that a stop claims
+//! no more than was seen.
 
 use crate::os::process::started_containers::{StartedContainer, StartedContainers};
 use crate::os::sidecar::Process;
@@ -13,7 +13,10 @@ impl Container {
 
         let path = std::env::var("WOODWARD_PATH").unwrap_or_default();
         if let Err(error) = containers.add(&StartedContainer::new(path, self.name.clone(), first)) {
-            print_stderr(format_args!("cannot record the start of the container {}: {error}", self.name));
+            print_stderr(format_args!(
+                "cannot record the start of the container {}: {error}",
+                self.name
+            ));
         }
     }
 
@@ -22,7 +25,10 @@ impl Container {
         if let Some(containers) = StartedContainers::from_daemon()
             && let Err(error) = containers.remove(&self.name)
         {
-            print_stderr(format_args!("cannot record the exit of the container {}: {error}", self.name));
+            print_stderr(format_args!(
+                "cannot record the exit of the container {}: {error}",
+                self.name
+            ));
         }
     }
 

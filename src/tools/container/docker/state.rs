@@ -21,7 +21,8 @@ pub(super) struct State {
     /// The first process, in the engine's PID namespace.
     pub pid: i32,
     pub exit_code: i32,
-    /// The time of the latest start. It identifies one run of a container that is started several times.
+    /// The time of the latest start. It identifies one run of a container that is started several
+    /// times.
     pub started_at: String,
     /// The stop signal from the image or from `--stop-signal`, as it was written there.
     pub stop_signal: String,
@@ -34,8 +35,7 @@ pub(super) struct State {
 impl State {
     /// Returns the Go template that prints the fields in their order.
     fn format() -> String {
-        let fields =
-            ".ID .State.Running .State.Paused .State.Pid .State.ExitCode .State.StartedAt .Config.StopSignal";
+        let fields = ".ID .State.Running .State.Paused .State.Pid .State.ExitCode .State.StartedAt .Config.StopSignal";
         let labels = [START_LABEL, KEEP_LABEL, OWNER_LABEL].map(label);
         let all = fields.split(' ').chain(labels.iter().map(String::as_str));
         all.map(|field| format!("{{{{{field}}}}}")).collect::<Vec<_>>().join("|")
@@ -81,7 +81,8 @@ impl Container {
     /// Returns the container that has this name, if there is one.
     pub(super) async fn state(&self) -> Result<Option<State>, String> {
         let format = format!("--format={}", State::format());
-        let Some(output) = query_if_exists(&self.runtime_command(&["container", "inspect", &format])).await?
+        let Some(output) =
+            query_if_exists(&self.runtime_command(&["container", "inspect", &format])).await?
         else {
             return Ok(None);
         };
@@ -95,8 +96,8 @@ impl Container {
         in_time(self.state()).await
     }
 
-    /// Returns the events of a run that the engine remembers, which are its latest few hundred since it started.
-    /// Returns `None` if it does not answer.
+    /// Returns the events of a run that the engine remembers, which are its latest few hundred
+    /// since it started. Returns `None` if it does not answer.
     pub(super) async fn events(&self, run: &State) -> Option<Vec<Event>> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let query = [
@@ -119,6 +120,8 @@ impl Container {
 }
 
 /// Fails a request that the engine does not answer within [`ENGINE_TIMEOUT`].
-pub(super) async fn in_time<T>(request: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+pub(super) async fn in_time<T>(
+    request: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
     timeout(ENGINE_TIMEOUT, request).await.unwrap_or_else(|_| Err(NO_ANSWER.to_owned()))
 }

@@ -1,8 +1,8 @@
-//! Stops a container that has outlived its wrapper. That happens when the wrapper is killed, and when one of 0.8
-//! or earlier exits with its client.
+//! Stops a container that has outlived its wrapper. That happens when the wrapper is killed, and
+//! when one of 0.8 or earlier exits with its client.
 //!
-//! The container gets its stop signal and its time only once. The engine's events show whether it has had the
-//! signal, and since when.
+//! The container gets its stop signal and its time only once. The engine's events show whether it
+//! has had the signal, and since when.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::util::values::quantities;
 
 /// Docker's own stop timeout.
 const DOCKER_DEFAULT: Duration = Duration::from_secs(10);
-/// The stop timeout that the engine gets for `shutdown = "infinity"`. The engine's own shutdown must end.
+/// The stop timeout that the engine gets for `shutdown = "infinity"`. The engine's own shutdown
+/// must end.
 const INSTEAD_OF_INFINITY: Duration = Duration::from_secs(3600);
 /// The part of a unit's stop timeout that is left for killing and removing the container.
 const UNIT_MARGIN: Duration = Duration::from_secs(3);
@@ -29,8 +30,8 @@ const UNIT_MARGIN: Duration = Duration::from_secs(3);
 pub(super) struct StopTime(pub Option<Duration>);
 
 impl StopTime {
-    /// Returns the service's `shutdown`. It is not among the wrapper's arguments, because a change of those
-    /// restarts the service.
+    /// Returns the service's `shutdown`. It is not among the wrapper's arguments, because a change
+    /// of those restarts the service.
     pub(super) async fn of_service() -> StopTime {
         match StopTime::from_daemon() {
             Some(time) => time,
@@ -44,8 +45,8 @@ impl StopTime {
             return time;
         }
 
-        // systemd kills the wrapper at a timeout and for `brutal_kill`. It would also kill this command at the
-        // unit's stop timeout, and the container would keep running.
+        // systemd kills the wrapper at a timeout and for `brutal_kill`. It would also kill this
+        // command at the unit's stop timeout, and the container would keep running.
         if std::env::var("EXIT_STATUS").is_ok_and(|status| status == "KILL") {
             return StopTime(Some(Duration::ZERO));
         }
@@ -62,10 +63,13 @@ impl StopTime {
         std::env::var_os("INVOCATION_ID")?;
         let scope = if nix::unistd::geteuid().is_root() { "--system" } else { "--user" };
         let unit = sidecar::own_unit()?;
-        let command = ["systemctl", scope, "show", "--value", "--property=TimeoutStopUSec", "--", &unit];
+        let command =
+            ["systemctl", scope, "show", "--value", "--property=TimeoutStopUSec", "--", &unit];
 
-        let output =
-            timeout(RUNTIME_TIMEOUT, sidecar::asked(&command.map(str::to_owned))).await.ok()?.ok()?;
+        let output = timeout(RUNTIME_TIMEOUT, sidecar::asked(&command.map(str::to_owned)))
+            .await
+            .ok()?
+            .ok()?;
         match output.trim() {
             "infinity" => Some(StopTime(None)),
             time => Some(StopTime(Some(span(time)?))),
@@ -81,8 +85,8 @@ impl StopTime {
 }
 
 impl Container {
-    /// Stops the container if it still runs and its owner is one of `owners`, and removes it unless its files are
-    /// kept.
+    /// Stops the container if it still runs and its owner is one of `owners`, and removes it unless
+    /// its files are kept.
     pub(in crate::tools::container) async fn clean_up_docker(
         &self,
         owners: &[String],
@@ -104,9 +108,12 @@ impl Container {
         }
 
         if state.is_running {
-            let signal = std::env::var(STOP_SIGNAL_VARIABLE).ok().and_then(|number| number.parse().ok());
+            let signal =
+                std::env::var(STOP_SIGNAL_VARIABLE).ok().and_then(|number| number.parse().ok());
             let time = StopTime::for_cleanup().await;
-            self.stop_within(&state, signal, time).await.map_err(|why| self.failure("stop", &why))?;
+            self.stop_within(&state, signal, time)
+                .await
+                .map_err(|why| self.failure("stop", &why))?;
         }
         self.record_exit();
         if self.keep.is_none() || state.checksum.is_empty() {
@@ -128,7 +135,8 @@ impl Container {
         }
     }
 
-    /// Stops a running container with `signal`, or else with its own stop signal, and kills it after `time`.
+    /// Stops a running container with `signal`, or else with its own stop signal, and kills it
+    /// after `time`.
     pub(super) async fn stop_within(
         &self,
         run: &State,
@@ -137,9 +145,11 @@ impl Container {
     ) -> Result<(), String> {
         let time = time.unwrap_or(Duration::MAX);
         if !time.is_zero() {
-            let signal = signal.or(quantities::signal(&run.stop_signal).ok()).unwrap_or(libc::SIGTERM);
+            let signal =
+                signal.or(quantities::signal(&run.stop_signal).ok()).unwrap_or(libc::SIGTERM);
             let events = self.events(run).await.unwrap_or_default();
-            let ages = events.iter().filter(|event| event.signal == Some(signal)).map(|event| event.age);
+            let ages =
+                events.iter().filter(|event| event.signal == Some(signal)).map(|event| event.age);
             // An older signal does not belong to this stop.
             let used = ages.filter(|age| *age < time.saturating_add(TIDYING)).max();
             if used.is_none() {
@@ -154,16 +164,22 @@ impl Container {
         self.send(run, libc::SIGKILL).await
     }
 
-    /// Sends a signal through the engine. For SIGKILL, the engine answers when the container has exited.
+    /// Sends a signal through the engine. For SIGKILL, the engine answers when the container has
+    /// exited.
     async fn send(&self, run: &State, signal: i32) -> Result<(), String> {
         self.unless_over(run, in_time(self.signal_through_engine(run, signal)).await).await
     }
 
-    pub(super) async fn signal_through_engine(&self, run: &State, signal: i32) -> Result<String, String> {
+    pub(super) async fn signal_through_engine(
+        &self,
+        run: &State,
+        signal: i32,
+    ) -> Result<String, String> {
         self.query(&["kill", &format!("--signal={signal}"), &run.id]).await
     }
 
-    /// Returns the error of a request, unless the run is over. The engine refuses some requests then.
+    /// Returns the error of a request, unless the run is over. The engine refuses some requests
+    /// then.
     async fn unless_over(&self, run: &State, result: Result<String, String>) -> Result<(), String> {
         let Err(why) = result else { return Ok(()) };
         match self.state_in_time().await? {

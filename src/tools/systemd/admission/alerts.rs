@@ -1,9 +1,9 @@
 //! Sends the configured alerts when a native unit stays down, or a run of a job fails.
 //!
 //! The helper that parks a service, or closes a supervisor that gave up, starts the transient unit
-//! `woodward-alert-UNIT`. It runs `woodward units alert` outside the service's cgroup and environment, feeds
-//! the daemon's [`Monitor`] with this one problem, and exits when the problem is over. Because the name is
-//! taken until then, a retry that fails again sends no second alert.
+//! `woodward-alert-UNIT`. It runs `woodward units alert` outside the service's cgroup and
+//! environment, feeds the daemon's [`Monitor`] with this one problem, and exits when the problem is
+//! over. Because the name is taken until then, a retry that fails again sends no second alert.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -43,12 +43,14 @@ pub(crate) struct AlertArgs {
     once: bool,
 }
 
-/// Runs `units parked`: reports a failed run, or with `--after-status` only one with a listed status.
+/// Runs `units parked`: reports a failed run, or with `--after-status` only one with a listed
+/// status.
 pub(crate) fn parked(args: &Args) -> ExitCode {
     let Some((unit, options)) = args.words.split_first() else { return ExitCode::SUCCESS };
     let status = env_var("EXIT_STATUS");
     let listed = options.iter().find_map(|option| option.strip_prefix("--after-status="));
-    let is_listed = |list: &str| list.split(',').any(|item| item.trim_start_matches("SIG") == status);
+    let is_listed =
+        |list: &str| list.split(',').any(|item| item.trim_start_matches("SIG") == status);
     if !has_run_failed() || !listed.is_none_or(is_listed) {
         return ExitCode::SUCCESS;
     }
@@ -68,11 +70,12 @@ pub(crate) fn parked(args: &Args) -> ExitCode {
 
 /// Runs `units alert`.
 pub(crate) fn run(args: &AlertArgs) -> Result<Code, Failure> {
-    let (settings, channels) = load_channels()
-        .ok_or_else(|| Failure::new(Code::Config, "cannot send an alert: no alert channel is configured"))?;
+    let (settings, channels) = load_channels().ok_or_else(|| {
+        Failure::new(Code::Config, "cannot send an alert: no alert channel is configured")
+    })?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime =
-        runtime.map_err(|error| Failure::new(Code::TryAgain, format!("cannot send an alert: {error}")))?;
+    let runtime = runtime
+        .map_err(|error| Failure::new(Code::TryAgain, format!("cannot send an alert: {error}")))?;
 
     // systemd kills what sendmail has left behind when this process exits. Only a subreaper sees
     // those processes, and can wait for them.
@@ -83,7 +86,8 @@ pub(crate) fn run(args: &AlertArgs) -> Result<Code, Failure> {
     let supervisor = Supervisor::from_state_dir(&args.state);
     loop {
         let (finding, attachment) = describe(&supervisor, args);
-        let code = runtime.block_on(follow(args, &settings, channels.clone(), &finding, attachment));
+        let code =
+            runtime.block_on(follow(args, &settings, channels.clone(), &finding, attachment));
 
         // A failure during the last delivery has started no other unit, because this one has the
         // name.
@@ -96,12 +100,14 @@ pub(crate) fn run(args: &AlertArgs) -> Result<Code, Failure> {
     }
 }
 
-/// Returns the settings and their channels, if there are any. The environment is the service's, so only the
-/// files count.
+/// Returns the settings and their channels, if there are any. The environment is the service's, so
+/// only the files count.
 fn load_channels() -> Option<(Settings, Alerter)> {
     let sources = Sources { named: None, environment: BTreeMap::new(), ..Sources::here() };
     let Ok(mut loaded) = settings::load_from(&sources, &[]) else {
-        print_stderr("cannot send an alert: the settings are invalid; run woodward settings for details");
+        print_stderr(
+            "cannot send an alert: the settings are invalid; run woodward settings for details",
+        );
         return None;
     };
 
@@ -132,7 +138,8 @@ async fn follow(
 
     let mut warnings: Vec<String> = Vec::new();
     let mut report_channels = || {
-        let current: Vec<String> = tester.channels().iter().filter_map(ChannelStatus::warning).collect();
+        let current: Vec<String> =
+            tester.channels().iter().filter_map(ChannelStatus::warning).collect();
         current.iter().filter(|warning| !warnings.contains(warning)).for_each(print_stderr);
         warnings = current;
     };
@@ -140,9 +147,15 @@ async fn follow(
     let mut condition = Some(Condition::Failed);
     loop {
         monitor.report_cluster(Survey {
-            faults: (condition == Some(Condition::Failed)).then(|| finding.clone()).into_iter().collect(),
+            faults: (condition == Some(Condition::Failed))
+                .then(|| finding.clone())
+                .into_iter()
+                .collect(),
             // A path without a condition is announced as removed.
-            conditions: condition.map(|condition| (finding.path.clone(), condition)).into_iter().collect(),
+            conditions: condition
+                .map(|condition| (finding.path.clone(), condition))
+                .into_iter()
+                .collect(),
             ..Survey::default()
         });
         if monitor.list().await.is_none_or(|list| list.problems.is_empty()) || args.once {
@@ -162,7 +175,10 @@ async fn follow(
 }
 
 /// Returns the problem, and what its alerts quote of the service that has caused it.
-fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs) -> (Finding, Attachment) {
+fn describe(
+    supervisor: &Supervisor,
+    AlertArgs { unit, reason, .. }: &AlertArgs,
+) -> (Finding, Attachment) {
     // The journal may not have stored the failure yet. Only root can wait for that.
     let _ = Command::new("journalctl").arg("--sync").output();
 
@@ -175,15 +191,21 @@ fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs)
     let mut fault = if is_job {
         RowFault::new(path, ProblemKind::JobFailed, true, format!("Its last run failed: {reason}."))
     } else {
-        let kind = if *unit == supervisor.unit { ProblemKind::TreeEnded } else { ProblemKind::Parked };
+        let kind =
+            if *unit == supervisor.unit { ProblemKind::TreeEnded } else { ProblemKind::Parked };
         RowFault::new(path, kind, true, format!("{unit} stays down: {reason}."))
     };
 
     let mut attachment = Attachment::default();
-    if let Some((tree, culprit)) = found.and_then(|(tree, node)| Some((tree, culprit(tree, node)?))) {
-        // A job has its cause already, and the last exit of a service does not explain a failed socket or setup.
-        let has_exited = !is_job && unit.ends_with(".service") && !supervisor.has_failed_launch(unit);
-        if let Some(cause) = has_exited.then(|| exits::last_exit(tree.scope, &culprit.unit)).flatten() {
+    if let Some((tree, culprit)) = found.and_then(|(tree, node)| Some((tree, culprit(tree, node)?)))
+    {
+        // A job has its cause already, and the last exit of a service does not explain a failed
+        // socket or setup.
+        let has_exited =
+            !is_job && unit.ends_with(".service") && !supervisor.has_failed_launch(unit);
+        if let Some(cause) =
+            has_exited.then(|| exits::last_exit(tree.scope, &culprit.unit)).flatten()
+        {
             fault.cause += &format!(" The last failure of {}: {cause}.", culprit.path);
         }
         attachment = Attachment { lines: tree.last_lines(culprit), runbook: tree.runbook(culprit) };
@@ -192,8 +214,9 @@ fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs)
     let scope = if supervisor.user_scope { " --user" } else { "" };
     let unit = crate::units::escape::shell(unit);
     let command = format!("journalctl{scope} -e -u {unit}");
-    let text =
-        format!("To find the cause, run: {command}\nTo start it now, run: systemctl{scope} start {unit}");
+    let text = format!(
+        "To find the cause, run: {command}\nTo start it now, run: systemctl{scope} start {unit}"
+    );
 
     let advice = Some(Advice { command, text });
     (Finding { advice, opens_after: Some(0), ..Finding::from(fault) }, attachment)
@@ -206,9 +229,11 @@ fn culprit<'t>(tree: &'t Installed, node: &'t Node) -> Option<&'t Node> {
     }
 
     let below = tree.units_below(&node.path);
-    let services = || tree.nodes.iter().filter(|it| !it.is_supervisor() && below.contains(&it.unit.as_str()));
+    let services =
+        || tree.nodes.iter().filter(|it| !it.is_supervisor() && below.contains(&it.unit.as_str()));
     let properties = "ActiveState,InactiveEnterTimestampMonotonic";
-    let states = tree.manager().properties(properties, services().map(|it| it.unit.as_str())).ok()?;
+    let states =
+        tree.manager().properties(properties, services().map(|it| it.unit.as_str())).ok()?;
 
     let failed = states.iter().filter(|state| state.active_state() == ActiveState::Failed);
     let last = failed.max_by_key(|state| state.number("InactiveEnterTimestampMonotonic"))?;
@@ -232,7 +257,11 @@ impl Supervisor {
             || !state.get("RestartPreventExitStatus").is_empty()
             || is_before_reboot
         {
-            self.parent().as_ref().unwrap_or(self).start_alerts(&self.unit, reason, is_before_reboot);
+            self.parent().as_ref().unwrap_or(self).start_alerts(
+                &self.unit,
+                reason,
+                is_before_reboot,
+            );
         }
     }
 
@@ -284,10 +313,14 @@ impl Supervisor {
         match self.active_state(unit) {
             ActiveState::Unknown => Condition::Unknown,
             // The failure itself has stopped the tree, so that stop resolves nothing.
-            ActiveState::Failed if is_supervisor_down && self.is_essential(unit) => Condition::Failed,
+            ActiveState::Failed if is_supervisor_down && self.is_essential(unit) => {
+                Condition::Failed
+            }
             _ if is_supervisor_down => Condition::Stopped,
             ActiveState::Active | ActiveState::Reloading => Condition::Healthy,
-            ActiveState::Failed | ActiveState::Inactive if self.was_stopped(unit) => Condition::Stopped,
+            ActiveState::Failed | ActiveState::Inactive if self.was_stopped(unit) => {
+                Condition::Stopped
+            }
             ActiveState::Failed => Condition::Failed,
             ActiveState::Inactive if self.has_failed_launch(unit) || self.is_parked(unit) => {
                 Condition::Failed

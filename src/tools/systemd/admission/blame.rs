@@ -12,7 +12,8 @@ use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitPrope
 use crate::units::native::waits::{Rule, Wait};
 
 impl Supervisor {
-    /// Returns the children whose new crashes are not to be counted. `unit` is asking to start with `waits`.
+    /// Returns the children whose new crashes are not to be counted. `unit` is asking to start with
+    /// `waits`.
     pub(super) fn excused(
         &self,
         account: &Account,
@@ -24,13 +25,15 @@ impl Supervisor {
             waits.retain(|wait| wait.rule == Rule::Blame);
             (!waits.is_empty()).then_some((name, waits))
         };
-        // The restart limit is enforced by the admission of the unit that exceeds it, which these never reach.
+        // The restart limit is enforced by the admission of the unit that exceeds it, which these
+        // never reach.
         let is_unlaunched = |name: &String| {
             name != unit && launch_failure(&self.show(&[name], &[LAUNCH_PROPERTIES])).is_some()
         };
         let (unlaunched, crashed): (Vec<String>, Vec<String>) =
             account.unnoticed(unit, looks).into_iter().partition(is_unlaunched);
-        let crashed: Vec<(String, Vec<Wait>)> = crashed.into_iter().filter_map(with_suspects).collect();
+        let crashed: Vec<(String, Vec<Wait>)> =
+            crashed.into_iter().filter_map(with_suspects).collect();
 
         let judge = |is_at_limit: bool| -> Vec<String> {
             let is_blameless = |(name, waits): &&(String, Vec<Wait>)| {
@@ -44,7 +47,8 @@ impl Supervisor {
         excused.extend(unlaunched);
         if has_counted && account.would_exceed(unit, looks, &excused, clock::now()) {
             // A dying server closes its connections before systemd sees it exit.
-            let deadlines = crashed.iter().filter_map(|(name, _)| Some(looks.get(name)?.blame_deadline()));
+            let deadlines =
+                crashed.iter().filter_map(|(name, _)| Some(looks.get(name)?.blame_deadline()));
             let left = deadlines.max().unwrap_or_default().since(clock::now());
             extend_start_timeout(left, "");
             std::thread::sleep(left);
@@ -55,7 +59,8 @@ impl Supervisor {
 
     /// Removes the dependencies from `waits` without which a crashed unit has run for long.
     pub(super) fn drop_unneeded(&self, waits: &mut Vec<Wait>, look: &Look, started_at: Time) {
-        let suspects: Vec<Wait> = waits.iter().filter(|wait| wait.rule == Rule::Blame).cloned().collect();
+        let suspects: Vec<Wait> =
+            waits.iter().filter(|wait| wait.rule == Rule::Blame).cloned().collect();
 
         for (suspect, dependency) in suspects.iter().zip(self.dependencies(&suspects)) {
             if look.is_independent_of(dependency, started_at) {
@@ -76,15 +81,21 @@ impl Supervisor {
 
         // A pool is missing only if all of its instances are.
         let join = |one: Dependency, other: Dependency| {
-            let missing_since = one.missing_since.zip(other.missing_since).map(|(one, other)| one.max(other));
+            let missing_since =
+                one.missing_since.zip(other.missing_since).map(|(one, other)| one.max(other));
             Dependency::new(missing_since, one.ready.max(other.ready))
         };
-        waits.iter().filter_map(|wait| states.by_ref().take(wait.units().count()).reduce(join)).collect()
+        waits
+            .iter()
+            .filter_map(|wait| states.by_ref().take(wait.units().count()).reduce(join))
+            .collect()
     }
 
     fn waits_of(&self, unit: &str) -> Vec<Wait> {
         let state = self.show(&[unit], &["ExecCondition"]);
-        let words = arguments_of(&state, "ExecCondition", "admit").map(|call| call.words).unwrap_or_default();
+        let words = arguments_of(&state, "ExecCondition", "admit")
+            .map(|call| call.words)
+            .unwrap_or_default();
 
         words.iter().filter_map(|word| Wait::parse(word)).collect()
     }
@@ -93,7 +104,8 @@ impl Supervisor {
 /// Reads a unit's [`RUN_PROPERTIES`], `Job` and `Restart`.
 pub(super) fn dependency(run: &UnitProperties) -> Dependency {
     let time = |key| Time(run.number(key) / 1000);
-    let (ready, left) = (time("ActiveEnterTimestampMonotonic"), time("ActiveExitTimestampMonotonic"));
+    let (ready, left) =
+        (time("ActiveEnterTimestampMonotonic"), time("ActiveExitTimestampMonotonic"));
 
     let is_missing = match run.active_state() {
         ActiveState::Reloading | ActiveState::Refreshing => false,

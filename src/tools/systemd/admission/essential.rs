@@ -9,9 +9,9 @@ impl Supervisor {
     pub(super) fn is_essential(&self, unit: &str) -> bool {
         let state = self.show(&[unit], &["ExecStopPost"]);
 
-        state
-            .commands("ExecStopPost")
-            .any(|command| command.helper_arguments("ended").is_some_and(|words| words.contains(&ESSENTIAL)))
+        state.commands("ExecStopPost").any(|command| {
+            command.helper_arguments("ended").is_some_and(|words| words.contains(&ESSENTIAL))
+        })
     }
 
     /// Stops the tree of a unit that has failed for good, if the unit is essential.
@@ -24,7 +24,8 @@ impl Supervisor {
         let Some(call) = arguments_of(&state, "ExecCondition", "admit") else { return };
         let own = Supervisor::from_state_dir(&call.state);
 
-        // A bad release must not stop the other services, and a supervisor that gives up may be restarted.
+        // A bad release must not stop the other services, and a supervisor that gives up may be
+        // restarted.
         if own.is_on_trial(unit) || own.lock_budget().is_none_or(|book| book.account.over) {
             return;
         }

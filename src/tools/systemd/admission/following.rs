@@ -1,8 +1,9 @@
-//! Carries out `restart_with` for the units that `units/native/followers.rs` writes, by the rules of the
-//! engine's `ordering/followers.rs`.
+//! Carries out `restart_with` for the units that `units/native/followers.rs` writes, by the rules
+//! of the engine's `ordering/followers.rs`.
 //!
-//! A follower is *outdated* from the loss of a dependency until its own next admission. One that has been
-//! stopped for a dependency [waits](super::waiting) for it like an anchor whose start was skipped.
+//! A follower is *outdated* from the loss of a dependency until its own next admission. One that
+//! has been stopped for a dependency [waits](super::waiting) for it like an anchor whose start was
+//! skipped.
 //!
 //! The file `SUPERVISOR/UNIT.outdated` has the time of the loss, followed by the dependencies.
 
@@ -22,7 +23,8 @@ use crate::units::native::followers::{EXTERNAL, FLAG, link_name, watcher_name};
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
 
-/// An external dependency has no restart limit that could park it, so it stays down after this time.
+/// An external dependency has no restart limit that could park it, so it stays down after this
+/// time.
 const EXTERNAL_OUTAGE: Duration = Duration::from_secs(300);
 /// The end of the name of an outdated follower's file.
 const OUTDATED: &str = ".outdated";
@@ -59,7 +61,8 @@ enum FollowerState {
 enum Supply<'a> {
     Ready,
     Starting(&'a str),
-    /// This external dependency has been down for too long. It will not be admitted again when it returns.
+    /// This external dependency has been down for too long. It will not be admitted again when it
+    /// returns.
     Overdue(&'a str),
     Down(&'a str),
 }
@@ -73,14 +76,18 @@ pub(crate) fn unlink(args: &Args) -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
-    let runs =
-        follower.dependencies.iter().map(|dependency| (dependency.unit, supervisor.run_of(dependency.unit)));
+    let runs = follower
+        .dependencies
+        .iter()
+        .map(|dependency| (dependency.unit, supervisor.run_of(dependency.unit)));
     let runs: Vec<(&str, UnitProperties)> = runs.collect();
-    let planned =
-        runs.iter().find(|(unit, run)| run.is_active() && run.has_job() && supervisor.is_being_stopped(unit));
+    let planned = runs
+        .iter()
+        .find(|(unit, run)| run.is_active() && run.has_job() && supervisor.is_being_stopped(unit));
     let exits = runs.iter().map(|(_, run)| run.number("ActiveExitTimestampMonotonic"));
-    let started =
-        own.number("InactiveExitTimestampMonotonic").max(own.number("ExecMainStartTimestampMonotonic"));
+    let started = own
+        .number("InactiveExitTimestampMonotonic")
+        .max(own.number("ExecMainStartTimestampMonotonic"));
     let lost = exits.filter(|exit| *exit > started).min().map(|micros| Time(micros / 1000));
 
     // An apply also stops the link, when the key is removed.
@@ -89,16 +96,21 @@ pub(crate) fn unlink(args: &Args) -> ExitCode {
     }
 
     let lost = follower.mark_outdated(lost.unwrap_or_else(clock::now));
-    // A dependency that follows another one may have looked for its outdated followers just before this mark.
-    let is_about_to_stop = |unit: &str| supervisor.is_waiting(unit) && supervisor.run_of(unit).is_active();
-    if let Some((dependency, _)) = planned.or_else(|| runs.iter().find(|(unit, _)| is_about_to_stop(unit))) {
+    // A dependency that follows another one may have looked for its outdated followers just before
+    // this mark.
+    let is_about_to_stop =
+        |unit: &str| supervisor.is_waiting(unit) && supervisor.run_of(unit).is_active();
+    if let Some((dependency, _)) =
+        planned.or_else(|| runs.iter().find(|(unit, _)| is_about_to_stop(unit)))
+    {
         follower.stop_for(dependency, lost, &["stop"]);
     }
     supervisor.systemctl(&["restart", "--no-block"], &[watcher_name(follower.unit)]);
     ExitCode::SUCCESS
 }
 
-/// Runs `units follow`, until an outdated follower has restarted or waits for a dependency that stays down.
+/// Runs `units follow`, until an outdated follower has restarted or waits for a dependency that
+/// stays down.
 pub(crate) fn follow(args: &Args) -> ExitCode {
     let Some(follower) = Follower::new(args) else { return ExitCode::FAILURE };
 
@@ -129,7 +141,8 @@ impl<'a> Follower<'a> {
 
         match (state, self.supply(lost)) {
             (FollowerState::Changing, _) | (FollowerState::Running, Supply::Starting(_)) => {}
-            // Another helper has stopped or restarted the follower while its dependencies were being queried.
+            // Another helper has stopped or restarted the follower while its dependencies were
+            // being queried.
             _ if self.observe() != Some((state, lost)) => {}
             (FollowerState::Gone, _) => {
                 supervisor.forget_outdated(self.unit);
@@ -141,7 +154,10 @@ impl<'a> Follower<'a> {
                 if self.stop_outdated_followers() && !self.is_running() {
                     return true;
                 }
-                print_stderr(format_args!("{} restarts because its dependencies are back", self.unit));
+                print_stderr(format_args!(
+                    "{} restarts because its dependencies are back",
+                    self.unit
+                ));
                 supervisor.keep_down_below(self.unit, lost);
                 self.run(&["restart", "--no-block"]);
             }
@@ -162,7 +178,8 @@ impl<'a> Follower<'a> {
                 supervisor.watch_for_stop(self.unit)
             }
             (FollowerState::Waiting, Supply::Down(dependency)) => {
-                // The dependency's next admission finds this note, unless it has happened in the meantime.
+                // The dependency's next admission finds this note, unless it has happened in the
+                // meantime.
                 supervisor.note_waiting(self.unit, dependency);
                 supervisor.watch_for_stop(self.unit);
                 return self.supply(lost) != Supply::Down(dependency);
@@ -171,12 +188,14 @@ impl<'a> Follower<'a> {
         true
     }
 
-    /// Returns the state of the follower and when it lost a dependency, unless it is no longer outdated.
+    /// Returns the state of the follower and when it lost a dependency, unless it is no longer
+    /// outdated.
     fn observe(&self) -> Option<(FollowerState, Time)> {
         let supervisor = &self.supervisor;
 
-        // An admission removes the notes, so the order matters. A follower that seems to be outdated and
-        // running is not a new run, and one that has just stopped waiting does not seem to be gone.
+        // An admission removes the notes, so the order matters. A follower that seems to be
+        // outdated and running is not a new run, and one that has just stopped waiting does
+        // not seem to be gone.
         let was_waiting = supervisor.is_waiting(self.unit);
         let state = match self.state(&supervisor.run_of(self.unit)) {
             FollowerState::Exited if supervisor.was_stopped(self.unit) => FollowerState::Gone,
@@ -223,7 +242,9 @@ impl<'a> Follower<'a> {
             let wait = [Wait { rule: Rule::After, unit: dependency.unit.to_owned() }];
             match self.supervisor.first_unready(&wait) {
                 Some((_, Sibling::Down)) => return Supply::Down(dependency.unit),
-                Some(_) if dependency.is_external && is_overdue => supply = Supply::Overdue(dependency.unit),
+                Some(_) if dependency.is_external && is_overdue => {
+                    supply = Supply::Overdue(dependency.unit)
+                }
                 Some(_) if supply == Supply::Ready => supply = Supply::Starting(dependency.unit),
                 Some(_) | None => {}
             }
@@ -233,10 +254,13 @@ impl<'a> Follower<'a> {
             return supply;
         }
         let mut units = self.dependencies.iter().map(|dependency| dependency.unit);
-        units.find(|unit| self.supervisor.is_about_to_follow(unit)).map_or(Supply::Ready, Supply::Starting)
+        units
+            .find(|unit| self.supervisor.is_about_to_follow(unit))
+            .map_or(Supply::Ready, Supply::Starting)
     }
 
-    /// Records the loss of a dependency, and returns the time of the first loss since the follower started.
+    /// Records the loss of a dependency, and returns the time of the first loss since the follower
+    /// started.
     fn mark_outdated(&self, lost: Time) -> Time {
         if let Some((earlier, _)) = self.supervisor.read_outdated(self.unit) {
             return earlier;
@@ -263,14 +287,16 @@ impl<'a> Follower<'a> {
         self.run(words);
     }
 
-    /// Stops the outdated followers of this follower, and returns whether any was running. Their links cannot
-    /// do that, because they have stopped with another dependency.
+    /// Stops the outdated followers of this follower, and returns whether any was running. Their
+    /// links cannot do that, because they have stopped with another dependency.
     fn stop_outdated_followers(&self) -> bool {
         let Ok(files) = fs::read_dir(&self.supervisor.state_dir) else { return false };
 
         let mut has_stopped = false;
         for name in files.flatten().map(|file| file.file_name()) {
-            let Some(unit) = name.to_str().and_then(|name| name.strip_suffix(OUTDATED)) else { continue };
+            let Some(unit) = name.to_str().and_then(|name| name.strip_suffix(OUTDATED)) else {
+                continue;
+            };
             let Some((lost, followed)) = self.supervisor.read_outdated(unit) else { continue };
 
             let supervisor = Supervisor::from_state_dir(&self.supervisor.state_dir);
@@ -289,19 +315,21 @@ impl<'a> Follower<'a> {
 }
 
 impl Supervisor {
-    /// Lets an outdated follower pass over the dependencies that it does not follow, if they stay down. It has
-    /// been running without them.
+    /// Lets an outdated follower pass over the dependencies that it does not follow, if they stay
+    /// down. It has been running without them.
     pub(super) fn relax_waits(&self, unit: &str, waits: &mut [Wait]) {
         let Some((_, followed)) = self.read_outdated(unit) else { return };
 
-        for wait in waits.iter_mut().filter(|wait| wait.rule != Rule::Blame && !followed.contains(&wait.unit))
+        for wait in waits
+            .iter_mut()
+            .filter(|wait| wait.rule != Rule::Blame && !followed.contains(&wait.unit))
         {
             wait.rule = Rule::UnlessDown;
         }
     }
 
-    /// Records that a unit has been admitted with these arguments. The link of a follower has stopped if a
-    /// dependency exited while the admission was waiting.
+    /// Records that a unit has been admitted with these arguments. The link of a follower has
+    /// stopped if a dependency exited while the admission was waiting.
     pub(super) fn resume_following(&self, unit: &str, words: &[String]) {
         self.forget_outdated(unit);
 
@@ -310,8 +338,9 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether a unit is about to stop, because it or a unit that it follows, directly or not, is an
-    /// outdated follower whose turn has come. Its own followers would otherwise restart twice.
+    /// Returns whether a unit is about to stop, because it or a unit that it follows, directly or
+    /// not, is an outdated follower whose turn has come. Its own followers would otherwise
+    /// restart twice.
     fn is_about_to_follow(&self, unit: &str) -> bool {
         let mut open = vec![unit.to_owned()];
         let mut seen = BTreeSet::new();
@@ -321,17 +350,22 @@ impl Supervisor {
             let wait = |name: &str| Wait { rule: Rule::After, unit: name.to_owned() };
             let waits: Vec<Wait> = followed.split_whitespace().map(wait).collect();
 
-            let is_due =
-                || self.run_of(&watcher_name(&unit)).is_active() && self.first_unready(&waits).is_none();
+            let is_due = || {
+                self.run_of(&watcher_name(&unit)).is_active()
+                    && self.first_unready(&waits).is_none()
+            };
             if self.read_outdated(&unit).is_some() && (self.is_waiting(&unit) || is_due()) {
                 return true;
             }
-            open.extend(waits.into_iter().map(|wait| wait.unit).filter(|name| seen.insert(name.clone())));
+            open.extend(
+                waits.into_iter().map(|wait| wait.unit).filter(|name| seen.insert(name.clone())),
+            );
         }
         false
     }
 
-    /// Returns the dependencies of a follower that restarts for them. One that was stopped while it waited does not.
+    /// Returns the dependencies of a follower that restarts for them. One that was stopped while it
+    /// waited does not.
     pub(super) fn followed_by_outdated(&self, unit: &str) -> Option<Vec<String>> {
         let (_, followed) = self.read_outdated(unit)?;
 

@@ -1,10 +1,11 @@
 //! Keeps a restart that has to wait from holding up unrelated units.
 //!
-//! systemd queues a start behind the start *job* of every unit in its `After=`, and that includes all earlier
-//! siblings. So a restart that waits cancels its own job. Its unit stays *activating*, and the units that do
-//! depend on it [wait](super::waiting) in their own admission.
+//! systemd queues a start behind the start *job* of every unit in its `After=`, and that includes
+//! all earlier siblings. So a restart that waits cancels its own job. Its unit stays *activating*,
+//! and the units that do depend on it [wait](super::waiting) in their own admission.
 //!
-//! systemd calls a skipped start a success. Cancelling its job makes `systemctl start` fail, without failing the unit.
+//! systemd calls a skipped start a success. Cancelling its job makes `systemctl start` fail,
+//! without failing the unit.
 
 use super::Supervisor;
 use crate::runtime::systemd::properties::ActiveState;
@@ -13,13 +14,18 @@ use crate::runtime::systemd::properties::ActiveState;
 pub(super) struct StartJob<'a> {
     supervisor: &'a Supervisor,
     unit: &'a str,
-    /// Whether systemd has queued the start by itself. Otherwise a `systemctl` command may wait for the job.
+    /// Whether systemd has queued the start by itself. Otherwise a `systemctl` command may wait
+    /// for the job.
     pub is_automatic: bool,
     pub is_cancelled: bool,
 }
 
 impl<'a> StartJob<'a> {
-    pub(super) fn new(supervisor: &'a Supervisor, unit: &'a str, is_automatic: bool) -> StartJob<'a> {
+    pub(super) fn new(
+        supervisor: &'a Supervisor,
+        unit: &'a str,
+        is_automatic: bool,
+    ) -> StartJob<'a> {
         StartJob { supervisor, unit, is_automatic, is_cancelled: false }
     }
 
@@ -31,12 +37,14 @@ impl<'a> StartJob<'a> {
         let supervisor = self.supervisor;
 
         // A job would fail if that of its supervisor were cancelled first.
-        let mut units = if self.is_of_anchor() { supervisor.descendants(self.unit) } else { Vec::new() };
+        let mut units =
+            if self.is_of_anchor() { supervisor.descendants(self.unit) } else { Vec::new() };
         units.reverse();
         units.push(self.unit.to_owned());
 
         let jobs = supervisor.jobs();
-        let id_of = |unit: &String| jobs.iter().find(|job| job.unit == *unit && job.kind == "start");
+        let id_of =
+            |unit: &String| jobs.iter().find(|job| job.unit == *unit && job.kind == "start");
         let ids: Vec<&str> = units.iter().filter_map(id_of).map(|job| &*job.id).collect();
         supervisor.systemctl(&["cancel"], &ids);
 
@@ -108,7 +116,8 @@ impl Supervisor {
     /// Starts the tree's target again when the last child of this supervisor has stopped waiting.
     pub(super) fn resume_start_of_target(&self) {
         if !self.has_waiting_children() && !self.is_being_stopped(&self.unit) {
-            // With its requirements, the target would also start the children that an operator has stopped.
+            // With its requirements, the target would also start the children that an operator has
+            // stopped.
             self.systemctl(
                 &["start", "--no-block", "--job-mode=ignore-requirements"],
                 &[self.target_of_tree()],
@@ -130,11 +139,17 @@ impl Supervisor {
         while !level.is_empty() {
             let names: Vec<&str> = level.iter().map(String::as_str).collect();
             let shown = self.show(&names, &["RequisiteOf", "Wants"]);
-            let targets =
-                shown.all("Wants").flat_map(str::split_whitespace).filter(|it| it.ends_with(".target"));
+            let targets = shown
+                .all("Wants")
+                .flat_map(str::split_whitespace)
+                .filter(|it| it.ends_with(".target"));
             found.extend(targets.map(str::to_owned));
 
-            level = shown.all("RequisiteOf").flat_map(str::split_whitespace).map(str::to_owned).collect();
+            level = shown
+                .all("RequisiteOf")
+                .flat_map(str::split_whitespace)
+                .map(str::to_owned)
+                .collect();
             level.retain(|name| !found.contains(name));
             found.extend(level.iter().cloned());
         }

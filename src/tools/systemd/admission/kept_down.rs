@@ -1,8 +1,9 @@
-//! Keeps children down when their supervisor restarts as a [follower](super::following). The anchor would
-//! otherwise start those that had exited normally, or that an operator had stopped. Children that are
-//! [disabled](enablement) stay down at every start of their supervisor.
+//! Keeps children down when their supervisor restarts as a [follower](super::following). The anchor
+//! would otherwise start those that had exited normally, or that an operator had stopped. Children
+//! that are [disabled](enablement) stay down at every start of their supervisor.
 //!
-//! A supervisor's state directory does not outlast its run, so its parent keeps the notes in between.
+//! A supervisor's state directory does not outlast its run, so its parent keeps the notes in
+//! between.
 //!
 //! | file | meaning |
 //! |---|---|
@@ -25,7 +26,8 @@ use crate::util::report::print_stderr;
 
 const FINISHED: &str = "finished";
 
-/// Returns whether a unit is down because it had exited normally in an earlier run of its supervisor.
+/// Returns whether a unit is down because it had exited normally in an earlier run of its
+/// supervisor.
 pub(crate) fn has_finished(state_dir: &Path, unit: &str) -> bool {
     finished_file(state_dir, unit).exists()
 }
@@ -39,15 +41,18 @@ fn note(directory: &Path, unit: &str) -> PathBuf {
 }
 
 /// Returns the services in the `Wants=` of an anchor that are its children.
-pub(super) fn children<'w>(anchor: &str, wanted: &'w str) -> impl Iterator<Item = &'w str> + use<'w> {
+pub(super) fn children<'w>(
+    anchor: &str,
+    wanted: &'w str,
+) -> impl Iterator<Item = &'w str> + use<'w> {
     let link = link_name(anchor);
 
     wanted.split_whitespace().filter(move |name| name.ends_with(".service") && *name != link)
 }
 
 impl Supervisor {
-    /// Notes the children below `unit` that are to stay down in its next run. A child that has exited after the
-    /// dependency was `lost` may have done so for lack of it, and comes back.
+    /// Notes the children below `unit` that are to stay down in its next run. A child that has
+    /// exited after the dependency was `lost` may have done so for lack of it, and comes back.
     pub(super) fn keep_down_below(&self, unit: &str, lost: Time) {
         let notes = note(&self.state_dir, unit);
         // There are earlier notes only if the stop that they were written for has been cancelled.
@@ -66,11 +71,14 @@ impl Supervisor {
         fs::create_dir(into)?;
 
         let anchor = self.run_of(&self.unit);
-        let runs: Vec<(&str, UnitProperties)> =
-            children(&self.unit, anchor.get("Wants")).map(|unit| (unit, self.run_of(unit))).collect();
+        let runs: Vec<(&str, UnitProperties)> = children(&self.unit, anchor.get("Wants"))
+            .map(|unit| (unit, self.run_of(unit)))
+            .collect();
         let is_needed = |unit: &str| {
             let option = format!("--after={unit}");
-            runs.iter().any(|(_, run)| run.commands("ExecCondition").any(|it| it.words.contains(&&*option)))
+            runs.iter().any(|(_, run)| {
+                run.commands("ExecCondition").any(|it| it.words.contains(&&*option))
+            })
         };
 
         for (unit, run) in &runs {
@@ -79,14 +87,20 @@ impl Supervisor {
 
             match run.active_state() {
                 _ if self.was_stopped(unit) => fs::write(note(into, unit), "")?,
-                _ if is_new || run.has_job() || self.is_waiting(unit) || self.has_failed_launch(unit) => {}
+                _ if is_new
+                    || run.has_job()
+                    || self.is_waiting(unit)
+                    || self.has_failed_launch(unit) => {}
                 _ if self.is_parked(unit) => {}
                 ActiveState::Active => self.of_anchor(unit).write_notes(&note(into, unit), lost)?,
                 ActiveState::Inactive if has_finished(&self.state_dir, unit) => {
                     fs::write(note(into, unit), FINISHED)?
                 }
-                ActiveState::Inactive if run.has_finished() && (exited >= lost || is_needed(unit)) => {}
-                ActiveState::Inactive if run.has_finished() => fs::write(note(into, unit), FINISHED)?,
+                ActiveState::Inactive
+                    if run.has_finished() && (exited >= lost || is_needed(unit)) => {}
+                ActiveState::Inactive if run.has_finished() => {
+                    fs::write(note(into, unit), FINISHED)?
+                }
                 ActiveState::Inactive => fs::write(note(into, unit), "")?,
                 ActiveState::Failed if run.was_stopped() => fs::write(note(into, unit), "")?,
                 _ => {}
@@ -95,14 +109,16 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Withdraws the starts of the disabled children, which systemd has queued behind that of this anchor.
+    /// Withdraws the starts of the disabled children, which systemd has queued behind that of this
+    /// anchor.
     pub(super) fn stop_disabled_children(&self) {
         let mut units = enablement::disabled(&Manager::new(self.scope(), None), &self.unit);
         if units.is_empty() {
             return;
         }
 
-        // A timer may have triggered its job already, and a supervisor has queued the starts below it.
+        // A timer may have triggered its job already, and a supervisor has queued the starts below
+        // it.
         let mut next = 0;
         while let Some(unit) = units.get(next).cloned() {
             let shown = self.show(&[&unit], &["Triggers"]);
@@ -129,7 +145,8 @@ impl Supervisor {
 
         let note = note(&self.state_dir, unit);
         let Ok(text) = fs::read_to_string(&note) else { return false };
-        let taken = if text == FINISHED { fs::rename(&note, finished) } else { fs::remove_file(&note) };
+        let taken =
+            if text == FINISHED { fs::rename(&note, finished) } else { fs::remove_file(&note) };
 
         print_stderr(format_args!("{unit} stays down, as it was before {} restarted", self.unit));
         taken.is_ok()

@@ -1,13 +1,14 @@
 //! Applies the restart rules to a service whose processes systemd cannot set up.
 //!
 //! If the user, the working directory or a credential is missing, systemd cannot execute even
-//! `woodward units admit`, and the unit fails at its start limit. Its `OnFailure=` then starts an instance of the
-//! tree's retry unit, which has none of the service's settings. That instance counts the failure, waits for the
-//! backoff and starts the service again. A socket that cannot be opened triggers it too. So does a failed mount,
-//! for which it waits without counting.
+//! `woodward units admit`, and the unit fails at its start limit. Its `OnFailure=` then starts an
+//! instance of the tree's retry unit, which has none of the service's settings. That instance
+//! counts the failure, waits for the backoff and starts the service again. A socket that cannot be
+//! opened triggers it too. So does a failed mount, for which it waits without counting.
 //!
-//! A unit without a [verification](super::verification) is left inactive instead, and has `OnSuccess=`. The instance
-//! fails in the place of an inactive service, so that `systemctl --failed` lists it.
+//! A unit without a [verification](super::verification) is left inactive instead, and has
+//! `OnSuccess=`. The instance fails in the place of an inactive service, so that
+//! `systemctl --failed` lists it.
 //!
 //! Until the service is admitted again, the file `SUPERVISOR/UNIT.unlaunched` has the reason.
 
@@ -49,9 +50,10 @@ const PROPERTIES: &[&str] = &[
     "ExecStopPost",
 ];
 
-/// Runs `units retry`. Its arguments are the state directory of the tree's root, and the unit that has become
-/// inactive, could not create its log files, or is named like a socket that has failed. The timer of a parked
-/// child passes the state directory of its supervisor, the child and [`TIMER_FLAG`].
+/// Runs `units retry`. Its arguments are the state directory of the tree's root, and the unit that
+/// has become inactive, could not create its log files, or is named like a socket that has failed.
+/// The timer of a parked child passes the state directory of its supervisor, the child and
+/// [`TIMER_FLAG`].
 pub(crate) fn retry(args: &Args) -> ExitCode {
     let root = Supervisor::from_state_dir(&args.state);
     let Some(trigger) = args.words.first() else { return ExitCode::FAILURE };
@@ -65,7 +67,10 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
     if first_helper(&state).is_none() {
         state.get("RequiredBy").clone_into(&mut unit);
         if unit.is_empty() {
-            unit = root.property_of(&format!("{}.socket", trigger.trim_end_matches(".service")), "Triggers");
+            unit = root.property_of(
+                &format!("{}.socket", trigger.trim_end_matches(".service")),
+                "Triggers",
+            );
         }
         // An apply has removed the unit.
         if unit.is_empty() {
@@ -87,7 +92,11 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
                 break;
             }
         } else if !wait_for_next_attempt(&unit, &state, &reason, is_own_attempt) {
-            return if state.get("SubState") == "failed" { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+            return if state.get("SubState") == "failed" {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
+            };
         }
 
         is_own_attempt = true;
@@ -98,8 +107,8 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Waits until a pending start has executed a process or has failed to. systemd does not trigger this unit
-/// again while it runs, so it must not exit earlier.
+/// Waits until a pending start has executed a process or has failed to. systemd does not trigger
+/// this unit again while it runs, so it must not exit earlier.
 fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
     let mut pause = SHORTEST_PAUSE;
 
@@ -124,9 +133,11 @@ fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
 fn failure_of(root: &Supervisor, state: &UnitProperties, log_unit: Option<&str>) -> Option<String> {
     let cannot_open = |socket: &&str| {
         let socket = root.show(&[socket], &["ActiveState,Result"]);
-        socket.active_state() == ActiveState::Failed && socket.get("Result") != "service-start-limit-hit"
+        socket.active_state() == ActiveState::Failed
+            && socket.get("Result") != "service-start-limit-hit"
     };
-    let mut sockets = state.get("TriggeredBy").split_whitespace().filter(|name| name.ends_with(".socket"));
+    let mut sockets =
+        state.get("TriggeredBy").split_whitespace().filter(|name| name.ends_with(".socket"));
     if let Some(socket) = sockets.find(cannot_open) {
         return Some(format!("systemd cannot open {socket}"));
     }
@@ -141,10 +152,13 @@ fn failure_of(root: &Supervisor, state: &UnitProperties, log_unit: Option<&str>)
 /// Returns the mount unit for lack of which systemd has not started a unit.
 fn failed_mount(root: &Supervisor, state: &UnitProperties) -> Option<String> {
     let names = required_mounts(state);
-    let mounts =
-        Manager::new(root.scope(), None).properties("ActiveState", names.iter().map(String::as_str)).ok()?;
-    // A mount whose device is missing stays inactive. But a unit with `OnSuccess=` also gets here after a stop.
-    let is_after_failure = state.commands("ExecCondition").next().is_none_or(|it| it.ignores_errors);
+    let mounts = Manager::new(root.scope(), None)
+        .properties("ActiveState", names.iter().map(String::as_str))
+        .ok()?;
+    // A mount whose device is missing stays inactive. But a unit with `OnSuccess=` also gets here
+    // after a stop.
+    let is_after_failure =
+        state.commands("ExecCondition").next().is_none_or(|it| it.ignores_errors);
 
     let has_failed = |mount: &&UnitProperties| {
         mount.active_state() == ActiveState::Failed || is_after_failure && !mount.is_active()
@@ -154,7 +168,8 @@ fn failed_mount(root: &Supervisor, state: &UnitProperties) -> Option<String> {
 
 /// Returns the mount units in a unit's `Requires=`. systemctl quotes a name that has a backslash.
 pub(crate) fn required_mounts(state: &UnitProperties) -> Vec<String> {
-    let names = state.get("Requires").split(' ').map(|name| name.trim_matches('"').replace("\\\\", "\\"));
+    let names =
+        state.get("Requires").split(' ').map(|name| name.trim_matches('"').replace("\\\\", "\\"));
 
     names.filter(|name| name.ends_with(".mount")).collect()
 }
@@ -185,8 +200,8 @@ pub(crate) fn launch_failure(state: &UnitProperties) -> Option<String> {
     }
 }
 
-/// Explains the status of a command from `systemctl show`, if it is one that systemd.exec(5) gives to a
-/// failure before the program is executed.
+/// Explains the status of a command from `systemctl show`, if it is one that systemd.exec(5) gives
+/// to a failure before the program is executed.
 pub(crate) fn setup_failure(command: &ExecCommand<'_>) -> Option<String> {
     let status = command.exit_code?;
 
@@ -206,31 +221,41 @@ pub(crate) fn setup_failure(command: &ExecCommand<'_>) -> Option<String> {
 
 /// Returns the arguments with which the lines of `key` call `woodward units COMMAND`.
 pub(super) fn arguments_of(state: &UnitProperties, key: &str, command: &str) -> Option<Args> {
-    let arguments = state.commands(key).find_map(|it| it.helper_arguments(command).map(<[&str]>::to_vec))?;
+    let arguments =
+        state.commands(key).find_map(|it| it.helper_arguments(command).map(<[&str]>::to_vec))?;
     let mut words = arguments.into_iter().map(str::to_owned);
 
     Some(Args { state: words.next()?.into(), words: words.collect() })
 }
 
 /// Handles one failure as the admission would, and returns whether the unit is to be started again.
-fn wait_for_next_attempt(unit: &str, state: &UnitProperties, reason: &str, is_own_attempt: bool) -> bool {
+fn wait_for_next_attempt(
+    unit: &str,
+    state: &UnitProperties,
+    reason: &str,
+    is_own_attempt: bool,
+) -> bool {
     // A job has no admission, and runs again at its next due time.
     if let Some(call) = arguments_of(state, "ExecStopPost", "ran") {
         let cause = Cause::StartFailed { detail: reason.to_owned() };
         Supervisor::from_state_dir(&call.state).record_run(unit, LastRun::Failed { cause });
     }
     let Some(call) = arguments_of(state, "ExecCondition", "admit") else { return false };
-    let Ok(settings) = Admission::parse(call.words.iter().skip(1).map(String::as_str)) else { return false };
+    let Ok(settings) = Admission::parse(call.words.iter().skip(1).map(String::as_str)) else {
+        return false;
+    };
     let terms = &settings.terms;
     let supervisor = Supervisor::from_state_dir(&call.state);
 
-    // systemd's own restarts hide whether a crash or an operator has ended the last run. Such a service is
-    // retried as after a crash, but like a manual start it never makes its supervisor give up.
+    // systemd's own restarts hide whether a crash or an operator has ended the last run. Such a
+    // service is retried as after a crash, but like a manual start it never makes its
+    // supervisor give up.
     let is_at_start_limit = settings.is_verified_later && launch_failure(state).is_some();
     let may_be_manual = is_at_start_limit && supervisor.has_been_up(unit);
     let limit = if may_be_manual { limit_on_trial(terms, true) } else { terms.limit.clone() };
 
-    let is_manual = !is_own_attempt && supervisor.is_launch_manual(unit, &settings) && !may_be_manual;
+    let is_manual =
+        !is_own_attempt && supervisor.is_launch_manual(unit, &settings) && !may_be_manual;
     if is_manual {
         supervisor.begin_manual_trial(unit, &settings);
     }
@@ -260,7 +285,9 @@ fn wait_for_next_attempt(unit: &str, state: &UnitProperties, reason: &str, is_ow
             return true;
         }
         Answer::Park => park(&format!("{limit}, because {reason}")),
-        Answer::GiveUp => supervisor.give_up(&format!("{limit}, most recently of {unit}: {reason}")),
+        Answer::GiveUp => {
+            supervisor.give_up(&format!("{limit}, most recently of {unit}: {reason}"))
+        }
         Answer::Skip => {}
     }
 
@@ -323,7 +350,8 @@ impl Supervisor {
         self.note_reason(unit, reason);
     }
 
-    /// Announces that a child waits for a mount, and returns whether it is still to be started afterwards.
+    /// Announces that a child waits for a mount, and returns whether it is still to be started
+    /// afterwards.
     fn wait_for_mount(&self, unit: &str, mount: &str) -> bool {
         // A mount can fail while the supervisor still waits for the network.
         while self.job_kind(&self.unit).as_deref() == Some("start") {
@@ -354,11 +382,13 @@ impl Supervisor {
         let now = clock::now();
         self.forget_invocation(unit);
 
-        // The budget takes a start without a restart count for an operator's, which it would not count.
+        // The budget takes a start without a restart count for an operator's, which it would not
+        // count.
         let mut states = self.query_states([unit].into_iter());
         states.values_mut().for_each(|state| state.restarts = state.restarts.max(1));
         if book.account.unnoticed(unit, &states).is_empty() {
-            // A sibling has noticed a restart, which would hide this failure until it has been answered.
+            // A sibling has noticed a restart, which would hide this failure until it has been
+            // answered.
             book.account.answer(unit, &states, now);
         }
 

@@ -1,9 +1,10 @@
 //! Finds the crashes under `one_for_all` that `NRestarts` does not show.
 //!
-//! The members of such a group are `PartOf=` each other, so an automatic restart propagates back to the unit that
-//! has crashed. systemd 257 takes that for a requested restart, and resets the count before the admission runs. Only
-//! the journal still has the restart, under the ID of the run that has crashed. The file `SUPERVISOR/UNIT.invocation`
-//! has the ID of the run that has last asked to start.
+//! The members of such a group are `PartOf=` each other, so an automatic restart propagates back to
+//! the unit that has crashed. systemd 257 takes that for a requested restart, and resets the count
+//! before the admission runs. Only the journal still has the restart, under the ID of the run that
+//! has crashed. The file `SUPERVISOR/UNIT.invocation` has the ID of the run that has last asked to
+//! start.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,8 +21,9 @@ const RESTART_SCHEDULED: &str = "MESSAGE_ID=5eb03494b6584870a536b337290809b3";
 const KEEPS_COUNT: u32 = 252;
 
 impl Supervisor {
-    /// Records the ID of a unit's current run. It comes from the link that systemd keeps for journald, because a
-    /// service can override `INVOCATION_ID`, and a query would slow down every start.
+    /// Records the ID of a unit's current run. It comes from the link that systemd keeps for
+    /// journald, because a service can override `INVOCATION_ID`, and a query would slow down
+    /// every start.
     pub(super) fn note_invocation(&self, unit: &str) {
         let link = self.state_dir.join(format!("../../systemd/units/invocation:{unit}"));
         let id = fs::read_link(link).unwrap_or_default();
@@ -35,7 +37,8 @@ impl Supervisor {
         let _ = fs::remove_file(self.invocation_file(unit));
     }
 
-    /// Marks the crashed members of a unit's restart group in `looks`, unless a known crash explains its start.
+    /// Marks the crashed members of a unit's restart group in `looks`, unless a known crash
+    /// explains its start.
     pub(super) fn add_lost_restarts(
         &self,
         unit: &str,
@@ -45,8 +48,10 @@ impl Supervisor {
         let is_part_of = |part: &str, whole: &str| {
             looks.get(part).is_some_and(|look| look.with.iter().any(|other| other == whole))
         };
-        let mut group: Vec<&str> =
-            account.names().filter(|other| is_part_of(unit, other) && is_part_of(other, unit)).collect();
+        let mut group: Vec<&str> = account
+            .names()
+            .filter(|other| is_part_of(unit, other) && is_part_of(other, unit))
+            .collect();
         if group.is_empty()
             || account.origin(unit, looks) != Origin::Request
             || !account.unnoticed(unit, looks).is_empty()
@@ -67,20 +72,28 @@ impl Supervisor {
         let manager = self.show(&[], &["Version"]);
         let mut numbers = manager.get("Version").split(|c: char| !c.is_ascii_digit());
 
-        numbers.find_map(|number| number.parse::<u32>().ok()).is_some_and(|release| release <= KEEPS_COUNT)
+        numbers
+            .find_map(|number| number.parse::<u32>().ok())
+            .is_some_and(|release| release <= KEEPS_COUNT)
     }
 
     /// Returns the units, one per line, whose recorded runs were followed by an automatic restart.
     fn restarted_automatically(&self, units: &[&str]) -> String {
         let prefix = if self.user_scope { "USER_" } else { "" };
-        let ids = units.iter().filter_map(|unit| fs::read_to_string(self.invocation_file(unit)).ok());
+        let ids =
+            units.iter().filter_map(|unit| fs::read_to_string(self.invocation_file(unit)).ok());
         let runs: Vec<String> = ids.map(|id| format!("{prefix}INVOCATION_ID={id}")).collect();
         if runs.is_empty() {
             return String::new();
         }
 
         let mut query = journalctl();
-        query.args(["--quiet", "--output=cat", &format!("--output-fields={prefix}UNIT"), RESTART_SCHEDULED]);
+        query.args([
+            "--quiet",
+            "--output=cat",
+            &format!("--output-fields={prefix}UNIT"),
+            RESTART_SCHEDULED,
+        ]);
         let found = self.run(query.args(runs));
         // Only root may wait for the records that are still in transit.
         if !found.is_empty() || self.user_scope {
@@ -96,7 +109,8 @@ impl Supervisor {
     }
 }
 
-/// Returns a `journalctl` command with a timeout, so that a hung journald does not keep a service from starting.
+/// Returns a `journalctl` command with a timeout, so that a hung journald does not keep a service
+/// from starting.
 fn journalctl() -> Command {
     let mut command = Command::new("/usr/bin/timeout");
     command.args(["--signal=KILL", "3", "/usr/bin/journalctl"]);

@@ -1,4 +1,5 @@
-//! Admission of native units: the hidden commands that the lines written by [`crate::units::native`] call.
+//! Admission of native units: the hidden commands that the lines written by
+//! [`crate::units::native`] call.
 //!
 //! | unit line | command | effect |
 //! |---|---|---|
@@ -18,11 +19,13 @@
 //! | `ExecStart=` of a watcher | `follow` | Restarts or stops a follower that has lost a dependency. |
 //! | `ExecStopPost=` of an anchor | `close` | Stops the units left below a supervisor that gave up. |
 //!
-//! The decisions are made by [`Account`], the supervisor's restart budget, which is stored in the anchor's
-//! runtime directory. This module loads it, queries `systemctl` and carries out the decisions.
+//! The decisions are made by [`Account`], the supervisor's restart budget, which is stored in the
+//! anchor's runtime directory. This module loads it, queries `systemctl` and carries out the
+//! decisions.
 //!
-//! A unit that exceeds its restart limit must end up *failed* without being restarted. systemd allows this in
-//! only one way: the unit is stopped while it is starting, and then reports a failure.
+//! A unit that exceeds its restart limit must end up *failed* without being restarted. systemd
+//! allows this in only one way: the unit is stopped while it is starting, and then reports a
+//! failure.
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
 pub(crate) mod alerts;
@@ -103,11 +106,14 @@ fn describe_limit(terms: &Terms) -> String {
     let (intensity, period) = own.or(terms.intensity).unwrap_or_default();
     let period = crate::util::values::durations::show(Duration::from_secs(period.into()));
 
-    format!("more than {intensity} restart{} within {period}", if intensity == 1 { "" } else { "s" })
+    format!(
+        "more than {intensity} restart{} within {period}",
+        if intensity == 1 { "" } else { "s" }
+    )
 }
 
-/// Runs `units up`: records that a unit became ready. If that completes its supervisor's startup, records
-/// that one level up, and so on.
+/// Runs `units up`: records that a unit became ready. If that completes its supervisor's startup,
+/// records that one level up, and so on.
 pub fn up(args: &Args) -> ExitCode {
     let mut supervisor = Supervisor::from_state_dir(&args.state);
     let mut unit = args.words.first().cloned().unwrap_or_default();
@@ -127,8 +133,8 @@ pub fn up(args: &Args) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs `units failed`: if a unit fails before it was ever ready, fails each supervisor above it that is
-/// still in its first start.
+/// Runs `units failed`: if a unit fails before it was ever ready, fails each supervisor above it
+/// that is still in its first start.
 pub fn failed(args: &Args) -> ExitCode {
     if has_run_failed() {
         outlast_stop_timeout();
@@ -143,8 +149,9 @@ fn has_run_failed() -> bool {
     !["", "success", "exec-condition"].contains(&&*env_var("SERVICE_RESULT"))
 }
 
-/// Keeps the service's `TimeoutStopSec=` from killing this command on a busy host. A supervisor that is
-/// marked as closing, but whose anchor was not killed, would leave its children running without restarts.
+/// Keeps the service's `TimeoutStopSec=` from killing this command on a busy host. A supervisor
+/// that is marked as closing, but whose anchor was not killed, would leave its children running
+/// without restarts.
 fn outlast_stop_timeout() {
     block_signals();
     extend_start_timeout(STOP_WAIT_TIMEOUT, "");
@@ -155,8 +162,10 @@ fn fail_first_start(args: &Args) -> bool {
     let Some((unit, above)) = args.words.split_first() else { return false };
     let mut top = Supervisor::from_state_dir(&args.state);
 
-    // A unit missing from the budget was admitted while nothing could be saved, so it may have been ready.
-    let first = |account: &Account| !account.was_up(unit) && account.names().any(|name| name == unit);
+    // A unit missing from the budget was admitted while nothing could be saved, so it may have been
+    // ready.
+    let first =
+        |account: &Account| !account.was_up(unit) && account.names().any(|name| name == unit);
     match top.lock_budget() {
         Some(book) if first(&book.account) && !book.account.over && !top.is_on_trial(unit) => {}
         _ => return false,
@@ -173,7 +182,8 @@ fn fail_first_start(args: &Args) -> bool {
     true
 }
 
-/// Runs `units ended`: stops the supervisor, or the whole tree, if the unit exited and will not be restarted.
+/// Runs `units ended`: stops the supervisor, or the whole tree, if the unit exited and will not be
+/// restarted.
 pub fn ended(args: &Args) -> ExitCode {
     let supervisor = Supervisor::from_state_dir(&args.state);
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::SUCCESS };
@@ -201,13 +211,14 @@ pub fn ended(args: &Args) -> ExitCode {
     if supervisor.parent().is_none() {
         supervisor.systemctl(&["stop", "--no-block"], &[&supervisor.unit]);
     } else if supervisor.mark_closing() {
-        supervisor.systemctl(&["kill", "--kill-whom=main", "--signal=SIGTERM"], &[&supervisor.unit]);
+        supervisor
+            .systemctl(&["kill", "--kill-whom=main", "--signal=SIGTERM"], &[&supervisor.unit]);
     }
     ExitCode::SUCCESS
 }
 
-/// Runs `units close`, the anchor's last command: stops the remaining children of a supervisor that is
-/// shutting itself down, and schedules any retry or reboot.
+/// Runs `units close`, the anchor's last command: stops the remaining children of a supervisor that
+/// is shutting itself down, and schedules any retry or reboot.
 pub fn close(args: &Args) -> ExitCode {
     let supervisor = Supervisor::from_state_dir(&args.state);
     let Some(book) = supervisor.lock_budget() else { return ExitCode::SUCCESS };
@@ -217,9 +228,12 @@ pub fn close(args: &Args) -> ExitCode {
     drop(book);
 
     if !closing {
-        // Another program has sent the signal after which systemd leaves the anchor down and its children running.
+        // Another program has sent the signal after which systemd leaves the anchor down and its
+        // children running.
         let has_signal = GAVE_UP.strip_prefix("SIG") == Some(&env_var("EXIT_STATUS"));
-        if has_signal && !supervisor.property_of(&supervisor.unit, "RestartPreventExitStatus").is_empty() {
+        if has_signal
+            && !supervisor.property_of(&supervisor.unit, "RestartPreventExitStatus").is_empty()
+        {
             supervisor.systemctl(&["restart", "--no-block"], &[&supervisor.unit]);
         }
 
@@ -255,7 +269,8 @@ pub fn close(args: &Args) -> ExitCode {
             parent.watch_for_stop(&supervisor.unit);
         }
         supervisor.alert_if_left_down(why, says("reboot"));
-        let retry = args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
+        let retry =
+            args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
         let retry = retry.and_then(|time| time.parse().ok()).map(Duration::from_millis);
         if let Some(after) = retry {
             let parent = supervisor.parent();
@@ -299,7 +314,10 @@ impl Supervisor {
     /// Returns the parent supervisor, or `None` for the root.
     fn parent(&self) -> Option<Supervisor> {
         let above = self.property_of(&self.unit, "Requisite");
-        above.split_whitespace().find(|name| name.ends_with(".service")).map(|name| self.of_anchor(name))
+        above
+            .split_whitespace()
+            .find(|name| name.ends_with(".service"))
+            .map(|name| self.of_anchor(name))
     }
 
     /// Returns the supervisor that another anchor of the same manager represents.
@@ -308,7 +326,8 @@ impl Supervisor {
         Supervisor::from_state_dir(&self.state_dir.with_file_name(stem.replace('\\', "+")))
     }
 
-    /// Returns the units of the tree that the anchor starts. It also wants others, such as the network.
+    /// Returns the units of the tree that the anchor starts. It also wants others, such as the
+    /// network.
     fn wanted_parts(&self) -> Vec<String> {
         let shown = self.show(&[&self.unit], &["Wants", "ConsistsOf"]);
         let parts: BTreeSet<&str> = shown.get("ConsistsOf").split_whitespace().collect();
@@ -325,11 +344,12 @@ impl Supervisor {
         state.get("Restart") == "always" && state.get("RestartPreventExitStatus").is_empty()
     }
 
-    /// Locks and reads the restart budget. Returns `None` if the supervisor is down or the file cannot be
-    /// read.
+    /// Locks and reads the restart budget. Returns `None` if the supervisor is down or the file
+    /// cannot be read.
     fn lock_budget(&self) -> Option<LockedBudget> {
         let path = self.state_dir.join(BUDGET_FILE);
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+        let file =
+            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let read = file.and_then(|mut file| {
             file.lock()?;
             let mut text = String::new();
@@ -337,10 +357,15 @@ impl Supervisor {
             Ok((file, text))
         });
         match read {
-            Ok((file, text)) if text.is_empty() => Some(LockedBudget { file, account: Account::default() }),
+            Ok((file, text)) if text.is_empty() => {
+                Some(LockedBudget { file, account: Account::default() })
+            }
             Ok((file, text)) => {
                 let account = text.parse().unwrap_or_else(|why| {
-                    print_stderr(format_args!("{}: {why}; resetting the restart count", path.display()));
+                    print_stderr(format_args!(
+                        "{}: {why}; resetting the restart count",
+                        path.display()
+                    ));
                     Account::default()
                 });
                 Some(LockedBudget { file, account })
@@ -354,8 +379,8 @@ impl Supervisor {
         }
     }
 
-    /// Marks the supervisor as closing, so that nothing below it starts any more. Returns `true` if this call
-    /// marked it.
+    /// Marks the supervisor as closing, so that nothing below it starts any more. Returns `true` if
+    /// this call marked it.
     fn mark_closing(&self) -> bool {
         let Some(mut book) = self.lock_budget() else { return false };
         let new = !std::mem::replace(&mut book.account.closing, true);
@@ -364,8 +389,8 @@ impl Supervisor {
         new
     }
 
-    /// Records the reason and kills the anchor. The anchor's `close` command then stops the remaining
-    /// children.
+    /// Records the reason and kills the anchor. The anchor's `close` command then stops the
+    /// remaining children.
     fn give_up(&self, why: &str) {
         print_stderr(format_args!("{} gives up: {why}", self.unit));
         if !self.mark_closing() {
@@ -380,11 +405,12 @@ impl Supervisor {
         self.systemctl(&["kill", "--kill-whom=main", &signal], &[&self.unit]);
     }
 
-    /// Records the pool instances that systemd will restart along with the supervisor. Those starts must be
-    /// skipped, because instances are only started manually.
+    /// Records the pool instances that systemd will restart along with the supervisor. Those starts
+    /// must be skipped, because instances are only started manually.
     fn record_instances_to_skip(&self, started: &[String]) {
-        let comes =
-            |unit: &&String| !self.active_state(unit).is_down() || self.show(&[unit], &["Job"]).has_job();
+        let comes = |unit: &&String| {
+            !self.active_state(unit).is_down() || self.show(&[unit], &["Job"]).has_job()
+        };
         let text: String = started.iter().filter(comes).map(|unit| format!("{unit}\n")).collect();
         if !text.is_empty()
             && let Err(error) = fs::write(self.skip_list_path(), text)
@@ -393,7 +419,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether this start of `unit` must be skipped, and removes the unit from the skip list.
+    /// Returns whether this start of `unit` must be skipped, and removes the unit from the skip
+    /// list.
     fn take_from_skip_list(&self, unit: &str) -> bool {
         let Ok(text) = fs::read_to_string(self.skip_list_path()) else { return false };
         let left: String =
@@ -407,7 +434,8 @@ impl Supervisor {
         left != text
     }
 
-    /// Removes the copies of a tree's environment files, if this is its root and all services have stopped.
+    /// Removes the copies of a tree's environment files, if this is its root and all services have
+    /// stopped.
     fn remove_environment_copies(&self) {
         let name = self.state_dir.file_name().unwrap_or_default().to_string_lossy();
         let copies = self.state_dir.with_file_name(format!("{COPIES_PREFIX}{name}"));
@@ -423,7 +451,8 @@ impl Supervisor {
         matches!(self.job_kind(unit).as_deref(), Some("stop" | "restart"))
     }
 
-    /// Returns whether this supervisor is being stopped, but not restarted, while its parent keeps running.
+    /// Returns whether this supervisor is being stopped, but not restarted, while its parent keeps
+    /// running.
     fn is_stopped_alone(&self) -> bool {
         let Some(parent) = self.parent() else { return false };
         let jobs = self.jobs();
@@ -446,8 +475,8 @@ impl Supervisor {
         self.show_each(&units, STATE_PROPERTIES).iter().filter_map(look_of).collect()
     }
 
-    /// Sorts units into stop order. systemctl enqueues a separate job for each, so a unit listed too early
-    /// would stop before the job that it should wait for exists.
+    /// Sorts units into stop order. systemctl enqueues a separate job for each, so a unit listed
+    /// too early would stop before the job that it should wait for exists.
     fn in_stop_order<'n>(&self, units: &'n BTreeSet<String>) -> Vec<&'n String> {
         let looks = self.query_states(units.iter().map(String::as_str));
         let behind = |unit: &&String| {
@@ -498,8 +527,8 @@ impl Supervisor {
         command
     }
 
-    /// Runs a command and returns its standard output. A failure is only logged, because no caller could
-    /// recover from it.
+    /// Runs a command and returns its standard output. A failure is only logged, because no caller
+    /// could recover from it.
     fn run(&self, command: &mut Command) -> String {
         match self.with_clean_environment(command).output() {
             Ok(out) => {
@@ -509,7 +538,10 @@ impl Supervisor {
                 String::from_utf8_lossy(&out.stdout).into_owned()
             }
             Err(error) => {
-                print_stderr(format_args!("cannot run {}: {error}", command.get_program().to_string_lossy()));
+                print_stderr(format_args!(
+                    "cannot run {}: {error}",
+                    command.get_program().to_string_lossy()
+                ));
                 String::new()
             }
         }
@@ -538,8 +570,8 @@ impl Supervisor {
 }
 
 impl LockedBudget {
-    /// Writes the budget and returns whether that succeeded. If the file system is full, the old content is
-    /// kept.
+    /// Writes the budget and returns whether that succeeded. If the file system is full, the old
+    /// content is kept.
     fn save(&mut self) -> bool {
         let text = self.account.to_string();
         let length = text.len() as u64;
@@ -581,8 +613,8 @@ fn look_of(unit: &UnitProperties) -> Option<(String, Look)> {
     let time = |key: &str| Time(unit.number(key) / 1000);
 
     let lives = !unit.active_state().is_down();
-    // A stopped unit leaves the active state before its process exits. If it exits on its own, the order is
-    // reversed.
+    // A stopped unit leaves the active state before its process exits. If it exits on its own, the
+    // order is reversed.
     let exited = unit.number("ExecMainExitTimestampMonotonic");
     let left = unit.number("ActiveExitTimestampMonotonic");
     let by_itself = unit.get("RemainAfterExit") != "yes" && exited > 0 && exited <= left;
@@ -605,14 +637,16 @@ fn look_of(unit: &UnitProperties) -> Option<(String, Look)> {
     Some((unit.all("Id").next()?.to_owned(), look))
 }
 
-/// Returns whether the exit `end` is final, that is, not followed by a restart. The first matching pattern
-/// decides. Without any patterns, every exit is final.
+/// Returns whether the exit `end` is final, that is, not followed by a restart. The first matching
+/// pattern decides. Without any patterns, every exit is final.
 fn is_final(words: &[String], end: &str) -> bool {
     let parts: Vec<&str> = end.split(':').collect();
     let fits = |pattern: &str| {
-        pattern == "*" || pattern.split(':').zip(&parts).all(|(word, part)| word == "*" || word == *part)
+        pattern == "*"
+            || pattern.split(':').zip(&parts).all(|(word, part)| word == "*" || word == *part)
     };
-    let judged = words.iter().filter_map(|word| word.split_once('=')).filter(|(key, _)| *key != "with");
+    let judged =
+        words.iter().filter_map(|word| word.split_once('=')).filter(|(key, _)| *key != "with");
     let mut judged = judged.peekable();
     judged.peek().is_none()
         || judged.find(|(_, pattern)| fits(pattern)).is_some_and(|(key, _)| key == "final")
@@ -627,14 +661,22 @@ fn env_var(name: &str) -> String {
     std::env::var(name).unwrap_or_default()
 }
 
-/// Waits out the backoff before a restart, for as long as it `still_lasts`. Being stopped during the wait is
-/// not a failure.
-fn wait_for_backoff(until: Time, tries: u32, stop: &StopSignal<'_>, still_lasts: &dyn Fn() -> bool) {
+/// Waits out the backoff before a restart, for as long as it `still_lasts`. Being stopped during
+/// the wait is not a failure.
+fn wait_for_backoff(
+    until: Time,
+    tries: u32,
+    stop: &StopSignal<'_>,
+    still_lasts: &dyn Fn() -> bool,
+) {
     let left = until.since(clock::now());
     if left.is_zero() {
         return;
     }
-    extend_start_timeout(left, &format!("restart {tries} in {}", crate::util::values::durations::show(left)));
+    extend_start_timeout(
+        left,
+        &format!("restart {tries} in {}", crate::util::values::durations::show(left)),
+    );
     loop {
         let is_stopped = stop.arrives_within(until.since(clock::now()).min(BACKOFF_POLL));
         if is_stopped || clock::now() >= until || !still_lasts() {
@@ -646,7 +688,10 @@ fn wait_for_backoff(until: Time, tries: u32, stop: &StopSignal<'_>, still_lasts:
 
 /// Extends systemd's start timeout by `time` and sets the unit's status text.
 fn extend_start_timeout(time: Duration, status: &str) {
-    notify_systemd(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", (time + TIMEOUT_MARGIN).as_micros()));
+    notify_systemd(&format!(
+        "EXTEND_TIMEOUT_USEC={}\nSTATUS={status}",
+        (time + TIMEOUT_MARGIN).as_micros()
+    ));
 }
 
 fn notify_systemd(text: &str) {
@@ -668,15 +713,24 @@ mod tests {
         };
         check("ExecMainExitTimestampMonotonic=5\nActiveExitTimestampMonotonic=6", true);
         check("ExecMainExitTimestampMonotonic=6\nActiveExitTimestampMonotonic=5", false);
-        check("ExecMainExitTimestampMonotonic=5\nActiveExitTimestampMonotonic=6\nRemainAfterExit=yes", false);
+        check(
+            "ExecMainExitTimestampMonotonic=5\nActiveExitTimestampMonotonic=6\nRemainAfterExit=yes",
+            false,
+        );
     }
 
     #[test]
     fn the_first_matching_pattern_decides_whether_an_exit_is_final() {
-        let words =
-            ["with=b.service", "final=*:exited:3", "lives=*:killed:HUP", "final=success:*", "lives=*"];
+        let words = [
+            "with=b.service",
+            "final=*:exited:3",
+            "lives=*:killed:HUP",
+            "final=success:*",
+            "lives=*",
+        ];
         let words = words.map(str::to_owned);
-        let check = |end: &str, expected: bool| assert_eq!(is_final(&words, end), expected, "{end}");
+        let check =
+            |end: &str, expected: bool| assert_eq!(is_final(&words, end), expected, "{end}");
         check("exit-code:exited:3", true);
         check("success:killed:HUP", false);
         check("success:exited:0", true);

@@ -1,7 +1,8 @@
 //! Remembers which children are parked. `systemctl reset-failed` makes systemd forget that.
 //!
 //! The file `SUPERVISOR/UNIT.parked` has the reason. It exists until the unit's next admission.
-//! `SUPERVISOR/UNIT.retried` shows that a start comes from the timer of `retry_after`, and not from an operator.
+//! `SUPERVISOR/UNIT.retried` shows that a start comes from the timer of `retry_after`, and not from
+//! an operator.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -60,22 +61,26 @@ impl Supervisor {
         was_parked
     }
 
-    /// Starts a child, or this supervisor if it is the root, after a delay. Stopping the unit or its supervisor
-    /// cancels the timer.
+    /// Starts a child, or this supervisor if it is the root, after a delay. Stopping the unit or
+    /// its supervisor cancels the timer.
     pub(super) fn schedule_retry(&self, unit: &str, after: Duration) {
         // The units of the last retry may still be loaded, so each retry has a name of its own.
         let mut command =
             self.transient_unit(&format!("{}-{}", transient_name("retry", unit), clock::now().0));
         command.arg(format!("--description=Retry of {unit}"));
         command.arg(format!("--on-active={}ms", after.as_millis()));
-        command.args(["--timer-property=AccuracySec=100ms", &format!("--timer-property=PartOf={unit}")]);
+        command.args([
+            "--timer-property=AccuracySec=100ms",
+            &format!("--timer-property=PartOf={unit}"),
+        ]);
 
         if unit == self.unit {
             command.arg(SYSTEMCTL).args(self.scope_flag()).args(["--no-block", "start", unit]);
         } else {
             command.arg(format!("--timer-property=PartOf={}", self.unit));
             command.args([unit, &self.unit].map(|other| format!("--property=PartOf={other}")));
-            // A shell script would not do, because `daemon-reload` corrupts a `$` in a transient unit.
+            // A shell script would not do, because `daemon-reload` corrupts a `$` in a transient
+            // unit.
             command
                 .arg(this_program())
                 .args(["units", "retry"])
@@ -85,8 +90,8 @@ impl Supervisor {
         self.run(&mut command);
     }
 
-    /// Starts a parked child for its timer. After a short delay the unit may still be on its way down, when
-    /// systemd would refuse to open its sockets.
+    /// Starts a parked child for its timer. After a short delay the unit may still be on its way
+    /// down, when systemd would refuse to open its sockets.
     pub(super) fn retry_parked(&self, unit: &str) {
         while self.active_state(unit).is_changing() {
             std::thread::sleep(SHORTEST_PAUSE);

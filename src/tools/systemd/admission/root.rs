@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use super::{Args, FAILED, StopSignal, Supervisor};
 use crate::tools::systemd::claim::take_for_unit;
 
-/// Runs `units claim`. Its arguments are the root's state directory, its unit and the id of the tree.
+/// Runs `units claim`. Its arguments are the root's state directory, its unit and the id of the
+/// tree.
 pub(crate) fn claim(args: &Args) -> ExitCode {
     let [unit, tree] = &args.words[..] else { return ExitCode::from(FAILED) };
     let root = Supervisor::from_state_dir(&args.state);
@@ -18,7 +19,8 @@ pub(crate) fn claim(args: &Args) -> ExitCode {
     };
     refusal.report();
 
-    // The stop also cancels the starts of the children, and keeps systemd from restarting the failed unit.
+    // The stop also cancels the starts of the children, and keeps systemd from restarting the
+    // failed unit.
     let stop = StopSignal::watch(&root, unit);
     root.systemctl(&["stop", "--no-block"], &[unit]);
     stop.fail_when_stopped()

@@ -31,10 +31,13 @@ pub(crate) fn needs(args: &Args) -> ExitCode {
     if let Some(unit) = sidecar::own_unit() {
         // A failure takes precedence.
         if !matches!(supervisor.last_run(&unit), Some(LastRun::Failed { .. })) {
-            supervisor.update_job(&unit, |job| job.missed = Some(format!("missed a run: {other} was down")));
+            supervisor.update_job(&unit, |job| {
+                job.missed = Some(format!("missed a run: {other} was down"))
+            });
         }
 
-        // The units of earlier releases have this command in `ExecCondition=`, where it can only skip the run.
+        // The units of earlier releases have this command in `ExecCondition=`, where it can only
+        // skip the run.
         if supervisor.property_of(&unit, "SubState") == "condition" {
             StartJob::fail(&supervisor, &unit);
         } else if let Err(error) = supervisor.note_missed(&unit) {

@@ -1,7 +1,8 @@
 //! Keeps the clients of a service's sockets from defeating its restart rules.
 //!
-//! systemd starts an inactive service for as long as a client waits at one of its sockets. So the sockets of a
-//! service that stays down are closed, as under `woodward run`. Its next start opens them again.
+//! systemd starts an inactive service for as long as a client waits at one of its sockets. So the
+//! sockets of a service that stays down are closed, as under `woodward run`. Its next start opens
+//! them again.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,11 +10,12 @@ use std::time::Duration;
 use super::{Args, Supervisor, env_var, is_final, outlast_stop_timeout};
 use crate::runtime::systemd::properties::RUN_PROPERTIES;
 
-/// A unit that starts this soon after it became inactive was started by a client that was already waiting.
+/// A unit that starts this soon after it became inactive was started by a client that was already
+/// waiting.
 const AT_ONCE: Duration = Duration::from_millis(50);
 
-/// Runs `units unlisten`: closes the sockets of a service that an operator stops, or that has exited and will
-/// not be restarted.
+/// Runs `units unlisten`: closes the sockets of a service that an operator stops, or that has
+/// exited and will not be restarted.
 pub(crate) fn unlisten(args: &Args) -> ExitCode {
     let Some((unit, patterns)) = args.words.split_first() else { return ExitCode::SUCCESS };
     let [result, code, status] = ["SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"].map(env_var);
@@ -35,9 +37,11 @@ pub(crate) fn unlisten(args: &Args) -> ExitCode {
 }
 
 impl Supervisor {
-    /// Returns whether this supervisor neither stops nor gives up. Otherwise its anchor decides about the sockets.
+    /// Returns whether this supervisor neither stops nor gives up. Otherwise its anchor decides
+    /// about the sockets.
     fn keeps_running(&self) -> bool {
-        self.lock_budget().is_some_and(|book| !book.account.over) && !self.is_being_stopped(&self.unit)
+        self.lock_budget().is_some_and(|book| !book.account.over)
+            && !self.is_being_stopped(&self.unit)
     }
 
     /// Closes the sockets of these services, without stopping the services.
@@ -45,7 +49,8 @@ impl Supervisor {
         self.systemctl(&["stop", "--job-mode=ignore-dependencies"], &self.sockets_of(services));
     }
 
-    /// Closes the sockets of all services below this supervisor, which cannot start while it is down.
+    /// Closes the sockets of all services below this supervisor, which cannot start while it is
+    /// down.
     pub(super) fn close_sockets_below(&self) {
         let services = self.descendants(&self.unit);
 
@@ -64,17 +69,21 @@ impl Supervisor {
 
     /// Returns whether a child has been up in this run of the supervisor.
     pub(super) fn has_been_up(&self, unit: &str) -> bool {
-        let ready =
-            |unit: &str| self.property_of(unit, "ActiveEnterTimestampMonotonic").parse::<u64>().unwrap_or(0);
+        let ready = |unit: &str| {
+            self.property_of(unit, "ActiveEnterTimestampMonotonic").parse::<u64>().unwrap_or(0)
+        };
 
         ready(unit) > ready(&self.unit)
     }
 
-    /// Returns whether the start that is being admitted is for a client that the last run has left waiting.
+    /// Returns whether the start that is being admitted is for a client that the last run has left
+    /// waiting.
     pub(super) fn has_left_client_waiting(&self, unit: &str) -> bool {
         let run = self.show(&[unit], &[RUN_PROPERTIES, "InactiveEnterTimestampMonotonic"]);
-        let (down, again) =
-            (run.number("InactiveEnterTimestampMonotonic"), run.number("InactiveExitTimestampMonotonic"));
+        let (down, again) = (
+            run.number("InactiveEnterTimestampMonotonic"),
+            run.number("InactiveExitTimestampMonotonic"),
+        );
 
         Duration::from_micros(again.saturating_sub(down)) < AT_ONCE
     }

@@ -106,7 +106,8 @@ impl Start<'_> {
             return self.again(book, is_explained);
         }
         self.is_manual = supervisor.is_first_start_manual(&self.settings) || was_stopped;
-        // A unit that has only waited must stay unknown to the budget, so that its next start is its first.
+        // A unit that has only waited must stay unknown to the budget, so that its next start is
+        // its first.
         drop(book);
         self.first()
     }
@@ -116,7 +117,8 @@ impl Start<'_> {
         let (supervisor, unit) = (self.supervisor, self.unit);
         self.settings.waits.retain(|wait| wait.rule != Rule::Blame);
         if self.settings.is_lazy {
-            // woodward would have begun to listen when the siblings were up, and would not look at them again.
+            // woodward would have begun to listen when the siblings were up, and would not look at
+            // them again.
             self.settings.waits.retain(|wait| !supervisor.has_been_up(&wait.unit));
         }
 
@@ -139,9 +141,10 @@ impl Start<'_> {
             return Outcome::Skip;
         }
 
-        // While the budget cannot be saved (/run is full), every start looks like the first, so use systemd's
-        // restart count.
-        let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
+        // While the budget cannot be saved (/run is full), every start looks like the first, so use
+        // systemd's restart count.
+        let restarts =
+            if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
         wait_for_backoff(until, restarts, &self.stop, &|| true);
         Outcome::Start
@@ -193,7 +196,8 @@ impl Start<'_> {
             Answer::Start(at) => {
                 self.select_waits(origin, &looks, last_start, at > now);
                 let job = StartJob::new(supervisor, unit, origin != Origin::Request);
-                let group = looks.get(unit).filter(|_| origin == Origin::Group).map(|look| &*look.with);
+                let group =
+                    looks.get(unit).filter(|_| origin == Origin::Group).map(|look| &*look.with);
                 self.wait_for_restart(job, at, tries, group)
             }
             Answer::Skip => {
@@ -220,8 +224,8 @@ impl Start<'_> {
         }
     }
 
-    /// Starts earlier siblings, and waits until they have started or this unit is stopped. If their group
-    /// restarts meanwhile, their jobs wait for that stop.
+    /// Starts earlier siblings, and waits until they have started or this unit is stopped. If their
+    /// group restarts meanwhile, their jobs wait for that stop.
     fn start_and_wait(&self, units: &[&String]) {
         if units.is_empty() {
             return;
@@ -236,14 +240,16 @@ impl Start<'_> {
 
         while matches!(client.try_wait(), Ok(None)) {
             if self.stop.arrives_within(CLIENT_POLL) {
-                // The jobs stay queued without their client. Both calls fail only if it is gone already.
+                // The jobs stay queued without their client. Both calls fail only if it is gone
+                // already.
                 let _ = client.kill().and_then(|()| client.wait());
                 return;
             }
         }
     }
 
-    /// Treats it as a crash if a lazy service has exited soon after its start, and left a client waiting.
+    /// Treats it as a crash if a lazy service has exited soon after its start, and left a client
+    /// waiting.
     fn count_unserved_client(&self, account: &Account, looks: &mut BTreeMap<String, Look>) {
         if !self.settings.is_lazy || account.origin(self.unit, looks) != Origin::Request {
             return;
@@ -269,7 +275,8 @@ impl Start<'_> {
     ) {
         let follows_crash = origin == Origin::Crash;
         let (supervisor, waits) = (self.supervisor, &mut self.settings.waits);
-        waits.retain(|wait| wait.rule != Rule::First && (wait.rule != Rule::Blame || follows_crash));
+        waits
+            .retain(|wait| wait.rule != Rule::First && (wait.rule != Rule::Blame || follows_crash));
         if self.settings.is_lazy && origin == Origin::Request && !self.was_waiting {
             waits.clear();
         }
@@ -283,14 +290,16 @@ impl Start<'_> {
 
         // Without their jobs, only the admissions order the members of a restart group.
         if has_backoff && waits.iter().all(|wait| wait.rule != Rule::Behind) {
-            let earlier =
-                look.with.iter().filter(|other| look.after.contains(other) && looks.contains_key(*other));
+            let earlier = look
+                .with
+                .iter()
+                .filter(|other| look.after.contains(other) && looks.contains_key(*other));
             waits.extend(earlier.map(|unit| Wait { rule: Rule::UnlessDown, unit: unit.clone() }));
         }
     }
 
-    /// Waits for the end of the backoff, and then for the siblings. The restart `group` is given if the
-    /// backoff is that of another member.
+    /// Waits for the end of the backoff, and then for the siblings. The restart `group` is given if
+    /// the backoff is that of another member.
     fn wait_for_restart(
         &self,
         mut job: StartJob<'_>,
@@ -307,7 +316,8 @@ impl Start<'_> {
                 self.supervisor.systemctl(&["restart", "--no-block"], &[self.unit]);
                 return true;
             }
-            // The restart of another member is lost if systemd has merged it into the job that was cancelled.
+            // The restart of another member is lost if systemd has merged it into the job that was
+            // cancelled.
             group.is_none_or(|group| {
                 let book = self.supervisor.lock_budget();
                 book.is_none_or(|book| book.account.is_in_backoff(group, clock::now()))
@@ -321,9 +331,12 @@ impl Start<'_> {
         }
 
         if job.is_cancelled || !self.settings.waits.is_empty() {
-            let Some(mut book) = self.supervisor.lock_budget().filter(|book| !book.account.over) else {
-                // During a stop, systemd takes any other status for a failed run, and runs `after_stop` again.
-                let is_stopped = self.supervisor.active_state(self.unit) == ActiveState::Deactivating;
+            let Some(mut book) = self.supervisor.lock_budget().filter(|book| !book.account.over)
+            else {
+                // During a stop, systemd takes any other status for a failed run, and runs
+                // `after_stop` again.
+                let is_stopped =
+                    self.supervisor.active_state(self.unit) == ActiveState::Deactivating;
                 return if is_stopped { Outcome::Stopped } else { Outcome::Skip };
             };
             book.account.note_start(self.unit, clock::now());
@@ -340,8 +353,10 @@ impl Start<'_> {
     /// Leaves the unit failed, without another restart.
     fn refuse(&self) -> ExitCode {
         let (supervisor, unit) = (self.supervisor, self.unit);
-        // systemd would take a verification that it has killed for a success, and go on to the service's hooks.
-        let can_verify = self.settings.is_verified_later && supervisor.property_of(unit, "KillSignal") != "9";
+        // systemd would take a verification that it has killed for a success, and go on to the
+        // service's hooks.
+        let can_verify =
+            self.settings.is_verified_later && supervisor.property_of(unit, "KillSignal") != "9";
         if can_verify && supervisor.is_parked(unit) && !supervisor.is_being_stopped(unit) {
             return ExitCode::SUCCESS;
         }

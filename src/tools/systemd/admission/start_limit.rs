@@ -1,8 +1,9 @@
-//! Keeps systemd's start limit from ending restarts that the tree allows. The limit is meant only for starts
-//! that do not reach their admission.
+//! Keeps systemd's start limit from ending restarts that the tree allows. The limit is meant only
+//! for starts that do not reach their admission.
 //!
-//! `systemctl reset-failed` is the only way to reset systemd's count. It also resets `NRestarts`, so it is used
-//! only when the limit is near. The file `SUPERVISOR/UNIT.starts` has the times of the recent starts.
+//! `systemctl reset-failed` is the only way to reset systemd's count. It also resets `NRestarts`,
+//! so it is used only when the limit is near. The file `SUPERVISOR/UNIT.starts` has the times of
+//! the recent starts.
 
 use std::fs;
 
@@ -22,7 +23,8 @@ impl Supervisor {
         let recorded = fs::read_to_string(&file);
         let now = clock::now();
 
-        let times = recorded.iter().flat_map(|text| text.lines()).filter_map(|line| line.parse().ok());
+        let times =
+            recorded.iter().flat_map(|text| text.lines()).filter_map(|line| line.parse().ok());
         let recent = times.filter(|time| now.since(Time(*time)) <= START_INTERVAL).chain([now.0]);
         let lines: Vec<String> = recent.map(|time| format!("{time}\n")).collect();
 

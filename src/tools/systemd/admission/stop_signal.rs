@@ -1,7 +1,7 @@
 //! Tells the stop of a unit that is being admitted from other signals.
 //!
-//! `systemctl kill` also reaches the admission, for example when logrotate sends SIGHUP. The number of the
-//! signal proves nothing, because `KillSignal=` can be any signal.
+//! `systemctl kill` also reaches the admission, for example when logrotate sends SIGHUP. The number
+//! of the signal proves nothing, because `KillSignal=` can be any signal.
 
 use std::cell::Cell;
 use std::os::fd::AsFd;
@@ -12,11 +12,14 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
-use super::{FAILED, STOP_WAIT_TIMEOUT, Supervisor, TIMEOUT_MARGIN, extend_start_timeout, notify_systemd};
+use super::{
+    FAILED, STOP_WAIT_TIMEOUT, Supervisor, TIMEOUT_MARGIN, extend_start_timeout, notify_systemd,
+};
 use crate::os::clock;
 use crate::runtime::systemd::properties::ActiveState;
 
-/// Blocks all signals, so that this process chooses its exit status. Returns a descriptor that reports them.
+/// Blocks all signals, so that this process chooses its exit status. Returns a descriptor that
+/// reports them.
 pub(super) fn block_signals() -> Option<SignalFd> {
     let mut signals = SigSet::all();
     // SIGCHLD arrives whenever a systemctl call exits.
@@ -38,7 +41,8 @@ impl<'a> StopSignal<'a> {
         StopSignal { supervisor, unit, signals: block_signals(), has_arrived: Cell::new(false) }
     }
 
-    /// Sleeps until the time has passed or the unit is stopped. Returns whether it has been stopped.
+    /// Sleeps until the time has passed or the unit is stopped. Returns whether it has been
+    /// stopped.
     pub(super) fn arrives_within(&self, time: Duration) -> bool {
         let end = clock::now() + time;
         while !self.has_arrived.get() && clock::now() < end {
@@ -46,7 +50,8 @@ impl<'a> StopSignal<'a> {
                 // On a busy host, the query can take longer than the service's `TimeoutStopSec=`.
                 notify_systemd(&format!("EXTEND_TIMEOUT_USEC={}", TIMEOUT_MARGIN.as_micros()));
                 // If systemd does not respond, a stop is by far the likeliest cause.
-                self.has_arrived.set(self.supervisor.active_state(self.unit) != ActiveState::Activating);
+                self.has_arrived
+                    .set(self.supervisor.active_state(self.unit) != ActiveState::Activating);
             }
         }
         self.has_arrived.get()

@@ -1,7 +1,9 @@
-//! Notices `systemctl stop` of a child that is already down, because it waits for a sibling or is parked.
+//! Notices `systemctl stop` of a child that is already down, because it waits for a sibling or is
+//! parked.
 //!
-//! Such a stop runs no command, but it reaches the units that are `PartOf=` the child. So the child gets a
-//! transient unit without a process. The file `SUPERVISOR/UNIT.watched` shows that this unit has been started.
+//! Such a stop runs no command, but it reaches the units that are `PartOf=` the child. So the child
+//! gets a transient unit without a process. The file `SUPERVISOR/UNIT.watched` shows that this unit
+//! has been started.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +38,11 @@ impl Supervisor {
             let mut command = self.transient_unit(&watcher(unit));
             command.arg(format!("--description=Notices a stop of {unit}"));
             command.args([unit, &self.unit].map(|other| format!("--property=PartOf={other}")));
-            self.run(command.args(["--property=DefaultDependencies=no", "--remain-after-exit", "/bin/true"]));
+            self.run(command.args([
+                "--property=DefaultDependencies=no",
+                "--remain-after-exit",
+                "/bin/true",
+            ]));
         }
 
         if is_watched(&self.state_dir, unit) {

@@ -1,8 +1,8 @@
-//! Puts the services that `units apply` or an operator starts on trial, as the engine does: their failure parks
-//! them, and never makes their supervisor give up.
+//! Puts the services that `units apply` or an operator starts on trial, as the engine does: their
+//! failure parks them, and never makes their supervisor give up.
 //!
-//! systemd does not say who has requested a start. A start is taken for an operator's unless a crash, a client
-//! or a note of another helper explains it.
+//! systemd does not say who has requested a start. A start is taken for an operator's unless a
+//! crash, a client or a note of another helper explains it.
 //!
 //! | file | meaning |
 //! |---|---|
@@ -59,13 +59,16 @@ impl Supervisor {
 
     /// Begins the trial of a unit that is about to start, if one was requested.
     pub(super) fn begin_trial(&self, unit: &str, terms: &Terms) {
-        let Some(directory) = self.state_dir.parent().filter(|_| self.is_trial_due(unit)) else { return };
+        let Some(directory) = self.state_dir.parent().filter(|_| self.is_trial_due(unit)) else {
+            return;
+        };
 
         cancel(directory, unit);
         self.write_trial(unit, &terms.to_string());
     }
 
-    /// Begins the trial of a unit that an operator starts. It remains if the start has to wait for a sibling.
+    /// Begins the trial of a unit that an operator starts. It remains if the start has to wait for
+    /// a sibling.
     pub(super) fn begin_manual_trial(&self, unit: &str, settings: &Admission) {
         let prefix = if settings.has_trial_until_ready { UNTIL_READY } else { "" };
 
@@ -86,11 +89,14 @@ impl Supervisor {
     /// Passes the trial of an anchor that is about to start on to its children.
     pub(super) fn hand_down_trial(&self, unit: &str) {
         // Usually the unit is not an anchor, or not on trial.
-        let _ = fs::rename(file(&self.state_dir, unit), self.of_anchor(unit).state_dir.join(MANUAL_FILE));
+        let _ = fs::rename(
+            file(&self.state_dir, unit),
+            self.of_anchor(unit).state_dir.join(MANUAL_FILE),
+        );
     }
 
-    /// Records that the next run of this root follows a `systemctl restart`. Any other start of a tree is like
-    /// `woodward run`, and follows the usual restart rules.
+    /// Records that the next run of this root follows a `systemctl restart`. Any other start of a
+    /// tree is like `woodward run`, and follows the usual restart rules.
     pub(super) fn note_restart_of_tree(&self) {
         let Some(directory) = self.state_dir.parent() else { return };
 
@@ -108,7 +114,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether a helper or a client may have requested this start of a child, which ends its parking.
+    /// Returns whether a helper or a client may have requested this start of a child, which ends
+    /// its parking.
     pub(super) fn take_request_of_helper(&self, unit: &str, settings: &Admission) -> bool {
         let is_retried = self.take_retried(unit);
         // Only its timer and an operator can start a parked child.
@@ -130,18 +137,28 @@ impl Supervisor {
         self.property_of(unit, "NRestarts") == "0"
     }
 
-    /// Returns whether an operator has caused the first start of a child in this run of the supervisor.
+    /// Returns whether an operator has caused the first start of a child in this run of the
+    /// supervisor.
     pub(super) fn is_first_start_manual(&self, settings: &Admission) -> bool {
         settings.is_manual || self.state_dir.join(MANUAL_FILE).exists() && !settings.is_lazy
     }
 
-    /// Gives each unit on trial the restart limit of its stage. Any sibling may be the first to report a
-    /// crash, so this covers all of them.
-    pub(super) fn review_trials(&self, account: &mut Account, looks: &BTreeMap<String, Look>, now: Time) {
+    /// Gives each unit on trial the restart limit of its stage. Any sibling may be the first to
+    /// report a crash, so this covers all of them.
+    pub(super) fn review_trials(
+        &self,
+        account: &mut Account,
+        looks: &BTreeMap<String, Look>,
+        now: Time,
+    ) {
         for (unit, look) in looks {
-            let text = fs::read_to_string(file(&self.state_dir, unit)).ok().filter(|text| !text.is_empty());
+            let text = fs::read_to_string(file(&self.state_dir, unit))
+                .ok()
+                .filter(|text| !text.is_empty());
             let Some(text) = text else { continue };
-            let Ok(mut terms) = text.trim_start_matches(UNTIL_READY).parse::<Terms>() else { continue };
+            let Ok(mut terms) = text.trim_start_matches(UNTIL_READY).parse::<Terms>() else {
+                continue;
+            };
 
             let was_ready = account.started_at(unit).is_some_and(|started| look.ready >= started);
             let end = if look.left >= look.ready { look.left } else { now };
@@ -161,10 +178,12 @@ impl Supervisor {
     }
 }
 
-/// Returns a limit that parks a service: at once, or where its usual limit ends if it `has_come_up`.
+/// Returns a limit that parks a service: at once, or where its usual limit ends if it
+/// `has_come_up`.
 pub(super) fn limit_on_trial(terms: &Terms, has_come_up: bool) -> Option<Limit> {
     let own = terms.limit.as_ref();
-    let (intensity, period) = own.map(|limit| (limit.intensity, limit.period)).or(terms.intensity)?;
+    let (intensity, period) =
+        own.map(|limit| (limit.intensity, limit.period)).or(terms.intensity)?;
 
     Some(Limit {
         intensity: if has_come_up { intensity } else { 0 },

@@ -1,7 +1,8 @@
-//! Fails the start of a service that has not been admitted. systemd ignores the exit status of such a service's
-//! admission, for the reason given in [`crate::units::native::gate`].
+//! Fails the start of a service that has not been admitted. systemd ignores the exit status of such
+//! a service's admission, for the reason given in [`crate::units::native::gate`].
 //!
-//! An admission removes the file `SUPERVISOR/UNIT.unadmitted` to allow one start, so a killed admission starts nothing.
+//! An admission removes the file `SUPERVISOR/UNIT.unadmitted` to allow one start, so a killed
+//! admission starts nothing.
 
 use std::fs;
 use std::path::PathBuf;
@@ -31,7 +32,9 @@ impl Supervisor {
             self.set_unadmitted(unit, false);
             self.fail_for_good(unit, &stop);
         } else if self.unadmitted_file(unit).exists() || !self.state_dir.exists() {
-            print_stderr(format_args!("cannot start {unit}: its ExecCondition= command has not allowed it"));
+            print_stderr(format_args!(
+                "cannot start {unit}: its ExecCondition= command has not allowed it"
+            ));
         } else {
             // The next start needs an admission of its own.
             self.set_unadmitted(unit, true);
@@ -41,7 +44,8 @@ impl Supervisor {
         ExitCode::from(REFUSED)
     }
 
-    /// Stops a starting unit that is parked, or whose supervisor gives up. Returns the status that fails it.
+    /// Stops a starting unit that is parked, or whose supervisor gives up. Returns the status that
+    /// fails it.
     pub(super) fn fail_for_good(&self, unit: &str, stop: &StopSignal<'_>) -> ExitCode {
         // A supervisor that gives up stops its children itself, in order.
         if self.lock_budget().is_none_or(|book| !book.account.closing) {
@@ -56,7 +60,8 @@ impl Supervisor {
         self.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
     }
 
-    /// Waits until a refused start has reached its verification. An earlier stop would not leave the unit failed.
+    /// Waits until a refused start has reached its verification. An earlier stop would not leave
+    /// the unit failed.
     pub(super) fn await_verification(&self, unit: &str) {
         let end = clock::now() + TIMEOUT_MARGIN;
         let is_starting = || self.active_state(unit) == ActiveState::Activating;

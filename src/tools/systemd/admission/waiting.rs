@@ -1,8 +1,9 @@
 //! Keeps a unit from starting while a sibling that it waits for is not up.
 //!
-//! The unit stays *activating*, so that tools such as Ansible know that it will start. If the sibling is down for
-//! good, the unit *lingers*: it gives up its [job](super::job), which would hang a boot or a `systemctl start`, and
-//! leaves a note. The sibling's next admission then restarts it, because only jobs give the waiters their order.
+//! The unit stays *activating*, so that tools such as Ansible know that it will start. If the
+//! sibling is down for good, the unit *lingers*: it gives up its [job](super::job), which would
+//! hang a boot or a `systemctl start`, and leaves a note. The sibling's next admission then
+//! restarts it, because only jobs give the waiters their order.
 //!
 //! The start of an anchor is skipped instead, because its children need new jobs too.
 //!
@@ -21,7 +22,9 @@ use woodward_engine::Time;
 use woodward_engine::account::Dependency;
 
 use super::job::StartJob;
-use super::{StopSignal, Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, stops};
+use super::{
+    StopSignal, Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, stops,
+};
 use crate::os::clock;
 use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 use crate::units::native::waits::{Rule, Wait};
@@ -121,12 +124,14 @@ impl Supervisor {
         let mut interval = FIRST_INTERVAL;
         let mut announced = None;
 
-        while let Some((wait, state)) = self.first_unready(&waits).map(|(wait, state)| (wait.clone(), state))
+        while let Some((wait, state)) =
+            self.first_unready(&waits).map(|(wait, state)| (wait.clone(), state))
         {
             let is_down = state == Sibling::Down;
             let is_long = clock::now().since(began) >= Dependency::LONGEST_DELAY;
             // systemd merges an operator's start into this one, where it would wait for ever.
-            let is_requested = is_down && job.is_cancelled && self.job_kind(unit).as_deref() == Some("start");
+            let is_requested =
+                is_down && job.is_cancelled && self.job_kind(unit).as_deref() == Some("start");
             if wait.rule == Rule::Blame && (is_long || is_requested) {
                 waits.retain(|wait| wait.rule != Rule::Blame);
                 continue;
@@ -149,7 +154,10 @@ impl Supervisor {
                 }
 
                 let bound = if wait.rule == Rule::Blame { ", or a minute has passed" } else { "" };
-                print_stderr(format_args!("{unit} does not start until {} is up{bound}", wait.unit));
+                print_stderr(format_args!(
+                    "{unit} does not start until {} is up{bound}",
+                    wait.unit
+                ));
                 self.fail_start_of_target();
                 if skips {
                     return Outcome::Skip;
@@ -162,7 +170,11 @@ impl Supervisor {
             if stop.arrives_within(interval) {
                 return Outcome::Stopped;
             }
-            interval = (2 * interval).min(if is_long && is_down { IDLE_INTERVAL } else { LONGEST_INTERVAL });
+            interval = (2 * interval).min(if is_long && is_down {
+                IDLE_INTERVAL
+            } else {
+                LONGEST_INTERVAL
+            });
         }
 
         self.set_lingering(unit, false);
@@ -182,14 +194,18 @@ impl Supervisor {
         if lingers {
             // Without the file, the waiters only keep waiting in their admission.
             let _ = fs::write(self.lingering_file(unit), "");
-        } else if fs::remove_file(self.lingering_file(unit)).is_ok() && !self.is_being_stopped(&self.unit) {
+        } else if fs::remove_file(self.lingering_file(unit)).is_ok()
+            && !self.is_being_stopped(&self.unit)
+        {
             // During a stop of the supervisor, such a start would cancel that stop.
             self.start_waiters(unit);
         }
     }
 
     fn is_lingering(&self, unit: &str, state: &UnitState) -> bool {
-        state.is(ActiveState::Activating) && !state.0.has_job() && self.lingering_file(unit).exists()
+        state.is(ActiveState::Activating)
+            && !state.0.has_job()
+            && self.lingering_file(unit).exists()
     }
 
     fn lingering_file(&self, unit: &str) -> PathBuf {
@@ -204,9 +220,14 @@ impl Supervisor {
             let _ = fs::remove_file(note.path());
             let waiter = note.file_name().to_string_lossy().into_owned();
             let is_anchor = self.of_anchor(&waiter).state_dir.exists();
-            if self.is_waiting(&waiter) && !is_anchor && self.property_of(&waiter, "SubState") == "condition"
+            if self.is_waiting(&waiter)
+                && !is_anchor
+                && self.property_of(&waiter, "SubState") == "condition"
             {
-                self.systemctl(&["try-restart", "--no-block", "--job-mode=ignore-requirements"], &[waiter]);
+                self.systemctl(
+                    &["try-restart", "--no-block", "--job-mode=ignore-requirements"],
+                    &[waiter],
+                );
                 continue;
             }
 
@@ -245,10 +266,12 @@ impl Supervisor {
         let waiters = waiters_dir(&self.state_dir, sibling);
         // This fails if the directory exists. Any other failure shows in the write below.
         let _ = fs::create_dir(&waiters);
-        if let Err(error) =
-            fs::write(waiting_file(&self.state_dir, unit), "").and(fs::write(waiters.join(unit), ""))
+        if let Err(error) = fs::write(waiting_file(&self.state_dir, unit), "")
+            .and(fs::write(waiters.join(unit), ""))
         {
-            print_stderr(format_args!("cannot record that {unit} waits, so start it manually: {error}"));
+            print_stderr(format_args!(
+                "cannot record that {unit} waits, so start it manually: {error}"
+            ));
         }
     }
 
@@ -290,21 +313,26 @@ impl Supervisor {
             Rule::Blame if blame::dependency(&state.0).missing_since.is_some() => Sibling::Down,
             Rule::Blame => Sibling::Ready,
             _ if state.is(ActiveState::Active) || state.is(ActiveState::Reloading) => {
-                if self.is_starting_below(&wait.unit, state) { Sibling::Starting } else { Sibling::Ready }
+                if self.is_starting_below(&wait.unit, state) {
+                    Sibling::Starting
+                } else {
+                    Sibling::Ready
+                }
             }
             Rule::First => Sibling::Ready,
             _ if self.is_waiting(&wait.unit) || has_failed_to_start() => Sibling::Down,
             _ if state.has_failed_setup() => Sibling::Down,
             _ if self.has_failed_launch(&wait.unit) => Sibling::Down,
             Rule::Behind => Sibling::Ready,
-            // A temporary child leaves its supervisor when it exits, and no sibling waits for it any more.
+            // A temporary child leaves its supervisor when it exits, and no sibling waits for it
+            // any more.
             Rule::After if state.get("Restart") == "no" && last_start().is_some() => Sibling::Ready,
             Rule::After | Rule::UnlessDown => Sibling::Down,
         }
     }
 
-    /// Returns whether an active unit is a supervisor that is giving up, or is still starting a child for the
-    /// first time.
+    /// Returns whether an active unit is a supervisor that is giving up, or is still starting a
+    /// child for the first time.
     fn is_starting_below(&self, unit: &str, state: &UnitState) -> bool {
         let below = self.of_anchor(unit);
         let Some(book) = below.lock_budget() else { return false };

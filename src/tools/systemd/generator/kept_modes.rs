@@ -1,7 +1,7 @@
 //! Keeps the modes of a tree across boots.
 //!
-//! A generator can write only below /run. So a unit that starts with the tree copies the modes to a hidden file
-//! beside the tree file, where the generator finds them at the next boot.
+//! A generator can write only below /run. So a unit that starts with the tree copies the modes to a
+//! hidden file beside the tree file, where the generator finds them at the next boot.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,11 +18,17 @@ pub(super) fn find(tree: &Path, last: &[GeneratedUnit]) -> Modes {
     if last.is_empty() { read(tree).unwrap_or_default() } else { modes_of(last) }
 }
 
-/// Returns the unit that records the modes of a tree's `units`, and the file that it copies from `directory`.
-/// Neither is needed if the record is current.
-pub(super) fn recorder(tree: &Path, units: &[GeneratedUnit], directory: &Path) -> Vec<GeneratedUnit> {
+/// Returns the unit that records the modes of a tree's `units`, and the file that it copies from
+/// `directory`. Neither is needed if the record is current.
+pub(super) fn recorder(
+    tree: &Path,
+    units: &[GeneratedUnit],
+    directory: &Path,
+) -> Vec<GeneratedUnit> {
     let modes = modes_of(units);
-    let Some(root) = units.first().filter(|_| read(tree).as_ref() != Some(&modes)) else { return Vec::new() };
+    let Some(root) = units.first().filter(|_| read(tree).as_ref() != Some(&modes)) else {
+        return Vec::new();
+    };
 
     let stem = format!("woodward-mode-{}", head::name_of(tree).replace('@', "-"));
     let data = GeneratedUnit {
@@ -32,7 +38,8 @@ pub(super) fn recorder(tree: &Path, units: &[GeneratedUnit], directory: &Path) -
         ..GeneratedUnit::default()
     };
 
-    let [from, to] = [directory.join(&data.name), file(tree)].map(|path| path.display().to_string());
+    let [from, to] =
+        [directory.join(&data.name), file(tree)].map(|path| path.display().to_string());
     let text = format!(
         "[Unit]\nDescription=Records the mode of {}\nConditionPathIsReadWrite={}\n\n\
          [Service]\nType=oneshot\nExecStart={}\n",
@@ -48,15 +55,20 @@ pub(super) fn recorder(tree: &Path, units: &[GeneratedUnit], directory: &Path) -
     vec![data, GeneratedUnit { name, text, mode: 0o644, wanted_by, ..GeneratedUnit::default() }]
 }
 
-/// Records the modes of the generated trees that have no record, because a release before 0.6 has started them.
-/// Only root can read which trees those are.
+/// Records the modes of the generated trees that have no record, because a release before 0.6 has
+/// started them. Only root can read which trees those are.
 pub(crate) fn record_missing() {
     let generated = read_saved(&Path::new("/run/systemd").join(SAVED_FILE));
 
-    for (tree, units) in generated.iter().filter(|(tree, _)| tree.exists() && read(tree).is_none()) {
+    for (tree, units) in generated.iter().filter(|(tree, _)| tree.exists() && read(tree).is_none())
+    {
         let (file, modes) = (file(tree), serde_json::to_vec(&modes_of(units)).unwrap_or_default());
-        if let Err(error) = atomic_file::replace_via(&hidden_temporary(&file), &file, &modes, 0o644) {
-            print_stderr(format_args!("warning: cannot record the mode of {}: {error}", tree.display()));
+        if let Err(error) = atomic_file::replace_via(&hidden_temporary(&file), &file, &modes, 0o644)
+        {
+            print_stderr(format_args!(
+                "warning: cannot record the mode of {}: {error}",
+                tree.display()
+            ));
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Starts a tree that the generator could not read at boot.
 //!
-//! Generators run before any file system other than the root is mounted. A tree that is on another disk, or
-//! that includes a file from one, therefore gets a unit that reloads systemd later and then starts the tree.
+//! Generators run before any file system other than the root is mounted. A tree that is on another
+//! disk, or that includes a file from one, therefore gets a unit that reloads systemd later and
+//! then starts the tree.
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +39,8 @@ pub(crate) fn run(Args { file }: &Args) -> Result<Code, Failure> {
     manager.systemctl(&["start", "--no-block"], [root.name.as_str()]).map(|_| Code::Done)
 }
 
-/// Returns the unit that starts the tree in `file`, if the tree `has_no_units` or that unit is at work.
+/// Returns the unit that starts the tree in `file`, if the tree `has_no_units` or that unit is at
+/// work.
 pub(super) fn unit(file: &Path, has_no_units: bool) -> Option<GeneratedUnit> {
     let stem = head::name_of(file).replace('@', "-");
     let name = format!("woodward-late-{stem}.service");
@@ -47,8 +49,10 @@ pub(super) fn unit(file: &Path, has_no_units: bool) -> Option<GeneratedUnit> {
     }
 
     let file_name = file.display().to_string();
-    let command =
-        escape::command("", &[&*this_program().to_string_lossy(), "units", "start-late", &file_name]);
+    let command = escape::command(
+        "",
+        &[&*this_program().to_string_lossy(), "units", "start-late", &file_name],
+    );
     let text = format!(
         "# woodward-generator could not read this tree, possibly because its disk was not mounted yet.\n\
          [Unit]\nDescription=Late start of {}\nAfter=local-fs.target remote-fs.target\n{}\n\
@@ -61,7 +65,8 @@ pub(super) fn unit(file: &Path, has_no_units: bool) -> Option<GeneratedUnit> {
     Some(GeneratedUnit { name, text, mode: 0o644, wanted_by, ..GeneratedUnit::default() })
 }
 
-/// Returns the line that makes a unit wait for the disk to which a pointer file or a symbolic link leads.
+/// Returns the line that makes a unit wait for the disk to which a pointer file or a symbolic link
+/// leads.
 pub(super) fn mount_dependency(file: &Path) -> Option<String> {
     let target = match file.read_link() {
         Ok(link) => file.parent()?.join(link),

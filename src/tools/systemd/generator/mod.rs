@@ -1,16 +1,19 @@
-//! woodward as a systemd generator (`systemd.generator(7)`). systemd calls it as `woodward-generator` at boot
-//! and at each `daemon-reload`, with the directories for units of normal, early and late priority.
+//! woodward as a systemd generator (`systemd.generator(7)`). systemd calls it as
+//! `woodward-generator` at boot and at each `daemon-reload`, with the directories for units of
+//! normal, early and late priority.
 //!
-//! * Each tree in the `trees` setting is rendered into the normal directory, as by `units generate`, and
-//!   starts at boot.
+//! * Each tree in the `trees` setting is rendered into the normal directory, as by
+//!   `units generate`, and starts at boot.
 //! * Units of the same name in /etc take precedence.
 //! * The generator contacts no service, because systemd is waiting for it.
-//! * A tree that cannot be read is reported, and the others are still generated. It keeps the units of its
-//!   last valid version since the boot, because systemd does not restart a service whose unit is gone.
+//! * A tree that cannot be read is reported, and the others are still generated. It keeps the units
+//!   of its last valid version since the boot, because systemd does not restart a service whose
+//!   unit is gone.
 //! * A tree that already runs under `woodward.service` is skipped.
 //! * A reload never takes its units away from a running tree ([`retired`]).
 //! * A tree keeps its mode, even across boots ([`kept_modes`]).
-//! * A tree that cannot be read at boot gets a second chance when the file systems are mounted ([`late`]).
+//! * A tree that cannot be read at boot gets a second chance when the file systems are mounted
+//!   ([`late`]).
 
 pub(crate) mod kept_modes;
 pub(crate) mod late;
@@ -43,7 +46,8 @@ use crate::util::sort::StableSort;
 /// The program name under which woodward acts as a generator.
 pub const NAME: &str = "woodward-generator";
 
-/// The file with the last units of each tree. It is beside the output directory, which systemd empties.
+/// The file with the last units of each tree. It is beside the output directory, which systemd
+/// empties.
 const SAVED_FILE: &str = "woodward-generator.json";
 
 /// Generate units for all installed trees (run by systemd)
@@ -60,8 +64,8 @@ pub struct Args {
     pub late: Option<PathBuf>,
 }
 
-/// Runs the generator. Exits 1 if the units of some tree could not be generated; systemd logs that and
-/// continues.
+/// Runs the generator. Exits 1 if the units of some tree could not be generated; systemd logs that
+/// and continues.
 pub fn run(args: &Args) -> ExitCode {
     let settings = settings::load(&[]).map(|loaded| loaded.settings).ok();
     if settings.is_none() {
@@ -80,13 +84,20 @@ pub fn run(args: &Args) -> ExitCode {
         settings => installed_tree_files(&settings.unwrap_or_default().trees).unwrap_or_default(),
     };
     trees.retain(|file| {
-        !is_enabled(&format!("woodward@{}.service", file.file_stem().unwrap_or_default().to_string_lossy()))
+        !is_enabled(&format!(
+            "woodward@{}.service",
+            file.file_stem().unwrap_or_default().to_string_lossy()
+        ))
     });
     // A new file, such as a copy, must not take the unit names of a tree that may be running.
     trees.stable_sort_by_key(|file| !saved.contains_key(file));
 
-    let mut output =
-        Output { directory: &args.normal, taken: BTreeSet::new(), trees: Saved::new(), code: Code::Done };
+    let mut output = Output {
+        directory: &args.normal,
+        taken: BTreeSet::new(),
+        trees: Saved::new(),
+        code: Code::Done,
+    };
     for (file, units) in
         saved.iter().filter(|(file, units)| !trees.contains(file) && retired::is_running(units))
     {
@@ -106,20 +117,26 @@ pub fn run(args: &Args) -> ExitCode {
             environment: Vec::new(),
             vars: Vec::new(),
         };
-        let last =
-            saved.remove(&file).filter(|units| units.iter().all(|unit| !output.taken.contains(&unit.name)));
+        let last = saved
+            .remove(&file)
+            .filter(|units| units.iter().all(|unit| !output.taken.contains(&unit.name)));
         let last = last.unwrap_or_default();
 
         let made = catch_unwind(AssertUnwindSafe(|| {
             generate_tree(&file, &options, &args.normal, &output.taken, &last)
         }));
         let made = made.unwrap_or_else(|_| Err("internal error in woodward".to_owned()));
-        let units = made.and_then(|units| retired::carry_over(&last, units)).unwrap_or_else(|why| {
-            let outcome = if last.is_empty() { "" } else { "; its previous units stay in effect" };
-            log_message(&format!("cannot generate units for {}: {why}{outcome}", file.display()));
-            output.code = Code::Failed;
-            last
-        });
+        let units =
+            made.and_then(|units| retired::carry_over(&last, units)).unwrap_or_else(|why| {
+                let outcome =
+                    if last.is_empty() { "" } else { "; its previous units stay in effect" };
+                log_message(&format!(
+                    "cannot generate units for {}: {why}{outcome}",
+                    file.display()
+                ));
+                output.code = Code::Failed;
+                last
+            });
 
         if let Some(unit) = late::unit(&file, units.is_empty()) {
             output.write(&file, &[unit]);
@@ -130,7 +147,9 @@ pub fn run(args: &Args) -> ExitCode {
 
     let Output { trees: generated, code, .. } = output;
     let bytes = serde_json::to_vec(&generated).map_err(io::Error::from);
-    if let Err(error) = bytes.and_then(|bytes| atomic_file::replace_unsynced(&saved_file, bytes, PRIVATE)) {
+    if let Err(error) =
+        bytes.and_then(|bytes| atomic_file::replace_unsynced(&saved_file, bytes, PRIVATE))
+    {
         log_message(&format!("cannot write {}: {error}", saved_file.display()));
     }
 

@@ -1,8 +1,9 @@
 //! Keeps the units that a running tree still has, although its file no longer does.
 //!
-//! A reload starts and stops nothing. Without its file, the unit of a renamed or removed service would keep
-//! its process and lose its dependencies, so it would outlast the tree and run beside its successor. It is
-//! therefore *retired*: it works as before until the tree stops or restarts, or until a new child starts.
+//! A reload starts and stops nothing. Without its file, the unit of a renamed or removed service
+//! would keep its process and lose its dependencies, so it would outlast the tree and run beside
+//! its successor. It is therefore *retired*: it works as before until the tree stops or restarts,
+//! or until a new child starts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use crate::runtime::systemd::claim::is_unit_running;
 use crate::tools::systemd::systemctl::unit_patterns;
 use crate::units::{Mode, escape};
 
-/// The file that lets retired units start. It is in the root's state directory, so it goes when the tree stops.
+/// The file that lets retired units start. It is in the root's state directory, so it goes when the
+/// tree stops.
 const MARKER: &str = "has-retired-units";
 
 /// The part that a unit has in a change which the running tree has not made yet.
@@ -46,8 +48,8 @@ pub(super) fn until_stopped(units: &[GeneratedUnit]) -> Vec<GeneratedUnit> {
     units.iter().map(|unit| GeneratedUnit { wanted_by: Vec::new(), ..unit.clone() }).collect()
 }
 
-/// Adds the `last` units that the running tree still needs to its new `units`. Fails if the running units
-/// could not be stopped with the new files.
+/// Adds the `last` units that the running tree still needs to its new `units`. Fails if the running
+/// units could not be stopped with the new files.
 pub(super) fn carry_over(
     last: &[GeneratedUnit],
     mut units: Vec<GeneratedUnit>,
@@ -59,22 +61,28 @@ pub(super) fn carry_over(
     };
     if units.first().is_none_or(|new| new.name != root.name) || last.iter().any(changes_mode) {
         let root = &root.name;
-        return Err(format!("a running tree cannot change its id or its mode; stop {root}, and then reload"));
+        return Err(format!(
+            "a running tree cannot change its id or its mode; stop {root}, and then reload"
+        ));
     }
 
     let Some(directory) = root.value("RuntimeDirectory") else { return Ok(units) };
     let marker = PathBuf::from(format!("/run/{directory}/{MARKER}"));
     // A restart of the tree has completed the earlier changes.
     let is_unfinished = marker.exists();
-    let last: Vec<&GeneratedUnit> =
-        last.iter().filter(|old| is_unfinished || old.transition != Some(Transition::Retired)).collect();
+    let last: Vec<&GeneratedUnit> = last
+        .iter()
+        .filter(|old| is_unfinished || old.transition != Some(Transition::Retired))
+        .collect();
 
     let is_gone = |old: &&&GeneratedUnit| units.iter().all(|new| new.name != old.name);
-    let retired: Vec<GeneratedUnit> = last.iter().filter(is_gone).map(|old| retire(old, &marker)).collect();
+    let retired: Vec<GeneratedUnit> =
+        last.iter().filter(is_gone).map(|old| retire(old, &marker)).collect();
     if retired.is_empty() {
         return Ok(units);
     }
-    fs::write(&marker, "").map_err(|error| format!("cannot write {}: {error}", marker.display()))?;
+    fs::write(&marker, "")
+        .map_err(|error| format!("cannot write {}: {error}", marker.display()))?;
 
     let names: Vec<&str> = retired.iter().map(|unit| unit.name.as_str()).collect();
     let is_established =
@@ -110,7 +118,8 @@ fn make_successor(new: &mut GeneratedUnit, retired: &[&str]) {
         return;
     }
 
-    let stop = ["/usr/bin/systemctl", "stop", "--job-mode=ignore-requirements", "--"].map(str::to_owned);
+    let stop =
+        ["/usr/bin/systemctl", "stop", "--job-mode=ignore-requirements", "--"].map(str::to_owned);
     let command = escape::command("-+", &[&stop[..], &unit_patterns(retired)].concat());
     new.drop_in = Some(format!(
         "# This unit may replace one that is no longer in the tree file.\n[{section}]\nExecStartPre={command}\n"

@@ -1,5 +1,5 @@
-//! Finds out how a service has failed. systemd forgets that as soon as it begins a restart, but has written it
-//! to the journal.
+//! Finds out how a service has failed. systemd forgets that as soon as it begins a restart, but has
+//! written it to the journal.
 #![allow(clippy::disallowed_methods, reason = "a client runs journalctl and waits for it")]
 
 use std::process::Command;
@@ -10,7 +10,8 @@ use crate::record::state::Cause;
 use crate::tools::systemd::admission::verification::REFUSED;
 use crate::units::Scope;
 
-/// The IDs of systemd's messages about the exit of a unit's process, and about the end of a unit's run.
+/// The IDs of systemd's messages about the exit of a unit's process, and about the end of a unit's
+/// run.
 const PROCESS_EXITED: &str = "98e322203f7a4ed290d09fe03c09fe15";
 const UNIT_FAILED: &str = "d9b373ed55a64feb8242e02dbe79a49c";
 const UNIT_SUCCEEDED: &str = "7ad2d189f7e94e70a38c781354912448";
@@ -26,7 +27,9 @@ pub(crate) fn cause_of(result: &str, code: i32, status: i32) -> Option<Cause> {
         ("timeout", _) => Cause::NotReady { detail: None },
         ("watchdog", _) => Cause::Unhealthy { detail: None },
         ("oom-kill", _) => Cause::OutOfMemory { detail: "out of memory".to_owned() },
-        ("resources", _) => Cause::StartFailed { detail: "systemd cannot create its process".to_owned() },
+        ("resources", _) => {
+            Cause::StartFailed { detail: "systemd cannot create its process".to_owned() }
+        }
         (_, libc::CLD_EXITED) => Cause::Exited { code: status },
         (_, libc::CLD_KILLED | libc::CLD_DUMPED) => Cause::Killed { signal: status },
         _ => return None,
@@ -43,10 +46,12 @@ pub(crate) fn last_exit(scope: Scope, unit: &str) -> Option<Cause> {
     let mut command = Command::new("journalctl");
     command.args(["--quiet", "--boot", "--reverse", "--lines=12", "--output=json"]);
     command.args([sender, format!("{field}={unit}")]);
-    command.args([PROCESS_EXITED, UNIT_FAILED, UNIT_SUCCEEDED].map(|id| format!("MESSAGE_ID={id}")));
+    command
+        .args([PROCESS_EXITED, UNIT_FAILED, UNIT_SUCCEEDED].map(|id| format!("MESSAGE_ID={id}")));
 
     let output = String::from_utf8_lossy(&command.output().ok()?.stdout).into_owned();
-    let messages: Vec<Value> = output.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let messages: Vec<Value> =
+        output.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     explain(&messages)
 }
 
@@ -58,15 +63,18 @@ fn explain(messages: &[Value]) -> Option<Cause> {
     // The admission parks a service by failing a start of its own.
     let is_refusal = |message: &Value| {
         message["COMMAND"] == "ExecCondition"
-            || message["COMMAND"] == "ExecStartPre" && message["EXIT_STATUS"] == *REFUSED.to_string()
+            || message["COMMAND"] == "ExecStartPre"
+                && message["EXIT_STATUS"] == *REFUSED.to_string()
     };
     let has_started = |run: &&[Value]| !run.iter().any(is_refusal);
     let run = messages.chunk_by(is_same_run).find(has_started)?;
 
     let result = run.iter().find_map(|message| message["UNIT_RESULT"].as_str()).unwrap_or_default();
     // The first process to fail is the cause. systemd then stops the others.
-    let exit = run.iter().rfind(|message| message["MESSAGE_ID"] == PROCESS_EXITED).unwrap_or(&Value::Null);
-    let status = exit["EXIT_STATUS"].as_str().and_then(|status| status.parse().ok()).unwrap_or_default();
+    let exit =
+        run.iter().rfind(|message| message["MESSAGE_ID"] == PROCESS_EXITED).unwrap_or(&Value::Null);
+    let status =
+        exit["EXIT_STATUS"].as_str().and_then(|status| status.parse().ok()).unwrap_or_default();
     let code = match exit["EXIT_CODE"].as_str() {
         Some("exited") => libc::CLD_EXITED,
         Some(_) => libc::CLD_KILLED,
@@ -104,7 +112,10 @@ mod tests {
         let crash = run("b", "ExecStart", "exited", "3", "exit-code");
         let earlier = run("a", "ExecStart", "killed", "9", "signal");
 
-        assert_eq!(explain(&[&parked[..], &crash, &earlier].concat()), Some(Cause::Exited { code: 3 }));
+        assert_eq!(
+            explain(&[&parked[..], &crash, &earlier].concat()),
+            Some(Cause::Exited { code: 3 })
+        );
         assert_eq!(explain(&earlier), Some(Cause::Killed { signal: 9 }));
         assert_eq!(explain(&parked), None);
         assert_eq!(explain(&run("c", "ExecStartPre", "exited", "254", "exit-code")), None);

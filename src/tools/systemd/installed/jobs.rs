@@ -17,26 +17,32 @@ impl Installed {
             return HashMap::new();
         }
 
-        let listed = self.manager().systemctl(&["list-timers", "--all", "--output=json"], ["*.timer"]);
+        let listed =
+            self.manager().systemctl(&["list-timers", "--all", "--output=json"], ["*.timer"]);
         let listed: Vec<Value> =
             listed.ok().and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default();
         let due = |timer: &Value| {
             let name = timer["unit"].as_str().filter(|name| timers.contains(name))?;
-            let microseconds = timer["next"].as_u64().filter(|next| ![0, u64::MAX].contains(next))?;
+            let microseconds =
+                timer["next"].as_u64().filter(|next| ![0, u64::MAX].contains(next))?;
             Some((name.to_owned(), rfc3339(microseconds / 1000)))
         };
         listed.iter().filter_map(due).collect()
     }
 
-    /// Describes a job. `shown` is its last run according to systemd, which is all that is known of the
-    /// units of an earlier release.
+    /// Describes a job. `shown` is its last run according to systemd, which is all that is known of
+    /// the units of an earlier release.
     pub(super) fn job_state(&self, node: &Node, shown: Option<LastRun>) -> JobState {
         let timer = timer_of(node).and_then(|name| self.model.unit(name));
-        let description = timer.map(|timer| timer.text("Unit", "Description", "")).unwrap_or_default();
+        let description =
+            timer.map(|timer| timer.text("Unit", "Description", "")).unwrap_or_default();
         let schedule = description.split_once(": ").map_or("", |(_, schedule)| schedule).to_owned();
 
         let recorded = runs::recorded(&runtime_directory(self.scope), &node.unit);
-        JobState { schedule, ..recorded.unwrap_or(JobState { last_run: shown, ..JobState::default() }) }
+        JobState {
+            schedule,
+            ..recorded.unwrap_or(JobState { last_run: shown, ..JobState::default() })
+        }
     }
 }
 

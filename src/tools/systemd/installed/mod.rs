@@ -1,8 +1,8 @@
-//! A tree that is installed as systemd units. Its state is read from systemd into the records that a daemon
-//! would publish, so that `status` and the shared verdict work on both.
+//! A tree that is installed as systemd units. Its state is read from systemd into the records that
+//! a daemon would publish, so that `status` and the shared verdict work on both.
 //!
-//! The tree's structure comes from the markers in its unit files, because units from a package or from the
-//! generator have no manifest, and the tree file may have changed since.
+//! The tree's structure comes from the markers in its unit files, because units from a package or
+//! from the generator have no manifest, and the tree file may have changed since.
 
 pub(crate) mod exits;
 mod jobs;
@@ -51,7 +51,8 @@ pub(crate) struct Installed {
 }
 
 impl Installed {
-    /// Returns the trees that have units in systemd's search path, or nothing if systemd is not running.
+    /// Returns the trees that have units in systemd's search path, or nothing if systemd is not
+    /// running.
     pub(crate) fn all(scope: Scope) -> Vec<Installed> {
         let manager = Manager::new(scope, None);
         if !manager.is_running() {
@@ -62,12 +63,14 @@ impl Installed {
         let mut trees: BTreeMap<String, UnitTexts> = BTreeMap::new();
         for entry in directories.iter().flat_map(fs::read_dir).flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let is_unit = [".service", ".socket", ".timer", ".target"].iter().any(|end| name.ends_with(end));
+            let is_unit =
+                [".service", ".socket", ".timer", ".target"].iter().any(|end| name.ends_with(end));
             if !is_unit || !entry.file_type().is_ok_and(|kind| kind.is_file()) {
                 continue;
             }
 
-            let text = String::from_utf8(input::read(&entry.path()).unwrap_or_default()).unwrap_or_default();
+            let text = String::from_utf8(input::read(&entry.path()).unwrap_or_default())
+                .unwrap_or_default();
             if let Some(tree) = manifest::tree_of(&text) {
                 trees.entry(tree.to_owned()).or_default().entry(name).or_insert(text);
             }
@@ -79,12 +82,15 @@ impl Installed {
         installed.filter(|tree| !tree.nodes.is_empty()).collect()
     }
 
-    /// Describes the tree that has these files. `instances` are the loaded instances of its templates.
+    /// Describes the tree that has these files. `instances` are the loaded instances of its
+    /// templates.
     pub(crate) fn new(scope: Scope, texts: &UnitTexts, instances: &BTreeSet<String>) -> Installed {
-        let model = Model::of(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())), instances);
+        let model =
+            Model::of(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())), instances);
         let nodes = nodes::of(&model);
 
-        let tree = texts.values().find_map(|text| manifest::tree_of(text)).unwrap_or_default().to_owned();
+        let tree =
+            texts.values().find_map(|text| manifest::tree_of(text)).unwrap_or_default().to_owned();
         let root = nodes.first().and_then(|root| model.unit(&root.unit));
         let source = root.map(|root| root.text("Unit", "SourcePath", "")).unwrap_or_default();
         Installed { tree, source: source.into(), scope, model, nodes }
@@ -110,15 +116,17 @@ impl Installed {
     }
 
     fn node_of(&self, path: &str) -> Option<&Node> {
-        let contains =
-            |node: &&Node| node.path == path || node.role == Role::Supervised && is_within(path, &node.path);
+        let contains = |node: &&Node| {
+            node.path == path || node.role == Role::Supervised && is_within(path, &node.path)
+        };
         self.nodes.iter().find(contains)
     }
 
     /// Returns the service units at and below `path`, or the supervised unit that contains it.
     pub(crate) fn units_below(&self, path: &str) -> Vec<&str> {
         let own = self.unit_of(path);
-        let below = self.nodes.iter().filter(|node| is_within(&node.path, path) || own == Some(&node.unit));
+        let below =
+            self.nodes.iter().filter(|node| is_within(&node.path, path) || own == Some(&node.unit));
         below.map(|node| node.unit.as_str()).collect()
     }
 
@@ -151,13 +159,16 @@ impl Installed {
     /// Returns the problems in a report of this tree, each with a command that works on units.
     pub(crate) fn problems(&self, report: &Report) -> ProblemList {
         let mut list = ProblemList::derive(report, clock::wall());
-        for problem in list.problems.iter_mut().filter(|problem| !self.is_supervised(&problem.root)) {
-            let units: Vec<String> = self.units_below(&problem.root).into_iter().map(escape::shell).collect();
+        for problem in list.problems.iter_mut().filter(|problem| !self.is_supervised(&problem.root))
+        {
+            let units: Vec<String> =
+                self.units_below(&problem.root).into_iter().map(escape::shell).collect();
             problem.next_step =
                 format!("journalctl{} -u {}", self.manager().scope_flag(), units.join(" -u "));
             problem.runbook = self.node_of(&problem.root).and_then(|node| self.runbook(node));
 
-            let running = report.rows.iter().find(|row| row.path == problem.path && row.health.is_some());
+            let running =
+                report.rows.iter().find(|row| row.path == problem.path && row.health.is_some());
             let since = running.and_then(|row| health::failing_since(row.status_text.as_deref()?));
             problem.since = since.unwrap_or(problem.since);
         }
@@ -174,21 +185,27 @@ pub(crate) fn instances<'n>(
     manager: &Manager,
     names: impl Iterator<Item = &'n String>,
 ) -> Result<BTreeSet<String>, Failure> {
-    let templates: Vec<&str> = names.map(String::as_str).filter(|name| name.contains("@.")).collect();
+    let templates: Vec<&str> =
+        names.map(String::as_str).filter(|name| name.contains("@.")).collect();
     if templates.is_empty() || !manager.is_running() {
         return Ok(BTreeSet::new());
     }
 
     let list = ["list-units", "--all", "--plain", "--full", "--no-legend", "--no-pager"];
     let listed = manager.systemctl(&list, unit_patterns(&templates).iter().map(String::as_str))?;
-    Ok(listed.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
+    Ok(listed
+        .lines()
+        .filter_map(|line| line.split_whitespace().next())
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Clears the failures and the records of units whose files have been removed.
 pub(crate) fn forget_units(scope: Scope, names: &[&str]) {
     let manager = Manager::new(scope, None);
     for (name, pattern) in names.iter().zip(unit_patterns(names)) {
-        // A retry unit fails in the place of its service. The command fails for a unit that is not loaded.
+        // A retry unit fails in the place of its service. The command fails for a unit that is not
+        // loaded.
         let _ = manager.systemctl(&["reset-failed"], [&*format!("*.retry@{name}"), &*pattern]);
         super::admission::runs::forget(&runtime_directory(scope), name);
     }
@@ -208,7 +225,8 @@ pub(crate) fn daemon_of(unit: &str, keeper: &str) -> Result<(Client, Endpoint), 
     };
 
     let client = Client::find(None, &target::host()).map_err(|_| silent())?;
-    let is_its = |endpoint: &&Endpoint| keeper_of(endpoint.daemon.pid.cast_signed()).to_string() == keeper;
+    let is_its =
+        |endpoint: &&Endpoint| keeper_of(endpoint.daemon.pid.cast_signed()).to_string() == keeper;
     let endpoint = client.endpoints().iter().find(is_its).ok_or_else(silent)?.clone();
     Ok((client, endpoint))
 }

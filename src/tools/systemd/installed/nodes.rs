@@ -11,7 +11,8 @@ use crate::util::sort::StableSort;
 
 /// A supervisor or service of an installed tree.
 pub(crate) struct Node {
-    /// An instance in a pool has the path `TEMPLATE#NAME`, and an instance of a whole tree is `TREE@NAME`.
+    /// An instance in a pool has the path `TEMPLATE#NAME`, and an instance of a whole tree is
+    /// `TREE@NAME`.
     pub path: String,
     /// Its service unit.
     pub unit: String,
@@ -57,7 +58,8 @@ pub(super) fn of(model: &Model) -> Vec<Node> {
         // The names of the auxiliary services extend the name of the child's own service.
         names.stable_sort_by_key(|name| (!name.ends_with(".service"), name.len()));
         let Some(unit) = model.unit(&names[0]) else { continue };
-        let above = parent(&path).map_or(Some(Default::default()), |above| supervisors.get(above).cloned());
+        let above =
+            parent(&path).map_or(Some(Default::default()), |above| supervisors.get(above).cloned());
         let Some((mut position, state_directory)) = above else { continue };
 
         let started_through = names.iter().find(|name| wanted.contains_key(*name)).cloned();
@@ -73,7 +75,8 @@ pub(super) fn of(model: &Model) -> Vec<Node> {
 
         let needs = needs(unit);
         let unit = names.remove(0);
-        let node = Node { path, unit, role, auxiliaries: names, started_through, needs, state_directory };
+        let node =
+            Node { path, unit, role, auxiliaries: names, started_through, needs, state_directory };
         nodes.push((position, node));
     }
 
@@ -84,8 +87,9 @@ pub(super) fn of(model: &Model) -> Vec<Node> {
 fn units_by_path(model: &Model) -> BTreeMap<String, Vec<String>> {
     // A unit with a role of its own is a helper for the whole tree.
     let is_of_child = |unit: &&Loaded| unit.last("X-Woodward", "Role").is_none();
-    let path_of =
-        |name: &str| model.unit(name).filter(is_of_child).map(|unit| unit.text("X-Woodward", "Path", ""));
+    let path_of = |name: &str| {
+        model.unit(name).filter(is_of_child).map(|unit| unit.text("X-Woodward", "Path", ""))
+    };
     let is_root = |name: &str| path_of(name).is_some_and(|path| !path.contains('/'));
     let has_tree_instances = model.names().any(|name| name.contains('@') && is_root(name));
 
@@ -137,7 +141,8 @@ fn role(unit: &Loaded) -> Role {
 
 fn needs(unit: &Loaded) -> Vec<String> {
     let words = [arguments(unit, "ExecCondition"), arguments(unit, "ExecStartPre")].concat();
-    let needed = words.iter().filter_map(|word| word.trim_start_matches('-').strip_prefix("after="));
+    let needed =
+        words.iter().filter_map(|word| word.trim_start_matches('-').strip_prefix("after="));
     needed.map(str::to_owned).collect()
 }
 

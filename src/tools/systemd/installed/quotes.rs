@@ -22,8 +22,8 @@ impl Installed {
         Some(unit.name.expand(&unit.last("X-Woodward", "Runbook")?.value).0)
     }
 
-    /// Returns the last lines that a service has written to the journal, without secrets and control
-    /// characters.
+    /// Returns the last lines that a service has written to the journal, without secrets and
+    /// control characters.
     #[allow(clippy::disallowed_methods, reason = "a client runs journalctl and waits for it")]
     pub(crate) fn last_lines(&self, node: &Node) -> Vec<String> {
         let Some(unit) = self.model.unit(&node.unit) else { return Vec::new() };
@@ -32,7 +32,8 @@ impl Installed {
         let mut command = std::process::Command::new("journalctl");
         command.args(["--quiet", "--boot", "--output=cat", &format!("--lines={READ_LINES}")]);
         let output = command.arg(format!("{field}={}", node.unit)).output();
-        let output = String::from_utf8_lossy(&output.map(|it| it.stdout).unwrap_or_default()).into_owned();
+        let output =
+            String::from_utf8_lossy(&output.map(|it| it.stdout).unwrap_or_default()).into_owned();
 
         let is_of_helper = |line: &&str| self.nodes.iter().any(|node| line.starts_with(&node.unit));
         let lines: Vec<&str> = output.lines().filter(|line| !is_of_helper(line)).collect();
@@ -42,17 +43,22 @@ impl Installed {
         last.iter().map(|line| printable(&hide(&secrets, line)).into_owned()).collect()
     }
 
-    /// Returns the values that may be secrets of a service. A unit does not say which of its values came
-    /// from a secret, but its file is private if any did.
+    /// Returns the values that may be secrets of a service. A unit does not say which of its values
+    /// came from a secret, but its file is private if any did.
     fn secrets(&self, unit: &Loaded) -> Vec<String> {
-        let shown = self.manager().properties("FragmentPath", [unit.name.full.as_str()]).unwrap_or_default();
-        let file = shown.first().and_then(|state| std::fs::metadata(state.get("FragmentPath")).ok());
+        let shown = self
+            .manager()
+            .properties("FragmentPath", [unit.name.full.as_str()])
+            .unwrap_or_default();
+        let file =
+            shown.first().and_then(|state| std::fs::metadata(state.get("FragmentPath")).ok());
         let is_private = file.is_none_or(|file| file.permissions().mode() & 0o004 == 0);
 
         let mut secrets = if is_private { arguments(unit, "ExecStart") } else { Vec::new() };
         for (_, word) in unit.words("Service", "Environment") {
             let text = unit.name.expand(&word.text).0;
-            let variable = text.split_once('=').filter(|(name, _)| is_private || names_a_secret(name));
+            let variable =
+                text.split_once('=').filter(|(name, _)| is_private || names_a_secret(name));
             secrets.extend(variable.map(|(_, value)| value.to_owned()));
         }
 
@@ -61,7 +67,9 @@ impl Installed {
             let bytes = safe_path::read(path.as_ref()).unwrap_or_default();
             let variables = environment_file::values_of(&bytes).into_iter().flatten();
             secrets.extend(
-                variables.filter(|(name, value)| names_a_secret(name) || value.len() >= 8).map(|it| it.1),
+                variables
+                    .filter(|(name, value)| names_a_secret(name) || value.len() >= 8)
+                    .map(|it| it.1),
             );
         }
 

@@ -29,19 +29,24 @@ const MAX_JOURNAL_QUERIES: usize = 10;
 pub(super) type States<'s> = HashMap<&'s str, &'s UnitProperties>;
 
 impl Installed {
-    /// Returns the record of every child, each supervisor before its children. The daemon of a supervised
-    /// unit provides the records of its subtree.
+    /// Returns the record of every child, each supervisor before its children. The daemon of a
+    /// supervised unit provides the records of its subtree.
     pub(crate) fn records(&self) -> Result<Vec<ChildState>, Failure> {
-        let is_unknown = |name: &String| self.model.unit(name).is_none() && !name.ends_with(".target");
+        let is_unknown =
+            |name: &String| self.model.unit(name).is_none() && !name.ends_with(".target");
         let anchors = self.nodes.iter().filter(|node| node.role == Role::Anchor);
         if let Some(unit) = anchors.flat_map(|node| self.model.pulls(&node.unit)).find(is_unknown) {
-            let error = format!("cannot check {}: the file of {unit} is missing or not readable", self.tree);
+            let error = format!(
+                "cannot check {}: the file of {unit} is missing or not readable",
+                self.tree
+            );
             return Err(Failure::new(Code::NotPermitted, error).hint("run the command as root"));
         }
         self.read_records(true)
     }
 
-    /// Like [`Installed::records`], but leaves out the children of missing files and of silent daemons.
+    /// Like [`Installed::records`], but leaves out the children of missing files and of silent
+    /// daemons.
     pub(crate) fn known_records(&self) -> Result<Vec<ChildState>, Failure> {
         self.read_records(false)
     }
@@ -50,8 +55,10 @@ impl Installed {
         let names = self.nodes.iter().flat_map(|node| node.auxiliaries.iter().chain([&node.unit]));
         let shown = self.manager().properties(PROPERTIES, names.map(String::as_str))?;
         let states: States<'_> = shown.iter().map(|unit| (unit.get("Id"), unit)).collect();
-        let paths: HashMap<&str, &str> = self.nodes.iter().map(|node| (&*node.unit, &*node.path)).collect();
-        let start_of = |node: &Node| states.get(&*node.unit).map_or(0, |unit| unit.number(STARTED_AT));
+        let paths: HashMap<&str, &str> =
+            self.nodes.iter().map(|node| (&*node.unit, &*node.path)).collect();
+        let start_of =
+            |node: &Node| states.get(&*node.unit).map_or(0, |unit| unit.number(STARTED_AT));
         let starts: HashMap<&str, u64> =
             self.nodes.iter().map(|node| (&*node.path, start_of(node))).collect();
         let due_times = self.due_times();
@@ -88,7 +95,8 @@ impl Installed {
                 child.set_cause(Some(Cause::Ended { detail: "it has exited normally".to_owned() }));
             }
 
-            let parked = parking::reason(&directory, &node.unit).filter(|_| child.state == State::Stopped);
+            let parked =
+                parking::reason(&directory, &node.unit).filter(|_| child.state == State::Stopped);
             if let Some(detail) = parked {
                 (child.row.state, child.row.manual) = (State::Parked, false);
                 child.wanted = Wanted::Running;
@@ -100,13 +108,16 @@ impl Installed {
                 child.set_cause(Some(Cause::Stopped { operator: None, saved: false }));
             }
 
-            if child.is_stopped_by_operator() && node.started_through.iter().any(|it| disabled.contains(it)) {
+            if child.is_stopped_by_operator()
+                && node.started_through.iter().any(|it| disabled.contains(it))
+            {
                 child.row.manual = true;
                 child.set_cause(Some(Cause::Manual));
             }
 
             let above = parent(&node.path).filter(|_| child.state == State::Stopped);
-            let own = self.awaited_sibling(node, &states).and_then(|name| paths.get(&*name).copied());
+            let own =
+                self.awaited_sibling(node, &states).and_then(|name| paths.get(&*name).copied());
             if let Some(path) = own.or_else(|| awaited.get(above?).copied()) {
                 awaited.insert(&node.path, path);
                 child.row.state = State::Waiting;
@@ -117,23 +128,29 @@ impl Installed {
             }
 
             // A unit that has not begun to start has no timestamp for its wait.
-            if matches!(child.state, State::Waiting | State::Starting) && unit.active_state().is_down() {
+            if matches!(child.state, State::Waiting | State::Starting)
+                && unit.active_state().is_down()
+            {
                 let awaited = child.row.waits_for.as_deref();
                 let others = ChildPath::new(&node.path).with_ancestors().chain(awaited);
-                let last_start = others.filter_map(|path| starts.get(path).copied()).max().unwrap_or(0);
+                let last_start =
+                    others.filter_map(|path| starts.get(path).copied()).max().unwrap_or(0);
                 set_wait_start(&mut child, last_start.max(unit.number(STOPPED_AT)), now);
             }
 
-            // The children of a supervisor that stops with a dependency are down first, and return with it.
+            // The children of a supervisor that stops with a dependency are down first, and return
+            // with it.
             if node.is_supervisor() && child.state == State::Stopping {
-                let own = node.needs.iter().find(|name| waiting::has_note(&directory, &node.unit, name));
+                let own =
+                    node.needs.iter().find(|name| waiting::has_note(&directory, &node.unit, name));
                 let own = own.and_then(|name| paths.get(name.as_str()).copied());
                 if let Some(path) = own.or_else(|| awaited.get(parent(&node.path)?).copied()) {
                     awaited.insert(&node.path, path);
                 }
             }
 
-            if let Some((above, wanted)) = parent(&node.path).and_then(|above| down.get_key_value(above))
+            if let Some((above, wanted)) =
+                parent(&node.path).and_then(|above| down.get_key_value(above))
                 && child.state == State::Stopped
             {
                 child.wanted = *wanted;
@@ -163,7 +180,8 @@ impl Installed {
                 }
                 (Role::Supervised, State::Starting | State::Up) => {
                     records.push(child);
-                    records.extend(self.records_of_daemon(node, unit).into_iter().flatten().skip(1));
+                    records
+                        .extend(self.records_of_daemon(node, unit).into_iter().flatten().skip(1));
                 }
                 _ => records.push(child),
             }
@@ -171,7 +189,11 @@ impl Installed {
         Ok(records)
     }
 
-    fn records_of_daemon(&self, node: &Node, unit: &UnitProperties) -> Result<Vec<ChildState>, Failure> {
+    fn records_of_daemon(
+        &self,
+        node: &Node,
+        unit: &UnitProperties,
+    ) -> Result<Vec<ChildState>, Failure> {
         let (client, endpoint) = daemon_of(&node.unit, unit.get("MainPID"))?;
         let mut rows = client.status(&endpoint, "")?.rows;
 
@@ -193,7 +215,8 @@ impl Installed {
         Ok(rows)
     }
 
-    /// Corrects the record of a child whose process systemd could not set up. Its retry unit has its state.
+    /// Corrects the record of a child whose process systemd could not set up. Its retry unit has
+    /// its state.
     fn add_failed_launch(
         &self,
         node: &Node,
@@ -204,8 +227,10 @@ impl Installed {
             return Ok(());
         }
 
-        let noted =
-            launch::noted_failure(&runtime_directory(self.scope).join(&node.state_directory), &node.unit);
+        let noted = launch::noted_failure(
+            &runtime_directory(self.scope).join(&node.state_directory),
+            &node.unit,
+        );
         let reason = noted.clone().or_else(|| launch::launch_failure(unit));
         let Some(detail) = reason else { return Ok(()) };
 
@@ -216,7 +241,10 @@ impl Installed {
         child.row.state = match self.manager().properties("ActiveState,Job", name)?.first() {
             _ if is_unmounted => State::Parked,
             Some(retry) if retry.has_job() => State::Starting,
-            Some(retry) if retry.active_state() == ActiveState::Inactive && child.state == State::Stopped => {
+            Some(retry)
+                if retry.active_state() == ActiveState::Inactive
+                    && child.state == State::Stopped =>
+            {
                 return Ok(());
             }
             Some(retry) if retry.active_state() == ActiveState::Active => {
@@ -235,9 +263,11 @@ impl Installed {
         Ok(())
     }
 
-    /// Corrects the record of a child whose state depends on its timer, its sockets or its log files.
+    /// Corrects the record of a child whose state depends on its timer, its sockets or its log
+    /// files.
     fn add_auxiliaries(&self, node: &Node, states: &States<'_>, child: &mut ChildState) {
-        let is = |name: &str, state| states.get(name).is_some_and(|unit| unit.active_state() == state);
+        let is =
+            |name: &str, state| states.get(name).is_some_and(|unit| unit.active_state() == state);
         let trigger = node
             .auxiliaries
             .iter()
@@ -245,7 +275,9 @@ impl Installed {
         let is_armed = trigger.is_some_and(|name| is(name, ActiveState::Active));
         let is_down = matches!(child.state, State::Stopped | State::Parked);
 
-        if is_down && trigger.and_then(|name| states.get(&**name)).is_some_and(|unit| unit.has_job()) {
+        if is_down
+            && trigger.and_then(|name| states.get(&**name)).is_some_and(|unit| unit.has_job())
+        {
             child.row.state = State::Starting;
             child.wanted = Wanted::Running;
             child.set_cause(None);
@@ -253,7 +285,8 @@ impl Installed {
             let unit = states[node.unit.as_str()];
             let last_run = match child.state {
                 State::Parked => Some(LastRun::Failed { cause: failure(unit) }),
-                _ => (unit.number("ExecMainExitTimestampMonotonic") > 0).then_some(LastRun::Succeeded),
+                _ => (unit.number("ExecMainExitTimestampMonotonic") > 0)
+                    .then_some(LastRun::Succeeded),
             };
 
             child.row.state = if is_down { State::Done } else { State::Up };
@@ -284,9 +317,9 @@ impl Installed {
         let after = self.model.unit(&node.unit)?.units("After").into_iter().map(|(name, ..)| name);
         let mut earlier = node.needs.iter().cloned().chain(after);
         let is_starting = |name: &String| {
-            states
-                .get(&**name)
-                .is_some_and(|unit| unit.has_job() || unit.active_state() == ActiveState::Activating)
+            states.get(&**name).is_some_and(|unit| {
+                unit.has_job() || unit.active_state() == ActiveState::Activating
+            })
         };
         if unit.has_job() {
             return earlier.find(is_starting);
@@ -299,9 +332,11 @@ impl Installed {
 
         // A sibling that is starting removes the note before it starts this child.
         let has_note = |name: &String| waiting::has_note(&directory, &node.unit, name);
-        let is_down =
-            |name: &String| states.get(&**name).is_some_and(|it| it.active_state() != ActiveState::Active);
-        let earlier: Vec<String> = earlier.chain(states.keys().map(|name| (*name).to_owned())).collect();
+        let is_down = |name: &String| {
+            states.get(&**name).is_some_and(|it| it.active_state() != ActiveState::Active)
+        };
+        let earlier: Vec<String> =
+            earlier.chain(states.keys().map(|name| (*name).to_owned())).collect();
         let noted = earlier.iter().find(|name| is_down(name) && has_note(name));
         noted.or_else(|| earlier.iter().find(|name| is_starting(name))).cloned()
     }
@@ -342,8 +377,9 @@ fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
     row.generation = unit.number(STARTED_AT) / 1000;
     row.restarts = unit.get("NRestarts").parse().unwrap_or_default();
     row.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
-    row.health =
-        health::failing_checks(unit.get("StatusText")).filter(|_| state == State::Up).map(Into::into);
+    row.health = health::failing_checks(unit.get("StatusText"))
+        .filter(|_| state == State::Up)
+        .map(Into::into);
     row.manual = cause == Some(Cause::Manual);
 
     let mut child = ChildState::new(row);
@@ -364,7 +400,9 @@ fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Optio
     match unit.active_state() {
         ActiveState::Active if unit.has_job() => (State::Stopping, None, None),
         ActiveState::Active if node.role == Role::Oneshot => (State::Done, None, None),
-        ActiveState::Active | ActiveState::Reloading | ActiveState::Refreshing => (State::Up, None, crash),
+        ActiveState::Active | ActiveState::Reloading | ActiveState::Refreshing => {
+            (State::Up, None, crash)
+        }
         ActiveState::Activating if node.role == Role::External => {
             (State::Starting, None, Some(Cause::ExternalDown))
         }
@@ -389,7 +427,11 @@ fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Optio
             (State::Stopped, Some(Wanted::Down), Some(Cause::Manual))
         }
         _ if node.is_supervisor() => (State::Stopped, Some(Wanted::Down), Some(Cause::Inactive)),
-        _ => (State::Stopped, Some(Wanted::Down), Some(Cause::Stopped { operator: None, saved: false })),
+        _ => (
+            State::Stopped,
+            Some(Wanted::Down),
+            Some(Cause::Stopped { operator: None, saved: false }),
+        ),
     }
 }
 

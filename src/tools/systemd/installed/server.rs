@@ -1,7 +1,8 @@
 //! Serves the records of native units on a private socket, as a daemon would.
 //!
-//! The web console, the metrics and the bridge of `-H` are clients of daemons. Each of them runs this server
-//! in a thread of its own, and so shows native units without knowing about systemd. It only answers queries.
+//! The web console, the metrics and the bridge of `-H` are clients of daemons. Each of them runs
+//! this server in a thread of its own, and so shows native units without knowing about systemd. It
+//! only answers queries.
 
 use std::fs;
 use std::io;
@@ -56,20 +57,27 @@ struct Snapshot {
 }
 
 impl UnitServer {
-    /// Starts the server if the host has native units. With `awaits_trees`, it is enough that it has systemd.
+    /// Starts the server if the host has native units. With `awaits_trees`, it is enough that it
+    /// has systemd.
     pub(crate) fn start(host: &Host, awaits_trees: bool) -> Result<Option<UnitServer>, Failure> {
         let trees = Trees::find(host);
-        if trees.installed.is_empty() && !(awaits_trees && Path::new("/run/systemd/system").is_dir()) {
+        if trees.installed.is_empty()
+            && !(awaits_trees && Path::new("/run/systemd/system").is_dir())
+        {
             return Ok(None);
         }
 
         UnitServer::open(trees).map(Some).map_err(|error| {
-            Failure::new(Code::Failed, format!("cannot open a socket for the systemd units: {error}"))
-                .hint("set TMPDIR to a writable directory with a short path")
+            Failure::new(
+                Code::Failed,
+                format!("cannot open a socket for the systemd units: {error}"),
+            )
+            .hint("set TMPDIR to a writable directory with a short path")
         })
     }
 
-    /// Returns `host` with the server's directory first, so that supervisors precede their supervised units.
+    /// Returns `host` with the server's directory first, so that supervisors precede their
+    /// supervised units.
     pub(crate) fn add_to(&self, host: &Host) -> Host {
         let mut host = host.clone();
         host.runtime.insert(0, self.0.clone());
@@ -87,7 +95,8 @@ impl UnitServer {
             listening.listen()?;
         }
 
-        std::thread::Builder::new().spawn(move || runtime.block_on(listening.follow_installations()))?;
+        std::thread::Builder::new()
+            .spawn(move || runtime.block_on(listening.follow_installations()))?;
         Ok(server)
     }
 }
@@ -102,7 +111,8 @@ impl Drop for UnitServer {
 /// The socket, which exists only while there are native trees.
 struct Listening {
     directory: PathBuf,
-    /// The number in the socket's name. A new name makes the clients ask again which trees there are.
+    /// The number in the socket's name. A new name makes the clients ask again which trees there
+    /// are.
     count: u64,
     task: Option<JoinHandle<()>>,
     trees: Arc<Trees>,
@@ -170,8 +180,8 @@ impl Trees {
         }
         installed.retain(|units| units.nodes.iter().any(|node| node.role == Role::Anchor));
 
-        // A daemon may run a tree while its units are stopped. A daemon that hangs would delay this query, so
-        // it is made only for such trees.
+        // A daemon may run a tree while its units are stopped. A daemon that hangs would delay this
+        // query, so it is made only for such trees.
         installed.retain(|units| units.is_running() || !is_run_by_daemon(&units.tree, host));
         Trees { host: host.clone(), installed, latest: Mutex::default() }
     }
@@ -179,7 +189,8 @@ impl Trees {
     /// Returns the name and the hash of each unit, which tell whether an installation has changed.
     fn hashes(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         self.installed.iter().flat_map(|units| {
-            let hash = |name| Some(units.model.unit(name)?.last("X-Woodward", "Hash")?.value.as_str());
+            let hash =
+                |name| Some(units.model.unit(name)?.last("X-Woodward", "Hash")?.value.as_str());
             units.model.names().map(move |name| (name, hash(name)))
         })
     }
@@ -222,8 +233,9 @@ impl Trees {
     }
 
     fn answer(&self, address: &str, asked: &str) -> Result<Value, Problem> {
-        let snapshot =
-            || self.snapshot().map_err(|failure| Problem::with_code(Code::TryAgain, failure.message));
+        let snapshot = || {
+            self.snapshot().map_err(|failure| Problem::with_code(Code::TryAgain, failure.message))
+        };
 
         Ok(match address {
             "/v1" => self.about(),
@@ -246,18 +258,22 @@ impl Trees {
         })
     }
 
-    /// Returns the error for a request that needs a daemon. Its code lets a client try the next daemon.
+    /// Returns the error for a request that needs a daemon. Its code lets a client try the next
+    /// daemon.
     fn refusal(&self, path: &str) -> Problem {
-        let Some((units, unit)) = self.installed.iter().find_map(|units| Some((units, units.unit_of(path)?)))
+        let Some((units, unit)) =
+            self.installed.iter().find_map(|units| Some((units, units.unit_of(path)?)))
         else {
             let error = "cannot handle the request: native systemd units report only their status";
-            return Problem::with_code(Code::Usage, error).hint("use systemctl, journalctl or woodward logs");
+            return Problem::with_code(Code::Usage, error)
+                .hint("use systemctl, journalctl or woodward logs");
         };
 
         let flag = units.manager().scope_flag();
         let unit = crate::units::escape::shell(unit);
-        let error =
-            format!("cannot handle the request: {path} is a systemd unit, and reports only its status");
+        let error = format!(
+            "cannot handle the request: {path} is a systemd unit, and reports only its status"
+        );
         Problem::with_code(Code::Usage, error)
             .hint(format!("run systemctl{flag} status {unit} or journalctl{flag} -u {unit}"))
     }
@@ -265,7 +281,8 @@ impl Trees {
 
 impl Snapshot {
     fn add(&mut self, units: &Installed) -> Result<(), Failure> {
-        // If a daemon is silent or a unit file is unreadable, the known rows must not pass for a healthy tree.
+        // If a daemon is silent or a unit file is unreadable, the known rows must not pass for a
+        // healthy tree.
         let mut report = match units.records() {
             Ok(records) => units.report(records),
             Err(_) => units.report(units.known_records()?).into_unknown(),
@@ -273,10 +290,12 @@ impl Snapshot {
         let mut problems = units.problems(&report);
 
         // The daemon of a supervised unit answers for its own rows.
-        let has_daemon =
-            |top: &&str| report.rows.iter().any(|row| row.path != *top && is_within(&row.path, top));
+        let has_daemon = |top: &&str| {
+            report.rows.iter().any(|row| row.path != *top && is_within(&row.path, top))
+        };
         let supervised = units.nodes.iter().filter(|node| node.role == Role::Supervised);
-        let tops: Vec<&str> = supervised.map(|node| node.path.as_str()).filter(has_daemon).collect();
+        let tops: Vec<&str> =
+            supervised.map(|node| node.path.as_str()).filter(has_daemon).collect();
         let is_native = |path: &str| !tops.iter().any(|top| is_within(path, top));
         report.rows.retain(|row| is_native(&row.path));
         problems.problems.retain(|problem| is_native(&problem.path));
@@ -309,8 +328,9 @@ impl Snapshot {
 }
 
 fn is_run_by_daemon(tree: &str, host: &Host) -> bool {
-    let runs_it =
-        |client: Client| client.endpoints().iter().any(|it| it.daemon.trees.iter().any(|id| id == tree));
+    let runs_it = |client: Client| {
+        client.endpoints().iter().any(|it| it.daemon.trees.iter().any(|id| id == tree))
+    };
     Client::find(None, host).is_ok_and(runs_it)
 }
 
@@ -320,12 +340,15 @@ async fn answer(
     request: Request,
 ) -> Response {
     let address = request.uri().path().to_owned();
-    let asked = query.into_iter().find(|(name, _)| name == "path").map(|(_, path)| path).unwrap_or_default();
+    let asked = query
+        .into_iter()
+        .find(|(name, _)| name == "path")
+        .map(|(_, path)| path)
+        .unwrap_or_default();
 
     match spawn_blocking(move || trees.answer(&address, &asked)).await {
         Ok(answer) => answer.map(Json).into_response(),
-        Err(error) => {
-            Problem::with_code(Code::Failed, format!("cannot read the units: {error}")).into_response()
-        }
+        Err(error) => Problem::with_code(Code::Failed, format!("cannot read the units: {error}"))
+            .into_response(),
     }
 }

@@ -1,5 +1,5 @@
-//! Finds out why the unit of a child is inactive. systemd does not record who has stopped a unit, and a start that
-//! a required unit has prevented leaves no trace in its state.
+//! Finds out why the unit of a child is inactive. systemd does not record who has stopped a unit,
+//! and a start that a required unit has prevented leaves no trace in its state.
 
 use std::collections::HashSet;
 
@@ -9,7 +9,8 @@ use crate::runtime::systemd::properties::UnitProperties;
 use crate::tools::systemd::admission::launch::{describe_mount, required_mounts};
 use crate::tools::systemd::enablement;
 
-/// systemd unmounts a file system within this many microseconds after it has stopped the services that need it.
+/// systemd unmounts a file system within this many microseconds after it has stopped the services
+/// that need it.
 const UNMOUNT_DELAY: u64 = 1_000_000;
 
 impl Installed {
@@ -20,8 +21,8 @@ impl Installed {
         anchors.flat_map(|node| enablement::disabled(&self.manager(), &node.unit)).collect()
     }
 
-    /// Returns why an inactive child of a running `supervisor` is down, unless it was started and then stopped on
-    /// request.
+    /// Returns why an inactive child of a running `supervisor` is down, unless it was started and
+    /// then stopped on request.
     pub(super) fn unrequested_stop(
         &self,
         node: &Node,
@@ -31,17 +32,20 @@ impl Installed {
         let unit = states.get(node.started_through.as_deref()?)?;
         let began = |unit: &UnitProperties| unit.number("InactiveExitTimestampMonotonic");
         // Timers and sockets are not ordered after their supervisor.
-        let was_started = began(unit) > if unit.get("Id") == node.unit { began(supervisor) } else { 0 };
+        let was_started =
+            began(unit) > if unit.get("Id") == node.unit { began(supervisor) } else { 0 };
 
         let names = required_mounts(unit);
         let names = names.iter().map(String::as_str).filter(|name| *name != "-.mount");
-        let mounts = self.manager().properties("ActiveState,ActiveExitTimestampMonotonic", names).ok()?;
+        let mounts =
+            self.manager().properties("ActiveState,ActiveExitTimestampMonotonic", names).ok()?;
         let went_first = |mount: &UnitProperties| {
             mount.number("ActiveExitTimestampMonotonic")
                 < unit.number("InactiveEnterTimestampMonotonic") + UNMOUNT_DELAY
         };
 
-        match mounts.iter().find(|mount| !mount.is_active() && (!was_started || went_first(mount))) {
+        match mounts.iter().find(|mount| !mount.is_active() && (!was_started || went_first(mount)))
+        {
             Some(mount) => Some(describe_mount(mount.get("Id"))),
             None if was_started => None,
             None => Some("systemd has not started it; its journal may have the cause".to_owned()),

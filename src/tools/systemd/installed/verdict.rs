@@ -50,21 +50,28 @@ impl Installed {
                     self.excuse(&mut records, &mut judge.goal);
 
                     match judge.assess(records.into_iter().map(Cow::Owned), now) {
-                        verdict if end.is_some_and(|end| now.monotonic >= end) => return Ok(verdict),
+                        verdict if end.is_some_and(|end| now.monotonic >= end) => {
+                            return Ok(verdict);
+                        }
                         Verdict::Pending { awaited: Awaited::Request, .. } => {}
-                        Verdict::Pending { awaited, .. } => monitor.waiting_for(awaited.to_string()),
+                        Verdict::Pending { awaited, .. } => {
+                            monitor.waiting_for(awaited.to_string())
+                        }
                         verdict => return Ok(verdict),
                     }
                 }
-                Err(failure) if failure.code == Code::TryAgain && now.monotonic < answered + MAX_SILENCE => {}
+                Err(failure)
+                    if failure.code == Code::TryAgain && now.monotonic < answered + MAX_SILENCE => {
+                }
                 Err(failure) => return Err(failure),
             }
             Client::pause(QUERY_INTERVAL);
         }
     }
 
-    /// Excuses the children that a start rightly leaves down: those with a saved stop, and supervisors that
-    /// have finished their work. systemd shows the latter like supervisors that were stopped.
+    /// Excuses the children that a start rightly leaves down: those with a saved stop, and
+    /// supervisors that have finished their work. systemd shows the latter like supervisors
+    /// that were stopped.
     fn excuse(&self, records: &mut [ChildState], goal: &mut Goal) {
         if goal.last_generation.is_none() {
             return;
@@ -72,13 +79,16 @@ impl Installed {
 
         let is_saved =
             |child: &&ChildState| matches!(child.cause(), Some(Cause::Stopped { saved: true, .. }));
-        goal.affected.exempt.extend(records.iter().filter(is_saved).map(|child| child.path.clone()));
+        goal.affected
+            .exempt
+            .extend(records.iter().filter(is_saved).map(|child| child.path.clone()));
 
         let is_started =
             |node: &&Node| node.is_supervisor() && goal.affected.children.contains_key(&node.path);
         for node in self.nodes.iter().filter(is_started) {
             let is_below = |child: &ChildState| is_within(&child.path, &node.path);
-            let is_over = records.iter().all(|child| !is_below(child) || child.state == State::Stopped);
+            let is_over =
+                records.iter().all(|child| !is_below(child) || child.state == State::Stopped);
             let was_skipped = records.iter().any(|child| {
                 child.path == node.path && matches!(child.cause(), Some(Cause::StoppedWith { .. }))
             });
@@ -94,7 +104,8 @@ impl Installed {
 
     /// Returns whether the exit of a child can stop this supervisor.
     pub(crate) fn can_finish(&self, node: &Node) -> bool {
-        let mut below = self.units_below(&node.path).into_iter().filter_map(|name| self.model.unit(name));
+        let mut below =
+            self.units_below(&node.path).into_iter().filter_map(|name| self.model.unit(name));
         node.role == Role::Supervised
             || below.any(|unit| arguments(unit, "ExecStopPost").iter().any(|word| word == "ended"))
     }
@@ -109,10 +120,16 @@ impl Installed {
         let scope = self.manager().scope_flag();
         match unmet.cause.cause() {
             Some(Cause::StoppedWith { path }) => {
-                format!("run systemctl{scope} start {}", self.unit_of(path).unwrap_or(self.root_unit()))
+                format!(
+                    "run systemctl{scope} start {}",
+                    self.unit_of(path).unwrap_or(self.root_unit())
+                )
             }
             _ if unmet.cause.state == State::Stopped => {
-                format!("run systemctl{scope} start {}", self.unit_of(path).unwrap_or(self.root_unit()))
+                format!(
+                    "run systemctl{scope} start {}",
+                    self.unit_of(path).unwrap_or(self.root_unit())
+                )
             }
             _ => format!(
                 "find the cause with journalctl{scope} -u {}",

@@ -1,7 +1,7 @@
 //! Chooses the files of a package. All paths are relative to the tree's directory.
 //!
-//! An upgrade overwrites every packaged file on the target, so a path that may hold data is packaged only on
-//! request.
+//! An upgrade overwrites every packaged file on the target, so a path that may hold data is
+//! packaged only on request.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -39,27 +39,36 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// Chooses the files for the tree file `source`. `plan` was read as if that were in the directory
-    /// `there`.
+    /// Chooses the files for the tree file `source`. `plan` was read as if that were in the
+    /// directory `there`.
     pub(crate) fn choose(
         source: &Path,
         there: &Path,
         plan: &Plan,
         selection: &Selection,
     ) -> Result<Contents, Failure> {
-        let here = source.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let here =
+            source.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let services: Vec<References> =
             plan.workers.iter().map(|worker| References::of(worker, there, here)).collect();
         let excluded = relative_paths(&selection.exclude, here)?;
         let mut included = relative_paths(&selection.include, here)?;
         let declared = services.iter().flat_map(|service| &service.declared);
-        included.extend(declared.filter(|path| path.ancestors().all(|it| !excluded.contains(it))).cloned());
+        included.extend(
+            declared.filter(|path| path.ancestors().all(|it| !excluded.contains(it))).cloned(),
+        );
 
-        let mut tree_files = collect_tree_files(here, source.file_name().unwrap_or_default().into());
-        tree_files.extend(services.iter().flat_map(|service| service.environment_files.iter().cloned()));
+        let mut tree_files =
+            collect_tree_files(here, source.file_name().unwrap_or_default().into());
+        tree_files
+            .extend(services.iter().flat_map(|service| service.environment_files.iter().cloned()));
         tree_files.extend(References::of_commands(&plan.before_apply, there, here));
-        let named: Paths =
-            services.iter().flat_map(|service| &service.named).chain(&tree_files).cloned().collect();
+        let named: Paths = services
+            .iter()
+            .flat_map(|service| &service.named)
+            .chain(&tree_files)
+            .cloned()
+            .collect();
 
         let mut contents = Contents {
             here: here.to_owned(),
@@ -93,14 +102,17 @@ impl Contents {
                 continue;
             }
 
-            let has_entries =
-                fs::read_dir(self.here.join(path)).is_ok_and(|mut entries| entries.next().is_some());
+            let has_entries = fs::read_dir(self.here.join(path))
+                .is_ok_and(|mut entries| entries.next().is_some());
             let is_working_directory =
                 self.services.iter().any(|it| it.working_directory.as_ref() == Some(path));
             let has_programs = programs.iter().any(|program| program.parent() == Some(path));
             if !has_entries || has_programs && !is_working_directory {
                 self.add(path, top, &mut Vec::new())?;
-            } else if !included.iter().any(|chosen| chosen.starts_with(path) || path.starts_with(chosen)) {
+            } else if !included
+                .iter()
+                .any(|chosen| chosen.starts_with(path) || path.starts_with(chosen))
+            {
                 undecided.push(path.display().to_string());
             }
         }
@@ -116,9 +128,14 @@ impl Contents {
         )))
     }
 
-    /// Adds a file, or the files below a directory. Links are followed. `above` has the directories on the
-    /// way.
-    fn add(&mut self, path: &Path, requested: &Path, above: &mut Vec<PathBuf>) -> Result<(), Failure> {
+    /// Adds a file, or the files below a directory. Links are followed. `above` has the directories
+    /// on the way.
+    fn add(
+        &mut self,
+        path: &Path,
+        requested: &Path,
+        above: &mut Vec<PathBuf>,
+    ) -> Result<(), Failure> {
         if self.is_left_out(path, requested) {
             return Ok(());
         }
@@ -134,11 +151,15 @@ impl Contents {
             return Ok(());
         }
         if above.contains(&real) {
-            let error = format!("cannot package {}: it is a link to a directory above it", full.display());
-            return Err(Failure::new(Code::Config, error).hint(format!("use --exclude {}", path.display())));
+            let error =
+                format!("cannot package {}: it is a link to a directory above it", full.display());
+            return Err(
+                Failure::new(Code::Config, error).hint(format!("use --exclude {}", path.display()))
+            );
         }
 
-        let entries: Vec<fs::DirEntry> = fs::read_dir(&full).and_then(Iterator::collect).map_err(cannot)?;
+        let entries: Vec<fs::DirEntry> =
+            fs::read_dir(&full).and_then(Iterator::collect).map_err(cannot)?;
         self.files.extend(entries.is_empty().then(|| path.to_owned()));
 
         above.push(real);
@@ -149,7 +170,8 @@ impl Contents {
         Ok(())
     }
 
-    /// Returns whether a path is left out, although the operator has `requested` a path at or above it.
+    /// Returns whether a path is left out, although the operator has `requested` a path at or above
+    /// it.
     fn is_left_out(&self, path: &Path, requested: &Path) -> bool {
         let mut below = path.ancestors().take_while(|path| *path != requested);
         below.any(|path| self.excluded.contains(path) || self.is_data(path) || is_litter(path))
@@ -167,7 +189,8 @@ impl Contents {
             .flat_map(|file| [format!("  {}", there.join(file).display()), "\n".to_owned()])
             .collect();
 
-        let packaged: BTreeSet<&Path> = self.files.iter().flat_map(|file| file.ancestors()).collect();
+        let packaged: BTreeSet<&Path> =
+            self.files.iter().flat_map(|file| file.ancestors()).collect();
         let mut others = Paths::new();
         for directory in &packaged {
             let entries = fs::read_dir(self.here.join(directory)).into_iter().flatten().flatten();
@@ -179,14 +202,16 @@ impl Contents {
 
         let (data, unnamed): (Vec<&PathBuf>, Vec<&PathBuf>) =
             others.iter().partition(|path| self.is_data(path));
-        for (paths, why) in
-            [(data, "as data that services write"), (unnamed, "because the tree does not name them")]
-        {
+        for (paths, why) in [
+            (data, "as data that services write"),
+            (unnamed, "because the tree does not name them"),
+        ] {
             let names: Vec<String> =
                 paths.iter().take(MAX_LISTED).map(|path| path.display().to_string()).collect();
             let more = if paths.len() > MAX_LISTED { ", ..." } else { "" };
             if !names.is_empty() {
-                text += &format!("left out {why} (add with --include): {}{more}\n", names.join(", "));
+                text +=
+                    &format!("left out {why} (add with --include): {}{more}\n", names.join(", "));
             }
         }
         text
@@ -203,15 +228,22 @@ fn relative_paths(paths: &[PathBuf], here: &Path) -> Result<Paths, Failure> {
         let is_from_shell = !top.join(path).exists() && path.exists();
         let full = if is_from_shell { absolute(path) } else { absolute(&top.join(path)) };
         full.strip_prefix(&top).map(Path::to_owned).map_err(|_| {
-            Failure::usage(format!("cannot select {}: it is outside {}", path.display(), top.display()))
+            Failure::usage(format!(
+                "cannot select {}: it is outside {}",
+                path.display(),
+                top.display()
+            ))
         })
     };
     paths.iter().map(relative).collect()
 }
 
-/// Fails if a file is outside the tree's directory, because it would be installed in a directory that the
-/// package does not own.
-fn check_inside_tree_dir<'p>(files: impl Iterator<Item = &'p PathBuf>, tree: &Path) -> Result<(), Failure> {
+/// Fails if a file is outside the tree's directory, because it would be installed in a directory
+/// that the package does not own.
+fn check_inside_tree_dir<'p>(
+    files: impl Iterator<Item = &'p PathBuf>,
+    tree: &Path,
+) -> Result<(), Failure> {
     let outside: Vec<String> = files
         .filter(|path| path.starts_with("..") || path.is_absolute())
         .map(|path| path.display().to_string())

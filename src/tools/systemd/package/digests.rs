@@ -1,8 +1,9 @@
-//! Decides which packaged files each service uses, so that an upgrade restarts it when one of them changes.
+//! Decides which packaged files each service uses, so that an upgrade restarts it when one of them
+//! changes.
 //!
-//! A service uses the files and directories that it names, and the files that those mention. A file that no
-//! service names may be loaded by any service that refers to the package. In doubt, a needless restart is
-//! better than old code that keeps running.
+//! A service uses the files and directories that it names, and the files that those mention. A file
+//! that no service names may be loaded by any service that refers to the package. In doubt, a
+//! needless restart is better than old code that keeps running.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
@@ -42,9 +43,11 @@ impl Contents {
             }
 
             let full = self.here.join(file);
-            let (digest, text) = read(&full, file).map_err(|error| file_error("read", &full, &error))?;
+            let (digest, text) =
+                read(&full, file).map_err(|error| file_error("read", &full, &error))?;
             let mentions = index.in_script(&text);
-            let mut owners: Vec<&Path> = file.ancestors().filter(|path| named.contains(path)).collect();
+            let mut owners: Vec<&Path> =
+                file.ancestors().filter(|path| named.contains(path)).collect();
             owners.extend(owners.is_empty().then_some(rest));
 
             for owner in owners {
@@ -56,7 +59,8 @@ impl Contents {
 
         let mut digests = BTreeMap::new();
         for service in self.services.iter().filter(|service| !service.named.is_empty()) {
-            let mut open: Vec<&Path> = service.named.iter().map(PathBuf::as_path).chain([rest]).collect();
+            let mut open: Vec<&Path> =
+                service.named.iter().map(PathBuf::as_path).chain([rest]).collect();
             open.extend(service.arguments.iter().flat_map(|argument| index.modules_in(argument)));
 
             let mut used = BTreeMap::new();
@@ -68,7 +72,8 @@ impl Contents {
                 }
             }
             if !used.is_empty() {
-                digests.insert(service.path.clone(), format!("{:016x}", combine(used.into_values())));
+                digests
+                    .insert(service.path.clone(), format!("{:016x}", combine(used.into_values())));
             }
         }
         Ok(digests)
@@ -99,8 +104,9 @@ impl<'c> NameIndex<'c> {
         let words = text.split(|c: char| !c.is_alphanumeric() && !"_-.".contains(c));
         let files = words.filter_map(|word| self.by_name.get(word)).flatten().copied();
 
-        let imports =
-            text.lines().filter(|line| ["import", "require", "from "].iter().any(|word| line.contains(word)));
+        let imports = text
+            .lines()
+            .filter(|line| ["import", "require", "from "].iter().any(|word| line.contains(word)));
         files.chain(imports.flat_map(|line| self.modules_in(line))).collect()
     }
 
@@ -110,8 +116,8 @@ impl<'c> NameIndex<'c> {
     }
 }
 
-/// Returns the digest of a file's `name`, content and right to be executed, and its text if it may be a
-/// script.
+/// Returns the digest of a file's `name`, content and right to be executed, and its text if it may
+/// be a script.
 fn read(file: &Path, name: &Path) -> io::Result<(u64, String)> {
     let about = file.metadata()?;
     let mut result = Ok(());
@@ -120,7 +126,8 @@ fn read(file: &Path, name: &Path) -> io::Result<(u64, String)> {
     result?;
 
     let name = fnv1a(name.as_os_str().as_encoded_bytes().iter().copied());
-    let text = (about.len() <= MAX_SCRIPT_SIZE).then(|| fs::read_to_string(file).unwrap_or_default());
+    let text =
+        (about.len() <= MAX_SCRIPT_SIZE).then(|| fs::read_to_string(file).unwrap_or_default());
     Ok((combine([name, content, (about.mode() & 0o100).into()]), text.unwrap_or_default()))
 }
 

@@ -7,8 +7,9 @@
 //!                              and the files it uses from its directory
 //! ```
 //!
-//! Other programs that the services execute become package dependencies. The script `units/package/pack`
-//! builds the package, as it does woodward's own. The maintainer scripts are in `units/package/tree`.
+//! Other programs that the services execute become package dependencies. The script
+//! `units/package/pack` builds the package, as it does woodward's own. The maintainer scripts are
+//! in `units/package/tree`.
 #![allow(
     clippy::disallowed_methods,
     reason = "a foreground command runs the packaging tools and waits for them"
@@ -67,9 +68,13 @@ pub struct Package {
     pub may_change_mode: bool,
 }
 
-/// Builds the package in the directory `output`. Returns the exit code and the output of the packaging
-/// script.
-pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Code, String), Failure> {
+/// Builds the package in the directory `output`. Returns the exit code and the output of the
+/// packaging script.
+pub fn build(
+    package: Package,
+    rendered: &Rendered,
+    output: &Path,
+) -> Result<(Code, String), Failure> {
     let Package {
         kind,
         name,
@@ -88,8 +93,9 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     let work = StagingDir::new()?;
     let root = work.0.join("root");
     let about = work.0.join("about");
-    let cannot =
-        |error: std::io::Error| Failure::new(Code::Failed, format!("cannot assemble the package: {error}"));
+    let cannot = |error: std::io::Error| {
+        Failure::new(Code::Failed, format!("cannot assemble the package: {error}"))
+    };
 
     let own = Path::new("usr/share").join(&name);
     [Path::new(UNIT_DIR), &own]
@@ -110,12 +116,14 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     }
     let description = root.join(own).join(packaged::FILE);
     fs::write(&description, format!("{:#}\n", serde_json::json!(packaged))).map_err(cannot)?;
-    fs::set_permissions(description, std::os::unix::fs::PermissionsExt::from_mode(0o644)).map_err(cannot)?;
+    fs::set_permissions(description, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+        .map_err(cannot)?;
 
     let version = version.unwrap_or_else(|| version_at(SystemTime::now()));
     let own = rendered.options.program == Path::new(PROGRAM);
     let own = own.then_some(env!("CARGO_PKG_VERSION"));
-    let list = |lines: Vec<String>| lines.iter().map(|line| format!("{line}\n")).collect::<String>();
+    let list =
+        |lines: Vec<String>| lines.iter().map(|line| format!("{line}\n")).collect::<String>();
     let is_native = rendered.rendering.units.iter().any(|unit| unit.name.ends_with(".target"));
     let systemd = is_native.then_some(crate::units::Release::OLDEST);
     let needs = |open: &str, close: &str| {
@@ -165,9 +173,13 @@ fn create_public_dirs(root: &Path, below: &Path) -> std::io::Result<()> {
 /// Runs the packaging script. Returns the exit code and the names of the package files.
 fn pack(kind: &str, root: &Path, about: &Path, output: &Path) -> Result<(Code, String), Failure> {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", PACK_SCRIPT, "pack", kind]).args([root, about, output]).stdout(Stdio::piped());
+    command
+        .args(["-c", PACK_SCRIPT, "pack", kind])
+        .args([root, about, output])
+        .stdout(Stdio::piped());
     let out = command.spawn().and_then(std::process::Child::wait_with_output);
-    let out = out.map_err(|error| Failure::new(Code::Failed, format!("cannot start /bin/sh: {error}")))?;
+    let out =
+        out.map_err(|error| Failure::new(Code::Failed, format!("cannot start /bin/sh: {error}")))?;
     // The script has already printed any error.
     let code = if out.status.success() { Code::Done } else { Code::Failed };
     Ok((code, String::from_utf8_lossy(&out.stdout).into_owned()))
@@ -175,8 +187,11 @@ fn pack(kind: &str, root: &Path, about: &Path, output: &Path) -> Result<(Code, S
 
 /// Derives the default package name from the tree's id.
 pub(crate) fn default_name(tree: &str) -> Result<String, Failure> {
-    let plain: String =
-        tree.to_lowercase().chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let plain: String = tree
+        .to_lowercase()
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
+        .collect();
     let id = plain.trim_matches('-');
     if id.is_empty() {
         return Err(Failure::usage(format!("cannot name a package after the tree \"{tree}\""))
@@ -187,8 +202,9 @@ pub(crate) fn default_name(tree: &str) -> Result<String, Failure> {
 
 /// Copies files and directories recursively, following symbolic links.
 fn copy(from: &Path, files: &[&PathBuf], to: &Path) -> Result<(), Failure> {
-    let cannot =
-        |why: String| Failure::new(Code::Failed, format!("cannot copy the files of the tree: {why}"));
+    let cannot = |why: String| {
+        Failure::new(Code::Failed, format!("cannot copy the files of the tree: {why}"))
+    };
     let mut command = Command::new("cp");
     command
         .current_dir(from)
@@ -204,10 +220,11 @@ fn copy(from: &Path, files: &[&PathBuf], to: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Returns the version of a package that is built at `time`. Only the clock makes every change newer, because
-/// options, the environment and woodward itself also determine the contents.
+/// Returns the version of a package that is built at `time`. Only the clock makes every change
+/// newer, because options, the environment and woodward itself also determine the contents.
 fn version_at(time: SystemTime) -> String {
-    let time = timestamps::format(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(), 3);
+    let time =
+        timestamps::format(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(), 3);
     let digits: String = time.chars().filter(char::is_ascii_digit).collect();
 
     format!("{}.{}.{}", &digits[..8], &digits[8..14], &digits[14..])
@@ -239,14 +256,16 @@ fn external_programs(rendered: &Rendered, there: &Path) -> Vec<String> {
 
 /// Returns the program of each of a service's commands and hooks, and its container runtime.
 fn programs_of(worker: &WorkerPlan) -> impl Iterator<Item = &str> {
-    let commands = [Some(&worker.command), worker.command_on_restart.as_ref(), worker.stop.command.as_ref()];
+    let commands =
+        [Some(&worker.command), worker.command_on_restart.as_ref(), worker.stop.command.as_ref()];
     let hooks = worker.before_start.iter().chain(&worker.after_ready).chain(&worker.after_stop);
     let engine = worker.container.iter().map(|container| container.engine.name());
     let words = commands.into_iter().flatten().chain(hooks).filter_map(|command| command.first());
     words.map(String::as_str).chain(engine)
 }
 
-/// Returns whether the directory contains an ELF file, which makes the package architecture-specific.
+/// Returns whether the directory contains an ELF file, which makes the package
+/// architecture-specific.
 fn has_machine_code(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {
         let Ok(kind) = entry.file_type() else { return false };
@@ -277,16 +296,23 @@ fn fill_placeholders(
     units: &[manifest::File],
     timeout: Duration,
 ) -> String {
-    let entries: Vec<&str> =
-        units.iter().filter(|unit| enablement::is_entry(&unit.text)).map(|unit| unit.name.as_str()).collect();
+    let entries: Vec<&str> = units
+        .iter()
+        .filter(|unit| enablement::is_entry(&unit.text))
+        .map(|unit| unit.name.as_str())
+        .collect();
     let all: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
     let started: Vec<&str> = entries.iter().copied().filter(|unit| !unit.contains("@.")).collect();
-    let link =
-        |unit: &manifest::File| Some(format!("{}.wants/{}", enablement::anchor_of(&unit.text)?, unit.name));
+    let link = |unit: &manifest::File| {
+        Some(format!("{}.wants/{}", enablement::anchor_of(&unit.text)?, unit.name))
+    };
     let links: Vec<String> = units.iter().filter_map(link).collect();
     let slices = slices_of(units.iter().map(|unit| unit.text.as_str()));
     text.replace("@NAME@", name)
-        .replace("@PROGRAM@", &crate::units::escape::shell(&rendered.options.program.display().to_string()))
+        .replace(
+            "@PROGRAM@",
+            &crate::units::escape::shell(&rendered.options.program.display().to_string()),
+        )
         .replace("@TREE@", &rendered.plan.tree.id)
         .replace("@TIMEOUT@", &format!("{}s", timeout.as_secs().max(1)))
         .replace("@UNITS@", &all.join(" "))
@@ -299,8 +325,9 @@ fn fill_placeholders(
 /// Validates a package name against the rules of both deb and RPM.
 pub(crate) fn parse_package_name(text: &str) -> Result<String, String> {
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c);
-    let fits =
-        text.len() > 1 && text.chars().all(fits) && text.starts_with(|c: char| c.is_ascii_alphanumeric());
+    let fits = text.len() > 1
+        && text.chars().all(fits)
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric());
     if fits {
         Ok(text.to_owned())
     } else {
@@ -319,16 +346,18 @@ pub(crate) fn parse_package_version(text: &str) -> Result<String, String> {
     }
 }
 
-/// A temporary directory that is removed on drop. It is private, because its files may contain secrets before
-/// their permissions are set.
+/// A temporary directory that is removed on drop. It is private, because its files may contain
+/// secrets before their permissions are set.
 struct StagingDir(PathBuf);
 
 impl StagingDir {
     fn new() -> Result<StagingDir, Failure> {
         let dir = std::env::temp_dir().join(format!("woodward-package-{}", std::process::id()));
-        let made = std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(&dir);
-        made.map(|()| StagingDir(dir.clone()))
-            .map_err(|error| Failure::new(Code::Failed, format!("cannot create {}: {error}", dir.display())))
+        let made =
+            std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(&dir);
+        made.map(|()| StagingDir(dir.clone())).map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot create {}: {error}", dir.display()))
+        })
     }
 }
 
@@ -345,7 +374,8 @@ mod tests {
 
     #[test]
     fn the_version_is_the_time_of_the_build() {
-        let version = |milliseconds| version_at(SystemTime::UNIX_EPOCH + Duration::from_millis(milliseconds));
+        let version =
+            |milliseconds| version_at(SystemTime::UNIX_EPOCH + Duration::from_millis(milliseconds));
 
         assert_eq!(version(1_000_000_000_000), "20010909.014640.000");
         assert_eq!(version(1_000_000_000_042), "20010909.014640.042");
@@ -355,20 +385,25 @@ mod tests {
     fn packaging_works_with_a_strict_umask() {
         let dir = tempfile::tempdir().unwrap();
         let [root, about, out] = ["root", "about", "out"].map(|name| dir.path().join(name));
-        let mode = |path: &Path| std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777;
+        let mode =
+            |path: &Path| std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777;
         let closed = root.join("usr");
         fs::create_dir_all(&closed).unwrap();
         fs::set_permissions(&closed, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
         create_public_dirs(&root, Path::new("usr/share/t")).unwrap();
         assert_eq!(mode(&closed), 0o755);
         fs::create_dir(&about).unwrap();
-        let declared = [("name", "t"), ("version", "1"), ("arch", "all"), ("maintainer", "a <a@b>")];
-        for (file, text) in declared.into_iter().chain([("summary", "a tree"), ("description", "Its units.")])
+        let declared =
+            [("name", "t"), ("version", "1"), ("arch", "all"), ("maintainer", "a <a@b>")];
+        for (file, text) in
+            declared.into_iter().chain([("summary", "a tree"), ("description", "Its units.")])
         {
             fs::write(about.join(file), text).unwrap();
         }
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", &format!("umask 077\n{PACK_SCRIPT}"), "pack", "deb"]).args([&root, &about, &out]);
+        command
+            .args(["-c", &format!("umask 077\n{PACK_SCRIPT}"), "pack", "deb"])
+            .args([&root, &about, &out]);
         let made = command.env("COMPRESS", "none").output().unwrap();
         assert!(made.status.success(), "{made:?}");
         assert_eq!(mode(&root.join("usr/share/doc/t/copyright")), 0o644);
@@ -377,7 +412,8 @@ mod tests {
     #[test]
     fn a_partly_written_package_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let [root, about, out, bin] = ["root", "about", "out", "bin"].map(|name| dir.path().join(name));
+        let [root, about, out, bin] =
+            ["root", "about", "out", "bin"].map(|name| dir.path().join(name));
         [&root, &about, &out, &bin].iter().for_each(|path| fs::create_dir(path).unwrap());
         for (file, text) in [("name", "t"), ("version", "1"), ("arch", "all")] {
             fs::write(about.join(file), text).unwrap();
@@ -388,7 +424,12 @@ mod tests {
         let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(bin.join("dpkg-deb"), executable).unwrap();
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", &format!("PATH={}:$PATH\n{PACK_SCRIPT}", bin.display()), "pack", "deb"]);
+        command.args([
+            "-c",
+            &format!("PATH={}:$PATH\n{PACK_SCRIPT}", bin.display()),
+            "pack",
+            "deb",
+        ]);
         let made = command.args([&root, &about, &out]).output().unwrap();
         assert_eq!(made.status.code(), Some(2), "{made:?}");
         assert_eq!(fs::read_dir(&out).unwrap().count(), 0);
@@ -402,6 +443,8 @@ mod tests {
                 && parse_package_name("a b").is_err()
                 && parse_package_name("acs-site").is_ok()
         );
-        assert!(parse_package_version("1.0-2").is_err() && parse_package_version("1.0+site").is_ok());
+        assert!(
+            parse_package_version("1.0-2").is_err() && parse_package_version("1.0+site").is_ok()
+        );
     }
 }

@@ -9,7 +9,8 @@ use super::programs_of;
 use crate::plan::files::{SEPARATORS, normalize, written_paths};
 use crate::plan::{WorkerPlan, for_each_string};
 
-/// The paths that one service names, relative to the tree's directory. The empty path is that directory.
+/// The paths that one service names, relative to the tree's directory. The empty path is that
+/// directory.
 pub(super) struct References {
     /// The path of the service.
     pub path: String,
@@ -27,32 +28,38 @@ pub(super) struct References {
 }
 
 impl References {
-    /// Finds the references of a service. The tree's directory is `there` on the target, and `here` on this
-    /// host.
+    /// Finds the references of a service. The tree's directory is `there` on the target, and `here`
+    /// on this host.
     pub(super) fn of(worker: &WorkerPlan, there: &Path, here: &Path) -> References {
         let base = worker.working_directory.as_deref().unwrap_or(Path::new("/"));
         let relative = |path: &Path| Some(normalize(base.join(path).strip_prefix(there).ok()?));
         let existing = |path: &Path| relative(path).filter(|path| here.join(path).exists());
 
-        let mut texts: Vec<String> = worker.environment.iter().map(|(_, value)| value.clone()).collect();
+        let mut texts: Vec<String> =
+            worker.environment.iter().map(|(_, value)| value.clone()).collect();
         for_each_string(&mut worker.clone(), &mut |text| texts.push(text.clone()));
-        let mut named: Paths = texts.iter().flat_map(|text| referenced_paths(text, there, here)).collect();
+        let mut named: Paths =
+            texts.iter().flat_map(|text| referenced_paths(text, there, here)).collect();
 
-        // A plain word such as `test` may match a directory by chance, so it only counts for a file.
+        // A plain word such as `test` may match a directory by chance, so it only counts for a
+        // file.
         let words = texts.iter().flat_map(|text| text.split(SEPARATORS).chain([text.as_str()]));
         for word in words.filter(|word| !word.is_empty()) {
             let is_meant = |path: &PathBuf| word.contains('/') || here.join(path).is_file();
             named.extend(existing(Path::new(word)).filter(is_meant));
         }
 
-        let declared: Paths = worker.files.iter().filter_map(|named| existing(&named.path)).collect();
+        let declared: Paths =
+            worker.files.iter().filter_map(|named| existing(&named.path)).collect();
         named.extend(declared.iter().cloned());
 
         References {
             path: worker.path.clone(),
             named,
             declared,
-            programs: programs_of(worker).filter_map(|program| existing(Path::new(program))).collect(),
+            programs: programs_of(worker)
+                .filter_map(|program| existing(Path::new(program)))
+                .collect(),
             environment_files: worker
                 .environment_files
                 .iter()
@@ -60,7 +67,13 @@ impl References {
                 .collect(),
             working_directory: relative(base),
             written: written_paths(worker).into_iter().filter_map(relative).collect(),
-            arguments: worker.command.iter().skip(1).filter(|word| !word.starts_with('/')).cloned().collect(),
+            arguments: worker
+                .command
+                .iter()
+                .skip(1)
+                .filter(|word| !word.starts_with('/'))
+                .cloned()
+                .collect(),
         }
     }
 
@@ -70,8 +83,8 @@ impl References {
     }
 }
 
-/// Collects the tree file, its layers, and the files that they refer to by relative path: included trees,
-/// lists and environment files.
+/// Collects the tree file, its layers, and the files that they refer to by relative path: included
+/// trees, lists and environment files.
 pub(super) fn collect_tree_files(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     let mut open = vec![tree];
@@ -79,7 +92,8 @@ pub(super) fn collect_tree_files(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf
         if file.extension().is_some_and(|end| end == "toml") {
             let text = fs::read_to_string(here.join(&file)).unwrap_or_default();
             let dir = file.parent().unwrap_or(Path::new(""));
-            let named = text.split(['"', '\'']).filter(|word| !word.is_empty() && !word.starts_with('/'));
+            let named =
+                text.split(['"', '\'']).filter(|word| !word.is_empty() && !word.starts_with('/'));
             open.extend(
                 named
                     .map(|word| normalize(&dir.join(word)))
@@ -102,8 +116,8 @@ fn is_uncollected_file(here: &Path, path: &Path, found: &BTreeSet<PathBuf>) -> b
     here.join(path).is_file() && !found.contains(path)
 }
 
-/// Returns the paths in a text that are below the install directory `there` and exist below the source
-/// directory `here`. The results are relative.
+/// Returns the paths in a text that are below the install directory `there` and exist below the
+/// source directory `here`. The results are relative.
 fn referenced_paths(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
     let prefix = format!("{}/", there.display());
     let mut found = Vec::new();
@@ -162,7 +176,10 @@ mod tests {
         }
         let found = collect_tree_files(here.path(), "site.toml".into());
         let found: Vec<_> = found.iter().map(|path| path.display().to_string()).collect();
-        assert_eq!(found, ["list.toml", "other.toml", "site.d/local.toml", "site.env", "site.toml"]);
+        assert_eq!(
+            found,
+            ["list.toml", "other.toml", "site.d/local.toml", "site.env", "site.toml"]
+        );
         assert_eq!(normalize(Path::new("../a/./b/..")), Path::new("../a"));
     }
 }

@@ -1,8 +1,8 @@
-//! The main process of a unit that stands for a device. It is ready while the device exists, and exits when
-//! the device is gone.
+//! The main process of a unit that stands for a device. It is ready while the device exists, and
+//! exits when the device is gone.
 //!
-//! systemd's device units would not do. They exist only for devices that udev tags, a job that waits for one
-//! times out, and `BindsTo=` does not start a unit again when its device is back.
+//! systemd's device units would not do. They exist only for devices that udev tags, a job that
+//! waits for one times out, and `BindsTo=` does not start a unit again when its device is back.
 
 use std::path::Path;
 
@@ -16,7 +16,9 @@ pub(super) async fn follow(path: &Path) -> Failure {
     let gone = std::cell::Cell::new("is gone");
     let report = |event| {
         let text = match event {
-            DeviceEvent::Absent(why) | DeviceEvent::Unwatched(why) => format!("STATUS=not ready yet: {why}"),
+            DeviceEvent::Absent(why) | DeviceEvent::Unwatched(why) => {
+                format!("STATUS=not ready yet: {why}")
+            }
             DeviceEvent::Present(_) => "READY=1\nSTATUS=".to_owned(),
             DeviceEvent::Gone(how) => return gone.set(how),
         };

@@ -9,15 +9,15 @@
 //! ```
 //!
 //! * When the service does not respond, its dependencies (`$WOODWARD_RELIES_ON`) are queried, and
-//!   [`DependencyOutage`] decides how far one that is down excuses it. The verdict is postponed while the status text of one shows that it
-//!   is failing its own checks.
+//!   [`DependencyOutage`] decides how far one that is down excuses it. The verdict is postponed
+//!   while the status text of one shows that it is failing its own checks.
 //! * systemd skips `ExecStop=` after a watchdog failure, so this process runs the stop command
 //!   (`$WOODWARD_STOP_SCRIPT`).
-//! * The unit needs no `WatchdogSec=`, so the service gets no `WATCHDOG_USEC` that it could mistake for its
-//!   own.
+//! * The unit needs no `WatchdogSec=`, so the service gets no `WATCHDOG_USEC` that it could mistake
+//!   for its own.
 //! * A check that only reports never arms the watchdog.
-//! * The watchdog is not triggered while the unit is stopping, because a service that is shutting down need
-//!   not respond.
+//! * The watchdog is not triggered while the unit is stopping, because a service that is shutting
+//!   down need not respond.
 
 use std::future::Future;
 use std::ops::ControlFlow;
@@ -54,8 +54,8 @@ const SINCE: &str = "; failing since ";
 
 type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), NotReady>> + 'a>>;
 
-/// Returns the results of a service whose status text shows that its last check has failed. systemd keeps no
-/// earlier results.
+/// Returns the results of a service whose status text shows that its last check has failed. systemd
+/// keeps no earlier results.
 pub(crate) fn failing_checks(status: &str) -> Option<view::Health> {
     let text = status.strip_prefix(FAILING_PREFIX)?;
     let why = text.rsplit_once(SINCE).map_or(text, |(why, _)| why);
@@ -75,14 +75,16 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         return arm_watchdog(prober, health.start_after, every).await;
     }
 
-    let detection_time = health.start_after + health.every * health.misses + health.timeout + LEEWAY;
+    let detection_time =
+        health.start_after + health.every * health.misses + health.timeout + LEEWAY;
     let reports_only = prober.options.reports_only;
     let mut is_reported = false;
     if !reports_only {
         prober.notify(&format!("WATCHDOG_USEC={}", detection_time.as_micros()));
     }
 
-    let mut watch = Watch::new(health, std::process::id(), clock::now()).retrying(prober.options.retry_every);
+    let mut watch =
+        Watch::new(health, std::process::id(), clock::now()).retrying(prober.options.retry_every);
     let last_observation = LastObservation::default();
     let mut open: Option<(u32, CheckFuture<'_>)> = None;
     let mut why = String::new();
@@ -98,8 +100,8 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                 None => std::future::pending().await,
             }
         };
-        // Wait for the next input. It is passed to the state machine only after the state of the dependencies
-        // is known.
+        // Wait for the next input. It is passed to the state machine only after the state of the
+        // dependencies is known.
         let next = tokio::select! {
             biased;
             () = prober.main_exited() => return,
@@ -131,9 +133,11 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         };
 
         let actions = match next {
-            HealthInput::CheckResult(n, answer) => {
-                watch.handle_result(n, answer.map_err(|why| why.why), &current_context(false, others))
-            }
+            HealthInput::CheckResult(n, answer) => watch.handle_result(
+                n,
+                answer.map_err(|why| why.why),
+                &current_context(false, others),
+            ),
             HealthInput::Due(late) => watch.handle_due(&current_context(late, others)),
         };
         for action in actions {
@@ -141,7 +145,12 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                 WatchAction::StartCheck(n) => {
                     open = Some((
                         n,
-                        start_check(&health.check, &prober.options, &last_observation, prober.main_pid()),
+                        start_check(
+                            &health.check,
+                            &prober.options,
+                            &last_observation,
+                            prober.main_pid(),
+                        ),
                     ))
                 }
                 WatchAction::CancelCheck => open = None,
@@ -160,11 +169,12 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                         since = rfc3339(clock::wall());
                     }
                     why = hide(&prober.secrets, &describe_failure(health, &reason));
-                    prober.notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}{SINCE}{since}"));
+                    prober
+                        .notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}{SINCE}{since}"));
                 }
-                WatchAction::Starved(figures) => {
-                    print_stderr(format_args!("{FAILING_PREFIX}{why}; starved, one grace period: {figures}"))
-                }
+                WatchAction::Starved(figures) => print_stderr(format_args!(
+                    "{FAILING_PREFIX}{why}; starved, one grace period: {figures}"
+                )),
                 WatchAction::Unhealthy if reports_only => {
                     if !std::mem::replace(&mut is_reported, true) {
                         print_stderr(format_args!("<4>unhealthy: {why}; it keeps running"));
@@ -179,7 +189,9 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                 WatchAction::Suspended => {
                     suspended = true;
                     why.clear();
-                    prober.notify("STATUS=failed health checks cause no restart while a dependency is down");
+                    prober.notify(
+                        "STATUS=failed health checks cause no restart while a dependency is down",
+                    );
                 }
                 WatchAction::Resumed => {
                     suspended = false;
@@ -195,8 +207,8 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
     }
 }
 
-/// Makes systemd kill an unhealthy service, unless its unit is stopping. Returns `Break` if the main process
-/// exits first.
+/// Makes systemd kill an unhealthy service, unless its unit is stopping. Returns `Break` if the
+/// main process exits first.
 async fn trigger_watchdog(prober: &Prober, why: &str, misses: u32) -> ControlFlow<()> {
     let is_being_stopped = tokio::select! {
         biased;
@@ -212,14 +224,15 @@ async fn trigger_watchdog(prober: &Prober, why: &str, misses: u32) -> ControlFlo
     ControlFlow::Continue(())
 }
 
-/// Runs the stop command of an unhealthy service, if it has one. systemd kills the command and the service
-/// after `TimeoutAbortSec=`.
+/// Runs the stop command of an unhealthy service, if it has one. systemd kills the command and the
+/// service after `TimeoutAbortSec=`.
 async fn run_stop_script(prober: &Prober) {
     let (Ok(script), Some(main)) = (std::env::var(STOP_SCRIPT), &prober.main) else { return };
-    // systemd must have recorded the failure before the service exits, or it would take the exit for a clean
-    // one.
+    // systemd must have recorded the failure before the service exits, or it would take the exit
+    // for a clean one.
     prober.wait_for_delivery();
-    let command = ["/bin/sh".to_owned(), "-c".to_owned(), format!("export MAINPID={}; {script}", main.pid())];
+    let command =
+        ["/bin/sh".to_owned(), "-c".to_owned(), format!("export MAINPID={}; {script}", main.pid())];
     tokio::select! {
         biased;
         () = prober.main_exited() => {}
@@ -288,9 +301,10 @@ impl Dependencies {
         let units = systemctl_show(prober, &properties, &self.0).await.unwrap_or_default();
         let doubt = units.iter().any(|unit| unit.get("StatusText").starts_with(FAILING_PREFIX));
 
-        // systemd forgets the timestamps of a stopped unit that no other unit names. A generated unit is never
-        // forgotten, so one without them has not been started.
-        let is_forgotten = |unit: &UnitProperties| unit.number("InactiveExitTimestampMonotonic") == 0;
+        // systemd forgets the timestamps of a stopped unit that no other unit names. A generated
+        // unit is never forgotten, so one without them has not been started.
+        let is_forgotten =
+            |unit: &UnitProperties| unit.number("InactiveExitTimestampMonotonic") == 0;
         let is_unused = |unit: &UnitProperties| {
             is_forgotten(unit) && !unit.has_job() && !unit.get("Requisite").is_empty()
         };
@@ -308,25 +322,32 @@ impl Dependencies {
             return DependencyState { down: None, doubt };
         };
 
-        // A start waits for the siblings of the service and of its supervisors, but not for their children.
+        // A start waits for the siblings of the service and of its supervisors, but not for their
+        // children.
         let own: Vec<String> = sidecar::own_unit().into_iter().collect();
         let above = systemctl_show(prober, &["PartOf"], &own).await.filter(|_| !own.is_empty());
         let is_sibling = |unit: &&UnitProperties| {
             above.as_ref().is_none_or(|above| {
                 let supervisor = unit.get("Requisite");
                 supervisor.is_empty()
-                    || above.iter().flat_map(|own| own.get("PartOf").split(' ')).any(|it| it == supervisor)
+                    || above
+                        .iter()
+                        .flat_map(|own| own.get("PartOf").split(' '))
+                        .any(|it| it == supervisor)
             })
         };
 
-        let outage =
-            DependencyOutage { since, blocks_start: down.iter().any(is_sibling), is_unhealthy: false };
+        let outage = DependencyOutage {
+            since,
+            blocks_start: down.iter().any(is_sibling),
+            is_unhealthy: false,
+        };
         DependencyState { down: Some(outage), doubt }
     }
 }
 
-/// Starts one health check. `last_look` keeps the previous observation of the file for a `--health-file`
-/// check.
+/// Starts one health check. `last_look` keeps the previous observation of the file for a
+/// `--health-file` check.
 fn start_check<'a>(
     check: &'a Check,
     options: &'a ProbeOptions,
@@ -342,19 +363,19 @@ fn start_check<'a>(
     })
 }
 
-/// Returns whether systemd is stopping this unit, or `false` if it does not answer. Only called when the
-/// service is unhealthy.
+/// Returns whether systemd is stopping this unit, or `false` if it does not answer. Only called
+/// when the service is unhealthy.
 async fn is_being_stopped(prober: &Prober) -> bool {
     let Some(unit) = sidecar::own_unit() else { return false };
-    systemctl_show(prober, &["ActiveState"], &[unit])
-        .await
-        .is_some_and(|units| units.iter().any(|unit| unit.active_state() == ActiveState::Deactivating))
+    systemctl_show(prober, &["ActiveState"], &[unit]).await.is_some_and(|units| {
+        units.iter().any(|unit| unit.active_state() == ActiveState::Deactivating)
+    })
 }
 
 /// Returns the output of `systemctl show`, or `None` if the command fails.
 ///
-/// There is no timeout beyond that of `systemctl`. With a shorter one, a busy machine could make a service
-/// look hung when it is shutting down or a dependency is down.
+/// There is no timeout beyond that of `systemctl`. With a shorter one, a busy machine could make a
+/// service look hung when it is shutting down or a dependency is down.
 async fn systemctl_show(
     prober: &Prober,
     properties: &[&str],
@@ -384,10 +405,16 @@ mod tests {
         let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
         let check = Check::Fresh { path: beat.path().to_owned(), max_age: minute };
         let last_observation = LastObservation::default();
-        assert_eq!(start_check(&check, &ProbeOptions::default(), &last_observation, None).await, Ok(()));
+        assert_eq!(
+            start_check(&check, &ProbeOptions::default(), &last_observation, None).await,
+            Ok(())
+        );
         let written = beat.as_file().metadata().unwrap().modified().unwrap();
         beat.as_file().set_modified(written - hour).unwrap();
         last_observation.set_forward(hour);
-        assert_eq!(start_check(&check, &ProbeOptions::default(), &last_observation, None).await, Ok(()));
+        assert_eq!(
+            start_check(&check, &ProbeOptions::default(), &last_observation, None).await,
+            Ok(())
+        );
     }
 }

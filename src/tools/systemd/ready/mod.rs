@@ -1,4 +1,5 @@
-//! Runs a tree's readiness probes and health checks inside systemd units, which call `woodward ready`.
+//! Runs a tree's readiness probes and health checks inside systemd units, which call
+//! `woodward ready`.
 //!
 //! ```text
 //! ExecStartPost=woodward ready --tcp H:P              probes, and exits with 0 when the service is ready
@@ -9,8 +10,8 @@
 //! ```
 //!
 //! Probes ([`crate::runtime::probes::readiness`]) and health checks
-//! ([`crate::runtime::probes::health::watch`]) behave as they do in a tree. The modules [`probe`] and
-//! [`health`] report their results to systemd.
+//! ([`crate::runtime::probes::health::watch`]) behave as they do in a tree. The modules [`probe`]
+//! and [`health`] report their results to systemd.
 
 mod device;
 pub(crate) mod health;
@@ -39,8 +40,8 @@ use probe::Prober;
 
 /// How long `--drain` waits for the last output of a service that has exited.
 ///
-/// It is shorter than the smallest stop timeout that generated units usually have (5 s). Otherwise a hung
-/// journald would make systemd report the stop as failed.
+/// It is shorter than the smallest stop timeout that generated units usually have (5 s). Otherwise
+/// a hung journald would make systemd report the stop as failed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Run readiness probes and health checks in a systemd unit
@@ -185,7 +186,8 @@ struct HealthArgs {
     /// Like --operation, for health checks
     #[arg(long, value_name = "NAME", requires = "health_corbaloc")]
     health_operation: Option<String>,
-    /// Have systemd stop an unhealthy service, or only report it in the journal and the unit's status
+    /// Have systemd stop an unhealthy service, or only report it in the journal and the unit's
+    /// status
     #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = ["restart", "report"], conflicts_with = "watchdog")]
     health_action: String,
     /// Maximum age of the --health-file
@@ -242,7 +244,8 @@ impl HealthArgs {
             .or(health_http.map(|url| Probe::Http { url, status }))
             .or(health_exec.map(Probe::Exec))
             .or(health_corbaloc.map(Probe::Corbaloc));
-        let fresh = health_file.zip(self.max_age).map(|(path, max_age)| Check::Fresh { path, max_age });
+        let fresh =
+            health_file.zip(self.max_age).map(|(path, max_age)| Check::Fresh { path, max_age });
         Some(Health {
             check: probe.map(Check::Probe).or(fresh).or(watchdog.map(Check::Watchdog))?,
             every: self.every,
@@ -256,7 +259,8 @@ impl HealthArgs {
 /// Returns the options of the probes, with the headers from the environment.
 fn probe_options(ready: &ReadinessArgs, checks: &HealthArgs) -> Result<ProbeOptions, Failure> {
     let header = |variable: &String| -> Result<(String, String), Failure> {
-        let wrong = |why: &str| Failure::usage(format!("cannot read a header from {variable}: {why}"));
+        let wrong =
+            |why: &str| Failure::usage(format!("cannot read a header from {variable}: {why}"));
         let text = std::env::var(variable).map_err(|_| wrong("the variable is not set"))?;
         let (name, value) =
             text.split_once(':').ok_or_else(|| wrong("it does not have the form NAME: VALUE"))?;
@@ -264,14 +268,20 @@ fn probe_options(ready: &ReadinessArgs, checks: &HealthArgs) -> Result<ProbeOpti
         check_header(name, value).map_err(|why| wrong(&why))?;
         Ok((name.to_owned(), value.to_owned()))
     };
-    let http =
-        |variables: &[String], ca_file: &Option<PathBuf>, skip_verify| -> Result<HttpOptions, Failure> {
-            let headers = variables.iter().map(header).collect::<Result<_, _>>()?;
-            Ok(HttpOptions { headers, ca_file: ca_file.clone(), skip_verify })
-        };
+    let http = |variables: &[String],
+                ca_file: &Option<PathBuf>,
+                skip_verify|
+     -> Result<HttpOptions, Failure> {
+        let headers = variables.iter().map(header).collect::<Result<_, _>>()?;
+        Ok(HttpOptions { headers, ca_file: ca_file.clone(), skip_verify })
+    };
     Ok(ProbeOptions {
         ready: http(&ready.header_from, &ready.ca_file, ready.insecure_skip_verify)?,
-        health: http(&checks.health_header_from, &checks.health_ca_file, checks.health_insecure_skip_verify)?,
+        health: http(
+            &checks.health_header_from,
+            &checks.health_ca_file,
+            checks.health_insecure_skip_verify,
+        )?,
         ready_operation: ready.operation.clone(),
         health_operation: checks.health_operation.clone(),
         reports_only: checks.health_action == "report",
@@ -304,11 +314,14 @@ pub fn run(args: Args) -> ExitCode {
     let settle = settle.unwrap_or_default();
     let file_before_start = match &probe {
         Some(Probe::File { .. }) if external => Some(FileStamp::MISSING),
-        Some(Probe::File { path, .. }) if !command.is_empty() => Some(FileStamp::read_blocking(path)),
+        Some(Probe::File { path, .. }) if !command.is_empty() => {
+            Some(FileStamp::read_blocking(path))
+        }
         _ => None,
     };
     let manager = Manager::find();
-    let prober = Prober { probe, options, file_before_start, within, settle, main: None, manager, secrets };
+    let prober =
+        Prober { probe, options, file_before_start, within, settle, main: None, manager, secrets };
 
     let outcome = if command.is_empty() {
         run_after_start(prober, health)
@@ -318,8 +331,8 @@ pub fn run(args: Args) -> ExitCode {
     crate::util::report::end(outcome.map(|()| Code::Done))
 }
 
-/// Waits for readiness from `ExecStartPost=`. With a health check, leaves a sidecar process behind that runs
-/// it.
+/// Waits for readiness from `ExecStartPost=`. With a health check, leaves a sidecar process behind
+/// that runs it.
 fn run_after_start(mut prober: Prober, health: Option<Health>) -> Result<(), Failure> {
     if prober.probe.is_none() && health.is_none() && prober.settle.is_zero() {
         let failure = Failure::usage("cannot wait: no condition was given");
@@ -330,7 +343,9 @@ fn run_after_start(mut prober: Prober, health: Option<Health>) -> Result<(), Fai
 
     prober.main = probe::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
     let Some(health) = health else {
-        return runtime()?.block_on(prober.until_ready(None)).map_err(|why| Failure::new(Code::Failed, why));
+        return runtime()?
+            .block_on(prober.until_ready(None))
+            .map_err(|why| Failure::new(Code::Failed, why));
     };
     if prober.main.is_none() {
         return Err(Failure::usage(
@@ -339,9 +354,10 @@ fn run_after_start(mut prober: Prober, health: Option<Health>) -> Result<(), Fai
         .hint("run health checks from a service's ExecStartPost=, or add -- COMMAND"));
     }
 
-    // The sidecar reports the result through a pipe. One byte means ready, and end-of-file without it means
-    // not ready.
-    let (signalled, signaller) = sidecar::pipe().map_err(|error| cannot("create a pipe", &error))?;
+    // The sidecar reports the result through a pipe. One byte means ready, and end-of-file without
+    // it means not ready.
+    let (signalled, signaller) =
+        sidecar::pipe().map_err(|error| cannot("create a pipe", &error))?;
     let mut keep = prober.descriptors();
     keep.extend([signalled.as_raw_fd(), signaller.as_raw_fd()]);
 
@@ -369,10 +385,14 @@ fn run_after_start(mut prober: Prober, health: Option<Health>) -> Result<(), Fai
 }
 
 /// Forks a sidecar and executes `command`, for `ExecStart=`. Returns only on an error.
-fn run_command(mut prober: Prober, health: Option<Health>, command: &[OsString]) -> Result<(), Failure> {
+fn run_command(
+    mut prober: Prober,
+    health: Option<Health>,
+    command: &[OsString],
+) -> Result<(), Failure> {
     prober.main = Some(Process::own().map_err(|error| cannot("inspect its own process", &error))?);
-    let taps =
-        ProbePipes::for_probe(prober.probe.as_ref()).map_err(|error| cannot("create a pipe", &error))?;
+    let taps = ProbePipes::for_probe(prober.probe.as_ref())
+        .map_err(|error| cannot("create a pipe", &error))?;
     let meeting = taps.forwards_output(&prober).then(sidecar::meet).flatten();
     let mut keep = prober.descriptors();
     keep.extend(taps.descriptors());
@@ -383,15 +403,17 @@ fn run_command(mut prober: Prober, health: Option<Health>, command: &[OsString])
             // Keep the original standard error, so that later errors do not depend on the sidecar.
             let complain = std::io::stderr().as_fd().try_clone_to_owned().map(std::fs::File::from);
             for (writer, number) in &taps.writers {
-                sidecar::put(writer, *number).map_err(|error| cannot("set up its descriptors", &error))?;
+                sidecar::put(writer, *number)
+                    .map_err(|error| cannot("set up its descriptors", &error))?;
             }
 
-            // Keep `NOTIFY_SOCKET` only for a service that sends watchdog pings. Otherwise its own `READY=1`
-            // would count too.
+            // Keep `NOTIFY_SOCKET` only for a service that sends watchdog pings. Otherwise its own
+            // `READY=1` would count too.
             let watchdog = std::env::var_os("WATCHDOG_USEC").is_some();
             let without = if watchdog { &sidecar::OURS[1..] } else { sidecar::OURS };
             let error = sidecar::execute(command, without);
-            let program = command.first().map(|word| word.display().to_string()).unwrap_or_default();
+            let program =
+                command.first().map(|word| word.display().to_string()).unwrap_or_default();
             if let Ok(mut complain) = complain {
                 // There is nowhere left to report a failed write.
                 let _ = writeln!(complain, "cannot execute {program}: {error}");
@@ -405,15 +427,23 @@ fn run_command(mut prober: Prober, health: Option<Health>, command: &[OsString])
     }
 }
 
-/// Runs the sidecar of a command: forwards its output, reports readiness and runs the health checks.
-fn run_sidecar(prober: Prober, taps: ProbePipes, meeting: Option<UnixListener>, health: Option<Health>) {
+/// Runs the sidecar of a command: forwards its output, reports readiness and runs the health
+/// checks.
+fn run_sidecar(
+    prober: Prober,
+    taps: ProbePipes,
+    meeting: Option<UnixListener>,
+    health: Option<Health>,
+) {
     let Ok(runtime) = runtime() else { return };
     let signalled = Arc::new(Notify::new());
     let over = Arc::new(Notify::new());
     let (states, newline) = taps.start_reading(&prober, &signalled, &over);
 
     runtime.block_on(async {
-        if let Some(meeting) = meeting.and_then(|meeting| tokio::net::UnixListener::from_std(meeting).ok()) {
+        if let Some(meeting) =
+            meeting.and_then(|meeting| tokio::net::UnixListener::from_std(meeting).ok())
+        {
             spawn(serve_drain_requests(meeting, states.clone()));
         }
         if let Some(pipe) = newline
@@ -442,7 +472,8 @@ fn run_sidecar(prober: Prober, taps: ProbePipes, meeting: Option<UnixListener>, 
     });
 }
 
-/// Serves `--drain` clients. Each connection is closed once all output written so far has been forwarded.
+/// Serves `--drain` clients. Each connection is closed once all output written so far has been
+/// forwarded.
 async fn serve_drain_requests(meeting: tokio::net::UnixListener, states: Arc<[Arc<State>]>) {
     loop {
         let Ok((stream, _)) = meeting.accept().await else { return };
@@ -456,7 +487,8 @@ async fn serve_drain_requests(meeting: tokio::net::UnixListener, states: Arc<[Ar
     }
 }
 
-/// Pipes that replace some of the command's file descriptors, so that the sidecar can read what it writes.
+/// Pipes that replace some of the command's file descriptors, so that the sidecar can read what it
+/// writes.
 struct ProbePipes {
     /// The write ends, each with the descriptor number that it gets in the command.
     writers: Vec<(OwnedFd, RawFd)>,
@@ -469,8 +501,8 @@ impl ProbePipes {
         let mut taps = ProbePipes { writers: Vec::new(), readers: Vec::new() };
         match probe {
             Some(Probe::Log(_)) => {
-                // If standard output and standard error are the same file, use one pipe for both to preserve
-                // the order of lines.
+                // If standard output and standard error are the same file, use one pipe for both to
+                // preserve the order of lines.
                 let one = sidecar::one_output();
                 for number in if one { 1..=1 } else { 1..=2 } {
                     let (reader, writer) = sidecar::pipe()?;
@@ -500,11 +532,11 @@ impl ProbePipes {
         self.writers.iter().chain(&self.readers).map(|(fd, _)| fd.as_raw_fd())
     }
 
-    /// Starts reading the pipes in the sidecar. Returns the states of the threads that forward output, and
-    /// the pipe of an `--fd` probe.
+    /// Starts reading the pipes in the sidecar. Returns the states of the threads that forward
+    /// output, and the pipe of an `--fd` probe.
     ///
-    /// `found` is notified when the text of a `--log` probe appears, and `closed` when a pipe has no writers
-    /// left.
+    /// `found` is notified when the text of a `--log` probe appears, and `closed` when a pipe has
+    /// no writers left.
     fn start_reading(
         self,
         prober: &Prober,
@@ -539,7 +571,8 @@ impl ProbePipes {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    crate::os::own_process::runtime::long_lived().map_err(|error| cannot("start the async runtime", &error))
+    crate::os::own_process::runtime::long_lived()
+        .map_err(|error| cannot("start the async runtime", &error))
 }
 
 fn cannot(what: &str, error: &std::io::Error) -> Failure {

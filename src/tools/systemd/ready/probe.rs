@@ -16,12 +16,12 @@ use crate::runtime::probes::readiness::{
 };
 use crate::util::secrets::hide;
 
-/// The tolerance when a process's start time is compared with a file's timestamp. The kernel counts the
-/// former in hundredths of a second and the latter in ticks.
+/// The tolerance when a process's start time is compared with a file's timestamp. The kernel counts
+/// the former in hundredths of a second and the latter in ticks.
 const TIMESTAMP_TOLERANCE: Duration = Duration::from_millis(20);
 
-/// The minimum time spent probing, even if the timeout has already expired because the machine is busy.
-/// systemd's own timeout is longer.
+/// The minimum time spent probing, even if the timeout has already expired because the machine is
+/// busy. systemd's own timeout is longer.
 const MIN_PROBE_TIME: Duration = Duration::from_millis(500);
 
 /// A readiness probe and the service that it applies to.
@@ -41,15 +41,17 @@ pub(super) struct Prober {
     pub(super) secrets: Vec<String>,
 }
 
-/// Returns the main process of the unit that runs this command, or `None` outside a unit. Fails if the
-/// process has exited.
+/// Returns the main process of the unit that runs this command, or `None` outside a unit. Fails if
+/// the process has exited.
 pub(super) fn main_process() -> Result<Option<Process>, String> {
     let number = std::env::var("MAINPID").ok().and_then(|text| text.parse::<i32>().ok());
     let own = std::process::id().to_string();
     match number {
         Some(pid) => Process::open(pid).map(Some).map_err(|_| exited_message(Some(pid))),
         // systemd sets `MAINPID` as long as the unit has a main process.
-        None if std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == own) => Err(exited_message(None)),
+        None if std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == own) => {
+            Err(exited_message(None))
+        }
         None => Ok(None),
     }
 }
@@ -70,8 +72,8 @@ impl Prober {
         main.into_iter().chain(self.manager.as_ref().map(Manager::descriptor)).collect()
     }
 
-    /// Sends a notification to systemd, if there is a notify socket. A message that cannot be sent is
-    /// dropped.
+    /// Sends a notification to systemd, if there is a notify socket. A message that cannot be sent
+    /// is dropped.
     pub(super) fn notify(&self, text: &str) {
         if let Some(manager) = &self.manager {
             let _ = manager.tell(text);
@@ -93,11 +95,13 @@ impl Prober {
         }
     }
 
-    /// Waits until the probe has succeeded and `settle` has passed, or returns why the service is not ready.
-    /// `signalled` is notified when the service signals readiness through its output or its descriptor.
+    /// Waits until the probe has succeeded and `settle` has passed, or returns why the service is
+    /// not ready. `signalled` is notified when the service signals readiness through its output
+    /// or its descriptor.
     pub(super) async fn until_ready(&self, signalled: Option<&Notify>) -> Result<(), String> {
         let age = self.main.as_ref().and_then(Process::age).unwrap_or_default();
-        let left = self.within.map(|within| within.saturating_sub(age).max(MIN_PROBE_TIME.min(within)));
+        let left =
+            self.within.map(|within| within.saturating_sub(age).max(MIN_PROBE_TIME.min(within)));
 
         let mut last = None;
         let over = async {
@@ -131,7 +135,11 @@ impl Prober {
         Ok(())
     }
 
-    async fn probe_until_success(&self, signalled: Option<&Notify>, on_failure: impl FnMut(&NotReady)) {
+    async fn probe_until_success(
+        &self,
+        signalled: Option<&Notify>,
+        on_failure: impl FnMut(&NotReady),
+    ) {
         match (&self.probe, signalled) {
             (None | Some(Probe::Notify), _) => {}
             (Some(Probe::Log(_) | Probe::Fd(_)), Some(signalled)) => signalled.notified().await,
@@ -175,7 +183,10 @@ impl Prober {
 }
 
 /// Runs a probe once. A command gets `main_pid` as `MAINPID`.
-pub(super) async fn probe_once(probe: ConfiguredProbe<'_>, main_pid: Option<i32>) -> Result<(), NotReady> {
+pub(super) async fn probe_once(
+    probe: ConfiguredProbe<'_>,
+    main_pid: Option<i32>,
+) -> Result<(), NotReady> {
     match probe.kind {
         Probe::Exec(command) => run_command(command, main_pid).await,
         _ => match readiness::try_network_probe(probe).await {
@@ -185,8 +196,8 @@ pub(super) async fn probe_once(probe: ConfiguredProbe<'_>, main_pid: Option<i32>
     }
 }
 
-/// Runs a probe command. If there is a status text to show it in, the last line of the output becomes part of the
-/// reason for a failure.
+/// Runs a probe command. If there is a status text to show it in, the last line of the output
+/// becomes part of the reason for a failure.
 async fn run_command(command: &[String], main_pid: Option<i32>) -> Result<(), NotReady> {
     let capture = std::env::var_os("NOTIFY_SOCKET").and_then(|_| ProbeOutput::new(None).ok());
     let Some((mut output, writer)) = capture else {
@@ -194,11 +205,13 @@ async fn run_command(command: &[String], main_pid: Option<i32>) -> Result<(), No
     };
 
     output.logs_to_stderr = true;
-    let Err(why) = output.read_until(sidecar::run_probe(command, main_pid, Some(&*writer))).await else {
+    let Err(why) = output.read_until(sidecar::run_probe(command, main_pid, Some(&*writer))).await
+    else {
         output.discard();
         return Ok(());
     };
-    let line = output.last_line().map(|line| format!(": {}", super::secrets::hide_in_output(&line)));
+    let line =
+        output.last_line().map(|line| format!(": {}", super::secrets::hide_in_output(&line)));
     Err(NotReady::new(why + &line.unwrap_or_default()))
 }
 

@@ -84,12 +84,15 @@ impl Datum {
             Datum::Text(_) => Some(Datum::Text(text.to_owned())),
             Datum::Integer(_) => text.parse().ok().map(Datum::Integer),
             Datum::Boolean(_) => text.parse().ok().map(Datum::Boolean),
-            Datum::List(_) => Some(Datum::List(text.split_whitespace().map(str::to_owned).collect())),
+            Datum::List(_) => {
+                Some(Datum::List(text.split_whitespace().map(str::to_owned).collect()))
+            }
         }
     }
 }
 
-/// The plain form is the text that is substituted into strings. The alternate form (`{:#}`) is TOML syntax.
+/// The plain form is the text that is substituted into strings. The alternate form (`{:#}`) is TOML
+/// syntax.
 impl std::fmt::Display for Datum {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -98,7 +101,11 @@ impl std::fmt::Display for Datum {
             Datum::Integer(number) => write!(f, "{number}"),
             Datum::Boolean(boolean) => write!(f, "{boolean}"),
             Datum::List(list) => {
-                write!(f, "[{}]", list.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", "))
+                write!(
+                    f,
+                    "[{}]",
+                    list.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", ")
+                )
             }
         }
     }
@@ -123,8 +130,11 @@ pub fn quoted(text: &str) -> String {
 impl Item {
     /// Returns roughly how many bytes a copy takes.
     pub fn size(&self) -> usize {
-        let fields = self.fields.iter().map(|(name, datum)| size_of::<Datum>() + name.len() + datum.size());
-        size_of::<Item>() + self.name.len() + self.datum.iter().map(Datum::size).chain(fields).sum::<usize>()
+        let fields =
+            self.fields.iter().map(|(name, datum)| size_of::<Datum>() + name.len() + datum.size());
+        size_of::<Item>()
+            + self.name.len()
+            + self.datum.iter().map(Datum::size).chain(fields).sum::<usize>()
     }
 
     pub(super) fn get(&self, field: Option<&str>) -> Option<Datum> {

@@ -1,10 +1,10 @@
 //! Manages the scopes of variables, and evaluates each variable when it is first used.
 //!
-//! * Each file has its own scope, which holds its `[vars]`. A flag, an environment variable, a layer or the
-//!   including file may override them.
+//! * Each file has its own scope, which holds its `[vars]`. A flag, an environment variable, a
+//!   layer or the including file may override them.
 //! * A value sees the scope of the file in which it is written, wherever it is used.
-//! * Variables are computed on first use, so their order does not matter. A variable that is needed while it
-//!   is being computed is a cycle.
+//! * Variables are computed on first use, so their order does not matter. A variable that is needed
+//!   while it is being computed is a cycle.
 
 mod allowed;
 mod datum;
@@ -44,7 +44,8 @@ pub enum Mode {
     /// All variables are substituted.
     #[default]
     Replace,
-    /// Variables are substituted, except that `${arg.name}` is kept until an instance of the template starts.
+    /// Variables are substituted, except that `${arg.name}` is kept until an instance of the
+    /// template starts.
     Template,
     /// Values with variables are skipped, so that only literal values are checked.
     Literal,
@@ -70,8 +71,8 @@ pub enum Origin {
     Environment,
 }
 
-/// Everything that a `${...}` can refer to, together with the files and diagnostics of the tree that is being
-/// read.
+/// Everything that a `${...}` can refer to, together with the files and diagnostics of the tree
+/// that is being read.
 #[derive(Clone, Debug, Default)]
 pub struct Variables {
     /// The diagnostics so far.
@@ -98,7 +99,8 @@ pub struct Variables {
     pub relocation: Option<Relocation>,
     /// The values of `${env.NAME}`.
     pub environment: BTreeMap<String, String>,
-    /// The names in `environment` that come from an environment file. Their values are never shown.
+    /// The names in `environment` that come from an environment file. Their values are never
+    /// shown.
     pub secrets: BTreeSet<String>,
     used_secrets: BTreeSet<String>,
     scopes: Vec<BTreeMap<String, VariableState>>,
@@ -155,9 +157,12 @@ impl Variables {
     ) -> io::Result<Rc<[u8]>> {
         limits::TOTAL_FILE_SIZE.check(self.file_bytes)?;
         let read = || {
-            read(&self.files, path).map(Rc::from).map_err(|error| (error.kind(), describe_io_error(&error)))
+            read(&self.files, path)
+                .map(Rc::from)
+                .map_err(|error| (error.kind(), describe_io_error(&error)))
         };
-        let contents = self.contents.borrow_mut().entry(path.to_owned()).or_insert_with(read).clone();
+        let contents =
+            self.contents.borrow_mut().entry(path.to_owned()).or_insert_with(read).clone();
         let bytes = contents.map_err(|(kind, message)| io::Error::new(kind, message))?;
         limits::TOTAL_FILE_SIZE.add(&mut self.file_bytes, bytes.len())?;
         Ok(bytes)
@@ -171,7 +176,8 @@ impl Variables {
         !self.report.is_stopped()
     }
 
-    /// Counts values that a service copies from its supervisors. Returns false if the reading has to stop.
+    /// Counts values that a service copies from its supervisors. Returns false if the reading has
+    /// to stop.
     pub(crate) fn count_inherited(&mut self, span: Span, values: usize) -> bool {
         if let Err(exceeded) = limits::INHERITED_VALUES.add(&mut self.inherited, values) {
             self.report.exceeded(Some(span), exceeded);
@@ -240,8 +246,8 @@ impl Variables {
         }
     }
 
-    /// Evaluates all variables of a scope and returns the valid ones. A variable that was declared again is
-    /// evaluated again.
+    /// Evaluates all variables of a scope and returns the valid ones. A variable that was declared
+    /// again is evaluated again.
     pub fn evaluate_scope(&mut self, scope: usize) -> Vec<(String, Variable)> {
         let mut all = Vec::new();
         for name in self.names(scope) {
@@ -329,14 +335,17 @@ impl Variables {
                 Data::Text(text) => self.expand(element.span, text, context),
                 _ => {
                     let kind = element.type_name();
-                    self.report.error(element.span, format!("expected a string in this list, found {kind}"));
+                    self.report.error(
+                        element.span,
+                        format!("expected a string in this list, found {kind}"),
+                    );
                     None
                 }
             };
 
             if let Some(Datum::List(list)) = &datum
-                && let Err(exceeded) =
-                    limits::VALUE_SIZE.add(&mut spliced, list.iter().map(|text| text.len() + 1).sum())
+                && let Err(exceeded) = limits::VALUE_SIZE
+                    .add(&mut spliced, list.iter().map(|text| text.len() + 1).sum())
             {
                 self.report.exceeded(Some(element.span), exceeded);
                 return None;

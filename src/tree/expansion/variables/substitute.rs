@@ -19,8 +19,8 @@ pub(super) enum ExpandError {
 }
 
 impl Variables {
-    /// Substitutes the variables in a string. Returns `None` if an error was reported, or if the value is
-    /// skipped in this mode.
+    /// Substitutes the variables in a string. Returns `None` if an error was reported, or if the
+    /// value is skipped in this mode.
     pub fn expand(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<Datum> {
         if self.report.is_stopped() {
             return None;
@@ -39,7 +39,12 @@ impl Variables {
     }
 
     /// Like [`Variables::expand`], but the result must not be a list.
-    pub fn expand_to_string(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<String> {
+    pub fn expand_to_string(
+        &mut self,
+        span: Span,
+        text: &str,
+        context: &Context<'_>,
+    ) -> Option<String> {
         match self.expand(span, text, context)? {
             Datum::List(_) => {
                 self.report.error(span, "expected one string, found a list of strings");
@@ -49,26 +54,34 @@ impl Variables {
         }
     }
 
-    /// Returns the span of `range` within a string value. If the string differs from its source text, for
-    /// example because of escapes, returns the whole `span`.
+    /// Returns the span of `range` within a string value. If the string differs from its source
+    /// text, for example because of escapes, returns the whole `span`.
     pub fn subspan(&self, span: Span, text: &str, range: &Range<usize>) -> Span {
         self.subspans(span, text)(range)
     }
 
-    /// Returns a function that computes [`Variables::subspan`] for any range, and compares the text only once.
-    pub(crate) fn subspans(&self, span: Span, text: &str) -> impl Fn(&Range<usize>) -> Span + use<> {
+    /// Returns a function that computes [`Variables::subspan`] for any range, and compares the text
+    /// only once.
+    pub(crate) fn subspans(
+        &self,
+        span: Span,
+        text: &str,
+    ) -> impl Fn(&Range<usize>) -> Span + use<> {
         let written = self.report.sources.text(span);
         let quotes = match written {
             _ if written == text => Some(0),
-            _ if written.len() == text.len() + 2 && written.get(1..written.len() - 1) == Some(text) => {
+            _ if written.len() == text.len() + 2
+                && written.get(1..written.len() - 1) == Some(text) =>
+            {
                 Some(1)
             }
             _ => None,
         };
 
         move |range: &Range<usize>| {
-            let piece =
-                u32::try_from(range.start).ok().zip(u32::try_from(range.end.max(range.start + 1)).ok());
+            let piece = u32::try_from(range.start)
+                .ok()
+                .zip(u32::try_from(range.end.max(range.start + 1)).ok());
             match (quotes, piece) {
                 (Some(quotes), Some((start, end))) => {
                     let from = span.start + quotes;
@@ -79,7 +92,12 @@ impl Variables {
         }
     }
 
-    fn substitute(&mut self, span: Span, text: &str, context: &Context<'_>) -> Result<Datum, ExpandError> {
+    fn substitute(
+        &mut self,
+        span: Span,
+        text: &str,
+        context: &Context<'_>,
+    ) -> Result<Datum, ExpandError> {
         let mut out = String::new();
         let mut at = 0;
         while let Some(dollar) = text[at..].find('$').map(|n| at + n) {
@@ -110,8 +128,7 @@ impl Variables {
                 return Ok(escape(datum, context.mode));
             }
             if let Datum::List(_) = datum {
-                let message =
-                    "a list can only be used as a whole element or argument, not as part of a string";
+                let message = "a list can only be used as a whole element or argument, not as part of a string";
                 return Err(error_at(dollar..end, message));
             }
 
@@ -133,8 +150,9 @@ impl Variables {
         context: &Context<'_>,
     ) -> Result<Datum, ExpandError> {
         if let Some(rest) = inner.trim_start().strip_prefix("env.") {
-            let name =
-                &rest[..rest.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(rest.len())];
+            let name = &rest[..rest
+                .find(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))
+                .unwrap_or(rest.len())];
             let tail = &rest[name.len()..];
             let value = self.env(name);
             let missing = if value.is_some() { "is empty" } else { "is not set" };
@@ -147,7 +165,9 @@ impl Variables {
                     .map_err(|fault| fault.widen_to(inner));
             }
             if let Some(message) = tail.strip_prefix(":?") {
-                return set.ok_or_else(|| error_at(0..inner.len(), format!("{name} {missing}: {message}")));
+                return set.ok_or_else(|| {
+                    error_at(0..inner.len(), format!("{name} {missing}: {message}"))
+                });
             }
         }
 
@@ -163,7 +183,12 @@ impl Variables {
     }
 
     /// Expands the default of a `${env.NAME:-...}`.
-    fn default_value(&mut self, span: Span, text: &str, context: &Context<'_>) -> Result<Datum, ExpandError> {
+    fn default_value(
+        &mut self,
+        span: Span,
+        text: &str,
+        context: &Context<'_>,
+    ) -> Result<Datum, ExpandError> {
         limits::NESTING.check(self.default_depth + 1).map_err(|over| self.exceeded(span, over))?;
         self.default_depth += 1;
         let datum = self.substitute(span, text, context);
@@ -217,14 +242,15 @@ impl Variables {
                 }
 
                 let datum = self.look_up(span, name, range.clone(), context)?;
-                datum
-                    .integer()
-                    .ok_or_else(|| error_at(range.clone(), format!("`{name}` is {datum:#}, not an integer")))
+                datum.integer().ok_or_else(|| {
+                    error_at(range.clone(), format!("`{name}` is {datum:#}, not an integer"))
+                })
             }
         }
     }
 
-    /// Returns the value of a name: an `each` item, a built-in variable, or a variable of the file's scope.
+    /// Returns the value of a name: an `each` item, a built-in variable, or a variable of the
+    /// file's scope.
     fn look_up(
         &mut self,
         span: Span,
@@ -233,8 +259,10 @@ impl Variables {
         context: &Context<'_>,
     ) -> Result<Datum, ExpandError> {
         let scope = self.report.sources.file(span.file).scope;
-        let (first, rest) = name.split_once('.').map_or((name, None), |(first, rest)| (first, Some(rest)));
-        if let Some(item) = context.items.iter().rev().find(|item| item.name == first && item.scope == scope)
+        let (first, rest) =
+            name.split_once('.').map_or((name, None), |(first, rest)| (first, Some(rest)));
+        if let Some(item) =
+            context.items.iter().rev().find(|item| item.name == first && item.scope == scope)
         {
             return item.get(rest).ok_or_else(|| item.unknown_field(rest, range));
         }
@@ -247,11 +275,17 @@ impl Variables {
                 None => Err(ExpandError::At {
                     range,
                     message: format!("{variable} is not set in woodward's environment"),
-                    hint: Some(Hint::Advice(format!("give it a default: ${{env.{variable}:-...}}"))),
+                    hint: Some(Hint::Advice(format!(
+                        "give it a default: ${{env.{variable}:-...}}"
+                    ))),
                 }),
             },
-            ("arg", Some(_)) if context.mode == Mode::Template => Ok(Datum::Text(format!("${{{name}}}"))),
-            ("arg", Some(_)) => Err(error_at(range, format!("`{name}` is available only in a template"))),
+            ("arg", Some(_)) if context.mode == Mode::Template => {
+                Ok(Datum::Text(format!("${{{name}}}")))
+            }
+            ("arg", Some(_)) => {
+                Err(error_at(range, format!("`{name}` is available only in a template")))
+            }
             ("tree", None) => match &self.tree {
                 Some(tree) => text(tree),
                 None => Err(error_at(
@@ -288,24 +322,31 @@ impl Variables {
         range: Range<usize>,
         context: &Context<'_>,
     ) -> ExpandError {
-        let items = context.items.iter().filter(|item| item.scope == scope).map(|item| item.name.as_str());
+        let items =
+            context.items.iter().filter(|item| item.scope == scope).map(|item| item.name.as_str());
         let known = self.scopes[scope]
             .keys()
             .map(String::as_str)
             .chain(items)
             .chain(["tree", "host", "dir", "id", "path"]);
-        let hint =
-            self.report.suggest(name, known).map(|name| Hint::Advice(format!("did you mean `{name}`?")));
+        let hint = self
+            .report
+            .suggest(name, known)
+            .map(|name| Hint::Advice(format!("did you mean `{name}`?")));
         let environment = if self.environment.contains_key(name) {
             Some(Hint::Advice(format!("did you mean `env.{name}`?")))
         } else if name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') {
-            // An upper-case name is probably meant as an environment variable that is set where the tree will
-            // run.
+            // An upper-case name is probably meant as an environment variable that is set where the
+            // tree will run.
             Some(Hint::Replacement(environment_hint(name, &format!("{name}:-..."))))
         } else {
             None
         };
-        ExpandError::At { range, message: format!("unknown variable `{name}`"), hint: hint.or(environment) }
+        ExpandError::At {
+            range,
+            message: format!("unknown variable `{name}`"),
+            hint: hint.or(environment),
+        }
     }
 
     fn exceeded(&mut self, span: Span, exceeded: Exceeded) -> ExpandError {
@@ -321,7 +362,9 @@ impl Item {
         let (message, hint) = match field {
             None => (
                 format!("`{name}` is a table"),
-                fields().next().map(|field| format!("use one of its fields, such as `{name}.{field}`")),
+                fields()
+                    .next()
+                    .map(|field| format!("use one of its fields, such as `{name}.{field}`")),
             ),
             Some(field) => (
                 format!("this `{name}` has no field `{field}`"),
@@ -340,8 +383,8 @@ pub(in crate::tree) enum Hint {
     Replacement(String),
 }
 
-/// Returns the two ways to get an environment variable. Only a shell sees the variables of the service, and a
-/// command has no shell unless it names one.
+/// Returns the two ways to get an environment variable. Only a shell sees the variables of the
+/// service, and a command has no shell unless it names one.
 fn environment_hint(for_shell: &str, for_woodward: &str) -> String {
     format!(
         "write ${{env.{for_woodward}}}, or $${{{for_shell}}} in [\"sh\", \"-c\", \"exec ...\"] if it is a variable of the service, as from `environment_file`"
@@ -351,19 +394,22 @@ fn environment_hint(for_shell: &str, for_woodward: &str) -> String {
 /// Returns a hint for the contents of a `${...}` that look like shell syntax.
 fn shell_syntax_hint(inner: &str) -> Option<String> {
     let begins = inner.starts_with(|c: char| c.is_ascii_alphabetic() || "_#!@*?".contains(c));
-    let name = inner.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(inner.len());
+    let name =
+        inner.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(inner.len());
     let rest = &inner[name..];
     if name > 0 && (rest.starts_with(":-") || rest.starts_with(":?")) {
         return Some(environment_hint(inner, inner));
     }
-    (begins && !inner.contains(' ')).then(|| format!("write $${{{inner}}} for a shell to expand it"))
+    (begins && !inner.contains(' '))
+        .then(|| format!("write $${{{inner}}} for a shell to expand it"))
 }
 
 pub(super) fn error_at(range: Range<usize>, message: impl Into<String>) -> ExpandError {
     ExpandError::At { range, message: message.into(), hint: None }
 }
 
-/// Escapes `${` in a template, so that the value of a variable is not expanded again when an instance starts.
+/// Escapes `${` in a template, so that the value of a variable is not expanded again when an
+/// instance starts.
 fn escape(datum: Datum, mode: Mode) -> Datum {
     match datum {
         Datum::Text(text) if mode == Mode::Template && !text.starts_with("${arg.") => {
@@ -397,7 +443,9 @@ impl ExpandError {
     /// Widens the error's range to all of `text`.
     fn widen_to(self, text: &str) -> ExpandError {
         match self {
-            ExpandError::At { message, hint, .. } => ExpandError::At { range: 0..text.len(), message, hint },
+            ExpandError::At { message, hint, .. } => {
+                ExpandError::At { range: 0..text.len(), message, hint }
+            }
             ExpandError::Silent => ExpandError::Silent,
         }
     }

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use super::{HASH_SIZES, NAME_LENGTH_MASK, search_index};
 
-/// Checks that names stay bounded, that a match does not hide damage, and that a cut index is not accepted.
+/// Checks that names stay bounded, that a match does not hide damage, and that a cut index is not
+/// accepted.
 pub(crate) fn index(data: &[u8]) {
     let check_name = |name: &Path| {
         let name = name.as_os_str().as_encoded_bytes();

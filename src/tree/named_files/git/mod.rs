@@ -1,8 +1,8 @@
 //! Reads which commit a Git checkout has, and which files it tracks.
 //!
-//! Git itself is not run, because it executes commands from the configuration of a repository that a service may
-//! own. gitrepository-layout(5) and gitformat-index(5) describe the files. Whatever cannot be read, such as the
-//! references of a reftable repository, is unknown.
+//! Git itself is not run, because it executes commands from the configuration of a repository that
+//! a service may own. gitrepository-layout(5) and gitformat-index(5) describe the files. Whatever
+//! cannot be read, such as the references of a reftable repository, is unknown.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -32,9 +32,11 @@ pub(super) struct Checkout {
 }
 
 impl Checkout {
-    /// Returns the innermost checkout that contains `path`. One further out says nothing about these files.
+    /// Returns the innermost checkout that contains `path`. One further out says nothing about
+    /// these files.
     pub(super) fn around(path: &Path) -> Option<Checkout> {
-        let directory = path.ancestors().find(|above| above.join(".git").symlink_metadata().is_ok())?;
+        let directory =
+            path.ancestors().find(|above| above.join(".git").symlink_metadata().is_ok())?;
 
         // In a worktree or a submodule, `.git` is a file that points to the repository.
         let repository = match read_text(&directory.join(".git")) {
@@ -46,10 +48,12 @@ impl Checkout {
 
     /// Returns the abbreviated commit that is checked out.
     pub(super) fn commit(&self) -> Option<String> {
-        let shared = self.repository.join(read_text(&self.repository.join("commondir")).unwrap_or_default());
+        let shared =
+            self.repository.join(read_text(&self.repository.join("commondir")).unwrap_or_default());
         let packed = |name: &str| {
             let all = read_text(&shared.join("packed-refs"))?;
-            all.lines().find_map(|line| Some(line.strip_suffix(name)?.strip_suffix(' ')?.to_owned()))
+            all.lines()
+                .find_map(|line| Some(line.strip_suffix(name)?.strip_suffix(' ')?.to_owned()))
         };
 
         let head = read_text(&self.repository.join("HEAD"))?;
@@ -59,20 +63,25 @@ impl Checkout {
             }
             _ => head,
         };
-        commit.get(..12).filter(|short| short.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_owned)
+        commit
+            .get(..12)
+            .filter(|short| short.bytes().all(|byte| byte.is_ascii_hexdigit()))
+            .map(str::to_owned)
     }
 }
 
-/// Returns whether Git tracks any file at `root`, if there is a readable repository. It blocks on the file system.
+/// Returns whether Git tracks any file at `root`, if there is a readable repository. It blocks on
+/// the file system.
 pub(crate) fn is_tracked(root: &Path) -> Option<bool> {
     tracks(root, &|_| true)
 }
 
-/// Returns whether Git tracks a file at `root` that `is_wanted`, which gets names relative to `root`. Returns
-/// `None` if there is no readable repository. It blocks on the file system.
+/// Returns whether Git tracks a file at `root` that `is_wanted`, which gets names relative to
+/// `root`. Returns `None` if there is no readable repository. It blocks on the file system.
 pub(super) fn tracks(root: &Path, is_wanted: &dyn Fn(&Path) -> bool) -> Option<bool> {
     let read_index = |root: &Path| {
-        Ok(Checkout::around(root).and_then(|it| Some((read(&it.repository.join("index"))?, it.directory))))
+        Ok(Checkout::around(root)
+            .and_then(|it| Some((read(&it.repository.join("index"))?, it.directory))))
     };
     let (index, directory) = hang::within(root, hang::CHECK_TIMEOUT, read_index).ok()??;
     let root = normalize(&input::resolved(root));
@@ -82,7 +91,8 @@ pub(super) fn tracks(root: &Path, is_wanted: &dyn Fn(&Path) -> bool) -> Option<b
     HASH_SIZES.into_iter().find_map(|size| search_index(&index, size, &is_match))
 }
 
-/// Returns whether an index has a matching path, or `None` if it is damaged or does not list all files itself.
+/// Returns whether an index has a matching path, or `None` if it is damaged or does not list all
+/// files itself.
 fn search_index(index: &[u8], hash_size: usize, is_match: &dyn Fn(&Path) -> bool) -> Option<bool> {
     let mut rest = index.strip_prefix(b"DIRC")?;
     let version = take_number(&mut rest).filter(|version| (2..=4).contains(version))?;
@@ -91,13 +101,14 @@ fn search_index(index: &[u8], hash_size: usize, is_match: &dyn Fn(&Path) -> bool
 
     for _ in 0..take_number(&mut rest)? {
         let left_before = rest.len();
-        let flags = u16::from_be_bytes(*take(&mut rest, ATTRIBUTES_SIZE + hash_size + 2)?.last_chunk()?);
+        let flags =
+            u16::from_be_bytes(*take(&mut rest, ATTRIBUTES_SIZE + hash_size + 2)?.last_chunk()?);
         if flags & HAS_MORE_FLAGS != 0 {
             take(&mut rest, 2)?;
         }
 
-        // Version 4 stores how much of the previous name to drop, as a number of variable length. The length of
-        // the whole name implies it.
+        // Version 4 stores how much of the previous name to drop, as a number of variable length.
+        // The length of the whole name implies it.
         if version == 4 {
             while take(&mut rest, 1)?[0] & 0x80 != 0 {}
         }
@@ -137,7 +148,11 @@ fn take_number(rest: &mut &[u8]) -> Option<u32> {
 
 fn read(path: &Path) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    safe_path::open_regular(path).ok()?.take(limits::FILE_SIZE.max as u64).read_to_end(&mut bytes).ok()?;
+    safe_path::open_regular(path)
+        .ok()?
+        .take(limits::FILE_SIZE.max as u64)
+        .read_to_end(&mut bytes)
+        .ok()?;
     Some(bytes)
 }
 

@@ -12,7 +12,9 @@ fn seed(name: &str) -> Vec<u8> {
 }
 
 fn lists(index: &[u8], file: &str) -> Option<bool> {
-    HASH_SIZES.into_iter().find_map(|size| search_index(index, size, &|name| name == Path::new(file)))
+    HASH_SIZES
+        .into_iter()
+        .find_map(|size| search_index(index, size, &|name| name == Path::new(file)))
 }
 
 #[test]

@@ -23,7 +23,9 @@ impl Decoder<'_, '_> {
             },
         };
 
-        if value.list().is_some() && words.first().is_some_and(|program| looks_like_command_line(program)) {
+        if value.list().is_some()
+            && words.first().is_some_and(|program| looks_like_command_line(program))
+        {
             let message = format!(
                 "`{}` would run a program named {}: a list element is not split at spaces",
                 self.key.name,
@@ -34,7 +36,10 @@ impl Decoder<'_, '_> {
             let hint = match &words[..] {
                 [line] => quoted(line),
                 all if lines => {
-                    format!("[{}]", all.iter().map(|line| as_toml_list(line)).collect::<Vec<_>>().join(", "))
+                    format!(
+                        "[{}]",
+                        all.iter().map(|line| as_toml_list(line)).collect::<Vec<_>>().join(", ")
+                    )
                 }
                 [first, rest @ ..] => {
                     let rest: Vec<String> = rest.iter().map(|word| quoted(word)).collect();
@@ -61,16 +66,18 @@ impl Decoder<'_, '_> {
             Err(needs) => {
                 let at = self.vars.subspan(span, text, &needs.range);
                 let piece = &text[needs.range.clone()];
-                let (message, hint) = match (&needs.syntax, value_with_wildcard(text, needs.range.start)) {
-                    (Some(what), Some(argument)) => {
-                        (format!("{what} must be quoted"), Some(format!("put quotes around {argument}")))
-                    }
-                    (Some(what), None) => (
-                        format!("{what} needs a shell, but the command does not run in one"),
-                        Some(self.shell_hint(text, piece)),
-                    ),
-                    (None, _) => ("a quote is never closed".to_owned(), None),
-                };
+                let (message, hint) =
+                    match (&needs.syntax, value_with_wildcard(text, needs.range.start)) {
+                        (Some(what), Some(argument)) => (
+                            format!("{what} must be quoted"),
+                            Some(format!("put quotes around {argument}")),
+                        ),
+                        (Some(what), None) => (
+                            format!("{what} needs a shell, but the command does not run in one"),
+                            Some(self.shell_hint(text, piece)),
+                        ),
+                        (None, _) => ("a quote is never closed".to_owned(), None),
+                    };
                 self.vars.report.error(at, message).maybe_hint(hint);
                 return None;
             }
@@ -99,7 +106,10 @@ impl Decoder<'_, '_> {
         let span = value.table()?.get("split")?.span;
         let line = self.vars.expand_to_string(span, text, self.context)?;
         command_line::split_plain(&line).or_else(|| {
-            self.invalid("has an unclosed quote or a final backslash after its variables are substituted", "")
+            self.invalid(
+                "has an unclosed quote or a final backslash after its variables are substituted",
+                "",
+            )
         })
     }
 
@@ -119,17 +129,19 @@ impl Decoder<'_, '_> {
     }
 
     pub(super) fn commands(&mut self) -> Option<TypedValue> {
-        let nested = self.value.list().filter(|list| list.iter().any(|element| element.list().is_some()));
+        let nested =
+            self.value.list().filter(|list| list.iter().any(|element| element.list().is_some()));
         let Some(list) = nested else {
             return self.command(self.value).map(|command| TypedValue::Commands(vec![command]));
         };
-        let commands: Vec<Option<Vec<String>>> = list.iter().map(|element| self.command(element)).collect();
+        let commands: Vec<Option<Vec<String>>> =
+            list.iter().map(|element| self.command(element)).collect();
         commands.into_iter().collect::<Option<Vec<_>>>().map(TypedValue::Commands)
     }
 }
 
-/// Returns the argument that has a `*` or `?` at the offset `at`, if it is a `NAME=value` or a URL. Such an
-/// argument is not meant to match files.
+/// Returns the argument that has a `*` or `?` at the offset `at`, if it is a `NAME=value` or a URL.
+/// Such an argument is not meant to match files.
 fn value_with_wildcard(command: &str, at: usize) -> Option<&str> {
     let (before, rest) = command.split_at(at);
     let start = before.rsplit(char::is_whitespace).next()?;
@@ -139,16 +151,17 @@ fn value_with_wildcard(command: &str, at: usize) -> Option<&str> {
     is_value.then(|| &command[at - start.len()..at + end.len()])
 }
 
-/// Returns whether a program name looks like a whole command line, such as `"mkdir -p /srv"`. Paths are
-/// exempt because they may contain spaces. So are options, which may be the first argument for a container
-/// image's program.
+/// Returns whether a program name looks like a whole command line, such as `"mkdir -p /srv"`. Paths
+/// are exempt because they may contain spaces. So are options, which may be the first argument for
+/// a container image's program.
 fn looks_like_command_line(program: &str) -> bool {
     program.trim().contains(char::is_whitespace) && !program.starts_with(['/', '.', '-'])
 }
 
 /// Returns a command line as a TOML list of arguments.
 fn as_toml_list(line: &str) -> String {
-    let words = command_line::split(line).map(|words| words.into_iter().map(|word| word.text).collect());
+    let words =
+        command_line::split(line).map(|words| words.into_iter().map(|word| word.text).collect());
     let words = words.unwrap_or_else(|_| ["sh", "-c", line].map(str::to_owned).to_vec());
     format!("[{}]", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(", "))
 }

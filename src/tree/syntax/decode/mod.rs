@@ -1,9 +1,10 @@
-//! Decodes raw TOML values into typed values, according to the tables in [`crate::tree::keys`]. Decoding
-//! continues after an error.
+//! Decodes raw TOML values into typed values, according to the tables in [`crate::tree::keys`].
+//! Decoding continues after an error.
 //!
 //! Each table is decoded twice:
 //!
-//! 1. As it is written, checking only literal values, so that children that are left out are checked too.
+//! 1. As it is written, checking only literal values, so that children that are left out are
+//!    checked too.
 //! 2. Once for each planned child, after inheritance and with its variables substituted.
 
 mod commands;
@@ -36,11 +37,17 @@ pub struct Section<'a> {
 }
 
 /// Decodes a table. Unknown keys and invalid values are reported and omitted.
-pub fn table(vars: &mut Variables, table: &Table, at: Section<'_>, context: &Context<'_>) -> DecodedTable {
+pub fn table(
+    vars: &mut Variables,
+    table: &Table,
+    at: Section<'_>,
+    context: &Context<'_>,
+) -> DecodedTable {
     entries(vars, table.span, table.entries.iter(), at, context)
 }
 
-/// Like [`table`], for entries that come from several tables. `table` is the position of the innermost one.
+/// Like [`table`], for entries that come from several tables. `table` is the position of the
+/// innermost one.
 pub fn entries<'t>(
     vars: &mut Variables,
     table: Span,
@@ -71,7 +78,13 @@ fn unknown_key(written: &str) -> String {
     format!("unknown key `{written}`")
 }
 
-fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Span, at: Section<'_>) {
+fn report_unknown_key(
+    vars: &mut Variables,
+    table: Span,
+    written: &str,
+    span: Span,
+    at: Section<'_>,
+) {
     let header = vars.report.sources.text(table).starts_with('[');
     let outside = header && at.parent_keys.is_some_and(|keys| keys::find(keys, written).is_some());
     let never = at.name.starts_with("[defaults]")
@@ -89,14 +102,15 @@ fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Sp
     } else {
         let needless = hints::why_unnecessary(written).map(|why| format!("leave it out: {why}"));
         let meant = || {
-            hints::suggest_key(written, keys::names(at.keys)).map(|name| format!("did you mean `{name}`?"))
+            hints::suggest_key(written, keys::names(at.keys))
+                .map(|name| format!("did you mean `{name}`?"))
         };
         let form = || hints::describe_foreign_key(written, keys::names(at.keys)).map(str::to_owned);
         needless.or_else(form).or_else(meant)
     };
 
-    // Listing the allowed keys helps for a small table such as `ready`, but those of a child would fill a
-    // page.
+    // Listing the allowed keys helps for a small table such as `ready`, but those of a child would
+    // fill a page.
     let names: Vec<&str> = keys::names(at.keys).collect();
     let allowed = (hint.is_none() && names.len() <= 16).then(|| names.join(", "));
     let error = vars.report.error(span, unknown_key(written));
@@ -106,8 +120,8 @@ fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Sp
     }
 }
 
-/// Decodes one value. Returns `None` if the value is invalid and has been reported, is skipped in this mode,
-/// or is read by another module.
+/// Decodes one value. Returns `None` if the value is invalid and has been reported, is skipped in
+/// this mode, or is read by another module.
 pub fn value(
     vars: &mut Variables,
     key: &Key,
@@ -129,9 +143,13 @@ pub fn value(
         Kind::Table(keys) => decoder.table(value, keys, at).map(TypedValue::Table),
         Kind::Tables(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),
         Kind::Tables(keys) => decoder.tables(keys, at),
-        Kind::TableOrTables(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),
+        Kind::TableOrTables(_) if matches!(value.data, Data::Boolean(false)) => {
+            Some(TypedValue::Off)
+        }
         Kind::TableOrTables(keys) if value.list().is_some() => decoder.tables(keys, at),
-        Kind::TableOrTables(keys) => decoder.table(value, keys, at).map(|one| TypedValue::Tables(vec![one])),
+        Kind::TableOrTables(keys) => {
+            decoder.table(value, keys, at).map(|one| TypedValue::Tables(vec![one]))
+        }
         Kind::TextOrTable(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),
         Kind::TextOrTable(keys) if value.text().is_some() => {
             let typed = TypedValue::Strings(vec![decoder.text()?]);
@@ -162,8 +180,12 @@ pub fn value(
         }
         Kind::Integer(least, most) => decoder.integer(least, most),
         Kind::Number(least, most) => decoder.number(least, most),
-        Kind::Duration | Kind::Seconds | Kind::DurationOrInfinity | Kind::Shutdown => decoder.duration(),
-        Kind::Size => decoder.parse_with(quantities::size, "a size such as \"10M\"").map(TypedValue::Size),
+        Kind::Duration | Kind::Seconds | Kind::DurationOrInfinity | Kind::Shutdown => {
+            decoder.duration()
+        }
+        Kind::Size => {
+            decoder.parse_with(quantities::size, "a size such as \"10M\"").map(TypedValue::Size)
+        }
         Kind::SizeOrInfinity | Kind::CountOrInfinity if value.text() == Some("infinity") => {
             Some(TypedValue::Infinity)
         }

@@ -44,8 +44,8 @@ impl Decoder<'_, '_> {
         self.vars.report.error(span, message).maybe_hint(misread.remedy())
     }
 
-    /// Decodes the address of a probe. An invalid address is an error only in strict mode, because services
-    /// may already be running from this tree.
+    /// Decodes the address of a probe. An invalid address is an error only in strict mode, because
+    /// services may already be running from this tree.
     pub(super) fn address(
         &mut self,
         read: impl Fn(&str) -> Result<String, Misread>,
@@ -93,10 +93,14 @@ impl Decoder<'_, '_> {
         {
             return Some(TypedValue::Word(word));
         }
-        let table = shorthand::suggest_table(self.key.name, self.value).map(|table| format!("write {table}"));
-        let word = || hints::suggest_value(&written, words).map(|word| format!("did you mean \"{word}\"?"));
+        let table = shorthand::suggest_table(self.key.name, self.value)
+            .map(|table| format!("write {table}"));
+        let word = || {
+            hints::suggest_value(&written, words).map(|word| format!("did you mean \"{word}\"?"))
+        };
         let needless = || hints::why_unnecessary(&written).filter(|_| self.key.name == "kind");
-        let hint = table.or_else(word).or_else(|| needless().map(|why| format!("leave it out: {why}")));
+        let hint =
+            table.or_else(word).or_else(|| needless().map(|why| format!("leave it out: {why}")));
         let shown = if let Data::Text(_) = self.value.data { quoted(&written) } else { written };
         let message = format!("unknown {} {shown}", self.key.name);
         self.vars.report.error(self.value.span, message).maybe_hint(hint).allowed(words.join(", "));
@@ -110,7 +114,9 @@ impl Decoder<'_, '_> {
                 let datum = self.vars.expand(self.value.span, text, self.context)?;
                 match datum.boolean() {
                     Some(boolean) => Some(boolean),
-                    None => self.invalid(&format!("expects true or false, but {text} is {datum:#}"), ""),
+                    None => {
+                        self.invalid(&format!("expects true or false, but {text} is {datum:#}"), "")
+                    }
                 }
             }
             _ => self.wrong_type("true or false", ""),
@@ -148,7 +154,12 @@ impl Decoder<'_, '_> {
     }
 
     /// Returns `number` if it is within the bounds, and otherwise reports an error.
-    fn in_range<N: Copy + PartialOrd + Display>(&mut self, number: N, least: N, most: N) -> Option<N> {
+    fn in_range<N: Copy + PartialOrd + Display>(
+        &mut self,
+        number: N,
+        least: N,
+        most: N,
+    ) -> Option<N> {
         if (least..=most).contains(&number) {
             return Some(number);
         }
@@ -162,7 +173,9 @@ impl Decoder<'_, '_> {
         let kind = self.key.kind;
         let what = match kind {
             Kind::Seconds => "whole seconds, at least one, such as \"10s\", \"5m\"",
-            Kind::DurationOrInfinity => "a duration such as \"250ms\", \"10s\", \"1m30s\", or \"infinity\"",
+            Kind::DurationOrInfinity => {
+                "a duration such as \"250ms\", \"10s\", \"1m30s\", or \"infinity\""
+            }
             Kind::Shutdown => "a duration such as \"10s\", or \"infinity\", \"brutal_kill\"",
             _ => "a duration such as \"250ms\", \"10s\", \"1m30s\"",
         };
@@ -179,16 +192,20 @@ impl Decoder<'_, '_> {
 
         let text = self.text()?;
         match (text.as_str(), kind) {
-            ("infinity", Kind::DurationOrInfinity | Kind::Shutdown) => return Some(TypedValue::Infinity),
+            ("infinity", Kind::DurationOrInfinity | Kind::Shutdown) => {
+                return Some(TypedValue::Infinity);
+            }
             ("brutal_kill", Kind::Shutdown) => return Some(TypedValue::BrutalKill),
             _ => {}
         }
         match quantities::duration(&text) {
             Ok(duration)
-                if matches!(kind, Kind::Seconds) && (duration.is_zero() || duration.subsec_nanos() > 0) =>
+                if matches!(kind, Kind::Seconds)
+                    && (duration.is_zero() || duration.subsec_nanos() > 0) =>
             {
                 let name = self.key.name;
-                let message = format!("`{name}` cannot be \"{text}\": Erlang/OTP counts in whole seconds");
+                let message =
+                    format!("`{name}` cannot be \"{text}\": Erlang/OTP counts in whole seconds");
                 self.vars.report.error(self.value.span, message).allowed(what);
                 None
             }
@@ -207,11 +224,16 @@ impl Decoder<'_, '_> {
             {
                 return u32::try_from(number).ok().map(TypedValue::Mask);
             }
-            // The user may mean the digits as octal (22), or may have copied a decimal value (18 for 0022).
+            // The user may mean the digits as octal (22), or may have copied a decimal value (18
+            // for 0022).
             let written = self.vars.report.sources.text(self.value.span).to_owned();
             let is_octal = |text: &String| quantities::octal(text).is_ok();
-            let meant = Some(format!("{written:0>4}")).filter(is_octal).or(Some(format!("{number:04o}")));
-            let hint = meant.filter(is_octal).map(|meant| format!("write \"{meant}\"")).unwrap_or_default();
+            let meant =
+                Some(format!("{written:0>4}")).filter(is_octal).or(Some(format!("{number:04o}")));
+            let hint = meant
+                .filter(is_octal)
+                .map(|meant| format!("write \"{meant}\""))
+                .unwrap_or_default();
             return self.wrong_type("an octal number in quotes", &hint);
         }
         self.parse_with(quantities::octal, "an octal number such as \"0022\"").map(TypedValue::Mask)
@@ -266,7 +288,8 @@ impl Decoder<'_, '_> {
             let status = match &element.data {
                 Data::Integer(number) => quantities::exit_code(*number),
                 Data::Text(text) => {
-                    let Some(text) = self.vars.expand_to_string(element.span, text, self.context) else {
+                    let Some(text) = self.vars.expand_to_string(element.span, text, self.context)
+                    else {
                         continue;
                     };
                     match text.parse::<i64>() {
@@ -283,7 +306,10 @@ impl Decoder<'_, '_> {
             match status {
                 Ok(status) => statuses.push(status),
                 Err(message) => {
-                    self.vars.report.error(element.span, message).allowed("0 to 255, or signal names");
+                    self.vars
+                        .report
+                        .error(element.span, message)
+                        .allowed("0 to 255, or signal names");
                 }
             }
         }
@@ -321,7 +347,9 @@ impl Decoder<'_, '_> {
                 let datum = self.vars.expand(self.value.span, text, self.context)?;
                 Some(TypedValue::Strings(datum.elements()))
             }
-            Data::Text(text) => self.wrong_type("a list of strings", &format!("write [{}]", quoted(text))),
+            Data::Text(text) => {
+                self.wrong_type("a list of strings", &format!("write [{}]", quoted(text)))
+            }
             _ => self.wrong_type("a list of strings", ""),
         }
     }

@@ -18,7 +18,9 @@ impl Decoder<'_, '_> {
 
         let mut pairs = Vec::new();
         for entry in &table.entries {
-            if self.key.name == "credentials" && !crate::plan::credentials::is_valid_name(&entry.key) {
+            if self.key.name == "credentials"
+                && !crate::plan::credentials::is_valid_name(&entry.key)
+            {
                 let message = format!("{} cannot be the name of a credential", quoted(&entry.key));
                 self.vars
                     .report
@@ -35,14 +37,21 @@ impl Decoder<'_, '_> {
             }
 
             let value = match &entry.value.data {
-                Data::Text(text) => self.vars.expand_to_string(entry.value.span, text, self.context),
+                Data::Text(text) => {
+                    self.vars.expand_to_string(entry.value.span, text, self.context)
+                }
                 _ => {
                     let written = self.vars.report.sources.text(entry.value.span);
-                    let hint =
-                        matches!(entry.value.data, Data::Integer(_) | Data::Boolean(_) | Data::Float(_))
-                            .then(|| format!("write \"{written}\""));
-                    let message =
-                        format!("`{}` expects a string, not {}", entry.key, entry.value.type_name());
+                    let hint = matches!(
+                        entry.value.data,
+                        Data::Integer(_) | Data::Boolean(_) | Data::Float(_)
+                    )
+                    .then(|| format!("write \"{written}\""));
+                    let message = format!(
+                        "`{}` expects a string, not {}",
+                        entry.key,
+                        entry.value.type_name()
+                    );
                     self.vars.report.error(entry.value.span, message).maybe_hint(hint);
                     None
                 }
@@ -60,10 +69,12 @@ impl Decoder<'_, '_> {
     }
 
     pub(super) fn tables(&mut self, keys: Keys, at: Section<'_>) -> Option<TypedValue> {
-        let is_of_tables = |list: &&[Value]| list.is_empty() || list.iter().any(|one| one.table().is_some());
+        let is_of_tables =
+            |list: &&[Value]| list.is_empty() || list.iter().any(|one| one.table().is_some());
         let Some(list) = self.value.list().filter(is_of_tables) else {
             let one = self.value.table().map(|_| self.vars.report.sources.text(self.value.span));
-            let hint = one.filter(|text| text.starts_with('{')).map(|text| format!("write [{text}]"));
+            let hint =
+                one.filter(|text| text.starts_with('{')).map(|text| format!("write [{text}]"));
             let hint = hint.unwrap_or_else(|| self.shorthand_hint());
             return self.wrong_type("a list of tables", &hint);
         };
@@ -71,7 +82,12 @@ impl Decoder<'_, '_> {
         tables.into_iter().collect::<Option<Vec<_>>>().map(TypedValue::Tables)
     }
 
-    pub(super) fn table(&mut self, value: &Value, keys: Keys, at: Section<'_>) -> Option<DecodedTable> {
+    pub(super) fn table(
+        &mut self,
+        value: &Value,
+        keys: Keys,
+        at: Section<'_>,
+    ) -> Option<DecodedTable> {
         let Some(written) = value.table() else {
             let message = format!("`{}` expects a table, not {}", self.key.name, value.type_name());
             let meant = shorthand::suggest_table(self.key.name, value);
@@ -96,8 +112,10 @@ impl Decoder<'_, '_> {
         if matches!(self.key.name, "ready" | "health" | "busy") {
             let mut probes = written.entries.iter().filter(|entry| keys::is_probe(&entry.key));
             if let (Some(first), Some(second)) = (probes.next(), probes.next()) {
-                let message =
-                    format!("`{}` takes one probe, and `{}` is already set", self.key.name, first.key);
+                let message = format!(
+                    "`{}` takes one probe, and `{}` is already set",
+                    self.key.name, first.key
+                );
                 self.vars.report.error(second.key_span, message);
             }
             if whole {
@@ -141,8 +159,8 @@ impl Decoder<'_, '_> {
     }
 }
 
-/// Reports keys of the enclosing section that are below this table's header by mistake. TOML itself would
-/// accept them.
+/// Reports keys of the enclosing section that are below this table's header by mistake. TOML itself
+/// would accept them.
 pub fn report_misplaced_keys(vars: &mut Variables, table: &Table, around: Keys) {
     let header = vars.report.sources.text(table.span).to_owned();
     for entry in table.entries.iter().filter(|_| header.starts_with('[')) {
@@ -150,7 +168,10 @@ pub fn report_misplaced_keys(vars: &mut Variables, table: &Table, around: Keys) 
             vars.report
                 .error(
                     entry.key_span,
-                    format!("`{}` is below the header {header}, so TOML assigns it to that table", entry.key),
+                    format!(
+                        "`{}` is below the header {header}, so TOML assigns it to that table",
+                        entry.key
+                    ),
                 )
                 .hint("move the keys of a tree or child above its first table header");
         }

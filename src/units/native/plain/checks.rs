@@ -1,7 +1,9 @@
-//! Keeps a service from starting before its one-shots have succeeded, and a job from running while a dependency is down.
+//! Keeps a service from starting before its one-shots have succeeded, and a job from running while
+//! a dependency is down.
 //!
-//! An `ExecStartPre=` fails the start, so that `Restart=` tries again. `Requires=` would stop a running service when
-//! the one-shot runs again, and never start it after a failure. `Requisite=` would leave a job inactive, not failed.
+//! An `ExecStartPre=` fails the start, so that `Restart=` tries again. `Requires=` would stop a
+//! running service when the one-shot runs again, and never start it after a failure. `Requisite=`
+//! would leave a job inactive, not failed.
 
 use woodward_engine::spec::Order;
 
@@ -17,14 +19,16 @@ pub(super) fn required(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     let starts_with_tree = |other| !is_manual(layout, other);
     // A temporary one-shot that its restart group has stopped never becomes active again.
     let stays_active = |other: NodeIndex| {
-        let is_oneshot =
-            matches!(layout.nodes[other].kind, NodeKind::Worker(worker) if worker.oneshot && !worker.job);
-        is_oneshot && starts_with_tree(other) && (is_step(layout, other) || leaders(layout, other).is_empty())
+        let is_oneshot = matches!(layout.nodes[other].kind, NodeKind::Worker(worker) if worker.oneshot && !worker.job);
+        is_oneshot
+            && starts_with_tree(other)
+            && (is_step(layout, other) || leaders(layout, other).is_empty())
     };
 
     let mut found = Vec::new();
     for step in steps(layout, at) {
-        let (Some(child), Some((_, supervisor))) = (layout.nodes[step].child, layout.supervisor_of(step))
+        let (Some(child), Some((_, supervisor))) =
+            (layout.nodes[step].child, layout.supervisor_of(step))
         else {
             continue;
         };
@@ -38,7 +42,9 @@ pub(super) fn required(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
                 found.push(other);
             } else if supervisor.order == Order::Dependencies {
                 found.extend(
-                    node.subtree.clone().filter(|&below| is_step(layout, below) && starts_with_tree(below)),
+                    node.subtree
+                        .clone()
+                        .filter(|&below| is_step(layout, below) && starts_with_tree(below)),
                 );
             }
         }
@@ -48,7 +54,11 @@ pub(super) fn required(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
 
 /// Returns the command that succeeds if a node's unit is active.
 pub(super) fn is_active(node: &Node<'_>, options: &Options) -> Vec<String> {
-    systemctl(options).split(' ').chain(["-q", "is-active", &*node.unit]).map(str::to_owned).collect()
+    systemctl(options)
+        .split(' ')
+        .chain(["-q", "is-active", &*node.unit])
+        .map(str::to_owned)
+        .collect()
 }
 
 fn systemctl(options: &Options) -> &'static str {
@@ -62,8 +72,9 @@ pub(super) fn needs_bus(plan: &WorkerPlan, options: &Options) -> bool {
     options.scope == Scope::System && !matches!(user, None | Some("root" | "0"))
 }
 
-/// Makes the start fail unless the units of all `required` nodes are active. A service that [`needs_bus`] falls back
-/// on what the [`state_unit`] has recorded, which each of its starts pulls in.
+/// Makes the start fail unless the units of all `required` nodes are active. A service that
+/// [`needs_bus`] falls back on what the [`state_unit`] has recorded, which each of its starts pulls
+/// in.
 pub(super) fn add_lines(
     layout: &Layout<'_>,
     required: &[NodeIndex],
@@ -71,7 +82,8 @@ pub(super) fn add_lines(
     options: &Options,
     service: &mut Unit,
 ) {
-    // systemd applies `SuccessExitStatus=` to these commands too, so a shell must then replace their status.
+    // systemd applies `SuccessExitStatus=` to these commands too, so a shell must then replace
+    // their status.
     let has_code = |statuses: &str| statuses.split(' ').any(|status| status.parse::<u8>().is_ok());
     let allows_failure = service.values(Section::Service, "SuccessExitStatus").any(has_code);
 
@@ -84,7 +96,9 @@ pub(super) fn add_lines(
         if needs_bus(plan, options) {
             pull_in(service, &format!("{}.state@{}", layout.nodes[0].stem, node.unit));
             let marker = escape::shell(&format!("/run/{}.active", node.unit));
-            lines.push(shell(&format!("{script} 2>/dev/null || [ $? = 1 -a -e {marker} ] || exit 255")));
+            lines.push(shell(&format!(
+                "{script} 2>/dev/null || [ $? = 1 -a -e {marker} ] || exit 255"
+            )));
         } else if allows_failure {
             lines.push(shell(&format!("{script} || exit 255")));
         } else {
@@ -100,10 +114,10 @@ pub(super) fn add_lines(
     }
 }
 
-/// Returns the template that records in `/run` whether a unit is active. Root's systemctl needs no D-Bus.
+/// Returns the template that records in `/run` whether a unit is active. Root's systemctl needs no
+/// D-Bus.
 pub(super) fn state_unit(root: &Node<'_>, target: &str) -> Unit {
-    let script =
-        "if /bin/systemctl -q is-active $0; then touch /run/$0.active; else rm -f /run/$0.active; fi";
+    let script = "if /bin/systemctl -q is-active $0; then touch /run/$0.active; else rm -f /run/$0.active; fi";
 
     let mut unit = helper(root, "state", "Records whether %i is active", script, target);
     set(&mut unit, Section::Unit, "After", format!("%i.service {}.start@%i.service", root.stem));
@@ -117,11 +131,13 @@ pub(super) fn start_oneshots(layout: &Layout<'_>, required: &[NodeIndex], servic
     }
 }
 
-/// Returns the template that starts a one-shot which has not run. It stays active while a service needs it, because
-/// with a direct `Wants=`, each attempt of a waiting service would run a failed or stopped one-shot again.
+/// Returns the template that starts a one-shot which has not run. It stays active while a service
+/// needs it, because with a direct `Wants=`, each attempt of a waiting service would run a failed
+/// or stopped one-shot again.
 pub(super) fn start_unit(root: &Node<'_>, target: &str, options: &Options) -> Unit {
     let systemctl = systemctl(options);
-    let script = format!("[ $({systemctl} is-active $0) = inactive ] && {systemctl} start --no-block $0");
+    let script =
+        format!("[ $({systemctl} is-active $0) = inactive ] && {systemctl} start --no-block $0");
 
     let mut unit = helper(root, "start", "Starts %i unless it has run", &script, target);
     set(&mut unit, Section::Unit, "After", "%i.service");
@@ -135,18 +151,26 @@ pub(super) fn spare_start_limit(root: &Node<'_>, service: &mut Unit) {
     pull_in(service, &format!("{}.wait@%N.service", root.stem));
 }
 
-/// Returns the template that clears the start count of a service whose last start has failed a check. Without it,
-/// the wait for a one-shot would use up the service's start limit within seconds.
+/// Returns the template that clears the start count of a service whose last start has failed a
+/// check. Without it, the wait for a one-shot would use up the service's start limit within
+/// seconds.
 pub(super) fn wait_unit(root: &Node<'_>, target: &str, options: &Options) -> Unit {
     let systemctl = systemctl(options);
     let script = format!(
         "{systemctl} show -P ExecStartPre $0 | grep -q 'LD_LIBRARY_PATH.*is-active.*status=[1-9]' && {systemctl} reset-failed $0"
     );
 
-    helper(root, "wait", "Resets the start limit of %i while it waits for a one-shot", &script, target)
+    helper(
+        root,
+        "wait",
+        "Resets the start limit of %i while it waits for a one-shot",
+        &script,
+        target,
+    )
 }
 
-/// Returns a template that runs a script, whose `$0` is the service that the instance is named after.
+/// Returns a template that runs a script, whose `$0` is the service that the instance is named
+/// after.
 fn helper(root: &Node<'_>, name: &str, description: &str, script: &str, target: &str) -> Unit {
     let mut unit = Unit::new(format!("{}.{name}@.service", root.stem), root.path.clone());
     set(&mut unit, Section::Unit, "Description", description);

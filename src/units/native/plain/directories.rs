@@ -1,7 +1,8 @@
-//! Creates `directories`. Root's part is done by systemd-tmpfiles, in a unit without the service's settings.
+//! Creates `directories`. Root's part is done by systemd-tmpfiles, in a unit without the service's
+//! settings.
 //!
-//! `StateDirectory=` would change the owner and the mode of existing data, and a file in `tmpfiles.d` would need
-//! another step of installation.
+//! `StateDirectory=` would change the owner and the mode of existing data, and a file in
+//! `tmpfiles.d` would need another step of installation.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -14,10 +15,12 @@ use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::{Options, Scope, Section, Unit, escape, template};
 
 /// The directories that every host with systemd has.
-const PRESENT: [&str; 9] = ["/", "/etc", "/run", "/tmp", "/usr", "/var", "/var/lib", "/var/log", "/var/tmp"];
+const PRESENT: [&str; 9] =
+    ["/", "/etc", "/run", "/tmp", "/usr", "/var", "/var/lib", "/var/log", "/var/tmp"];
 
-/// Lets a service create its directories, and returns the unit that does so first if that may need root. That unit
-/// starts in the same order as the service, and only if the commands in `conditions` succeed.
+/// Lets a service create its directories, and returns the unit that does so first if that may need
+/// root. That unit starts in the same order as the service, and only if the commands in
+/// `conditions` succeed.
 pub(super) fn unit(
     service: &mut Unit,
     plan: &WorkerPlan,
@@ -38,9 +41,16 @@ pub(super) fn unit(
         None => format!("{stem}.directories.service"),
     };
     let mut unit = Unit::new(name, plan.path.clone());
-    set(&mut unit, Section::Unit, "Description", escape::text(&format!("{}: directories", plan.path)));
+    set(
+        &mut unit,
+        Section::Unit,
+        "Description",
+        escape::text(&format!("{}: directories", plan.path)),
+    );
     for key in ["Wants", "After", "RequiresMountsFor"] {
-        service.values(Section::Unit, key).for_each(|value| set(&mut unit, Section::Unit, key, value));
+        service
+            .values(Section::Unit, key)
+            .for_each(|value| set(&mut unit, Section::Unit, key, value));
     }
     set(&mut unit, Section::Unit, "PartOf", target);
     set(&mut unit, Section::Unit, "StartLimitIntervalSec", "0");
@@ -64,8 +74,8 @@ pub(super) fn unit(
     Some(unit)
 }
 
-/// The units that create directories. Services share one if it does the same work after the same one-shots, which
-/// might mount or remove a directory.
+/// The units that create directories. Services share one if it does the same work after the same
+/// one-shots, which might mount or remove a directory.
 #[derive(Default)]
 pub(super) struct Creators(HashMap<Work, Creator>);
 
@@ -84,8 +94,9 @@ struct Creator {
 }
 
 impl Creators {
-    /// Makes the service at `at` pull in its `own` unit or an equivalent one, and returns `own` if it is needed. The
-    /// service starts after the nodes in `earlier`, and only if those in `required` are active.
+    /// Makes the service at `at` pull in its `own` unit or an equivalent one, and returns `own` if
+    /// it is needed. The service starts after the nodes in `earlier`, and only if those in
+    /// `required` are active.
     pub(super) fn attach(
         &mut self,
         layout: &Layout<'_>,
@@ -99,9 +110,9 @@ impl Creators {
             return Some(own);
         }
 
-        let is_oneshot =
-            |other: &NodeIndex| matches!(layout.nodes[*other].kind, NodeKind::Worker(it) if it.oneshot);
-        let lines = own.lines.iter().filter(|line| ["ExecStart", "RequiresMountsFor"].contains(&line.key));
+        let is_oneshot = |other: &NodeIndex| matches!(layout.nodes[*other].kind, NodeKind::Worker(it) if it.oneshot);
+        let lines =
+            own.lines.iter().filter(|line| ["ExecStart", "RequiresMountsFor"].contains(&line.key));
         let work = Work {
             lines: lines.map(|line| line.value.clone()).collect(),
             oneshots: earlier.iter().copied().filter(is_oneshot).collect(),
@@ -128,7 +139,8 @@ impl Creators {
     }
 }
 
-/// Creates the directories before a socket in them opens. A socket unit has none of the service's settings.
+/// Creates the directories before a socket in them opens. A socket unit has none of the service's
+/// settings.
 pub(super) fn add_to_socket(socket: &mut Unit, plan: &WorkerPlan, options: &Options) {
     let Some(at) = helper_line(socket) else { return };
     socket.lines.remove(at);
@@ -143,10 +155,12 @@ fn helper_line(unit: &Unit) -> Option<usize> {
     unit.lines.iter().position(|line| (line.key, line.why.key) == ("ExecStartPre", "directories"))
 }
 
-/// Returns whether the service's own `mkdir` could fail, or could close the parent directories to other users.
+/// Returns whether the service's own `mkdir` could fail, or could close the parent directories to
+/// other users.
 fn needs_root(plan: &WorkerPlan, options: &Options) -> bool {
     let identity = &plan.identity;
-    let has_identity = identity.user.is_some() || identity.group.is_some() || identity.umask.is_some();
+    let has_identity =
+        identity.user.is_some() || identity.group.is_some() || identity.umask.is_some();
 
     options.scope == Scope::System && (has_identity || plan.sandbox != Sandbox::default())
 }
@@ -158,10 +172,12 @@ fn mkdir(plan: &WorkerPlan) -> String {
     escape::command("", &words)
 }
 
-/// Returns the directories that are not inside another one. The service can create the others itself.
+/// Returns the directories that are not inside another one. The service can create the others
+/// itself.
 fn outermost(plan: &WorkerPlan) -> Vec<PathBuf> {
-    let is_inner =
-        |path: &PathBuf| plan.directories.iter().any(|outer| outer != path && path.starts_with(outer));
+    let is_inner = |path: &PathBuf| {
+        plan.directories.iter().any(|outer| outer != path && path.starts_with(outer))
+    };
 
     plan.directories
         .iter()
@@ -170,11 +186,13 @@ fn outermost(plan: &WorkerPlan) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Returns a command for each level of each directory. systemd-tmpfiles 252 refuses another account's link only
-/// after it has created the missing parents behind that link, so it is never left to create a parent.
+/// Returns a command for each level of each directory. systemd-tmpfiles 252 refuses another
+/// account's link only after it has created the missing parents behind that link, so it is never
+/// left to create a parent.
 fn root_commands(plan: &WorkerPlan) -> Vec<String> {
     let user = escape::shell(plan.identity.user.as_deref().unwrap_or("root"));
-    let group = plan.identity.group.as_deref().map_or_else(|| format!("$(id -g {user})"), escape::shell);
+    let group =
+        plan.identity.group.as_deref().map_or_else(|| format!("$(id -g {user})"), escape::shell);
 
     let mut commands = Vec::new();
     for path in outermost(plan) {
@@ -186,7 +204,8 @@ fn root_commands(plan: &WorkerPlan) -> Vec<String> {
             } else if PRESENT.contains(&&*level) {
                 continue;
             } else {
-                // systemd-tmpfiles would refuse to enter a directory of root inside that of another account.
+                // systemd-tmpfiles would refuse to enter a directory of root inside that of another
+                // account.
                 format!(":$(stat -Lc %u {})", escape::shell(&parent))
             };
 

@@ -1,5 +1,5 @@
-//! Lists what plain units lose of a tree: what the table of keys says about the keys that are set, and what follows
-//! from the tree's shape.
+//! Lists what plain units lose of a tree: what the table of keys says about the keys that are set,
+//! and what follows from the tree's shape.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -28,7 +28,8 @@ pub(crate) struct Loss {
 
 const IGNORED_KEY: &str = "ignored-key";
 
-/// The names and texts of the losses that `--strict` refuses. A new row would fail the scripts that pass today.
+/// The names and texts of the losses that `--strict` refuses. A new row would fail the scripts that
+/// pass today.
 const STRICT: &[(&str, &str)] = &[
     ("no-escalation", "no failure escalates, and each unit counts only its own restarts"),
     (
@@ -44,11 +45,18 @@ const STRICT: &[(&str, &str)] = &[
         "log-file",
         "create the log file and its directory yourself, with the right owner and mode, and rotate it with copytruncate",
     ),
-    ("file-wins", "systemd parses an environment file by its own rules, and lets it override `environment`"),
-    ("no-dev-stdout", "the service names /dev/stdout or /dev/stderr, which it cannot open under systemd"),
+    (
+        "file-wins",
+        "systemd parses an environment file by its own rules, and lets it override `environment`",
+    ),
+    (
+        "no-dev-stdout",
+        "the service names /dev/stdout or /dev/stderr, which it cannot open under systemd",
+    ),
 ];
 
-/// The losses that `--strict` allows, because they come with systemd or depend on the host and the programs.
+/// The losses that `--strict` allows, because they come with systemd or depend on the host and the
+/// programs.
 const NOTABLE: &[(&str, &str)] = &[
     (
         "start-limit",
@@ -67,12 +75,18 @@ const NOTABLE: &[(&str, &str)] = &[
         "a one-shot that you start manually does not run again when its restart group restarts",
     ),
     (optional::DEVIATION, optional::EFFECT),
-    ("socket-starts", "a connection starts a service that you have stopped, so stop its sockets too"),
+    (
+        "socket-starts",
+        "a connection starts a service that you have stopped, so stop its sockets too",
+    ),
     (
         "follows-links",
         "systemd opens environment files, credentials and log files as root and follows links, so keep them in directories that only root can change",
     ),
-    ("no-deadline", "a supervisor's `shutdown` is not enforced, so its children may take longer to stop"),
+    (
+        "no-deadline",
+        "a supervisor's `shutdown` is not enforced, so its children may take longer to stop",
+    ),
     (
         "no-supervisor",
         "a supervisor has no unit, so its `initial_start`, `auto_shutdown`, `restart` and `backoff` have no effect",
@@ -82,7 +96,10 @@ const NOTABLE: &[(&str, &str)] = &[
         "backoff-rules",
         "every restart is delayed, without jitter; the delay grows only from systemd 254 on, and a stable run does not reset it",
     ),
-    ("log-blocks", "whatever `log_overflow` says, a service waits while its output cannot be written"),
+    (
+        "log-blocks",
+        "whatever `log_overflow` says, a service waits while its output cannot be written",
+    ),
     (
         "no-apply",
         "`files` and `before_apply` have no effect, so restart the services yourself after a deploy",
@@ -125,9 +142,13 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 
 impl Loss {
     fn named(path: &str, name: &'static str) -> Loss {
-        let find = |list: &[(&str, &'static str)]| list.iter().find(|row| row.0 == name).map(|row| row.1);
+        let find =
+            |list: &[(&str, &'static str)]| list.iter().find(|row| row.0 == name).map(|row| row.1);
         let allowed = find(NOTABLE).or(find(COMMON));
-        let text = allowed.or(find(STRICT)).or(Deviation::named(name).map(Deviation::means)).unwrap_or(name);
+        let text = allowed
+            .or(find(STRICT))
+            .or(Deviation::named(name).map(Deviation::means))
+            .unwrap_or(name);
 
         Loss {
             path: path.to_owned(),
@@ -168,7 +189,8 @@ pub(super) fn find(
         ["systemd-defaults", "fewer-alerts", "failed-after-stop"]
             .map(|name| Loss::named(&plan.tree.id, name)),
     );
-    let units: HashMap<&str, &Unit> = rendering.units.iter().map(|unit| (&*unit.name, unit)).collect();
+    let units: HashMap<&str, &Unit> =
+        rendering.units.iter().map(|unit| (&*unit.name, unit)).collect();
 
     for (at, node) in layout.nodes.iter().enumerate() {
         let path = &*node.path;
@@ -176,7 +198,9 @@ pub(super) fn find(
         for key in &keys[at] {
             let loss = match key.plain {
                 Plain::Ignored => Loss::ignored(path, &format!("`{}`", key.name)),
-                Plain::Differs(name) if !rendered.contains(&(path, name)) => Loss::named(path, name),
+                Plain::Differs(name) if !rendered.contains(&(path, name)) => {
+                    Loss::named(path, name)
+                }
                 _ => continue,
             };
             // A default that is written out must not fail an export that succeeds without it.
@@ -189,19 +213,30 @@ pub(super) fn find(
         if let NodeKind::Worker(spec) | NodeKind::Template(spec) = node.kind
             && let Some(worker) = plan.workers.get(spec.key.0 as usize)
         {
-            let rules = of_supervision(plan, layout, at, spec).into_iter().chain(of_process(worker, options));
-            own.extend(rules.filter(|(_, applies)| *applies).map(|(name, _)| Loss::named(path, name)));
-            let stop = units.get(&*node.unit).filter(|_| !spec.is_external()).and_then(|unit| of_stop(unit));
+            let rules = of_supervision(plan, layout, at, spec)
+                .into_iter()
+                .chain(of_process(worker, options));
+            own.extend(
+                rules.filter(|(_, applies)| *applies).map(|(name, _)| Loss::named(path, name)),
+            );
+            let stop = units
+                .get(&*node.unit)
+                .filter(|_| !spec.is_external())
+                .and_then(|unit| of_stop(unit));
             own.extend(stop.map(|name| Loss::named(path, name)));
 
-            let remains = |unit: &&Unit| unit.values(Section::Service, "RemainAfterExit").next().is_some();
-            if spec.oneshot && !units.get(&*node.unit).is_some_and(remains) && !leaders(layout, at).is_empty()
+            let remains =
+                |unit: &&Unit| unit.values(Section::Service, "RemainAfterExit").next().is_some();
+            if spec.oneshot
+                && !units.get(&*node.unit).is_some_and(remains)
+                && !leaders(layout, at).is_empty()
             {
                 own.push(Loss::named(path, "not-run-again"));
             }
         }
 
-        let sets_backoff = keys[at].iter().any(|key| key.name.starts_with("backoff") && !key.is_default);
+        let sets_backoff =
+            keys[at].iter().any(|key| key.name.starts_with("backoff") && !key.is_default);
         let first = found.len();
         for mut loss in own {
             // Every service has a backoff by default.
@@ -242,7 +277,8 @@ fn of_values(layout: &Layout<'_>, at: NodeIndex) -> Vec<Loss> {
             found.push(Loss::named(&node.path, "no-supervisor"));
         }
         NodeKind::Worker(worker) if worker.init => {
-            found.push(Loss::ignored(&node.path, "the rule that a failed init step stops the tree"));
+            found
+                .push(Loss::ignored(&node.path, "the rule that a failed init step stops the tree"));
         }
         _ => {}
     }
@@ -261,8 +297,8 @@ fn of_supervision(
     let is_limited = start_limit(layout, at).is_some();
     let is_alone = layout.nodes.len() == 2 && plan.tree.root.exhausted != Exhausted::Reboot;
     let parks = node.limit().is_some_and(|limit| limit.exhausted == Exhausted::Park);
-    let has_after =
-        steps(layout, at).any(|step| layout.nodes[step].child.is_some_and(|it| !it.after.is_empty()));
+    let has_after = steps(layout, at)
+        .any(|step| layout.nodes[step].child.is_some_and(|it| !it.after.is_empty()));
 
     vec![
         ("no-escalation", is_counted && !is_alone && !parks),
@@ -270,7 +306,10 @@ fn of_supervision(
         ("start-limit", is_limited),
         ("stop-takes-along", !leaders(layout, at).is_empty()),
         ("no-waiting", has_after && !node.is_job()),
-        ("not-retried", !is_restarted(node) && !node.is_job() && !checks::required(layout, at).is_empty()),
+        (
+            "not-retried",
+            !is_restarted(node) && !node.is_job() && !checks::required(layout, at).is_empty(),
+        ),
         ("external-blocks-boot", spec.is_external()),
         ("backoff-rules", is_counted && gate::backoff(node).is_some()),
     ]

@@ -1,7 +1,8 @@
 //! Plain units: the units that an administrator would write by hand, for a host without woodward.
 //!
-//! They are an export, so they have no markers and no other command knows them. The tree is one target, and
-//! supervisors have no units. The column [`Plain`] in the table of keys says what becomes of each key.
+//! They are an export, so they have no markers and no other command knows them. The tree is one
+//! target, and supervisors have no units. The column [`Plain`] in the table of keys says what
+//! becomes of each key.
 //!
 //! ```text
 //! mod          the relations and the restarts
@@ -12,8 +13,8 @@
 //! text         the layout of a file
 //! ```
 //!
-//! No command has the prefix `+`, which would run it as root with the service's environment. Work that needs
-//! root has a unit of its own.
+//! No command has the prefix `+`, which would run it as root with the service's environment. Work
+//! that needs root has a unit of its own.
 
 mod checks;
 mod directories;
@@ -33,15 +34,18 @@ use crate::tree::keys::Plain;
 use crate::tree::{ExportedKey, TreeKeys};
 use crate::units::service::{BLOCK_DEVICES, keeps_daemon};
 use crate::units::{
-    Error, Options, Release, Rendering, Scope, Section, Unit, escape, readiness, refuse, sockets, template,
+    Error, Options, Release, Rendering, Scope, Section, Unit, escape, readiness, refuse, sockets,
+    template,
 };
 
-/// The most earlier siblings that a unit names in a long list. Each of them is ordered after the others.
+/// The most earlier siblings that a unit names in a long list. Each of them is ordered after the
+/// others.
 const MAX_PREDECESSORS: usize = 16;
 /// The shortest delay before the restart of a unit that can be restarted without a limit.
 const UNLIMITED_DELAY: Duration = Duration::from_secs(1);
 
-/// Renders a tree as plain units, and returns what they lose beyond the deviations of the rendering.
+/// Renders a tree as plain units, and returns what they lose beyond the deviations of the
+/// rendering.
 pub(crate) fn render(
     plan: &Plan,
     keys: &TreeKeys,
@@ -49,7 +53,8 @@ pub(crate) fn render(
 ) -> Result<(Rendering, Vec<losses::Loss>), Error> {
     let layout = Layout::new(plan, options);
     let by_path = keys.by_path();
-    let keys_of = |node: &Node<'_>| by_path.get(&*node.path).map(|keys| keys.exported()).unwrap_or_default();
+    let keys_of =
+        |node: &Node<'_>| by_path.get(&*node.path).map(|keys| keys.exported()).unwrap_or_default();
     let keys: Vec<Vec<ExportedKey>> = layout.nodes.iter().map(keys_of).collect();
     check_exportable(plan, &layout, &keys, options)?;
 
@@ -61,20 +66,36 @@ pub(crate) fn render(
     let mut needs_state_unit = false;
     let mut needs_start_unit = false;
     let mut creators = directories::Creators::default();
-    let required: Vec<_> = (0..layout.nodes.len()).map(|at| checks::required(&layout, at)).collect();
+    let required: Vec<_> =
+        (0..layout.nodes.len()).map(|at| checks::required(&layout, at)).collect();
     let checked: HashSet<NodeIndex> = required.iter().flatten().copied().collect();
 
     for (at, node) in layout.nodes.iter().enumerate() {
-        let (NodeKind::Worker(spec) | NodeKind::Template(spec), Some(child)) = (node.kind, node.child) else {
+        let (NodeKind::Worker(spec) | NodeKind::Template(spec), Some(child)) =
+            (node.kind, node.child)
+        else {
             continue;
         };
         let Some(described) = plan.workers.get(spec.key.0 as usize) else { continue };
 
         let mut service = Unit::new(node.unit.clone(), node.path.clone());
         let described = process::adapted(node, described, options, &mut rendering.deviations);
-        process::add_lines(&described, child, &keys[at], options, &mut service, &mut rendering.deviations);
+        process::add_lines(
+            &described,
+            child,
+            &keys[at],
+            options,
+            &mut service,
+            &mut rendering.deviations,
+        );
         let earlier = add_relations(&layout, at, &target.name, options, &mut service);
-        add_restarts(&layout, at, (&sockets::restarted(&described, child), spec), options, &mut service);
+        add_restarts(
+            &layout,
+            at,
+            (&sockets::restarted(&described, child), spec),
+            options,
+            &mut service,
+        );
         if spec.oneshot && !node.is_job() {
             add_final_state(&layout, at, &described, checked.contains(&at), &mut service);
         }
@@ -85,10 +106,15 @@ pub(crate) fn render(
             needs_start_unit = true;
         }
 
-        let conditions: Vec<_> =
-            required.iter().map(|&other| checks::is_active(&layout.nodes[other], options)).collect();
-        let creator = directories::unit(&mut service, &described, &conditions, &target.name, options)
-            .and_then(|own| creators.attach(&layout, at, (&earlier, required), own, &mut service));
+        let conditions: Vec<_> = required
+            .iter()
+            .map(|&other| checks::is_active(&layout.nodes[other], options))
+            .collect();
+        let creator =
+            directories::unit(&mut service, &described, &conditions, &target.name, options)
+                .and_then(|own| {
+                    creators.attach(&layout, at, (&earlier, required), own, &mut service)
+                });
 
         checks::add_lines(&layout, required, &described, options, &mut service);
         needs_state_unit |= !required.is_empty() && checks::needs_bus(&described, options);
@@ -97,8 +123,13 @@ pub(crate) fn render(
             needs_wait_unit = true;
         }
         template::fill(&mut service);
-        let sockets =
-            process::sockets(&mut service, &described, &target.name, options, &mut rendering.deviations);
+        let sockets = process::sockets(
+            &mut service,
+            &described,
+            &target.name,
+            options,
+            &mut rendering.deviations,
+        );
 
         let is_manual = is_manual(&layout, at);
         if !is_manual && node.lazy {
@@ -110,10 +141,17 @@ pub(crate) fn render(
         rendering.units.push(service);
         rendering.units.extend(sockets.into_iter().chain(creator));
         if let Some(schedule) = &described.schedule {
-            let mut timer =
-                timer::unit(node, schedule, target.name.clone(), options, &mut rendering.deviations);
+            let mut timer = timer::unit(
+                node,
+                schedule,
+                target.name.clone(),
+                options,
+                &mut rendering.deviations,
+            );
             let has_calendar = timer.values(Section::Timer, "OnCalendar").next().is_some();
-            timer.lines.retain(|line| line.key != "SourcePath" && (has_calendar || line.key != "Persistent"));
+            timer.lines.retain(|line| {
+                line.key != "SourcePath" && (has_calendar || line.key != "Persistent")
+            });
             rendering.units.push(timer);
         }
     }
@@ -128,7 +166,12 @@ pub(crate) fn render(
     }
 
     let is_system = options.scope == Scope::System;
-    set(&mut target, Section::Unit, "Description", escape::text(root.description.unwrap_or(&root.path)));
+    set(
+        &mut target,
+        Section::Unit,
+        "Description",
+        escape::text(root.description.unwrap_or(&root.path)),
+    );
     set(&mut target, Section::Unit, "Wants", wanted.join(" "));
     set(
         &mut target,
@@ -151,8 +194,9 @@ fn check_exportable(
     keys: &[Vec<ExportedKey>],
     options: &Options,
 ) -> Result<(), Error> {
-    let impossible =
-        |path: &str, text: &str| Err(Error::Impossible { path: path.to_owned(), text: text.to_owned() });
+    let impossible = |path: &str, text: &str| {
+        Err(Error::Impossible { path: path.to_owned(), text: text.to_owned() })
+    };
 
     if layout.is_clustered {
         return impossible(
@@ -161,10 +205,15 @@ fn check_exportable(
         );
     }
     if options.release < Release::OLDEST {
-        return impossible(&plan.tree.id, &format!("plain units need systemd {} or later", Release::OLDEST));
+        return impossible(
+            &plan.tree.id,
+            &format!("plain units need systemd {} or later", Release::OLDEST),
+        );
     }
-    if let Some((path, text)) =
-        plan.workers.iter().find_map(|worker| Some((&worker.path, readiness::needs_daemon(worker)?)))
+    if let Some((path, text)) = plan
+        .workers
+        .iter()
+        .find_map(|worker| Some((&worker.path, readiness::needs_daemon(worker)?)))
     {
         return impossible(path, text);
     }
@@ -181,7 +230,8 @@ fn check_exportable(
     Ok(())
 }
 
-/// Adds a line, unless its value is an empty list. It needs no rule, because `units explain` does not read it.
+/// Adds a line, unless its value is an empty list. It needs no rule, because `units explain` does
+/// not read it.
 fn set(unit: &mut Unit, section: Section, key: &'static str, value: impl AsRef<str>) {
     if !value.as_ref().is_empty() {
         unit.set(section, key, value.as_ref(), "", "");
@@ -214,7 +264,9 @@ fn leaders(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     let mut found = Vec::new();
     for step in steps(layout, at).filter(|_| !layout.nodes[at].is_job()) {
         let group = layout.restarted_by(step);
-        found.extend(followers::followed(layout, step).into_iter().filter(|other| !group.contains(other)));
+        found.extend(
+            followers::followed(layout, step).into_iter().filter(|other| !group.contains(other)),
+        );
         found.extend(group);
     }
 
@@ -222,8 +274,9 @@ fn leaders(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     found
 }
 
-/// Adds the order and the restart group. A service does not want or require another service, because its restart
-/// would then start a dependency that an operator has stopped, or its start would never be tried again.
+/// Adds the order and the restart group. A service does not want or require another service,
+/// because its restart would then start a dependency that an operator has stopped, or its start
+/// would never be tried again.
 ///
 /// Returns the nodes that the unit is ordered after.
 fn add_relations(
@@ -237,18 +290,22 @@ fn add_relations(
     let mut earlier = Vec::new();
 
     for step in steps(layout, at) {
-        let is_listed = layout.supervisor_of(step).is_some_and(|(_, above)| above.order == Order::Listed);
+        let is_listed =
+            layout.supervisor_of(step).is_some_and(|(_, above)| above.order == Order::Listed);
         let predecessors = layout.predecessors(step);
-        let distant = if is_listed { predecessors.len().saturating_sub(MAX_PREDECESSORS) } else { 0 };
+        let distant =
+            if is_listed { predecessors.len().saturating_sub(MAX_PREDECESSORS) } else { 0 };
 
         for (position, other) in predecessors.into_iter().enumerate() {
-            let services = layout.nodes[other].subtree.clone().filter(|&below| is_service(layout, below));
+            let services =
+                layout.nodes[other].subtree.clone().filter(|&below| is_service(layout, below));
             if waits::is_step(layout, other) || position >= distant {
                 earlier.extend(services);
             }
         }
         for other in layout.optional_predecessors(step) {
-            let services = layout.nodes[other].subtree.clone().filter(|&below| is_service(layout, below));
+            let services =
+                layout.nodes[other].subtree.clone().filter(|&below| is_service(layout, below));
             earlier.extend(services.filter(|&below| !optional::can_block(layout, below, at)));
         }
     }
@@ -272,9 +329,16 @@ fn add_relations(
     earlier
 }
 
-/// Decides whether a finished one-shot stays active. `systemctl start` does nothing to an active unit, so a one-shot
-/// that only an operator starts stays active only for its daemon, its `restart_with`, or a unit that checks it.
-fn add_final_state(layout: &Layout<'_>, at: NodeIndex, plan: &WorkerPlan, is_checked: bool, unit: &mut Unit) {
+/// Decides whether a finished one-shot stays active. `systemctl start` does nothing to an active
+/// unit, so a one-shot that only an operator starts stays active only for its daemon, its
+/// `restart_with`, or a unit that checks it.
+fn add_final_state(
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    plan: &WorkerPlan,
+    is_checked: bool,
+    unit: &mut Unit,
+) {
     let starts_with_tree = !is_manual(layout, at) && !layout.is_template(at);
     let follows = steps(layout, at).any(|step| !followers::followed(layout, step).is_empty());
 
@@ -294,8 +358,8 @@ fn is_restarted(node: &Node<'_>) -> bool {
 
 /// Returns the restarts that a unit's start limit allows, and their period in seconds.
 ///
-/// systemd also counts the starts that another unit's crash or a client has caused, so such a unit has no limit.
-/// Neither has a unit that the tree would try again later.
+/// systemd also counts the starts that another unit's crash or a client has caused, so such a unit
+/// has no limit. Neither has a unit that the tree would try again later.
 fn start_limit(layout: &Layout<'_>, at: NodeIndex) -> Option<(u32, u32)> {
     let node = &layout.nodes[at];
     let (_, supervisor) = layout.supervisor_of(at)?;
@@ -337,7 +401,12 @@ fn add_restarts(
     let backoff = gate::backoff(node);
     let mut delay = backoff.map(|backoff| backoff.first.min(backoff.max));
     if let Some((intensity, period)) = start_limit(layout, at) {
-        set(unit, Section::Unit, "StartLimitIntervalSec", escape::time(Duration::from_secs(period.into())));
+        set(
+            unit,
+            Section::Unit,
+            "StartLimitIntervalSec",
+            escape::time(Duration::from_secs(period.into())),
+        );
         set(unit, Section::Unit, "StartLimitBurst", intensity.saturating_add(1).to_string());
     } else {
         set(unit, Section::Unit, "StartLimitIntervalSec", "0");

@@ -1,5 +1,5 @@
-//! Writes what a plain service runs. The writers of native units get a plan without the keys for which they would
-//! call woodward, and standard tools take their place.
+//! Writes what a plain service runs. The writers of native units get a plan without the keys for
+//! which they would call woodward, and standard tools take their place.
 
 use std::fmt::Write as _;
 
@@ -11,10 +11,12 @@ use crate::tree::ExportedKey;
 use crate::tree::keys::{Plain, find_of_service};
 use crate::units::native::external;
 use crate::units::native::layout::{Node, NodeKind};
-use crate::units::{self, Deviates, Line, Options, Section, Unit, escape, readiness, service, template};
+use crate::units::{
+    self, Deviates, Line, Options, Section, Unit, escape, readiness, service, template,
+};
 
-/// Stops the main process and waits for its exit. `MAINPID` is unset after a crash. The script looks up no program,
-/// because the service may have a `PATH` of its own.
+/// Stops the main process and waits for its exit. `MAINPID` is unset after a crash. The script
+/// looks up no program, because the service may have a `PATH` of its own.
 const STOP_MAIN: &str = "[ -z $MAINPID ] || { kill -TERM $MAINPID; kill -CONT $MAINPID; \
                          while kill -0 $MAINPID; do /bin/sleep 0.1; done; } 2>&-";
 /// The comment above that line.
@@ -44,12 +46,17 @@ pub(super) fn adapted(
     plan
 }
 
-/// Joins each program such as `venv/bin/gunicorn` to the working directory, so that it needs no shell.
+/// Joins each program such as `venv/bin/gunicorn` to the working directory, so that it needs no
+/// shell.
 fn make_programs_absolute(plan: &mut WorkerPlan) {
-    let Some(directory) = plan.working_directory.as_ref().filter(|path| path.is_absolute()) else { return };
+    let Some(directory) = plan.working_directory.as_ref().filter(|path| path.is_absolute()) else {
+        return;
+    };
 
     let mut commands = vec![&mut plan.command];
-    commands.extend(plan.before_start.iter_mut().chain(&mut plan.after_ready).chain(&mut plan.after_stop));
+    commands.extend(
+        plan.before_start.iter_mut().chain(&mut plan.after_ready).chain(&mut plan.after_stop),
+    );
     commands.extend(&mut plan.stop.command);
     if let Some(Reload::Command(command)) = &mut plan.reload {
         commands.push(command);
@@ -83,13 +90,15 @@ pub(super) fn add_lines(
     readiness::lines(unit, &plan, child, options, deviations);
     // An external child waits without a limit, and `ready.within` also limits a one-shot.
     let has_timeout = is_external || keys.iter().any(|key| key.name == "ready.within");
-    unit.lines.retain(|line| is_exported(line, keys) || has_timeout && line.key == "TimeoutStartSec");
+    unit.lines
+        .retain(|line| is_exported(line, keys) || has_timeout && line.key == "TimeoutStartSec");
     if !keys.iter().any(|key| key.name == "stop.kill") {
         signal_leftovers(&plan, unit);
     }
 
     if let Some(Probe::Exec(command)) = probe {
-        // The first attempt has as long as under `woodward run`. The limit doubles in case the probe is only slow.
+        // The first attempt has as long as under `woodward run`. The limit doubles in case the
+        // probe is only slow.
         let script = format!(
             "limit=10; until /usr/bin/timeout -k 1 $limit {}; do [ $? = 124 ] && limit=$((limit * 2)); \
              kill -0 $MAINPID && /bin/sleep 0.2 || exit 255; done",
@@ -99,16 +108,23 @@ pub(super) fn add_lines(
     }
     for file in files {
         let path = escape::specifiers(&file.path.to_string_lossy());
-        set(unit, Section::Service, "EnvironmentFile", if file.may_miss { format!("-{path}") } else { path });
+        set(
+            unit,
+            Section::Service,
+            "EnvironmentFile",
+            if file.may_miss { format!("-{path}") } else { path },
+        );
     }
     if let Some(link) = &plan.runbook {
         set(unit, Section::Unit, "Documentation", escape_url(link));
     }
 }
 
-/// Lets a stop reach an application behind a launcher, to which `KillMode=mixed` alone would give SIGKILL.
+/// Lets a stop reach an application behind a launcher, to which `KillMode=mixed` alone would give
+/// SIGKILL.
 fn signal_leftovers(plan: &WorkerPlan, unit: &mut Unit) {
-    // The helper of a probe must outlive the stop signal, and only SIGTERM means the same to every process.
+    // The helper of a probe must outlive the stop signal, and only SIGTERM means the same to every
+    // process.
     let has_helper = plan.health.is_some() || matches!(plan.ready, Some(Probe::Log(_)));
     if has_helper || unit.values(Section::Service, "KillSignal").next().is_some() {
         return;

@@ -5,7 +5,8 @@ use crate::units::{Line, Unit, wrapping};
 use crate::util::sort::StableSort;
 use crate::util::values::quantities::show_size;
 
-/// The beginnings of the keys, by subject. All other keys follow, which are the limits and the sandbox.
+/// The beginnings of the keys, by subject. All other keys follow, which are the limits and the
+/// sandbox.
 const ORDER: &[&[&str]] = &[
     &["Description", "Documentation"],
     &["Wants", "Requires", "After", "PartOf", "StopPropagatedFrom", "Condition", "StartLimit"],
@@ -41,7 +42,8 @@ const SIZES: &[&str] = &[
 
 /// Returns the text of a unit's file.
 pub(crate) fn format(unit: &Unit) -> String {
-    let mut lines: Vec<(usize, &Line)> = unit.lines.iter().map(|line| (rank(line.key), line)).collect();
+    let mut lines: Vec<(usize, &Line)> =
+        unit.lines.iter().map(|line| (rank(line.key), line)).collect();
     lines.stable_sort_by_key(|(rank, line)| (line.section, *rank));
 
     let mut text = String::new();
@@ -62,7 +64,12 @@ pub(crate) fn format(unit: &Unit) -> String {
 fn rank(key: &str) -> usize {
     let assignment = format!("{key}=");
 
-    ORDER.iter().copied().flatten().position(|start| assignment.starts_with(start)).unwrap_or(usize::MAX)
+    ORDER
+        .iter()
+        .copied()
+        .flatten()
+        .position(|start| assignment.starts_with(start))
+        .unwrap_or(usize::MAX)
 }
 
 fn readable_value(line: &Line) -> String {

@@ -1,7 +1,7 @@
 //! Asks the reader of tree files whether it accepts converted values.
 //!
-//! One value that is out of range would make the whole tree invalid, so its line is reported instead. The
-//! ranges are defined only in the reader.
+//! One value that is out of range would make the whole tree invalid, so its line is reported
+//! instead. The ranges are defined only in the reader.
 
 use std::path::Path;
 
@@ -10,9 +10,9 @@ use super::ledger::KeyLedger;
 use crate::tree::syntax::write::Node;
 use crate::tree::{self, Files, Severity};
 
-/// The tree keys that a service can run without, each with the unit keys that it is converted from. `user`,
-/// `group` and the sandbox are not among them, because a service must not get more privileges than its unit
-/// gives it.
+/// The tree keys that a service can run without, each with the unit keys that it is converted from.
+/// `user`, `group` and the sandbox are not among them, because a service must not get more
+/// privileges than its unit gives it.
 const OPTIONAL_KEYS: &[(&str, &[&str])] = &[
     ("pass_environment", &["PassEnvironment"]),
     ("success_exit_status", &["SuccessExitStatus"]),
@@ -42,7 +42,8 @@ pub fn check(keys: &[(&str, &str)]) -> Result<(), String> {
     let mut service = Node { id: "service".to_owned(), ..Node::default() };
     service.set("command", "[\"/bin/true\"]");
     keys.iter().for_each(|(key, value)| service.set(key, *value));
-    let text = Node { id: "units".to_owned(), children: vec![service], ..Node::default() }.to_toml();
+    let text =
+        Node { id: "units".to_owned(), children: vec![service], ..Node::default() }.to_toml();
     let file = Path::new("/tree.toml");
     let options = tree::Options { files: Files::of(file, &text), ..tree::Options::default() };
     let diagnostics = tree::load(file, &options).err().unwrap_or_default();
@@ -50,13 +51,20 @@ pub fn check(keys: &[(&str, &str)]) -> Result<(), String> {
     error.map_or(Ok(()), |error| Err(format!("a tree rejects this value: {}", error.message)))
 }
 
-/// Removes the optional keys that a tree rejects, alone or beside an earlier key, and reports their lines.
-pub fn remove_rejected(keys: &mut Vec<(String, String)>, unit: &Loaded, ledger: &mut KeyLedger<'_>) {
+/// Removes the optional keys that a tree rejects, alone or beside an earlier key, and reports their
+/// lines.
+pub fn remove_rejected(
+    keys: &mut Vec<(String, String)>,
+    unit: &Loaded,
+    ledger: &mut KeyLedger<'_>,
+) {
     let all = || keys.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     // These two keys decide which other keys a service may have.
-    let mut accepted: Vec<_> = all().filter(|(key, _)| matches!(*key, "kind" | "restart")).collect();
+    let mut accepted: Vec<_> =
+        all().filter(|(key, _)| matches!(*key, "kind" | "restart")).collect();
 
-    // Each check reads a whole tree, so the keys are tried one by one only if they are rejected together.
+    // Each check reads a whole tree, so the keys are tried one by one only if they are rejected
+    // together.
     let optional = all().filter(|(key, _)| OPTIONAL_KEYS.iter().any(|(name, _)| name == key));
     let together: Vec<_> = accepted.iter().copied().chain(optional).collect();
     if check(&together).is_ok() || check(&accepted).is_err() {

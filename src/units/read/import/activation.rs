@@ -1,10 +1,13 @@
 //! Works out which services systemd starts, and how often, and adapts the tree to it.
 //!
-//! A tree starts every child once, and `after` waits until a sibling is ready. systemd differs in three ways:
+//! A tree starts every child once, and `after` waits until a sibling is ready. systemd differs in
+//! three ways:
 //!
 //! * It starts only the units that are enabled, triggered or pulled in by another unit.
-//! * A failed unit holds back only the units that require it. `Wants=` and `After=` wait for the attempt.
-//! * Each activation of a unit starts all inactive units that it pulls in, so a one-shot can run many times.
+//! * A failed unit holds back only the units that require it. `Wants=` and `After=` wait for the
+//!   attempt.
+//! * Each activation of a unit starts all inactive units that it pulls in, so a one-shot can run
+//!   many times.
 //!
 //! A difference that the tree cannot express is reported.
 
@@ -23,7 +26,8 @@ type Relation = BTreeMap<usize, Units>;
 /// The `[Install]` keys that make another unit start this one.
 const INSTALL_KEYS: &[&str] = &["WantedBy", "RequiredBy", "UpheldBy"];
 
-/// The tree keys that do not affect how a hook of the service runs. Only the first part of a key is listed.
+/// The tree keys that do not affect how a hook of the service runs. Only the first part of a key is
+/// listed.
 const NOT_FOR_HOOKS: &[&str] = &[
     "description",
     "kind",
@@ -38,7 +42,8 @@ const NOT_FOR_HOOKS: &[&str] = &[
 ];
 
 /// Runs its arguments and logs a failure instead of passing it on.
-const IGNORE_FAILURE: &str = "\"$@\" || echo \"$0 failed with status $?; no service requires it\" >&2";
+const IGNORE_FAILURE: &str =
+    "\"$@\" || echo \"$0 failed with status $?; no service requires it\" >&2";
 
 /// How systemd activates the services of one import.
 pub struct Activation<'g> {
@@ -63,7 +68,9 @@ fn reachable(relation: &Relation, from: impl IntoIterator<Item = usize>) -> Unit
     let mut found = Units::new();
     let mut left = Vec::from_iter(from);
     while let Some(next) = left.pop() {
-        left.extend(relation.get(&next).into_iter().flatten().copied().filter(|to| found.insert(*to)));
+        left.extend(
+            relation.get(&next).into_iter().flatten().copied().filter(|to| found.insert(*to)),
+        );
     }
     found
 }
@@ -79,20 +86,31 @@ impl<'g> Activation<'g> {
             _ => timer::started_by(graph, at),
         };
         let triggers: BTreeMap<usize, usize> = (0..graph.units.len())
-            .filter_map(|at| Some((at, trigger_of(at).filter(|service| members.contains(service))?)))
+            .filter_map(|at| {
+                Some((at, trigger_of(at).filter(|service| members.contains(service))?))
+            })
             .collect_map();
         let is_target = |at: usize| graph.units[at].loaded.name.kind == "target";
         let is_own = |at: usize| {
-            members.contains(&at) || triggers.contains_key(&at) || is_target(at) && graph.units[at].asked
+            members.contains(&at)
+                || triggers.contains_key(&at)
+                || is_target(at) && graph.units[at].asked
         };
 
         for (at, unit) in graph.units.iter().enumerate() {
-            let written = graph.edges_from(at, &["Wants", "Requires", "BindsTo", "Upholds", "Requisite"]);
-            let mut edges: Vec<_> = written.filter_map(|edge| Some((Some(at), edge.key, edge.to?))).collect();
+            let written =
+                graph.edges_from(at, &["Wants", "Requires", "BindsTo", "Upholds", "Requisite"]);
+            let mut edges: Vec<_> =
+                written.filter_map(|edge| Some((Some(at), edge.key, edge.to?))).collect();
             for key in INSTALL_KEYS.iter().filter(|_| is_own(at)) {
-                let names =
-                    unit.loaded.many("Install", key).into_iter().flat_map(|a| a.value.split_whitespace());
-                edges.extend(names.map(|name| (graph.find(&unit.loaded.name.expand(name).0), *key, at)));
+                let names = unit
+                    .loaded
+                    .many("Install", key)
+                    .into_iter()
+                    .flat_map(|a| a.value.split_whitespace());
+                edges.extend(
+                    names.map(|name| (graph.find(&unit.loaded.name.expand(name).0), *key, at)),
+                );
             }
 
             for (from, key, to) in edges {
@@ -104,7 +122,9 @@ impl<'g> Activation<'g> {
                 if key != "Requisite" {
                     pulls.entry(from).or_default().insert(to);
                 }
-                if !matches!(key, "Wants" | "WantedBy" | "Upholds" | "UpheldBy") && graph.is_after(from, to) {
+                if !matches!(key, "Wants" | "WantedBy" | "Upholds" | "UpheldBy")
+                    && graph.is_after(from, to)
+                {
                     needs.entry(from).or_default().insert(to);
                 }
             }
@@ -112,13 +132,17 @@ impl<'g> Activation<'g> {
 
         let pulled: Units = pulls.values().flatten().copied().collect();
         roots.extend(
-            (0..graph.units.len()).filter(|at| is_target(*at) && is_own(*at) && !pulled.contains(at)),
+            (0..graph.units.len())
+                .filter(|at| is_target(*at) && is_own(*at) && !pulled.contains(at)),
         );
         if roots.is_empty() {
-            // Nothing is enabled, so the import stands for `systemctl start` with the outermost units.
+            // Nothing is enabled, so the import stands for `systemctl start` with the outermost
+            // units.
             let triggered: Units = triggers.values().copied().collect();
             let inner = reachable(&pulls, triggered.iter().copied());
-            roots.extend(members.iter().filter(|at| !triggered.contains(*at) && !inner.contains(*at)));
+            roots.extend(
+                members.iter().filter(|at| !triggered.contains(*at) && !inner.contains(*at)),
+            );
             roots.extend(triggers.keys());
         }
 
@@ -130,16 +154,19 @@ impl<'g> Activation<'g> {
         let started = &reachable(&starts, roots.iter().copied()) | &roots;
         let jobs = members.iter().copied().filter(|at| timer::is_job(graph, *at)).collect();
 
-        let mut untriggered: Units =
-            triggers.values().copied().filter(|at| timer::has_only_lost_triggers(graph, *at)).collect();
+        let mut untriggered: Units = triggers
+            .values()
+            .copied()
+            .filter(|at| timer::has_only_lost_triggers(graph, *at))
+            .collect();
         let wanted = &reachable(&pulls, &started - &untriggered) | &at_boot;
         untriggered.retain(|at| !wanted.contains(at));
         let started = &started - &untriggered;
         Activation { graph, members, pulls, needs, jobs, at_boot, started, untriggered }
     }
 
-    /// Removes the ordering after services that nothing starts. systemd ignores it, but a tree would wait
-    /// forever.
+    /// Removes the ordering after services that nothing starts. systemd ignores it, but a tree
+    /// would wait forever.
     pub fn drop_idle_waits(&self, after: &mut Relation) {
         for (late, elders) in after.iter_mut() {
             let needed = reachable(&self.needs, [*late]);
@@ -167,8 +194,8 @@ impl<'g> Activation<'g> {
         binding
     }
 
-    /// Adapts the converted services and reports the remaining differences. Returns the one-shots that became
-    /// hooks of another service.
+    /// Adapts the converted services and reports the remaining differences. Returns the one-shots
+    /// that became hooks of another service.
     pub fn apply(
         &self,
         services: &mut BTreeMap<usize, ServiceImporter<'_>>,
@@ -190,7 +217,8 @@ impl<'g> Activation<'g> {
 
         for (at, service) in services.iter_mut().filter(|(at, _)| !hooks.contains(*at)) {
             if self.started.contains(at) {
-                let starters = repeating.iter().filter(|(other, pulled)| other != at && pulled.contains(at));
+                let starters =
+                    repeating.iter().filter(|(other, pulled)| other != at && pulled.contains(at));
                 self.report_activations(service, &starters.map(|(other, _)| *other).collect());
                 self.report_waits(service, &(&reachable(&waits, [*at]) - &optional));
             } else if !has_key(service, "autostart") {
@@ -219,13 +247,20 @@ impl<'g> Activation<'g> {
 
     /// Returns whether the service is a one-shot that is inactive again after each run.
     fn is_step(&self, at: usize) -> bool {
-        self.is_oneshot(at) && self.graph.units[at].service.as_ref().is_some_and(|service| !service.remains)
+        self.is_oneshot(at)
+            && self.graph.units[at].service.as_ref().is_some_and(|service| !service.remains)
     }
 
     /// Returns whether the service is a one-shot whose result depends only on its command.
     fn is_plain_oneshot(&self, service: &ServiceImporter<'_>) -> bool {
-        let others =
-            ["before_start", "after_ready", "runtime_max", "autostart", "listen", "success_exit_status"];
+        let others = [
+            "before_start",
+            "after_ready",
+            "runtime_max",
+            "autostart",
+            "listen",
+            "success_exit_status",
+        ];
         self.is_oneshot(service.at)
             && !self.untriggered.contains(&service.at)
             && !self.repeats(service)
@@ -237,8 +272,9 @@ impl<'g> Activation<'g> {
         units.into_iter().map(|at| self.graph.name(at)).collect::<Vec<_>>().join(", ")
     }
 
-    /// Turns each one-shot that only prepares one repeating service into a `before_start` hook of that
-    /// service. A hook has the user, environment and limits of its service, so these must be equal.
+    /// Turns each one-shot that only prepares one repeating service into a `before_start` hook of
+    /// that service. A hook has the user, environment and limits of its service, so these must
+    /// be equal.
     fn convert_steps(
         &self,
         services: &mut BTreeMap<usize, ServiceImporter<'_>>,
@@ -248,33 +284,43 @@ impl<'g> Activation<'g> {
         let mut hooks = Units::new();
         for step in self.members.iter().copied().filter(|at| self.is_step(*at)) {
             let naming = |relation: &Relation| -> Vec<usize> {
-                relation.iter().filter(|(_, to)| to.contains(&step)).map(|(from, _)| *from).collect()
+                relation
+                    .iter()
+                    .filter(|(_, to)| to.contains(&step))
+                    .map(|(from, _)| *from)
+                    .collect()
             };
             let [user] = naming(&self.pulls)[..] else { continue };
-            let (Some(own), Some(other)) = (services.get(&step), services.get(&user)) else { continue };
+            let (Some(own), Some(other)) = (services.get(&step), services.get(&user)) else {
+                continue;
+            };
 
-            let is_enabled =
-                INSTALL_KEYS.iter().any(|key| self.graph.units[step].loaded.last("Install", key).is_some());
+            let is_enabled = INSTALL_KEYS
+                .iter()
+                .any(|key| self.graph.units[step].loaded.last("Install", key).is_some());
             let is_alone = groups.iter().any(|group| group.members == [step])
                 && after[&step].is_empty()
                 && naming(after) == [user]
                 && reachable(&self.pulls, [step]).iter().all(|at| !self.members.contains(at))
                 && self.graph.naming(step, &["Wants", "Requires"]).all(|edge| edge.from == user);
 
-            // The start of a unit that pulls in a running service also runs that service's one-shots.
+            // The start of a unit that pulls in a running service also runs that service's
+            // one-shots.
             let is_only_starter = services.values().all(|third| {
                 third.at == user
                     || !self.repeats(third)
                     || !reachable(&self.pulls, [third.at]).contains(&step)
             });
             let is_required = self.needs.get(&user).is_some_and(|needed| needed.contains(&step));
-            let fits =
-                self.is_plain_oneshot(own) && self.repeats(other) && hook_context(own) == hook_context(other);
+            let fits = self.is_plain_oneshot(own)
+                && self.repeats(other)
+                && hook_context(own) == hook_context(other);
             if is_enabled || !is_alone || !is_only_starter || !fits {
                 continue;
             }
 
-            let command = list(&if is_required { own.command.clone() } else { self.ignoring_failure(own) });
+            let command =
+                list(&if is_required { own.command.clone() } else { self.ignoring_failure(own) });
             let Some(other) = services.get_mut(&user) else { continue };
             other.lines.push(("before_start".to_owned(), command));
 
@@ -299,15 +345,17 @@ impl<'g> Activation<'g> {
         shell.into_iter().map(str::to_owned).chain(service.command.iter().cloned()).collect()
     }
 
-    /// Lets the one-shots that services wait for, but that none requires, finish even if their command fails.
-    /// Returns these one-shots.
+    /// Lets the one-shots that services wait for, but that none requires, finish even if their
+    /// command fails. Returns these one-shots.
     fn tolerate_failures(
         &self,
         services: &mut BTreeMap<usize, ServiceImporter<'_>>,
         waits: &Relation,
     ) -> Units {
-        let required =
-            reachable(&self.needs, self.members.iter().copied().filter(|at| self.started.contains(at)));
+        let required = reachable(
+            &self.needs,
+            self.members.iter().copied().filter(|at| self.started.contains(at)),
+        );
         let awaited = reachable(waits, self.started.iter().copied());
         let mut optional = Units::new();
         for (at, service) in services.iter_mut() {
@@ -327,22 +375,26 @@ impl<'g> Activation<'g> {
         optional
     }
 
-    /// Reports the starts that systemd makes and the tree does not. `starters` are the services that pull
-    /// this one in at each of their activations.
+    /// Reports the starts that systemd makes and the tree does not. `starters` are the services
+    /// that pull this one in at each of their activations.
     fn report_activations(&self, service: &mut ServiceImporter<'_>, starters: &Units) {
         let at = service.at;
         let names = self.names(starters.iter().copied());
-        let mut leave =
-            |why: String| service.ledger.left.push(Left::of_unit(self.graph.name(at), "Unit", &why));
+        let mut leave = |why: String| {
+            service.ledger.left.push(Left::of_unit(self.graph.name(at), "Unit", &why))
+        };
         if self.jobs.contains(&at) {
-            if self.at_boot.contains(&at) || self.pulls.values().any(|pulled| pulled.contains(&at)) {
+            if self.at_boot.contains(&at) || self.pulls.values().any(|pulled| pulled.contains(&at))
+            {
                 leave("the tree runs this job only on its schedule; systemd also runs it for the units that want or require it".to_owned());
             }
         } else if self.is_step(at) && !starters.is_empty() {
             leave(format!(
                 "the tree runs this one-shot once; systemd runs it again at each start of {names}; move its command to `before_start` there"
             ));
-        } else if !self.at_boot.contains(&at) && !has_key(service, "listen") && !has_key(service, "autostart")
+        } else if !self.at_boot.contains(&at)
+            && !has_key(service, "listen")
+            && !has_key(service, "autostart")
         {
             let text = "the tree starts this service at once; systemd starts it when a unit that wants or requires it is triggered";
             service.ledger.notes.push(text.to_owned());
@@ -358,10 +410,10 @@ impl<'g> Activation<'g> {
         let needed = reachable(&self.needs, [service.at]);
         let extra = awaited.difference(&needed).copied().filter(|at| *at != service.at);
         // A one-shot is not retried, so its failure holds the service back until an operator acts.
-        let (oneshots, others): (Vec<usize>, Vec<usize>) = extra.partition(|at| self.is_oneshot(*at));
+        let (oneshots, others): (Vec<usize>, Vec<usize>) =
+            extra.partition(|at| self.is_oneshot(*at));
         for at in oneshots {
-            let why =
-                "the tree starts this service only if that one-shot succeeds; systemd starts it in any case";
+            let why = "the tree starts this service only if that one-shot succeeds; systemd starts it in any case";
             let mut left = Left::of_unit(self.graph.name(service.at), "After", why);
             self.graph.name(at).clone_into(&mut left.value);
             service.ledger.left.push(left);
@@ -388,8 +440,8 @@ fn hook_context<'s>(service: &'s ServiceImporter<'_>) -> BTreeSet<&'s (String, S
     service.lines.iter().filter(|(key, _)| matters(key)).collect()
 }
 
-/// Returns the services that each service waits for in the tree, where a group starts and is awaited as a
-/// whole.
+/// Returns the services that each service waits for in the tree, where a group starts and is
+/// awaited as a whole.
 fn waits_in_tree(after: &Relation, groups: &[Group]) -> Relation {
     let mut waits = after.clone();
     for group in groups {

@@ -22,7 +22,8 @@ pub struct ImportedCommand {
     pub line: Vec<String>,
     /// Whether a failure is ignored (the `-` prefix).
     pub may_fail: bool,
-    /// The reason to report if a prefix such as `+` or `!` asks for more privileges than the service has.
+    /// The reason to report if a prefix such as `+` or `!` asks for more privileges than the
+    /// service has.
     pub privileges: Option<String>,
 }
 
@@ -78,7 +79,10 @@ impl Variables {
     /// Returns the `woodward units exec` options that every command of the service needs.
     fn exec_options(&self) -> Vec<String> {
         let pairs = |option: &str, pairs: &[(String, String)]| -> Vec<String> {
-            pairs.iter().flat_map(|(name, value)| [option.to_owned(), format!("{name}={value}")]).collect()
+            pairs
+                .iter()
+                .flat_map(|(name, value)| [option.to_owned(), format!("{name}={value}")])
+                .collect()
         };
         let unset = self.unset.iter().flat_map(|name| ["--unset".to_owned(), name.clone()]);
         [pairs("--default", &self.defaults), pairs("--set", &self.forced), unset.collect()].concat()
@@ -191,7 +195,8 @@ pub fn kill_signal(argv: &[String]) -> Option<String> {
     Some(crate::util::values::quantities::signal_name(number))
 }
 
-/// Splits `woodward ready ... -- COMMAND` into the command and the tree's readiness and health keys.
+/// Splits `woodward ready ... -- COMMAND` into the command and the tree's readiness and health
+/// keys.
 pub fn strip_ready_wrapper(argv: &[String]) -> (&[String], Vec<(String, String)>) {
     let keys = ready_keys(argv).unwrap_or_default();
     match argv.iter().position(|word| word == "--") {
@@ -200,8 +205,8 @@ pub fn strip_ready_wrapper(argv: &[String]) -> (&[String], Vec<(String, String)>
     }
 }
 
-/// Parses `[ -e MARK ] && exec AGAIN; exec FIRST`, the form of `command_on_restart` in generated units.
-/// Returns the first command and the restart command.
+/// Parses `[ -e MARK ] && exec AGAIN; exec FIRST`, the form of `command_on_restart` in generated
+/// units. Returns the first command and the restart command.
 pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<String>)> {
     let script = argv.get(2).filter(|_| argv[0] == "/bin/sh" && argv[1] == "-c")?;
     let (_, both) = script.strip_prefix("[ -e ")?.split_once(" ] && exec ")?;
@@ -210,19 +215,21 @@ pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<Str
     Some((without_variables(first), without_variables(again)))
 }
 
-/// Removes the shell with which the units of earlier releases set variables. `Environment=` has them too.
+/// Removes the shell with which the units of earlier releases set variables. `Environment=` has
+/// them too.
 pub fn strip_variables(argv: &[String]) -> Vec<String> {
     let script = argv.get(2).filter(|_| argv.len() == 3 && argv[0] == "/bin/sh" && argv[1] == "-c");
     let parsed = script.and_then(|script| shell_words(script.strip_prefix("exec ")?));
-    let words =
-        parsed.filter(|(_, rest)| rest.is_empty()).map(|(words, _)| (words.len(), without_variables(words)));
+    let words = parsed
+        .filter(|(_, rest)| rest.is_empty())
+        .map(|(words, _)| (words.len(), without_variables(words)));
     words
         .filter(|(length, command)| command.len() < *length)
         .map_or_else(|| argv.to_vec(), |(_, command)| command)
 }
 
-/// Removes `/usr/bin/env -- NAME=VALUE...` from a command, unless it sets a variable that `Environment=`
-/// cannot.
+/// Removes `/usr/bin/env -- NAME=VALUE...` from a command, unless it sets a variable that
+/// `Environment=` cannot.
 fn without_variables(mut words: Vec<String>) -> Vec<String> {
     let [env, dashes, rest @ ..] = &words[..] else { return words };
     let pairs: Vec<(&str, &str)> = rest.iter().map_while(|word| word.split_once('=')).collect();
@@ -263,7 +270,8 @@ fn shell_words(text: &str) -> Option<(Vec<String>, &str)> {
     Some((words, &text[at..]))
 }
 
-/// Removes the `/usr/bin/env` that generated units use to look up a program in the service's `PATH`.
+/// Removes the `/usr/bin/env` that generated units use to look up a program in the service's
+/// `PATH`.
 pub fn strip_env_lookup(argv: &[String]) -> &[String] {
     match argv {
         [env, program, ..] if env == "/usr/bin/env" && !program.contains(['/', '=']) => &argv[1..],
@@ -271,8 +279,8 @@ pub fn strip_env_lookup(argv: &[String]) -> &[String] {
     }
 }
 
-/// Converts the options of `woodward ready` to tree keys. Returns `None` for any other program, and for options
-/// that cannot be written as keys. Such a command is imported as it is.
+/// Converts the options of `woodward ready` to tree keys. Returns `None` for any other program, and
+/// for options that cannot be written as keys. Such a command is imported as it is.
 pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     let ours = argv.first()?.rsplit('/').next() == Some("woodward") && argv.get(1)? == "ready";
     if !ours {
@@ -286,7 +294,8 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     let health = |keys: &[(String, String)]| keys.iter().any(|(key, _)| key.starts_with("health."));
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {
         at += 1;
-        let Some(option) = word.strip_prefix("--").filter(|_| word != crate::units::readiness::EXTERNAL)
+        let Some(option) =
+            word.strip_prefix("--").filter(|_| word != crate::units::readiness::EXTERNAL)
         else {
             continue;
         };
@@ -321,7 +330,9 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
             }
             "start-after" => "health.start_after".to_owned(),
             "max-age" => "health.max_age".to_owned(),
-            "status" | "contains" => format!("{}.{name}", if health(&keys) { "health" } else { "ready" }),
+            "status" | "contains" => {
+                format!("{}.{name}", if health(&keys) { "health" } else { "ready" })
+            }
             "fd" => {
                 keys.push(("ready.fd".to_owned(), number(&value)?));
                 continue;
@@ -335,14 +346,18 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
 
         if key.ends_with(".exec") {
             // The probe command extends to a lone `;`.
-            let rest: Vec<String> = argv[at - 1..].iter().take_while(|word| *word != ";").cloned().collect();
+            let rest: Vec<String> =
+                argv[at - 1..].iter().take_while(|word| *word != ";").cloned().collect();
             at += rest.len();
             keys.push((key, crate::tree::syntax::write::list(strip_variables(&rest))));
             continue;
         }
 
-        let value =
-            if key == "ready.status" || key == "health.status" { number(&value)? } else { string(&value) };
+        let value = if key == "ready.status" || key == "health.status" {
+            number(&value)?
+        } else {
+            string(&value)
+        };
         keys.push((key, value));
     }
     Some(keys)
@@ -374,7 +389,8 @@ mod tests {
         let (commands, problems) = quoting::commands(line);
         assert_eq!(problems, [], "{line}");
         let loaded = Loaded { name: Name::of("a@x.service"), ..Loaded::default() };
-        let command = import(&Host::default(), &loaded, &commands[0], variables).expect("it can be said");
+        let command =
+            import(&Host::default(), &loaded, &commands[0], variables).expect("it can be said");
         assert_eq!(command.argv, expected, "{line}");
     }
 
@@ -401,7 +417,11 @@ mod tests {
         let check = |line: &str, variables: &Variables, expected: &[&str]| {
             check(line, variables, &[&exec[..], expected].concat());
         };
-        check("@/bin/a other -x", &Variables::default(), &["--name", "other", "--", "/bin/a", "-x"]);
+        check(
+            "@/bin/a other -x",
+            &Variables::default(),
+            &["--name", "other", "--", "/bin/a", "-x"],
+        );
         let variables = Variables {
             defaults: vec![("LEVEL".to_owned(), "1".to_owned())],
             unset: vec!["B".to_owned()],
@@ -415,13 +435,15 @@ mod tests {
     #[test]
     fn consecutive_commands_become_one_script() {
         let loaded = Loaded { name: Name::of("a.service"), ..Loaded::default() };
-        let all: Vec<ImportedCommand> = quoting::commands("-/bin/a 'b c' ; /bin/kill -HUP $MAINPID")
-            .0
-            .iter()
-            .map(|line| {
-                import(&Host::default(), &loaded, line, &Variables::default()).expect("it can be said")
-            })
-            .collect();
+        let all: Vec<ImportedCommand> =
+            quoting::commands("-/bin/a 'b c' ; /bin/kill -HUP $MAINPID")
+                .0
+                .iter()
+                .map(|line| {
+                    import(&Host::default(), &loaded, line, &Variables::default())
+                        .expect("it can be said")
+                })
+                .collect();
         let script = ImportedCommand::sequence(&all).expect("there are some");
         assert_eq!(script.argv, ["/bin/sh", "-c", "{ /bin/a 'b c' || :; } && kill -HUP $MAINPID"]);
     }

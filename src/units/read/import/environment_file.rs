@@ -1,4 +1,5 @@
-//! Parses an environment file as systemd does, so that an import can tell where a tree would read it differently.
+//! Parses an environment file as systemd does, so that an import can tell where a tree would read
+//! it differently.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -13,7 +14,8 @@ fn is_line_end(c: char) -> bool {
     matches!(c, '\n' | '\r')
 }
 
-/// Returns the variables of a file. systemd ignores every line that is not a plain assignment, even `export A=1`.
+/// Returns the variables of a file. systemd ignores every line that is not a plain assignment, even
+/// `export A=1`.
 pub fn parse(text: &str, release: Release) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
     let mut input = text.chars().peekable();
@@ -47,7 +49,8 @@ fn skip_comment(input: &mut Input<'_>, release: Release) {
     }
 }
 
-/// Reads any number of quoted parts, and then the rest of the line, in which quotes are ordinary characters.
+/// Reads any number of quoted parts, and then the rest of the line, in which quotes are ordinary
+/// characters.
 fn read_value(input: &mut Input<'_>) -> String {
     let mut value = String::new();
     while let Some(c) = input.next_if(|c| " \t'\"".contains(*c)) {

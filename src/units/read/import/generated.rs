@@ -1,9 +1,10 @@
 //! Reconstructs the original tree from units that woodward generated.
 //!
-//! * `[X-Woodward] Path=` gives each unit's position in the tree. Of the units with the same path, the one
-//!   with the shortest name is the child and the others are its helpers.
+//! * `[X-Woodward] Path=` gives each unit's position in the tree. Of the units with the same path,
+//!   the one with the shortest name is the child and the others are its helpers.
 //! * An anchor is recognized by `RuntimeDirectory=woodward-units/...`.
-//! * The *meter* helper holds the intensity and period, *delay* the backoff, and *retry* the retry time.
+//! * The *meter* helper holds the intensity and period, *delay* the backoff, and *retry* the retry
+//!   time.
 //! * Among siblings, `PartOf=` gives the strategy and `After=` the order.
 //! * The `After=` line that names the supervisor has the siblings in `after`, for which the
 //!   admission command waits. A sibling that only another line names is in `optional_after`.
@@ -33,9 +34,13 @@ pub fn is_anchor(graph: &UnitGraph, at: usize) -> bool {
     graph.units[at].loaded.text("Service", "RuntimeDirectory", "").starts_with("woodward-units/")
 }
 
-/// Reconstructs the tree from these units, all of which woodward generated. Also returns the units that
-/// became workers.
-pub fn import(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Option<(Node, Vec<usize>)> {
+/// Reconstructs the tree from these units, all of which woodward generated. Also returns the units
+/// that became workers.
+pub fn import(
+    graph: &UnitGraph,
+    members: &[usize],
+    imported: &mut Imported,
+) -> Option<(Node, Vec<usize>)> {
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for at in members {
         let Some(path) = path(graph, *at) else { continue };
@@ -50,7 +55,9 @@ pub fn import(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> 
     let root = anchors.keys().find(|path| !path.contains('/'))?.clone();
     let tree = Tree { graph, members, anchors, workers };
     let mut node = tree.node(&root, imported);
-    node.comments.push("Converted by `woodward units import` from units that woodward generated.".to_owned());
+    node.comments.push(
+        "Converted by `woodward units import` from units that woodward generated.".to_owned(),
+    );
     node.set("defaults.pass_environment", "false");
     Some((node, tree.workers.iter().map(|(_, at)| *at).collect()))
 }
@@ -77,8 +84,10 @@ impl Tree<'_> {
             .chain(self.workers.iter().cloned())
             .filter(|(child, _)| parent(child).as_deref() == Some(path))
             .collect();
-        // Use the order of the anchor's `Wants=`. Other children, such as socket-activated ones, go last.
-        let wanted: Vec<usize> = graph.edges_from(at, &["Wants"]).filter_map(|edge| edge.to).collect();
+        // Use the order of the anchor's `Wants=`. Other children, such as socket-activated ones, go
+        // last.
+        let wanted: Vec<usize> =
+            graph.edges_from(at, &["Wants"]).filter_map(|edge| edge.to).collect();
         children.stable_sort_by_key(|(path, at)| {
             (wanted.iter().position(|w| w == at).unwrap_or(usize::MAX), path.clone())
         });
@@ -93,11 +102,14 @@ impl Tree<'_> {
         // A job takes no part in the order or the strategy.
         let services: Vec<usize> =
             members.iter().copied().filter(|at| !super::timer::is_job(graph, *at)).collect();
-        let has_needs =
-            |at: &usize| !services.contains(at) && services.iter().any(|to| self.job_needs(*at, *to));
+        let has_needs = |at: &usize| {
+            !services.contains(at) && services.iter().any(|to| self.job_needs(*at, *to))
+        };
         let follows = |at: &usize| !graph.units[*at].loaded.units(RESTART_WITH).is_empty();
-        let optional: BTreeMap<usize, BTreeSet<usize>> =
-            members.iter().map(|child| (*child, self.optional_elders(*child, at, &members))).collect_map();
+        let optional: BTreeMap<usize, BTreeSet<usize>> = members
+            .iter()
+            .map(|child| (*child, self.optional_elders(*child, at, &members)))
+            .collect_map();
         let listed = is_listed(&services, &after)
             && !members.iter().any(|at| has_needs(at) || follows(at) || !optional[at].is_empty());
 
@@ -139,7 +151,8 @@ impl Tree<'_> {
             let followed = graph.units[*child_at].loaded.units(RESTART_WITH);
             let is_followed = |at: usize| followed.iter().any(|(name, ..)| name == graph.name(at));
             let followed = children.iter().filter(|(_, other)| is_followed(*other));
-            let ids: Vec<String> = followed.map(|(path, _)| string(ChildPath::new(path).id())).collect();
+            let ids: Vec<String> =
+                followed.map(|(path, _)| string(ChildPath::new(path).id())).collect();
             if !ids.is_empty() {
                 below.set("restart_with", format!("[{}]", ids.join(", ")));
             }
@@ -163,16 +176,23 @@ impl Tree<'_> {
     }
 
     /// Returns the siblings that a child is ordered after without needing them.
-    fn optional_elders(&self, child: usize, supervisor: usize, siblings: &[usize]) -> BTreeSet<usize> {
+    fn optional_elders(
+        &self,
+        child: usize,
+        supervisor: usize,
+        siblings: &[usize],
+    ) -> BTreeSet<usize> {
         let unit = &self.graph.units[child].loaded;
         let after = unit.units("After");
-        let Some((_, main_line, _)) = after.iter().find(|(name, ..)| name == self.graph.name(supervisor))
+        let Some((_, main_line, _)) =
+            after.iter().find(|(name, ..)| name == self.graph.name(supervisor))
         else {
             return BTreeSet::new();
         };
 
         let left_out = unit.units(optional::LEFT_OUT);
-        let mut names: BTreeSet<&str> = after.iter().chain(&left_out).map(|(name, ..)| &**name).collect();
+        let mut names: BTreeSet<&str> =
+            after.iter().chain(&left_out).map(|(name, ..)| &**name).collect();
         for (name, line, _) in &after {
             if std::ptr::eq(*line, *main_line) {
                 names.remove(&**name);
@@ -185,7 +205,8 @@ impl Tree<'_> {
     fn set_restart_keys(&self, path: &str, at: usize, node: &mut Node) {
         let service = self.graph.units[at].service.as_ref();
         let child = path.contains('/');
-        let parks = self.graph.units[at].loaded.last("Service", "RestartPreventExitStatus").is_some();
+        let parks =
+            self.graph.units[at].loaded.last("Service", "RestartPreventExitStatus").is_some();
         if child && parks {
             node.set("exhausted", "\"park\"");
         }
@@ -228,14 +249,13 @@ impl Tree<'_> {
         node
     }
 
-    /// Returns whether a job runs only while another unit is up. Units from earlier versions use `Requisite=`
-    /// for that.
+    /// Returns whether a job runs only while another unit is up. Units from earlier versions use
+    /// `Requisite=` for that.
     fn job_needs(&self, job: usize, other: usize) -> bool {
         let conditions = self.graph.units[job].loaded.commands("Service", "ExecCondition");
-        conditions
-            .iter()
-            .any(|(_, command)| command.argv.last().is_some_and(|word| word.text == self.graph.name(other)))
-            || self.graph.edges_from(job, &["Requisite"]).any(|edge| edge.to == Some(other))
+        conditions.iter().any(|(_, command)| {
+            command.argv.last().is_some_and(|word| word.text == self.graph.name(other))
+        }) || self.graph.edges_from(job, &["Requisite"]).any(|edge| edge.to == Some(other))
     }
 
     /// Finds a unit's helper of the given kind, such as `meter` or `retry`.
@@ -270,21 +290,28 @@ impl Tree<'_> {
             ("period", string(&show(Duration::from_secs(period)))),
         ];
         let meter = self.helper(at, "meter")?;
-        if self.graph.edges_from(meter, &["OnFailure"]).any(|edge| edge.name.ends_with("-abort.service")) {
+        if self
+            .graph
+            .edges_from(meter, &["OnFailure"])
+            .any(|edge| edge.name.ends_with("-abort.service"))
+        {
             pairs.push(("exhausted", "\"escalate\"".to_owned()));
         }
         pairs.extend(self.retry_after(at).map(|after| ("retry_after", after)));
         Some(table(pairs))
     }
 
-    /// Returns a child's `backoff` table, from the arguments that follow its name in a delay helper.
+    /// Returns a child's `backoff` table, from the arguments that follow its name in a delay
+    /// helper.
     fn backoff(&self, at: usize) -> Option<String> {
         let name = self.graph.name(at);
-        let delays =
-            (0..self.graph.units.len()).filter(|at| self.graph.name(*at).ends_with("-delay.service"));
+        let delays = (0..self.graph.units.len())
+            .filter(|at| self.graph.name(*at).ends_with("-delay.service"));
         // The helper is named after its child, except in units from earlier versions.
         let delays = self.helper(at, "delay").into_iter().chain(delays);
-        let argv = delays.map(|delay| self.argv(delay)).find(|argv| argv.iter().any(|word| word == name))?;
+        let argv = delays
+            .map(|delay| self.argv(delay))
+            .find(|argv| argv.iter().any(|word| word == name))?;
         let from = argv.iter().position(|word| word == name)?;
         let number = |n: usize| argv.get(from + n).and_then(|word| word.parse::<u64>().ok());
         let time = |n: usize| number(n).map(|ms| string(&show(Duration::from_millis(ms))));
@@ -302,8 +329,8 @@ impl Tree<'_> {
         self.anchors.values().next().copied().unwrap_or_default()
     }
 
-    /// Returns `Some` if the unit's exit stops this supervisor. The value is `true` if the other significant
-    /// children must also have exited.
+    /// Returns `Some` if the unit's exit stops this supervisor. The value is `true` if the other
+    /// significant children must also have exited.
     fn exit_stops_supervisor(&self, at: usize, supervisor: usize) -> Option<bool> {
         let abort = format!("start {}", self.graph.name(self.helper(supervisor, "abort")?));
         let mut scripts = self.graph.units[at].loaded.all("Service", "ExecStopPost");
@@ -318,7 +345,8 @@ impl Tree<'_> {
 
     fn strategy(&self, members: &[usize]) -> &'static str {
         let graph = self.graph;
-        let temporary = |at: usize| graph.units[at].service.as_ref().is_some_and(|s| s.restart == "no");
+        let temporary =
+            |at: usize| graph.units[at].service.as_ref().is_some_and(|s| s.restart == "no");
         let part = |at: usize| -> BTreeSet<usize> {
             graph
                 .edges_from(at, &["PartOf", "StopPropagatedFrom"])
@@ -326,18 +354,26 @@ impl Tree<'_> {
                 .filter(|to| members.contains(to))
                 .collect()
         };
-        let lasting: BTreeSet<usize> = members.iter().copied().filter(|at| !temporary(*at)).collect();
-        let parts: Vec<(usize, BTreeSet<usize>)> = members.iter().map(|at| (*at, part(*at))).collect();
+        let lasting: BTreeSet<usize> =
+            members.iter().copied().filter(|at| !temporary(*at)).collect();
+        let parts: Vec<(usize, BTreeSet<usize>)> =
+            members.iter().map(|at| (*at, part(*at))).collect();
         if parts.iter().all(|(_, part)| part.is_empty()) {
             return "one_for_one";
         }
-        let others =
-            |at: usize| lasting.iter().copied().filter(|other| *other != at).collect::<BTreeSet<_>>();
-        if parts.iter().all(|(at, part)| *part == others(*at)) { "one_for_all" } else { "rest_for_one" }
+        let others = |at: usize| {
+            lasting.iter().copied().filter(|other| *other != at).collect::<BTreeSet<_>>()
+        };
+        if parts.iter().all(|(at, part)| *part == others(*at)) {
+            "one_for_all"
+        } else {
+            "rest_for_one"
+        }
     }
 }
 
-/// Returns whether an imported key describes the external child, and not the placeholder process of its unit.
+/// Returns whether an imported key describes the external child, and not the placeholder process of
+/// its unit.
 fn applies_to_external_child(key: &str) -> bool {
     let table = key.split('.').next().unwrap_or(key);
     [
@@ -356,5 +392,8 @@ fn applies_to_external_child(key: &str) -> bool {
 
 /// Returns whether each child starts after all earlier ones, as with `order = "listed"`.
 fn is_listed(members: &[usize], after: &BTreeMap<usize, BTreeSet<usize>>) -> bool {
-    members.iter().enumerate().all(|(n, late)| members[..n].iter().all(|early| after[late].contains(early)))
+    members
+        .iter()
+        .enumerate()
+        .all(|(n, late)| members[..n].iter().all(|early| after[late].contains(early)))
 }

@@ -1,5 +1,5 @@
-//! Infers the restart strategy that units implement, from what systemd restarts and stops when one of them
-//! crashes.
+//! Infers the restart strategy that units implement, from what systemd restarts and stops when one
+//! of them crashes.
 //!
 //! This is the behaviour observed on systemd 252 and 257, for a crash that `Restart=` handles:
 //!
@@ -11,8 +11,8 @@
 //! | `StopPropagatedFrom=` | stopped permanently |
 //! | any of these, with `RestartMode=direct` | left running |
 //!
-//! A propagated restart acts like a manual restart, so it propagates further. The dependent's own `Restart=`
-//! makes no difference.
+//! A propagated restart acts like a manual restart, so it propagates further. The dependent's own
+//! `Restart=` makes no difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,8 +78,11 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
         return fates;
     }
 
-    for edge in graph.naming(at, &["Requires", "Requisite", "PartOf", "BindsTo", "StopPropagatedFrom"]) {
-        let upheld = || graph.edges_from(at, &["Upholds"]).any(|upholds| upholds.to == Some(edge.from));
+    for edge in
+        graph.naming(at, &["Requires", "Requisite", "PartOf", "BindsTo", "StopPropagatedFrom"])
+    {
+        let upheld =
+            || graph.edges_from(at, &["Upholds"]).any(|upholds| upholds.to == Some(edge.from));
         match edge.key {
             "StopPropagatedFrom" => lost.push(edge.from),
             "BindsTo" if !restarts || (!at_once && !upheld()) => lost.push(edge.from),
@@ -129,8 +132,8 @@ pub fn after(graph: &UnitGraph, members: &[usize]) -> BTreeMap<usize, BTreeSet<u
     members.iter().map(|late| (*late, one(*late))).collect_map()
 }
 
-/// Sorts members into start order, keeping the given order where possible. A cycle is broken at the first
-/// remaining member.
+/// Sorts members into start order, keeping the given order where possible. A cycle is broken at the
+/// first remaining member.
 pub fn in_order(members: &[usize], after: &BTreeMap<usize, BTreeSet<usize>>) -> Vec<usize> {
     let mut order: Vec<usize> = Vec::new();
     let mut left = members.to_vec();
@@ -147,7 +150,8 @@ pub fn in_order(members: &[usize], after: &BTreeMap<usize, BTreeSet<usize>>) -> 
 /// Partitions the members into groups whose crashes restart or stop one another, in start order.
 pub fn groups(graph: &UnitGraph, members: &[usize]) -> Vec<Group> {
     let after = after(graph, members);
-    let fates: BTreeMap<usize, Fates> = members.iter().map(|at| (*at, crash(graph, *at))).collect_map();
+    let fates: BTreeMap<usize, Fates> =
+        members.iter().map(|at| (*at, crash(graph, *at))).collect_map();
     let mut of: BTreeMap<usize, usize> = members.iter().map(|at| (*at, *at)).collect_map();
     for (at, fate) in &fates {
         for other in fate.restarted.iter().chain(&fate.lost) {

@@ -1,8 +1,8 @@
 //! Tracks which lines of a unit the import has consumed, and reports all the others.
 //!
-//! A converter can mark a key as consumed only by reading it or by giving a reason that appears in the
-//! report or in the tree file. [`KeyLedger::close`] then reports every effective line that is left, so a converter cannot lose
-//! one by forgetting it.
+//! A converter can mark a key as consumed only by reading it or by giving a reason that appears in
+//! the report or in the tree file. [`KeyLedger::close`] then reports every effective line that is
+//! left, so a converter cannot lose one by forgetting it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,9 +49,15 @@ impl<'u> KeyLedger<'u> {
         self.take_all(section, key).pop()
     }
 
-    /// Like [`KeyLedger::take`], but returns the parsed value. A value that cannot be parsed is reported.
+    /// Like [`KeyLedger::take`], but returns the parsed value. A value that cannot be parsed is
+    /// reported.
     #[must_use]
-    pub fn parse<T>(&mut self, section: &str, key: &str, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+    pub fn parse<T>(
+        &mut self,
+        section: &str,
+        key: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Option<T> {
         let line = self.take(section, key)?;
         let parsed = parse(&self.unit.name.expand(&line.value).0);
         if parsed.is_none() {
@@ -86,8 +92,8 @@ impl<'u> KeyLedger<'u> {
         }
     }
 
-    /// Consumes a key that woodward writes into generated units because of other keys. A line that a drop-in
-    /// has added is not consumed.
+    /// Consumes a key that woodward writes into generated units because of other keys. A line that
+    /// a drop-in has added is not consumed.
     pub fn take_derived(&mut self, section: &str, key: &str) {
         let own_file = self.unit.files.first();
         if self.unit.all(section, key).all(|line| Some(&line.file.name) == own_file) {
@@ -105,15 +111,15 @@ impl<'u> KeyLedger<'u> {
         self.left.push(Left::new(&self.unit.name.full, line, why));
     }
 
-    /// Returns whether a tree accepts the key and value that a line was converted to. If not, the line is
-    /// reported.
+    /// Returns whether a tree accepts the key and value that a line was converted to. If not, the
+    /// line is reported.
     #[must_use]
     pub fn accepts(&mut self, line: &Assignment, key: &str, value: &str) -> bool {
         super::accepted::check(&[(key, value)]).map_err(|why| self.leave(line, why)).is_ok()
     }
 
-    /// Reports every effective line that was not consumed, with the reason that `why` gives, and every line
-    /// that cannot be parsed.
+    /// Reports every effective line that was not consumed, with the reason that `why` gives, and
+    /// every line that cannot be parsed.
     pub fn close(&mut self, why: impl Fn(&Assignment) -> &'static str) {
         let unit = self.unit;
         // Every line of a cumulative key counts. For other keys, only the last line does.
@@ -137,8 +143,11 @@ impl<'u> KeyLedger<'u> {
             self.leave(line, why(line));
         }
 
-        let fatal = unit.problems().into_iter().filter(|problem| problem.severity == Severity::Error);
-        for Diagnostic { message, place, excerpt, .. } in unit.diagnostics.iter().cloned().chain(fatal) {
+        let fatal =
+            unit.problems().into_iter().filter(|problem| problem.severity == Severity::Error);
+        for Diagnostic { message, place, excerpt, .. } in
+            unit.diagnostics.iter().cloned().chain(fatal)
+        {
             let text = excerpt.map(|(text, _)| text).unwrap_or_default();
             let (key, value) = text.split_once('=').unwrap_or((&text, ""));
             let (key, value) = (key.trim().to_owned(), value.trim().to_owned());
@@ -162,7 +171,9 @@ pub fn no_equivalent(line: &Assignment) -> &'static str {
         (_, key) if key.starts_with("Condition") || key.starts_with("Assert") => {
             "a tree has no conditions that are checked at each start; use `only` or `enabled`, which are evaluated before the tree runs"
         }
-        (_, "OnFailure" | "OnSuccess") => "handle the exit with a parent supervisor or an `after_stop` hook",
+        (_, "OnFailure" | "OnSuccess") => {
+            "handle the exit with a parent supervisor or an `after_stop` hook"
+        }
         ("Socket", _) => "a tree's `listen` table has no equivalent key",
         ("Timer", _) => "a tree's `schedule` has no equivalent key",
         _ => "no equivalent key in a tree",

@@ -1,4 +1,5 @@
-//! Converts what the service manager gives to every service, without a line in any unit, to keys of the root.
+//! Converts what the service manager gives to every service, without a line in any unit, to keys of
+//! the root.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +13,8 @@ use crate::tree::syntax::write::{Node, string, table};
 use crate::units::escape;
 use crate::util::values::durations::show;
 
-/// The default `PATH` of a service. systemd searches it for a bare program name, whatever `PATH` the unit sets.
+/// The default `PATH` of a service. systemd searches it for a bare program name, whatever `PATH`
+/// the unit sets.
 pub const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The variables of a user manager, each with the specifier that has the same value.
@@ -21,7 +23,8 @@ const USER_VARIABLES: [(&str, char); 5] =
 
 type ReadFile = fn(&str) -> io::Result<Vec<u8>>;
 
-/// What is known about the manager that has run the units. The default is a system manager without settings.
+/// What is known about the manager that has run the units. The default is a system manager without
+/// settings.
 #[derive(Default)]
 pub(crate) struct Manager {
     pub is_user: bool,
@@ -32,8 +35,12 @@ pub(crate) struct Manager {
 }
 
 impl Manager {
-    /// Returns the variables of `DefaultEnvironment=`, and a note for each assignment that is left out.
-    pub(super) fn default_environment(&self, graph: &UnitGraph) -> (BTreeMap<String, String>, Vec<String>) {
+    /// Returns the variables of `DefaultEnvironment=`, and a note for each assignment that is left
+    /// out.
+    pub(super) fn default_environment(
+        &self,
+        graph: &UnitGraph,
+    ) -> (BTreeMap<String, String>, Vec<String>) {
         let mut variables = BTreeMap::new();
         let mut notes = Vec::new();
         for (_, line) in self.defaults.iter().filter(|(key, _)| key == "DefaultEnvironment") {
@@ -49,7 +56,9 @@ impl Manager {
 
                 match expand_specifiers(value, graph) {
                     Ok(value) => drop(variables.insert(name.to_owned(), value)),
-                    Err(why) => notes.push(format!("{name} from DefaultEnvironment= is not set: {why}")),
+                    Err(why) => {
+                        notes.push(format!("{name} from DefaultEnvironment= is not set: {why}"))
+                    }
                 }
             }
         }
@@ -62,8 +71,9 @@ impl Manager {
         variables.extend(graph.host.locale.iter().cloned());
         if self.is_user {
             for (name, specifier) in USER_VARIABLES {
-                variables
-                    .extend(graph.host.specifiers.get(&specifier).map(|it| (name.to_owned(), it.clone())));
+                variables.extend(
+                    graph.host.specifiers.get(&specifier).map(|it| (name.to_owned(), it.clone())),
+                );
             }
         }
 
@@ -73,7 +83,8 @@ impl Manager {
         variables
     }
 
-    /// Sets the environment and the defaults of a tree. Returns a note for each setting that the tree lacks.
+    /// Sets the environment and the defaults of a tree. Returns a note for each setting that the
+    /// tree lacks.
     pub(super) fn set_defaults(&self, graph: &UnitGraph, root: &mut Node) -> Vec<String> {
         let variables = self.environment(graph);
         let directory = match graph.host.specifiers.get(&'h') {
@@ -113,8 +124,8 @@ impl Manager {
     }
 }
 
-/// Expands a value of `DefaultEnvironment=`. Fails with the reason if a specifier has no known value, or if systemd
-/// ignores the assignment because of it.
+/// Expands a value of `DefaultEnvironment=`. Fails with the reason if a specifier has no known
+/// value, or if systemd ignores the assignment because of it.
 fn expand_specifiers(value: &str, graph: &UnitGraph) -> Result<String, String> {
     let known = match graph.release.0 {
         ..248 => return Ok(value.to_owned()),
@@ -126,7 +137,10 @@ fn expand_specifiers(value: &str, graph: &UnitGraph) -> Result<String, String> {
     for (range, _) in no_unit.name.expand(value).1 {
         let specifier = &value[range];
         if specifier.ends_with(|c: char| c.is_ascii_alphanumeric() && !known.contains(c)) {
-            return Err(format!("systemd {} ignores an assignment with {specifier}", graph.release));
+            return Err(format!(
+                "systemd {} ignores an assignment with {specifier}",
+                graph.release
+            ));
         }
     }
     graph.host.fill(&no_unit, value)
@@ -134,8 +148,9 @@ fn expand_specifiers(value: &str, graph: &UnitGraph) -> Result<String, String> {
 
 /// Returns the key of the root, and its value, for one of the manager's defaults.
 fn convert_default(key: &str, value: &str) -> Option<(String, String)> {
-    let timeout = values::span(value)
-        .map(|time| if time.is_zero() || time == INFINITY { "infinity".to_owned() } else { show(time) });
+    let timeout = values::span(value).map(|time| {
+        if time.is_zero() || time == INFINITY { "infinity".to_owned() } else { show(time) }
+    });
     let (key, value) = match key {
         "DefaultTimeoutStartSec" => ("ready.within".to_owned(), timeout?),
         "DefaultTimeoutStopSec" => ("shutdown".to_owned(), timeout?),

@@ -1,10 +1,11 @@
-//! Converts units to a tree: commands, environment, service types, users, limits, readiness, stopping, hooks,
-//! sockets and resources. It also reports the strategy that the units implement, and every line that has no
-//! tree key ([`ledger`]).
+//! Converts units to a tree: commands, environment, service types, users, limits, readiness,
+//! stopping, hooks, sockets and resources. It also reports the strategy that the units implement,
+//! and every line that has no tree key ([`ledger`]).
 //!
-//! Units that woodward generated are converted back to their original tree ([`generated`]). Other units
-//! become workers of one root with `order = "dependencies"`. Those that restart one another ([`group`]) get a
-//! supervisor with the matching strategy. [`activation`] decides which of them start, and how often.
+//! Units that woodward generated are converted back to their original tree ([`generated`]). Other
+//! units become workers of one root with `order = "dependencies"`. Those that restart one another
+//! ([`group`]) get a supervisor with the matching strategy. [`activation`] decides which of them
+//! start, and how often.
 
 mod accepted;
 mod activation;
@@ -38,8 +39,8 @@ use ledger::KeyLedger;
 pub(crate) use manager::Manager;
 use worker::ServiceImporter;
 
-/// The placeholder for a command that cannot be imported. The tree is rejected until the operator replaces
-/// it.
+/// The placeholder for a command that cannot be imported. The tree is rejected until the operator
+/// replaces it.
 pub const UNWRITTEN: &str = "[]";
 
 /// The result of an import.
@@ -119,7 +120,9 @@ impl Left {
 
     fn comment(&self) -> String {
         let (line, file) = match &self.place {
-            Some(place) => (format!(":{}", place.line), place.file.rsplit('/').next().unwrap_or_default()),
+            Some(place) => {
+                (format!(":{}", place.line), place.file.rsplit('/').next().unwrap_or_default())
+            }
             None => (String::new(), &*self.unit),
         };
         format!("left: {}={} ({file}{line}): {}", self.key, abbreviate(&self.value), self.why)
@@ -134,17 +137,23 @@ fn abbreviate(text: &str) -> String {
     format!("{}...", clean.chars().take(57).collect::<String>())
 }
 
-/// Converts the requested units, and everything that requested targets want, to a tree. Returns `None` if
-/// they include no service.
+/// Converts the requested units, and everything that requested targets want, to a tree. Returns
+/// `None` if they include no service.
 pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
     let imported = import_from(graph, &Manager::default(), id)?;
     Some(Imported { pitfalls: lint::lint(graph), ..imported })
 }
 
-/// Like [`import`], but with the settings and files of a particular manager, and without lint findings.
-pub(crate) fn import_from(graph: &UnitGraph, manager: &Manager, id: Option<&str>) -> Option<Imported> {
-    let (templates, members): (Vec<usize>, Vec<usize>) =
-        services_to_import(graph).into_iter().partition(|at| graph.units[*at].loaded.name.is_template());
+/// Like [`import`], but with the settings and files of a particular manager, and without lint
+/// findings.
+pub(crate) fn import_from(
+    graph: &UnitGraph,
+    manager: &Manager,
+    id: Option<&str>,
+) -> Option<Imported> {
+    let (templates, members): (Vec<usize>, Vec<usize>) = services_to_import(graph)
+        .into_iter()
+        .partition(|at| graph.units[*at].loaded.name.is_template());
     if members.is_empty() {
         return None;
     }
@@ -154,8 +163,9 @@ pub(crate) fn import_from(graph: &UnitGraph, manager: &Manager, id: Option<&str>
     let mut comments: Vec<String> = imported.left.iter().map(Left::comment).collect();
     let own = members.iter().all(|at| generated::path(graph, *at).is_some());
     let root = own.then(|| generated::import(graph, &members, &mut imported)).flatten();
-    let (mut root, converted) = root
-        .unwrap_or_else(|| (import_foreign_units(graph, manager, &members, &mut imported), members.clone()));
+    let (mut root, converted) = root.unwrap_or_else(|| {
+        (import_foreign_units(graph, manager, &members, &mut imported), members.clone())
+    });
     let of_services = imported.left.len();
     comments.extend(relations::account_for_other_units(graph, &members, &converted, &mut imported));
     comments.extend(imported.left[of_services..].iter().map(Left::comment));
@@ -170,7 +180,8 @@ pub(crate) fn import_from(graph: &UnitGraph, manager: &Manager, id: Option<&str>
 /// Reports a template without a known instance, which cannot be imported.
 fn without_instance(graph: &UnitGraph, at: usize) -> Left {
     let unit = graph.name(at);
-    let why = format!("this is a template; name an instance, such as {}", unit.replacen('@', "@NAME", 1));
+    let why =
+        format!("this is a template; name an instance, such as {}", unit.replacen('@', "@NAME", 1));
     Left::of_unit(unit, "DefaultInstance", &why)
 }
 
@@ -180,12 +191,13 @@ pub fn templates(graph: &UnitGraph) -> Vec<&str> {
     members.map(|at| graph.name(at)).filter(|name| name.contains("@.")).collect()
 }
 
-/// Returns the services to import: those requested, and those that requested targets and anchors pull in. A
-/// template is replaced by its instances, if it has any.
+/// Returns the services to import: those requested, and those that requested targets and anchors
+/// pull in. A template is replaced by its instances, if it has any.
 fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
     let mut found: Vec<usize> = Vec::new();
     let mut seen: BTreeSet<usize> = BTreeSet::new();
-    let mut left: Vec<usize> = (0..graph.units.len()).rev().filter(|at| graph.units[*at].asked).collect();
+    let mut left: Vec<usize> =
+        (0..graph.units.len()).rev().filter(|at| graph.units[*at].asked).collect();
     let leads = |at: usize| match &*graph.units[at].loaded.name.kind {
         "target" => graph.units[at].asked,
         _ => generated::is_anchor(graph, at),
@@ -211,13 +223,15 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
         }
 
         if leads(at) && !unit.loaded.name.is_template() {
-            let pulled = graph.edges_from(at, &["Wants", "Requires", "Requisite", "BindsTo", "Upholds"]);
+            let pulled =
+                graph.edges_from(at, &["Wants", "Requires", "Requisite", "BindsTo", "Upholds"]);
             let mut pulled: Vec<usize> = pulled.filter_map(|edge| edge.to).collect();
             pulled.extend((0..graph.units.len()).filter(|other| {
                 let wanted = graph.units[*other].loaded.assignments.iter();
                 graph.units[*other].asked
                     && wanted.into_iter().any(|a| {
-                        a.section == "Install" && a.value.split_whitespace().any(|w| w == graph.name(at))
+                        a.section == "Install"
+                            && a.value.split_whitespace().any(|w| w == graph.name(at))
                     })
             }));
             pulled.reverse();
@@ -227,8 +241,8 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
     found
 }
 
-/// Imports units that woodward did not generate: one root ordered by dependencies, with a supervisor for each
-/// restart group.
+/// Imports units that woodward did not generate: one root ordered by dependencies, with a
+/// supervisor for each restart group.
 fn import_foreign_units(
     graph: &UnitGraph,
     manager: &Manager,
@@ -240,7 +254,8 @@ fn import_foreign_units(
     activation.drop_idle_waits(&mut after);
     let groups = group::groups(graph, members);
     let binding = activation.binding_waits(&after, &groups);
-    let names: BTreeMap<usize, String> = members.iter().map(|at| (*at, stem(graph, *at))).collect_map();
+    let names: BTreeMap<usize, String> =
+        members.iter().map(|at| (*at, stem(graph, *at))).collect_map();
 
     let mut root = Node { id: root_id(graph, members), ..Node::default() };
     root.comments = vec![
@@ -250,11 +265,19 @@ fn import_foreign_units(
     let notes = manager.set_defaults(graph, &mut root);
     imported.remarks.extend(notes.into_iter().map(|text| ("systemd".to_owned(), text)));
 
-    let alone: Vec<String> =
-        groups.iter().filter(|g| g.members.len() == 1).map(|g| graph.name(g.members[0]).to_owned()).collect();
+    let alone: Vec<String> = groups
+        .iter()
+        .filter(|g| g.members.len() == 1)
+        .map(|g| graph.name(g.members[0]).to_owned())
+        .collect();
     if !alone.is_empty() {
         let text = "a crash of one service restarts no other service".to_owned();
-        imported.found.push(Found { units: alone, strategy: "one_for_one".to_owned(), exact: true, text });
+        imported.found.push(Found {
+            units: alone,
+            strategy: "one_for_one".to_owned(),
+            exact: true,
+            text,
+        });
     }
 
     // Units outside a group depend on the group's supervisor instead of its members.
@@ -272,11 +295,15 @@ fn import_foreign_units(
 
     let follows: BTreeSet<usize> = members
         .iter()
-        .flat_map(|at| group::crash(graph, *at).restarted.into_iter().filter(move |other| other != at))
+        .flat_map(|at| {
+            group::crash(graph, *at).restarted.into_iter().filter(move |other| other != at)
+        })
         .collect();
-    let convert =
-        |at: &usize| (*at, ServiceImporter::new(graph, manager, *at, members, false, follows.contains(at)));
-    let mut services: BTreeMap<usize, ServiceImporter<'_>> = members.iter().map(convert).collect_map();
+    let convert = |at: &usize| {
+        (*at, ServiceImporter::new(graph, manager, *at, members, false, follows.contains(at)))
+    };
+    let mut services: BTreeMap<usize, ServiceImporter<'_>> =
+        members.iter().map(convert).collect_map();
     let hooks = activation.apply(&mut services, &after, &groups);
     if services.values().any(|service| service.ignores_sigpipe) {
         let text = "systemd ignores SIGPIPE, and a tree does not; if a program dies when its peer disconnects, \
@@ -326,8 +353,11 @@ fn import_foreign_units(
 
         for at in &group.members {
             let mut below = node(*at, imported);
-            below.after =
-                after[at].iter().filter(|e| group.members.contains(e)).map(|e| names[e].clone()).collect();
+            below.after = after[at]
+                .iter()
+                .filter(|e| group.members.contains(e))
+                .map(|e| names[e].clone())
+                .collect();
             child.children.push(below);
         }
         root.children.push(child);
@@ -347,7 +377,8 @@ fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> 
     for at in &group.members {
         let fates = group::crash(graph, *at);
         let here = |set: &BTreeSet<usize>| {
-            let names: Vec<String> = group.members.iter().filter(|m| set.contains(m)).map(name).collect();
+            let names: Vec<String> =
+                group.members.iter().filter(|m| set.contains(m)).map(name).collect();
             names.join(", ")
         };
 
@@ -412,10 +443,12 @@ fn break_cycles(root: &mut Node, imported: &mut Imported) {
         // A child that waits for nothing is next, or else one that loses only `optional_after`.
         let waits = |ids: &[String]| ids.iter().any(|id| !started.contains(id));
         let unstarted = root.children.iter_mut().filter(|child| !started.contains(&child.id));
-        let next = unstarted.min_by_key(|child| (waits(&child.after), waits(&child.optional_after)));
+        let next =
+            unstarted.min_by_key(|child| (waits(&child.after), waits(&child.optional_after)));
         let Some(child) = next else { return };
 
-        let mut dropped: Vec<String> = child.after.extract_if(.., |id| !started.contains(id)).collect();
+        let mut dropped: Vec<String> =
+            child.after.extract_if(.., |id| !started.contains(id)).collect();
         dropped.extend(child.optional_after.extract_if(.., |id| !started.contains(id)));
         let why = "this ordering would make two groups of services wait for each other";
         report_dropped_waits(child, dropped, why, imported);
@@ -424,7 +457,12 @@ fn break_cycles(root: &mut Node, imported: &mut Imported) {
 }
 
 /// Reports the `after` entries that a child has lost, in its comments and in the summary.
-fn report_dropped_waits(child: &mut Node, dropped: Vec<String>, why: &str, imported: &mut Imported) {
+fn report_dropped_waits(
+    child: &mut Node,
+    dropped: Vec<String>,
+    why: &str,
+    imported: &mut Imported,
+) {
     for id in dropped {
         child.comments.push(format!("left: after {id}: {why}"));
         imported.left.push(Left {
@@ -442,8 +480,8 @@ fn stem(graph: &UnitGraph, at: usize) -> String {
     write::id(name.strip_suffix(".service").unwrap_or(name))
 }
 
-/// Returns the id for the root: the requested target's name, the common prefix of the unit names, or a name
-/// made from the first unit.
+/// Returns the id for the root: the requested target's name, the common prefix of the unit names,
+/// or a name made from the first unit.
 fn root_id(graph: &UnitGraph, members: &[usize]) -> String {
     let target = graph.units.iter().find(|unit| unit.asked && unit.loaded.name.kind == "target");
     if let Some(target) = target {
@@ -461,7 +499,9 @@ fn root_id(graph: &UnitGraph, members: &[usize]) -> String {
         return common.to_owned();
     }
 
-    // The id names the history, so it must differ between imports. A bare name would clash with the unit.
-    let asked = members.iter().zip(&names).filter(|(at, _)| graph.units[**at].asked).map(|(_, name)| name);
+    // The id names the history, so it must differ between imports. A bare name would clash with the
+    // unit.
+    let asked =
+        members.iter().zip(&names).filter(|(at, _)| graph.units[**at].asked).map(|(_, name)| name);
     format!("{}-units", asked.min().unwrap_or(first))
 }

@@ -1,10 +1,12 @@
-//! Accounts for the lines that relate units to each other, and for the units that do not become services.
+//! Accounts for the lines that relate units to each other, and for the units that do not become
+//! services.
 
 use super::super::graph::UnitGraph;
 use super::ledger::{KeyLedger, no_equivalent};
 use super::{Imported, Left, generated, socket, timer};
 
-/// The dependencies that the order and the strategies of the tree express, if both units are part of it.
+/// The dependencies that the order and the strategies of the tree express, if both units are part
+/// of it.
 const DEPENDENCY_KEYS: &[&str] = &[
     "Wants",
     "Requires",
@@ -21,7 +23,8 @@ const DEPENDENCY_KEYS: &[&str] = &[
 /// The targets that start all enabled sockets, timers and path units. A tree starts its own.
 const TRIGGER_TARGETS: &[&str] = &["sockets.target", "timers.target", "paths.target"];
 
-/// The targets that mark a stage of the boot. woodward's own unit is ordered against them for the whole tree.
+/// The targets that mark a stage of the boot. woodward's own unit is ordered against them for the
+/// whole tree.
 const BOOT_TARGETS: &[&str] = &[
     "basic.target",
     "default.target",
@@ -47,18 +50,21 @@ const EARLY_TARGETS: &[&str] = &[
     "syslog.target",
 ];
 
-/// Returns whether a unit is part of the tree: a member, a socket or trigger of one, or a requested target.
+/// Returns whether a unit is part of the tree: a member, a socket or trigger of one, or a requested
+/// target.
 fn is_inside(graph: &UnitGraph, at: usize, members: &[usize]) -> bool {
     match &*graph.units[at].loaded.name.kind {
         "target" => graph.units[at].asked || generated::path(graph, at).is_some(),
         "socket" => socket::service_of(graph, at).is_some_and(|service| members.contains(&service)),
-        "timer" | "path" => timer::started_by(graph, at).is_some_and(|service| members.contains(&service)),
+        "timer" | "path" => {
+            timer::started_by(graph, at).is_some_and(|service| members.contains(&service))
+        }
         _ => members.contains(&at),
     }
 }
 
-/// Consumes a unit's dependencies and its `[Install]` section, and reports those that the tree cannot
-/// express.
+/// Consumes a unit's dependencies and its `[Install]` section, and reports those that the tree
+/// cannot express.
 pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut KeyLedger<'_>) {
     let loaded = &graph.units[at].loaded;
     let is_generated = generated::path(graph, at).is_some();
@@ -68,7 +74,8 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
     }
 
     for edge in graph.edges_from(at, DEPENDENCY_KEYS) {
-        let is_derived = |(line, _): &(super::Assignment, _)| Some(&line.file.name) == loaded.files.first();
+        let is_derived =
+            |(line, _): &(super::Assignment, _)| Some(&line.file.name) == loaded.files.first();
         let why = match edge.key {
             _ if is_generated && edge.at.as_ref().is_some_and(is_derived) => continue,
             "Conflicts" => "trees have no equivalent of Conflicts=",
@@ -81,9 +88,10 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
                 continue;
             }
             "After" | "Wants" | "Requires" if EARLY_TARGETS.contains(&&*edge.name) => {
-                ledger
-                    .comments
-                    .push(format!("{}={}: woodward.service starts after this stage", edge.key, edge.name));
+                ledger.comments.push(format!(
+                    "{}={}: woodward.service starts after this stage",
+                    edge.key, edge.name
+                ));
                 continue;
             }
             "After" | "Before" | "Wants" | "Requires" if BOOT_TARGETS.contains(&&*edge.name) => {
@@ -131,8 +139,9 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
     }
 }
 
-/// Accounts for the requested units that no converter reads: targets, the units that only support generated
-/// ones, and units that a tree cannot represent at all. Returns their comments for the tree file.
+/// Accounts for the requested units that no converter reads: targets, the units that only support
+/// generated ones, and units that a tree cannot represent at all. Returns their comments for the
+/// tree file.
 pub fn account_for_other_units(
     graph: &UnitGraph,
     members: &[usize],
@@ -152,8 +161,9 @@ pub fn account_for_other_units(
         };
 
         // The lines of a template count in each of its instances.
-        let has_instance =
-            || graph.units.iter().any(|other| other.loaded.name.template().as_deref() == Some(name));
+        let has_instance = || {
+            graph.units.iter().any(|other| other.loaded.name.template().as_deref() == Some(name))
+        };
         if unit.loaded.name.is_template() && has_instance() {
             continue;
         }
@@ -165,7 +175,10 @@ pub fn account_for_other_units(
         if unit.loaded.masked {
             ledger.left.push(Left::of_unit(name, "Unit", "the unit is masked"));
         } else if generated::path(graph, at).is_some() {
-            unit.loaded.assignments.iter().for_each(|line| ledger.take_derived(&line.section, &line.key));
+            unit.loaded
+                .assignments
+                .iter()
+                .for_each(|line| ledger.take_derived(&line.section, &line.key));
         } else if kind == "target" {
             account(graph, at, members, &mut ledger);
             ledger.ignore_descriptions();

@@ -11,8 +11,8 @@ use crate::tree::syntax::write::{string, table};
 /// One entry of `listen`, as key-value pairs.
 pub type Listen = Vec<(&'static str, String)>;
 
-/// The address keys of `[Socket]`, each with the tree key for a network socket. An empty key means that trees
-/// do not support this kind.
+/// The address keys of `[Socket]`, each with the tree key for a network socket. An empty key means
+/// that trees do not support this kind.
 const ADDRESS_KEYS: &[(&str, &str)] = &[
     ("ListenStream", "stream"),
     ("ListenDatagram", "datagram"),
@@ -28,8 +28,8 @@ const ADDRESS_KEYS: &[(&str, &str)] = &[
 const FILE_KEYS: &[(&str, &str)] =
     &[("SocketMode", "mode"), ("SocketUser", "user"), ("SocketGroup", "group")];
 
-/// Returns a service's `listen` entries and the indices of its socket units. What is reported about those
-/// units is added to the service's `report`.
+/// Returns a service's `listen` entries and the indices of its socket units. What is reported about
+/// those units is added to the service's `report`.
 pub fn listen(
     graph: &UnitGraph,
     at: usize,
@@ -51,11 +51,12 @@ pub fn listen(
     (listen, sockets)
 }
 
-/// Returns the name that systemd gives each of a service's sockets, in order. All sockets of one unit share a
-/// name.
+/// Returns the name that systemd gives each of a service's sockets, in order. All sockets of one
+/// unit share a name.
 pub fn descriptor_names(graph: &UnitGraph, at: usize) -> Vec<String> {
     let one = |socket: &usize| {
-        let listen = convert_socket_unit(graph, *socket, &mut KeyLedger::new(&graph.units[*socket].loaded));
+        let listen =
+            convert_socket_unit(graph, *socket, &mut KeyLedger::new(&graph.units[*socket].loaded));
         vec![descriptor_name(graph, *socket); listen.len()]
     };
     sockets(graph, at).iter().flat_map(one).collect()
@@ -67,12 +68,13 @@ pub fn service_of(graph: &UnitGraph, socket: usize) -> Option<usize> {
     let stem = loaded.name.full.strip_suffix(".socket").filter(|_| !loaded.masked)?;
     let service = graph.find(&loaded.text("Socket", "Service", &format!("{stem}.service")))?;
     let own = &graph.units[service].loaded;
-    let is_named =
-        graph.edges_from(service, &["Wants", "Requires", "BindsTo", "After"]).any(|e| e.to == Some(socket))
-            || own
-                .words("Service", "Sockets")
-                .iter()
-                .any(|(_, word)| own.name.expand(&word.text).0 == loaded.name.full);
+    let is_named = graph
+        .edges_from(service, &["Wants", "Requires", "BindsTo", "After"])
+        .any(|e| e.to == Some(socket))
+        || own
+            .words("Service", "Sockets")
+            .iter()
+            .any(|(_, word)| own.name.expand(&word.text).0 == loaded.name.full);
     (graph.units[socket].asked || is_named).then_some(service)
 }
 
@@ -87,7 +89,11 @@ fn descriptor_name(graph: &UnitGraph, socket: usize) -> String {
 }
 
 /// Converts the sockets of one unit, in file order.
-fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut KeyLedger<'_>) -> Vec<Listen> {
+fn convert_socket_unit(
+    graph: &UnitGraph,
+    socket: usize,
+    ledger: &mut KeyLedger<'_>,
+) -> Vec<Listen> {
     let loaded = &graph.units[socket].loaded;
     let mut listen: Vec<Listen> = Vec::new();
     match super::generated::path(graph, socket) {
@@ -102,10 +108,14 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut KeyLedger<
     }
 
     // `descriptor_name`, `service_of` and the loop below read these keys.
-    for key in ["FileDescriptorName", "Service"].into_iter().chain(ADDRESS_KEYS.iter().map(|(key, _)| *key)) {
+    for key in ["FileDescriptorName", "Service"]
+        .into_iter()
+        .chain(ADDRESS_KEYS.iter().map(|(key, _)| *key))
+    {
         let _ = ledger.take_all("Socket", key);
     }
-    let _ = ledger.parse("Socket", "Accept", |text| values::boolean(text).filter(|accepts| !accepts));
+    let _ =
+        ledger.parse("Socket", "Accept", |text| values::boolean(text).filter(|accepts| !accepts));
 
     let mut common: Listen = vec![("name", string(&descriptor_name(graph, socket)))];
     let backlog = ledger.parse("Socket", "Backlog", |text| text.parse::<NonZeroU16>().ok());
@@ -122,7 +132,8 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut KeyLedger<
 
     // An empty address resets all earlier addresses, of every kind.
     let addresses = loaded.assignments.iter().filter_map(|a| {
-        let (_, ours) = ADDRESS_KEYS.iter().find(|(key, _)| a.section == "Socket" && a.key == *key)?;
+        let (_, ours) =
+            ADDRESS_KEYS.iter().find(|(key, _)| a.section == "Socket" && a.key == *key)?;
         Some((a, *ours))
     });
     let addresses: Vec<_> = addresses.collect();

@@ -8,7 +8,8 @@ use super::{Imported, import};
 use crate::tree::{self, Files};
 use crate::units::Release;
 
-/// Imports units from text in which `# NAME` begins each unit. All units except templates are requested.
+/// Imports units from text in which `# NAME` begins each unit. All units except templates are
+/// requested.
 fn import_units(text: &str) -> Imported {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("/etc/systemd/system");
@@ -65,7 +66,10 @@ fn a_value_that_a_tree_rejects_is_reported_and_the_rest_is_imported() {
             imported.left.iter().map(|left| format!("{}={}", left.key, left.value)).collect();
         assert_eq!(left, [line]);
         let text = imported.text;
-        assert!(text.contains("limits = { core = \"0\" }") && text.contains("io_weight = 7"), "{text}");
+        assert!(
+            text.contains("limits = { core = \"0\" }") && text.contains("io_weight = 7"),
+            "{text}"
+        );
     }
 }
 
@@ -77,18 +81,26 @@ fn no_number_makes_the_imported_tree_invalid() {
     let sections = [
         ("Restart=always", service),
         ("Type=oneshot", service),
-        ("# a.socket\n[Socket]\nListenStream=/run/a", "ListenStream ListenDatagram Backlog SocketMode"),
+        (
+            "# a.socket\n[Socket]\nListenStream=/run/a",
+            "ListenStream ListenDatagram Backlog SocketMode",
+        ),
         ("# a.timer\n[Timer]\nOnCalendar=daily", "RandomizedDelaySec"),
         ("# a.timer\n[Timer]", "OnUnitActiveSec"),
     ];
     let mut invalid = Vec::new();
     for (start, keys) in sections {
         for key in keys.split_whitespace() {
-            for value in ["0", "-1", "19", "999", "4000000000", "1us", "500y", "infinity", "0%", "9:1"] {
-                let unit = format!("# a.service\n[Service]\nExecStart=/bin/a\n{start}\n{key}={value}");
+            for value in
+                ["0", "-1", "19", "999", "4000000000", "1us", "500y", "infinity", "0%", "9:1"]
+            {
+                let unit =
+                    format!("# a.service\n[Service]\nExecStart=/bin/a\n{start}\n{key}={value}");
                 let file = Path::new("tree.toml");
                 let files = Files::of(file, &import_units(&unit).text);
-                if let Err(errors) = tree::load(file, &tree::Options { files, ..tree::Options::default() }) {
+                if let Err(errors) =
+                    tree::load(file, &tree::Options { files, ..tree::Options::default() })
+                {
                     invalid.push(format!("{key}={value}: {}", errors[0].message));
                 }
             }
@@ -99,16 +111,24 @@ fn no_number_makes_the_imported_tree_invalid() {
 
 #[test]
 fn a_socket_activated_service_that_cannot_be_lazy_starts_with_the_tree() {
-    for (line, left) in
-        [("Type=notify", 0), ("TimeoutStartSec=5", 0), ("ExecStartPost=/bin/b", 0), ("Type=oneshot", 1)]
-    {
+    for (line, left) in [
+        ("Type=notify", 0),
+        ("TimeoutStartSec=5", 0),
+        ("ExecStartPost=/bin/b", 0),
+        ("Type=oneshot", 1),
+    ] {
         let socket = "# a.socket\n[Socket]\nListenStream=/run/a";
-        let imported = import_units(&format!("# a.service\n[Service]\nExecStart=/bin/a\n{line}\n{socket}"));
+        let imported =
+            import_units(&format!("# a.service\n[Service]\nExecStart=/bin/a\n{line}\n{socket}"));
         let text = imported.text;
         assert!(text.contains("listen = [{ name = \"a.socket\", unix = \"/run/a\" }]"), "{text}");
         assert_eq!(imported.left.len(), left, "{text}");
         assert_eq!(text.contains("note: the service starts with the tree"), left == 0, "{text}");
-        assert_eq!(text.contains("note: a connection does not start the service again"), left == 0, "{text}");
+        assert_eq!(
+            text.contains("note: a connection does not start the service again"),
+            left == 0,
+            "{text}"
+        );
     }
 }
 
@@ -144,7 +164,10 @@ fn host_specifiers_are_expanded() {
         "ExecStart=/bin/a --name %H --as %u",
         &["command = [\"/bin/a\", \"--name\", \"${host}\", \"--as\", \"root\"]"],
     );
-    check_command("ExecStart=/bin/a $${host} 5%%", &["command = [\"/bin/a\", \"$${host}\", \"5%\"]"]);
+    check_command(
+        "ExecStart=/bin/a $${host} 5%%",
+        &["command = [\"/bin/a\", \"$${host}\", \"5%\"]"],
+    );
 }
 
 #[test]
@@ -153,7 +176,10 @@ fn a_command_that_cannot_be_imported_is_left_empty() {
         "ExecStart=/bin/a %b",
         &["command = []", "# left: ExecStart=/bin/a %b (a.service:2): %b changes at each boot"],
     );
-    check_command("Type=oneshot\nRemainAfterExit=yes\nExecStop=/bin/a", &["command = [\"/bin/true\"]"]);
+    check_command(
+        "Type=oneshot\nRemainAfterExit=yes\nExecStop=/bin/a",
+        &["command = [\"/bin/true\"]"],
+    );
 }
 
 #[test]
@@ -167,7 +193,8 @@ fn every_line_of_a_cumulative_key_counts() {
         ],
     );
     let taken_back =
-        import_units("# a.service\n[Service]\nExecStart=/a\nReadWritePaths=/a\nReadWritePaths=\n").text;
+        import_units("# a.service\n[Service]\nExecStart=/a\nReadWritePaths=/a\nReadWritePaths=\n")
+            .text;
     assert!(!taken_back.contains("# left:"), "{taken_back}");
     check_service(
         "CapabilityBoundingSet=CAP_CHOWN\nCapabilityBoundingSet=CAP_KILL",
@@ -185,9 +212,14 @@ fn a_service_with_a_user_gets_no_capability_that_systemd_does_not_give_it() {
         "User=u\nCapabilityBoundingSet=CAP_CHOWN\nAmbientCapabilities=CAP_CHOWN",
         &["capabilities = [\"CAP_CHOWN\"]"],
     );
-    let text =
-        import_units("# a.service\n[Service]\nExecStart=/a\nUser=u\nCapabilityBoundingSet=CAP_CHOWN").text;
-    assert!(!text.contains("\ncapabilities") && text.contains("# left: CapabilityBoundingSet"), "{text}");
+    let text = import_units(
+        "# a.service\n[Service]\nExecStart=/a\nUser=u\nCapabilityBoundingSet=CAP_CHOWN",
+    )
+    .text;
+    assert!(
+        !text.contains("\ncapabilities") && text.contains("# left: CapabilityBoundingSet"),
+        "{text}"
+    );
     check_service("DynamicUser=yes", &["user = \"a\""]);
 }
 
@@ -246,12 +278,19 @@ fn runtime_and_state_directories_are_created_and_exported() {
 
 #[test]
 fn a_start_limit_parks_only_what_systemd_stops_retrying() {
-    // With the default of 5 starts in 10 s, the sixth start is refused only if a cycle is shorter than 2 s.
+    // With the default of 5 starts in 10 s, the sixth start is refused only if a cycle is shorter
+    // than 2 s.
     for (lines, limit) in [
         ("", "intensity = 4, period = \"7s\""),
         ("RestartSec=2", "intensity = 1000000, period = \"1s\""),
-        ("RestartSec=10\nStartLimitBurst=3\nStartLimitInterval=60", "intensity = 2, period = \"39s\""),
-        ("RestartSec=20\nStartLimitBurst=3\nStartLimitInterval=60", "intensity = 1000000, period = \"1s\""),
+        (
+            "RestartSec=10\nStartLimitBurst=3\nStartLimitInterval=60",
+            "intensity = 2, period = \"39s\"",
+        ),
+        (
+            "RestartSec=20\nStartLimitBurst=3\nStartLimitInterval=60",
+            "intensity = 1000000, period = \"1s\"",
+        ),
         ("StartLimitBurst=1", "intensity = 1, period = \"9s\""),
     ] {
         check_service(&format!("Restart=always\n{lines}"), &[&format!("limit = {{ {limit} }}")]);
@@ -264,7 +303,8 @@ fn a_readiness_wrapper_with_a_malformed_option_stays_in_the_command() {
     check_command(&lines("--fd=03"), &[r#"command = ["/bin/a"]"#, "ready.fd = 3"]);
 
     for option in ["--log?up=1", "--health-=1", "--=1", "--fd=x", "--misses=1.", "--status=ok"] {
-        let command = format!(r#"command = ["/bin/woodward", "ready", "{option}", "--", "/bin/a"]"#);
+        let command =
+            format!(r#"command = ["/bin/woodward", "ready", "{option}", "--", "/bin/a"]"#);
         check_command(&lines(option), &[&command]);
     }
 }

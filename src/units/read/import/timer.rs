@@ -1,4 +1,5 @@
-//! Converts the timers of a service to its `schedule` key, and reports the other units that would start it.
+//! Converts the timers of a service to its `schedule` key, and reports the other units that would
+//! start it.
 
 use std::time::Duration;
 
@@ -26,8 +27,14 @@ const NOT_FOR_JOBS: &[&str] = &[
 ];
 
 /// The `[Timer]` keys for due times.
-const TRIGGER_KEYS: &[&str] =
-    &["OnCalendar", "OnUnitActiveSec", "OnUnitInactiveSec", "OnActiveSec", "OnBootSec", "OnStartupSec"];
+const TRIGGER_KEYS: &[&str] = &[
+    "OnCalendar",
+    "OnUnitActiveSec",
+    "OnUnitInactiveSec",
+    "OnActiveSec",
+    "OnBootSec",
+    "OnStartupSec",
+];
 
 /// The note for a service that has lost its only triggers, and must not run at an unintended time.
 pub const STARTS_MANUALLY: &str = "this service starts only with `woodward start`, because its timer or path trigger could not be converted";
@@ -82,7 +89,8 @@ pub fn without_service(graph: &UnitGraph, members: &[usize]) -> Vec<Left> {
 
 /// Parses a time span, unless it is too long for a tree file.
 fn tree_duration(text: &str) -> Option<Duration> {
-    values::span(text).filter(|span| *span != INFINITY && quantities::duration(&show(*span)).is_ok())
+    values::span(text)
+        .filter(|span| *span != INFINITY && quantities::duration(&show(*span)).is_ok())
 }
 
 impl Timers {
@@ -95,7 +103,9 @@ impl Timers {
         let mut pairs: Vec<(&str, String)> = Vec::new();
         let mut overlap = Some("wait");
 
-        for trigger in (0..graph.units.len()).filter(|trigger| started_by(graph, *trigger) == Some(at)) {
+        for trigger in
+            (0..graph.units.len()).filter(|trigger| started_by(graph, *trigger) == Some(at))
+        {
             let name = graph.name(trigger);
             let loaded = &graph.units[trigger].loaded;
             let is_generated = super::generated::path(graph, trigger).is_some();
@@ -106,18 +116,24 @@ impl Timers {
             }
 
             // An empty value of any of the keys for due times clears them all.
-            let is_trigger = |a: &&Assignment| a.section == "Timer" && TRIGGER_KEYS.contains(&&*a.key);
+            let is_trigger =
+                |a: &&Assignment| a.section == "Timer" && TRIGGER_KEYS.contains(&&*a.key);
             let triggers: Vec<&Assignment> = loaded.assignments.iter().filter(is_trigger).collect();
-            let from = triggers.iter().rposition(|a| a.value.is_empty()).map_or(0, |cleared| cleared + 1);
+            let from =
+                triggers.iter().rposition(|a| a.value.is_empty()).map_or(0, |cleared| cleared + 1);
             for &a in &triggers[from..] {
                 match &*a.key {
                     "OnCalendar" => match Calendar::parse(&a.value, None) {
-                        Ok(calendar) if calendar.next(0).is_some() => calendars.push(a.value.clone()),
+                        Ok(calendar) if calendar.next(0).is_some() => {
+                            calendars.push(a.value.clone())
+                        }
                         unusable => {
                             ledger.leave(
                                 a,
-                                unusable
-                                    .map_or_else(|why| why.to_string(), |_| "it matches no date".to_owned()),
+                                unusable.map_or_else(
+                                    |why| why.to_string(),
+                                    |_| "it matches no date".to_owned(),
+                                ),
                             );
                             timers.has_lost_trigger = true;
                         }
@@ -134,7 +150,9 @@ impl Timers {
             }
             for key in ["RandomizedDelaySec", "RandomizedOffsetSec"] {
                 let span = ledger.parse("Timer", key, tree_duration);
-                pairs.extend(span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))));
+                pairs.extend(
+                    span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))),
+                );
                 if span.is_some() && !is_generated {
                     ledger.comments.push(format!(
                         "{key}= was converted to `spread`, a delay that is fixed for each host"
@@ -146,7 +164,8 @@ impl Timers {
             }
 
             for key in ["WakeSystem", "OnClockChange", "OnTimezoneChange"] {
-                let _ = ledger.parse("Timer", key, |text| values::boolean(text).filter(|is_on| !is_on));
+                let _ =
+                    ledger.parse("Timer", key, |text| values::boolean(text).filter(|is_on| !is_on));
             }
             for key in ["AccuracySec", "FixedRandomDelay", "RemainAfterElapse"] {
                 if is_generated {
@@ -156,7 +175,9 @@ impl Timers {
                 }
             }
             if is_generated {
-                ["Description", "SourcePath"].iter().for_each(|key| ledger.take_derived("Unit", key));
+                ["Description", "SourcePath"]
+                    .iter()
+                    .for_each(|key| ledger.take_derived("Unit", key));
             } else {
                 ledger.ignore_descriptions();
             }
@@ -176,8 +197,10 @@ impl Timers {
             timers.comments.append(&mut ledger.comments);
         }
 
-        // systemd runs such a job after every boot, so a host that is off at each due time must not miss every run.
-        if calendars.is_empty() && !delays.is_empty() && super::generated::path(graph, at).is_none() {
+        // systemd runs such a job after every boot, so a host that is off at each due time must not
+        // miss every run.
+        if calendars.is_empty() && !delays.is_empty() && super::generated::path(graph, at).is_none()
+        {
             pairs.push(("late", string("infinity")));
         }
 
@@ -189,8 +212,9 @@ impl Timers {
         timers
     }
 
-    /// Returns the key of `schedule` that has the due times, with its value, and reports the triggers that it
-    /// cannot express. Each interval and delay comes with the name of its timer.
+    /// Returns the key of `schedule` that has the due times, with its value, and reports the
+    /// triggers that it cannot express. Each interval and delay comes with the name of its
+    /// timer.
     fn choose_times(
         &mut self,
         calendars: &[String],
@@ -204,7 +228,9 @@ impl Timers {
 
         let mut interval = None;
         for (name, a, span) in intervals {
-            match span.filter(|span| times.is_none() && span.as_secs() > 0 && span.subsec_nanos() == 0) {
+            match span
+                .filter(|span| times.is_none() && span.as_secs() > 0 && span.subsec_nanos() == 0)
+            {
                 Some(span) => {
                     times = Some(("every", string(&show(span))));
                     interval = Some(span);
@@ -257,8 +283,9 @@ impl Timers {
 
         let loaded = &graph.units[at].loaded;
         let restart = loaded.last("Service", "Restart").filter(|a| a.value != "no");
-        let lasting =
-            loaded.last("Service", "RemainAfterExit").filter(|a| values::boolean(&a.value) == Some(true));
+        let lasting = loaded
+            .last("Service", "RemainAfterExit")
+            .filter(|a| values::boolean(&a.value) == Some(true));
         for a in restart.into_iter().chain(lasting).chain(loaded.last("Service", "WatchdogSec")) {
             self.left.push(Left::new(
                 graph.name(at),
@@ -267,7 +294,11 @@ impl Timers {
             ));
         }
         if lines.iter().any(|(key, _)| key == "listen") {
-            self.left.push(Left::of_unit(graph.name(at), "Sockets", "a scheduled job cannot have sockets"));
+            self.left.push(Left::of_unit(
+                graph.name(at),
+                "Sockets",
+                "a scheduled job cannot have sockets",
+            ));
         }
 
         let is_dropped = |(key, _): &mut (String, String)| {

@@ -120,13 +120,15 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
                 findings.report(&BINDS_TO_ENDED, at, graph.at(edge, message));
             }
             "BindsTo" if delayed && !service.delay.is_zero() && !is_upheld(findings, at, to) => {
-                let message =
-                    format!("when {other} crashes and is restarted, {own} is stopped and stays down");
+                let message = format!(
+                    "when {other} crashes and is restarted, {own} is stopped and stays down"
+                );
                 findings.report(&BINDS_TO_LOSES, at, graph.at(edge, message));
             }
             "StopPropagatedFrom" if delayed && !findings.never_restarted(at) => {
-                let message =
-                    format!("when {other} crashes and is restarted, {own} is stopped and stays down");
+                let message = format!(
+                    "when {other} crashes and is restarted, {own} is stopped and stays down"
+                );
                 findings.report(&STOP_PROPAGATED_LOSES, at, graph.at(edge, message));
             }
             "Requires" | "Requisite"
@@ -140,12 +142,16 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
             _ => {}
         }
 
-        if matches!(edge.key, "BindsTo" | "PartOf" | "Requires") && service.restarts() && service.direct {
+        if matches!(edge.key, "BindsTo" | "PartOf" | "Requires")
+            && service.restarts()
+            && service.direct
+        {
             let message = format!("{other} has RestartMode=direct: {own} is not restarted with it");
             findings.report(&DIRECT_KEEPS, at, graph.at(edge, message));
         }
         if edge.key == "Upholds" {
-            let message = format!("systemctl stop {other} is undone at once as long as {own} is active");
+            let message =
+                format!("systemctl stop {other} is undone at once as long as {own} is active");
             findings.report(&UPHOLDS_UNDOES_STOP, at, graph.at(edge, message));
         }
     }
@@ -165,7 +171,9 @@ fn runtime_directories(graph: &UnitGraph, at: usize) -> Vec<(Assignment, String)
     }
     let words = loaded.words("Service", "RuntimeDirectory").into_iter();
     words
-        .map(|(a, word)| (a.clone(), loaded.name.expand(&word.text).0.trim_end_matches('/').to_owned()))
+        .map(|(a, word)| {
+            (a.clone(), loaded.name.expand(&word.text).0.trim_end_matches('/').to_owned())
+        })
         .collect()
 }
 
@@ -185,16 +193,19 @@ fn check_shared_directory(findings: &mut Findings<'_>, at: usize) {
     let template = |at: usize| graph.units[at].loaded.name.template();
     let own = runtime_directories(graph, at);
     for (assignment, name) in own {
-        let shares =
-            |other: &usize| *other != at && (template(*other).is_none() || template(*other) != template(at));
+        let shares = |other: &usize| {
+            *other != at && (template(*other).is_none() || template(*other) != template(at))
+        };
         if let Some(other) = findings.directories[&name].iter().copied().find(shares) {
-            let message = format!("/run/{name} is removed when {} stops or restarts", graph.name(other));
+            let message =
+                format!("/run/{name} is removed when {} stops or restarts", graph.name(other));
             findings.report_at_value(&DIRECTORY_SHARED, at, &assignment, message);
         }
     }
 }
 
-/// Checks whether one service's crash restarts a whole target. The finding is reported at the target.
+/// Checks whether one service's crash restarts a whole target. The finding is reported at the
+/// target.
 fn check_target(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     if graph.units[at].loaded.name.kind != "target" {
@@ -202,7 +213,11 @@ fn check_target(findings: &mut Findings<'_>, at: usize) {
     }
     for edge in graph.edges_from(at, &["Requires", "BindsTo"]) {
         let Some(to) = edge.to else { continue };
-        if !graph.units[to].service.as_ref().is_some_and(|service| service.restarts() && !service.direct) {
+        if !graph.units[to]
+            .service
+            .as_ref()
+            .is_some_and(|service| service.restarts() && !service.direct)
+        {
             continue;
         }
         let parts = graph.naming(at, &["PartOf"]).filter(|part| part.from != to);
@@ -232,18 +247,21 @@ impl Findings<'_> {
 /// Returns whether the start can fail, because it involves more than a fork.
 fn start_can_fail(findings: &Findings<'_>, at: usize, service: &Service) -> bool {
     let loaded = &findings.unit(at).loaded;
-    let forks = matches!(&*service.kind, "simple" | "idle") || service.kind == "exec" && loaded.only_sleeps();
+    let forks = matches!(&*service.kind, "simple" | "idle")
+        || service.kind == "exec" && loaded.only_sleeps();
     !forks
         || ["ExecStartPre", "ExecCondition", "ExecStartPost"]
             .iter()
             .any(|key| !loaded.commands("Service", key).is_empty())
 }
 
-/// Checks whether propagated restarts can exhaust the unit's start limit, and whether unloading resets that
-/// limit.
+/// Checks whether propagated restarts can exhaust the unit's start limit, and whether unloading
+/// resets that limit.
 fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
-    let Some((starts, interval)) = graph.units[at].service.as_ref().and_then(|service| service.limit) else {
+    let Some((starts, interval)) =
+        graph.units[at].service.as_ref().and_then(|service| service.limit)
+    else {
         return;
     };
 
@@ -259,7 +277,9 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         let by_delay = times(interval, service.delay.max(Duration::from_millis(1)));
         let by_limit = match service.limit {
             Some((starts, every)) if every >= interval => u64::from(starts),
-            Some((starts, every)) => u64::from(starts).saturating_mul(times(interval, every).max(1)),
+            Some((starts, every)) => {
+                u64::from(starts).saturating_mul(times(interval, every).max(1))
+            }
             None => u64::MAX,
         };
         Some(by_delay.min(by_limit))
@@ -271,7 +291,8 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
     if let [(to, edge, _), rest @ ..] = &counted[..]
         && sum > u64::from(starts)
     {
-        let many = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        let many =
+            if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         let message = format!(
             "after {starts} crashes of {}{many} within {}, the dependent unit {} reaches its own start limit and stays down",
             graph.name(*to),
@@ -283,7 +304,8 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
 
     let unit = &graph.units[at];
     let service = unit.service.as_ref().filter(|s| s.limit_said && s.restart == "no");
-    let wanted = unit.loaded.assignments.iter().any(|a| a.section == "Install" && a.key.ends_with("By"));
+    let wanted =
+        unit.loaded.assignments.iter().any(|a| a.section == "Install" && a.key.ends_with("By"));
     let pinned = graph.naming(at, DEPENDENCIES).any(|edge| edge.from != at);
     if service.is_some() && !wanted && !pinned && !unit.loaded.name.is_template() {
         let key = if unit.loaded.last("Unit", "StartLimitBurst").is_some() {
@@ -291,7 +313,8 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         } else {
             "StartLimitIntervalSec"
         };
-        let message = format!("{} is unloaded when it exits, which resets its start count", graph.name(at));
+        let message =
+            format!("{} is unloaded when it exits, which resets its start count", graph.name(at));
         findings.report_at_key(&LIMIT_RESET_BY_UNLOAD, at, ("Unit", key), message);
     }
 }
@@ -313,7 +336,8 @@ fn check_stop_when_unneeded(findings: &mut Findings<'_>, at: usize) {
     if stops.and_then(|a| values::boolean(&a.value)) != Some(true) || !service {
         return;
     }
-    if graph.naming(at, &["Wants", "Requires", "Requisite", "BindsTo", "Upholds"]).next().is_none() {
+    if graph.naming(at, &["Wants", "Requires", "Requisite", "BindsTo", "Upholds"]).next().is_none()
+    {
         let message = format!(
             "no known unit wants or requires {}, so it is stopped as soon as it starts",
             graph.name(at)

@@ -1,7 +1,7 @@
 //! Finds common mistakes in units, most of which systemd accepts without complaint.
 //!
-//! Each pitfall has a name, a description of its effect, and a remedy. The effects were observed on a real
-//! systemd.
+//! Each pitfall has a name, a description of its effect, and a remedy. The effects were observed on
+//! a real systemd.
 
 mod dependencies;
 mod order;
@@ -74,9 +74,14 @@ pub fn all() -> impl Iterator<Item = &'static Pitfall> {
 
 /// Checks the requested units and returns the findings, sorted by unit and position.
 pub fn lint(graph: &UnitGraph) -> Vec<Finding> {
-    let mut findings =
-        Findings { graph, found: Vec::new(), directories: dependencies::units_by_runtime_directory(graph) };
-    for at in (0..graph.units.len()).filter(|at| graph.units[*at].asked && !graph.units[*at].loaded.masked) {
+    let mut findings = Findings {
+        graph,
+        found: Vec::new(),
+        directories: dependencies::units_by_runtime_directory(graph),
+    };
+    for at in (0..graph.units.len())
+        .filter(|at| graph.units[*at].asked && !graph.units[*at].loaded.masked)
+    {
         parsing::check_unit(&mut findings, at);
         refused::check_unit(&mut findings, at);
         dependencies::check_unit(&mut findings, at);
@@ -116,8 +121,9 @@ impl<'s> Findings<'s> {
 
     /// Adds a finding. The pitfall's remedy becomes the hint if the diagnostic has none.
     fn report(&mut self, pitfall: &'static Pitfall, at: usize, mut diagnostic: Diagnostic) {
-        diagnostic.hint =
-            diagnostic.hint.or_else(|| Some(pitfall.remedy.to_owned()).filter(|remedy| !remedy.is_empty()));
+        diagnostic.hint = diagnostic
+            .hint
+            .or_else(|| Some(pitfall.remedy.to_owned()).filter(|remedy| !remedy.is_empty()));
         let unit = self.graph.name(at).to_owned();
         self.found.push(Finding { pitfall, unit, said: diagnostic });
     }
@@ -168,7 +174,8 @@ impl fmt::Display for Finding {
         plain.message = format!("{name}: {}", plain.message);
         plain.severity = Severity::Warning;
         f.write_str(&plain.to_string().replacen("warning:", &format!("{level}:"), 1))?;
-        let gutter = self.said.place.as_ref().map_or(2, |place| place.line.to_string().len().max(2));
+        let gutter =
+            self.said.place.as_ref().map_or(2, |place| place.line.to_string().len().max(2));
         self.said.hint.as_ref().map_or(Ok(()), |hint| write!(f, "\n{:gutter$} = hint: {hint}", ""))
     }
 }

@@ -48,8 +48,14 @@ const NETWORK_NOT_PULLED: Pitfall = Pitfall {
     remedy: "add Wants=network-online.target",
 };
 
-pub const ALL: &[&Pitfall] =
-    &[&ORDER_MISSING, &WANTS_UNORDERED, &AFTER_HOLE, &PART_OF_HOLE, &ORDER_CYCLE, &NETWORK_NOT_PULLED];
+pub const ALL: &[&Pitfall] = &[
+    &ORDER_MISSING,
+    &WANTS_UNORDERED,
+    &AFTER_HOLE,
+    &PART_OF_HOLE,
+    &ORDER_CYCLE,
+    &NETWORK_NOT_PULLED,
+];
 
 pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     check_missing_order(findings, at);
@@ -58,18 +64,22 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     check_network_online(findings, at);
 }
 
-/// Checks that `network-online.target` is pulled in. Unlike the other ordering targets, it is not started at
-/// boot by default.
+/// Checks that `network-online.target` is pulled in. Unlike the other ordering targets, it is not
+/// started at boot by default.
 fn check_network_online(findings: &mut Findings<'_>, at: usize) {
     const ONLINE: &str = "network-online.target";
     let graph = findings.graph;
-    let Some(edge) = graph.edges_from(at, &["After"]).find(|edge| edge.name == ONLINE && edge.at.is_some())
+    let Some(edge) =
+        graph.edges_from(at, &["After"]).find(|edge| edge.name == ONLINE && edge.at.is_some())
     else {
         return;
     };
     // Some units, such as apt's, wait for the network themselves.
     let before = graph.units[at].loaded.commands("Service", "ExecStartPre");
-    if before.iter().any(|(_, command)| command.argv.iter().any(|word| word.text.contains("wait-online"))) {
+    if before
+        .iter()
+        .any(|(_, command)| command.argv.iter().any(|word| word.text.contains("wait-online")))
+    {
         return;
     }
     let pulls = ["Wants", "Requires", "Requisite", "BindsTo", "Upholds"];
@@ -83,8 +93,10 @@ fn check_network_online(findings: &mut Findings<'_>, at: usize) {
             left.extend(pulled.to.filter(|to| seen.insert(*to)));
         }
     }
-    let message =
-        format!("neither {} nor its dependencies start {ONLINE}, so this line has no effect", graph.name(at));
+    let message = format!(
+        "neither {} nor its dependencies start {ONLINE}, so this line has no effect",
+        graph.name(at)
+    );
     findings.report(&NETWORK_NOT_PULLED, at, graph.at(edge, message));
 }
 
@@ -95,16 +107,26 @@ fn check_missing_order(findings: &mut Findings<'_>, at: usize) {
         let both = graph.units[at].service.is_some() && graph.units[to].service.is_some();
         // Check this last, because a target may have thousands of dependencies.
         let conflicts = || graph.edges_from(at, &["Conflicts"]).any(|other| other.to == Some(to));
-        if !both || edge.at.is_none() || graph.is_after(at, to) || graph.is_after(to, at) || conflicts() {
+        if !both
+            || edge.at.is_none()
+            || graph.is_after(at, to)
+            || graph.is_after(to, at)
+            || conflicts()
+        {
             continue;
         }
         let (own, other) = (graph.name(at), graph.name(to));
         if edge.key == "Wants" {
-            findings.report(&WANTS_UNORDERED, at, graph.at(edge, format!("{own} does not wait for {other}")));
+            findings.report(
+                &WANTS_UNORDERED,
+                at,
+                graph.at(edge, format!("{own} does not wait for {other}")),
+            );
             continue;
         }
-        let message =
-            format!("{own} does not wait for {other}, and starts even if that unit has failed permanently");
+        let message = format!(
+            "{own} does not wait for {other}, and starts even if that unit has failed permanently"
+        );
         findings.report(&ORDER_MISSING, at, graph.at(edge, message));
     }
 }
@@ -127,20 +149,23 @@ fn restart_group(findings: &Findings<'_>, of: usize) -> BTreeSet<usize> {
 fn check_after_gap(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     for edge in graph.edges_from(at, &["PartOf", "Requires", "BindsTo"]) {
-        let Some(first) = edge.to.filter(|to| *to != at && graph.units[*to].service.is_some()) else {
+        let Some(first) = edge.to.filter(|to| *to != at && graph.units[*to].service.is_some())
+        else {
             continue;
         };
         if !graph.units[first].service.as_ref().is_some_and(|s| s.restarts() && !s.direct) {
             continue;
         }
-        // Most units are ordered directly. Skip them before the expensive search for the restart group.
+        // Most units are ordered directly. Skip them before the expensive search for the restart
+        // group.
         if graph.is_after(at, first) || graph.is_after(first, at) {
             continue;
         }
         if is_ordered_through(findings, at, first, &restart_group(findings, first)) {
             continue;
         }
-        let everywhere = (0..graph.units.len()).filter(|u| graph.units[*u].service.is_some()).collect();
+        let everywhere =
+            (0..graph.units.len()).filter(|u| graph.units[*u].service.is_some()).collect();
         if is_ordered_through(findings, at, first, &everywhere) {
             let message = format!(
                 "when {} crashes, that unit and {} stop and start at the same time, because After= links them only through units that do not restart",
@@ -153,7 +178,12 @@ fn check_after_gap(findings: &mut Findings<'_>, at: usize) {
 }
 
 /// Returns whether `late` is ordered after `early` through a chain of units in `over`.
-fn is_ordered_through(findings: &Findings<'_>, late: usize, early: usize, over: &BTreeSet<usize>) -> bool {
+fn is_ordered_through(
+    findings: &Findings<'_>,
+    late: usize,
+    early: usize,
+    over: &BTreeSet<usize>,
+) -> bool {
     let mut seen = BTreeSet::from([late]);
     let mut left = vec![late];
     while let Some(next) = left.pop() {
@@ -178,14 +208,18 @@ fn check_part_of_gap(findings: &mut Findings<'_>, at: usize) {
     for edge in own.iter().filter(|edge| edge.key == "PartOf") {
         let Some(middle) = edge.to else { continue };
         for above in graph.edges_from(middle, &["PartOf"]) {
-            let Some(first) = above.to.filter(|to| *to != at && !covered.contains(to)) else { continue };
+            let Some(first) = above.to.filter(|to| *to != at && !covered.contains(to)) else {
+                continue;
+            };
 
-            // Only a unit that can be down on its own is a gap. Units that are mutually `PartOf=` cannot.
+            // Only a unit that can be down on its own is a gap. Units that are mutually `PartOf=`
+            // cannot.
             let mesh = graph.edges_from(first, &["PartOf"]).any(|edge| edge.to == Some(middle));
             let service = graph.units[middle].service.as_ref();
             let ends = |service: &Service| service.restart != "always" || service.limit.is_some();
             let start = graph.units[middle].loaded.commands("Service", "ExecStart");
-            let sleeps = start.first().is_some_and(|(_, command)| command.program.ends_with("/sleep"));
+            let sleeps =
+                start.first().is_some_and(|(_, command)| command.program.ends_with("/sleep"));
             if mesh || sleeps || !service.is_some_and(ends) {
                 continue;
             }
@@ -212,7 +246,8 @@ pub fn check_cycles(findings: &mut Findings<'_>) {
         let names: Vec<&str> = way.iter().chain(&way[..1]).map(|at| graph.name(*at)).collect();
         let message = format!("ordering cycle: {}", names.join(" after "));
         let next = way.get(1).copied().unwrap_or(at);
-        let diagnostic = graph.elders(at).find(|(elder, _)| *elder == next).and_then(|(_, edge)| edge);
+        let diagnostic =
+            graph.elders(at).find(|(elder, _)| *elder == next).and_then(|(_, edge)| edge);
         let diagnostic = match diagnostic.filter(|edge| edge.from == at) {
             Some(edge) => graph.at(edge, message),
             None => graph.about(at, message),

@@ -55,8 +55,15 @@ const MISSING_UNIT: Pitfall = Pitfall {
     remedy: "use Wants= if the unit may be missing",
 };
 
-pub const ALL: &[&Pitfall] =
-    &[&UNREADABLE, &UNKNOWN_KEY, &WRONG_SECTION, &NEWER_KEY, &BAD_VALUE, &NO_INSTANCE, &MISSING_UNIT];
+pub const ALL: &[&Pitfall] = &[
+    &UNREADABLE,
+    &UNKNOWN_KEY,
+    &WRONG_SECTION,
+    &NEWER_KEY,
+    &BAD_VALUE,
+    &NO_INSTANCE,
+    &MISSING_UNIT,
+];
 
 pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let loaded = &findings.unit(at).loaded;
@@ -117,9 +124,9 @@ fn check_value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
     }
 
     let words: Option<Vec<&str>> = match &*a.key {
-        "Type" if a.section == "Service" => {
-            Some(TYPES.iter().filter(|(_, since)| *since <= release.0).map(|(name, _)| *name).collect())
-        }
+        "Type" if a.section == "Service" => Some(
+            TYPES.iter().filter(|(_, since)| *since <= release.0).map(|(name, _)| *name).collect(),
+        ),
         "Restart" => Some(RESTARTS.to_vec()),
         "KillMode" => Some(vec!["control-group", "mixed", "process", "none"]),
         "NotifyAccess" => Some(vec!["none", "main", "exec", "all"]),
@@ -133,12 +140,14 @@ fn check_value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
         if !words.contains(&&*value) {
             let mut diagnostic =
                 a.whole(Severity::Error, format!("systemd {release} ignores {}={value}", a.key));
-            if let Some((_, since)) = TYPES.iter().find(|(name, _)| *name == value && a.key == "Type") {
+            if let Some((_, since)) =
+                TYPES.iter().find(|(name, _)| *name == value && a.key == "Type")
+            {
                 diagnostic.message += ": the service runs as Type=simple, without a notify socket";
                 diagnostic.hint = Some(format!("it was added in systemd {since}"));
             } else {
-                diagnostic.hint =
-                    nearest(&value, words.iter().copied()).map(|near| format!("did you mean {near}?"));
+                diagnostic.hint = nearest(&value, words.iter().copied())
+                    .map(|near| format!("did you mean {near}?"));
                 diagnostic.allowed = Some(words.join(", "));
             }
             findings.report(&BAD_VALUE, at, diagnostic);
@@ -170,7 +179,10 @@ fn is_unit_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
     name.len() < 256
         && name.rsplit_once('.').is_some_and(|(stem, kind)| {
-            keys::is_kind(kind) && !stem.is_empty() && !stem.starts_with('@') && stem.chars().all(fits)
+            keys::is_kind(kind)
+                && !stem.is_empty()
+                && !stem.starts_with('@')
+                && stem.chars().all(fits)
         })
 }
 
@@ -181,7 +193,8 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
             && assignment.value.get(range.clone()).is_some_and(|text| text.contains("@."))
             && graph.units[at].loaded.name.instance.is_none()
         {
-            let message = format!("no instance name follows the @, so systemd reads this as {}", edge.name);
+            let message =
+                format!("no instance name follows the @, so systemd reads this as {}", edge.name);
             findings.report(&NO_INSTANCE, at, graph.at(edge, message));
         }
 
@@ -190,7 +203,8 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
             && assignment.value.get(range.clone()).is_some_and(|text| !text.contains('%'))
             && !is_unit_name(&edge.name)
         {
-            let message = format!("systemd ignores {}={}: that is not a unit name", edge.key, edge.name);
+            let message =
+                format!("systemd ignores {}={}: that is not a unit name", edge.key, edge.name);
             let mut diagnostic = assignment.at_value(Severity::Error, range.clone(), message);
             diagnostic.hint = Some(if edge.name.contains(',') {
                 "separate the names with spaces only".to_owned()
@@ -201,7 +215,8 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
             continue;
         }
 
-        let known = ["service", "socket", "timer", "path"].iter().any(|end| edge.name.ends_with(end));
+        let known =
+            ["service", "socket", "timer", "path"].iter().any(|end| edge.name.ends_with(end));
         let template = graph.units[at].loaded.name.is_template();
         if matches!(edge.key, "Requires" | "BindsTo") && edge.to.is_none() && known && !template {
             let message = format!("{} does not exist, so this unit cannot be started", edge.name);

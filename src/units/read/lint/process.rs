@@ -1,5 +1,5 @@
-//! Pitfalls in process handling: when a service counts as started, which processes are killed, and how
-//! command lines are expanded.
+//! Pitfalls in process handling: when a service counts as started, which processes are killed, and
+//! how command lines are expanded.
 
 use super::super::graph::Service;
 use super::super::quoting::{self, Command, Dollar, Word};
@@ -168,8 +168,9 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
             if let Some(name) =
                 first_variable_name(value).filter(|name| !is_script && is_set(findings, at, name))
             {
-                let message =
-                    format!("${name} is not expanded here, so the value contains a literal dollar sign");
+                let message = format!(
+                    "${name} is not expanded here, so the value contains a literal dollar sign"
+                );
                 findings.report(&DOLLAR_LITERAL, at, warning_at_word(assignment, &word, message));
             }
         }
@@ -208,14 +209,20 @@ fn check_stop(findings: &mut Findings<'_>, at: usize, service: &Service) {
             );
         }
         (Some(a), Some(time)) if time == INFINITY && runs => {
-            findings.report_at_value(&STOP_INFINITY, at, a, format!("{own} may take forever to stop"));
+            findings.report_at_value(
+                &STOP_INFINITY,
+                at,
+                a,
+                format!("{own} may take forever to stop"),
+            );
         }
         _ => {}
     }
 
     match &*loaded.text("Service", "KillMode", "control-group") {
         "process" if runs => {
-            let message = format!("the other processes of {own} keep running after its main process exits");
+            let message =
+                format!("the other processes of {own} keep running after its main process exits");
             findings.report_at_key(&KILL_PROCESS, at, ("Service", "KillMode"), message);
         }
         "none" => {
@@ -232,26 +239,38 @@ fn check_start(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let own = graph.name(at);
 
     let guesses = values::boolean(&loaded.text("Service", "GuessMainPID", "yes")) != Some(false);
-    if service.kind == "forking" && loaded.last("Service", "PIDFile").is_none() && service.restart != "no" {
+    if service.kind == "forking"
+        && loaded.last("Service", "PIDFile").is_none()
+        && service.restart != "no"
+    {
         let message = if guesses {
-            format!("systemd guesses the main process of {own}; after a wrong guess, a crash goes unnoticed")
+            format!(
+                "systemd guesses the main process of {own}; after a wrong guess, a crash goes unnoticed"
+            )
         } else {
             format!("{own} has no main process: it is restarted only when its last process exits")
         };
         findings.report_at_key(&FORKING_GUESS, at, ("Service", "Type"), message);
     }
 
-    let needing = graph.naming(at, &["Requires", "Requisite", "BindsTo", "Wants"]).map(|edge| edge.from);
-    let behind =
-        needing.into_iter().find(|other| graph.is_after(*other, at) && graph.units[*other].service.is_some());
+    let needing =
+        graph.naming(at, &["Requires", "Requisite", "BindsTo", "Wants"]).map(|edge| edge.from);
+    let behind = needing
+        .into_iter()
+        .find(|other| graph.is_after(*other, at) && graph.units[*other].service.is_some());
     if let Some(other) = behind.filter(|_| service.kind == "simple") {
-        let message =
-            format!("{} is started even if the program of {own} cannot be executed", graph.name(other));
+        let message = format!(
+            "{} is started even if the program of {own} cannot be executed",
+            graph.name(other)
+        );
         findings.report_at_key(&SIMPLE, at, ("Service", "Type"), message);
     }
 
     let starts = loaded.last("Service", "ExecStart").is_some();
-    if service.kind == "oneshot" && !service.remains && starts && loaded.last("Service", "ExecStop").is_some()
+    if service.kind == "oneshot"
+        && !service.remains
+        && starts
+        && loaded.last("Service", "ExecStop").is_some()
     {
         let message = format!("{own} runs ExecStop= as soon as ExecStart= has finished");
         findings.report_at_key(&STOPS_AT_ONCE, at, ("Service", "ExecStop"), message);
@@ -286,9 +305,13 @@ fn check_command(
     let loaded = &findings.unit(at).loaded;
     let words = loaded.words("Service", "Environment");
     let path = words.iter().any(|(_, word)| word.text.starts_with("PATH="));
-    if !command.program.contains(['/', '%']) && path && loaded.last("Service", "ExecSearchPath").is_none() {
+    if !command.program.contains(['/', '%'])
+        && path
+        && loaded.last("Service", "ExecSearchPath").is_none()
+    {
         let message = format!("{} is not searched for in this unit's PATH", command.program);
-        let diagnostic = a.at_value(Severity::Warning, command.range.start..command.range.start + 1, message);
+        let diagnostic =
+            a.at_value(Severity::Warning, command.range.start..command.range.start + 1, message);
         findings.report(&BARE_PROGRAM, at, diagnostic);
     }
 
@@ -322,7 +345,11 @@ fn shell_script(command: &Command) -> Option<&Word> {
     if !matches!(program, "sh" | "bash" | "dash" | "ksh" | "zsh") {
         return None;
     }
-    let flag = command.argv.iter().skip(1).position(|w| w.text.starts_with('-') && w.text.ends_with('c'))?;
+    let flag = command
+        .argv
+        .iter()
+        .skip(1)
+        .position(|w| w.text.starts_with('-') && w.text.ends_with('c'))?;
     command.argv.get(flag + 2)
 }
 
@@ -343,7 +370,8 @@ fn check_wrapping_shell(
         return;
     }
     let access = loaded.text("Service", "NotifyAccess", "main");
-    let mixed = matches!(&*loaded.text("Service", "KillMode", "control-group"), "mixed" | "process");
+    let mixed =
+        matches!(&*loaded.text("Service", "KillMode", "control-group"), "mixed" | "process");
     let message = if service.kind.starts_with("notify") && access == "main" {
         "READY=1 from the program that this shell runs is rejected, so the start times out"
     } else if mixed {
@@ -354,10 +382,14 @@ fn check_wrapping_shell(
     findings.report(&SHELL, at, warning_at_word(a, script, message.to_owned()));
 }
 
-/// Returns whether the last part of a script runs a program, as opposed to a shell keyword or builtin.
+/// Returns whether the last part of a script runs a program, as opposed to a shell keyword or
+/// builtin.
 fn is_command(piece: &str) -> bool {
     let first = piece.split_whitespace().next().unwrap_or_default();
-    !matches!(first, "done" | "fi" | "esac" | "}" | ")" | "wait" | "true" | "false" | "exit" | ":" | "echo")
+    !matches!(
+        first,
+        "done" | "fi" | "esac" | "}" | ")" | "wait" | "true" | "false" | "exit" | ":" | "echo"
+    )
 }
 
 fn check_dollars(
@@ -376,18 +408,23 @@ fn check_dollars(
     for (range, dollar) in quoting::dollars(&word.text) {
         match dollar {
             Dollar::Words(name) if !is_variable_name(&name) => {
-                let message =
-                    format!("there is no variable named \"{name}\", so the whole argument is dropped");
+                let message = format!(
+                    "there is no variable named \"{name}\", so the whole argument is dropped"
+                );
                 let mut diagnostic = warning_at_word(a, word, message);
-                diagnostic.hint = foreign.then(|| "write $$ to pass a dollar sign to the program".to_owned());
+                diagnostic.hint =
+                    foreign.then(|| "write $$ to pass a dollar sign to the program".to_owned());
                 findings.report(&DOLLAR_LOST, at, diagnostic);
             }
             Dollar::Literal if !script && !foreign => {
                 let name = first_variable_name(&word.text[range.start..]);
                 // A word with spaces is probably text in the program's own language.
-                let meant =
-                    |name: &String| is_set(findings, at, name) || !word.text.contains(char::is_whitespace);
-                if let Some(name) = name.filter(|name| is_variable(findings, at, name) && meant(name)) {
+                let meant = |name: &String| {
+                    is_set(findings, at, name) || !word.text.contains(char::is_whitespace)
+                };
+                if let Some(name) =
+                    name.filter(|name| is_variable(findings, at, name) && meant(name))
+                {
                     let message = format!("${name} is not expanded in the middle of an argument");
                     findings.report(&DOLLAR_LITERAL, at, warning_at_word(a, word, message));
                 }
@@ -396,7 +433,8 @@ fn check_dollars(
                 let set = loaded.words("Service", "Environment");
                 let set = set.iter().any(|(_, w)| w.text.starts_with(&format!("{name}=")));
                 if !set && loaded.last("Service", "EnvironmentFile").is_none() {
-                    let message = format!("${{{name}}} expands to an empty string before the shell runs");
+                    let message =
+                        format!("${{{name}}} expands to an empty string before the shell runs");
                     findings.report(&DOLLAR_TAKEN, at, warning_at_word(a, word, message));
                 }
             }
@@ -410,7 +448,8 @@ fn is_set(findings: &Findings<'_>, at: usize, name: &str) -> bool {
     const OF_ALL: &[&str] =
         &["HOME", "USER", "LOGNAME", "SHELL", "PATH", "LANG", "MAINPID", "HOSTNAME", "PWD"];
     let words = findings.unit(at).loaded.words("Service", "Environment");
-    OF_ALL.contains(&name) || words.iter().any(|(_, word)| word.text.starts_with(&format!("{name}=")))
+    OF_ALL.contains(&name)
+        || words.iter().any(|(_, word)| word.text.starts_with(&format!("{name}=")))
 }
 
 /// Returns whether `name` looks like an environment variable or is known to be one.
@@ -436,14 +475,22 @@ fn first_variable_name(text: &str) -> Option<String> {
     is_variable_name(&name).then_some(name)
 }
 
-fn check_specifiers(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, runs_date: bool) {
+fn check_specifiers(
+    findings: &mut Findings<'_>,
+    at: usize,
+    a: &Assignment,
+    word: &Word,
+    runs_date: bool,
+) {
     use super::super::specifiers::Percent;
     let loaded = &findings.unit(at).loaded;
     let (_, found) = loaded.name.expand(&word.text);
     let date = runs_date && word.text.contains("+%");
     for (_, what) in found {
         let message = match what {
-            Percent::Unknown(c) => format!("%{c} is not a specifier in this release and is left unchanged"),
+            Percent::Unknown(c) => {
+                format!("%{c} is not a specifier in this release and is left unchanged")
+            }
             Percent::Host(c) if date => format!("systemd expands %{c} before the program runs"),
             _ => continue,
         };
@@ -451,6 +498,10 @@ fn check_specifiers(findings: &mut Findings<'_>, at: usize, a: &Assignment, word
     }
 }
 
-fn warning_at_word(a: &Assignment, word: &Word, message: String) -> crate::util::diagnostic::Diagnostic {
+fn warning_at_word(
+    a: &Assignment,
+    word: &Word,
+    message: String,
+) -> crate::util::diagnostic::Diagnostic {
     a.at_value(Severity::Warning, word.range.clone(), message)
 }

@@ -29,7 +29,8 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
         "mount" | "automount" | "swap" => check_mount_name(findings, at),
         "timer" => check_triggers(findings, at, "Timer", "On", is_timer_trigger),
         "path" => check_triggers(findings, at, "Path", "", |_, a| {
-            (a.key.starts_with("Path") || a.key == "DirectoryNotEmpty") && a.value.starts_with(['/', '%'])
+            (a.key.starts_with("Path") || a.key == "DirectoryNotEmpty")
+                && a.value.starts_with(['/', '%'])
         }),
         "socket" => check_socket_service(findings, at),
         _ => {}
@@ -46,7 +47,10 @@ fn check_commands(findings: &mut Findings<'_>, at: usize) {
         let diagnostic = starts[1].0.at_value(
             Severity::Error,
             starts[1].1.range.clone(),
-            format!("only Type=oneshot allows a second ExecStart= (this unit has Type={})", service.kind),
+            format!(
+                "only Type=oneshot allows a second ExecStart= (this unit has Type={})",
+                service.kind
+            ),
         );
         findings.report(&REFUSED, at, diagnostic);
     }
@@ -88,8 +92,11 @@ fn check_mount_name(findings: &mut Findings<'_>, at: usize) {
         "automount" => ("Automount", "Where"),
         _ => ("Swap", "What"),
     };
-    let Some(assignment) = loaded.last(section, key).filter(|a| !a.value.contains('%')) else { return };
-    let written = assignment.value.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
+    let Some(assignment) = loaded.last(section, key).filter(|a| !a.value.contains('%')) else {
+        return;
+    };
+    let written =
+        assignment.value.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
     let stem = loaded.name.full.rsplit_once('.').map_or("", |(stem, _)| stem);
     let named = if stem == "-" { String::new() } else { unescape(stem) };
     if assignment.value.starts_with('/') && written != named {
@@ -114,7 +121,8 @@ fn check_triggers(
     valid: impl Fn(&Loaded, &Assignment) -> bool,
 ) {
     let loaded = &findings.unit(at).loaded;
-    let mut lines = loaded.assignments.iter().filter(|a| a.section == section && a.key.starts_with(begin));
+    let mut lines =
+        loaded.assignments.iter().filter(|a| a.section == section && a.key.starts_with(begin));
     if !lines.any(|a| valid(loaded, a)) {
         let message = format!("{} has no valid trigger", loaded.name.full);
         findings.report(&REFUSED, at, findings.graph.about(at, message));
@@ -142,7 +150,8 @@ fn check_socket_service(findings: &mut Findings<'_>, at: usize) {
     // systemd ships this socket, and expects a syslog package to provide its service.
     let awaits_a_package = loaded.name.full == "syslog.socket";
     if !there(&service) && !loaded.name.is_template() && !awaits_a_package {
-        let message = format!("{service} does not exist, so {} cannot be started", loaded.name.full);
+        let message =
+            format!("{service} does not exist, so {} cannot be started", loaded.name.full);
         findings.report(&REFUSED, at, findings.graph.about(at, message));
     }
 }
@@ -159,11 +168,15 @@ fn check_names(findings: &mut Findings<'_>, at: usize) {
             "User" | "Group" if !is_valid_user_name(&value) => {
                 format!("\"{value}\" is not a valid user or group name")
             }
-            "SupplementaryGroups" => match value.split_whitespace().find(|name| !is_valid_user_name(name)) {
-                Some(name) => format!("\"{name}\" is not a valid group name"),
-                None => continue,
-            },
-            "WorkingDirectory" if !is_directory(&value) => format!("{value} is not an absolute path"),
+            "SupplementaryGroups" => {
+                match value.split_whitespace().find(|name| !is_valid_user_name(name)) {
+                    Some(name) => format!("\"{name}\" is not a valid group name"),
+                    None => continue,
+                }
+            }
+            "WorkingDirectory" if !is_directory(&value) => {
+                format!("{value} is not an absolute path")
+            }
             _ => continue,
         };
         let mut diagnostic = a.whole(Severity::Error, message);
@@ -180,9 +193,12 @@ fn is_directory(value: &str) -> bool {
     path == "~" || path.starts_with('/')
 }
 
-/// Returns whether `name` is a valid user or group name: no colon, slash, whitespace or control character, no
-/// leading `-`, and not too long.
+/// Returns whether `name` is a valid user or group name: no colon, slash, whitespace or control
+/// character, no leading `-`, and not too long.
 fn is_valid_user_name(name: &str) -> bool {
     let wrong = |c: char| c.is_control() || c.is_whitespace() || ":/".contains(c);
-    !name.contains(wrong) && !name.starts_with('-') && !matches!(name, "." | "..") && name.len() <= 256
+    !name.contains(wrong)
+        && !name.starts_with('-')
+        && !matches!(name, "." | "..")
+        && name.len() <= 256
 }

@@ -109,9 +109,17 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
 
     let old = |key: &&str| loaded.last("Service", key).is_some();
     if let Some(key) = ["StartLimitBurst", "StartLimitInterval"].into_iter().find(old) {
-        findings.report_at_key(&OLD_LIMIT, at, ("Service", key), format!("{key}= belongs in [Unit]"));
+        findings.report_at_key(
+            &OLD_LIMIT,
+            at,
+            ("Service", key),
+            format!("{key}= belongs in [Unit]"),
+        );
     }
-    if service.remains && service.kind != "oneshot" && matches!(&*service.restart, "always" | "on-success") {
+    if service.remains
+        && service.kind != "oneshot"
+        && matches!(&*service.restart, "always" | "on-success")
+    {
         let message = format!(
             "after a clean exit {own} is active (exited), and Restart={} has no effect",
             service.restart
@@ -123,7 +131,12 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let is_set = |key| loaded.last("Service", key).is_some();
     if graph.release.0 >= 254 && is_set("RestartSteps") != is_set("RestartMaxDelaySec") {
         let key = if is_set("RestartSteps") { "RestartSteps" } else { "RestartMaxDelaySec" };
-        findings.report_at_key(&STEPS_ALONE, at, ("Service", key), format!("{key}= alone is ignored"));
+        findings.report_at_key(
+            &STEPS_ALONE,
+            at,
+            ("Service", key),
+            format!("{key}= alone is ignored"),
+        );
     }
 
     if let Some(edge) = graph
@@ -138,7 +151,8 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
             );
             findings.report(&ON_FAILURE_OFTEN, at, graph.at(edge, message));
         } else if !service.limit_is_reached() {
-            let message = format!("{own} is restarted forever when it crashes, so {other} is never started");
+            let message =
+                format!("{own} is restarted forever when it crashes, so {other} is never started");
             findings.report(&ON_FAILURE_NEVER, at, graph.at(edge, message));
         }
     }
@@ -154,15 +168,17 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// Checks for a service that can be triggered only once. The finding is reported at the timer or path unit.
+/// Checks for a service that can be triggered only once. The finding is reported at the timer or
+/// path unit.
 fn check_triggered_once(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
     let (section, again): (&str, &[&str]) = match &*loaded.name.kind {
         "timer" => ("Timer", &["OnCalendar", "OnUnitActiveSec", "OnUnitInactiveSec"]),
-        "path" => {
-            ("Path", &["PathExists", "PathExistsGlob", "PathChanged", "PathModified", "DirectoryNotEmpty"])
-        }
+        "path" => (
+            "Path",
+            &["PathExists", "PathExistsGlob", "PathChanged", "PathModified", "DirectoryNotEmpty"],
+        ),
         _ => return,
     };
     let stem = loaded.name.full.rsplit_once('.').map_or("", |(stem, _)| stem);
@@ -170,26 +186,32 @@ fn check_triggered_once(findings: &mut Findings<'_>, at: usize) {
     let service = graph.find(&other).and_then(|to| graph.units[to].service.as_ref());
     let Some(key) = again.iter().find(|key| loaded.last(section, key).is_some()) else { return };
     if service.is_some_and(|service| service.remains) {
-        let message = format!("{other} has RemainAfterExit=, so it is triggered once and then stays active");
+        let message =
+            format!("{other} has RemainAfterExit=, so it is triggered once and then stays active");
         findings.report_at_key(&TIMER_ONCE, at, (section, key), message);
     }
 }
 
 fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
-    let Some(service) = graph.units[at].service.as_ref().filter(|service| service.restarts()) else { return };
+    let Some(service) = graph.units[at].service.as_ref().filter(|service| service.restarts())
+    else {
+        return;
+    };
     let own = graph.name(at);
     let restart = ("Service", "Restart");
     let Some((starts, interval)) = service.limit else {
         // Restarts may be limited by a one-shot that this unit waits for.
-        let counted = graph.edges_from(at, &["Wants", "Requires"]).filter_map(|edge| edge.to).any(|other| {
-            graph.is_after(at, other)
-                && graph.units[other].service.as_ref().is_some_and(|s| s.kind == "oneshot")
-        });
+        let counted =
+            graph.edges_from(at, &["Wants", "Requires"]).filter_map(|edge| edge.to).any(|other| {
+                graph.is_after(at, other)
+                    && graph.units[other].service.as_ref().is_some_and(|s| s.kind == "oneshot")
+            });
         let loaded = &graph.units[at].loaded;
         // In generated units, woodward limits the restarts.
         let counted = counted || loaded.last("X-Woodward", "Path").is_some();
-        if service.delay.is_zero() && service.kind != "oneshot" && !counted && !loaded.only_sleeps() {
+        if service.delay.is_zero() && service.kind != "oneshot" && !counted && !loaded.only_sleeps()
+        {
             let message = format!("{own} is restarted endlessly without a pause");
             findings.report_at_key(&RESTART_STORM, at, ("Service", "RestartSec"), message);
         }
@@ -232,8 +254,9 @@ fn check_kill_signal(findings: &mut Findings<'_>, at: usize) {
     let own = graph.name(at);
     let Some(service) = &graph.units[at].service else { return };
     let kill = loaded.last("Service", "KillSignal").and_then(|a| values::signal(&a.value));
-    let listed =
-        |key| loaded.words("Service", key).iter().any(|(_, word)| values::signal(&word.text) == Some(9));
+    let listed = |key| {
+        loaded.words("Service", key).iter().any(|(_, word)| values::signal(&word.text) == Some(9))
+    };
     let message = match (listed("SuccessExitStatus"), listed("RestartForceExitStatus")) {
         (false, _) => format!("each stop leaves {own} failed (Result=signal)"),
         (true, false) if service.restart == "on-failure" => {

@@ -1,5 +1,5 @@
-//! Finds shell syntax in command lines. systemd does not use a shell, so the program receives such syntax as
-//! arguments.
+//! Finds shell syntax in command lines. systemd does not use a shell, so the program receives such
+//! syntax as arguments.
 
 use super::super::quoting::{Command, Word};
 use super::super::text::Assignment;
@@ -21,8 +21,9 @@ const TAKES_FILES: &[&str] =
     &["rm", "cp", "mv", "ls", "cat", "chmod", "chown", "chgrp", "touch", "mkdir", "ln"];
 
 /// Commands that exist only in a shell.
-const BUILTINS: &[&str] =
-    &["cd", "export", "source", ".", "exec", "set", "umask", "ulimit", "eval", "if", "for", "while"];
+const BUILTINS: &[&str] = &[
+    "cd", "export", "source", ".", "exec", "set", "umask", "ulimit", "eval", "if", "for", "while",
+];
 
 /// Checks the words of a command line that does not run a shell script.
 pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: &Command) {
@@ -34,15 +35,25 @@ pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, com
     };
 
     let name = command.program.rsplit('/').next().unwrap_or_default();
-    let assigns =
-        command.program.split_once('=').is_some_and(|(name, _)| !name.is_empty() && !name.contains('/'));
+    let assigns = command
+        .program
+        .split_once('=')
+        .is_some_and(|(name, _)| !name.is_empty() && !name.contains('/'));
     if assigns {
         let hint = format!("set the variable with Environment={}", command.program);
-        return say(program, format!("systemd looks for a program called \"{}\"", command.program), &hint);
+        return say(
+            program,
+            format!("systemd looks for a program called \"{}\"", command.program),
+            &hint,
+        );
     }
     if BUILTINS.contains(&&*command.program) {
         let hint = if name == "cd" { "use WorkingDirectory=" } else { "" };
-        return say(program, format!("`{name}` is shell syntax or a shell builtin, not a program"), hint);
+        return say(
+            program,
+            format!("`{name}` is shell syntax or a shell builtin, not a program"),
+            hint,
+        );
     }
 
     for (index, word) in command.argv.iter().enumerate().skip(1) {
@@ -55,7 +66,10 @@ pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, com
         if let Some(hint) = shell_syntax_hint(&word.text, last, name) {
             return say(
                 word,
-                format!("there is no shell, so {name} receives {} as a literal argument", word.text),
+                format!(
+                    "there is no shell, so {name} receives {} as a literal argument",
+                    word.text
+                ),
                 hint,
             );
         }
@@ -73,9 +87,9 @@ fn shell_syntax_hint(word: &str, last: bool, program: &str) -> Option<&'static s
 
     let colour = || word[1..].chars().all(|c| c.is_ascii_hexdigit());
     match word {
-        "&&" | "||" => {
-            Some("move the first command to ExecStartPre=, or wrap the whole line in /bin/sh -c '...'")
-        }
+        "&&" | "||" => Some(
+            "move the first command to ExecStartPre=, or wrap the whole line in /bin/sh -c '...'",
+        ),
         "|" | "|&" => Some(SCRIPT),
         "&" if last => Some("remove it; a service does not need to be put in the background"),
         "#" => Some(COMMENT),
@@ -88,7 +102,9 @@ fn shell_syntax_hint(word: &str, last: bool, program: &str) -> Option<&'static s
         _ if has_parameter_expansion(word) => {
             Some("set Environment=NAME=default, which EnvironmentFile= overrides, and use ${NAME}")
         }
-        _ if word.starts_with("~/") => Some("use %h for the home directory of the service manager's user"),
+        _ if word.starts_with("~/") => {
+            Some("use %h for the home directory of the service manager's user")
+        }
         _ if word.contains('*') && TAKES_FILES.contains(&program) => Some(SCRIPT),
         _ => None,
     }
@@ -104,7 +120,8 @@ fn is_redirection(word: &str) -> bool {
 /// Returns whether `word` uses shell parameter expansion, such as `${NAME:-default}`.
 fn has_parameter_expansion(word: &str) -> bool {
     word.match_indices("${").any(|(at, _)| {
-        let behind = word[at + 2..].trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
+        let behind =
+            word[at + 2..].trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
         behind.starts_with([':', '-', '+', '#', '%', '/'])
     })
 }

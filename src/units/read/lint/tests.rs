@@ -46,9 +46,15 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
     let timer = "# s.timer\n[Timer]\nOnCalendar=daily\n";
     let restarts = "StartLimitIntervalSec=99\nStartLimitBurst=9";
 
-    // Each case has a release, units with the pitfall, the expected finding, and units without the pitfall.
+    // Each case has a release, units with the pitfall, the expected finding, and units without the
+    // pitfall.
     let cases: &[(u32, String, &str, String)] = &[
-        (252, s("Restart=no\nExecStop=/bin/a 'b"), "s.service:5:17 unreadable", s("ExecStop=/bin/a 'b'")),
+        (
+            252,
+            s("Restart=no\nExecStop=/bin/a 'b"),
+            "s.service:5:17 unreadable",
+            s("ExecStop=/bin/a 'b'"),
+        ),
         (252, s("Wants-to=x"), "s.service:4:1 unknown-key", s("X-Wants-to=x")),
         (252, s("After=x.service"), "s.service:4:1 wrong-section", d("After=x.service")),
         (252, s("RestartMode=direct"), "s.service:4:1 younger-key", s("OOMPolicy=stop")),
@@ -58,7 +64,12 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             "s.service:2:6 bad-value",
             s("KillMode=mixed"),
         ),
-        (252, s("ExecStart=/bin/a\nExecStart=/bin/b"), "s.service:5:11 refused", s("ExecStartPre=/bin/b")),
+        (
+            252,
+            s("ExecStart=/bin/a\nExecStart=/bin/b"),
+            "s.service:5:11 refused",
+            s("ExecStartPre=/bin/b"),
+        ),
         (
             252,
             plain("[Service]\nType=oneshot\nRestart=always\nExecStart=/bin/a"),
@@ -80,7 +91,12 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
         ),
         (
             252,
-            p.clone() + &unit("d.service", "StopPropagatedFrom=p.service", "Restart=always\nRestartSec=9"),
+            p.clone()
+                + &unit(
+                    "d.service",
+                    "StopPropagatedFrom=p.service",
+                    "Restart=always\nRestartSec=9",
+                ),
             "d.service:2:20 stop-propagated-loses",
             p.clone() + &d("StopPropagatedFrom=p.service"),
         ),
@@ -107,7 +123,8 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             254,
             provider("RestartMode=direct") + &d("PartOf=p.service\nAfter=p.service"),
             "d.service:2:8 direct-keeps-dependents",
-            provider("RestartMode=normal") + &d("PartOf=p.service\nAfter=p.service\nStartLimitIntervalSec=0"),
+            provider("RestartMode=normal")
+                + &d("PartOf=p.service\nAfter=p.service\nStartLimitIntervalSec=0"),
         ),
         (
             252,
@@ -145,7 +162,9 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
         ),
         (
             252,
-            unit("p.service", "", "") + &unit("m.service", "PartOf=p.service", "") + &d("PartOf=m.service"),
+            unit("p.service", "", "")
+                + &unit("m.service", "PartOf=p.service", "")
+                + &d("PartOf=m.service"),
             "d.service:2:8 part-of-hole",
             unit("p.service", "", "")
                 + &unit("m.service", "PartOf=p.service", "")
@@ -159,7 +178,12 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             "d.service:2:1 order-circle",
             d("After=p.service") + &unit("p.service", "Before=s.service", ""),
         ),
-        (252, s("Restart=always"), "s.service:4:9 limit-at-once", s("Restart=always\nRestartSec=1")),
+        (
+            252,
+            s("Restart=always"),
+            "s.service:4:9 limit-at-once",
+            s("Restart=always\nRestartSec=1"),
+        ),
         (
             252,
             unit("s.service", "StartLimitIntervalSec=0", "Restart=always\nRestartSec=0"),
@@ -170,19 +194,31 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             252,
             unit("s.service", "StartLimitBurst=3", "Restart=always\nRestartSec=5"),
             "s.service:2:17 limit-never",
-            unit("s.service", "StartLimitBurst=3\nStartLimitIntervalSec=60", "Restart=always\nRestartSec=5"),
+            unit(
+                "s.service",
+                "StartLimitBurst=3\nStartLimitIntervalSec=60",
+                "Restart=always\nRestartSec=5",
+            ),
         ),
         (
             252,
             unit("s.service", "OnFailure=h.service", "Restart=always\nRestartSec=5"),
             "s.service:2:11 on-failure-never",
-            unit("s.service", &format!("OnFailure=h.service\n{restarts}"), "Restart=always\nRestartSec=5"),
+            unit(
+                "s.service",
+                &format!("OnFailure=h.service\n{restarts}"),
+                "Restart=always\nRestartSec=5",
+            ),
         ),
         (
             254,
             unit("s.service", "OnFailure=h.service", "Restart=always\nRestartSec=5"),
             "s.service:2:11 on-failure-each-crash",
-            unit("s.service", "OnFailure=h.service", "Restart=always\nRestartSec=5\nRestartMode=direct"),
+            unit(
+                "s.service",
+                "OnFailure=h.service",
+                "Restart=always\nRestartSec=5\nRestartMode=direct",
+            ),
         ),
         (
             252,
@@ -202,17 +238,29 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             "s.service:4:12 kill-signal-incomplete",
             s("KillSignal=9\nSuccessExitStatus=SIGKILL\nRestartForceExitStatus=KILL"),
         ),
-        (254, s("RestartSteps=5"), "s.service:4:14 steps-alone", s("RestartSteps=5\nRestartMaxDelaySec=9")),
+        (
+            254,
+            s("RestartSteps=5"),
+            "s.service:4:14 steps-alone",
+            s("RestartSteps=5\nRestartMaxDelaySec=9"),
+        ),
         (252, s("StartLimitBurst=3"), "s.service:4:17 limit-in-service", unit("s.service", "", "")),
         (252, s("TimeoutStopSec=0"), "s.service:4:16 stop-timeout-zero", s("TimeoutStopSec=9")),
-        (252, s("TimeoutStopSec=infinity"), "s.service:4:16 stop-timeout-infinity", s("TimeoutStopSec=9")),
+        (
+            252,
+            s("TimeoutStopSec=infinity"),
+            "s.service:4:16 stop-timeout-infinity",
+            s("TimeoutStopSec=9"),
+        ),
         (252, s("KillMode=process"), "s.service:4:10 kill-mode-process", s("KillMode=mixed")),
         (252, s("KillMode=none"), "s.service:4:10 kill-mode-none", s("KillMode=mixed")),
         (
             252,
             plain("[Service]\nType=forking\nRestart=always\nRestartSec=5\nExecStart=/bin/a"),
             "s.service:2:6 forking-without-pid-file",
-            plain("[Service]\nType=forking\nPIDFile=/run/a\nRestart=always\nRestartSec=5\nExecStart=/bin/a"),
+            plain(
+                "[Service]\nType=forking\nPIDFile=/run/a\nRestart=always\nRestartSec=5\nExecStart=/bin/a",
+            ),
         ),
         (
             252,
@@ -224,7 +272,8 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             252,
             plain("[Service]\nExecStart=/bin/a") + &d("Wants=s.service\nAfter=s.service"),
             "s.service:2:1 simple-missing-binary",
-            plain("[Service]\nType=exec\nExecStart=/bin/a") + &d("Wants=s.service\nAfter=s.service"),
+            plain("[Service]\nType=exec\nExecStart=/bin/a")
+                + &d("Wants=s.service\nAfter=s.service"),
         ),
         (
             252,
@@ -239,14 +288,24 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             "s.service:3:11 program-not-in-path",
             plain("[Service]\nEnvironment=PATH=/opt/bin\nExecStart=/usr/bin/env a"),
         ),
-        (252, s("ExecStop=/bin/a $HOME/b"), "s.service:4:17 dollar-lost", s("ExecStop=/bin/a ${HOME}/b")),
+        (
+            252,
+            s("ExecStop=/bin/a $HOME/b"),
+            "s.service:4:17 dollar-lost",
+            s("ExecStop=/bin/a ${HOME}/b"),
+        ),
         (
             252,
             s("ExecStop=/bin/a --b=$HOME"),
             "s.service:4:17 dollar-literal",
             s("ExecStop=/bin/a --b=${HOME}"),
         ),
-        (252, s("Environment=PATH=$PATH:/b"), "s.service:4:13 dollar-literal", s("Environment=PATH=/b")),
+        (
+            252,
+            s("Environment=PATH=$PATH:/b"),
+            "s.service:4:13 dollar-literal",
+            s("Environment=PATH=/b"),
+        ),
         (
             252,
             s("ExecStop=sh -c 'for f in *; do rm ${f}; done'"),
@@ -262,12 +321,19 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             plain("[Service]\nType=notify\nExecStart=/bin/woodward ready --log=up -- /bin/b"),
         ),
         (252, s("ExecStop=date +%%Y%M"), "s.service:4:15 percent", s("ExecStop=date +%%Y%%M")),
-        (252, s("ExecStop=/bin/a >/b"), "s.service:4:17 shell-syntax", s("ExecStop=/bin/sh -c '/bin/a >/b'")),
+        (
+            252,
+            s("ExecStop=/bin/a >/b"),
+            "s.service:4:17 shell-syntax",
+            s("ExecStop=/bin/sh -c '/bin/a >/b'"),
+        ),
         (
             252,
             plain("[Service]\nType=oneshot\nExecStart=/bin/a\nExecStop=/bin/b"),
             "s.service:4:10 stop-runs-at-once",
-            plain("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/a\nExecStop=/bin/b"),
+            plain(
+                "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/a\nExecStop=/bin/b",
+            ),
         ),
         (
             252,
@@ -277,7 +343,8 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
         ),
         (
             252,
-            plain("[Service]\nType=oneshot\nExecStart=/bin/a") + &d("BindsTo=s.service\nAfter=s.service"),
+            plain("[Service]\nType=oneshot\nExecStart=/bin/a")
+                + &d("BindsTo=s.service\nAfter=s.service"),
             "d.service:2:9 binds-to-ended",
             plain("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/a")
                 + &d("BindsTo=s.service\nAfter=s.service"),
@@ -399,16 +466,26 @@ fn units_that_systemd_refuses_are_errors() {
         ("web.socket", "[Socket]\nListenStream=8080".to_owned()),
     ] {
         let found = lint_text(252, &format!("# {name}\n{text}\n"));
-        assert!(found.iter().any(|finding| finding.ends_with(" refused")), "{name} {text}: {found:?}");
+        assert!(
+            found.iter().any(|finding| finding.ends_with(" refused")),
+            "{name} {text}: {found:?}"
+        );
     }
     for (name, text) in [
         ("mnt-data.mount", "[Mount]\nWhat=LABEL=x\nWhere=/mnt/data/".to_owned()),
         ("-.mount", "[Mount]\nWhat=/dev/vdb\nWhere=/".to_owned()),
         ("a.timer", "[Timer]\nOnBootSec=5min".to_owned()),
-        ("a.service", format!("{run}WorkingDirectory=-/srv/app\nUser=www-data\nSupplementaryGroups=a b")),
+        (
+            "a.service",
+            format!("{run}WorkingDirectory=-/srv/app\nUser=www-data\nSupplementaryGroups=a b"),
+        ),
         ("a.service", format!("{run}WorkingDirectory=~\nUMask=0027\nNice=5\nTTYPath=/dev/tty1")),
     ] {
-        assert_eq!(lint_text(252, &format!("# {name}\n{text}\n")), Vec::<String>::new(), "{name} {text}");
+        assert_eq!(
+            lint_text(252, &format!("# {name}\n{text}\n")),
+            Vec::<String>::new(),
+            "{name} {text}"
+        );
     }
 }
 
@@ -427,7 +504,10 @@ fn values_are_checked_against_their_documented_type() {
         assert!(found.iter().any(|finding| finding.ends_with(" bad-value")), "{line}: {found:?}");
     }
     // The additional values that newer releases accept are not known, so they are not reported.
-    assert_eq!(lint_text(257, &unit("s.service", "", "PrivateTmp=disconnected")), Vec::<String>::new());
+    assert_eq!(
+        lint_text(257, &unit("s.service", "", "PrivateTmp=disconnected")),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
@@ -442,7 +522,8 @@ fn mutually_exclusive_units_do_not_form_a_cycle() {
         };
         one("day", "night") + &one("night", "day")
     };
-    let circle = |text: &str| lint_text(252, text).iter().any(|finding| finding.ends_with(" order-circle"));
+    let circle =
+        |text: &str| lint_text(252, text).iter().any(|finding| finding.ends_with(" order-circle"));
     assert!(circle(&pair("")));
     assert!(!circle(&pair("Conflicts=OTHER.service")));
     // Nor do units that are pulled in by conflicting targets.
@@ -456,6 +537,7 @@ fn a_command_with_thousands_of_lines_is_checked_to_its_end() {
     let command = format!("ExecStop=date \\\n{}+%%Y%M", "-u \\\n".repeat(5000));
 
     assert!(
-        lint_text(252, &unit("s.service", "", &command)).contains(&"s.service:5005:1 percent".to_owned())
+        lint_text(252, &unit("s.service", "", &command))
+            .contains(&"s.service:5005:1 percent".to_owned())
     );
 }

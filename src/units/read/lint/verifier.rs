@@ -46,10 +46,11 @@ struct Line<'t> {
     message: &'t str,
 }
 
-/// Returns the findings in the verifier's output that concern requested units and are not already in `found`.
+/// Returns the findings in the verifier's output that concern requested units and are not already
+/// in `found`.
 ///
-/// `place` maps a file's path to its name in the graph, and to whether it is installed in one of systemd's
-/// directories.
+/// `place` maps a file's path to its name in the graph, and to whether it is installed in one of
+/// systemd's directories.
 pub fn heard(
     graph: &UnitGraph,
     found: &[Finding],
@@ -59,7 +60,8 @@ pub fn heard(
     let mut known: HashSet<Subject> = found.iter().flat_map(subjects).collect();
     let mut heard: Vec<Finding> = Vec::new();
     for line in diagnostic.lines().filter_map(parse) {
-        let of_file = line.line.and_then(|number| place(line.subject).map(|(file, _)| (file, number)));
+        let of_file =
+            line.line.and_then(|number| place(line.subject).map(|(file, _)| (file, number)));
         let unit = graph.units.iter().find(|unit| {
             let file = of_file.as_ref().is_some_and(|(file, _)| unit.loaded.files.contains(file));
             unit.asked && (file || refers_to_unit(&unit.loaded.name.full, line.subject))
@@ -67,8 +69,10 @@ pub fn heard(
         let Some(unit) = unit else { continue };
 
         let name = &unit.loaded.name.full;
-        let installed = unit.loaded.files.first().and_then(|file| place(file)).is_some_and(|(_, read)| read);
-        let missing = line.message.starts_with("Command ") && line.message.contains("is not executable");
+        let installed =
+            unit.loaded.files.first().and_then(|file| place(file)).is_some_and(|(_, read)| read);
+        let missing =
+            line.message.starts_with("Command ") && line.message.contains("is not executable");
         let pitfall = match line.priority {
             _ if missing && installed => &NO_PROGRAM,
             _ if missing => &NO_PROGRAM_HERE,
@@ -86,7 +90,10 @@ pub fn heard(
         let place = of_file.or(of_unit).map(|(file, line)| Place { file, line, column: 1 });
         let text = place.as_ref().and_then(|place| {
             let lines = unit.loaded.assignments.iter().filter(|a| a.file.name == place.file);
-            lines.into_iter().find(|a| a.key_at.0 == place.line).map(|a| format!("{}={}", a.key, a.value))
+            lines
+                .into_iter()
+                .find(|a| a.key_at.0 == place.line)
+                .map(|a| format!("{}={}", a.key, a.value))
         });
         let excerpt = text.filter(|_| line.line.is_some()).map(|text| {
             let width = u32::try_from(text.chars().count()).unwrap_or(u32::MAX);
@@ -120,8 +127,8 @@ fn subjects(finding: &Finding) -> Vec<Subject> {
     line.into_iter().chain(whole).map(|part| (finding.unit.clone(), part)).collect()
 }
 
-/// Parses a line such as `<28>/etc/systemd/system/a.service:3: Unknown key ...` or `<27>a.service: Command
-/// ...`.
+/// Parses a line such as `<28>/etc/systemd/system/a.service:3: Unknown key ...` or
+/// `<27>a.service: Command ...`.
 fn parse(line: &str) -> Option<Line<'_>> {
     let (priority, rest) = line.strip_prefix('<')?.split_once('>')?;
     let priority = priority.parse::<u8>().ok()? % 8;
@@ -135,12 +142,15 @@ fn parse(line: &str) -> Option<Line<'_>> {
     (priority <= 5 && !follows).then_some(Line { priority, subject: file, line: number, message })
 }
 
-/// Returns whether `about` refers to the unit `name`. For a template, the verifier invents an instance name.
+/// Returns whether `about` refers to the unit `name`. For a template, the verifier invents an
+/// instance name.
 fn refers_to_unit(name: &str, about: &str) -> bool {
     let template = name.split_once('@').filter(|(_, rest)| rest.starts_with('.'));
     name == about
         || template.is_some_and(|(prefix, ending)| {
-            about.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('@') && rest.ends_with(ending))
+            about
+                .strip_prefix(prefix)
+                .is_some_and(|rest| rest.starts_with('@') && rest.ends_with(ending))
         })
 }
 
@@ -195,9 +205,12 @@ mod tests {
 
     #[test]
     fn an_invented_instance_refers_to_its_template() {
-        assert!(refers_to_unit("a@.service", "a@i.service") && refers_to_unit("a.service", "a.service"));
         assert!(
-            !refers_to_unit("a@.service", "b@i.service") && !refers_to_unit("a@x.service", "a@i.service")
+            refers_to_unit("a@.service", "a@i.service") && refers_to_unit("a.service", "a.service")
+        );
+        assert!(
+            !refers_to_unit("a@.service", "b@i.service")
+                && !refers_to_unit("a@x.service", "a@i.service")
         );
     }
 }

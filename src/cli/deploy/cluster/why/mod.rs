@@ -1,5 +1,5 @@
-//! `woodward cluster why GROUP`: shows the events that put a group on its node, and why it is not on each
-//! other node.
+//! `woodward cluster why GROUP`: shows the events that put a group on its node, and why it is not
+//! on each other node.
 
 use super::{Connection, as_json};
 use crate::control::client::routes;
@@ -46,7 +46,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let group = member.resolve_group(&args.group)?;
     let facts = steady(member.get(routes::events(""))?.unwrap_or_default());
     let Some(part) = member.status.group(&group) else {
-        return Err(Failure::usage(format!("cannot find {group}: there is no group with that name")));
+        return Err(Failure::usage(format!(
+            "cannot find {group}: there is no group with that name"
+        )));
     };
     let (facts, earlier) = select_events(part, &facts);
     let text = if args.json {
@@ -58,8 +60,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Selects the events that concern a group or the cluster as a whole. Returns those from the cause of the
-/// last move onward, and up to five earlier moves.
+/// Selects the events that concern a group or the cluster as a whole. Returns those from the cause
+/// of the last move onward, and up to five earlier moves.
 fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>) {
     let concerned = |fact: &&FactLine| {
         let own = fact.path == part.group
@@ -98,7 +100,8 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
     let at = facts.get(begin).map_or(0, |fact| fact.at);
     let previous = facts[..begin].iter().rposition(is_move).map_or(0, |n| n + 1);
     let cause = (previous..begin).find(|n| facts[*n].at + CAUSE_WINDOW_MS >= at).unwrap_or(begin);
-    let earlier: Vec<FactLine> = facts[..previous].iter().filter(|fact| is_move(fact)).cloned().collect();
+    let earlier: Vec<FactLine> =
+        facts[..previous].iter().filter(|fact| is_move(fact)).cloned().collect();
 
     let mut shown = facts[cause..].to_vec();
     if shown.len() > MAX_EVENTS {
@@ -112,8 +115,8 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
     (shown, earlier[few..].to_vec())
 }
 
-/// Renders the explanation: a one-sentence answer, the events from cause to effect, the current state, and a
-/// line for each other node.
+/// Renders the explanation: a one-sentence answer, the events from cause to effect, the current
+/// state, and a line for each other node.
 pub fn page(
     sheet: &Sheet,
     part: &Part,
@@ -153,7 +156,8 @@ pub fn page(
     }
 
     let others = [part.by.as_deref(), part.node.as_deref()];
-    let mut others: Vec<&str> = others.into_iter().flatten().filter(|node| *node != sheet.node).collect();
+    let mut others: Vec<&str> =
+        others.into_iter().flatten().filter(|node| *node != sheet.node).collect();
     others.dedup();
     if !known && !others.is_empty() && sheet.engine.is_none() {
         say(
@@ -170,7 +174,9 @@ pub fn page(
     for (n, fact) in facts.iter().enumerate() {
         let time = match n {
             0 => format::clock_ms(fact.at, zone(fact.at)),
-            _ if fact.at.saturating_sub(first) < 100_000 => format!("+{}", fact.at.saturating_sub(first)),
+            _ if fact.at.saturating_sub(first) < 100_000 => {
+                format!("+{}", fact.at.saturating_sub(first))
+            }
             _ => format::clock(fact.at, zone(fact.at)),
         };
         let subject = if fact.path.is_empty() { "" } else { name.as_str() };
@@ -223,7 +229,9 @@ fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
         }
         (Some(_), Some(phase)) => parts.push(phase.to_owned()),
         (Some(node), None) => parts.push(format!("assigned to {node}, not started yet")),
-        (None, _) if sheet.engine.is_some() && sheet.term.is_none() => parts.push("unknown".to_owned()),
+        (None, _) if sheet.engine.is_some() && sheet.term.is_none() => {
+            parts.push("unknown".to_owned())
+        }
         (None, _) => parts.push("down".to_owned()),
     }
 
@@ -231,7 +239,8 @@ fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
     if sheet.engine.is_none()
         && let Some(node) = part.node.as_deref().and_then(|node| sheet.node(node))
     {
-        let term = node.term.map(|term| format!("term {term} of {}", node.name)).unwrap_or_default();
+        let term =
+            node.term.map(|term| format!("term {term} of {}", node.name)).unwrap_or_default();
         match (node.name == sheet.node, sheet.term, node.silent) {
             (true, Some(own), _) => {
                 parts.push(format!(

@@ -7,7 +7,8 @@ fn fact(at: u64, path: &str, kind: &str, text: &str) -> FactLine {
 
 fn recorded() -> Vec<FactLine> {
     vec![
-        fact(0, "acs", "group_given", "assigned to gas01, epoch 480: it had no owner").with("epoch", 480),
+        fact(0, "acs", "group_given", "assigned to gas01, epoch 480: it had no owner")
+            .with("epoch", 480),
         fact(100_000, "acs/web", "started", "started, pid 7"),
         fact(240_000, "", "node_dead", "gas01 is dead: no heartbeat for 3s"),
         fact(

@@ -1,5 +1,5 @@
-//! Finds the native services whose environment files have changed. A unit only names these files, so
-//! comparing unit files does not show that.
+//! Finds the native services whose environment files have changed. A unit only names these files,
+//! so comparing unit files does not show that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,21 +41,28 @@ const ADDED: &[&str] = &[
     "RUNTIME_DIRECTORY",
     "DBUS_SESSION_BUS_ADDRESS",
 ];
-const ADDED_PREFIXES: &[&str] = &["LC_", "LISTEN_", "MEMORY_PRESSURE_", "SYSTEMD_", "WATCHDOG_", "XDG_"];
+const ADDED_PREFIXES: &[&str] =
+    &["LC_", "LISTEN_", "MEMORY_PRESSURE_", "SYSTEMD_", "WATCHDOG_", "XDG_"];
 
-/// Returns the services that were last started with other values than their environment files have now.
-pub(super) fn outdated(manager: &Manager, units: &Model, scope: Scope) -> Result<BTreeSet<String>, Failure> {
+/// Returns the services that were last started with other values than their environment files have
+/// now.
+pub(super) fn outdated(
+    manager: &Manager,
+    units: &Model,
+    scope: Scope,
+) -> Result<BTreeSet<String>, Failure> {
     let has_files = |name: &&str| {
         let has = |unit: &Loaded| {
-            ["Service", "X-Woodward"].iter().any(|section| unit.last(section, "EnvironmentFile").is_some())
+            ["Service", "X-Woodward"]
+                .iter()
+                .any(|section| unit.last(section, "EnvironmentFile").is_some())
         };
         !name.contains("@.")
             && units.unit(name).is_some_and(|unit| has(unit) && !is_job(unit))
             && manager.is_running()
     };
 
-    let properties =
-        "ActiveState,MainPID,ExecMainStartTimestampMonotonic,InactiveExitTimestampMonotonic,EnvironmentFiles";
+    let properties = "ActiveState,MainPID,ExecMainStartTimestampMonotonic,InactiveExitTimestampMonotonic,EnvironmentFiles";
     let states = manager.properties(properties, units.names().filter(has_files))?;
     let outdated = states.iter().filter(|state| {
         state.active_state() != ActiveState::Inactive
@@ -77,22 +84,24 @@ fn files_of(unit: &Loaded, state: &UnitProperties) -> Vec<String> {
 fn is_outdated(unit: &Loaded, state: &UnitProperties, scope: Scope) -> bool {
     let files = files_of(unit, state);
     // A unit that could not start has no time for its main process.
-    let start =
-        state.number("ExecMainStartTimestampMonotonic").max(state.number("InactiveExitTimestampMonotonic"));
+    let start = state
+        .number("ExecMainStartTimestampMonotonic")
+        .max(state.number("InactiveExitTimestampMonotonic"));
     let start = Duration::from_micros(start);
     let started = SystemTime::now() - Duration::from_millis(clock::now().0).saturating_sub(start);
     if !files.iter().filter_map(|file| last_change(file)).any(|changed| changed > started) {
         return false;
     }
 
-    // Only the copy shows the removal of a variable that systemd could also have set, such as `LC_ALL`.
+    // Only the copy shows the removal of a variable that systemd could also have set, such as
+    // `LC_ALL`.
     let is_current = is_copy_current(unit, scope);
     if is_current == Some(false) {
         return true;
     }
 
-    // A package upgrade also rewrites the files that stay the same. A finished one-shot has only its copy to
-    // show which values it ran with.
+    // A package upgrade also rewrites the files that stay the same. A finished one-shot has only
+    // its copy to show which values it ran with.
     let has_finished = state.is_active() && state.number("MainPID") == 0;
     if has_finished && files.len() == unit.all("X-Woodward", "EnvironmentFile").count() {
         return is_current.is_none();
@@ -109,25 +118,34 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties, scope: Scope) -> bool {
         .filter_map(|file| environment_file::values_of(&safe_path::read(file.as_ref()).ok()?))
         .flatten()
         .collect_map();
-    let words = ["Environment", "PassEnvironment"].into_iter().flat_map(|key| unit.words("Service", key));
-    let name_of = |word: &str| Some(word.strip_prefix(PREFIX).unwrap_or(word).split('=').next()?.to_owned());
+    let words =
+        ["Environment", "PassEnvironment"].into_iter().flat_map(|key| unit.words("Service", key));
+    let name_of =
+        |word: &str| Some(word.strip_prefix(PREFIX).unwrap_or(word).split('=').next()?.to_owned());
     let of_unit: BTreeSet<String> = words.filter_map(|(_, word)| name_of(&word.text)).collect();
 
     let is_missing = |(name, value): (&String, &String)| {
         !of_unit.contains(name) && running.get(&**name) != Some(&&**value)
     };
     let was_removed = |name: &&str| {
-        let is_added = ADDED.contains(name) || ADDED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let is_added =
+            ADDED.contains(name) || ADDED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         !is_added && !wanted.contains_key(*name) && !of_unit.contains(*name)
     };
     wanted.iter().any(is_missing) || running.keys().any(was_removed)
 }
 
-/// Returns when a file, or the link to it, was last changed. Unlike the modification time, this is not
-/// preserved by a copy.
+/// Returns when a file, or the link to it, was last changed. Unlike the modification time, this is
+/// not preserved by a copy.
 fn last_change(file: &str) -> Option<SystemTime> {
     let time = |about: fs::Metadata| {
-        Some(UNIX_EPOCH + Duration::new(about.ctime().try_into().ok()?, about.ctime_nsec().try_into().ok()?))
+        Some(
+            UNIX_EPOCH
+                + Duration::new(
+                    about.ctime().try_into().ok()?,
+                    about.ctime_nsec().try_into().ok()?,
+                ),
+        )
     };
     [fs::metadata(file), fs::symlink_metadata(file)].into_iter().flatten().filter_map(time).max()
 }

@@ -17,7 +17,9 @@ pub(super) fn restart_together(manager: &Manager, units: &[String]) -> Result<()
     }
 
     let mut others = manager.properties("Markers", ["*"])?;
-    others.retain(|unit| !unit.get("Markers").is_empty() && !units.iter().any(|own| own == unit.get("Id")));
+    others.retain(|unit| {
+        !unit.get("Markers").is_empty() && !units.iter().any(|own| own == unit.get("Id"))
+    });
 
     let result = restart_marked_except(manager, &others);
     for unit in &others {
@@ -51,7 +53,8 @@ pub(super) fn remove(manager: &Manager, units: Vec<&str>) -> Result<(), Failure>
 
 /// Adds or removes the space-separated `marks` of a unit. `sign` is `+` or `-`.
 fn change(manager: &Manager, unit: &str, sign: char, marks: &str) -> Result<(), Failure> {
-    let changes: Vec<String> = marks.split_whitespace().map(|mark| format!("{sign}{mark}")).collect();
+    let changes: Vec<String> =
+        marks.split_whitespace().map(|mark| format!("{sign}{mark}")).collect();
     let assignment = format!("Markers={}", changes.join(" "));
     manager.systemctl(&["set-property", "--runtime"], [unit, &assignment]).map(drop)
 }

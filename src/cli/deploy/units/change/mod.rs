@@ -1,13 +1,13 @@
 //! Makes the running units match a tree, for `units apply`, `units install` and a package upgrade.
 //!
-//! This file predicts a change. It compares the new files with those that the running units were started
-//! from (`progress`), and adds the units that are wanted but down (`recovery`). `stages` puts the
-//! prediction into order, `report` prints it, `steps` carries it out, and `startup` gets the
-//! verdict.
+//! This file predicts a change. It compares the new files with those that the running units were
+//! started from (`progress`), and adds the units that are wanted but down (`recovery`). `stages`
+//! puts the prediction into order, `report` prints it, `steps` carries it out, and `startup` gets
+//! the verdict.
 //!
 //! Inside the units, `tools/systemd/admission/trial.rs` parks a bad release. For a package,
-//! `tools/systemd/package/digests.rs` finds the files that a service uses, and `tree/packaged.rs` turns them
-//! into a variable, so that a changed file changes the service.
+//! `tools/systemd/package/digests.rs` finds the files that a service uses, and `tree/packaged.rs`
+//! turns them into a variable, so that a changed file changes the service.
 
 mod environment_files;
 mod marks;
@@ -106,7 +106,8 @@ impl<'r> Change<'r> {
         let names: BTreeSet<&str> =
             names.chain(new.model.names()).chain(instances.iter().map(String::as_str)).collect();
         let is_running = manager.is_running();
-        let names: Vec<&str> = names.into_iter().filter(|name| is_running && !name.contains("@.")).collect();
+        let names: Vec<&str> =
+            names.into_iter().filter(|name| is_running && !name.contains("@.")).collect();
         let mut running = undecided::properties_when_decided(&manager, &new, &names)?;
         running.retain(|unit| {
             matches!(
@@ -142,9 +143,18 @@ impl<'r> Change<'r> {
     /// Fails if the change would start a tree that a woodward already runs.
     fn check_claim(&self) -> Result<(), Failure> {
         let starts = self.forecast.of(What::Start);
-        match self.new.nodes.iter().find(|node| node.is_root() && starts.contains(&node.unit.as_str())) {
+        match self
+            .new
+            .nodes
+            .iter()
+            .find(|node| node.is_root() && starts.contains(&node.unit.as_str()))
+        {
             Some(root) if self.manager.is_running() && !root.unit.contains('@') => {
-                claim::check_for_units(self.new.scope, &self.new.tree, root.role == Role::Supervised)
+                claim::check_for_units(
+                    self.new.scope,
+                    &self.new.tree,
+                    root.role == Role::Supervised,
+                )
             }
             _ => Ok(()),
         }
@@ -173,15 +183,18 @@ impl<'r> Change<'r> {
         Ok(())
     }
 
-    /// Drops the starts of the children that an operator has disabled, and of everything below them.
+    /// Drops the starts of the children that an operator has disabled, and of everything below
+    /// them.
     fn leave_disabled_down(&mut self) {
-        let path_of = |unit: &str| self.new.model.unit(unit).map(|unit| unit.text("X-Woodward", "Path", ""));
+        let path_of =
+            |unit: &str| self.new.model.unit(unit).map(|unit| unit.text("X-Woodward", "Path", ""));
         let anchors = self.new.nodes.iter().filter(|node| node.role == Role::Anchor);
         let disabled = anchors.flat_map(|node| enablement::disabled(&self.manager, &node.unit));
         let paths: Vec<String> = disabled.filter_map(|unit| path_of(&unit)).collect();
 
-        let is_disabled =
-            |unit: &str| path_of(unit).is_some_and(|path| paths.iter().any(|above| is_within(&path, above)));
+        let is_disabled = |unit: &str| {
+            path_of(unit).is_some_and(|path| paths.iter().any(|above| is_within(&path, above)))
+        };
         self.forecast.fates.retain(|fate| fate.what != What::Start || !is_disabled(&fate.unit));
     }
 
@@ -196,10 +209,18 @@ impl<'r> Change<'r> {
 
         let mut found = Vec::new();
         for name in &self.active {
-            let Some((old, new)) = self.old.model.unit(name).zip(self.new.model.unit(name)) else { continue };
+            let Some((old, new)) = self.old.model.unit(name).zip(self.new.model.unit(name)) else {
+                continue;
+            };
             if has_migration(new) || !restarts.contains(&name.as_str()) {
                 let is_first = has_migration(new) || is_alone;
-                found.extend(Supervised::find(&self.manager, old, new, &self.request.variables, is_first)?);
+                found.extend(Supervised::find(
+                    &self.manager,
+                    old,
+                    new,
+                    &self.request.variables,
+                    is_first,
+                )?);
             }
         }
         Ok(found)
@@ -207,8 +228,11 @@ impl<'r> Change<'r> {
 
     /// Returns the units that the change starts or restarts.
     fn launched(&self) -> Names {
-        let fates =
-            self.forecast.fates.iter().filter(|fate| matches!(fate.what, What::Start | What::Restart));
+        let fates = self
+            .forecast
+            .fates
+            .iter()
+            .filter(|fate| matches!(fate.what, What::Start | What::Restart));
         fates.map(|fate| fate.unit.clone()).collect()
     }
 

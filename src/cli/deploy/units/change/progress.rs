@@ -1,6 +1,6 @@
-//! What remains to be done for a tree whose files have been replaced. It lets the next command finish a
-//! change that has failed or was interrupted. It is stored in `/run`, because a boot starts every unit from
-//! its current file.
+//! What remains to be done for a tree whose files have been replaced. It lets the next command
+//! finish a change that has failed or was interrupted. It is stored in `/run`, because a boot
+//! starts every unit from its current file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,7 +26,8 @@ pub(in crate::cli::deploy::units) struct Progress {
     file: PathBuf,
     /// The running units that were started from another text than their files have now.
     pub(super) started_from: BTreeMap<String, Run>,
-    /// Whether systemd has read the new files. Until then, it restarts a crashed unit from the old text.
+    /// Whether systemd has read the new files. Until then, it restarts a crashed unit from the old
+    /// text.
     pub(super) is_loaded: bool,
     /// The units whose start has not been requested yet.
     pub(super) unstarted: Names,
@@ -53,8 +54,8 @@ impl Progress {
         Progress { directory, file, ..stored.unwrap_or_default() }
     }
 
-    /// Notes the text of each `running` unit whose file is about to change. Returns the `old` files,
-    /// corrected for the units that still run an even older text.
+    /// Notes the text of each `running` unit whose file is about to change. Returns the `old`
+    /// files, corrected for the units that still run an even older text.
     pub(super) fn update(
         &mut self,
         running: &[UnitProperties],
@@ -74,7 +75,8 @@ impl Progress {
             }
 
             // The files may stay as they are, if the change fails before it replaces them.
-            let differs = |text: &&String| [old, new].iter().any(|files| text_of(files, name) != Some(*text));
+            let differs =
+                |text: &&String| [old, new].iter().any(|files| text_of(files, name) != Some(*text));
             if let Some(text) = text_of(&texts, name).filter(differs) {
                 self.started_from.insert(name.to_owned(), Run { invocation, text: text.clone() });
             }
@@ -92,19 +94,23 @@ impl Progress {
 
         // The texts may contain secrets.
         let created = atomic_file::create_public_directory(&self.directory);
-        let written = created
-            .and_then(|()| atomic_file::replace_unsynced(&self.file, serde_json::to_vec(self)?, 0o600));
+        let written = created.and_then(|()| {
+            atomic_file::replace_unsynced(&self.file, serde_json::to_vec(self)?, 0o600)
+        });
 
         // The start of a stopped tree must not depend on space in `/run`.
         match written {
-            Err(error) if !self.started_from.is_empty() => Err(file_error("write", &self.file, &error)),
+            Err(error) if !self.started_from.is_empty() => {
+                Err(file_error("write", &self.file, &error))
+            }
             _ => Ok(()),
         }
     }
 
     /// Makes the next start of a unit a trial.
     pub(super) fn request_trial(&self, unit: &str) -> Result<(), Failure> {
-        trial::request(&self.directory, unit).map_err(|error| file_error("write to", &self.directory, &error))
+        trial::request(&self.directory, unit)
+            .map_err(|error| file_error("write to", &self.directory, &error))
     }
 
     /// Records that nothing remains to be done.

@@ -1,8 +1,8 @@
 //! Decides which of the children that are not up belong to a change.
 //!
-//! They are the children that have changed, and those that an earlier change has not brought up. An unrelated
-//! failure must not block a good release, so the other failed children are retried only by a change that has
-//! nothing else to do, or that was requested to start everything.
+//! They are the children that have changed, and those that an earlier change has not brought up. An
+//! unrelated failure must not block a good release, so the other failed children are retried only
+//! by a change that has nothing else to do, or that was requested to start everything.
 
 use std::collections::HashMap;
 use std::iter::successors;
@@ -42,8 +42,10 @@ impl Change<'_> {
         let is_unproven = |node: &Node| self.progress.unproven.contains(&node.unit);
         let concerned = self.concerned_paths(|node| has_changed(node) || is_unproven(node));
 
-        let mut recovery =
-            Recovery { is_only_retry: is_idle && !wants_all && self.has_trials(), ..Recovery::default() };
+        let mut recovery = Recovery {
+            is_only_retry: is_idle && !wants_all && self.has_trials(),
+            ..Recovery::default()
+        };
         let mut running_supervisors = Names::new();
         for node in &self.new.nodes {
             if parent(&node.path).is_some_and(|above| !running_supervisors.contains(above)) {
@@ -57,8 +59,12 @@ impl Change<'_> {
             let entry = node.started_through.as_ref().unwrap_or(&node.unit);
 
             let starts = match state {
-                _ if node.is_root() && !self.active.contains(entry) && extent > Extent::Running => true,
-                _ if self.progress.unstarted.contains(entry) && !self.active.contains(entry) => true,
+                _ if node.is_root() && !self.active.contains(entry) && extent > Extent::Running => {
+                    true
+                }
+                _ if self.progress.unstarted.contains(entry) && !self.active.contains(entry) => {
+                    true
+                }
                 State::Stopped if self.was_ended_by_release(node) => true,
                 State::Stopped => match child.and_then(ChildState::cause) {
                     Some(Cause::StartFailed { .. }) => is_retried,
@@ -79,7 +85,8 @@ impl Change<'_> {
             };
 
             if starts {
-                let has_failed = matches!(state, State::Parked | State::Backoff) && node.role != Role::Job;
+                let has_failed =
+                    matches!(state, State::Parked | State::Backoff) && node.role != Role::Job;
                 recovery.units.insert(if has_failed { &node.unit } else { entry }.clone());
             } else if is_awaited && node.role != Role::Job {
                 recovery.awaited.insert(node.path.clone());
@@ -97,8 +104,9 @@ impl Change<'_> {
         recovery
     }
 
-    /// Returns whether a supervisor is down because an essential or significant service did not come up after
-    /// an earlier change. systemd shows such a supervisor like one that an operator has stopped.
+    /// Returns whether a supervisor is down because an essential or significant service did not
+    /// come up after an earlier change. systemd shows such a supervisor like one that an
+    /// operator has stopped.
     fn was_ended_by_release(&self, supervisor: &Node) -> bool {
         let has_failed = |node: &Node| {
             is_within(&node.path, &supervisor.path)
@@ -118,7 +126,8 @@ impl Change<'_> {
         })
     }
 
-    /// Returns the paths of the matching nodes, of the siblings that they wait for, and of their supervisors.
+    /// Returns the paths of the matching nodes, of the siblings that they wait for, and of their
+    /// supervisors.
     fn concerned_paths(&self, matches: impl Fn(&Node) -> bool) -> Names {
         let matching = self.new.nodes.iter().filter(|node| matches(node));
         let needed = matching.flat_map(|node| self.chain_of_waits(&node.path));
@@ -152,11 +161,14 @@ impl Change<'_> {
     }
 
     fn recover_in_daemon(&self, node: &Node, awaits_all: bool, recovery: &mut Recovery) {
-        let is_inside = |child: &&ChildState| child.path != node.path && is_within(&child.path, &node.path);
+        let is_inside =
+            |child: &&ChildState| child.path != node.path && is_within(&child.path, &node.path);
 
         for child in self.before.values().filter(is_inside).filter(|child| child.held.is_none()) {
             let is_awaited = match child.state {
-                State::Parked | State::Backoff | State::Starting => awaits_all || should_be_retried(child),
+                State::Parked | State::Backoff | State::Starting => {
+                    awaits_all || should_be_retried(child)
+                }
                 State::Waiting | State::Up => awaits_all,
                 State::Stopping | State::Stopped | State::Done => false,
             };

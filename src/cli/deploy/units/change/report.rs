@@ -30,14 +30,21 @@ impl Change<'_> {
             out += &format!(", {} deploy", deploys.len());
         }
 
-        let is_covered =
-            |fate: &Fate| fate.what == What::Reread && deploys.iter().any(|row| row.unit == fate.unit);
-        let mut rows: Vec<ChangeRow> =
-            self.forecast.fates.iter().filter(|fate| !is_covered(fate)).map(|fate| self.row(fate)).collect();
+        let is_covered = |fate: &Fate| {
+            fate.what == What::Reread && deploys.iter().any(|row| row.unit == fate.unit)
+        };
+        let mut rows: Vec<ChangeRow> = self
+            .forecast
+            .fates
+            .iter()
+            .filter(|fate| !is_covered(fate))
+            .map(|fate| self.row(fate))
+            .collect();
         rows.extend(deploys);
         if json {
-            let text = serde_json::to_string_pretty(&rows)
-                .map_err(|error| Failure::new(Code::Failed, format!("cannot write the report: {error}")))?;
+            let text = serde_json::to_string_pretty(&rows).map_err(|error| {
+                Failure::new(Code::Failed, format!("cannot write the report: {error}"))
+            })?;
             return Ok(text + "\n");
         }
 
@@ -66,9 +73,13 @@ impl Change<'_> {
         let mut rows = Vec::new();
         for supervised in &self.supervised {
             let unit = supervised.unit.clone();
-            let changes = supervised.summary.iter().map(|summary| format!("its services change: {summary}"));
-            let retried =
-                self.recovery.in_daemons.iter().filter(|path| self.new.unit_of(path) == Some(&unit));
+            let changes =
+                supervised.summary.iter().map(|summary| format!("its services change: {summary}"));
+            let retried = self
+                .recovery
+                .in_daemons
+                .iter()
+                .filter(|path| self.new.unit_of(path) == Some(&unit));
             let clauses: Vec<String> =
                 changes.chain(retried.map(|path| format!("{path} starts again"))).collect();
 
@@ -79,23 +90,25 @@ impl Change<'_> {
         rows
     }
 
-    /// Returns whether a running service has changed `keys` that systemd uses only when it starts the
-    /// service.
+    /// Returns whether a running service has changed `keys` that systemd uses only when it starts
+    /// the service.
     fn awaits_restart(&self, fate: &Fate, keys: &[String]) -> bool {
         // These helpers only decide about a start, so a running service does not miss them.
         let is_admission =
             |line: &str| [" units admit ", " units claim "].iter().any(|call| line.contains(call));
         let commands = |model: &Model, key: &str| -> Vec<String> {
-            let lines = model.unit(&fate.unit).into_iter().flat_map(|unit| unit.all("Service", key));
+            let lines =
+                model.unit(&fate.unit).into_iter().flat_map(|unit| unit.all("Service", key));
             lines.map(|line| line.value.clone()).filter(|line| !is_admission(line)).collect()
         };
-        let has_changed = |key: &str| commands(&self.old.model, key) != commands(&self.new.model, key);
+        let has_changed =
+            |key: &str| commands(&self.old.model, key) != commands(&self.new.model, key);
 
         fate.what == What::Reread
             && self.active.contains(&fate.unit)
-            && keys
-                .iter()
-                .any(|key| matches!(key.as_str(), "ExecStartPre" | "ExecStartPost") && has_changed(key))
+            && keys.iter().any(|key| {
+                matches!(key.as_str(), "ExecStartPre" | "ExecStartPost") && has_changed(key)
+            })
     }
 
     fn row(&self, fate: &Fate) -> ChangeRow {
@@ -119,7 +132,8 @@ impl Change<'_> {
             Because::Keys(keys) => {
                 // Two sections can have a key of the same name.
                 let mut seen = BTreeSet::new();
-                let names = keys.iter().filter(|key| *key != "Hash").map(|key| self.name_of(fate, key));
+                let names =
+                    keys.iter().filter(|key| *key != "Hash").map(|key| self.name_of(fate, key));
                 let keys: Vec<&str> = names.filter(|name| seen.insert(*name)).collect();
                 format!("{} differ{}", keys.join(", "), if keys.len() == 1 { "s" } else { "" })
             }

@@ -58,7 +58,8 @@ impl<'c> Relations<'c> {
         for name in model.names() {
             let Some(unit) = model.unit(name) else { continue };
             let after = unit.units("After").into_iter().map(|(other, ..)| (other, name.to_owned()));
-            let before = unit.units("Before").into_iter().map(|(other, ..)| (name.to_owned(), other));
+            let before =
+                unit.units("Before").into_iter().map(|(other, ..)| (name.to_owned(), other));
             for (first, second) in after.chain(before) {
                 earlier.entry(second.clone()).or_default().insert(first.clone());
                 not_earlier.entry(first).or_default().insert(second);
@@ -86,7 +87,12 @@ impl<'c> Relations<'c> {
 
     /// Returns the affected units among `open` and among those that the edges lead to from there.
     /// The search continues only beyond the units for which `passes_on` is true.
-    fn reach<'e>(&self, edges: &'e Edges, mut open: Vec<&'e str>, passes_on: impl Fn(&str) -> bool) -> Names {
+    fn reach<'e>(
+        &self,
+        edges: &'e Edges,
+        mut open: Vec<&'e str>,
+        passes_on: impl Fn(&str) -> bool,
+    ) -> Names {
         let mut seen: BTreeSet<&str> = open.iter().copied().collect();
         while let Some(unit) = open.pop() {
             for next in edges.get(unit).into_iter().flatten() {
@@ -108,7 +114,8 @@ impl Change<'_> {
     /// Returns the stages in order. There is always at least one.
     pub(super) fn plan_stages(&self) -> Vec<Stage> {
         let launched = self.launched();
-        let deploying = self.supervised.iter().filter(|unit| !unit.is_first && unit.summary.is_some());
+        let deploying =
+            self.supervised.iter().filter(|unit| !unit.is_first && unit.summary.is_some());
         let deploying: Names = deploying.map(|supervised| supervised.unit.clone()).collect();
         let affected = &launched | &deploying;
         let relations = Relations::new(&self.new.model, &affected, &launched);
@@ -130,7 +137,8 @@ impl Change<'_> {
         let mut stages = Vec::new();
         let mut remaining = affected.clone();
         loop {
-            let waiting = oneshots.iter().filter(|(_, predecessors)| !predecessors.is_disjoint(&late));
+            let waiting =
+                oneshots.iter().filter(|(_, predecessors)| !predecessors.is_disjoint(&late));
             let postponed = relations.postponed_with(waiting.map(|(unit, _)| *unit).collect());
             let due = &remaining - &postponed;
 
@@ -168,11 +176,15 @@ impl Change<'_> {
                 unit.flat_map(|unit| ["PartOf", "Requires"].map(|key| unit.units(key))).flatten();
             leaders.any(|(leader, ..)| launched.contains(&leader))
         };
-        let is_serving =
-            |node: &Node| node.role == Role::Service && self.state_before(&node.path) == Some(State::Up);
+        let is_serving = |node: &Node| {
+            node.role == Role::Service && self.state_before(&node.path) == Some(State::Up)
+        };
 
         let members = self.nodes_of(launched).filter(|node| self.pool_of(node).is_some());
-        members.filter(|node| is_serving(node) && !follows(node)).map(|node| node.unit.clone()).collect()
+        members
+            .filter(|node| is_serving(node) && !follows(node))
+            .map(|node| node.unit.clone())
+            .collect()
     }
 
     /// Divides the members of pools among these units into rounds.
@@ -199,7 +211,8 @@ impl Change<'_> {
     /// not seen to come up. The rolling restart must not go on without them.
     pub(super) fn unproven_members(&self, stage: &Stage) -> Names {
         let rolling: Names = stage.rounds.iter().flatten().cloned().collect();
-        let pools: BTreeSet<&str> = self.nodes_of(&rolling).filter_map(|node| self.pool_of(node)).collect();
+        let pools: BTreeSet<&str> =
+            self.nodes_of(&rolling).filter_map(|node| self.pool_of(node)).collect();
 
         let is_unproven = |node: &&Node| {
             self.recovery.awaited.contains(&node.path)

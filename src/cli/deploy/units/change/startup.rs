@@ -1,5 +1,5 @@
-//! Builds the goals of a change, and reports the verdicts on them. systemctl cannot give one: a service that
-//! crashes at once, or whose start is skipped, fails no job.
+//! Builds the goals of a change, and reports the verdicts on them. systemctl cannot give one: a
+//! service that crashes at once, or whose start is skipped, fails no job.
 
 use std::process::Command;
 use std::time::Duration;
@@ -21,8 +21,9 @@ impl Change<'_> {
     /// Waits until the dependencies of the running services that have to restart are up.
     pub(super) fn await_dependencies(&self, wait: &WaitMonitor) -> Result<(), Failure> {
         let launched = self.launched();
-        let is_at_stake =
-            |node: &&Node| launched.contains(&node.unit) && self.state_before(&node.path) == Some(State::Up);
+        let is_at_stake = |node: &&Node| {
+            launched.contains(&node.unit) && self.state_before(&node.path) == Some(State::Up)
+        };
         let at_stake: Vec<&Node> = self.new.nodes.iter().filter(is_at_stake).collect();
 
         let mut goal = Goal { retries: Retries::WithinLimits, grace: GRACE, ..Goal::default() };
@@ -33,15 +34,21 @@ impl Change<'_> {
                 continue;
             }
 
-            // An external child that is down has a start job, which delays every unit ordered after it.
+            // An external child that is down has a start job, which delays every unit ordered after
+            // it.
             let is_blocking = other.role == Role::External && child.state == State::Starting;
             let is_after = |node: &Node| {
-                let after =
-                    self.new.model.unit(&node.unit).map(|unit| unit.units("After")).unwrap_or_default();
+                let after = self
+                    .new
+                    .model
+                    .unit(&node.unit)
+                    .map(|unit| unit.units("After"))
+                    .unwrap_or_default();
                 after.iter().any(|(earlier, ..)| *earlier == other.unit)
             };
-            if let Some(node) =
-                at_stake.iter().find(|node| node.needs.contains(&other.unit) || is_blocking && is_after(node))
+            if let Some(node) = at_stake
+                .iter()
+                .find(|node| node.needs.contains(&other.unit) || is_blocking && is_after(node))
             {
                 goal.affected.children.insert(other.path.clone(), None);
                 dependent.get_or_insert(&node.path);
@@ -58,17 +65,20 @@ impl Change<'_> {
                     .hint("no service was stopped; try again when the dependency is up"))
             }
             Verdict::Failed(unmet) => {
-                let error = format!("cannot restart {dependent}: its dependency {}", unmet.describe(""));
+                let error =
+                    format!("cannot restart {dependent}: its dependency {}", unmet.describe(""));
                 let scope = self.manager.scope_flag();
                 let unit = self.old.unit_of(&unmet.cause.path).unwrap_or_default();
-                let hint =
-                    format!("no service was stopped; run systemctl{scope} start {unit}, then try again");
+                let hint = format!(
+                    "no service was stopped; run systemctl{scope} start {unit}, then try again"
+                );
                 Err(Failure::new(Code::Failed, error).hint(hint))
             }
         }
     }
 
-    /// Waits for the verdict on the children of the `launched` units, and on those at the `awaited` paths.
+    /// Waits for the verdict on the children of the `launched` units, and on those at the `awaited`
+    /// paths.
     pub(super) fn confirm(
         &self,
         launched: &Names,
@@ -86,14 +96,19 @@ impl Change<'_> {
 
         for node in &self.new.nodes {
             let is_launched = launched.contains(&node.unit);
-            if !is_launched && node.started_through.as_ref().is_none_or(|unit| !launched.contains(unit)) {
+            if !is_launched
+                && node.started_through.as_ref().is_none_or(|unit| !launched.contains(unit))
+            {
                 continue;
             }
 
-            let is_replaced = is_launched && node.role == Role::Service && self.active.contains(&node.unit);
+            let is_replaced =
+                is_launched && node.role == Role::Service && self.active.contains(&node.unit);
             let replaced =
                 self.before.get(&node.path).filter(|child| is_replaced && child.state == State::Up);
-            goal.affected.children.insert(node.path.clone(), replaced.map(|child| child.generation));
+            goal.affected
+                .children
+                .insert(node.path.clone(), replaced.map(|child| child.generation));
             if node.role == Role::Supervised {
                 goal.affected.subtrees.insert(node.path.clone());
             }
@@ -114,7 +129,8 @@ impl Change<'_> {
             self.print_journal(unit);
         }
 
-        // The admission command may be about to park the service, so the message must not promise a retry.
+        // The admission command may be about to park the service, so the message must not promise a
+        // retry.
         let is_undecided = unmet.cause.state == State::Backoff;
         let reason = if is_undecided { unmet.history() } else { unmet.describe(&unmet.child.path) };
 
@@ -125,8 +141,12 @@ impl Change<'_> {
         ))
     }
 
-    /// Prints the end of a unit's journal, which is the only record of how a restarted process exited.
-    #[allow(clippy::disallowed_methods, reason = "a foreground command runs this tool and waits for it")]
+    /// Prints the end of a unit's journal, which is the only record of how a restarted process
+    /// exited.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "a foreground command runs this tool and waits for it"
+    )]
     fn print_journal(&self, unit: &str) {
         // journald may not have read the last lines yet.
         let _ = Command::new("journalctl").arg("--sync").output();
@@ -147,7 +167,9 @@ impl Change<'_> {
         let records = self.new.known_records().unwrap_or_default();
         let is_down = |state| matches!(state, State::Parked | State::Backoff | State::Waiting);
 
-        for child in records.iter().filter(|child| is_down(child.state) || child.is_stopped_by_operator()) {
+        for child in
+            records.iter().filter(|child| is_down(child.state) || child.is_stopped_by_operator())
+        {
             if child.path == self.new.tree && self.launched().is_empty() {
                 let scope = self.manager.scope_flag();
                 let unit = self.new.root_unit();

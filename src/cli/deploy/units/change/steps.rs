@@ -1,11 +1,14 @@
 //! Carries out a change.
 //!
-//! 1. Wait for the dependencies of the services that have to restart, so that none is stopped in vain.
-//! 2. Have supervised units apply the tree file, if nothing else changes or a migration must run first.
-//! 3. Record what remains to be done, and stop the removed units with their old files. Timers with a new
-//!    schedule stop too, and start again after step 4.
+//! 1. Wait for the dependencies of the services that have to restart, so that none is stopped in
+//!    vain.
+//! 2. Have supervised units apply the tree file, if nothing else changes or a migration must run
+//!    first.
+//! 3. Record what remains to be done, and stop the removed units with their old files. Timers with
+//!    a new schedule stop too, and start again after step 4.
 //! 4. The caller puts the new files into place.
-//! 5. Enqueue the restarts at once, so that systemd orders them as one transaction, and get the verdict.
+//! 5. Enqueue the restarts at once, so that systemd orders them as one transaction, and get the
+//!    verdict.
 //! 6. Restart the members of pools in turn.
 //! 7. Have the other supervised units apply the tree file.
 //! 8. Repeat steps 5 to 7 for each further [stage](super::stages), and get the final verdict.
@@ -23,10 +26,12 @@ use crate::units::native::followers::link_name;
 use crate::util::report::Failure;
 
 impl Change<'_> {
-    /// Records what has to be done. From then on, the old files are no longer needed for a comparison.
+    /// Records what has to be done. From then on, the old files are no longer needed for a
+    /// comparison.
     pub(in crate::cli::deploy::units) fn record(&mut self) -> Result<(), Failure> {
         let starts = self.forecast.of(What::Start).into_iter().map(str::to_owned);
-        self.progress.unstarted = starts.chain(self.changing_mode()).chain(self.rescheduled()).collect();
+        self.progress.unstarted =
+            starts.chain(self.changing_mode()).chain(self.rescheduled()).collect();
 
         if !self.recovery.is_only_retry {
             let launched = self.launched();
@@ -36,12 +41,16 @@ impl Change<'_> {
     }
 
     /// Performs the steps that need the old files.
-    pub(in crate::cli::deploy::units) fn begin(&mut self, wait: &WaitMonitor) -> Result<(), Failure> {
+    pub(in crate::cli::deploy::units) fn begin(
+        &mut self,
+        wait: &WaitMonitor,
+    ) -> Result<(), Failure> {
         if !self.manager.is_running() {
             return Ok(());
         }
 
-        let mut stops: Vec<String> = self.forecast.of(What::Stop).into_iter().map(str::to_owned).collect();
+        let mut stops: Vec<String> =
+            self.forecast.of(What::Stop).into_iter().map(str::to_owned).collect();
         if self.request.extent != Extent::FilesOnly {
             self.await_dependencies(wait)?;
             self.deploy(|supervised| supervised.is_first, wait)?;
@@ -55,7 +64,10 @@ impl Change<'_> {
     }
 
     /// Performs the steps that need the new files, and waits until the services are up.
-    pub(in crate::cli::deploy::units) fn finish(&mut self, wait: &WaitMonitor) -> Result<(), Failure> {
+    pub(in crate::cli::deploy::units) fn finish(
+        &mut self,
+        wait: &WaitMonitor,
+    ) -> Result<(), Failure> {
         if !self.manager.is_running() {
             return Ok(());
         }
@@ -121,17 +133,22 @@ impl Change<'_> {
         self.deploy(|supervised| stage.deploys.contains(&supervised.unit), wait)
     }
 
-    /// Clears the failures of the units that are no longer in the tree. Nothing else would ever do that.
+    /// Clears the failures of the units that are no longer in the tree. Nothing else would ever do
+    /// that.
     fn forget_removed(&self) {
         let removed = self.request.old.keys().filter(|name| !self.request.new.contains_key(*name));
         forget_units(self.new.scope, &removed.map(String::as_str).collect::<Vec<_>>());
     }
 
-    /// Returns the running units that change between native and supervised. Only their old files can stop
-    /// their services in order.
+    /// Returns the running units that change between native and supervised. Only their old files
+    /// can stop their services in order.
     fn changing_mode(&self) -> Vec<String> {
         let supervised = |nodes: &[Node]| -> Names {
-            nodes.iter().filter(|node| node.role == Role::Supervised).map(|node| node.unit.clone()).collect()
+            nodes
+                .iter()
+                .filter(|node| node.role == Role::Supervised)
+                .map(|node| node.unit.clone())
+                .collect()
         };
 
         let changing = &supervised(&self.old.nodes) ^ &supervised(&self.new.nodes);
@@ -140,7 +157,11 @@ impl Change<'_> {
     }
 
     /// Has the daemons of the chosen supervised units apply the tree file.
-    fn deploy(&mut self, is_chosen: impl Fn(&Supervised) -> bool, wait: &WaitMonitor) -> Result<(), Failure> {
+    fn deploy(
+        &mut self,
+        is_chosen: impl Fn(&Supervised) -> bool,
+        wait: &WaitMonitor,
+    ) -> Result<(), Failure> {
         let launched = self.launched();
         for supervised in self.supervised.iter().filter(|unit| is_chosen(unit)) {
             wait.waiting_for(format!("{} to apply the tree", supervised.unit));
@@ -158,7 +179,9 @@ impl Change<'_> {
 
     fn retry_in_daemons(&self, wait: &WaitMonitor) {
         for node in self.new.nodes.iter().filter(|node| node.role == Role::Supervised) {
-            let Some(supervised) = self.supervised.iter().find(|it| it.unit == node.unit) else { continue };
+            let Some(supervised) = self.supervised.iter().find(|it| it.unit == node.unit) else {
+                continue;
+            };
 
             for path in self.recovery.in_daemons.iter().filter(|path| is_within(path, &node.path)) {
                 wait.waiting_for(format!("{path} to start"));
@@ -173,8 +196,8 @@ impl Change<'_> {
             names.into_iter().filter(|name| units.contains(*name)).map(str::to_owned).collect()
         };
 
-        // Crashes of the old release must not be blamed on the new one. This fails for a unit that is not
-        // loaded, which has no count to reset.
+        // Crashes of the old release must not be blamed on the new one. This fails for a unit that
+        // is not loaded, which has no count to reset.
         let _ = self.systemctl(&["reset-failed"], &Vec::from_iter(units.iter().cloned()));
         for node in self.new.nodes.iter().filter(|node| units.contains(&node.unit)) {
             if self.has_trials() && matches!(node.role, Role::Service | Role::Oneshot) {
@@ -182,14 +205,17 @@ impl Change<'_> {
             }
         }
 
-        // Each start is a transaction of its own, which systemd orders only against the jobs that exist.
+        // Each start is a transaction of its own, which systemd orders only against the jobs that
+        // exist.
         let restarts: Names = among(self.forecast.of(What::Restart)).into_iter().collect();
         let pulled: Names = units.iter().flat_map(|unit| self.new.model.pulls(unit)).collect();
-        let is_root = |unit: &String| self.new.nodes.iter().any(|node| node.is_root() && node.unit == *unit);
+        let is_root =
+            |unit: &String| self.new.nodes.iter().any(|node| node.is_root() && node.unit == *unit);
         let starts = among(self.forecast.of(What::Start)).into_iter();
         let starts = starts.filter(|unit| !pulled.contains(unit) || is_root(unit));
         let (late, early): (Vec<String>, Vec<String>) = starts.partition(|name| {
-            let after = self.new.model.unit(name).map(|unit| unit.units("After")).unwrap_or_default();
+            let after =
+                self.new.model.unit(name).map(|unit| unit.units("After")).unwrap_or_default();
             after.iter().any(|(earlier, ..)| restarts.contains(earlier))
         });
 
@@ -199,14 +225,15 @@ impl Change<'_> {
         self.systemctl(&["start", "--no-block"], &late)
     }
 
-    /// Starts the inactive links of these followers. Such a link passes no restart on, and its waiting start
-    /// job would make systemd 257 refuse the marked restart of a dependency.
+    /// Starts the inactive links of these followers. Such a link passes no restart on, and its
+    /// waiting start job would make systemd 257 refuse the marked restart of a dependency.
     fn start_links(&self, followers: &Names) -> Result<(), Failure> {
         let starts = self.forecast.of(What::Start);
         let links = followers.iter().map(|unit| link_name(unit));
         let inactive: Vec<String> = links.filter(|link| starts.contains(&link.as_str())).collect();
 
-        // A link has no process, so it is active at once unless it waits for the job of a dependency.
+        // A link has no process, so it is active at once unless it waits for the job of a
+        // dependency.
         self.systemctl(&["start", "--job-mode=ignore-dependencies"], &inactive)
     }
 
@@ -215,13 +242,15 @@ impl Change<'_> {
         let is_native = self.new.nodes.iter().any(|node| node.role == Role::Anchor);
         if units.len() > 1 && is_native {
             let stopped = self.changing_mode();
-            let running: Vec<String> = units.extract_if(.., |unit| !stopped.contains(unit)).collect();
+            let running: Vec<String> =
+                units.extract_if(.., |unit| !stopped.contains(unit)).collect();
             marks::restart_together(&self.manager, &running)?;
         }
         self.systemctl(&["restart", "--no-block"], &units)
     }
 
-    /// Returns whether services start on trial. The start of a whole tree follows the usual restart rules.
+    /// Returns whether services start on trial. The start of a whole tree follows the usual restart
+    /// rules.
     pub(super) fn has_trials(&self) -> bool {
         self.new.nodes.iter().any(|node| node.is_root() && self.active.contains(&node.unit))
     }

@@ -1,5 +1,5 @@
-//! The part of `units apply` that systemd cannot do. The file of a supervised unit does not describe its
-//! services, so their changes are applied by the unit's daemon, as a revision.
+//! The part of `units apply` that systemd cannot do. The file of a supervised unit does not
+//! describe its services, so their changes are applied by the unit's daemon, as a revision.
 
 use std::path::Path;
 
@@ -32,8 +32,8 @@ pub(super) struct Supervised {
 }
 
 impl Supervised {
-    /// Finds the daemon of an active unit, if both its `old` and its `new` file are those of a supervised
-    /// unit. `given` names the variables on the command line.
+    /// Finds the daemon of an active unit, if both its `old` and its `new` file are those of a
+    /// supervised unit. `given` names the variables on the command line.
     pub(super) fn find(
         manager: &Manager,
         old: &Loaded,
@@ -42,7 +42,9 @@ impl Supervised {
         is_first: bool,
     ) -> Result<Option<Supervised>, Failure> {
         let unit = new.name.full.as_str();
-        let Some((old, new)) = RunCommand::of(old).zip(RunCommand::of(new)) else { return Ok(None) };
+        let Some((old, new)) = RunCommand::of(old).zip(RunCommand::of(new)) else {
+            return Ok(None);
+        };
         let keeper = manager.systemctl(&["show", "--value", "--property=MainPID"], [unit])?;
         // A unit that is waiting for its restart will read the new file then.
         if keeper == "0" {
@@ -56,7 +58,8 @@ impl Supervised {
             word.split("%%").map(|part| part.replace("%i", instance)).collect::<Vec<_>>().join("%")
         };
         let source = expand(new.words.get(2).map_or("", String::as_str));
-        let mut route = routes::apply().with("file", absolute(&through_links(Path::new(&source))).display());
+        let mut route =
+            routes::apply().with("file", absolute(&through_links(Path::new(&source))).display());
 
         // Sending an unchanged variable would replace the value that an operator has set with
         // `woodward apply`.
@@ -84,11 +87,17 @@ impl Supervised {
     /// Starts a child that has failed. The result is left to the verdict.
     pub(super) fn start(&self, path: &str) {
         // The daemon's name for the tree lacks the instance of a template.
-        let tree =
-            self.endpoint.daemon.trees.first().map(|tree| ChildPath::new(tree).tree()).unwrap_or_default();
+        let tree = self
+            .endpoint
+            .daemon
+            .trees
+            .first()
+            .map(|tree| ChildPath::new(tree).tree())
+            .unwrap_or_default();
         let below = path.split_once('/').map_or("", |(_, below)| below);
 
-        let _ = self.client.steps(&self.endpoint, routes::command("start", &format!("{tree}/{below}")));
+        let _ =
+            self.client.steps(&self.endpoint, routes::command("start", &format!("{tree}/{below}")));
     }
 
     /// Returns a summary of what the daemon would do, or `None` if nothing changes.
@@ -114,8 +123,10 @@ impl Supervised {
                 Err(problem.into())
             }
             _ => {
-                let error =
-                    format!("cannot get the result from {}: lost the connection to its daemon", self.unit);
+                let error = format!(
+                    "cannot get the result from {}: lost the connection to its daemon",
+                    self.unit
+                );
                 Err(Failure::new(Code::TryAgain, error).hint("run the same command again"))
             }
         }

@@ -1,8 +1,9 @@
 //! Makes a new schedule apply only from now on.
 //!
-//! systemd counts from a timer's last trigger or earlier start, even after a restart, and would run the job at
-//! once for a new due time in the past. Only the stamp file of a timer with `Persistent=` can move that point.
-//! So a timer is stopped before the reload, and is started with a fresh stamp and a temporary `Persistent=`.
+//! systemd counts from a timer's last trigger or earlier start, even after a restart, and would run
+//! the job at once for a new due time in the past. Only the stamp file of a timer with
+//! `Persistent=` can move that point. So a timer is stopped before the reload, and is started with
+//! a fresh stamp and a temporary `Persistent=`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,7 +20,9 @@ impl Change<'_> {
     pub(super) fn rescheduled(&self) -> Vec<String> {
         let has_new_schedule = |name: &&String| {
             let pair = self.old.model.unit(name).zip(self.new.model.unit(name));
-            pair.is_some_and(|(old, new)| differing(old, new).iter().any(|(section, _)| section == "Timer"))
+            pair.is_some_and(|(old, new)| {
+                differing(old, new).iter().any(|(section, _)| section == "Timer")
+            })
         };
         self.active.iter().filter(has_new_schedule).cloned().collect()
     }
@@ -37,7 +40,12 @@ impl Change<'_> {
             // The directory stays if it has other drop-ins.
             let _ = drop_in.parent().map(fs::remove_dir);
 
-            if self.new.model.unit(timer).is_some_and(|unit| unit.last("Timer", "Persistent").is_none()) {
+            if self
+                .new
+                .model
+                .unit(timer)
+                .is_some_and(|unit| unit.last("Timer", "Persistent").is_none())
+            {
                 boot_unit::remove(&self.stamp(timer))?;
             }
         }
@@ -62,10 +70,15 @@ impl Change<'_> {
     }
 
     fn stamp(&self, timer: &str) -> PathBuf {
-        let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let of_user =
-            || set("XDG_DATA_HOME").unwrap_or_else(|| set("HOME").unwrap_or_default().join(".local/share"));
-        let data = if self.new.scope == Scope::User { of_user() } else { PathBuf::from("/var/lib") };
+        let set = |name: &str| {
+            std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+        };
+        let of_user = || {
+            set("XDG_DATA_HOME")
+                .unwrap_or_else(|| set("HOME").unwrap_or_default().join(".local/share"))
+        };
+        let data =
+            if self.new.scope == Scope::User { of_user() } else { PathBuf::from("/var/lib") };
 
         data.join(format!("systemd/timers/stamp-{timer}"))
     }

@@ -1,7 +1,7 @@
 //! Waits until the admission command has decided about the units that have just exited.
 //!
-//! A unit that is about to be parked looks like one that restarts or stops. A change that took it for that
-//! would not start it, or would lose its restart to the stop that parks the unit.
+//! A unit that is about to be parked looks like one that restarts or stops. A change that took it
+//! for that would not start it, or would lose its restart to the stop that parks the unit.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ const PROPERTIES: &str = "ActiveState,SubState,MainPID,NRestarts,StatusText,Invo
 const TIMEOUT: Duration = Duration::from_secs(30);
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the properties of the units in `names`, once each native unit of the tree has been seen in a
-/// lasting state.
+/// Returns the properties of the units in `names`, once each native unit of the tree has been seen
+/// in a lasting state.
 pub(super) fn properties_when_decided(
     manager: &Manager,
     tree: &Installed,

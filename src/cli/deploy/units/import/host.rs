@@ -10,11 +10,13 @@ use crate::units::read::import::Manager;
 use crate::units::{Release, Scope};
 use crate::util::sort::CollectMap;
 
-/// Returns the specifier values and the locale of this host, for the system manager or the caller's user
-/// manager.
+/// Returns the specifier values and the locale of this host, for the system manager or the caller's
+/// user manager.
 pub fn read(scope: Scope, release: Release) -> Host {
     let mut host = Host::default();
-    if let Some(program) = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned)) {
+    if let Some(program) =
+        std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned))
+    {
         host.program = program;
     }
 
@@ -56,7 +58,8 @@ pub fn read(scope: Scope, release: Release) -> Host {
     host
 }
 
-/// Returns the system manager or the caller's user manager, as systemd-system.conf(5) configures it.
+/// Returns the system manager or the caller's user manager, as systemd-system.conf(5) configures
+/// it.
 pub fn manager(scope: Scope, host: &Host) -> Manager {
     let is_user = scope == Scope::User;
     let name = if is_user { "user" } else { "system" };
@@ -70,9 +73,14 @@ pub fn manager(scope: Scope, host: &Host) -> Manager {
     let mut drop_ins = BTreeMap::new();
     for root in roots {
         main = fs::read_to_string(format!("{root}/systemd/{name}.conf")).unwrap_or(main);
-        for entry in fs::read_dir(format!("{root}/systemd/{name}.conf.d")).into_iter().flatten().flatten() {
+        for entry in
+            fs::read_dir(format!("{root}/systemd/{name}.conf.d")).into_iter().flatten().flatten()
+        {
             if entry.path().extension().is_some_and(|it| it == "conf") {
-                drop_ins.insert(entry.file_name(), fs::read_to_string(entry.path()).unwrap_or_default());
+                drop_ins.insert(
+                    entry.file_name(),
+                    fs::read_to_string(entry.path()).unwrap_or_default(),
+                );
             }
         }
     }
@@ -90,7 +98,8 @@ pub fn manager(scope: Scope, host: &Host) -> Manager {
     Manager { is_user, defaults, read_file: Some(|path| safe_path::read(Path::new(path))) }
 }
 
-/// Returns the specifiers that differ for a user manager: the user, the group and their directories.
+/// Returns the specifiers that differ for a user manager: the user, the group and their
+/// directories.
 fn user_specifiers(release: Release) -> Vec<(char, String)> {
     let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let id = |id: u32| id.to_string();
@@ -99,10 +108,14 @@ fn user_specifiers(release: Release) -> Vec<(char, String)> {
     let group = nix::unistd::Group::from_gid(gid).ok().flatten();
     let home = set("HOME").or_else(|| user.as_ref().map(|user| user.dir.display().to_string()));
     let home = home.unwrap_or_else(|| "/".to_owned());
-    let below = |name: &str, default: &str| set(name).unwrap_or_else(|| format!("{home}/{default}"));
+    let below =
+        |name: &str, default: &str| set(name).unwrap_or_else(|| format!("{home}/{default}"));
     let config = below("XDG_CONFIG_HOME", ".config");
-    let state =
-        if release >= Release(254) { below("XDG_STATE_HOME", ".local/state") } else { config.clone() };
+    let state = if release >= Release(254) {
+        below("XDG_STATE_HOME", ".local/state")
+    } else {
+        config.clone()
+    };
 
     vec![
         ('u', user.map_or_else(|| id(uid.as_raw()), |user| user.name)),
@@ -137,8 +150,11 @@ fn architecture() -> &'static str {
 
 /// Parses the `NAME=value` lines of the first of two files that can be read.
 fn read_assignments(first: &str, second: &str) -> BTreeMap<String, String> {
-    let text = [first, second].into_iter().map(Path::new).find_map(|path| fs::read_to_string(path).ok());
+    let text =
+        [first, second].into_iter().map(Path::new).find_map(|path| fs::read_to_string(path).ok());
     let text = text.unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.split_once('='));
-    pairs.map(|(name, value)| (name.to_owned(), value.trim_matches(['"', '\'']).to_owned())).collect_map()
+    pairs
+        .map(|(name, value)| (name.to_owned(), value.trim_matches(['"', '\'']).to_owned()))
+        .collect_map()
 }

@@ -1,5 +1,5 @@
-//! `woodward units import`: converts existing units to a tree, and reports how they behave and what was not
-//! carried over.
+//! `woodward units import`: converts existing units to a tree, and reports how they behave and what
+//! was not carried over.
 
 mod host;
 
@@ -44,11 +44,17 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
                 "cannot import the units: no instance of {} was given or found",
                 templates.join(", ")
             );
-            let hint = format!("name an instance: woodward units import {}", first.replacen('@', "@NAME", 1));
+            let hint = format!(
+                "name an instance: woodward units import {}",
+                first.replacen('@', "@NAME", 1)
+            );
             return Err(Failure::new(Code::Config, message).hint(hint));
         }
-        return Err(Failure::new(Code::Config, "cannot import the units: none of them is a service")
-            .hint("name a service, or a target that wants services"));
+        return Err(Failure::new(
+            Code::Config,
+            "cannot import the units: none of them is a service",
+        )
+        .hint("name a service, or a target that wants services"));
     };
 
     let obstacles = validate_tree(&imported)?;
@@ -68,13 +74,15 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(obstacles.finish_report(&summary, imported.left.is_empty()))
 }
 
-/// Writes the tree file. Values from environment files may be secret, so they never go into a world-readable file.
+/// Writes the tree file. Values from environment files may be secret, so they never go into a
+/// world-readable file.
 fn write_tree(path: &Path, imported: &Imported) -> io::Result<()> {
     if !imported.has_copied_values {
         return write_atomically(path, &imported.text, 0o644);
     }
 
-    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0) {
+    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0)
+    {
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
         print_stderr_raw(format_args!(
             "{}: note: only the owner can read this file now, because it has values from environment files\n",
@@ -84,17 +92,20 @@ fn write_tree(path: &Path, imported: &Imported) -> io::Result<()> {
     write_atomically(path, &imported.text, 0o600)
 }
 
-/// Validates the generated tree, so that an invalid one is never written. Placeholders for commands that the
-/// operator must write are allowed.
+/// Validates the generated tree, so that an invalid one is never written. Placeholders for commands
+/// that the operator must write are allowed.
 fn validate_tree(imported: &Imported) -> Result<Obstacles, Failure> {
-    let text = imported.text.replace(&format!("command = {UNWRITTEN}"), "command = [\"/bin/true\"]");
+    let text =
+        imported.text.replace(&format!("command = {UNWRITTEN}"), "command = [\"/bin/true\"]");
     let file = Path::new("tree.toml");
-    let options = tree::Options { files: Files::of(file, &text), ..tree::Options::of_this_process() };
+    let options =
+        tree::Options { files: Files::of(file, &text), ..tree::Options::of_this_process() };
 
     match tree::load(file, &options) {
         Ok((plan, diagnostics)) => Ok(Obstacles::find(&plan, &diagnostics)),
         Err(diagnostics) => {
-            let first = diagnostics.into_iter().find(|diagnostic| diagnostic.severity == Severity::Error);
+            let first =
+                diagnostics.into_iter().find(|diagnostic| diagnostic.severity == Severity::Error);
             let why = match first {
                 Some(error) if imported.has_copied_values => error.message,
                 Some(error) => format!("{error}\n{text}"),
@@ -105,13 +116,17 @@ fn validate_tree(imported: &Imported) -> Result<Obstacles, Failure> {
     }
 }
 
-/// Formats the differences between the units and the tree. A note that applies to several units appears once.
+/// Formats the differences between the units and the tree. A note that applies to several units
+/// appears once.
 fn format_report(imported: &Imported) -> String {
     let mut out = String::new();
     for found in imported.found.iter().filter(|found| !found.exact) {
         let units = found.units.join(", ");
-        out +=
-            &format!("{} (approximately): {units}\n  {}\n", found.strategy, found.text.replace('\n', "\n  "));
+        out += &format!(
+            "{} (approximately): {units}\n  {}\n",
+            found.strategy,
+            found.text.replace('\n', "\n  ")
+        );
     }
 
     let mut units_by_note: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -127,13 +142,15 @@ fn format_report(imported: &Imported) -> String {
 
     for left in &imported.left {
         let place = left.place.as_ref();
-        let place = place.map_or(left.unit.clone(), |p| format!("{}:{}:{}", p.file, p.line, p.column));
+        let place =
+            place.map_or(left.unit.clone(), |p| format!("{}:{}:{}", p.file, p.line, p.column));
         out += &format!("{place}: left: {}={}: {}\n", left.key, left.value, left.why);
     }
 
     let unwritten = imported.text.matches(&format!("command = {UNWRITTEN}")).count();
     if unwritten > 0 {
-        out += &format!("{unwritten} command(s) must be written manually before the tree can start\n");
+        out +=
+            &format!("{unwritten} command(s) must be written manually before the tree can start\n");
     }
     out
 }

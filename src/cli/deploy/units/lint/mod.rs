@@ -62,7 +62,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
     if args.json {
         let text = serde_json::to_string_pretty(&found.iter().map(row).collect::<Vec<_>>())
-            .map_err(|error| Failure::new(Code::Failed, format!("cannot write the findings: {error}")))?;
+            .map_err(|error| {
+                Failure::new(Code::Failed, format!("cannot write the findings: {error}"))
+            })?;
         report::print(&(text + "\n"));
     } else {
         let units = graph.units.iter().filter(|unit| unit.asked).count();
@@ -100,13 +102,18 @@ fn row(finding: &Finding) -> Row<'_> {
         column: place.map(|place| place.column),
         message: &finding.said.message,
         hint: finding.said.hint.as_deref(),
-        text: finding.said.excerpt.as_ref().map(|(line, _)| crate::util::secrets::hide_in_place(line)),
+        text: finding
+            .said
+            .excerpt
+            .as_ref()
+            .map(|(line, _)| crate::util::secrets::hide_in_place(line)),
     }
 }
 
 fn format_pitfalls() -> String {
     let one = |pitfall: &lint::Pitfall| {
-        let lines = wrap(pitfall.means, WIDTH - 4).into_iter().map(|line| format!("{}{line}\n", blanks(4)));
+        let lines =
+            wrap(pitfall.means, WIDTH - 4).into_iter().map(|line| format!("{}{line}\n", blanks(4)));
         format!("{} ({})\n{}", pitfall.name, pitfall.level, lines.collect::<String>())
     };
     lint::all().map(one).collect()
@@ -114,7 +121,10 @@ fn format_pitfalls() -> String {
 
 fn parse_pitfall(text: &str) -> Result<&'static str, String> {
     let names = || {
-        format!("expected one of {}", lint::all().map(|pitfall| pitfall.name).collect::<Vec<_>>().join(", "))
+        format!(
+            "expected one of {}",
+            lint::all().map(|pitfall| pitfall.name).collect::<Vec<_>>().join(", ")
+        )
     };
     lint::all().map(|pitfall| pitfall.name).find(|name| *name == text).ok_or_else(names)
 }

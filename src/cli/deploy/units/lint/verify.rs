@@ -1,5 +1,9 @@
-//! Runs `systemd-analyze verify` on the requested units, because systemd is the authority on what it accepts.
-#![allow(clippy::disallowed_methods, reason = "a foreground command runs this tool and waits for it")]
+//! Runs `systemd-analyze verify` on the requested units, because systemd is the authority on what
+//! it accepts.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a foreground command runs this tool and waits for it"
+)]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,8 +18,8 @@ use crate::units::read::lint::{Finding, verifier};
 const INSTALLED_DIRS: &[&str] =
     &["/etc/systemd", "/run/systemd", "/usr/lib/systemd", "/lib/systemd", "/usr/local/lib/systemd"];
 
-/// Returns the findings of `systemd-analyze verify` that are not already in `found`. Returns none if the tool
-/// is missing or this host's release is not the target release.
+/// Returns the findings of `systemd-analyze verify` that are not already in `found`. Returns none
+/// if the tool is missing or this host's release is not the target release.
 pub fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding> {
     if crate::tools::systemd::systemctl::host_release() != graph.release {
         return Vec::new();
@@ -26,8 +30,11 @@ pub fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding
         let whole = |file: &String| Some((fs::canonicalize(file).ok()?, file.clone()));
         names.extend(unit.loaded.files.iter().filter_map(whole));
         // An instance has no file of its own, so pass its name in the template's directory.
-        let first =
-            unit.loaded.files.first().and_then(|file| fs::canonicalize(Path::new(file).parent()?).ok());
+        let first = unit
+            .loaded
+            .files
+            .first()
+            .and_then(|file| fs::canonicalize(Path::new(file).parent()?).ok());
         files.extend(first.map(|directory| directory.join(&unit.loaded.name.full)));
     }
     let mut command = Command::new("systemd-analyze");

@@ -1,9 +1,11 @@
 //! Resolves the name of an etcd member, connects to it, and keeps idle connections.
 //!
-//! A request takes an idle connection or opens a new one, and returns it to the pool once the whole response
-//! has arrived. After anything else, the connection is discarded. Heartbeats have their own connections.
+//! A request takes an idle connection or opens a new one, and returns it to the pool once the whole
+//! response has arrived. After anything else, the connection is discarded. Heartbeats have their
+//! own connections.
 //!
-//! The host name is resolved once, and again in the background when none of its addresses can be reached.
+//! The host name is resolved once, and again in the background when none of its addresses can be
+//! reached.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -55,42 +57,51 @@ impl Member {
         pool: Pool,
         until: Instant,
     ) -> Result<Connection, MemberFault> {
-        let mut connection = self.connect(until).await.map_err(|why| MemberFault::unreachable(false, why))?;
+        let mut connection =
+            self.connect(until).await.map_err(|why| MemberFault::unreachable(false, why))?;
         if pool == Pool::OneShot || self.common.cluster().is_none() {
             return Ok(connection);
         }
 
-        // The cluster ID is checked before anything is written, because another etcd may now be at this
-        // address.
+        // The cluster ID is checked before anything is written, because another etcd may now be at
+        // this address.
         self.common.count_request(Pool::General, STATUS);
         let token = self.state.locked().token.clone().filter(|token| !token.is_empty());
-        let headers: Vec<_> = token.as_deref().map(|token| ("authorization", token)).into_iter().collect();
+        let headers: Vec<_> =
+            token.as_deref().map(|token| ("authorization", token)).into_iter().collect();
         let request = async {
-            for (path, body) in [(STATUS, Bytes::from("{}")), (RANGE, self.common.identify_request.clone())] {
+            for (path, body) in
+                [(STATUS, Bytes::from("{}")), (RANGE, self.common.identify_request.clone())]
+            {
                 let mut response = connection.post(&self.place, path, &headers, body.clone()).await;
-                // Some releases close the connection when they refuse the status query, which may become
-                // apparent only now.
+                // Some releases close the connection when they refuse the status query, which may
+                // become apparent only now.
                 if response.is_err() && path == RANGE {
-                    connection =
-                        self.connect(until).await.map_err(|why| MemberFault::unreachable(false, why))?;
+                    connection = self
+                        .connect(until)
+                        .await
+                        .map_err(|why| MemberFault::unreachable(false, why))?;
                     response = connection.post(&self.place, path, &headers, body).await;
                 }
 
-                let (head, incoming) =
-                    response.map_err(|miss| MemberFault::unreachable(false, miss.why))?.into_parts();
-                let body = http::whole(incoming).await.map_err(|why| MemberFault::unreachable(false, why))?;
+                let (head, incoming) = response
+                    .map_err(|miss| MemberFault::unreachable(false, miss.why))?
+                    .into_parts();
+                let body = http::whole(incoming)
+                    .await
+                    .map_err(|why| MemberFault::unreachable(false, why))?;
                 if head.status == StatusCode::OK {
                     // Both responses have a header.
-                    let response: RangeResponse =
-                        serde_json::from_slice(&body).map_err(|error| invalid_response(false, &error))?;
+                    let response: RangeResponse = serde_json::from_slice(&body)
+                        .map_err(|error| invalid_response(false, &error))?;
                     return self
                         .common
                         .check_header(&response.header)
                         .map_err(|why| MemberFault::refused(false, why));
                 }
             }
-            // This member answers nothing without a login. The response to the actual request will show its
-            // cluster ID.
+            // This member answers nothing without a login. The response to the actual request will
+            // show its cluster ID.
             Ok(())
         };
 
@@ -143,7 +154,8 @@ impl Member {
         Err(why)
     }
 
-    /// Returns the member's known addresses. It waits for the name server only if no address is known.
+    /// Returns the member's known addresses. It waits for the name server only if no address is
+    /// known.
     async fn addresses(self: &Arc<Self>, until: Instant) -> Result<Vec<SocketAddr>, String> {
         loop {
             let mut lookup = pin!(self.lookup_done.notified());
@@ -161,7 +173,10 @@ impl Member {
                 }
             }
             if timeout_at(until, lookup).await.is_err() {
-                return Err(format!("cannot resolve {}: the name server does not respond", self.place.host));
+                return Err(format!(
+                    "cannot resolve {}: the name server does not respond",
+                    self.place.host
+                ));
             }
         }
     }
@@ -193,7 +208,8 @@ impl Member {
                         Some(format!("cannot resolve {}: it has no address", this.place.host))
                 }
                 Err(error) => {
-                    state.lookup_error = Some(format!("cannot resolve {}: {error}", this.place.host))
+                    state.lookup_error =
+                        Some(format!("cannot resolve {}: {error}", this.place.host))
                 }
             }
 

@@ -1,5 +1,5 @@
-//! Logs in to an etcd member and keeps its auth token. Only one login runs at a time, and a refused password
-//! is not tried again at once.
+//! Logs in to an etcd member and keeps its auth token. Only one login runs at a time, and a refused
+//! password is not tried again at once.
 
 use std::sync::Arc;
 
@@ -34,12 +34,17 @@ impl Member {
         self.common.credentials.login.is_some() && problem.needs_login()
     }
 
-    /// Returns the auth token, logging in if necessary, or `None` if no login is needed. A login that
-    /// outlasts `until` continues in the background, so the next request can use its token.
-    pub(super) async fn token(self: &Arc<Self>, until: Instant) -> Result<Option<Arc<str>>, MemberFault> {
+    /// Returns the auth token, logging in if necessary, or `None` if no login is needed. A login
+    /// that outlasts `until` continues in the background, so the next request can use its
+    /// token.
+    pub(super) async fn token(
+        self: &Arc<Self>,
+        until: Instant,
+    ) -> Result<Option<Arc<str>>, MemberFault> {
         let Some(login) = &self.common.credentials.login else { return Ok(None) };
         let late = || MemberFault::unreachable(false, "the login timed out");
-        let alone = timeout_at(until, self.login_lock.clone().lock_owned()).await.map_err(|_| late())?;
+        let alone =
+            timeout_at(until, self.login_lock.clone().lock_owned()).await.map_err(|_| late())?;
         let (token, refused) = {
             let state = self.state.locked();
             (state.token.clone(), state.refused_login.clone())
@@ -62,8 +67,8 @@ impl Member {
         timeout_at(until, login).await.map_err(|_| late())?.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Logs in and records the result. The deadline `connected` keeps a dead address from delaying the next
-    /// request.
+    /// Logs in and records the result. The deadline `connected` keeps a dead address from delaying
+    /// the next request.
     async fn log_in(
         self: &Arc<Self>,
         login: &Login,
@@ -73,7 +78,8 @@ impl Member {
         let mut response = self.authenticate(&login.name, &password, connected).await;
         if let (Err(MemberFault { refused: true, .. }), Some(before)) = (&response, before) {
             // The member has just responded, so it gets the full login timeout.
-            let other = self.authenticate(&login.name, &before, Instant::now() + LOGIN_TIMEOUT).await;
+            let other =
+                self.authenticate(&login.name, &before, Instant::now() + LOGIN_TIMEOUT).await;
             if other.is_ok() {
                 (password, response) = (before, other);
             }
@@ -89,7 +95,8 @@ impl Member {
             }
             Err(fault) if fault.refused => {
                 let retry_at = Instant::now() + RETRY_DELAY;
-                state.refused_login = Some(RefusedLogin { why: fault.why.clone(), retry_at, password });
+                state.refused_login =
+                    Some(RefusedLogin { why: fault.why.clone(), retry_at, password });
             }
             Err(_) => {}
         }
@@ -111,7 +118,9 @@ impl Member {
             Deadlines { connect, response: Instant::now() + LOGIN_TIMEOUT },
         );
         match request.await {
-            Ok(Unchecked(LoginResponse { token, .. })) if !token.is_empty() => Ok(Some(token.into())),
+            Ok(Unchecked(LoginResponse { token, .. })) if !token.is_empty() => {
+                Ok(Some(token.into()))
+            }
             Ok(_) => Err(MemberFault::refused(false, "the login response contains no token")),
             Err(RequestError::Etcd(problem)) if problem.is_auth_disabled() => {
                 tracing::warn!(member = %self.name, "a login is configured, but etcd has authentication disabled");

@@ -27,8 +27,8 @@ use crate::util::sync::Locked;
 
 /// The delay before a refused login or a name lookup is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The timeout for a login. With default settings a login costs etcd about 0.1 s of work, and a busy etcd
-/// takes seconds.
+/// The timeout for a login. With default settings a login costs etcd about 0.1 s of work, and a
+/// busy etcd takes seconds.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The deadlines for the two stages of a request.
@@ -51,8 +51,8 @@ pub(super) enum Pool {
     Heartbeat,
     /// Any other request to the known etcd cluster.
     General,
-    /// A request to whichever etcd is at the address. It uses a new connection, whose cluster ID is not
-    /// checked and which is not reused.
+    /// A request to whichever etcd is at the address. It uses a new connection, whose cluster ID is
+    /// not checked and which is not reused.
     OneShot,
 }
 
@@ -102,7 +102,8 @@ struct MemberState {
 impl Member {
     pub(super) fn new(name: String, place: Place, common: Arc<Common>) -> Member {
         let fixed = place.host.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, place.port));
-        let state = MemberState { addresses: fixed.into_iter().collect(), ..MemberState::default() };
+        let state =
+            MemberState { addresses: fixed.into_iter().collect(), ..MemberState::default() };
         Member {
             name,
             place,
@@ -152,8 +153,8 @@ impl Member {
 
     /// Records the result of a request, and logs a change of the member's health.
     ///
-    /// Some successes do not clear a fault: a full etcd answers everything except writes, and one that
-    /// refuses the login still answers status queries.
+    /// Some successes do not clear a fault: a full etcd answers everything except writes, and one
+    /// that refuses the login still answers status queries.
     fn record_result(&self, path: &str, fault: Option<&MemberFault>) {
         if fault.is_some() {
             self.common.credentials.check_soon();
@@ -187,17 +188,23 @@ impl Member {
         }
     }
 
-    /// Returns a header with the member's cluster ID and member ID. Some releases show their status only to
-    /// administrators, so a refusal falls back to a range request.
+    /// Returns a header with the member's cluster ID and member ID. Some releases show their status
+    /// only to administrators, so a refusal falls back to a range request.
     pub(super) async fn identify(self: &Arc<Self>, until: Instant) -> Result<Header, MemberFault> {
-        let status =
-            self.request_with_login::<Unchecked<Status>>(Pool::OneShot, STATUS, "{}".into(), until).await;
+        let status = self
+            .request_with_login::<Unchecked<Status>>(Pool::OneShot, STATUS, "{}".into(), until)
+            .await;
         let header = match status {
             Err(fault) if fault.refused => {
                 let body = self.common.identify_request.clone();
-                self.request_with_login::<Unchecked<RangeResponse>>(Pool::OneShot, RANGE, body, until)
-                    .await
-                    .map(|response| response.0.header)
+                self.request_with_login::<Unchecked<RangeResponse>>(
+                    Pool::OneShot,
+                    RANGE,
+                    body,
+                    until,
+                )
+                .await
+                .map(|response| response.0.header)
             }
             response => response.map(|response| response.0.header),
         };
@@ -226,8 +233,8 @@ impl Member {
             let (head, incoming) = response.map_err(|miss| miss.why)?.into_parts();
             let body = http::whole(incoming).await?;
             match classify_error(head.status, &body) {
-                // An error from etcd itself, such as a demand to log in, shows that the certificates were
-                // accepted.
+                // An error from etcd itself, such as a demand to log in, shows that the
+                // certificates were accepted.
                 RequestError::Fault(fault) if head.status != StatusCode::OK => Err(fault.why),
                 _ => Ok(()),
             }
@@ -240,8 +247,8 @@ impl Member {
         self.request_with_login(Pool::General, STATUS, "{}".into(), until).await
     }
 
-    /// Returns once the member fails to answer even a status query, so that waiting for its response is
-    /// pointless.
+    /// Returns once the member fails to answer even a status query, so that waiting for its
+    /// response is pointless.
     pub(super) async fn wait_until_unresponsive(self: &Arc<Self>, timeout: Duration) {
         loop {
             tokio::time::sleep(timeout).await;
@@ -280,7 +287,10 @@ impl Member {
     ) -> Result<T, MemberFault> {
         for again in [true, false] {
             let token = self.token(until).await?;
-            match self.round_trip(pool, path, token.as_deref(), body.clone(), Deadlines::both(until)).await {
+            match self
+                .round_trip(pool, path, token.as_deref(), body.clone(), Deadlines::both(until))
+                .await
+            {
                 Err(RequestError::Etcd(problem)) if again && self.may_log_in(&problem) => {
                     self.discard_token(token.as_ref());
                 }
@@ -335,7 +345,8 @@ impl Member {
         response
     }
 
-    /// Sends one request on an idle or new connection, and returns when the response head has arrived.
+    /// Sends one request on an idle or new connection, and returns when the response head has
+    /// arrived.
     async fn send(
         self: &Arc<Self>,
         pool: Pool,
@@ -346,7 +357,8 @@ impl Member {
     ) -> Result<(Connection, StatusCode, Incoming), RequestError> {
         let until = times.response;
         self.common.count_request(pool, path);
-        // Without this header, a watch on a member that is cut off from the others would stay silent forever.
+        // Without this header, a watch on a member that is cut off from the others would stay
+        // silent forever.
         let mut headers = vec![("grpc-metadata-hasleader", "true")];
         headers.extend(token.map(|token| ("authorization", token)));
 
@@ -355,10 +367,14 @@ impl Member {
             let fresh = idle.is_none();
             let mut connection = match idle {
                 Some(connection) => connection,
-                None => self.connect_verified(pool, times.connect).await.map_err(RequestError::Fault)?,
+                None => {
+                    self.connect_verified(pool, times.connect).await.map_err(RequestError::Fault)?
+                }
             };
 
-            match timeout_at(until, connection.post(&self.place, path, &headers, body.clone())).await {
+            match timeout_at(until, connection.post(&self.place, path, &headers, body.clone()))
+                .await
+            {
                 Ok(Ok(response)) => {
                     let (head, incoming) = response.into_parts();
                     return Ok((connection, head.status, incoming));
@@ -369,13 +385,17 @@ impl Member {
                     return Err(RequestError::Fault(MemberFault::unreachable(miss.sent, miss.why)));
                 }
                 Err(_) => {
-                    return Err(RequestError::Fault(MemberFault::unreachable(true, "the request timed out")));
+                    return Err(RequestError::Fault(MemberFault::unreachable(
+                        true,
+                        "the request timed out",
+                    )));
                 }
             }
         }
     }
 
-    /// Opens a response stream on a connection of its own. `within` is the timeout for the response head.
+    /// Opens a response stream on a connection of its own. `within` is the timeout for the response
+    /// head.
     pub(super) async fn stream(
         self: &Arc<Self>,
         path: &str,
@@ -391,7 +411,9 @@ impl Member {
             let mut headers = vec![("grpc-metadata-hasleader", "true")];
             headers.extend(token.as_deref().map(|token| ("authorization", token)));
             let response =
-                match timeout_at(until, connection.post(&self.place, path, &headers, body.clone())).await {
+                match timeout_at(until, connection.post(&self.place, path, &headers, body.clone()))
+                    .await
+                {
                     Ok(Ok(response)) => response,
                     Ok(Err(miss)) => return Err(MemberFault::unreachable(miss.sent, miss.why)),
                     Err(_) => return Err(MemberFault::unreachable(true, "the request timed out")),
@@ -424,7 +446,8 @@ impl Member {
         self.state.locked().token.take_if(|token| token.split('.').count() == 3);
     }
 
-    /// Closes the idle connections, because the member now belongs to a new, confirmed etcd cluster.
+    /// Closes the idle connections, because the member now belongs to a new, confirmed etcd
+    /// cluster.
     pub(super) fn close_idle_connections(&self) {
         self.heartbeat_pool.locked().clear();
         self.general_pool.locked().clear();

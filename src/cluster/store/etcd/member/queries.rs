@@ -1,5 +1,5 @@
-//! The occasional queries about a member itself. Their failures do not count against the member, because
-//! etcd may allow them only to administrators.
+//! The occasional queries about a member itself. Their failures do not count against the member,
+//! because etcd may allow them only to administrators.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::cluster::store::etcd::gateway::{STATUS, Unchecked};
 use crate::net::http;
 use crate::util::sync::Locked;
 
-/// How long the quota is used before it is read again. Only the metrics show it, and they are costly.
+/// How long the quota is used before it is read again. Only the metrics show it, and they are
+/// costly.
 const QUOTA_LASTS: Duration = Duration::from_secs(300);
 
 impl Member {
@@ -30,7 +31,8 @@ impl Member {
         self.request_with_login(pool, path, "{}".into(), until).await
     }
 
-    /// Returns the size of the member's database and its quota. `size` is the size from the member's status.
+    /// Returns the size of the member's database and its quota. `size` is the size from the
+    /// member's status.
     pub(in super::super) async fn size_and_quota(
         self: &Arc<Self>,
         size: Option<u64>,
@@ -45,15 +47,18 @@ impl Member {
             return (size, Some(quota));
         }
 
-        let metrics = timeout_at(until, self.metrics(until)).await.ok().flatten().unwrap_or_default();
+        let metrics =
+            timeout_at(until, self.metrics(until)).await.ok().flatten().unwrap_or_default();
         let metrics = String::from_utf8_lossy(&metrics);
         let gauge = |name: &str| {
-            let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+            let value =
+                metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
             value.parse::<f64>().ok().map(|value| value as u64)
         };
 
         // A negative quota, which means that there is none, becomes 0.
-        let quota = gauge("etcd_server_quota_backend_bytes").map(|it| if it == 0 { u64::MAX } else { it });
+        let quota =
+            gauge("etcd_server_quota_backend_bytes").map(|it| if it == 0 { u64::MAX } else { it });
         let quota = quota.map(|quota| (quota, Instant::now())).or(known);
         self.state.locked().quota = quota;
         (size.or_else(|| gauge("etcd_mvcc_db_total_size_in_bytes")), quota.map(|(quota, _)| quota))
@@ -61,7 +66,8 @@ impl Member {
 
     async fn metrics(self: &Arc<Self>, until: Instant) -> Option<Bytes> {
         let mut connection = self.connect_verified(Pool::OneShot, until).await.ok()?;
-        let response = connection.request(Method::GET, &self.place, "/metrics", &[], Bytes::new()).await;
+        let response =
+            connection.request(Method::GET, &self.place, "/metrics", &[], Bytes::new()).await;
         let response = response.ok().filter(|response| response.status() == StatusCode::OK)?;
 
         http::whole(response.into_body()).await.ok()
@@ -71,8 +77,9 @@ impl Member {
     pub(in super::super) async fn certificate_expiry(&self, until: Instant) -> Option<u64> {
         let tls = self.common.credentials.tls().filter(|_| self.place.secure)?;
         let address = *self.state.locked().addresses.first()?;
-        let handshake =
-            async { tls.server_expiry(&self.place.host, TcpStream::connect(address).await.ok()?).await };
+        let handshake = async {
+            tls.server_expiry(&self.place.host, TcpStream::connect(address).await.ok()?).await
+        };
 
         timeout_at(until, handshake).await.ok()?
     }

@@ -1,5 +1,5 @@
-//! Tests against fake etcd servers that send garbage, hang, disconnect and lie, which a real etcd does too
-//! rarely.
+//! Tests against fake etcd servers that send garbage, hang, disconnect and lie, which a real etcd
+//! does too rarely.
 
 mod renewal;
 
@@ -34,8 +34,8 @@ enum Reply {
 
 type Script = Arc<dyn Fn(&str, &str, usize) -> Reply + Send + Sync>;
 
-/// A fake etcd member. Its script chooses the reply from the path, the body, and the number of earlier
-/// requests to that path.
+/// A fake etcd member. Its script chooses the reply from the path, the body, and the number of
+/// earlier requests to that path.
 #[derive(Clone)]
 struct Fake {
     url: String,
@@ -72,7 +72,9 @@ impl Fake {
                     return;
                 }
                 Reply::Stream(pieces) => {
-                    let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await;
+                    let _ = stream
+                        .write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")
+                        .await;
                     for piece in pieces {
                         let chunk = format!("{:x}\r\n{piece}\r\n", piece.len());
                         let _ = stream.write_all(chunk.as_bytes()).await;
@@ -154,8 +156,8 @@ fn beat() -> Transaction {
     Transaction { conditions: Vec::new(), writes: vec![write] }
 }
 
-/// Asserts that a heartbeat succeeds. A timeout is tolerated only if the machine stalled, which shows as late
-/// wake-ups of this thread, on which the fake members run too.
+/// Asserts that a heartbeat succeeds. A timeout is tolerated only if the machine stalled, which
+/// shows as late wake-ups of this thread, on which the fake members run too.
 async fn assert_heartbeat_succeeds(store: &Etcd) {
     const TICK: Duration = Duration::from_millis(50);
     let mut beating = std::pin::pin!(store.commit(beat(), true));
@@ -168,12 +170,16 @@ async fn assert_heartbeat_succeeds(store: &Etcd) {
             break answer;
         }
     };
-    assert!(answer == Answer::Done(5) || late >= Timing::CALM.beat / 2, "{answer:?}, {late:?} late");
+    assert!(
+        answer == Answer::Done(5) || late >= Timing::CALM.beat / 2,
+        "{answer:?}, {late:?} late"
+    );
 }
 
 #[test]
 fn alternating_connection_errors_are_logged_once() {
-    let [route, silent] = ["no route", "no response"].map(|why| MemberFault::unreachable(false, why));
+    let [route, silent] =
+        ["no route", "no response"].map(|why| MemberFault::unreachable(false, why));
     let [login, full] = ["login failed", "it is full"].map(|why| MemberFault::refused(false, why));
     assert!(route.differs_from(None) && !silent.differs_from(Some(&route)));
     assert!(login.differs_from(Some(&route)) && full.differs_from(Some(&login)));
@@ -185,7 +191,8 @@ fn alternating_connection_errors_are_logged_once() {
 async fn a_status_response_does_not_clear_a_refused_login() {
     let says = r#"{"error":"etcdserver: user name is empty","code":3}"#;
     let refusal =
-        format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n{says}", says.len()).into_bytes();
+        format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n{says}", says.len())
+            .into_bytes();
     let locked = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let is_locked = locked.clone();
     let member = Fake::new(move |path, _, _| {
@@ -205,8 +212,9 @@ async fn a_status_response_does_not_clear_a_refused_login() {
 
 #[tokio::test]
 async fn a_transaction_that_may_have_been_applied_is_never_resent() {
-    let cuts =
-        |path: &str, _: &str, _| if path == TXN { Reply::Raw(Vec::new()) } else { healthy_reply(path) };
+    let cuts = |path: &str, _: &str, _| {
+        if path == TXN { Reply::Raw(Vec::new()) } else { healthy_reply(path) }
+    };
     let (one, other) = (Fake::new(cuts).await, Fake::new(cuts).await);
     let store = store(&[&one, &other]);
     store.read().await.expect("it can be read");
@@ -220,7 +228,11 @@ async fn a_transaction_does_not_wait_for_a_dead_member() {
     let dies = silent.clone();
     let one = Fake::new(move |path, _, _| {
         dies.fetch_or(path == TXN, std::sync::atomic::Ordering::Relaxed);
-        if dies.load(std::sync::atomic::Ordering::Relaxed) { Reply::Hang } else { healthy_reply(path) }
+        if dies.load(std::sync::atomic::Ordering::Relaxed) {
+            Reply::Hang
+        } else {
+            healthy_reply(path)
+        }
     });
     let one = one.await;
     let other = Fake::new(|path, _, _| healthy_reply(path)).await;
@@ -300,7 +312,8 @@ async fn garbage_responses_give_a_readable_error_and_never_a_panic() {
 
 #[tokio::test]
 async fn a_hung_member_does_not_make_heartbeats_fail() {
-    let hangs = Fake::new(|path, _, _| if path == TXN { Reply::Hang } else { healthy_reply(path) }).await;
+    let hangs =
+        Fake::new(|path, _, _| if path == TXN { Reply::Hang } else { healthy_reply(path) }).await;
     let one = Fake::new(|path, _, _| healthy_reply(path)).await;
     let other = Fake::new(|path, _, _| healthy_reply(path)).await;
     let store = store(&[&hangs, &one, &other]);
@@ -315,11 +328,15 @@ async fn a_hung_member_does_not_make_heartbeats_fail() {
         }
     };
     timeout(crate::wait::timeout(), asked).await.expect("it is asked again");
-    let all = Fake::new(|path, _, _| if path == TXN { Reply::Hang } else { healthy_reply(path) }).await;
+    let all =
+        Fake::new(|path, _, _| if path == TXN { Reply::Hang } else { healthy_reply(path) }).await;
     let store = open(vec![all.url.clone()]);
     store.read().await.expect("it can be read");
     let begun = Instant::now();
-    assert_eq!(timeout(crate::wait::timeout(), store.commit(beat(), true)).await, Ok(Answer::Unknown));
+    assert_eq!(
+        timeout(crate::wait::timeout(), store.commit(beat(), true)).await,
+        Ok(Answer::Unknown)
+    );
     assert!(begun.elapsed() >= Timing::CALM.beat * 2);
 }
 
@@ -353,7 +370,11 @@ async fn a_login_that_outlasts_its_request_serves_the_next_one() {
     let read = async { while store.read().await.is_err() {} };
     timeout(crate::wait::timeout(), read).await.expect("it logs in");
     // A second login is legitimate only if the first one timed out.
-    assert!(busy.count(LOGIN) == 1 || begun.elapsed() >= LOGIN_TIMEOUT, "{} logins", busy.count(LOGIN));
+    assert!(
+        busy.count(LOGIN) == 1 || begun.elapsed() >= LOGIN_TIMEOUT,
+        "{} logins",
+        busy.count(LOGIN)
+    );
 }
 
 #[tokio::test]
@@ -375,7 +396,11 @@ async fn an_idle_client_uses_a_simple_token_and_replaces_a_jwt() {
 
         let (logins, reads) = (member.count(LOGIN), member.count(RANGE));
         store.keep_logged_in().await;
-        assert_eq!((member.count(LOGIN), member.count(RANGE)), (logins + new_logins, reads + 1), "{token}");
+        assert_eq!(
+            (member.count(LOGIN), member.count(RANGE)),
+            (logins + new_logins, reads + 1),
+            "{token}"
+        );
     }
 }
 
@@ -412,9 +437,11 @@ async fn a_watch_delivers_whole_revisions_and_resumes_after_an_error() {
 
     let again = [batch(&[change(first, "3", 8), change(first, "5", 9)], "")];
     let lost = batch(&[], ",\"canceled\":true,\"compact_revision\":\"12\"");
-    let from = |body: &str| [6, 9, 10].map(|n| body.contains(&format!("\"start_revision\":\"{n}\"")));
+    let from =
+        |body: &str| [6, 9, 10].map(|n| body.contains(&format!("\"start_revision\":\"{n}\"")));
     let fake = Fake::new(move |path, body, _| match (path, from(body)) {
-        // A watch that times out is reopened from the same revision, so the reply depends on the revision.
+        // A watch that times out is reopened from the same revision, so the reply depends on the
+        // revision.
         (WATCH, [true, ..]) => Reply::Stream(pieces.clone()),
         (WATCH, [_, true, _]) => {
             Reply::Stream(again.iter().cloned().chain(["nonsense\n".to_owned()]).collect())
@@ -464,14 +491,18 @@ async fn a_stalled_watch_is_reopened_on_another_member() {
     };
     timeout(crate::wait::timeout(), tried).await.expect("both are asked in turn");
     // A store whose revision is lower than that of the watch counts as a gap.
-    assert_eq!(timeout(crate::wait::timeout(), store.watch(8).recv()).await, Ok(Some(Watched::Lost)));
+    assert_eq!(
+        timeout(crate::wait::timeout(), store.watch(8).recv()).await,
+        Ok(Some(Watched::Lost))
+    );
 }
 
 #[tokio::test]
 async fn a_failing_watch_is_retried_with_backoff() {
-    let cuts =
-        Fake::new(|path, _, _| if path == WATCH { Reply::Raw(Vec::new()) } else { healthy_reply(path) })
-            .await;
+    let cuts = Fake::new(
+        |path, _, _| if path == WATCH { Reply::Raw(Vec::new()) } else { healthy_reply(path) },
+    )
+    .await;
     let store = store(&[&cuts]);
     let _watch = store.watch(5);
     sleep(Duration::from_secs(2)).await;
@@ -489,7 +520,8 @@ async fn a_failing_watch_is_retried_with_backoff() {
 async fn a_member_with_an_admin_only_status_endpoint_is_usable() {
     let refused = r#"{"code":7,"message":"etcdserver: permission denied"}"#;
     let answer =
-        format!("HTTP/1.1 403 Forbidden\r\ncontent-length: {}\r\n\r\n{refused}", refused.len()).into_bytes();
+        format!("HTTP/1.1 403 Forbidden\r\ncontent-length: {}\r\n\r\n{refused}", refused.len())
+            .into_bytes();
     let secretive = Fake::new(move |path, _, _| match path {
         STATUS => Reply::Raw(answer.clone()),
         _ => healthy_reply(path),

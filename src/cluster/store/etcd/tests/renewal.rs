@@ -1,5 +1,5 @@
-//! Tests that rotate passwords and certificates at run time, in etcd and in the client, one side after the
-//! other.
+//! Tests that rotate passwords and certificates at run time, in etcd and in the client, one side
+//! after the other.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,14 +26,19 @@ async fn a_password_can_be_rotated_in_either_order() {
     let valid = logged_in.clone();
     let fake = Fake::new(move |path, body, _| {
         let refuse = |with: &str| {
-            let head = format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n", with.len());
+            let head =
+                format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n", with.len());
             Reply::Raw((head + with).into_bytes())
         };
         if path == "/v3/auth/authenticate" {
             let known = known.locked();
             let right = body.contains(&format!("\"password\":\"{known}\""));
             valid.fetch_or(right, Ordering::SeqCst);
-            return if right { Reply::Json(r#"{"token":"t"}"#.to_owned()) } else { refuse(REFUSED) };
+            return if right {
+                Reply::Json(r#"{"token":"t"}"#.to_owned())
+            } else {
+                refuse(REFUSED)
+            };
         }
         if valid.load(Ordering::SeqCst) { healthy_reply(path) } else { refuse(ENDED) }
     });
@@ -53,7 +58,8 @@ async fn a_password_can_be_rotated_in_either_order() {
     let members = vec![fake.url.clone()];
     let beat = Timing::CALM.beat;
     let settings = Settings { members, cluster: "c".into(), beat, user, tls: None };
-    let store = Etcd::open_with_password_file(settings, Some(file.clone())).expect("it can be opened");
+    let store =
+        Etcd::open_with_password_file(settings, Some(file.clone())).expect("it can be opened");
     wait_until_readable(&store).await;
 
     // Change the file first. Until etcd follows, new logins use the old password.
@@ -99,27 +105,33 @@ mod certificates {
     #[allow(clippy::disallowed_methods, reason = "a test starts a program")]
     fn openssl(dir: &Path, args: &str) {
         let mut openssl = std::process::Command::new("openssl");
-        let made = openssl.current_dir(dir).args(args.split(' ')).output().expect("openssl is installed");
+        let made =
+            openssl.current_dir(dir).args(args.split(' ')).output().expect("openssl is installed");
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     }
 
-    /// Creates `NAME.pem` and `NAME.key`, signed by `authority`. Without an authority, the certificate is a
-    /// CA.
+    /// Creates `NAME.pem` and `NAME.key`, signed by `authority`. Without an authority, the
+    /// certificate is a CA.
     fn certificate(dir: &Path, name: &str, authority: Option<&str>) {
-        let by =
-            authority.map(|ca| format!(" -CA {ca}.pem -CAkey {ca}.key -addext basicConstraints=CA:FALSE"));
+        let by = authority
+            .map(|ca| format!(" -CA {ca}.pem -CAkey {ca}.key -addext basicConstraints=CA:FALSE"));
         let key = format!("-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key");
         let subject = format!("-subj /O={name} -addext subjectAltName=IP:127.0.0.1");
-        openssl(dir, &format!("req -x509 {key} -out {name}.pem -days 2 {subject}{}", by.unwrap_or_default()));
+        openssl(
+            dir,
+            &format!("req -x509 {key} -out {name}.pem -days 2 {subject}{}", by.unwrap_or_default()),
+        );
     }
 
     /// Returns a TLS acceptor that trusts client certificates from this CA.
     fn trusting(dir: &Path, authority: &str) -> TlsAcceptor {
-        let read = |name: &str| CertificateDer::from_pem_file(dir.join(name)).expect("a certificate");
+        let read =
+            |name: &str| CertificateDer::from_pem_file(dir.join(name)).expect("a certificate");
         let mut roots = RootCertStore::empty();
         roots.add(read(&format!("{authority}.pem"))).expect("an authority");
         let provider = Arc::new(ring::default_provider());
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
         let key = PrivateKeyDer::from_pem_file(dir.join("server.key")).expect("a key");
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -195,7 +207,8 @@ mod certificates {
         put("first", "key");
 
         let file = |name: &str| Some(dir.join(name));
-        let tls = Files { ca: file("one.pem"), certificate: file("client.pem"), key: file("client.key") };
+        let tls =
+            Files { ca: file("one.pem"), certificate: file("client.pem"), key: file("client.key") };
         let members = vec![front.url.clone()];
         let beat = Timing::CALM.beat;
         let settings = Settings { members, cluster: "c".into(), beat, user: None, tls: Some(tls) };
@@ -203,7 +216,8 @@ mod certificates {
 
         // Reconnects until the client presents this certificate.
         let shown = async |name: &str| {
-            let expected = CertificateDer::from_pem_file(dir.join(format!("{name}.pem"))).expect("one");
+            let expected =
+                CertificateDer::from_pem_file(dir.join(format!("{name}.pem"))).expect("one");
             let used = async {
                 loop {
                     store.0.members.iter().for_each(|member| member.close_idle_connections());
@@ -213,7 +227,9 @@ mod certificates {
                     }
                 }
             };
-            timeout(crate::wait::timeout(), used).await.unwrap_or_else(|_| panic!("{name} is not used"));
+            timeout(crate::wait::timeout(), used)
+                .await
+                .unwrap_or_else(|_| panic!("{name} is not used"));
         };
 
         shown("first").await;

@@ -1,4 +1,5 @@
-//! Pins the entries in which a node publishes its checks, because nodes of other releases read them.
+//! Pins the entries in which a node publishes its checks, because nodes of other releases read
+//! them.
 
 use woodward_engine::cluster::{Check, DiskReport, Epoch, Name, Published};
 
@@ -7,7 +8,8 @@ type Stored = (&'static str, &'static str);
 
 fn entries() -> Vec<((Name, Name), Stored)> {
     let (group, point) = ("db", "/srv/a b");
-    let mounts = [("/a", "/a"), ("/b", "/mnt")].map(|(point, place)| (point.to_owned(), place.to_owned()));
+    let mounts =
+        [("/a", "/a"), ("/b", "/mnt")].map(|(point, place)| (point.to_owned(), place.to_owned()));
     let report = &DiskReport::of_mounts(Epoch(7), &mounts);
     let none = &DiskReport::default();
 
@@ -35,7 +37,10 @@ fn entries() -> Vec<((Name, Name), Stored)> {
             Check::ProbedUuid { group, point, epoch: Epoch(7), uuid: "cd" },
             ("check/probed/db/srv/a b", "7 cd"),
         ),
-        (Check::ProbedUuid { group, point: "/c", epoch: Epoch(0), uuid: "" }, ("check/probed/db/c", "0 ")),
+        (
+            Check::ProbedUuid { group, point: "/c", epoch: Epoch(0), uuid: "" },
+            ("check/probed/db/c", "0 "),
+        ),
         (Check::Stale { group, point }, ("check/stale/db/srv/a b", "")),
     ];
     checks.map(|(check, stored)| (check.entry(), stored)).into()
@@ -50,15 +55,22 @@ fn every_check_keeps_its_released_name_and_text() {
 
 #[test]
 fn every_stored_check_is_read_back_and_only_for_its_own_group() {
-    let stored: Vec<(Name, Name)> = entries().iter().map(|(_, it)| (it.0.into(), it.1.into())).collect();
+    let stored: Vec<(Name, Name)> =
+        entries().iter().map(|(_, it)| (it.0.into(), it.1.into())).collect();
     let node = Published::among(&stored);
     let texts = |group| {
-        let of_files = [node.lacks(group), node.unmounted(group), node.hung(group), node.storage(group)];
+        let of_files =
+            [node.lacks(group), node.unmounted(group), node.hung(group), node.storage(group)];
         (of_files, [node.jobs_lack(group), node.basis(group), node.usage(group)])
     };
-    let flags = |group| [node.starts_empty(group), node.is_deploying(group), node.has_release_failed(group)];
+    let flags = |group| {
+        [node.starts_empty(group), node.is_deploying(group), node.has_release_failed(group)]
+    };
 
-    assert_eq!(texts("db"), (["a user", "/u", "/h", "a mount"].map(Some), ["a share", "1f", "{}"].map(Some)));
+    assert_eq!(
+        texts("db"),
+        (["a user", "/u", "/h", "a mount"].map(Some), ["a share", "1f", "{}"].map(Some))
+    );
     assert_eq!((flags("db"), node.ran("db")), ([true; 3], Some(1700)));
     assert_eq!((texts("d"), flags("d"), node.ran("d")), (([None; 4], [None; 3]), [false; 3], None));
 

@@ -16,7 +16,10 @@ fn world(fencing: Fencing) -> World {
 
 fn give_up(world: &mut World) {
     let epoch = world.node("h1").running[&name("db")];
-    world.send_event("h1", Event::Down { group: name("db"), epoch, how: Down::GaveUp("it crashes".into()) });
+    world.send_event(
+        "h1",
+        Event::Down { group: name("db"), epoch, how: Down::GaveUp("it crashes".into()) },
+    );
 }
 
 #[test]
@@ -42,8 +45,10 @@ fn a_failover_or_a_shutdown_waits_for_fencing() {
         // The takeover must not wait for the long lease that this causes at a shutdown.
         world.node("h1").cluster.set_stop_times([(name("db"), ms(120_000))].into());
         if shuts_down {
-            world
-                .send_event("h1", Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave });
+            world.send_event(
+                "h1",
+                Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave },
+            );
         } else {
             give_up(&mut world);
         }
@@ -100,12 +105,18 @@ fn a_group_without_fencing_leaves_only_when_it_is_forgiven_or_its_node_is_dead()
 fn a_failure_outlasts_a_restart_of_woodward_but_not_a_reboot() {
     for has_rebooted in [false, true] {
         let mut world = world(Fencing::Required);
-        world.request("h2", Request::Drain { node: name("h1"), order: by_ana() }).expect("it is stored");
+        world
+            .request("h2", Request::Drain { node: name("h1"), order: by_ana() })
+            .expect("it is stored");
         world.run(1000);
 
         let groups = world.node("h1").config.groups.clone();
         world.boot("h1", &groups);
-        world.node("h1").cluster.set_cleanup(&name("db"), false, (!has_rebooted).then(|| FAILURE.into()));
+        world.node("h1").cluster.set_cleanup(
+            &name("db"),
+            false,
+            (!has_rebooted).then(|| FAILURE.into()),
+        );
         world.run(20_000);
         assert_eq!(world.runs_on("db"), Some(if has_rebooted { "h2" } else { "h1" }));
         assert_eq!(world.register.failed_cleanups(&name("db")).is_empty(), has_rebooted);
@@ -159,7 +170,9 @@ fn a_stopped_group_starts_again_where_its_cleanup_has_failed() {
     world.run(1000);
 
     world.node("h2").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
-    world.request("h1", Request::Stop { group: name("db"), order: by_ana() }).expect("it is stored");
+    world
+        .request("h1", Request::Stop { group: name("db"), order: by_ana() })
+        .expect("it is stored");
     world.run(1000);
     assert!(matches!(world.owner("db"), (None, Some(Why::Stopped(why))) if why.ends_with(FAILURE)));
 
@@ -193,14 +206,17 @@ fn a_stopped_group_starts_on_another_node_only_after_its_failed_cleanup_is_forgi
 #[test]
 fn a_standby_that_comes_later_fences_the_node_too() {
     for shuts_down in [false, true] {
-        let groups = [Group { fencing: Fencing::Required, ..group("db", "h1 h2") }, group("web", "h1")];
+        let groups =
+            [Group { fencing: Fencing::Required, ..group("db", "h1 h2") }, group("web", "h1")];
         let mut world = World::new("h1", &groups);
         world.run(5000);
         world.trees.insert((name("h1"), name("db")), Tree::GivesUp(100));
         world.node("h1").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
         if shuts_down {
-            world
-                .send_event("h1", Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave });
+            world.send_event(
+                "h1",
+                Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave },
+            );
         } else {
             give_up(&mut world);
         }

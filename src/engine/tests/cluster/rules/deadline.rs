@@ -52,7 +52,11 @@ fn heartbeats_keep_their_interval_while_responses_are_missing() {
     let mut world = World::new("h1", &[]);
     world.run(5000);
     let beats = |world: &World| {
-        world.effects.iter().filter(|(_, _, e)| matches!(e, Effect::Commit { beat: true, .. })).count()
+        world
+            .effects
+            .iter()
+            .filter(|(_, _, e)| matches!(e, Effect::Commit { beat: true, .. }))
+            .count()
     };
     let before = beats(&world);
     world.forced_answer = Some(Answer::Unknown);
@@ -105,7 +109,10 @@ fn a_new_daemon_of_the_same_keeper_keeps_the_epoch() {
     world.resume("h1");
     world.run(20_000);
     assert_eq!(world.nodes["h1"].running.get(&name("db")), Some(&epoch));
-    assert_eq!(world.effects.iter().filter(|(_, _, e)| matches!(e, Effect::Keep { .. })).count(), 1);
+    assert_eq!(
+        world.effects.iter().filter(|(_, _, e)| matches!(e, Effect::Keep { .. })).count(),
+        1
+    );
     assert_eq!(world.assignments("db"), 1);
 }
 
@@ -135,7 +142,11 @@ fn a_store_whose_revision_goes_back_ends_the_lease_and_is_rejected() {
     world.register = Register { revision: old.revision, entries: old.entries.clone() };
     world.run(10_000);
     assert_eq!(world.runs_on("db"), None);
-    assert_eq!(world.count_facts(|fact| matches!(fact, Fact::StoreOlder { .. })), 2, "by each once");
+    assert_eq!(
+        world.count_facts(|fact| matches!(fact, Fact::StoreOlder { .. })),
+        2,
+        "by each once"
+    );
     assert!(matches!(world.view("h1").absence, Some(Absence::StoreOlder { .. })));
     // An operator raises the store's revision above all that the nodes have seen.
     world.register.revision += 1_000_000;
@@ -171,7 +182,9 @@ fn a_restore_cannot_be_confirmed_while_an_old_lease_may_be_valid() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
     let old = world.register.clone();
-    world.request("h2", Request::Pause { lasts: ms(60_000), order: by_ana() }).expect("all are there");
+    world
+        .request("h2", Request::Pause { lasts: ms(60_000), order: by_ana() })
+        .expect("all are there");
     world.run(5000);
     // h1 is partitioned and keeps running. etcd is restored from a backup that predates the pause.
     world.node("h1").partitioned = true;

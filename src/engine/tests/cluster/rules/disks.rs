@@ -8,8 +8,12 @@ use woodward_engine::cluster::{DiskReport, Request};
 fn run(world: &mut World, millis: u64, reports: &[(&str, bool)]) {
     for _ in 0..millis / 100 {
         for (node, is_mounted) in reports {
-            let epoch =
-                world.view(node).register.owner(&name("db")).map(|(epoch, _)| epoch).unwrap_or_default();
+            let epoch = world
+                .view(node)
+                .register
+                .owner(&name("db"))
+                .map(|(epoch, _)| epoch)
+                .unwrap_or_default();
             let report = DiskReport::new(epoch, is_mounted.then(|| "/srv".to_owned()));
             world.node(node).cluster.report_disk(&name("db"), Some(report));
         }
@@ -50,9 +54,10 @@ fn a_group_waits_for_a_drained_node_with_its_disk_whatever_is_forgiven() {
     for reported_for in [0, 1000] {
         let mut world = pair(&[stop(), Request::Drain { node: name("h2"), order: by_ana() }]);
         run(&mut world, reported_for, ON_H2);
-        for request in
-            [Request::Start { group: name("db") }, Request::Forgive { group: name("db"), node: None }]
-        {
+        for request in [
+            Request::Start { group: name("db") },
+            Request::Forgive { group: name("db"), node: None },
+        ] {
             world.request("h1", request).expect("it is stored");
             run(&mut world, 10_000, ON_H2);
             assert_eq!(world.runs_on("db"), None);
@@ -70,10 +75,15 @@ fn a_group_waits_for_a_drained_node_with_its_disk_whatever_is_forgiven() {
 #[test]
 fn a_drain_that_leaves_the_disk_mounted_is_undone_once() {
     let mut world = pair(&[]);
-    world.request("h1", Request::Drain { node: name("h1"), order: by_ana() }).expect("it is stored");
+    world
+        .request("h1", Request::Drain { node: name("h1"), order: by_ana() })
+        .expect("it is stored");
     run(&mut world, 20_000, &[("h1", true), ("h2", false)]);
 
-    assert_eq!(world.owner("db"), (Some("h1"), Some(Why::Rollback("/srv is mounted on h1".into()))));
+    assert_eq!(
+        world.owner("db"),
+        (Some("h1"), Some(Why::Rollback("/srv is mounted on h1".into())))
+    );
     assert_eq!(world.runs_on("db"), Some("h1"));
     assert!(world.assignments("db") <= 3);
 }
@@ -82,11 +92,13 @@ fn a_drain_that_leaves_the_disk_mounted_is_undone_once() {
 fn nothing_stops_for_a_move_while_the_standby_has_the_disk() {
     let mut world = pair(&[]);
     run(&mut world, 1000, ON_H2);
-    let moved =
-        world.request("h1", Request::Move { group: name("db"), to: Some(name("h2")), order: by_ana() });
+    let moved = world
+        .request("h1", Request::Move { group: name("db"), to: Some(name("h2")), order: by_ana() });
     assert_eq!(moved, Err("h2 cannot run db: /srv is mounted on h2".into()));
 
-    world.request("h1", Request::Drain { node: name("h1"), order: by_ana() }).expect("it is stored");
+    world
+        .request("h1", Request::Drain { node: name("h1"), order: by_ana() })
+        .expect("it is stored");
     run(&mut world, 10_000, ON_H2);
     assert_eq!(world.assignments("db"), 1);
 }

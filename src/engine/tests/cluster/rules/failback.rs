@@ -5,7 +5,8 @@ use woodward_engine::cluster::group::Failback;
 use woodward_engine::cluster::register::{Probe, Why};
 use woodward_engine::cluster::{Event, Fact, Group, Key, Request, Value};
 
-/// Returns a world in which `db` has failed over to h2, and the preferred node h1 has just rebooted.
+/// Returns a world in which `db` has failed over to h2, and the preferred node h1 has just
+/// rebooted.
 fn preferred_node_is_back(db: Group) -> World {
     let groups = [db];
     let mut world = World::new("h1 h2", &groups);
@@ -60,7 +61,9 @@ fn the_preferred_node_must_pass_the_probe_before_failback() {
     world.run(8000);
     assert_eq!(world.runs_on("db"), Some("h2"));
     let waits = |world: &World, words: &str| {
-        world.count_facts(|fact| matches!(fact, Fact::FailbackWaits { why, .. } if why.contains(words)))
+        world.count_facts(
+            |fact| matches!(fact, Fact::FailbackWaits { why, .. } if why.contains(words)),
+        )
     };
     assert_eq!(waits(&world, "no disk"), 1);
     world.probe = Some(Ok(()));
@@ -79,7 +82,10 @@ fn a_probe_without_a_result_prevents_failback() {
 #[test]
 fn a_failback_is_rolled_back_if_the_group_does_not_start() {
     for tree in [Tree::GivesUp(500), Tree::Hangs] {
-        let db = Group { start_within: Some(ms(3000)), ..with_auto_failback(group("db", "h1 h2 h3"), false) };
+        let db = Group {
+            start_within: Some(ms(3000)),
+            ..with_auto_failback(group("db", "h1 h2 h3"), false)
+        };
         let mut world = preferred_node_is_back(db.clone());
         world.boot("h3", &[db]);
         world.trees.insert((name("h1"), name("db")), tree);
@@ -134,8 +140,8 @@ fn a_stale_probe_result_is_ignored() {
     let mut world = preferred_node_is_back(with_auto_failback(group("db", "h1 h2"), true));
     world.probe = None;
     world.run(6000);
-    // The result arrives just after a restart in the group, and the restarts continue until the result is
-    // stale.
+    // The result arrives just after a restart in the group, and the restarts continue until the
+    // result is stale.
     let epoch = world.nodes["h2"].running[&name("db")];
     world.send_event("h2", Event::Restarted { group: name("db") });
     let answer = Probe { node: name("h1"), epoch, result: Some(Ok(())) };

@@ -38,8 +38,9 @@ fn a_repeated_fencing_failure_is_logged_once_and_stays_visible() {
     while fence_attempts(&world) < 3 {
         world.run(10);
     }
-    let failures =
-        |world: &World| world.count_facts(|fact| matches!(fact, Fact::Fenced { result: Err(_), .. }));
+    let failures = |world: &World| {
+        world.count_facts(|fact| matches!(fact, Fact::Fenced { result: Err(_), .. }))
+    };
     assert_eq!(failures(&world), 1);
     let known = world.view("h2").fences.first().map(|(_, fenced)| fenced.clone());
     assert_eq!(known, Some(Fenced::Failed("no answer".into())));
@@ -63,7 +64,9 @@ fn an_operator_can_confirm_that_a_node_is_off() {
     world.fence = Err("no answer".into());
     world.run(4000);
     world.kill("h1");
-    world.request("h3", Request::Confirm { node: name("h1"), order: by_ana() }).expect("it is dead");
+    world
+        .request("h3", Request::Confirm { node: name("h1"), order: by_ana() })
+        .expect("it is dead");
     world.run(1000);
     assert_eq!(world.owner("db").0, Some("h2"));
     let alive = world.request("h3", Request::Confirm { node: name("h2"), order: by_ana() });
@@ -126,7 +129,11 @@ fn a_node_fenced_twice_after_rejoining_gets_longer_to_boot() {
         let took = back_too_late(&mut world, 2).since(first).as_millis() as u64;
         // The node takes as long to boot as before.
         world.run(took + 1000);
-        assert_eq!((fence_attempts(&world), world.owner("db").0), (2, Some("h1")), "it still boots");
+        assert_eq!(
+            (fence_attempts(&world), world.owner("db").0),
+            (2, Some("h1")),
+            "it still boots"
+        );
         world.node("h1").frozen = !comes_back;
         world.run(10_000);
         assert_eq!((fence_attempts(&world), world.runs_on("db")), (fenced, Some(node)));
@@ -186,7 +193,9 @@ fn a_confirmation_on_any_node_reaches_the_node_that_waits() {
     let fence = |world: &World| world.view("h2").fences.first().map(|(_, fenced)| fenced.clone());
     assert_eq!(fence(&world), Some(Fenced::Failed("no answer".into())));
     assert_eq!(world.runs_on("db"), None);
-    world.request("h3", Request::Confirm { node: name("h1"), order: by_ana() }).expect("it is dead");
+    world
+        .request("h3", Request::Confirm { node: name("h1"), order: by_ana() })
+        .expect("it is dead");
     world.run(500);
     assert_eq!(world.runs_on("db"), Some("h2"));
     // The confirmation applies only to that failure, not to a later one.
@@ -207,7 +216,9 @@ fn a_group_stuck_during_a_move_continues_elsewhere_after_fencing() {
     assert_eq!(world.runs_on("db"), Some("h2"));
     world.node("h1").frozen = false;
     world.run(6000);
-    world.request("h1", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    world
+        .request("h1", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it can");
     let epoch = world.nodes["h2"].running[&name("db")];
     world.run(10);
     world.send_event("h2", Event::Stuck { group: name("db"), epoch });

@@ -42,14 +42,17 @@ fn the_preview_of_a_node_failure_matches_the_outcome() {
 
         let drained = random.chance(30).then(|| random.pick(&nodes));
         if let Some(node) = drained {
-            world.request("h1", Request::Drain { node: name(node), order: by_ana() }).expect("a word");
+            world
+                .request("h1", Request::Drain { node: name(node), order: by_ana() })
+                .expect("a word");
             world.run(5_000);
         }
 
         let dead = random.pick(&nodes);
         let witness = nodes.into_iter().find(|node| *node != dead).expect("another node");
         let foreseen = world.nodes[witness].cluster.view().foresee(&[name(dead)]);
-        let before: Vec<_> = groups.iter().map(|g| world.runs_on(&g.name).map(str::to_owned)).collect();
+        let before: Vec<_> =
+            groups.iter().map(|g| world.runs_on(&g.name).map(str::to_owned)).collect();
 
         world.kill(dead);
         world.run(10_000);
@@ -60,15 +63,30 @@ fn the_preview_of_a_node_failure_matches_the_outcome() {
             match (&before, found) {
                 (Some(node), Some(found)) if node == dead => {
                     moved += 1;
-                    assert_eq!(now, found.to.as_deref().ok(), "seed {seed}, {}: {foreseen:#?}", group.name);
+                    assert_eq!(
+                        now,
+                        found.to.as_deref().ok(),
+                        "seed {seed}, {}: {foreseen:#?}",
+                        group.name
+                    );
                 }
-                // The preview does not cover two side effects. A failure can make room for a group that could
-                // not leave a drained node, and a group with a `with` rule may follow one that has moved.
+                // The preview does not cover two side effects. A failure can make room for a group
+                // that could not leave a drained node, and a group with a `with`
+                // rule may follow one that has moved.
                 (Some(node), None) if drained == Some(node) => {}
                 (Some(_), None) if matches!(world.owner(&group.name).1, Some(Why::Follows(_))) => {}
                 (before, found) => {
-                    assert!(found.is_none(), "seed {seed}, {} was on {before:?}: {found:?}", group.name);
-                    assert_eq!(now, before.as_deref(), "seed {seed}, {} had no reason to move", group.name);
+                    assert!(
+                        found.is_none(),
+                        "seed {seed}, {} was on {before:?}: {found:?}",
+                        group.name
+                    );
+                    assert_eq!(
+                        now,
+                        before.as_deref(),
+                        "seed {seed}, {} had no reason to move",
+                        group.name
+                    );
                 }
             }
         }

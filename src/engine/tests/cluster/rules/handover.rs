@@ -9,7 +9,9 @@ fn a_planned_move_takes_only_the_stop_and_start_time() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
     let asked = world.now;
-    world.request("h2", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    world
+        .request("h2", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it can");
     world.run(1000);
     assert_eq!(world.runs_on("db"), Some("h2"));
     assert_eq!(world.last_start("db").since(asked), ms(50), "the stop");
@@ -21,10 +23,14 @@ fn a_move_waits_for_before_move_while_the_group_runs() {
     let mut world = World::new("h1 h2", &[Group { prepares: true, ..group("db", "h1 h2") }]);
     world.run(5000);
     let asked = world.now;
-    world.request("h2", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    world
+        .request("h2", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it can");
     world.run(400);
     assert_eq!(world.runs_on("db"), Some("h1"), "it is not done");
-    world.request("h2", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    world
+        .request("h2", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it can");
     world.run(1000);
     assert_eq!(world.runs_on("db"), Some("h2"));
     assert_eq!(world.last_start("db").since(asked), ms(550), "that, and the stop");
@@ -38,8 +44,11 @@ fn a_failed_before_move_cancels_the_move_and_runs_once_per_request() {
     let mut world = World::new("h1 h2", &[Group { prepares: true, ..group("db", "h1 h2") }]);
     world.run(5000);
     world.probe = Some(Err("no space left".into()));
-    let refused = |fact: &Fact| matches!(fact, Fact::NotMoved { why, .. } if why == "no space left");
-    world.request("h2", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    let refused =
+        |fact: &Fact| matches!(fact, Fact::NotMoved { why, .. } if why == "no space left");
+    world
+        .request("h2", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it can");
     world.run(60_000);
     assert_eq!(
         (world.runs_on("db"), world.assignments("db"), world.count_facts(refused)),
@@ -54,7 +63,9 @@ fn a_failed_before_move_cancels_the_move_and_runs_once_per_request() {
     assert_eq!(world.count_facts(refused), 3, "said once more, it is tried once more");
     // The command is fixed, and the move is requested again.
     world.probe = Some(Ok(()));
-    world.request("h2", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    world
+        .request("h2", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it can");
     world.run(2000);
     assert_eq!(world.runs_on("db"), Some("h2"));
 }
@@ -153,7 +164,8 @@ fn a_drained_node_keeps_only_groups_that_cannot_move() {
 
 #[test]
 fn a_stopping_node_hands_over_its_groups_and_leaves() {
-    let mut world = World::new("h1 h2", &[group("a", "h1 h2"), group("b", "h1 h2"), group("only", "h1")]);
+    let mut world =
+        World::new("h1 h2", &[group("a", "h1 h2"), group("b", "h1 h2"), group("only", "h1")]);
     world.run(5000);
     world.request("h1", Request::Leave).expect("it leaves");
     assert!(world.nodes["h1"].left);
@@ -164,7 +176,11 @@ fn a_stopping_node_hands_over_its_groups_and_leaves() {
     );
     assert_eq!(world.owner("a").1, Some(Why::Left));
     world.run(20_000);
-    assert_eq!(world.count_facts(|fact| matches!(fact, Fact::NodeDead { .. })), 0, "it did not die");
+    assert_eq!(
+        world.count_facts(|fact| matches!(fact, Fact::NodeDead { .. })),
+        0,
+        "it did not die"
+    );
 }
 
 #[test]
@@ -206,11 +222,17 @@ fn two_drains_at_once_leave_the_group_running() {
         let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
         world.run(5000);
         for node in ["h1", "h2"] {
-            world.request(node, Request::Drain { node: name(node), order: by_ana() }).expect("it is stored");
+            world
+                .request(node, Request::Drain { node: name(node), order: by_ana() })
+                .expect("it is stored");
             world.run(gap);
         }
 
         world.run(20_000);
-        assert!(world.runs_on("db").is_some() && world.assignments("db") == 2, "{:?}", world.owner("db"));
+        assert!(
+            world.runs_on("db").is_some() && world.assignments("db") == 2,
+            "{:?}",
+            world.owner("db")
+        );
     }
 }

@@ -12,7 +12,8 @@ fn running_pair() -> World {
 }
 
 fn publish(world: &mut World, node: &str, checks: &[(&str, &str)]) {
-    let entries = checks.iter().map(|(check, text)| (name(&format!("check/{check}/db")), name(text)));
+    let entries =
+        checks.iter().map(|(check, text)| (name(&format!("check/{check}/db")), name(text)));
     world.node(node).cluster.set_versions(entries.collect());
     world.run(20_000);
 }
@@ -36,9 +37,14 @@ fn nothing_stops_for_a_move_or_a_drain_to_a_node_without_the_mount() {
     publish(&mut world, "h2", &[("lacks", MISSING), ("storage", MISSING)]);
 
     let to = |to| Request::Move { group: name("db"), to, order: by_ana() };
-    assert_eq!(world.request("h1", to(Some(name("h2")))), Err(format!("h2 cannot run db: {MISSING}")));
+    assert_eq!(
+        world.request("h1", to(Some(name("h2")))),
+        Err(format!("h2 cannot run db: {MISSING}"))
+    );
     assert!(world.request("h1", to(None)).is_err());
-    world.request("h1", Request::Drain { node: name("h1"), order: by_ana() }).expect("it is stored");
+    world
+        .request("h1", Request::Drain { node: name("h1"), order: by_ana() })
+        .expect("it is stored");
     world.run(20_000);
     assert_eq!(world.assignments("db"), 1);
 

@@ -6,7 +6,9 @@ use woodward_engine::cluster::{Event, Fact, Request, Timing};
 fn paused(lasts: u64) -> World {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
-    world.request("h2", Request::Pause { lasts: ms(lasts), order: by_ana() }).expect("all are there");
+    world
+        .request("h2", Request::Pause { lasts: ms(lasts), order: by_ana() })
+        .expect("all are there");
     world.run(3000);
     world
 }
@@ -64,7 +66,9 @@ fn a_partitioned_node_keeps_its_long_lease_when_the_pause_is_lifted() {
     assert_eq!((world.runs_on("db"), world.assignments("db")), (Some("h1"), 1));
     // Once the node is confirmed to be off, the takeover no longer waits.
     world.kill("h1");
-    world.request("h2", Request::Confirm { node: name("h1"), order: by_ana() }).expect("the node is silent");
+    world
+        .request("h2", Request::Confirm { node: name("h1"), order: by_ana() })
+        .expect("the node is silent");
     world.run(500);
     assert_eq!(world.runs_on("db"), Some("h2"));
 }
@@ -100,7 +104,9 @@ fn a_second_pause_is_timed_from_its_own_start() {
     for lasts in [10_000, 30_000] {
         let mut world = paused(20_000);
         world.run(15_000);
-        world.request("h2", Request::Pause { lasts: ms(lasts), order: by_ana() }).expect("all are there");
+        world
+            .request("h2", Request::Pause { lasts: ms(lasts), order: by_ana() })
+            .expect("all are there");
         world.run(1000);
         let said = world.now;
         for node in ["h1", "h2"] {
@@ -135,8 +141,9 @@ fn a_pause_is_refused_while_a_group_owner_is_silent() {
     world.request("h2", Request::Maintain { on: true, order: by_ana() }).expect("a word");
     world.node("h1").partitioned = true;
     world.run(4000);
-    let why =
-        world.request("h2", Request::Pause { lasts: ms(1000), order: by_ana() }).expect_err("h1 is away");
+    let why = world
+        .request("h2", Request::Pause { lasts: ms(1000), order: by_ana() })
+        .expect_err("h1 is away");
     assert!(why.starts_with("node h1, which has been assigned db, sends no heartbeats"), "{why}");
     let long = Request::Pause { lasts: ms(90_000_000), order: by_ana() };
     assert!(world.request("h2", long).is_err(), "longer than a day");
@@ -167,7 +174,9 @@ fn a_new_daemon_applies_a_pause_immediately() {
     world.run(5000);
     world.resume("h1");
     world.run(100);
-    world.request("h2", Request::Pause { lasts: ms(60_000), order: by_ana() }).expect("all are there");
+    world
+        .request("h2", Request::Pause { lasts: ms(60_000), order: by_ana() })
+        .expect("all are there");
     world.run(100);
     let announced = world.register.member(&name("h1")).expect("it is a member").timing;
     assert_eq!(announced.hold, ms(60_000), "others know it");

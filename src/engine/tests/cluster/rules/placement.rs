@@ -82,7 +82,9 @@ fn a_follower_moves_after_its_leader() {
     let mut world = World::new("h1 h2", &[group("a", "h1 h2"), b]);
     world.run(4000);
     let to = Some(name("h2"));
-    world.request("h1", Request::Move { group: name("a"), to, order: by_ana() }).expect("it can move");
+    world
+        .request("h1", Request::Move { group: name("a"), to, order: by_ana() })
+        .expect("it can move");
     world.run(1000);
     assert_eq!((world.runs_on("a"), world.runs_on("b")), (Some("h2"), Some("h2")));
     assert_eq!(world.owner("b").1, Some(Why::Follows(name("a"))));

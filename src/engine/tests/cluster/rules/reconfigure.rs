@@ -54,7 +54,9 @@ fn a_new_timing_takes_effect_without_stopping_anything() {
         for (at, _, effect) in world.effects.iter().filter(|(_, node, _)| &**node == "h1") {
             match effect {
                 Effect::Lengthen { hold: longest, .. } => hold = *longest,
-                Effect::Arm { deadline, .. } => assert!(*deadline <= *at + hold, "{old:?} to {new:?}"),
+                Effect::Arm { deadline, .. } => {
+                    assert!(*deadline <= *at + hold, "{old:?} to {new:?}")
+                }
                 _ => {}
             }
         }

@@ -41,7 +41,10 @@ fn a_failback_waits_for_the_same_release_of_the_group_and_of_its_followers() {
         for (number, node) in [(1, "h2"), (3, "h2"), (2, "h1")] {
             deploy(&mut world, "h1", number);
             world.run(20_000);
-            assert!(groups.iter().all(|group| world.runs_on(&group.name) == Some(node)), "release {number}");
+            assert!(
+                groups.iter().all(|group| world.runs_on(&group.name) == Some(node)),
+                "release {number}"
+            );
         }
     }
 }
@@ -51,7 +54,9 @@ fn a_group_does_not_follow_another_one_to_a_different_release() {
     let follower = Group { with: vec![name("app")], ..group("db", "h1 h2") };
     let mut world = outdated_node_is_back(&[group("app", "h1 h2"), follower]);
 
-    world.request("h2", Request::Move { group: name("app"), to: None, order: by_ana() }).expect("it can");
+    world
+        .request("h2", Request::Move { group: name("app"), to: None, order: by_ana() })
+        .expect("it can");
     world.run(5000);
     assert_eq!([world.runs_on("app"), world.runs_on("db")], [Some("h1"), Some("h2")]);
 }
@@ -156,7 +161,11 @@ fn a_group_that_waits_for_a_mount_moves_to_a_node_that_has_it() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.trees.insert((name("h1"), name("db")), Tree::Hangs);
     let lacks = |what: &str| (name("check/lacks/db"), name(what));
-    publish(&mut world, "h1", vec![lacks("/srv is not mounted"), (name("check/unmounted/db"), name("/srv"))]);
+    publish(
+        &mut world,
+        "h1",
+        vec![lacks("/srv is not mounted"), (name("check/unmounted/db"), name("/srv"))],
+    );
 
     for (what, owner) in [("/srv is not mounted", "h1"), ("", "h2")] {
         publish(&mut world, "h2", vec![lacks(what)]);

@@ -18,7 +18,10 @@ fn impossible_requests_are_refused_with_a_reason() {
         let request = Request::Move { group: name(group), to: to.map(name), order: by_ana() };
         assert_eq!(world.request("h2", request), Err(why.into()), "{group} {to:?}");
     }
-    assert_eq!(world.request("h2", Request::Start { group: name("db") }), Err("h1 has db already".into()));
+    assert_eq!(
+        world.request("h2", Request::Start { group: name("db") }),
+        Err("h1 has db already".into())
+    );
     let drain = Request::Drain { node: name("h9"), order: by_ana() };
     assert_eq!(world.request("h2", drain), Err("there is no node named h9".into()));
 }
@@ -38,7 +41,9 @@ fn the_view_reflects_a_request_once_it_is_answered() {
     world.run(5000);
     // The watch of the node that receives the request is lagging.
     world.node("h2").watching = false;
-    world.request("h2", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    world
+        .request("h2", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it can");
     let known = world.view("h2").register;
     let (_, owner) = known.owner(&name("db")).expect("it has an owner");
     assert!(known.wish(&name("db")).is_some() || owner.node == Some(name("h2")), "{owner:?}");
@@ -114,7 +119,10 @@ fn a_retired_node_can_be_removed_from_the_cluster_state() {
     let mut world = World::new("h1 h2 h3", &[group("db", "h1 h2")]);
     world.run(5000);
     let remove = |node: &str| Request::Remove { node: name(node) };
-    assert_eq!(world.request("h2", remove("h1")), Err("h1 is alive: stop woodward there first".into()));
+    assert_eq!(
+        world.request("h2", remove("h1")),
+        Err("h1 is alive: stop woodward there first".into())
+    );
     assert_eq!(world.request("h2", remove("h9")), Err("there is no node named h9".into()));
     world.kill("h1");
     world.run(5000);
@@ -168,7 +176,8 @@ fn a_stopped_group_is_removed_with_the_last_node_that_has_it() {
     world.run(5000);
     world.request("h2", Request::Remove { node: name("h1") }).expect("it is dead");
     world.run(5000);
-    let known = |group: &str| world.register.entries.keys().any(|key| format!("{key:?}").contains(group));
+    let known =
+        |group: &str| world.register.entries.keys().any(|key| format!("{key:?}").contains(group));
     assert_eq!((known("own"), world.runs_on("db")), (false, None), "what h2 has too stays stopped");
     assert!(matches!(world.owner("db"), (None, Some(Why::Stopped(_)))));
 }

@@ -3,7 +3,8 @@
 use crate::play::*;
 use woodward_engine::cluster::{Fact, Request, Sight};
 
-/// Returns a site of pairs in which `n00` and `n01` share `g00`, and so on. All watches have been narrowed.
+/// Returns a site of pairs in which `n00` and `n01` share `g00`, and so on. All watches have been
+/// narrowed.
 fn site(nodes: usize) -> World {
     let mut world = World::empty();
     for n in 0..nodes {
@@ -28,12 +29,17 @@ fn watch_events_grow_linearly_with_the_site() {
         world.nodes.values_mut().for_each(|node| node.delivered = 0);
         let effects = world.effects.len();
         world.run(10_000);
-        // A node receives its own heartbeats, its partner's and those of two neighbours, twice a second.
+        // A node receives its own heartbeats, its partner's and those of two neighbours, twice a
+        // second.
         let delivered: usize = world.nodes.values().map(|node| node.delivered).sum();
         assert!(delivered <= nodes * 4 * 20, "{delivered} events at {nodes} nodes");
-        let reads =
-            world.effects[effects..].iter().filter(|(_, _, e)| *e == woodward_engine::cluster::Effect::Read);
-        assert_eq!((reads.count(), world.count_facts(|fact| matches!(fact, Fact::NodeDead { .. }))), (0, 0));
+        let reads = world.effects[effects..]
+            .iter()
+            .filter(|(_, _, e)| *e == woodward_engine::cluster::Effect::Read);
+        assert_eq!(
+            (reads.count(), world.count_facts(|fact| matches!(fact, Fact::NodeDead { .. }))),
+            (0, 0)
+        );
     }
 }
 
@@ -71,8 +77,12 @@ fn one_read_tells_which_unwatched_nodes_are_alive() {
     world.run(10_000);
     world.read("n00");
     world.run(0);
-    assert!(matches!(sight(&world, "n00", "n07"), Sight::Silent { at } if at.0.abs_diff(died.0) <= 500));
-    assert!(matches!(sight(&world, "n00", "n06"), Sight::Fresh { at } if world.now.since(at) <= ms(500)));
+    assert!(
+        matches!(sight(&world, "n00", "n07"), Sight::Silent { at } if at.0.abs_diff(died.0) <= 500)
+    );
+    assert!(
+        matches!(sight(&world, "n00", "n06"), Sight::Fresh { at } if world.now.since(at) <= ms(500))
+    );
 }
 
 #[test]
@@ -87,6 +97,7 @@ fn requests_reach_their_nodes_through_partial_watches() {
 #[test]
 fn the_preview_covers_groups_whose_trees_only_other_nodes_have() {
     let foreseen = site(4).view("n00").foresee(&[name("n02")]);
-    let outcomes: Vec<_> = foreseen.into_iter().map(|one| (one.group, one.to, one.predicted)).collect();
+    let outcomes: Vec<_> =
+        foreseen.into_iter().map(|one| (one.group, one.to, one.predicted)).collect();
     assert_eq!(outcomes, [(name("g02"), Ok(name("n03")), None)]);
 }

@@ -17,8 +17,11 @@ struct Site {
 impl Site {
     /// Starts the group on h1.
     fn new(uuids: [&'static str; 2]) -> Site {
-        let mut site =
-            Site { world: World::new("h1 h2", &[group("db", "h1 h2")]), mounts: BTreeMap::new(), uuids };
+        let mut site = Site {
+            world: World::new("h1 h2", &[group("db", "h1 h2")]),
+            mounts: BTreeMap::new(),
+            uuids,
+        };
         site.run(5000);
         assert_eq!(site.world.runs_on("db"), Some("h1"));
         site
@@ -33,12 +36,21 @@ impl Site {
 
     fn report(&mut self, node: &str, uuid: &str) {
         let (group, mount) = (name("db"), self.mounts.get(node));
-        let epoch = self.world.view(node).register.owner(&group).map(|(epoch, _)| epoch).unwrap_or_default();
-        let own =
-            mount.map(|(identity, is_writable)| OwnMount::new(name("/srv"), name(identity), *is_writable));
+        let epoch = self
+            .world
+            .view(node)
+            .register
+            .owner(&group)
+            .map(|(epoch, _)| epoch)
+            .unwrap_or_default();
+        let own = mount.map(|(identity, is_writable)| {
+            OwnMount::new(name("/srv"), name(identity), *is_writable)
+        });
 
         let cluster = &mut self.world.node(node).cluster;
-        cluster.set_versions(vec![Check::ProbedUuid { group: "db", point: "/srv", epoch, uuid }.entry()]);
+        cluster.set_versions(vec![
+            Check::ProbedUuid { group: "db", point: "/srv", epoch, uuid }.entry(),
+        ]);
         cluster.report_mounts(&group, Vec::from_iter(own));
         cluster.report_disk(&group, Some(DiskReport::new(epoch, mount.map(|_| "/srv".to_owned()))));
     }
@@ -60,7 +72,9 @@ impl Site {
     }
 
     fn stop(&mut self) {
-        self.world.request("h1", Request::Stop { group: name("db"), order: by_ana() }).expect("it is stored");
+        self.world
+            .request("h1", Request::Stop { group: name("db"), order: by_ana() })
+            .expect("it is stored");
         self.run(1000);
     }
 
@@ -78,7 +92,8 @@ impl Site {
     /// Replaces a daemon by one that joins again, with what the earlier one has stored.
     fn restart(&mut self, node: &str) {
         let histories = self.world.node(node).cluster.mount_histories();
-        let stored: Vec<_> = histories.map(|(_, point, history)| (point.clone(), history.clone())).collect();
+        let stored: Vec<_> =
+            histories.map(|(_, point, history)| (point.clone(), history.clone())).collect();
 
         self.world.boot(node, &[group("db", "h1 h2")]);
         for (point, history) in stored {
@@ -97,7 +112,10 @@ fn a_group_waits_for_a_stale_mount_and_starts_when_it_has_gone() {
         let mut site = Site::with_stale_mount();
         site.stop();
         assert_eq!(site.start(), None);
-        assert_eq!([site.wait("h1"), site.wait("h2")], [STALE, STALE].map(|it| Some(it.to_owned())));
+        assert_eq!(
+            [site.wait("h1"), site.wait("h2")],
+            [STALE, STALE].map(|it| Some(it.to_owned()))
+        );
 
         if is_powered_off {
             site.world.kill("h2");

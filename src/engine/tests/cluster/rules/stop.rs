@@ -50,7 +50,8 @@ fn a_stop_replaces_the_takeover_when_the_owner_dies() {
 
 #[test]
 fn stopping_and_starting_does_not_bypass_fencing() {
-    let mut world = World::new("h1 h2", &[Group { fencing: Fencing::Required, ..group("db", "h1 h2") }]);
+    let mut world =
+        World::new("h1 h2", &[Group { fencing: Fencing::Required, ..group("db", "h1 h2") }]);
     world.run(5000);
     world.fence = Err("no route".into());
     world.kill("h1");

@@ -141,7 +141,9 @@ fn a_stopped_or_finished_group_stays_down_when_its_node_dies() {
     world.kill("h1");
     world.run(20_000);
     assert_eq!(world.runs_on("db"), None);
-    world.request("h2", Request::Start { group: name("db") }).expect("the operator's request is accepted");
+    world
+        .request("h2", Request::Start { group: name("db") })
+        .expect("the operator's request is accepted");
     world.run(300);
     assert_eq!(world.runs_on("db"), Some("h2"));
 }

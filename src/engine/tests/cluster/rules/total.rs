@@ -2,10 +2,12 @@
 
 use crate::play::*;
 use woodward_engine::cluster::register::Phase;
-use woodward_engine::cluster::register::{Avoid, Member, Off, Owner, Pause, Probe, State, Why, Wish};
+use woodward_engine::cluster::register::{
+    Avoid, Member, Off, Owner, Pause, Probe, State, Why, Wish,
+};
 use woodward_engine::cluster::{
-    Answer, Cluster, Config, Down, Effect, Epoch, Event, Fencing, Group, Key, Name, Request, Term, Timing,
-    Value,
+    Answer, Cluster, Config, Down, Effect, Epoch, Event, Fencing, Group, Key, Name, Request, Term,
+    Timing, Value,
 };
 use woodward_engine::{ReqId, Time};
 
@@ -71,7 +73,13 @@ impl Generator {
             since: 0,
         };
 
-        let owner = Owner { node: to.clone(), from: to.clone(), why: self.why(), by: node.clone(), since: 0 };
+        let owner = Owner {
+            node: to.clone(),
+            from: to.clone(),
+            why: self.why(),
+            by: node.clone(),
+            since: 0,
+        };
         let result = (self.below(2) == 0).then(|| self.result());
         let phase = self.pick(&[Phase::Starting, Phase::Active, Phase::Stopping, Phase::Stopped]);
         let state = State { epoch, phase, start_took: Some(7), stop_took: None, since: 0 };
@@ -87,8 +95,14 @@ impl Generator {
             9 => (Key::Move(group), Value::Move(Wish { to, order: by_ana() })),
             10 => (Key::Probe(group), Value::Probe(Probe { node, epoch, result })),
             11 => (Key::Off(node), Value::Off(Off { order: by_ana(), term: Term(self.below(9)) })),
-            12 => (Key::Maintenance, Value::Pause(Pause { order: by_ana(), lasts: ms(self.below(9000)) })),
-            _ => (Key::Maintenance, if self.below(9) == 0 { Value::Beat(1) } else { Value::Order(by_ana()) }),
+            12 => (
+                Key::Maintenance,
+                Value::Pause(Pause { order: by_ana(), lasts: ms(self.below(9000)) }),
+            ),
+            _ => (
+                Key::Maintenance,
+                if self.below(9) == 0 { Value::Beat(1) } else { Value::Order(by_ana()) },
+            ),
         };
         let there = self.below(4) > 0;
         (key, there.then_some(value))
@@ -113,8 +127,8 @@ impl Generator {
         }
     }
 
-    /// Returns a random event. It usually responds to one of the recent effects in `asked`, and is otherwise
-    /// unrelated.
+    /// Returns a random event. It usually responds to one of the recent effects in `asked`, and is
+    /// otherwise unrelated.
     fn event(&mut self, asked: &[Effect], revision: &mut u64) -> Event {
         let group = self.group();
         let epoch = Epoch(self.below(*revision + 2));
@@ -140,8 +154,12 @@ impl Generator {
                 }
                 Effect::Commit { id, .. } => {
                     *revision += 1;
-                    let answers =
-                        [Answer::Done(*revision), Answer::Refused, Answer::Unknown, Answer::Done(*revision)];
+                    let answers = [
+                        Answer::Done(*revision),
+                        Answer::Refused,
+                        Answer::Unknown,
+                        Answer::Done(*revision),
+                    ];
                     return Event::Answered { id, answer: self.pick(&answers) };
                 }
                 Effect::Arm { number, .. } => return Event::Armed { number },
@@ -173,9 +191,10 @@ impl Generator {
                 Event::Changed { revision: *revision, changes }
             }
             6 => Event::Lost,
-            7 => {
-                Event::Answered { id: self.below(50), answer: self.pick(&[Answer::Refused, Answer::Done(1)]) }
-            }
+            7 => Event::Answered {
+                id: self.below(50),
+                answer: self.pick(&[Answer::Refused, Answer::Done(1)]),
+            },
             8 => Event::Armed { number: self.below(50) },
             9 => Event::Unguarded,
             10 => Event::Fired { term: Term(self.below(9)) },
@@ -216,11 +235,15 @@ fn random_events_never_cause_a_panic_or_a_busy_loop() {
         let mut revision = 1;
 
         for _ in 0..400 {
-            let event = if dice.below(3) == 0 { Event::Tick } else { dice.event(&asked, &mut revision) };
+            let event =
+                if dice.below(3) == 0 { Event::Tick } else { dice.event(&asked, &mut revision) };
             let mut effects = Vec::new();
             cluster.handle(now, 0, event, &mut effects);
-            asked
-                .extend(effects.into_iter().filter(|e| !matches!(e, Effect::Fact(_) | Effect::Reply { .. })));
+            asked.extend(
+                effects
+                    .into_iter()
+                    .filter(|e| !matches!(e, Effect::Fact(_) | Effect::Reply { .. })),
+            );
             asked.drain(..asked.len().saturating_sub(12));
 
             // Repeated ticks must settle: the next deadline has to move into the future.

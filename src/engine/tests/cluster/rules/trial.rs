@@ -5,11 +5,14 @@ use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Down, Epoch, Event, Request};
 
 fn drain(world: &mut World) {
-    world.request("h1", Request::Drain { node: name("h1"), order: by_ana() }).expect("it is stored");
+    world
+        .request("h1", Request::Drain { node: name("h1"), order: by_ana() })
+        .expect("it is stored");
     world.run(1000);
 }
 
-/// Returns a world in which a drain has moved `db` from h1 to h2, where it is on trial under this epoch.
+/// Returns a world in which a drain has moved `db` from h1 to h2, where it is on trial under this
+/// epoch.
 fn on_trial() -> (World, Epoch) {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
@@ -22,7 +25,10 @@ fn on_trial() -> (World, Epoch) {
 }
 
 fn give_up(world: &mut World, epoch: Epoch) {
-    world.send_event("h2", Event::Down { group: name("db"), epoch, how: Down::GaveUp("it crashes".into()) });
+    world.send_event(
+        "h2",
+        Event::Down { group: name("db"), epoch, how: Down::GaveUp("it crashes".into()) },
+    );
 }
 
 fn end_trial(world: &mut World, epoch: Epoch, result: Result<(), String>) {

@@ -1,4 +1,5 @@
-//! Tests of responses that are lost, duplicated or late. Each action must still happen exactly once.
+//! Tests of responses that are lost, duplicated or late. Each action must still happen exactly
+//! once.
 
 use crate::play::*;
 use woodward_engine::cluster::register::Why;
@@ -9,7 +10,9 @@ use woodward_engine::{ReqId, Time};
 fn a_handover_whose_response_is_lost_happens_once() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
-    world.request("h1", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    world
+        .request("h1", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it can");
     world.forced_answer = Some(Answer::Unknown);
     world.run(1500);
     world.forced_answer = None;
@@ -74,7 +77,9 @@ fn deleting_the_owner_of_a_running_group_ends_the_lease() {
     world.register.revision += 1;
     world.send_event("h1", Event::Lost);
     world.run(3000);
-    assert!(world.effects.iter().any(|(then, _, e)| *then >= at && matches!(e, Effect::End { .. })));
+    assert!(
+        world.effects.iter().any(|(then, _, e)| *then >= at && matches!(e, Effect::End { .. }))
+    );
     assert_eq!(world.runs_on("db"), Some("h1"), "and then it is assigned again");
 }
 
@@ -85,10 +90,14 @@ fn every_request_is_answered_once() {
     for id in 0..20 {
         world.send_event(
             "h1",
-            Event::Request { id: ReqId(id), request: Request::Maintain { on: id % 2 == 0, order: by_ana() } },
+            Event::Request {
+                id: ReqId(id),
+                request: Request::Maintain { on: id % 2 == 0, order: by_ana() },
+            },
         );
         world.run(200);
     }
-    let replies = world.effects.iter().filter(|(_, _, e)| matches!(e, Effect::Reply { .. })).count();
+    let replies =
+        world.effects.iter().filter(|(_, _, e)| matches!(e, Effect::Reply { .. })).count();
     assert_eq!(replies, 20);
 }

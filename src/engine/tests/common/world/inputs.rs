@@ -10,7 +10,8 @@ use woodward_engine::{Engine, Gen, Input, ReqId, Verb};
 impl World {
     pub(super) fn send_other_input(&mut self) {
         // The last generation may be gone.
-        let generations: Vec<Gen> = self.processes.keys().copied().chain([Gen(self.last_gen)]).collect();
+        let generations: Vec<Gen> =
+            self.processes.keys().copied().chain([Gen(self.last_gen)]).collect();
         let generation = self.random.pick(&generations);
         let path = self.random.pick(&self.names);
         let jobs: Vec<String> = self.jobs.iter().chain([&path]).cloned().collect();
@@ -42,7 +43,10 @@ impl World {
             13 => Input::ExcuseQueue(time),
             14 => Input::RefundLaunchTime { generation, waited: time },
             15 => Input::MoveStopDeadline { generation, to: self.now + time, killed: !flag },
-            16 => Input::ExpectTrials(vec![(path, self.random.pick(&[Trial::Next, Trial::AlreadyRun]))]),
+            16 => Input::ExpectTrials(vec![(
+                path,
+                self.random.pick(&[Trial::Next, Trial::AlreadyRun]),
+            )]),
             17 => Input::UseTrials { tree: "t".into(), enabled: flag },
             _ => return self.save_stop(flag.then_some(path)),
         };
@@ -90,7 +94,8 @@ impl World {
         assert_eq!(self.engine.save().paths, []);
     }
 
-    /// Checks that the trace survives being written and read, and brings a new engine to the same state.
+    /// Checks that the trace survives being written and read, and brings a new engine to the same
+    /// state.
     pub(super) fn check_trace(&self) {
         let trace: Trace = self.replay.to_string().parse().expect("a written trace can be read");
         assert_eq!(trace, self.replay);

@@ -24,7 +24,11 @@ impl World {
         self.check_followers("t", &self.tree.root);
         for row in self.engine.rows() {
             let path = self.engine.path(row.path);
-            assert!(!matches!(row.state, State::Stopping | State::Backoff), "{path} stays {:?}", row.state);
+            assert!(
+                !matches!(row.state, State::Stopping | State::Backoff),
+                "{path} stays {:?}",
+                row.state
+            );
 
             let above = path.rsplit_once('/').and_then(|(above, _)| self.orders.get(above));
             let is_independent = above == Some(&(Order::Listed, Strategy::OneForOne));
@@ -40,10 +44,13 @@ impl World {
         self.engine.rows().iter().any(|row| row.state == State::Starting)
     }
 
-    /// Lets a process succeed in its next step, or lets time pass. Returns `false` if nothing is left to do.
+    /// Lets a process succeed in its next step, or lets time pass. Returns `false` if nothing is
+    /// left to do.
     fn take_good_step(&mut self) -> bool {
         let generations: Vec<Gen> = self.processes.keys().copied().collect();
-        if let Some(event) = generations.into_iter().find_map(|generation| self.good_outcome(generation)) {
+        if let Some(event) =
+            generations.into_iter().find_map(|generation| self.good_outcome(generation))
+        {
             self.feed_engine(event);
             return true;
         }
@@ -68,7 +75,8 @@ impl World {
                 Some(Event::Ready { generation })
             }
             StartStage::Ready => {
-                // Only a one-shot is still starting at this point, with no timer that would make it ready.
+                // Only a one-shot is still starting at this point, with no timer that would make it
+                // ready.
                 let row = self.engine.row(self.engine.path_of(generation)?)?;
                 let is_oneshot = row.state == State::Starting && row.next.is_none();
                 is_oneshot.then(|| self.end(generation, Exit::Code(0)))

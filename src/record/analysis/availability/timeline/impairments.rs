@@ -29,12 +29,15 @@ impl Impairment {
 }
 
 impl TimelineBuilder {
-    /// Handles the events that begin or end an impairment, and the due runs that did not take place.
+    /// Handles the events that begin or end an impairment, and the due runs that did not take
+    /// place.
     pub(super) fn note_impairment(&mut self, fact: &FactLine, meaning: Meaning<'_>) {
         let path = &fact.path;
 
         match (fact.event(), meaning) {
-            (Event::HealthFailing { check: true }, _) => self.impair(path, Impairment::Unhealthy, self.at),
+            (Event::HealthFailing { check: true }, _) => {
+                self.impair(path, Impairment::Unhealthy, self.at)
+            }
             (Event::HealthRestored { check: true }, _) => {
                 let until = self.at.saturating_sub(fact.marks().up_ms.unwrap_or(0));
                 self.restore(path, Impairment::Unhealthy, until)
@@ -47,7 +50,9 @@ impl TimelineBuilder {
             (Event::Plain(EventKind::BusyResumeFailed), _) => {
                 self.impair(path, Impairment::LeftDrained, self.at)
             }
-            (Event::Plain(EventKind::BusyResumed), _) => self.restore(path, Impairment::LeftDrained, self.at),
+            (Event::Plain(EventKind::BusyResumed), _) => {
+                self.restore(path, Impairment::LeftDrained, self.at)
+            }
             (Event::ProblemOpened { entry }, Meaning::ProblemOpened(problem))
                 if entry.problem == Some(ProblemKind::BusyOverdue) =>
             {
@@ -66,10 +71,12 @@ impl TimelineBuilder {
         }
     }
 
-    /// Counts as downtime the runs that an event shows to have done no work, and a run that was cut short. It
-    /// follows the other effects of the event.
+    /// Counts as downtime the runs that an event shows to have done no work, and a run that was cut
+    /// short. It follows the other effects of the event.
     pub(super) fn note_lost_work(&mut self, fact: &FactLine, meaning: Meaning<'_>) {
-        if fact.has_kind(EventKind::JobFailed) && matches!(fact.event(), Event::JobFailed { cut: true, .. }) {
+        if fact.has_kind(EventKind::JobFailed)
+            && matches!(fact.event(), Event::JobFailed { cut: true, .. })
+        {
             return self.lose_run(fact, "its run was cut short");
         }
         if !matches!(meaning, Meaning::Ready | Meaning::Failure(_) | Meaning::Impaired) {
@@ -81,7 +88,8 @@ impl TimelineBuilder {
             self.impair(&fact.path, Impairment::Unhealthy, self.at);
         }
         let since = self.at.saturating_sub(time);
-        let Some(track) = self.tracks.get_mut(&fact.path).filter(|track| track.condition == Condition::Down)
+        let Some(track) =
+            self.tracks.get_mut(&fact.path).filter(|track| track.condition == Condition::Down)
         else {
             return;
         };
@@ -105,7 +113,9 @@ impl TimelineBuilder {
     fn impair(&mut self, path: &str, impairment: Impairment, since: u64) {
         let (condition, cause) = match self.hold_on(path) {
             Some(hold) => (Condition::Planned, hold),
-            None => (Condition::Down, shared(&mut self.causes, new_cause(path, impairment.describe()))),
+            None => {
+                (Condition::Down, shared(&mut self.causes, new_cause(path, impairment.describe())))
+            }
         };
 
         if let Some(track) = self.tracks.get_mut(path).filter(|track| {
@@ -127,7 +137,8 @@ impl TimelineBuilder {
             _ => (Condition::Down, new_cause(dependency, Impairment::Unhealthy.describe())),
         };
 
-        if let Some(track) = self.tracks.get_mut(&fact.path).filter(|track| track.condition == Condition::Up)
+        if let Some(track) =
+            self.tracks.get_mut(&fact.path).filter(|track| track.condition == Condition::Up)
         {
             track.impairment = Some(Impairment::Suspended);
             track.set(self.at, condition, cause);
@@ -136,7 +147,9 @@ impl TimelineBuilder {
     }
 
     fn restore(&mut self, path: &str, impairment: Impairment, until: u64) {
-        if let Some(track) = self.tracks.get_mut(path).filter(|track| track.impairment == Some(impairment)) {
+        if let Some(track) =
+            self.tracks.get_mut(path).filter(|track| track.impairment == Some(impairment))
+        {
             (track.impairment, track.is_following) = (None, false);
             track.set(until, Condition::Up, self.no_cause.clone());
         }

@@ -1,4 +1,5 @@
-//! Builds a timeline for each service from events: when it was up, down, down on purpose, or unknown.
+//! Builds a timeline for each service from events: when it was up, down, down on purpose, or
+//! unknown.
 //!
 //! ```text
 //!             ready, done, declined                    stop or exit because of a fault
@@ -8,16 +9,17 @@
 //!    └───────────── stopped or held by an operator while it was down ────────────────────────┘
 //! ```
 //!
-//! All consequences of one cause share an incident number, so the first event of an incident decides whether
-//! its downtime is planned. Incident numbers start over in a daemon that has no predecessor in the same boot.
+//! All consequences of one cause share an incident number, so the first event of an incident
+//! decides whether its downtime is planned. Incident numbers start over in a daemon that has no
+//! predecessor in the same boot.
 //!
-//! A service that is down because of another one follows that root cause: its downtime is planned while an
-//! operator keeps the root down, and unplanned once the root has failed. A start that is on the list of
-//! problems is not planned either.
+//! A service that is down because of another one follows that root cause: its downtime is planned
+//! while an operator keeps the root down, and unplanned once the root has failed. A start that is
+//! on the list of problems is not planned either.
 //!
-//! Between two daemons there is a gap. A service that is adopted after the gap was up throughout. A service
-//! that has to be started again exited at an unknown time, and counts as down from the start of the second
-//! daemon.
+//! Between two daemons there is a gap. A service that is adopted after the gap was up throughout. A
+//! service that has to be started again exited at an unknown time, and counts as down from the
+//! start of the second daemon.
 
 mod impairments;
 pub(super) mod quiet;
@@ -102,9 +104,15 @@ pub(crate) struct Timelines {
     pub(super) finished: HashSet<String>,
 }
 
-/// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is running, so
-/// the state after the last event still applies. `rows` are those that are stored beside the history.
-pub(crate) fn build(facts: &[FactLine], rows: Option<&LastRows>, now: u64, live: bool) -> Timelines {
+/// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is
+/// running, so the state after the last event still applies. `rows` are those that are stored
+/// beside the history.
+pub(crate) fn build(
+    facts: &[FactLine],
+    rows: Option<&LastRows>,
+    now: u64,
+    live: bool,
+) -> Timelines {
     let begin = facts.first().map_or(now, |fact| fact.at);
     let stored = StoredStates::new(rows, begin);
 
@@ -116,11 +124,12 @@ pub(crate) fn build(facts: &[FactLine], rows: Option<&LastRows>, now: u64, live:
     builder.finish(&stored, now, live)
 }
 
-/// The number of recent incidents whose origins are kept even if no child's latest event belongs to them.
+/// The number of recent incidents whose origins are kept even if no child's latest event belongs to
+/// them.
 const RECENT_INCIDENTS: u64 = 1024;
 
-/// Turns events into timelines, one event at a time. Its size grows with the outages, and not with the
-/// events.
+/// Turns events into timelines, one event at a time. Its size grows with the outages, and not with
+/// the events.
 pub(super) struct TimelineBuilder {
     begin: u64,
     /// The time of the latest event. It never decreases, even if the wall clock was set back.
@@ -130,12 +139,14 @@ pub(super) struct TimelineBuilder {
     /// The origin of each incident in the current numbering.
     origins: HashMap<u64, Origin>,
     held: HashMap<String, Arc<Cause>>,
-    /// For each root cause, the other children that have gone down because of it. Some may be up again.
+    /// For each root cause, the other children that have gone down because of it. Some may be up
+    /// again.
     followers: HashMap<String, HashSet<String>>,
     /// The causes of the children that were down when their tree was shut down.
     interrupted: HashMap<String, Arc<Cause>>,
     jobs: HashSet<String>,
-    /// The paths with a saved stop. They stay in their tree although a new daemon has no event about them.
+    /// The paths with a saved stop. They stay in their tree although a new daemon has no event
+    /// about them.
     saved_stops: HashSet<String>,
     /// The trees that have ended, so that their state is known without a daemon.
     ended_trees: HashSet<String>,
@@ -220,8 +231,11 @@ impl Track {
             return;
         }
         // If the shutdown has cured the fault, this was an ordinary start.
-        if std::mem::take(&mut self.is_presumed_down) && at < self.since + PROBLEM_AFTER.as_millis() as u64 {
-            (self.condition, self.cause) = (Condition::Planned, new_cause("", "the tree was being started"));
+        if std::mem::take(&mut self.is_presumed_down)
+            && at < self.since + PROBLEM_AFTER.as_millis() as u64
+        {
+            (self.condition, self.cause) =
+                (Condition::Planned, new_cause("", "the tree was being started"));
         }
 
         let from = self.since;
@@ -270,7 +284,8 @@ impl TimelineBuilder {
     #[cfg(feature = "full")]
     pub(super) fn copy_from(&self, from: u64) -> TimelineBuilder {
         let copy = |(path, track): (&String, &Track)| {
-            let spans = track.spans[track.spans.partition_point(|span| span.until < from)..].to_vec();
+            let spans =
+                track.spans[track.spans.partition_point(|span| span.until < from)..].to_vec();
             (path.clone(), Track { spans, cause: track.cause.clone(), ..*track })
         };
         TimelineBuilder {
@@ -306,11 +321,15 @@ impl TimelineBuilder {
             Meaning::DaemonStart { follows } => self.daemon_started(before, fact, follows),
             _ if fact.path.is_empty() => {}
             Meaning::ProblemOpened(problem) => self.on_problem(fact, problem),
-            Meaning::ProblemClosed { .. } => {
-                self.forget_unstarted_followers(fact.part::<ProblemEntry<'_>>().root.unwrap_or(&fact.path))
+            Meaning::ProblemClosed { .. } => self.forget_unstarted_followers(
+                fact.part::<ProblemEntry<'_>>().root.unwrap_or(&fact.path),
+            ),
+            Meaning::ProviderStopped => {
+                self.mark_planned(&fact.path, &new_cause(&fact.path, &fact.text))
             }
-            Meaning::ProviderStopped => self.mark_planned(&fact.path, &new_cause(&fact.path, &fact.text)),
-            meaning if fact.incident != 0 || meaning == Meaning::Evicted => self.on_change(fact, meaning),
+            meaning if fact.incident != 0 || meaning == Meaning::Evicted => {
+                self.on_change(fact, meaning)
+            }
             _ => {}
         }
         self.note_lost_work(fact, meaning);
@@ -419,7 +438,8 @@ impl TimelineBuilder {
         if self.origins.len() > 2 * (self.tracks.len() + RECENT_INCIDENTS as usize) {
             let latest: HashSet<u64> = self.tracks.values().map(|track| track.incident).collect();
             let newest = self.origins.keys().copied().max().unwrap_or(0);
-            self.origins.retain(|number, _| newest - number < RECENT_INCIDENTS || latest.contains(number));
+            self.origins
+                .retain(|number, _| newest - number < RECENT_INCIDENTS || latest.contains(number));
         }
         let origin = self.origins.entry(fact.incident).or_insert_with(|| {
             let (condition, text) = describe_origin(fact, meaning);
@@ -428,8 +448,8 @@ impl TimelineBuilder {
         origin.clone()
     }
 
-    /// Starts a timeline at the first event about a path. Returns whether this is the current daemon's first
-    /// event about that path.
+    /// Starts a timeline at the first event about a path. Returns whether this is the current
+    /// daemon's first event about that path.
     fn ensure_track(&mut self, fact: &FactLine) -> bool {
         if let Some(track) = self.tracks.get_mut(&fact.path) {
             track.incident = fact.incident;
@@ -438,8 +458,8 @@ impl TimelineBuilder {
         }
         self.order.push(fact.path.clone());
 
-        // A child that exits or is stopped was running before. Its start was in a history file that has been
-        // deleted.
+        // A child that exits or is stopped was running before. Its start was in a history file that
+        // has been deleted.
         let was_up = matches!(
             fact.event_kind(),
             EventKind::Ended | EventKind::Asked | EventKind::Sick | EventKind::DraggedAlong
@@ -498,9 +518,16 @@ impl TimelineBuilder {
         let nothing = self.no_cause.clone();
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
         match gap {
-            // The generation has changed, so the previous daemon restarted it but did not record that.
-            Some(gap) if track.generation != fact.generation && track.condition == Condition::Up => {
-                track.set(gap.from, Condition::Unknown, new_cause("", "unknown: its exit was not observed"));
+            // The generation has changed, so the previous daemon restarted it but did not record
+            // that.
+            Some(gap)
+                if track.generation != fact.generation && track.condition == Condition::Up =>
+            {
+                track.set(
+                    gap.from,
+                    Condition::Unknown,
+                    new_cause("", "unknown: its exit was not observed"),
+                );
                 track.set(at, Condition::Up, nothing);
             }
             _ if track.condition == Condition::Absent => track.set(at, Condition::Up, nothing),
@@ -536,20 +563,23 @@ impl TimelineBuilder {
         self.mark_down(&fact.path, new_cause(&fact.path, &Failure::Exit.summarize(fact)));
     }
 
-    /// Handles a stop that an operator requested, or that woodward initiated because of another event.
+    /// Handles a stop that an operator requested, or that woodward initiated because of another
+    /// event.
     fn on_requested_stop(&mut self, path: &str, origin: &Origin) {
-        let Some(track) = self.tracks.get(path).filter(|track| track.condition == Condition::Up) else {
+        let Some(track) = self.tracks.get(path).filter(|track| track.condition == Condition::Up)
+        else {
             return;
         };
-        // A manually stopped instance ceases to exist, as does a child that was removed from the tree.
+        // A manually stopped instance ceases to exist, as does a child that was removed from the
+        // tree.
         let made = leaf(path).contains('#') && origin.condition == Condition::Planned;
         let condition = if made || track.is_removed { Condition::Absent } else { origin.condition };
         self.set(path, condition, origin.cause.clone());
         self.follow(path);
     }
 
-    /// Returns the paths at or below `path` that may have a track. Instances can be very many, and nothing is
-    /// below one, so an instance needs no search.
+    /// Returns the paths at or below `path` that may have a track. Instances can be very many, and
+    /// nothing is below one, so an instance needs no search.
     fn tracked_within(&self, path: &str) -> Vec<String> {
         if leaf(path).contains('#') {
             return vec![path.to_owned()];
@@ -557,7 +587,8 @@ impl TimelineBuilder {
         self.tracks.keys().filter(|key| is_within(key, path)).cloned().collect()
     }
 
-    /// Marks the children at or below `path` as removed. A running child stays up until it is asked to stop.
+    /// Marks the children at or below `path` as removed. A running child stays up until it is asked
+    /// to stop.
     fn mark_removed(&mut self, path: &str) {
         let at = self.at;
         let nothing = self.no_cause.clone();
@@ -573,7 +604,8 @@ impl TimelineBuilder {
     /// Marks a child as down because of a fault. If it is already down, the first cause is kept.
     fn mark_down(&mut self, path: &str, cause: Arc<Cause>) {
         let cause = shared(&mut self.causes, cause);
-        let was_planned = self.tracks.get(path).is_some_and(|track| track.condition == Condition::Planned);
+        let was_planned =
+            self.tracks.get(path).is_some_and(|track| track.condition == Condition::Planned);
         self.set(path, Condition::Down, cause.clone());
         if was_planned {
             self.update_followers(path, Condition::Down, &cause);
@@ -587,7 +619,8 @@ impl TimelineBuilder {
         }
     }
 
-    /// Makes a preceding normal exit count as an interruption, because the child is supposed to keep running.
+    /// Makes a preceding normal exit count as an interruption, because the child is supposed to
+    /// keep running.
     fn count_exit_as_fault(&mut self, path: &str) {
         if let Some(track) = self.tracks.get_mut(path) {
             track.exited_normally = false;
@@ -614,14 +647,16 @@ impl TimelineBuilder {
         }
     }
 
-    /// Called when a tree is ready. Children that its new daemon has not mentioned are no longer in the tree.
+    /// Called when a tree is ready. Children that its new daemon has not mentioned are no longer in
+    /// the tree.
     fn remove_unmentioned(&mut self, root: &str) {
         let Some(gap) = self.gap else { return };
         let has_outage =
             self.tracks.values().any(|track| track.mentioned && track.condition == Condition::Down);
 
         for (path, track) in &mut self.tracks {
-            let is_stopped = || ChildPath::new(path).with_ancestors().any(|it| self.saved_stops.contains(it));
+            let is_stopped =
+                || ChildPath::new(path).with_ancestors().any(|it| self.saved_stops.contains(it));
             // A job has no event until its next run.
             let may_wait = track.is_presumed_down && (has_outage || self.jobs.contains(path));
             if !track.mentioned && !may_wait && is_within(path, root) && !is_stopped() {
@@ -636,8 +671,12 @@ impl TimelineBuilder {
 
         let mut spans = HashMap::new();
         let mut finished = HashSet::new();
-        let supervisors: HashSet<&str> =
-            self.order.iter().filter_map(|path| path.rsplit_once('/')).map(|(above, _)| above).collect();
+        let supervisors: HashSet<&str> = self
+            .order
+            .iter()
+            .filter_map(|path| path.rsplit_once('/'))
+            .map(|(above, _)| above)
+            .collect();
         let unseen = new_cause("", "no daemon is running");
         for (path, mut track) in std::mem::take(&mut self.tracks) {
             if track.supervisor || supervisors.contains(path.as_str()) {
@@ -658,7 +697,13 @@ impl TimelineBuilder {
             }
             spans.insert(path, track.spans);
         }
-        Timelines { begin: self.begin.min(now), order: self.order, spans, jobs: self.jobs, finished }
+        Timelines {
+            begin: self.begin.min(now),
+            order: self.order,
+            spans,
+            jobs: self.jobs,
+            finished,
+        }
     }
 }
 

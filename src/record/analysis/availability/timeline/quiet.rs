@@ -33,11 +33,15 @@ pub(in crate::record::analysis::availability) struct Stored {
 impl StoredStates {
     /// Converts the rows that are stored beside a history whose first event is at `begin`.
     pub(crate) fn new(rows: Option<&LastRows>, begin: u64) -> StoredStates {
-        let Some(rows) = rows.filter(|rows| rows.is_current(begin)) else { return StoredStates::default() };
+        let Some(rows) = rows.filter(|rows| rows.is_current(begin)) else {
+            return StoredStates::default();
+        };
         let by_path: HashMap<&str, &LastRow> =
             rows.children.iter().map(|child| (child.row.path.as_str(), child)).collect();
 
-        StoredStates(rows.children.iter().filter_map(|child| Stored::new(child, &by_path)).collect())
+        StoredStates(
+            rows.children.iter().filter_map(|child| Stored::new(child, &by_path)).collect(),
+        )
     }
 
     /// Returns the children that have been in their state since before `begin`.
@@ -86,14 +90,17 @@ fn condition_of(child: &LastRow, rows: &HashMap<&str, &LastRow>) -> (Condition, 
     }
 
     // The limit ends a chain of causes that is circular.
-    let chain = successors(Some(child), |child| rows.get(awaited_path(child)?).copied()).take(rows.len());
+    let chain =
+        successors(Some(child), |child| rows.get(awaited_path(child)?).copied()).take(rows.len());
     let root = chain.last().unwrap_or(child);
     let path = root.row.path.as_str();
 
     let mut with_supervisors =
         ChildPath::new(path).with_ancestors().filter_map(|path| rows.get(path).copied());
     let decision = with_supervisors.find_map(|child| match &child.cause {
-        Some(cause) if child.wanted == Wanted::Down => Some(new_cause(&child.row.path, &cause.to_string())),
+        Some(cause) if child.wanted == Wanted::Down => {
+            Some(new_cause(&child.row.path, &cause.to_string()))
+        }
         _ => hold_of(child),
     });
 
@@ -136,8 +143,8 @@ impl TimelineBuilder {
         track.set(at, child.condition, child.cause.clone());
         track.generation = child.generation;
         track.supervisor = child.kind == Kind::Supervisor;
-        track.done =
-            child.condition == Condition::Up && matches!(child.wanted, Wanted::Completed | Wanted::Idle);
+        track.done = child.condition == Condition::Up
+            && matches!(child.wanted, Wanted::Completed | Wanted::Idle);
         track.has_finished = track.done;
 
         if child.kind == Kind::Oneshot && child.wanted == Wanted::Idle {

@@ -8,18 +8,24 @@ use crate::record::events::meaning::{BLAME_DELAY, Opened};
 use crate::record::format::is_within;
 
 impl TimelineBuilder {
-    /// Notes that a child is down because of the child that its cause names, unless that is the child itself.
+    /// Notes that a child is down because of the child that its cause names, unless that is the
+    /// child itself.
     pub(super) fn follow(&mut self, path: &str) {
         let Some(track) = self.tracks.get_mut(path) else { return };
-        track.is_following =
-            matches!(track.condition, Condition::Planned | Condition::Down) && track.cause.path != path;
+        track.is_following = matches!(track.condition, Condition::Planned | Condition::Down)
+            && track.cause.path != path;
         if track.is_following {
             self.followers.entry(track.cause.path.clone()).or_default().insert(path.to_owned());
         }
     }
 
     /// Gives the new condition of `root` to the children that are still down because of it.
-    pub(super) fn update_followers(&mut self, root: &str, condition: Condition, cause: &Arc<Cause>) {
+    pub(super) fn update_followers(
+        &mut self,
+        root: &str,
+        condition: Condition,
+        cause: &Arc<Cause>,
+    ) {
         let Some(followers) = self.followers.get_mut(root) else { return };
         followers.retain(|path| {
             let Some(track) = self.tracks.get_mut(path) else { return false };
@@ -40,7 +46,8 @@ impl TimelineBuilder {
         }
     }
 
-    /// Continues the outages that a shutdown or a power loss has interrupted, because their tree starts.
+    /// Continues the outages that a shutdown or a power loss has interrupted, because their tree
+    /// starts.
     pub(super) fn continue_outages(&mut self, tree: &str) {
         for path in self.tracked_within(tree) {
             let Some(track) = self.tracks.get_mut(&path) else { continue };
@@ -65,8 +72,8 @@ impl TimelineBuilder {
         }
     }
 
-    /// Attributes the last exit of a child to whatever has taken its dependency down. `origin` is that of the
-    /// dependency's incident.
+    /// Attributes the last exit of a child to whatever has taken its dependency down. `origin` is
+    /// that of the dependency's incident.
     pub(super) fn on_blame(&mut self, blame: &FactLine, dependency: &str, origin: Origin) {
         let path = blame.path.as_str();
         let root = match self.tracks.get(dependency) {
@@ -96,7 +103,9 @@ impl TimelineBuilder {
             }
             (Condition::Down, _) => track.set(now, root.condition, root.cause),
             // The child was restarted before the exit of its dependency was seen.
-            (Condition::Up, Some(last)) if last.condition == Condition::Down && is_recent(last.from) => {
+            (Condition::Up, Some(last))
+                if last.condition == Condition::Down && is_recent(last.from) =>
+            {
                 last.condition = root.condition;
                 last.cause = root.cause;
             }
@@ -105,8 +114,8 @@ impl TimelineBuilder {
         self.follow(path);
     }
 
-    /// Counts the time of a problem as unplanned for the children that it keeps from being up. A start
-    /// that hangs has no failure that would do so.
+    /// Counts the time of a problem as unplanned for the children that it keeps from being up. A
+    /// start that hangs has no failure that would do so.
     pub(super) fn on_problem(&mut self, opened: &FactLine, problem: Opened<'_>) {
         let since = problem.since;
         let mut cause =
@@ -132,10 +141,11 @@ impl TimelineBuilder {
         }
     }
 
-    /// Stops counting the children that only the problem of `root` has kept down. A job has no event when it
-    /// stops waiting, so it would otherwise stay down until its first run.
+    /// Stops counting the children that only the problem of `root` has kept down. A job has no
+    /// event when it stops waiting, so it would otherwise stay down until its first run.
     pub(super) fn forget_unstarted_followers(&mut self, root: &str) {
-        for path in self.followers.get(root).into_iter().flatten().map(String::as_str).chain([root]) {
+        for path in self.followers.get(root).into_iter().flatten().map(String::as_str).chain([root])
+        {
             let Some(track) = self.tracks.get_mut(path) else { continue };
             if track.generation == 0 && path != root || track.is_presumed_down && !track.mentioned {
                 track.set(self.at, Condition::Absent, self.no_cause.clone());

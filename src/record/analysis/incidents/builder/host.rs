@@ -7,7 +7,8 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::{self, EventKind, Weight};
 use crate::record::events::typed::Event;
 
-/// Problems of the host that last for a while: the event that reports one, and the events that end it.
+/// Problems of the host that last for a while: the event that reports one, and the events that end
+/// it.
 const LASTING: [(EventKind, &[EventKind]); 12] = [
     (EventKind::HistoryLost, &[EventKind::HistoryBack]),
     (EventKind::JournalLost, &[EventKind::JournalBack]),
@@ -80,9 +81,9 @@ impl Builder {
         // A log file that works again is reported for whichever service writes first.
         let subject = match fact.event() {
             Event::Plain(EventKind::OutputLost | EventKind::OutputBack) => "",
-            Event::NodeDead { about, .. } | Event::NodeBack { about } | Event::NodeFenced { about, .. } => {
-                about.unwrap_or_default()
-            }
+            Event::NodeDead { about, .. }
+            | Event::NodeBack { about }
+            | Event::NodeFenced { about, .. } => about.unwrap_or_default(),
             _ => &fact.path,
         };
 
@@ -112,9 +113,11 @@ impl Builder {
         let repeats = |draft: &Draft| {
             draft.down > 0
                 || kind == EventKind::JobMissed && draft.incident.kind == origin
-                || draft.incident.cause == fact.text && fact.at.saturating_sub(draft.changed) <= QUIET_TIME
+                || draft.incident.cause == fact.text
+                    && fact.at.saturating_sub(draft.changed) <= QUIET_TIME
         };
-        if let Some(&number) = self.host.get(&key).filter(|number| repeats(&self.drafts[**number])) {
+        if let Some(&number) = self.host.get(&key).filter(|number| repeats(&self.drafts[**number]))
+        {
             self.drafts[number].changed = fact.at;
             return;
         }
@@ -130,14 +133,16 @@ impl Builder {
         self.host.insert(key, number);
     }
 
-    /// Adds a report of unwritten data to the open incident of another such report, if there is one.
+    /// Adds a report of unwritten data to the open incident of another such report, if there is
+    /// one.
     fn join_storage_incident(&mut self, fact: &FactLine) -> Option<usize> {
         if !STORAGE.contains(&fact.event_kind()) {
             return None;
         }
 
         let number = *STORAGE.iter().find_map(|kind| self.lasting.get(&(*kind, String::new())))?;
-        let escalation = Escalation { at: fact.at, path: fact.path.clone(), text: fact.text.clone() };
+        let escalation =
+            Escalation { at: fact.at, path: fact.path.clone(), text: fact.text.clone() };
         push_limited(&mut self.drafts[number].incident.escalations, escalation, MAX_ESCALATIONS);
         Some(number)
     }

@@ -1,10 +1,10 @@
 //! Assigns events to incidents.
 //!
-//! Every service that is down belongs to exactly one incident, and an incident is open while it has such a
-//! service. A failure continues the incident in which its service is down, or the service's own incident if
-//! that ended less than [`QUIET_TIME`] ago. Any other failure begins a new incident, and so does a command
-//! that concerns nothing that is down. A failure that the engine then charges to a dependency is moved to the
-//! incident of that dependency.
+//! Every service that is down belongs to exactly one incident, and an incident is open while it has
+//! such a service. A failure continues the incident in which its service is down, or the service's
+//! own incident if that ended less than [`QUIET_TIME`] ago. Any other failure begins a new
+//! incident, and so does a command that concerns nothing that is down. A failure that the engine
+//! then charges to a dependency is moved to the incident of that dependency.
 
 mod host;
 mod problems;
@@ -27,10 +27,11 @@ use crate::record::state::ChildState;
 use crate::record::view::{self, State};
 use crate::util::sort::StableSort;
 
-/// How long a service must stay up until its next failure is a new incident, in milliseconds. A command that
-/// was given at most this long before a failure is listed with the failure.
+/// How long a service must stay up until its next failure is a new incident, in milliseconds. A
+/// command that was given at most this long before a failure is listed with the failure.
 const QUIET_TIME: u64 = 60_000;
-/// The longest time between an exit and the health check that blames a dependency for it, in milliseconds.
+/// The longest time between an exit and the health check that blames a dependency for it, in
+/// milliseconds.
 const CHECK_DELAY: u64 = 30_000;
 /// How much older than the events the view can be, in milliseconds.
 const VIEW_LAG: u64 = 5000;
@@ -48,7 +49,8 @@ struct Draft {
     down: usize,
     /// When a service last went down or came back.
     changed: u64,
-    /// The engine's incident number of its last failure, and the draft that had this number before.
+    /// The engine's incident number of its last failure, and the draft that had this number
+    /// before.
     last_number: (u64, Option<usize>),
     /// It has turned out to be part of another incident.
     is_merged: bool,
@@ -116,8 +118,8 @@ pub(super) struct Builder {
     running_trees: HashSet<String>,
 }
 
-/// Appends to a list of limited length. A full list loses its middle, because its beginning and end explain
-/// the most.
+/// Appends to a list of limited length. A full list loses its middle, because its beginning and end
+/// explain the most.
 fn push_limited<T>(list: &mut Vec<T>, item: T, limit: usize) {
     if list.len() == limit {
         list.remove(limit / 2);
@@ -204,7 +206,9 @@ impl Builder {
 
     fn on_command(&mut self, fact: &FactLine, command: Command) {
         match command {
-            Command::Exec | Command::Input | Command::Silence => drop(self.note_action(fact, command)),
+            Command::Exec | Command::Input | Command::Silence => {
+                drop(self.note_action(fact, command))
+            }
             Command::Release if fact.marks().by.is_none() => {}
             _ => self.command(fact, command),
         }
@@ -260,7 +264,8 @@ impl Builder {
         (draft.down, draft.changed) = (draft.down + 1, draft.changed.max(at));
     }
 
-    /// Ends the downtime of a service. The last service to be released decides the outcome of a failure.
+    /// Ends the downtime of a service. The last service to be released decides the outcome of a
+    /// failure.
     fn release(&mut self, path: &str, at: u64, outcome: Outcome) {
         let Some(number) = self.down.remove(path) else { return };
         let draft = &mut self.drafts[number];
@@ -274,10 +279,13 @@ impl Builder {
     fn down_within(&self, top: &str) -> Vec<(String, usize)> {
         let from = self.down.range::<str, _>((Bound::Included(top), Bound::Unbounded));
         let near = from.take_while(|(path, _)| path.starts_with(top));
-        near.filter(|(path, _)| is_within(path, top)).map(|(path, number)| (path.clone(), *number)).collect()
+        near.filter(|(path, _)| is_within(path, top))
+            .map(|(path, number)| (path.clone(), *number))
+            .collect()
     }
 
-    /// Ends the failures at or below the event's path, because those services are no longer meant to run.
+    /// Ends the failures at or below the event's path, because those services are no longer meant
+    /// to run.
     fn give_up_on(&mut self, fact: &FactLine) {
         let is_end_of_tree = fact.has_kind(EventKind::TreeEnded);
         let is_shutdown = is_end_of_tree && self.shutting_down.remove(&fact.path);
@@ -290,7 +298,8 @@ impl Builder {
             self.close_problems_within(&fact.path, fact.at, Outcome::Stopped);
         }
 
-        // A tree that an operator has stopped keeps its incident open, but a shutdown is complete at its end.
+        // A tree that an operator has stopped keeps its incident open, but a shutdown is complete
+        // at its end.
         let is_final = !is_end_of_tree || is_shutdown;
         for (path, number) in self.down_within(&fact.path) {
             if let Some(&problem) = self.problems.get(&path) {
@@ -303,8 +312,8 @@ impl Builder {
         }
     }
 
-    /// Counts the normal exit that precedes a restart decision as a failure, since the service is meant to
-    /// keep running.
+    /// Counts the normal exit that precedes a restart decision as a failure, since the service is
+    /// meant to keep running.
     fn count_normal_exit(&mut self, decision: &FactLine) {
         let exit = self.normal_exits.remove(&decision.path);
         if let Some(exit) = exit.filter(|exit| exit.incident == decision.incident) {
@@ -318,8 +327,10 @@ impl Builder {
 
     fn failure(&mut self, fact: &FactLine, failure: Failure) {
         let last = self.last_failure.get(&fact.path).copied();
-        // One failure can have several events, such as a failed health check and the exit that follows.
-        let is_counted = last.is_some_and(|(generation, _)| generation == fact.generation && generation != 0);
+        // One failure can have several events, such as a failed health check and the exit that
+        // follows.
+        let is_counted =
+            last.is_some_and(|(generation, _)| generation == fact.generation && generation != 0);
         let is_recent = |number: &usize| {
             let draft = &self.drafts[*number];
             is_counted
@@ -369,14 +380,19 @@ impl Builder {
                 true
             };
             if is_news {
-                let news = Escalation { at: fact.at, path: fact.path.clone(), text: failure.describe(fact) };
+                let news = Escalation {
+                    at: fact.at,
+                    path: fact.path.clone(),
+                    text: failure.describe(fact),
+                };
                 push_limited(&mut incident.escalations, news, MAX_ESCALATIONS);
                 draft.is_parking = false;
             }
         }
 
-        for action in
-            ChildPath::new(&fact.path).with_ancestors().filter_map(|path| self.last_action.get(path))
+        for action in ChildPath::new(&fact.path)
+            .with_ancestors()
+            .filter_map(|path| self.last_action.get(path))
         {
             if fact.at.saturating_sub(action.at) <= QUIET_TIME {
                 add_action(incident, action);
@@ -384,8 +400,8 @@ impl Builder {
         }
     }
 
-    /// Moves the last failure of a service, with its consequences, to the incident of the dependency that
-    /// caused it.
+    /// Moves the last failure of a service, with its consequences, to the incident of the
+    /// dependency that caused it.
     fn charge_to_dependency(&mut self, fact: &FactLine) {
         self.count_normal_exit(fact);
 
@@ -411,7 +427,8 @@ impl Builder {
         draft.is_merged = fact.at.saturating_sub(draft.incident.began) <= delay;
         draft.incident.failures = draft.incident.failures.saturating_sub(1);
 
-        let mut moved = if draft.is_merged { std::mem::take(&mut draft.affected) } else { BTreeSet::new() };
+        let mut moved =
+            if draft.is_merged { std::mem::take(&mut draft.affected) } else { BTreeSet::new() };
         moved.insert(fact.path.clone());
         for path in moved {
             self.affect(into, &path);
@@ -429,8 +446,10 @@ impl Builder {
     fn interrupted(&mut self, fact: &FactLine) {
         let Some(&number) = self.by_number.get(&fact.incident) else { return };
         self.affect(number, &fact.path);
-        let is_removed = ChildPath::new(&fact.path).with_ancestors().any(|path| self.removed.contains(path));
-        let is_given_up = self.last_failure.get(&fact.path).is_some_and(|last| last.0 == fact.generation);
+        let is_removed =
+            ChildPath::new(&fact.path).with_ancestors().any(|path| self.removed.contains(path));
+        let is_given_up =
+            self.last_failure.get(&fact.path).is_some_and(|last| last.0 == fact.generation);
         if !is_removed && !is_given_up && !self.down.contains_key(&fact.path) {
             self.take_down(&fact.path, fact.at, number);
         }
@@ -438,14 +457,20 @@ impl Builder {
 
     fn affect(&mut self, number: usize, path: &str) {
         let draft = &mut self.drafts[number];
-        if draft.incident.path != path && !self.supervisors.contains(path) && !draft.affected.contains(path) {
+        if draft.incident.path != path
+            && !self.supervisors.contains(path)
+            && !draft.affected.contains(path)
+        {
             draft.affected.insert(path.to_owned());
         }
     }
 
     fn escalation(&mut self, fact: &FactLine) {
-        let of_generation = self.last_failure.get(&fact.path).filter(|last| last.0 == fact.generation);
-        let number = of_generation.map(|last| last.1).or_else(|| self.by_number.get(&fact.incident).copied());
+        let of_generation =
+            self.last_failure.get(&fact.path).filter(|last| last.0 == fact.generation);
+        let number = of_generation
+            .map(|last| last.1)
+            .or_else(|| self.by_number.get(&fact.incident).copied());
         // The last events of a tree can carry the number of its first start.
         let below = || self.down_within(&fact.path).into_iter().map(|(_, number)| number).max();
         let Some(number) = number.or_else(below) else { return };
@@ -456,15 +481,20 @@ impl Builder {
             incident.escalations.pop();
             text = format!("restart limit exceeded: {text}");
         }
-        *is_parking = matches!(fact.event(), Event::LimitExceeded { then: Some(Exhausted::Park), .. });
+        *is_parking =
+            matches!(fact.event(), Event::LimitExceeded { then: Some(Exhausted::Park), .. });
 
         let escalation = Escalation { at: fact.at, path: fact.path.clone(), text };
         push_limited(&mut incident.escalations, escalation, MAX_ESCALATIONS);
     }
 
-    /// Adds a command to the incidents that have services down at or below its path. Returns the command,
-    /// unless its operator is unknown, and the last of those incidents.
-    fn note_action(&mut self, fact: &FactLine, command: Command) -> (Option<Action>, Option<usize>) {
+    /// Adds a command to the incidents that have services down at or below its path. Returns the
+    /// command, unless its operator is unknown, and the last of those incidents.
+    fn note_action(
+        &mut self,
+        fact: &FactLine,
+        command: Command,
+    ) -> (Option<Action>, Option<usize>) {
         let open: BTreeSet<usize> =
             self.down_within(&fact.path).into_iter().map(|(_, number)| number).collect();
         let action = action(fact, command.name());
@@ -480,7 +510,8 @@ impl Builder {
         let (action, open) = self.note_action(fact, command);
         let interrupts = matches!(command, Command::Stop | Command::Restart);
 
-        // A stop or restart of a supervisor also interrupts services that are not part of any incident yet.
+        // A stop or restart of a supervisor also interrupts services that are not part of any
+        // incident yet.
         let reaches_further = interrupts && !self.down.contains_key(&fact.path);
         let number = open.filter(|_| !reaches_further).unwrap_or_else(|| {
             let cause = match (command.participle(), &action) {
@@ -514,7 +545,8 @@ impl Builder {
     }
 
     fn changed_by_apply(&mut self, fact: &FactLine, change: ByApply) {
-        // A one-shot with `apply_first` runs before its apply is recorded, and has no incident number.
+        // A one-shot with `apply_first` runs before its apply is recorded, and has no incident
+        // number.
         let Some(&number) =
             self.last_apply.get(ChildPath::new(&fact.path).tree()).filter(|_| fact.incident != 0)
         else {
@@ -536,20 +568,23 @@ impl Builder {
 
     /// Returns whether events from `now` on cannot change any incident that began by `until`.
     pub(super) fn is_settled(&mut self, until: u64, now: u64) -> bool {
-        let is_over = |draft: &Draft| draft.down == 0 && now.saturating_sub(draft.changed) > QUIET_TIME;
+        let is_over =
+            |draft: &Draft| draft.down == 0 && now.saturating_sub(draft.changed) > QUIET_TIME;
         while self.drafts.get(self.settled).is_some_and(is_over) {
             self.settled += 1;
         }
         self.drafts.get(self.settled).is_none_or(|draft| draft.incident.began > until)
     }
 
-    /// Corrects the services that are down from the present state. No event says that a service will not come
-    /// back, and the events of an old failure may be gone.
+    /// Corrects the services that are down from the present state. No event says that a service
+    /// will not come back, and the events of an old failure may be gone.
     pub(super) fn compare_with(&mut self, children: &[ChildState], now: u64) {
-        let rows: HashMap<&str, &ChildState> = children.iter().map(|row| (row.path.as_str(), row)).collect();
+        let rows: HashMap<&str, &ChildState> =
+            children.iter().map(|row| (row.path.as_str(), row)).collect();
         for (path, number) in self.down_within("") {
             let draft = &self.drafts[number];
-            let is_own_failure = draft.incident.kind == Kind::Failure && draft.incident.path == path;
+            let is_own_failure =
+                draft.incident.kind == Kind::Failure && draft.incident.path == path;
             let is_down = rows.get(path.as_str()).is_some_and(|row| match row.state {
                 _ if row.schedule().is_some() => row.job_failure().is_some() || row.pid.is_some(),
                 State::Up => row.failing_since.is_some() && row.awaits_first_check(),
@@ -571,7 +606,9 @@ impl Builder {
             }
         }
 
-        for row in children.iter().filter(|row| row.kind != view::Kind::Supervisor && has_failed(row)) {
+        for row in
+            children.iter().filter(|row| row.kind != view::Kind::Supervisor && has_failed(row))
+        {
             let since = from_rfc3339(&row.since).unwrap_or(now);
             if !self.down.contains_key(&row.path) && !self.last_failure.contains_key(&row.path) {
                 let cause = row.reason.clone().unwrap_or_else(|| "it has failed".to_owned());
@@ -596,10 +633,12 @@ impl Builder {
         let is_selected =
             |path: &String| ChildPath::new(path).with_ancestors().any(|path| tops.contains(path));
 
-        // A command that only led to a failure, such as a signal, is listed with that failure instead of on
-        // its own.
-        let failures =
-            self.drafts.iter().filter(|draft| draft.incident.kind == Kind::Failure && !draft.is_merged);
+        // A command that only led to a failure, such as a signal, is listed with that failure
+        // instead of on its own.
+        let failures = self
+            .drafts
+            .iter()
+            .filter(|draft| draft.incident.kind == Kind::Failure && !draft.is_merged);
         let listed: HashSet<(u64, String)> = failures
             .flat_map(|draft| &draft.incident.actions)
             .map(|action| (action.at, action.path.clone()))
@@ -639,7 +678,8 @@ impl Builder {
             }
         };
 
-        let mut incidents: Vec<Incident> = self.drafts.into_iter().filter(is_wanted).map(complete).collect();
+        let mut incidents: Vec<Incident> =
+            self.drafts.into_iter().filter(is_wanted).map(complete).collect();
         incidents.stable_sort_by_key(|incident| incident.began);
         incidents
     }

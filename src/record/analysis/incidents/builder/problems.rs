@@ -1,6 +1,7 @@
 //! Keeps an incident open while its service is impaired or is on the list of problems.
 //!
-//! Exits alone would miss a start that hangs, and would close a crash loop whenever the service is up.
+//! Exits alone would miss a start that hangs, and would close a crash loop whenever the service is
+//! up.
 
 use std::collections::HashSet;
 use std::ops::Bound;
@@ -29,23 +30,26 @@ impl Builder {
         self.latest.insert(fact.path.clone(), number);
     }
 
-    /// Returns the incident of the dependency that an event blames, if that runs and fails its health check. The
-    /// exit of a client may be its first event.
+    /// Returns the incident of the dependency that an event blames, if that runs and fails its
+    /// health check. The exit of a client may be its first event.
     pub(super) fn incident_of_unhealthy(&mut self, blame: &FactLine) -> Option<usize> {
         let dependency = blame.marks().down_dependency?;
         let known = self.impaired.get(dependency).or(self.problems.get(dependency)).copied();
 
-        let number = known.or_else(|| self.recent_failure(dependency, blame.at)).unwrap_or_else(|| {
-            let first = FactLine { path: dependency.to_owned(), ..blame.clone() };
-            let number = self.begin(&first, Kind::Failure, "its health check failed".to_owned());
-            self.drafts[number].incident.planned = self.is_held(dependency);
-            number
-        });
+        let number =
+            known.or_else(|| self.recent_failure(dependency, blame.at)).unwrap_or_else(|| {
+                let first = FactLine { path: dependency.to_owned(), ..blame.clone() };
+                let number =
+                    self.begin(&first, Kind::Failure, "its health check failed".to_owned());
+                self.drafts[number].incident.planned = self.is_held(dependency);
+                number
+            });
         self.latest.insert(dependency.to_owned(), number);
         Some(number)
     }
 
-    /// Returns the incident that clients of `path` have begun, if that service has had no failure in it yet.
+    /// Returns the incident that clients of `path` have begun, if that service has had no failure
+    /// in it yet.
     pub(super) fn begun_by_clients(&self, path: &str) -> Option<usize> {
         self.latest.get(path).copied().filter(|number| {
             let Draft { incident, down, .. } = &self.drafts[*number];
@@ -53,12 +57,20 @@ impl Builder {
         })
     }
 
-    /// Adds a missed run to the incident of the dependency that has caused it. Returns whether there is one.
+    /// Adds a missed run to the incident of the dependency that has caused it. Returns whether
+    /// there is one.
     pub(super) fn charge_miss(&mut self, miss: &FactLine) -> bool {
-        let Event::JobMissed { dependency: Some(dependency), .. } = miss.event() else { return false };
-        let known =
-            self.down.get(dependency).or(self.impaired.get(dependency)).or(self.problems.get(dependency));
-        let Some(number) = known.copied().or_else(|| self.begun_by_clients(dependency)) else { return false };
+        let Event::JobMissed { dependency: Some(dependency), .. } = miss.event() else {
+            return false;
+        };
+        let known = self
+            .down
+            .get(dependency)
+            .or(self.impaired.get(dependency))
+            .or(self.problems.get(dependency));
+        let Some(number) = known.copied().or_else(|| self.begun_by_clients(dependency)) else {
+            return false;
+        };
 
         self.affect(number, &miss.path);
         true
@@ -74,12 +86,14 @@ impl Builder {
     fn recent_failure(&self, path: &str, since: u64) -> Option<usize> {
         self.latest.get(path).copied().filter(|number| {
             let draft = &self.drafts[*number];
-            !draft.is_merged && (draft.down > 0 || since.saturating_sub(draft.changed) <= QUIET_TIME)
+            !draft.is_merged
+                && (draft.down > 0 || since.saturating_sub(draft.changed) <= QUIET_TIME)
         })
     }
 
-    /// Handles the end of a failed tree. An invalid tree begins an incident here, because no service has
-    /// failed before, and a daemon without a valid tree exits before it records a problem.
+    /// Handles the end of a failed tree. An invalid tree begins an incident here, because no
+    /// service has failed before, and a daemon without a valid tree exits before it records a
+    /// problem.
     pub(super) fn tree_failed(&mut self, end: &FactLine) {
         if matches!(tree_failure(end), Some(Cause::InvalidConfiguration { .. })) {
             let problem = Opened::new(&ProblemKind::TreeEnded, &end.path, &end.text, end.at);
@@ -99,7 +113,13 @@ impl Builder {
 
         let is_failure = |number: &usize| self.drafts[*number].incident.kind == Kind::Failure;
         let known = (self.problems.get(&event.path).copied())
-            .or_else(|| self.down_within(root).into_iter().map(|(_, number)| number).filter(is_failure).max())
+            .or_else(|| {
+                self.down_within(root)
+                    .into_iter()
+                    .map(|(_, number)| number)
+                    .filter(is_failure)
+                    .max()
+            })
             .or_else(|| self.host.get(&(problem.kind, root.to_owned())).copied())
             .or_else(|| self.recent_failure(root, since));
         let number = known.unwrap_or_else(|| {
@@ -117,13 +137,18 @@ impl Builder {
         for path in event.affected_paths().chain([root]) {
             self.affect(number, path);
             // A command has stopped this service, but the problem keeps it down.
-            if self.down.get(path).is_some_and(|other| self.drafts[*other].incident.kind == Kind::Operator) {
+            if self
+                .down
+                .get(path)
+                .is_some_and(|other| self.drafts[*other].incident.kind == Kind::Operator)
+            {
                 self.take_down(path, since, number);
             }
         }
     }
 
-    /// Handles the end of a problem. If it opened before the time range, this event alone describes it.
+    /// Handles the end of a problem. If it opened before the time range, this event alone describes
+    /// it.
     pub(super) fn end_problem(&mut self, event: &FactLine, until: u64) {
         let mut outcome = Outcome::Recovered;
 
@@ -138,8 +163,9 @@ impl Builder {
         {
             self.open_problem(event, Opened::new(&kind, root, cause, since));
 
-            let mut commands =
-                ChildPath::new(&event.path).with_ancestors().filter_map(|path| self.last_action.get(path));
+            let mut commands = ChildPath::new(&event.path)
+                .with_ancestors()
+                .filter_map(|path| self.last_action.get(path));
             if commands.any(|command| command.action == Command::Stop.name()) {
                 outcome = Outcome::Stopped;
             }
@@ -159,8 +185,8 @@ impl Builder {
         }
     }
 
-    /// Closes the problems that a shutdown finds recovering: their services are back after a single failure, or
-    /// after an operator's repair.
+    /// Closes the problems that a shutdown finds recovering: their services are back after a single
+    /// failure, or after an operator's repair.
     pub(super) fn close_repaired_problems(&mut self, tree: &str, at: u64) {
         let is_repaired = |Draft { incident, down, last_failed, .. }: &Draft| {
             let has_command = incident
@@ -184,20 +210,26 @@ impl Builder {
         paths.iter().for_each(|path| self.close_problem(path, at, outcome));
     }
 
-    /// Corrects the problems from the daemon's list. The event of an old problem is outside the time range.
+    /// Corrects the problems from the daemon's list. The event of an old problem is outside the
+    /// time range.
     pub(in super::super) fn compare_with_problems(&mut self, listed: &[OpenProblem], now: u64) {
         // Only a crash loop has to stay away for a while before it counts as over.
-        let open =
-            || listed.iter().filter(|problem| !problem.recovering || problem.kind == ProblemKind::CrashLoop);
+        let open = || {
+            listed
+                .iter()
+                .filter(|problem| !problem.recovering || problem.kind == ProblemKind::CrashLoop)
+        };
 
         let paths: HashSet<&String> = open().map(|problem| &problem.path).collect();
-        let gone: Vec<String> = self.problems.keys().filter(|path| !paths.contains(path)).cloned().collect();
+        let gone: Vec<String> =
+            self.problems.keys().filter(|path| !paths.contains(path)).cloned().collect();
         gone.iter().for_each(|path| self.close_problem(path, now, Outcome::Recovered));
 
         for OpenProblem { path, kind, root, cause, since, affected, .. } in open() {
             let affected = Some(affected.iter().map(String::as_str).collect());
             let entry = ProblemEntry { affected, ..ProblemEntry::default() };
-            let event = FactLine::new(now, 0, path, 0, Event::ProblemOpened { entry }, String::new());
+            let event =
+                FactLine::new(now, 0, path, 0, Event::ProblemOpened { entry }, String::new());
             self.open_problem(&event, Opened::new(kind, root, cause, *since));
         }
     }

@@ -3,12 +3,13 @@
 use super::super::fuzz::{block_on, in_two_packets};
 use super::{MAX_HEAD, Target, read_response};
 
-/// Checks that the result does not depend on how a response is split into packets, and that a redirect can
-/// neither leave the host nor add anything to the request.
+/// Checks that the result does not depend on how a response is split into packets, and that a
+/// redirect can neither leave the host nor add anything to the request.
 pub(crate) fn http_reply(data: &[u8]) {
     let read = |at| {
         let stream = tokio::io::join(in_two_packets(data, at), tokio::io::sink());
-        block_on(read_response(Box::new(stream), |status| status / 100 == 3)).map_err(|error| error.kind())
+        block_on(read_response(Box::new(stream), |status| status / 100 == 3))
+            .map_err(|error| error.kind())
     };
     let result = read(0);
     let first_line = data.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1);
@@ -22,6 +23,9 @@ pub(crate) fn http_reply(data: &[u8]) {
         let Some(next) = from.redirected(&location, alias) else { continue };
         assert!(next.host_and_port().0.eq_ignore_ascii_case(from.host_and_port().0), "{next:?}");
         assert!(next.path.starts_with('/'), "{next:?}");
-        assert!(!format!("{}{}", next.authority, next.path).contains([' ', '\r', '\n']), "{next:?}");
+        assert!(
+            !format!("{}{}", next.authority, next.path).contains([' ', '\r', '\n']),
+            "{next:?}"
+        );
     }
 }

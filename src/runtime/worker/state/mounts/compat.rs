@@ -1,5 +1,5 @@
-//! Lets the hooks and one-shots with which the trees of 0.6 and 0.7 mount a disk run before the wait for it. If the
-//! mount point is still bare afterwards, the hooks run again after the wait.
+//! Lets the hooks and one-shots with which the trees of 0.6 and 0.7 mount a disk run before the
+//! wait for it. If the mount point is still bare afterwards, the hooks run again after the wait.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::util::fstab::MountPoint;
 /// How often a hook that has failed to mount is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Returns whether a one-shot, or one of the `before_start` hooks from index `first` on, may mount `point`.
+/// Returns whether a one-shot, or one of the `before_start` hooks from index `first` on, may mount
+/// `point`.
 fn may_mount(plan: &WorkerRef, first: usize, point: &MountPoint) -> bool {
     // Unlike a hook, a one-shot that has run too early is not repeated.
     let step_mounts = if point.is_noauto { Words::may_reach_mount } else { Words::may_mount };
@@ -25,13 +26,15 @@ fn may_mount(plan: &WorkerRef, first: usize, point: &MountPoint) -> bool {
 }
 
 impl WorkerState {
-    /// Returns whether the hook with index `next`, or else the main process, runs although `point` is bare.
+    /// Returns whether the hook with index `next`, or else the main process, runs although `point`
+    /// is bare.
     pub(super) fn may_run_before_mount(&self, next: usize, point: &MountPoint) -> bool {
         let plan = &self.child.plan;
         let may_prepare_mount = match plan.before_start.get(next) {
             _ if plan.tree_has_mounts => return false,
             Some(hook) => Words::of(hook, plan).may_prepare(point),
-            // A one-shot may unlock a disk that another child mounts, and have inherited directories on it.
+            // A one-shot may unlock a disk that another child mounts, and have inherited
+            // directories on it.
             None if plan.is_step() && point.is_noauto => {
                 Words::of(&plan.command.to_argv(), plan).may_prepare(point)
                     && self.may_other_child_mount(point)
@@ -52,11 +55,14 @@ impl WorkerState {
         may_mount(&self.child.plan, 0, point).then(|| clock::now() + RETRY_INTERVAL)
     }
 
-    /// Returns whether a hook has probably failed for lack of a mount, and not in its own attempt to mount.
+    /// Returns whether a hook has probably failed for lack of a mount, and not in its own attempt
+    /// to mount.
     pub(in crate::runtime::worker) fn is_mount_to_blame(&self) -> bool {
         let plan = &self.child.plan;
-        let lacks_directory = || first_bare(plan.working_directory.as_deref().into_iter()).is_some();
-        first_bare(plan.awaited_directories())
-            .is_some_and(|point| !point.is_noauto || lacks_directory() && !may_mount(plan, 0, &point))
+        let lacks_directory =
+            || first_bare(plan.working_directory.as_deref().into_iter()).is_some();
+        first_bare(plan.awaited_directories()).is_some_and(|point| {
+            !point.is_noauto || lacks_directory() && !may_mount(plan, 0, &point)
+        })
     }
 }

@@ -1,5 +1,5 @@
-//! Holds a start back while a directory of the service is below a bare mount point, and closes the log files on
-//! a disk that an `after_stop` hook unmounts.
+//! Holds a start back while a directory of the service is below a bare mount point, and closes the
+//! log files on a disk that an `after_stop` hook unmounts.
 
 mod compat;
 pub(super) mod proxy;
@@ -25,8 +25,8 @@ use crate::util::mounts;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
-/// How long the restart of a `mount` child may be queued before a start that waits for its disk gives way. A
-/// supervisor that can work around the start does so sooner.
+/// How long the restart of a `mount` child may be queued before a start that waits for its disk
+/// gives way. A supervisor that can work around the start does so sooner.
 const MAX_QUEUED_TIME: Duration = Duration::from_secs(2);
 
 /// The wait of a generation for a mount.
@@ -73,7 +73,8 @@ impl Disks {
         self.failed_unmounts.locked().insert(path);
     }
 
-    /// Adds a failed unmount to the row of its child, which is stopped although its disk is not free.
+    /// Adds a failed unmount to the row of its child, which is stopped although its disk is not
+    /// free.
     pub(in crate::runtime) fn annotate(&self, row: &mut CompactRow) {
         if let CompactRow::Full(full) = row
             && self.failed_unmounts.locked().contains(full.path.as_str())
@@ -82,16 +83,20 @@ impl Disks {
         }
     }
 
-    /// Returns the path of a service that is meant to keep running on the disk that `hook` would unmount. It need
-    /// not have a file open there, and its next write would go below the bare mount point.
+    /// Returns the path of a service that is meant to keep running on the disk that `hook` would
+    /// unmount. It need not have a file open there, and its next write would go below the bare
+    /// mount point.
     pub(super) fn in_the_way_of(&self, hook: &[String]) -> Option<Arc<str>> {
         let point = fstab::resolve(&unmount_target(hook)?);
         mounts::at(&mounts::read().ok()?, &point)?;
 
-        let users: Vec<Arc<WorkerState>> = self.users.locked().iter().filter_map(Weak::upgrade).collect();
-        let is_on_disk =
-            |directory: &Path| directory.starts_with(&point) || fstab::resolve(directory).starts_with(&point);
-        let mut running = users.iter().filter(|user| user.is_launched() && user.lock().goal == Goal::Run);
+        let users: Vec<Arc<WorkerState>> =
+            self.users.locked().iter().filter_map(Weak::upgrade).collect();
+        let is_on_disk = |directory: &Path| {
+            directory.starts_with(&point) || fstab::resolve(directory).starts_with(&point)
+        };
+        let mut running =
+            users.iter().filter(|user| user.is_launched() && user.lock().goal == Goal::Run);
         let user = running.find(|user| user.child.plan.awaited_directories().any(is_on_disk))?;
         Some(user.child.path.clone())
     }
@@ -103,13 +108,16 @@ impl WorkerState {
         Some(self.lock().rare.as_ref()?.mount_wait.as_ref()?.point.clone())
     }
 
-    /// Fails a start that waits for a disk whose `mount` child cannot be restarted until that start is over.
-    /// `is_exit_queued` returns whether the child at a path has exited, and its supervisor has yet to handle that.
+    /// Fails a start that waits for a disk whose `mount` child cannot be restarted until that start
+    /// is over. `is_exit_queued` returns whether the child at a path has exited, and its
+    /// supervisor has yet to handle that.
     pub(in crate::runtime) fn give_way_to_mount(
         self: &Arc<WorkerState>,
         is_exit_queued: impl Fn(&str) -> bool,
     ) {
-        let Some(point) = self.awaited_mount().filter(|_| self.child.plan.tree_has_mounts) else { return };
+        let Some(point) = self.awaited_mount().filter(|_| self.child.plan.tree_has_mounts) else {
+            return;
+        };
         let tree = ChildPath::new(&self.child.path).tree();
         let plans = self.context.plans.load();
         let mut workers = plans.iter().flat_map(|plan| plan.workers_within(tree));
@@ -133,8 +141,8 @@ impl WorkerState {
         }
     }
 
-    /// Returns the bare mount point that the `before_start` hook with index `next` has to wait for. The index
-    /// after the last hook stands for the main process.
+    /// Returns the bare mount point that the `before_start` hook with index `next` has to wait for.
+    /// The index after the last hook stands for the main process.
     fn missing_mount(&self, next: usize) -> Option<MountPoint> {
         let plan = &self.child.plan;
         if plan.external().is_some() || plan.task {
@@ -148,9 +156,12 @@ impl WorkerState {
         if self.may_run_before_mount(next, &point) { None } else { Some(point) }
     }
 
-    /// Returns whether the hook with index `next`, or else the main process, has to wait for a mount. The worker is
-    /// woken when that is there.
-    pub(in crate::runtime::worker) fn must_wait_for_mount(self: &Arc<WorkerState>, next: usize) -> bool {
+    /// Returns whether the hook with index `next`, or else the main process, has to wait for a
+    /// mount. The worker is woken when that is there.
+    pub(in crate::runtime::worker) fn must_wait_for_mount(
+        self: &Arc<WorkerState>,
+        next: usize,
+    ) -> bool {
         if self.awaited_mount().is_some() {
             return true;
         }
@@ -165,9 +176,14 @@ impl WorkerState {
                 let Some(worker) = worker.upgrade() else { return };
 
                 let plan = &worker.child.plan;
-                let bare = first_bare(plan.missing_environment_files().chain(plan.awaited_directories()));
+                let bare =
+                    first_bare(plan.missing_environment_files().chain(plan.awaited_directories()));
                 let has_changed = bare.as_ref() != Some(&awaited);
-                worker.report(if has_changed { WorkerEvent::StartDelayed } else { WorkerEvent::AwaitsMount });
+                worker.report(if has_changed {
+                    WorkerEvent::StartDelayed
+                } else {
+                    WorkerEvent::AwaitsMount
+                });
 
                 if has_changed || retry_at.is_some_and(|at| at <= clock::now()) {
                     worker.update(|progress| {
@@ -187,8 +203,8 @@ impl WorkerState {
         true
     }
 
-    /// Closes the log files on the disks that the `after_stop` hook with this index unmounts. Returns `false` if the
-    /// hook has to wait for that. The worker is then woken later.
+    /// Closes the log files on the disks that the `after_stop` hook with this index unmounts.
+    /// Returns `false` if the hook has to wait for that. The worker is then woken later.
     pub(super) fn close_logs_for(self: &Arc<WorkerState>, hook: usize, command: &[String]) -> bool {
         if let Some(closure) = self.lock().rare.as_ref().and_then(|rare| rare.log_closures.last())
             && closure.hook == hook

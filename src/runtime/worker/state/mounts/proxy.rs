@@ -1,7 +1,7 @@
 //! What the worker of a `mount` child does beyond that of an ordinary service.
 //!
-//! mount(8) may leave a daemon among the child's processes, as it does for FUSE. Those processes are spared from the
-//! moment that the file system is mounted until it is unmounted.
+//! mount(8) may leave a daemon among the child's processes, as it does for FUSE. Those processes
+//! are spared from the moment that the file system is mounted until it is unmounted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::runtime::worker::commands::ExtraVariables;
 use crate::util::input::hang::Task;
 use crate::util::task::spawn;
 
-/// How long the daemon of a file system may take to exit by itself after the unmount. A signal could interrupt its
-/// last writes.
+/// How long the daemon of a file system may take to exit by itself after the unmount. A signal
+/// could interrupt its last writes.
 const EXIT_TIME: Duration = Duration::from_secs(5);
 
 /// The state of a generation of a `mount` child.
@@ -53,7 +53,8 @@ impl WorkerState {
         Some(Outcome::Failed(Box::new(self.take_mount_failure()?.into())))
     }
 
-    /// If a hook is the unmount, lets it report what it waits for, and returns the variables that it needs.
+    /// If a hook is the unmount, lets it report what it waits for, and returns the variables that
+    /// it needs.
     pub(in crate::runtime::worker::state) fn prepare_unmount(
         self: &Arc<WorkerState>,
         hook: &[String],
@@ -78,7 +79,8 @@ impl WorkerState {
         self.spare_mount_daemons(false);
         self.report(WorkerEvent::Status(String::new()));
 
-        let (os, path, generation) = (self.context.os.clone(), self.child.path.clone(), self.generation.0);
+        let (os, path, generation) =
+            (self.context.os.clone(), self.child.path.clone(), self.generation.0);
         let worker = Arc::downgrade(self);
         let mut progress = self.lock();
         let waiter = spawn(async move {
@@ -90,7 +92,8 @@ impl WorkerState {
         progress.rare().proxy.leftovers = Some(Task(waiter.abort_handle()));
     }
 
-    /// Returns whether the hooks after an unmount have to wait for those processes, which may still use the device.
+    /// Returns whether the hooks after an unmount have to wait for those processes, which may still
+    /// use the device.
     pub(in crate::runtime::worker::state) fn awaits_mount_daemons(&self) -> bool {
         self.lock().rare.as_ref().is_some_and(|rare| rare.proxy.leftovers.is_some())
     }

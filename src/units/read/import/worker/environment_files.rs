@@ -1,5 +1,5 @@
-//! Imports `EnvironmentFile=`. systemd reads such a file before each command and with its own syntax, whereas a
-//! tree reads it together with the tree file.
+//! Imports `EnvironmentFile=`. systemd reads such a file before each command and with its own
+//! syntax, whereas a tree reads it together with the tree file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -29,14 +29,18 @@ impl EnvironmentFiles {
         all.filter(|(name, value)| self.in_tree.get(name) != Some(value)).collect()
     }
 
-    /// Returns the variables that a tree would read and systemd ignores, such as those after `export`.
+    /// Returns the variables that a tree would read and systemd ignores, such as those after
+    /// `export`.
     pub fn surplus(&self) -> impl Iterator<Item = String> {
         self.in_tree.keys().filter(|name| !self.under_systemd.contains_key(*name)).cloned()
     }
 }
 
 impl ServiceImporter<'_> {
-    pub(super) fn take_environment_files(&mut self, set_elsewhere: BTreeSet<String>) -> EnvironmentFiles {
+    pub(super) fn take_environment_files(
+        &mut self,
+        set_elsewhere: BTreeSet<String>,
+    ) -> EnvironmentFiles {
         let mut files = EnvironmentFiles { set_elsewhere, ..EnvironmentFiles::default() };
         for line in self.ledger.take_all("Service", "EnvironmentFile") {
             match self.expand_specifiers(line.value.strip_prefix('-').unwrap_or(&line.value)) {
@@ -66,7 +70,12 @@ impl ServiceImporter<'_> {
         files
     }
 
-    fn add_environment_file(&mut self, line: &Assignment, path: &str, files: &mut EnvironmentFiles) {
+    fn add_environment_file(
+        &mut self,
+        line: &Assignment,
+        path: &str,
+        files: &mut EnvironmentFiles,
+    ) {
         self.report_writers(line);
 
         match self.manager.read_file.map(|read| read(path)) {
@@ -79,8 +88,10 @@ impl ServiceImporter<'_> {
             Some(Err(error)) if error.kind() == ErrorKind::NotFound => {}
             Some(Err(error)) => {
                 let why = describe_io_error(&error);
-                self.ledger
-                    .note_line(line, &format!("cannot check whether woodward accepts the file: {why}"));
+                self.ledger.note_line(
+                    line,
+                    &format!("cannot check whether woodward accepts the file: {why}"),
+                );
             }
             None => {}
         }
@@ -90,8 +101,8 @@ impl ServiceImporter<'_> {
         self.ledger.notes.push(text.to_owned());
     }
 
-    /// Adds an entry with the prefix `-`. A required file that is missing would keep the whole tree from starting,
-    /// where systemd fails only one service.
+    /// Adds an entry with the prefix `-`. A required file that is missing would keep the whole tree
+    /// from starting, where systemd fails only one service.
     fn add_optional_file(&mut self, line: &Assignment, path: &str, files: &mut EnvironmentFiles) {
         files.entries.push(format!("-{path}"));
 
@@ -103,13 +114,20 @@ impl ServiceImporter<'_> {
         }
     }
 
-    /// Adds the variables of a file. Returns false if the tree cannot use the file, because it would refuse it
-    /// or let a line that systemd ignores override a variable.
-    fn compare_parsers(&mut self, line: &Assignment, bytes: &[u8], files: &mut EnvironmentFiles) -> bool {
-        let under_systemd = environment_file::parse(&String::from_utf8_lossy(bytes), self.graph.release);
+    /// Adds the variables of a file. Returns false if the tree cannot use the file, because it
+    /// would refuse it or let a line that systemd ignores override a variable.
+    fn compare_parsers(
+        &mut self,
+        line: &Assignment,
+        bytes: &[u8],
+        files: &mut EnvironmentFiles,
+    ) -> bool {
+        let under_systemd =
+            environment_file::parse(&String::from_utf8_lossy(bytes), self.graph.release);
         files.under_systemd.extend(under_systemd);
-        let overrides =
-            |name: &String| files.set_elsewhere.contains(name) && !files.under_systemd.contains_key(name);
+        let overrides = |name: &String| {
+            files.set_elsewhere.contains(name) && !files.under_systemd.contains_key(name)
+        };
 
         match values_of(bytes) {
             Some(in_tree) if !in_tree.keys().any(overrides) => {
@@ -125,8 +143,8 @@ impl ServiceImporter<'_> {
         }
     }
 
-    /// Notes that the service does not get what its own earlier commands write to a file. No unit declares
-    /// that they do, so the line does not count as lost.
+    /// Notes that the service does not get what its own earlier commands write to a file. No unit
+    /// declares that they do, so the line does not count as lost.
     fn report_writers(&mut self, line: &Assignment) {
         let count = |key| self.unit().loaded.many("Service", key).len();
         if count("ExecStartPre") + count("ExecStart") > 1 {

@@ -1,5 +1,5 @@
-//! Converts one service to a worker. Each key of the unit either becomes a tree key or is reported with a
-//! reason.
+//! Converts one service to a worker. Each key of the unit either becomes a tree key or is reported
+//! with a reason.
 
 mod environment_files;
 mod process;
@@ -39,7 +39,8 @@ pub struct ServiceImporter<'s> {
     pub generated: bool,
     /// The resulting tree keys and their values.
     pub lines: Vec<(String, String)>,
-    /// The arguments of `command`. The list is empty if the unit has no command that can be imported.
+    /// The arguments of `command`. The list is empty if the unit has no command that can be
+    /// imported.
     pub command: Vec<String>,
     /// The consumed keys, and what is reported about the service.
     pub ledger: KeyLedger<'s>,
@@ -137,8 +138,8 @@ impl<'s> ServiceImporter<'s> {
         self.ledger.parse("Service", key, parse)
     }
 
-    /// Consumes a `[Service]` key that the tree does not need. The reason becomes a comment unless woodward
-    /// wrote the line.
+    /// Consumes a `[Service]` key that the tree does not need. The reason becomes a comment unless
+    /// woodward wrote the line.
     fn ignore(&mut self, key: &str, why: &str) {
         if self.generated {
             self.ledger.take_derived("Service", key)
@@ -207,8 +208,9 @@ impl<'s> ServiceImporter<'s> {
             self.ledger.ignore("Unit", "Documentation", "the tree has no place for this text");
         }
         if let Some(description) = self.ledger.take("Unit", "Description") {
-            let text =
-                self.expand_specifiers(&description.value).unwrap_or_else(|_| description.value.clone());
+            let text = self
+                .expand_specifiers(&description.value)
+                .unwrap_or_else(|_| description.value.clone());
             let path = self.unit().loaded.last("X-Woodward", "Path").map(|a| a.value.clone());
             let text = match &path {
                 Some(path) if text == *path => return self.import_kind(service),
@@ -223,18 +225,22 @@ impl<'s> ServiceImporter<'s> {
     /// Adds a note if host-specific specifiers are replaced by this host's values.
     fn note_host_specifiers(&mut self) {
         let unit = self.unit();
-        let values = unit.loaded.assignments.iter().filter(|a| a.section == "Service").map(|a| &a.value);
+        let values =
+            unit.loaded.assignments.iter().filter(|a| a.section == "Service").map(|a| &a.value);
         let found =
-            values.flat_map(|value| unit.loaded.name.expand(value).1).filter_map(|(_, what)| match what {
-                Percent::Host(c) if OF_ONE_HOST.contains(c) => Some(format!("%{c}")),
-                _ => None,
+            values.flat_map(|value| unit.loaded.name.expand(value).1).filter_map(|(_, what)| {
+                match what {
+                    Percent::Host(c) if OF_ONE_HOST.contains(c) => Some(format!("%{c}")),
+                    _ => None,
+                }
             });
         let found: BTreeSet<String> = found.collect();
         if !found.is_empty() && !self.generated {
             let found: Vec<String> = found.into_iter().collect();
-            self.ledger
-                .notes
-                .push(format!("{}: each specifier was replaced by its value on this host", found.join(", ")));
+            self.ledger.notes.push(format!(
+                "{}: each specifier was replaced by its value on this host",
+                found.join(", ")
+            ));
         }
     }
 
@@ -265,9 +271,10 @@ impl<'s> ServiceImporter<'s> {
         }
 
         let oneshot = service.kind == "oneshot";
-        // A service that restarts only with its group becomes transient, with a limit of zero restarts. A
-        // one-shot that does not remain active is left out of this.
-        let follows = self.restarted_by_others && service.restart == "no" && (!oneshot || service.remains);
+        // A service that restarts only with its group becomes transient, with a limit of zero
+        // restarts. A one-shot that does not remain active is left out of this.
+        let follows =
+            self.restarted_by_others && service.restart == "no" && (!oneshot || service.remains);
         let word = match &*service.restart {
             "no" if follows => "transient",
             "no" => "temporary",
@@ -279,8 +286,9 @@ impl<'s> ServiceImporter<'s> {
                     _ => ("transient", "on-failure"),
                 };
                 if let Some(assignment) = assignment {
-                    let why =
-                        format!("Restart={other} has no equivalent in a tree; {nearest} is the closest");
+                    let why = format!(
+                        "Restart={other} has no equivalent in a tree; {nearest} is the closest"
+                    );
                     self.skip_line(assignment, why);
                 }
                 word
@@ -294,7 +302,10 @@ impl<'s> ServiceImporter<'s> {
         self.import_exit_statuses(service, word);
 
         if follows {
-            self.set("limit", table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]));
+            self.set(
+                "limit",
+                table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]),
+            );
             let text = "after this service exits, it starts again when its restart group (the services that restart together) restarts; under systemd it stays down";
             self.ledger.notes.push(text.to_owned());
         }
@@ -370,8 +381,9 @@ impl<'s> ServiceImporter<'s> {
         let mut force = self.take_parsed_words("RestartForceExitStatus", values::status);
         let mut prevent = self.take_parsed_words("RestartPreventExitStatus", values::status);
         if service.restart == "on-abnormal" {
-            // Only a signal or a timeout restarts such a service. A temporary service with a list of
-            // signals would be shorter, but it would not restart after a timeout or with its restart group.
+            // Only a signal or a timeout restarts such a service. A temporary service with a list
+            // of signals would be shorter, but it would not restart after a timeout or
+            // with its restart group.
             let text = "Restart=on-abnormal: an exit code does not cause a restart, so `restart_prevent_exit_status` lists the codes";
             self.ledger.comments.push(text.to_owned());
             let codes = (1..=255).map(Status::Code);
@@ -386,10 +398,13 @@ impl<'s> ServiceImporter<'s> {
             success.extend(clean.iter().filter(|status| !force.contains(status)));
         }
 
-        // A signal in both lists is the stop signal, which counts as a crash if another process sends it.
-        let asked = |status: &Status| success.contains(status) && matches!(status, Status::Signal(_));
+        // A signal in both lists is the stop signal, which counts as a crash if another process
+        // sends it.
+        let asked =
+            |status: &Status| success.contains(status) && matches!(status, Status::Signal(_));
         let both: Vec<Status> = force.iter().copied().filter(asked).collect();
-        let signal = self.unit().loaded.last("Service", "KillSignal").and_then(|a| values::signal(&a.value));
+        let signal =
+            self.unit().loaded.last("Service", "KillSignal").and_then(|a| values::signal(&a.value));
         let ours = Status::Signal(signal.unwrap_or(15));
         let strange = |status: &Status| self.generated && *status == ours;
         success.retain(|status| !both.contains(status) && !strange(status));
@@ -424,9 +439,14 @@ impl<'s> ServiceImporter<'s> {
         match kind {
             Some(line) if !is_known(line) => self.skip_line(line, INVALID),
             Some(line) if line.value != service.kind => {
-                self.ledger.comment_line(line, "this systemd does not know the type, and ignores the line");
+                self.ledger.comment_line(
+                    line,
+                    "this systemd does not know the type, and ignores the line",
+                );
             }
-            Some(line) if line.value == "idle" => self.ledger.comment_line(line, "the start is not delayed"),
+            Some(line) if line.value == "idle" => {
+                self.ledger.comment_line(line, "the start is not delayed")
+            }
             _ => {}
         }
 
@@ -456,18 +476,21 @@ impl<'s> ServiceImporter<'s> {
             if let Some(time) = start.filter(|time| *time != INFINITY && !time.is_zero()) {
                 self.set("runtime_max", string(&show(time)));
             }
-        } else if let Some(time) = start.filter(|_| !self.lines.iter().any(|(key, _)| key == "ready.within"))
+        } else if let Some(time) =
+            start.filter(|_| !self.lines.iter().any(|(key, _)| key == "ready.within"))
         {
             // Generated units add one second when woodward, not systemd, enforces the timeout.
             let settle = self.lines.iter().find(|(key, _)| key == "ready.settle");
-            let settle =
-                settle.and_then(|(_, value)| values::span(value.trim_matches('"'))).unwrap_or_default();
+            let settle = settle
+                .and_then(|(_, value)| values::span(value.trim_matches('"')))
+                .unwrap_or_default();
             let time = if self.generated && service.kind == "exec" && time != INFINITY {
                 time.saturating_sub(Duration::from_secs(1) + settle)
             } else {
                 time
             };
-            let time = if time.is_zero() || time == INFINITY { "infinity".to_owned() } else { show(time) };
+            let time =
+                if time.is_zero() || time == INFINITY { "infinity".to_owned() } else { show(time) };
             self.set("ready.within", string(&time));
         }
 
@@ -475,7 +498,10 @@ impl<'s> ServiceImporter<'s> {
             self.set("health.watchdog", string(&show(time)));
         }
         if self.take("NotifyAccess").is_some_and(|line| line.value != "all") {
-            self.ignore("NotifyAccess", "in a tree, every process of a service may send notifications");
+            self.ignore(
+                "NotifyAccess",
+                "in a tree, every process of a service may send notifications",
+            );
         }
     }
 
@@ -493,15 +519,19 @@ impl<'s> ServiceImporter<'s> {
         }
         if !self.generated {
             // The services of a tree start with the default action for every signal.
-            let _ =
-                self.take_parsed("IgnoreSIGPIPE", |text| values::boolean(text).filter(|ignores| !ignores));
-            self.ignores_sigpipe = service.kind != "oneshot" && self.take("IgnoreSIGPIPE").is_none();
+            let _ = self.take_parsed("IgnoreSIGPIPE", |text| {
+                values::boolean(text).filter(|ignores| !ignores)
+            });
+            self.ignores_sigpipe =
+                service.kind != "oneshot" && self.take("IgnoreSIGPIPE").is_none();
         }
 
         match time {
             _ if signal == Some(9) => self.set("shutdown", "\"brutal_kill\""),
             _ if never_killed => self.set("shutdown", "\"infinity\""),
-            Some(time) if time.is_zero() || time == INFINITY => self.set("shutdown", "\"infinity\""),
+            Some(time) if time.is_zero() || time == INFINITY => {
+                self.set("shutdown", "\"infinity\"")
+            }
             Some(time) => self.set("shutdown", string(&show(time))),
             None => {}
         }
@@ -510,17 +540,22 @@ impl<'s> ServiceImporter<'s> {
         }
     }
 
-    /// Returns whether the unit is a one-shot that systemd stops only on request, and whose processes run until then.
+    /// Returns whether the unit is a one-shot that systemd stops only on request, and whose
+    /// processes run until then.
     fn remains_active(&self, service: &Service) -> bool {
         !self.generated && service.kind == "oneshot" && service.remains
     }
 
     fn import_kill_mode(&mut self, service: &Service) {
-        if self.remains_active(service) || self.unit().loaded.last("X-Woodward", KEEPS_DAEMON).is_some() {
+        if self.remains_active(service)
+            || self.unit().loaded.last("X-Woodward", KEEPS_DAEMON).is_some()
+        {
             self.set("stop.kill", "\"process\"");
-            if self.take("KillMode").is_none_or(|mode| !matches!(&*mode.value, "process" | "none")) {
+            if self.take("KillMode").is_none_or(|mode| !matches!(&*mode.value, "process" | "none"))
+            {
                 let signal = self.take("KillSignal").and_then(|line| values::signal(&line.value));
-                // `ExecStop=` is reported as left, and systemd does not run it during a start either.
+                // `ExecStop=` is reported as left, and systemd does not run it during a start
+                // either.
                 self.lines.retain(|(key, _)| key != "stop.command");
                 self.set("stop.command", list(stop_process_group(signal.unwrap_or(libc::SIGTERM))));
             }
@@ -587,9 +622,10 @@ impl<'s> ServiceImporter<'s> {
 
 /// Converts a start limit to an intensity and a period in seconds.
 ///
-/// systemd refuses a start if `starts` whole cycles of run and delay fit into the interval. A tree decides at
-/// the crash before that start, one cycle earlier, so its period is shorter by that share. It compares whole
-/// seconds, and the period is rounded so that a service that systemd keeps retrying is not parked.
+/// systemd refuses a start if `starts` whole cycles of run and delay fit into the interval. A tree
+/// decides at the crash before that start, one cycle earlier, so its period is shorter by that
+/// share. It compares whole seconds, and the period is rounded so that a service that systemd keeps
+/// retrying is not parked.
 fn restart_limit(service: &Service) -> (u32, u64) {
     const UNLIMITED: (u32, u64) = (1_000_000, 1);
     const YEAR: u64 = 31_536_000;
@@ -599,7 +635,8 @@ fn restart_limit(service: &Service) -> (u32, u64) {
         Some((starts, interval)) if interval == INFINITY => (starts.saturating_sub(1), YEAR),
         Some((starts, interval)) if service.delay.saturating_mul(starts) >= interval => UNLIMITED,
         Some((starts, interval)) => {
-            // An intensity of 0 would also park a service that has run for longer than the interval.
+            // An intensity of 0 would also park a service that has run for longer than the
+            // interval.
             let restarts = starts.saturating_sub(1).max(1);
             let period = interval / starts.max(1) * restarts;
             (restarts, period.as_secs().saturating_sub(1).max(1))
@@ -667,7 +704,8 @@ const START_LIMIT_KEYS: &[(&str, &str)] = &[
     ("Service", "StartLimitBurst"),
 ];
 
-/// The keys generated by `harden = "strict"`, besides those that begin with `Protect` or `Restrict`.
+/// The keys generated by `harden = "strict"`, besides those that begin with `Protect` or
+/// `Restrict`.
 const HARDENING: &[&str] = &[
     "PrivateDevices",
     "ReadWritePaths",

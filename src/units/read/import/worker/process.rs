@@ -1,4 +1,5 @@
-//! Imports a service's process settings: user, limits, standard streams, resources, capabilities and sockets.
+//! Imports a service's process settings: user, limits, standard streams, resources, capabilities
+//! and sockets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,8 @@ impl ServiceImporter<'_> {
 
         if let Some(directory) = self.take("WorkingDirectory") {
             if directory.value.starts_with('-') && !self.generated {
-                self.ledger.note_line(directory, "in a tree, the start fails if the directory is missing");
+                self.ledger
+                    .note_line(directory, "in a tree, the start fails if the directory is missing");
             }
             let root = self.unit().loaded.last("Service", "User").is_none();
             match self.expand_specifiers(directory.value.trim_start_matches('-')) {
@@ -65,13 +67,21 @@ impl ServiceImporter<'_> {
 
         let hooks = ["ExecStartPre", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"];
         if hooks.iter().all(|key| self.unit().loaded.many("Service", key).is_empty()) {
-            self.ignore("PermissionsStartOnly", "the service has no other command that this would apply to");
+            self.ignore(
+                "PermissionsStartOnly",
+                "the service has no other command that this would apply to",
+            );
         }
 
         let mut directories = Vec::new();
         for (key, root, _) in DIRECTORIES {
             let root = self.expand_specifiers(root).unwrap_or_default();
-            for line in self.unit().loaded.many("Service", key).into_iter().filter(|a| a.value.contains(':'))
+            for line in self
+                .unit()
+                .loaded
+                .many("Service", key)
+                .into_iter()
+                .filter(|a| a.value.contains(':'))
             {
                 self.skip_line(line, "the directory is created, but not the symbolic link to it");
             }
@@ -105,8 +115,10 @@ impl ServiceImporter<'_> {
     }
 
     fn import_scheduling(&mut self) {
-        let number = |max: u8| move |text: &str| text.parse::<u8>().ok().filter(|number| *number <= max);
-        let cpu = self.take_parsed("CPUSchedulingPolicy", |name| CpuScheduling::new(name, None, false));
+        let number =
+            |max: u8| move |text: &str| text.parse::<u8>().ok().filter(|number| *number <= max);
+        let cpu =
+            self.take_parsed("CPUSchedulingPolicy", |name| CpuScheduling::new(name, None, false));
         if let Some(cpu) = cpu {
             self.set("cpu_scheduling_policy", string(cpu.policy_name()));
         }
@@ -140,11 +152,16 @@ impl ServiceImporter<'_> {
         let key = format!("Limit{}", name.to_uppercase());
         let value = string(&self.take_parsed(&key, |text| rlimit(name, text))?);
         let line = self.take(&key)?;
-        self.ledger.accepts(line, &format!("limits.{name}"), &value).then(|| (name.to_owned(), value))
+        self.ledger
+            .accepts(line, &format!("limits.{name}"), &value)
+            .then(|| (name.to_owned(), value))
     }
 
     pub(super) fn import_streams(&mut self) {
-        self.ignore("SyslogIdentifier", "the identifier in the journal is the service's path in the tree");
+        self.ignore(
+            "SyslogIdentifier",
+            "the identifier in the journal is the service's path in the tree",
+        );
 
         let output = self.take("StandardOutput");
         if let Some(line) = output.filter(|a| a.value == "inherit") {
@@ -178,7 +195,9 @@ impl ServiceImporter<'_> {
                 }
                 let access = self.log_file_access(path);
                 match self.expand_specifiers(path) {
-                    Ok(path) => self.set(key, table([("file", string(&path))].into_iter().chain(access))),
+                    Ok(path) => {
+                        self.set(key, table([("file", string(&path))].into_iter().chain(access)))
+                    }
                     Err(why) => self.skip_line(assignment, why),
                 }
             }
@@ -189,22 +208,27 @@ impl ServiceImporter<'_> {
         }
     }
 
-    /// Returns the `user`, `group` and `mode` of a log file, from the generated unit that creates the file.
+    /// Returns the `user`, `group` and `mode` of a log file, from the generated unit that creates
+    /// the file.
     fn log_file_access(&self, file: &str) -> Vec<(&'static str, String)> {
         let graph = self.graph;
         let required = graph.edges_from(self.at, &["Requires"]).filter_map(|edge| edge.to);
-        let commands = required.flat_map(|at| graph.units[at].loaded.commands("Service", "ExecStart"));
+        let commands =
+            required.flat_map(|at| graph.units[at].loaded.commands("Service", "ExecStart"));
         let mut access = Vec::new();
         for (_, command) in commands {
             let argv: Vec<&str> = command.argv.iter().map(|word| word.text.as_str()).collect();
             if let [_, "units", "log-file", flags @ .., "--", created] = &argv[..]
                 && created.replace("$$", "$") == file
             {
-                for (key, prefix) in [("user", "--user="), ("group", "--group="), ("mode", "--mode=")] {
+                for (key, prefix) in
+                    [("user", "--user="), ("group", "--group="), ("mode", "--mode=")]
+                {
                     let value = flags.iter().find_map(|flag| flag.strip_prefix(prefix));
                     access.extend(value.map(|value| (key, string(value))));
                 }
-                access.extend(flags.contains(&"--preserve").then(|| ("preserve", "true".to_owned())));
+                access
+                    .extend(flags.contains(&"--preserve").then(|| ("preserve", "true".to_owned())));
                 break;
             }
         }
@@ -215,7 +239,11 @@ impl ServiceImporter<'_> {
         // A later line replaces an earlier one with the same name.
         let mut sources = BTreeMap::new();
         for assignment in self.ledger.take_all("Service", "LoadCredential") {
-            match self.expand_specifiers(&assignment.value).as_ref().map(|text| text.split_once(':')) {
+            match self
+                .expand_specifiers(&assignment.value)
+                .as_ref()
+                .map(|text| text.split_once(':'))
+            {
                 Ok(Some((name, _))) if !credentials::is_valid_name(name) => {
                     self.skip_line(
                         assignment,
@@ -267,12 +295,15 @@ impl ServiceImporter<'_> {
                 text => match text.parse::<u32>() {
                     Ok(number) => self.set("tasks_max", number.to_string()),
                     Err(_) if !text.ends_with('%') => self.skip_line(a, INVALID),
-                    Err(_) => self.skip_line(a, "a percentage of the host's task limit is not supported"),
+                    Err(_) => {
+                        self.skip_line(a, "a percentage of the host's task limit is not supported")
+                    }
                 },
             }
         }
 
-        for (key, ours) in [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")] {
+        for (key, ours) in [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")]
+        {
             if self.take_parsed(key, values::boolean) == Some(true) {
                 self.set(ours, "true");
             }
@@ -284,9 +315,9 @@ impl ServiceImporter<'_> {
             ("ExecStartPost", "after_ready"),
             ("ExecStopPost", "after_stop"),
         ];
-        let has_own_hook = hooks
-            .iter()
-            .any(|(line, key)| self.has_key(key) && !self.unit().loaded.many("Service", line).is_empty());
+        let has_own_hook = hooks.iter().any(|(line, key)| {
+            self.has_key(key) && !self.unit().loaded.many("Service", line).is_empty()
+        });
         if !self.generated && self.has_key("private_tmp") && has_own_hook {
             let text = "each hook gets an empty /tmp of its own; use another directory to share files with the service";
             self.ledger.note("Service", "PrivateTmp", text);
@@ -295,26 +326,31 @@ impl ServiceImporter<'_> {
         self.import_capabilities();
     }
 
-    /// Imports the capability sets. In a tree, a non-root service is granted every capability that it lists.
-    /// In systemd it is granted only the ambient ones, and the bounding set is just an upper limit.
+    /// Imports the capability sets. In a tree, a non-root service is granted every capability that
+    /// it lists. In systemd it is granted only the ambient ones, and the bounding set is just
+    /// an upper limit.
     fn import_capabilities(&mut self) {
         let bounding = self.capability_set("CapabilityBoundingSet", true);
         let ambient = self.capability_set("AmbientCapabilities", false);
         let loaded = &self.unit().loaded;
         let root = match loaded.last("Service", "User") {
             Some(user) => matches!(&*user.value, "root" | "0"),
-            None => {
-                loaded.last("Service", "DynamicUser").is_none_or(|a| values::boolean(&a.value) != Some(true))
-            }
+            None => loaded
+                .last("Service", "DynamicUser")
+                .is_none_or(|a| values::boolean(&a.value) != Some(true)),
         };
-        let has =
-            if root { bounding.clone() } else { ambient.or_else(|| bounding.clone().filter(Vec::is_empty)) };
+        let has = if root {
+            bounding.clone()
+        } else {
+            ambient.or_else(|| bounding.clone().filter(Vec::is_empty))
+        };
         if let Some(has) = &has {
             self.set("capabilities", list(has));
         }
         if !root && bounding.is_none() && has.is_some() {
             self.ledger.notes.push(
-                "programs that the service executes cannot gain more capabilities than it has".to_owned(),
+                "programs that the service executes cannot gain more capabilities than it has"
+                    .to_owned(),
             );
         }
         if !root && bounding.is_some() && bounding != has {
@@ -324,11 +360,12 @@ impl ServiceImporter<'_> {
         }
     }
 
-    /// Combines the lines of a capability key as systemd does, or returns `None` if there are none. `all` is
-    /// true if the set starts out full.
+    /// Combines the lines of a capability key as systemd does, or returns `None` if there are none.
+    /// `all` is true if the set starts out full.
     fn capability_set(&mut self, key: &str, all: bool) -> Option<Vec<String>> {
         for line in self.ledger.take_all("Service", key) {
-            let is_known = |word: &str| CAPABILITIES.iter().any(|name| word.eq_ignore_ascii_case(name));
+            let is_known =
+                |word: &str| CAPABILITIES.iter().any(|name| word.eq_ignore_ascii_case(name));
             if !line.value.trim_start_matches('~').split_whitespace().all(is_known) {
                 self.skip_line(line, INVALID);
             }
@@ -360,8 +397,8 @@ impl ServiceImporter<'_> {
         Some(has.map(|(name, _)| (*name).to_owned()).collect())
     }
 
-    /// Imports `DynamicUser=` as a fixed user. Trees have no dynamic users, and the service must not run as
-    /// root instead.
+    /// Imports `DynamicUser=` as a fixed user. Trees have no dynamic users, and the service must
+    /// not run as root instead.
     fn import_dynamic_user(&mut self) {
         let is_dynamic = self.take_parsed("DynamicUser", values::boolean) == Some(true);
         let Some(dynamic) = self.take("DynamicUser").filter(|_| is_dynamic) else { return };
@@ -382,8 +419,8 @@ impl ServiceImporter<'_> {
         );
     }
 
-    /// Returns whether a tree can start the service at its first connection. If not, the difference is
-    /// reported.
+    /// Returns whether a tree can start the service at its first connection. If not, the difference
+    /// is reported.
     fn can_be_lazy(&mut self) -> bool {
         if self.has_key("kind") {
             let why = "a one-shot runs when the tree starts, not at each connection";
@@ -402,7 +439,9 @@ impl ServiceImporter<'_> {
     pub(super) fn import_sockets(&mut self) {
         let (listen, sockets) = socket::listen(self.graph, self.at, self.members, &mut self.ledger);
         let graph = self.graph;
-        self.take_parsed_words("Sockets", |name| graph.find(name).filter(|socket| sockets.contains(socket)));
+        self.take_parsed_words("Sockets", |name| {
+            graph.find(name).filter(|socket| sockets.contains(socket))
+        });
         if !listen.is_empty() {
             let wanted = self.graph.naming(self.at, &["Wants", "Requires", "BindsTo", "Upholds"]);
             let installed = self.unit().loaded.assignments.iter().any(|a| a.section == "Install");
@@ -411,7 +450,8 @@ impl ServiceImporter<'_> {
                             systemd; set `restart = \"permanent\"` to keep it available";
                 self.ledger.notes.push(text.to_owned());
             }
-            let on_demand = !installed && wanted.into_iter().all(|edge| sockets.contains(&edge.from));
+            let on_demand =
+                !installed && wanted.into_iter().all(|edge| sockets.contains(&edge.from));
             let lazy = on_demand && self.can_be_lazy();
             let one = |mut pairs: Vec<(&'static str, String)>| {
                 if lazy {

@@ -16,12 +16,12 @@ use crate::units::service::{split_stop_wait, without_pipe};
 use crate::util::values::durations::show;
 use crate::util::values::quantities::signal_name;
 
-/// The variables that are always set by someone else too. At start there is no way to tell whether an
-/// environment file set them, so they cannot be imported as defaults.
+/// The variables that are always set by someone else too. At start there is no way to tell whether
+/// an environment file set them, so they cannot be imported as defaults.
 const PRESET_VARIABLES: &[&str] = &["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TERM"];
 
-/// The directories that systemd creates: the key, the specifier of the parent, and the variable that holds their
-/// paths.
+/// The directories that systemd creates: the key, the specifier of the parent, and the variable
+/// that holds their paths.
 pub const DIRECTORIES: &[(&str, &str, &str)] = &[
     ("RuntimeDirectory", "%t", "RUNTIME_DIRECTORY"),
     ("StateDirectory", "%S", "STATE_DIRECTORY"),
@@ -31,8 +31,9 @@ pub const DIRECTORIES: &[(&str, &str, &str)] = &[
 ];
 
 impl<'s> ServiceImporter<'s> {
-    /// Imports the environment. In systemd an environment file overrides `Environment=`, but in a tree it is
-    /// the reverse. So if there are files, the `Environment=` values are passed to each command as defaults.
+    /// Imports the environment. In systemd an environment file overrides `Environment=`, but in a
+    /// tree it is the reverse. So if there are files, the `Environment=` values are passed to
+    /// each command as defaults.
     pub(super) fn import_environment(&mut self) {
         let passed = self.take_words("PassEnvironment");
         let mut unset = self.take_words("UnsetEnvironment");
@@ -45,12 +46,16 @@ impl<'s> ServiceImporter<'s> {
         }
         let assigned: Vec<String> = pairs.iter().map(|(name, _)| name.clone()).collect();
         if !self.generated {
-            pairs.retain(|(name, value)| !unset.iter().any(|u| u == name || *u == format!("{name}={value}")));
+            pairs.retain(|(name, value)| {
+                !unset.iter().any(|u| u == name || *u == format!("{name}={value}"))
+            });
         }
 
-        let mut inherited = if self.generated { Vec::new() } else { self.manager.environment(self.graph) };
+        let mut inherited =
+            if self.generated { Vec::new() } else { self.manager.environment(self.graph) };
         let mut set_elsewhere = BTreeSet::new();
-        set_elsewhere.extend(pairs.iter().chain(&inherited).map(|(name, _)| name).chain(&passed).cloned());
+        set_elsewhere
+            .extend(pairs.iter().chain(&inherited).map(|(name, _)| name).chain(&passed).cloned());
         set_elsewhere.extend(PRESET_VARIABLES.iter().map(|name| (*name).to_owned()));
         let from_files = self.take_environment_files(set_elsewhere);
         let files = &from_files.entries;
@@ -59,9 +64,12 @@ impl<'s> ServiceImporter<'s> {
 
         let more = !files.is_empty() || !copied.is_empty() || !passed.is_empty();
         let is_inherited = |name: &String| inherited.iter().any(|(other, _)| other == name);
-        // A variable that the unit does not assign may still be set at the start, as `NOTIFY_SOCKET` is.
+        // A variable that the unit does not assign may still be set at the start, as
+        // `NOTIFY_SOCKET` is.
         let is_set_elsewhere = |name: &String| {
-            more || is_inherited(name) || PRESET_VARIABLES.contains(&&**name) || !assigned.contains(name)
+            more || is_inherited(name)
+                || PRESET_VARIABLES.contains(&&**name)
+                || !assigned.contains(name)
         };
         unset.retain(|name| !self.generated && is_set_elsewhere(name));
 
@@ -76,7 +84,8 @@ impl<'s> ServiceImporter<'s> {
         fixed.retain(|(name, _)| !from_files.under_systemd.contains_key(name));
         if !files.is_empty()
             && !self.generated
-            && let Some((name, _)) = fixed.iter().find(|(name, _)| PRESET_VARIABLES.contains(&&**name))
+            && let Some((name, _)) =
+                fixed.iter().find(|(name, _)| PRESET_VARIABLES.contains(&&**name))
         {
             self.ledger.notes
                 .push(format!("in the tree, {name} from `Environment=` overrides the environment files; under systemd the files override it"));
@@ -94,19 +103,24 @@ impl<'s> ServiceImporter<'s> {
             self.set("environment_file", list(files));
         }
         if !fixed.is_empty() || !copied.is_empty() {
-            let written = fixed.iter().chain(&copied).map(|(name, value)| (name.clone(), string(value)));
+            let written =
+                fixed.iter().chain(&copied).map(|(name, value)| (name.clone(), string(value)));
             self.set("environment", table(written));
         }
         if !passed.is_empty() {
             self.set("pass_environment", list(&passed));
         }
 
-        let sets_path =
-            assigned.iter().chain(&passed).chain(from_files.under_systemd.keys()).any(|name| name == "PATH");
+        let sets_path = assigned
+            .iter()
+            .chain(&passed)
+            .chain(from_files.under_systemd.keys())
+            .any(|name| name == "PATH");
         let has_own_path = !self.generated
             && self.unit().loaded.last("Service", "ExecSearchPath").is_none()
             && (sets_path || self.manager.default_environment(self.graph).0.contains_key("PATH"));
-        // A command line can use the manager's variables. Their values are known unless something may change them.
+        // A command line can use the manager's variables. Their values are known unless something
+        // may change them.
         inherited.retain(|(name, _)| !more && !PRESET_VARIABLES.contains(&&**name));
 
         let given = self.duplicate_socket_names().map(|names| ("LISTEN_FDNAMES".to_owned(), names));
@@ -120,10 +134,12 @@ impl<'s> ServiceImporter<'s> {
         };
     }
 
-    /// Returns whether systemd sets `USER=root`, as it does since 255 for a system service without a user.
+    /// Returns whether systemd sets `USER=root`, as it does since 255 for a system service without
+    /// a user.
     fn gets_user_of_root(&self) -> bool {
         let loaded = &self.unit().loaded;
-        let is_dynamic = values::boolean(&loaded.text("Service", "DynamicUser", "no")) == Some(true);
+        let is_dynamic =
+            values::boolean(&loaded.text("Service", "DynamicUser", "no")) == Some(true);
         let has_user = is_dynamic || loaded.last("Service", "User").is_some();
 
         self.graph.release.0 >= 255 && !self.generated && !self.manager.is_user && !has_user
@@ -142,7 +158,8 @@ impl<'s> ServiceImporter<'s> {
     /// Returns the variables that `Environment=` assigns, in order.
     fn assigned_variables(&mut self) -> Vec<(String, String)> {
         let mut pairs = self.take_parsed_words("Environment", |text| {
-            let (name, value) = text.split_once('=').filter(|(name, _)| escape::is_variable(name, ""))?;
+            let (name, value) =
+                text.split_once('=').filter(|(name, _)| escape::is_variable(name, ""))?;
             Some((name.to_owned(), value.to_owned()))
         });
         for (key, headers) in crate::units::probe_options::take_headers(&mut pairs) {
@@ -157,29 +174,35 @@ impl<'s> ServiceImporter<'s> {
         let one = |(key, root, variable): &(&str, &str, &str)| {
             let root = self.expand_specifiers(root).ok()?;
             let words = self.unit().loaded.words("Service", key);
-            let paths = words.iter().filter_map(|(_, word)| self.expand_specifiers(&word.text).ok());
-            let paths: Vec<String> =
-                paths.map(|name| format!("{root}/{}", name.split(':').next().unwrap_or(&name))).collect();
-            (!paths.is_empty() && !self.generated).then(|| ((*variable).to_owned(), paths.join(":")))
+            let paths =
+                words.iter().filter_map(|(_, word)| self.expand_specifiers(&word.text).ok());
+            let paths: Vec<String> = paths
+                .map(|name| format!("{root}/{}", name.split(':').next().unwrap_or(&name)))
+                .collect();
+            (!paths.is_empty() && !self.generated)
+                .then(|| ((*variable).to_owned(), paths.join(":")))
         };
         DIRECTORIES.iter().filter_map(one).collect()
     }
 
-    /// Returns systemd's value of `LISTEN_FDNAMES` if it contains duplicates, which a tree's own socket names
-    /// cannot reproduce.
+    /// Returns systemd's value of `LISTEN_FDNAMES` if it contains duplicates, which a tree's own
+    /// socket names cannot reproduce.
     fn duplicate_socket_names(&self) -> Option<String> {
         let names = socket::descriptor_names(self.graph, self.at);
         let several = names.iter().enumerate().any(|(at, name)| names[..at].contains(name));
         (several && !self.generated).then(|| names.join(":"))
     }
 
-    /// Converts the command lines of a key. Those that cannot be converted are reported and skipped.
+    /// Converts the command lines of a key. Those that cannot be converted are reported and
+    /// skipped.
     pub(super) fn take_commands(&mut self, key: &str) -> Vec<ImportedCommand> {
         let mut found = Vec::new();
         let commands = |assignment: &'s Assignment| {
             quoting::commands(&assignment.value).0.into_iter().map(move |line| (assignment, line))
         };
-        for (assignment, line) in self.ledger.take_all("Service", key).into_iter().flat_map(commands) {
+        for (assignment, line) in
+            self.ledger.take_all("Service", key).into_iter().flat_map(commands)
+        {
             match command::import(&self.graph.host, &self.unit().loaded, &line, &self.variables) {
                 Ok(mut command) => {
                     if self.generated {
@@ -198,7 +221,8 @@ impl<'s> ServiceImporter<'s> {
         found
     }
 
-    /// Reports a program that a tree would look for elsewhere, and variables that only systemd sets.
+    /// Reports a program that a tree would look for elsewhere, and variables that only systemd
+    /// sets.
     fn report_implicit_lookups(&mut self, line: &Assignment, command: &ImportedCommand) {
         let is_bare = command.line.first().is_some_and(|program| !program.contains('/'));
         if self.variables.has_own_path && is_bare && command::kill_signal(&command.line).is_none() {
@@ -228,13 +252,17 @@ impl<'s> ServiceImporter<'s> {
 
         if service.kind != "oneshot" && written > 1 {
             for line in self.unit().loaded.many("Service", "ExecStart") {
-                self.skip_line(line, "only a one-shot can have several commands; the tree runs the first");
+                self.skip_line(
+                    line,
+                    "only a one-shot can have several commands; the tree runs the first",
+                );
             }
         }
         if start.as_ref().is_some_and(|start| start.may_fail) {
-            self.ledger
-                .notes
-                .push("the tree does not ignore a failure of the command, despite the `-` prefix".to_owned());
+            self.ledger.notes.push(
+                "the tree does not ignore a failure of the command, despite the `-` prefix"
+                    .to_owned(),
+            );
         }
 
         match start.filter(|_| lines.len() == written) {
@@ -243,8 +271,11 @@ impl<'s> ServiceImporter<'s> {
             Some(start) => {
                 let (argv, ready) = command::strip_ready_wrapper(&start.argv);
                 let plain = command::strip_variables(argv);
-                let argv =
-                    if self.generated { without_pipe(command::strip_env_lookup(&plain)) } else { argv };
+                let argv = if self.generated {
+                    without_pipe(command::strip_env_lookup(&plain))
+                } else {
+                    argv
+                };
                 match command::split_command_on_restart(argv).filter(|_| self.generated) {
                     Some((first, again)) => {
                         self.set("command", list(first));
@@ -283,7 +314,9 @@ impl<'s> ServiceImporter<'s> {
         if self.generated {
             // Drop the line that records readiness for the supervisor's `initial_start`.
             posts.retain(|command| !command.argv.iter().any(|word| word == UP));
-            self.ledger.left.retain(|left| !(left.key == "ExecStartPost" && left.value.contains("/up-$1")));
+            self.ledger
+                .left
+                .retain(|left| !(left.key == "ExecStartPost" && left.value.contains("/up-$1")));
         }
 
         if self.generated
@@ -298,14 +331,17 @@ impl<'s> ServiceImporter<'s> {
 
         let mut ends = self.take_commands("ExecStopPost");
         if self.generated {
-            // Drop woodward's own lines: the readiness proxy's cleanup, the "started" marker, and the stop of
-            // the supervisor.
+            // Drop woodward's own lines: the readiness proxy's cleanup, the "started" marker, and
+            // the stop of the supervisor.
             let ours = |word: &str| {
-                word.ends_with("--drain") || word.contains("/started-") || word.contains("-abort.service")
+                word.ends_with("--drain")
+                    || word.contains("/started-")
+                    || word.contains("-abort.service")
             };
             ends.retain(|command| !command.argv.iter().any(|word| ours(word)));
             self.ledger.left.retain(|left| !(left.key == "ExecStopPost" && ours(&left.value)));
-            // Every generated `after_stop` hook has the prefix `-`, because its failure is only reported.
+            // Every generated `after_stop` hook has the prefix `-`, because its failure is only
+            // reported.
             ends.iter_mut().for_each(|command| command.may_fail = false);
         }
         if self.remains_active(service) {
@@ -334,7 +370,8 @@ impl<'s> ServiceImporter<'s> {
         self.import_reload(service);
     }
 
-    /// Removes and returns the `ExecStartPost=` commands of a one-shot, which runs no `after_ready` hook in a tree.
+    /// Removes and returns the `ExecStartPost=` commands of a one-shot, which runs no `after_ready`
+    /// hook in a tree.
     fn take_final_steps(
         &mut self,
         service: &Service,
@@ -358,21 +395,25 @@ impl<'s> ServiceImporter<'s> {
         if timer::is_job(self.graph, self.at) {
             posts.clear();
             for line in loaded.many("Service", "ExecStartPost") {
-                self.skip_line(line, "a scheduled job runs no `after_ready` hook; add this to its command");
+                self.skip_line(
+                    line,
+                    "a scheduled job runs no `after_ready` hook; add this to its command",
+                );
             }
         }
         Vec::new()
     }
 
-    /// Converts the `*DirectoryMode=` keys to commands. The directories belong to the service's user, so a
-    /// hook can change their mode.
+    /// Converts the `*DirectoryMode=` keys to commands. The directories belong to the service's
+    /// user, so a hook can change their mode.
     fn take_directory_modes(&mut self) -> Vec<ImportedCommand> {
         let variables = self.directory_variables();
         let mut commands = Vec::new();
 
         for (key, _, variable) in DIRECTORIES {
             let key = format!("{key}Mode");
-            let parse = |text: &str| u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
+            let parse =
+                |text: &str| u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
             let Some(mode) = self.take_parsed(&key, parse) else { continue };
 
             match variables.iter().find(|(name, _)| name == variable) {
@@ -381,7 +422,8 @@ impl<'s> ServiceImporter<'s> {
                 Some((_, paths)) => {
                     let mut argv = vec!["/bin/chmod".to_owned(), format!("{mode:04o}")];
                     argv.extend(paths.split(':').map(str::to_owned));
-                    // An existing directory in /etc belongs to root, and systemd leaves its mode alone too.
+                    // An existing directory in /etc belongs to root, and systemd leaves its mode
+                    // alone too.
                     let may_fail = key == "ConfigurationDirectoryMode";
                     commands.push(ImportedCommand { argv, may_fail, ..ImportedCommand::default() });
                 }
@@ -391,8 +433,9 @@ impl<'s> ServiceImporter<'s> {
         commands
     }
 
-    /// Converts `ConditionPathExists=` to commands that fail the start. systemd skips the start without a
-    /// failure, so the line is not converted for a one-shot or for a service that other services wait for.
+    /// Converts `ConditionPathExists=` to commands that fail the start. systemd skips the start
+    /// without a failure, so the line is not converted for a one-shot or for a service that
+    /// other services wait for.
     fn take_path_conditions(&mut self, service: &Service) -> Vec<ImportedCommand> {
         let is_awaited = self.members.iter().any(|other| self.graph.is_after(*other, self.at));
         if self.generated || service.kind == "oneshot" || is_awaited {
@@ -424,7 +467,8 @@ impl<'s> ServiceImporter<'s> {
             (Some(_), [one]) if command::kill_signal(&one.line).is_some() => {
                 let signal = command::kill_signal(&one.line).unwrap_or_default();
                 self.set("reload.signal", string(&signal));
-                // woodward sends the signal itself, so a prefix that asks for privileges is honoured.
+                // woodward sends the signal itself, so a prefix that asks for privileges is
+                // honoured.
                 if self.unit().loaded.commands("Service", "ExecReload").len() == 1 {
                     self.ledger.left.truncate(reported);
                 }

@@ -22,8 +22,8 @@ const TUNABLES: &[&str] = &[
     "/proc/mtrr",
 ];
 
-/// Returns the paths that a line makes read-only, and what else it does that a tree cannot express. Returns
-/// `None` for an invalid value.
+/// Returns the paths that a line makes read-only, and what else it does that a tree cannot express.
+/// Returns `None` for an invalid value.
 fn protected(key: &str, value: &str) -> Option<(&'static [&'static str], Option<&'static str>)> {
     Some(match (key, value, values::boolean(value)) {
         (_, _, Some(false)) => (NOTHING, None),
@@ -50,17 +50,22 @@ impl ServiceImporter<'_> {
         let bare = |path: &String| path.trim_start_matches(['-', '+']).to_owned();
         let listed = self.take_words("ReadOnlyPaths");
         if listed.iter().any(|path| path.starts_with('-')) && !self.generated {
-            self.ledger.notes.push("in a tree, the start fails if a read-only path is missing".to_owned());
+            self.ledger
+                .notes
+                .push("in a tree, the start fails if a read-only path is missing".to_owned());
         }
 
         let mut paths: Vec<String> = listed.iter().map(bare).collect();
         // In a generated unit, the other keys come from `harden`.
         if !self.generated {
-            let mut writable: Vec<String> = self.take_words("ReadWritePaths").iter().map(bare).collect();
+            let mut writable: Vec<String> =
+                self.take_words("ReadWritePaths").iter().map(bare).collect();
             let directories = self.take_words("ConfigurationDirectory");
-            let configuration: Vec<String> = directories.iter().map(|name| format!("/etc/{name}")).collect();
-            let exception =
-                writable.iter().any(|path| paths.iter().any(|above| Path::new(path).starts_with(above)));
+            let configuration: Vec<String> =
+                directories.iter().map(|name| format!("/etc/{name}")).collect();
+            let exception = writable
+                .iter()
+                .any(|path| paths.iter().any(|above| Path::new(path).starts_with(above)));
             for line in self.unit().loaded.many("Service", "ReadWritePaths") {
                 if exception {
                     self.skip_line(line, "`read_only_paths` cannot have exceptions")
@@ -70,11 +75,13 @@ impl ServiceImporter<'_> {
             }
 
             writable.extend(configuration);
-            // This is the former name of `ReadWritePaths=`. The line is reported, but its paths stay
-            // writable.
+            // This is the former name of `ReadWritePaths=`. The line is reported, but its paths
+            // stay writable.
             let former = self.unit().loaded.words("Service", "ReadWriteDirectories");
             writable.extend(former.iter().map(|(_, word)| bare(&word.text)));
-            for key in ["ProtectSystem", "ProtectHome", "ProtectControlGroups", "ProtectKernelTunables"] {
+            for key in
+                ["ProtectSystem", "ProtectHome", "ProtectControlGroups", "ProtectKernelTunables"]
+            {
                 paths.extend(self.take_protected_paths(key, &writable));
             }
         }
@@ -84,7 +91,8 @@ impl ServiceImporter<'_> {
         }
     }
 
-    /// Consumes a `Protect` key, and returns its paths that exist on this host and contain no writable path.
+    /// Consumes a `Protect` key, and returns its paths that exist on this host and contain no
+    /// writable path.
     fn take_protected_paths(&mut self, key: &str, writable: &[String]) -> Vec<String> {
         let Some((all, lost)) = self.take_parsed(key, |value| protected(key, value)) else {
             return Vec::new();
@@ -104,9 +112,9 @@ impl ServiceImporter<'_> {
         }
         match lost {
             Some(why) => self.skip_line(line, why),
-            None => {
-                self.ledger.comment_line(line, "`read_only_paths` lists the paths that exist on this host")
-            }
+            None => self
+                .ledger
+                .comment_line(line, "`read_only_paths` lists the paths that exist on this host"),
         }
         paths.into_iter().map(str::to_owned).collect()
     }
